@@ -6,27 +6,30 @@ mod error;
 mod history;
 mod reads;
 pub mod removed;
+mod shorten;
 mod start;
 mod thread;
 mod writer;
+mod writes;
 
 use std::fs;
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::model::TIME_MAX;
 
 pub use self::changes::{Changes, Cursor};
 pub use self::erasures::{
     BY, DONE, EVENTS_MAX, Erasure, MEMBERS_MAX, PATTERNS_MAX, Stored, add as add_erasures, current,
-    erase_due, erase_now, name_of, share, space as erasures,
+    erase_due, erase_now, parse_dot, share, space as erasures,
 };
 pub use self::error::{Error, ErrorKind};
 pub use self::history::PastChange;
-pub use self::reads::{Damage, DumpEnd};
+pub use self::reads::{Damage, DumpEnd, Page};
 pub use self::start::IndexPlace;
-pub use self::writer::{Commit, Identity, Own, Reported, SpaceReplica, Writer, Writes};
+pub use self::writer::{Commit, Identity, SpaceReplica, Writer};
+pub use self::writes::{Own, Reported, Writes};
 
 /// The current start of the machine; empty if it is not known. Only Linux has it.
 pub fn boot() -> String {
@@ -37,6 +40,11 @@ pub fn boot() -> String {
 pub fn milliseconds(time: SystemTime) -> u64 {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(TIME_MAX).min(TIME_MAX)
+}
+
+/// The time this many milliseconds after 1970.
+pub fn time(milliseconds: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_millis(milliseconds)
 }
 
 pub fn random() -> Result<u64, Error> {

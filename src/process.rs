@@ -7,6 +7,7 @@ mod holder;
 mod home;
 mod local;
 mod network;
+mod remote;
 
 pub use self::access::Access;
 pub use self::calls::{Call, decode};

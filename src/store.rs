@@ -1,18 +1,21 @@
 //! The public API: a store. `store/space.rs` has the spaces in it.
 
 mod beliefs;
+mod carry;
 mod copies;
 mod erase;
 mod feed;
+mod find;
 mod follow;
+mod forget;
 mod format0;
 mod meaning;
 mod network;
 mod observation;
+mod patterns;
 mod removed;
 mod snapshot;
 mod space;
-mod versions;
 mod watch;
 
 use std::path::Path;
@@ -29,11 +32,14 @@ use crate::model::{Pattern, SpaceName};
 use crate::process::{self, Access, Call, ErasedNode, Local, Status};
 
 pub use self::beliefs::{Belief, Beliefs, CurrentBelief, Overlaps};
+pub use self::carry::Versions;
 pub use self::feed::{Feed, Report};
+pub use self::find::Query;
+pub use self::forget::{Forgotten, HeldBack};
 pub use self::observation::Observation;
-pub use self::removed::{Forgotten, HeldBack};
+pub use self::patterns::Patterns;
 pub use self::snapshot::Snapshot;
-pub use self::space::{Patterns, Query, Space, Versions};
+pub use self::space::Space;
 pub use self::watch::{Change, Watch};
 
 /// How often a process that uses the store of another one checks whether that one has ended.

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use consilience::engine::{IndexPlace, SpaceReplica, Writer};
-use consilience::model::{Digest, Key, ReplicaId, SpaceName};
+use consilience::model::{Digest, Key, SpaceName};
 use consilience::sim::Random;
 use consilience::storage::{Folder, MemoryIndex};
 use consilience::{Observation, Store};
@@ -21,7 +21,7 @@ fn open(store: &Path) -> Writer {
         stays: Box::new(|| ()),
     };
     let log = Arc::new(Folder::open(&store.join("log")).unwrap());
-    Writer::open_at(log, place, ReplicaId(1), 0).unwrap()
+    Writer::open(log, place, support::IDENTITY, 0).unwrap()
 }
 
 /// All patterns, read without the writer thread.
@@ -35,11 +35,9 @@ fn patterns(writer: &Writer, name: &SpaceName) -> Vec<(Key, Digest)> {
     found
 }
 
-/// The same from the log alone.
-fn from_log(store: &Path, name: &SpaceName) -> Vec<(Key, Digest)> {
-    let log = Arc::new(Folder::open_to_read(&store.join("log")).unwrap());
-    let writer = Writer::open(log, Arc::new(MemoryIndex::default()), ReplicaId(1)).unwrap();
-    patterns(&writer, name)
+/// The store as its log alone has it.
+fn from_log(store: &Path) -> Writer {
+    support::writer(Folder::open_to_read(&store.join("log")).unwrap(), MemoryIndex::default())
 }
 
 #[test]
@@ -54,7 +52,7 @@ fn short_and_long_processes_take_turns() {
             let writer = open(store);
             assert_eq!(
                 patterns(&writer, &name),
-                from_log(store, &name),
+                patterns(&from_log(store), &name),
                 "seed {seed}, step {step}"
             );
             for time in 0..random.below(4) as u64 {
@@ -75,16 +73,14 @@ fn short_and_long_processes_take_turns() {
                 writer.rewrite().unwrap();
             }
             if random.percent(30) {
-                let log = Arc::new(Folder::open_to_read(&store.join("log")).unwrap());
-                let log =
-                    Writer::open(log, Arc::new(MemoryIndex::default()), ReplicaId(1)).unwrap();
+                let log = from_log(store);
                 let root =
                     |writer: &Writer| writer.run(&name, |replica| Ok(replica.root())).unwrap();
                 assert_eq!(root(&writer), root(&log), "seed {seed}, step {step}");
             }
             let expected = patterns(&writer, &name);
             drop(writer);
-            assert_eq!(from_log(store, &name), expected, "seed {seed}, step {step}");
+            assert_eq!(patterns(&from_log(store), &name), expected, "seed {seed}, step {step}");
             match random.below(8) {
                 0 => old = fs::read(&table).ok(),
                 1 => drop(old.as_ref().map(|old| fs::write(&table, old))),
@@ -213,5 +209,5 @@ fn a_short_process_writes_little() {
         writer.write(&name, vec![(super::laws::change(&mut random), time)]).unwrap();
     }
     assert_eq!(index(), before);
-    assert_eq!(patterns(&open(folder.path()), &name), from_log(folder.path(), &name));
+    assert_eq!(patterns(&open(folder.path()), &name), patterns(&from_log(folder.path()), &name));
 }

@@ -122,7 +122,7 @@ fn engram_goes_on_without_a_store() {
 
 /// The id of a pattern changes with its episodes.
 #[test]
-fn engram_shows_one_belief_under_changing_ids_and_new_ones_without_a_store() {
+fn engram_shows_one_belief_under_changing_ids() {
     let _alone = METRICS.lock().unwrap_or_else(PoisonError::into_inner);
     let folder = tempfile::tempdir().unwrap();
     let store = Store::in_memory().unwrap();

@@ -81,7 +81,7 @@ fn a_bad_pattern_does_not_block_the_others() {
 
 /// Earlier versions wrote like an application, and remembered their events.
 #[test]
-fn what_a_feed_has_written_in_earlier_versions_stays_that_of_an_engine() {
+fn what_an_older_feed_has_written_stays_that_of_an_engine() {
     let store = Store::in_memory().unwrap();
     let space = store.space("s").unwrap();
     space.observe(rain(&["1", "2", "3"]).text("It rains.")).unwrap();

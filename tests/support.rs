@@ -3,7 +3,9 @@
 use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
+use std::sync::Arc;
 
+use consilience::engine::{Identity, IndexPlace, Writer};
 use consilience::model::codec::frames;
 use consilience::model::{
     Actor, Change, Embedding, EpisodeId, Event, Label, Metadata, NewDescription, Observation,
@@ -11,9 +13,12 @@ use consilience::model::{
 };
 use consilience::replica::{Client, Memory, Next, Outcome, Replica, Response, Server};
 use consilience::sim::Random;
+use consilience::storage::{Files, Index};
 use consilience::{Space, Store};
 
 use super::samples::data;
+
+pub const IDENTITY: Identity = Identity { replica: ReplicaId(1), log: 1, is_moved: false };
 
 /// An empty replica. Its id is also the seed of its random numbers.
 pub fn replica(id: u64) -> Replica<Memory> {
@@ -33,6 +38,11 @@ pub fn copy(replica: &Replica<Memory>, id: u64) -> Replica<Memory> {
     let mut random = Random::new(id);
     let random = Box::new(move || random.number());
     Replica::open("space", ReplicaId(id), replica.storage().clone(), random).unwrap()
+}
+
+/// A writer thread on this log and index.
+pub fn writer(log: impl Files + 'static, index: impl Index + 'static) -> Writer {
+    Writer::open(Arc::new(log), IndexPlace::Open(Arc::new(index)), IDENTITY, 0).unwrap()
 }
 
 pub fn pattern(id: &str) -> PatternId {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::io;
+use std::io::{self, ErrorKind::InvalidData, ErrorKind::NotFound};
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
@@ -72,19 +72,16 @@ impl Writer {
             let log = self.identity().log;
             let is_brief = timeout.is_zero() && self.is_brief();
             let commits = if is_brief { 0 } else { self.commits()? };
-            let view = self.existing(space)?;
-            let View { end, unchanged_since, .. } = view.now();
+            let View { number, end, unchanged_since, .. } = self.existing(space)?;
             let unknown = Changes { patterns: None, cursor: Cursor { log, position: end } };
             let known = cursor.filter(|cursor| cursor.log == log && cursor.position <= end);
             let Some(Cursor { position, .. }) = known else { return Ok(unknown) };
             let position = if position >= unchanged_since { end } else { position };
-            let (patterns, next) = match self.changed_between(view.number, position, end) {
+            let (patterns, next) = match self.changed_between(number, position, end) {
                 Ok(changed) => changed,
-                Err(error) => match error.kind() {
-                    // The log has been truncated, or a record is damaged.
-                    io::ErrorKind::NotFound | io::ErrorKind::InvalidData => return Ok(unknown),
-                    _ => return Err(error.into()),
-                },
+                // The log has been truncated, or a record is damaged.
+                Err(error) if matches!(error.kind(), NotFound | InvalidData) => return Ok(unknown),
+                Err(error) => return Err(error.into()),
             };
             let next = Cursor { log, position: next };
             let is_at_end = next.position >= end;

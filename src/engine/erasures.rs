@@ -8,12 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::slice;
 use std::sync::TryLockError;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
+use super::removed::name_of;
 use super::writer::{SpaceReplica, Writer};
-use super::{Error, lock, random};
+use super::{Error, lock, milliseconds, random};
 use crate::model::codec::digest;
 use crate::model::{Actor, Change, Digest, Dot, EpisodeId, Key, PatternId, SpaceName};
 use crate::replica::{self, Replica, Storage};
@@ -78,6 +79,11 @@ impl Erasure {
         keys.chain(self.events.iter().map(event)).collect()
     }
 
+    /// The same in the own space, which also has the time. The clock of another node may be ahead.
+    fn dated(&self) -> Vec<String> {
+        [self.episodes(), vec![format!("{AT}{}", self.at.min(now()))]].concat()
+    }
+
     /// Whether a store can keep the request. Nodes can send anything.
     fn is_valid(&self) -> bool {
         // A pattern has two keys if the nodes remember that it was removed.
@@ -92,7 +98,7 @@ impl Erasure {
     /// Whether this node has received all removals.
     fn is_removed(&self, writer: &Writer) -> Result<bool, Error> {
         for space in writer.spaces() {
-            let name = name_of(&space);
+            let name = name_of(space.as_str());
             let events = self.events.iter().filter(|(space, _)| *space == name);
             let events: Vec<Dot> = events.map(|(_, event)| event.clone()).collect();
             let keys = self.keys.clone();
@@ -144,9 +150,7 @@ impl Stored {
         let read = |start| episodes.iter().filter_map(move |id| id.as_str().strip_prefix(start));
         let event = |text: &str| {
             let (space, event) = text.split_once('-')?;
-            let (actor, counter) = event.split_once('-')?;
-            let actor = Actor(u64::from_str_radix(actor, 16).ok()?);
-            Some((space.parse().ok()?, Dot { actor, counter: counter.parse().ok()? }))
+            Some((space.parse().ok()?, parse_dot(event)?))
         };
         let erasure = Erasure {
             id,
@@ -173,13 +177,14 @@ pub fn space() -> SpaceName {
     SpaceName::of_members(digest(b"consilience 1 requests to erase"))
 }
 
-/// The space of an event in a request.
-pub fn name_of(space: &SpaceName) -> Digest {
-    digest(space.as_str().as_bytes())
+/// The event that a part of an episode names, as `ACTOR-COUNTER`.
+pub fn parse_dot(text: &str) -> Option<Dot> {
+    let (actor, counter) = text.split_once('-')?;
+    Some(Dot { actor: Actor(u64::from_str_radix(actor, 16).ok()?), counter: counter.parse().ok()? })
 }
 
 fn now() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+    milliseconds(SystemTime::now()) / 1000
 }
 
 fn read(writer: &Writer, from: &SpaceName) -> Result<BTreeMap<PatternId, Stored>, Error> {
@@ -213,13 +218,7 @@ fn write(
 pub fn add(writer: &Writer, new: &[Erasure]) -> Result<(), Error> {
     let known = read(writer, &space())?;
     let is_new = |one: &&Erasure| one.is_valid() && !one.is_over() && !known.contains_key(&one.id);
-    let episodes = |one: &Erasure| {
-        // The clock of another node may be ahead.
-        let at = format!("{AT}{}", one.at.min(now()));
-        one.episodes().into_iter().chain([at]).collect()
-    };
-    let new = new.iter().filter(is_new).map(|one| (&one.id, episodes(one))).collect();
-    write(writer, &space(), new)
+    write(writer, &space(), new.iter().filter(is_new).map(|one| (&one.id, one.dated())).collect())
 }
 
 /// Brings the requests of this store and of a list of members to each other, and reports there what this store has
@@ -231,8 +230,7 @@ pub fn share(writer: &Writer, list: &SpaceName, node: &str) -> Result<(), Error>
     for (id, request) in &listed {
         let own = known.get(id);
         if own.is_none_or(|own| !own.has(LISTED, list.as_str())) {
-            let at = format!("{AT}{}", request.erasure.at);
-            here.push((id, [request.erasure.episodes(), vec![at, mark()]].concat()));
+            here.push((id, [request.erasure.dated(), vec![mark()]].concat()));
         }
         if own.is_some_and(Stored::is_done) && !request.has(DONE, node) {
             there.push((id, vec![format!("{DONE}{node}")]));

@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use super::Error;
 use super::writer::{SpaceReplica, Writer};
+use super::{Error, time};
 use crate::model::codec::{content_digest, key, unique_dot};
 use crate::model::{
-    Actor, Content, Description, Digest, Dot, Entry, EpisodeId, Event, Label, PatternId, Removed,
-    SpaceName, Text,
+    Actor, Content, Description, Digest, Dot, Entries, Entry, EpisodeId, Event, Hash4, Label,
+    PatternId, Removed, SpaceName, Text,
 };
 use crate::replica::{Record, Storage};
 
@@ -57,55 +57,27 @@ impl Writer {
         id: &PatternId,
         older: bool,
     ) -> Result<Vec<PastChange>, Error> {
-        let view = self.existing(space)?;
         let start = |replica: &mut SpaceReplica| Ok(replica.storage().log_start());
-        let mut position = self.run(space, start)?;
-        let end = view.now().end;
-        let (mut changes, mut written) = (Vec::new(), Vec::new());
-        let mut texts = BTreeMap::<Digest, Text>::new();
-        let mut replicas = BTreeMap::<Actor, String>::new();
-        // What earlier changes have written, as far as it has not been replaced. With the number of the
-        // change, unless a catch-up may have replaced it.
-        let mut standing = BTreeMap::<Dot, (Option<usize>, Entry)>::new();
-        // Events that are in the log by all their names, with the first one, and those that they replace.
-        let (mut known, mut replaced) = (BTreeMap::new(), BTreeSet::new());
-        let reader = self.reader().clone();
-        while position < end {
-            let (record, next) = match reader.record(view.number, position) {
+        let (mut position, view) = (self.run(space, start)?, self.existing(space)?);
+        let (mut history, reader) = (History::default(), self.reader().clone());
+        while position < view.end {
+            let record;
+            (record, position) = match reader.record(view.number, position) {
                 // The log has been truncated meanwhile.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     (None, self.run(space, start)?)
                 }
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                    let skip = move |replica: &mut SpaceReplica| {
-                        Ok(replica.storage().after_damage(position)?)
-                    };
-                    (None, self.run(space, skip)?)
+                    (None, self.run(space, move |one| Ok(one.storage().after_damage(position)?))?)
                 }
                 result => result?,
             };
-            position = next;
-            let (event, hash) = match record {
-                Some(Record::Event { event, hash }) => (event, hash),
+            match record {
+                Some(Record::Event { event, hash }) => history.read(id, event, hash),
                 Some(Record::CatchUp(_)) => {
-                    standing.values_mut().for_each(|(number, _)| *number = None);
-                    continue;
+                    history.standing.values_mut().for_each(|(number, _)| *number = None);
                 }
-                _ => continue,
-            };
-            if let Some(replica) = PastChange::new(&event.writes).replica {
-                replicas.insert(event.dot.actor, replica);
-            }
-            if event.pattern == *id {
-                // After a fork, the event has another dot.
-                let names = [unique_dot(&event.dot, hash), event.dot.clone()];
-                known.extend(names.map(|name| (name, event.dot.clone())));
-                replaced.extend(event.removes.keys().cloned());
-                texts.extend(event.contents.iter().filter_map(|content| {
-                    Some((content_digest(id, content), content.clone().into_text()?))
-                }));
-                written.push((event.dot.actor, text_of(&event.writes)));
-                changes.push(past_change(event, changes.len(), &known, &mut standing));
+                _ => {}
             }
         }
         let stored = reader.pattern(view.number, &key(space.as_str(), id))?;
@@ -113,45 +85,101 @@ impl Writer {
             stored.map(|stored| (stored.entries, stored.contents)).unwrap_or_default();
         for digest in entries.descriptions().filter_map(|description| description.text) {
             // The event that wrote it may have left the log.
-            if !texts.contains_key(&digest)
+            if !history.texts.contains_key(&digest)
                 && let Some(place) = contents.get(&digest)
                 && let Some(text) = reader.content(*place)?.and_then(Content::into_text)
             {
-                texts.insert(digest, text);
+                history.texts.insert(digest, text);
             }
         }
-        for (change, (actor, text)) in changes.iter_mut().zip(written) {
-            change.replica = replicas.get(&actor).cloned();
-            change.text = text.and_then(|digest| texts.get(&digest).cloned());
+        let mut all = if older { history.partial(&entries) } else { Vec::new() };
+        let before = all.len();
+        for (mut change, actor, text) in history.changes {
+            change.replica = history.replicas.get(&actor).cloned();
+            change.text = text.and_then(|digest| history.texts.get(&digest).cloned());
+            change.concurrent.iter_mut().for_each(|number| *number += before);
+            all.push(change);
         }
-        if !older {
-            return Ok(changes);
+        Ok(all)
+    }
+}
+
+/// What the log has shown of one pattern so far.
+#[derive(Default)]
+struct History {
+    /// Each change with its actor and the digest of its text. Only later records may show the replica and the text.
+    changes: Vec<(PastChange, Actor, Option<Digest>)>,
+    texts: BTreeMap<Digest, Text>,
+    replicas: BTreeMap<Actor, String>,
+    /// What the changes have written, as far as it has not been replaced. With the number of the change, unless a
+    /// catch-up may have replaced it.
+    standing: BTreeMap<Dot, (Option<usize>, Entry)>,
+    /// The first name of each event, by all its names. After a fork, it has another one.
+    names: BTreeMap<Dot, Dot>,
+    /// The events of which the changes remove something.
+    replaced: BTreeSet<Dot>,
+}
+
+impl History {
+    /// Reads the next event of the space.
+    fn read(&mut self, id: &PatternId, event: Event, hash: Hash4) {
+        let Event { dot, pattern, writes, removes, contents, .. } = event;
+        let mut change = PastChange::new(&writes);
+        self.replicas.extend(change.replica.take().map(|replica| (dot.actor, replica)));
+        if pattern != *id {
+            return;
         }
-        let mut left: BTreeMap<Dot, Entry> =
-            replaced.into_iter().map(|dot| (dot, Entry::default())).collect();
-        left.extend(entries.iter().map(|(dot, entry)| (dot.clone(), entry.clone())));
-        left.retain(|dot, _| !known.contains_key(dot));
+        self.names.extend([unique_dot(&dot, hash), dot.clone()].map(|name| (name, dot.clone())));
+        let text = |content: Content| Some((content_digest(id, &content), content.into_text()?));
+        self.texts.extend(contents.into_iter().filter_map(text));
+        for (old, Removed { parts, .. }) in removes {
+            if let Some((_, entry)) = self.standing.get_mut(self.names.get(&old).unwrap_or(&old)) {
+                let before = entry.episodes.clone();
+                entry.remove(&parts);
+                change.removed.extend(before.difference(&entry.episodes).cloned());
+            }
+            self.replaced.insert(old);
+        }
+        self.standing.retain(|_, (_, entry)| !entry.is_empty());
+        // An observation states known episodes again, and replaces the older entries.
+        change.removed.retain(|episode| !writes.episodes.contains(episode));
+        let stated = writes.description.as_deref().map(Description::parts).unwrap_or_default();
+        let would_replace = |entry: &Entry| {
+            entry.description.as_ref().is_some_and(|old| old.only(stated).is_some())
+                || !writes.episodes.is_disjoint(&entry.episodes)
+        };
+        let others = self.standing.iter().filter(|(other, _)| other.actor != dot.actor);
+        let unseen = others.filter(|(_, (_, entry))| would_replace(entry));
+        change.concurrent = unseen.filter_map(|(_, (number, _))| *number).collect();
+        change.concurrent.sort_unstable();
+        let number = self.changes.len();
+        self.changes.push((change, dot.actor, text_of(&writes)));
+        if !writes.is_empty() {
+            self.standing.insert(dot, (Some(number), writes));
+        }
+    }
+
+    /// What is left of changes that are not in the log, oldest first. The pattern has these entries now.
+    fn partial(&self, entries: &Entries) -> Vec<PastChange> {
         let partial = |entry: &Entry| PastChange {
             is_partial: true,
-            text: text_of(entry).and_then(|digest| texts.get(&digest).cloned()),
+            text: text_of(entry).and_then(|digest| self.texts.get(&digest).cloned()),
             ..PastChange::new(entry)
         };
-        let mut all: Vec<PastChange> = left.values().map(partial).collect();
-        let is_gone = |written: &Entry| entries.iter().all(|(_, entry)| entry != written);
-        if standing.values().any(|(_, written)| is_gone(written)) {
+        let nothing = Entry::default();
+        let replaced = self.replaced.iter().map(|dot| (dot, &nothing));
+        let mut left: BTreeMap<&Dot, &Entry> = replaced.collect();
+        left.extend(entries.iter());
+        left.retain(|dot, _| !self.names.contains_key(dot));
+        let mut all: Vec<PastChange> = left.into_values().map(partial).collect();
+        let written = || self.standing.values().map(|(_, entry)| entry);
+        if written().any(|written| entries.iter().all(|(_, entry)| entry != written)) {
             // No event in the log has removed this, so a change did that came with the whole pattern.
-            let (written, rest) = (standing.values(), entries.episodes());
-            let written = written.flat_map(|(_, entry)| &entry.episodes);
-            let removed = written.filter(|episode| !rest.contains(*episode)).cloned().collect();
-            all.push(PastChange { removed, ..partial(&Entry::default()) });
+            let cited: BTreeSet<_> = written().flat_map(|one| &one.episodes).cloned().collect();
+            all.push(PastChange { removed: &cited - &entries.episodes(), ..partial(&nothing) });
         }
         all.sort_by_key(|change| change.at);
-        let older = all.len();
-        for change in &mut changes {
-            change.concurrent.iter_mut().for_each(|number| *number += older);
-        }
-        all.append(&mut changes);
-        Ok(all)
+        all
     }
 }
 
@@ -164,7 +192,7 @@ impl PastChange {
         let (at, by) = opinion.or_else(stated).unzip();
         Self {
             replica: by.map(|replica| replica.to_string()),
-            at: at.map(|at| UNIX_EPOCH + Duration::from_millis(at)),
+            at: at.map(time),
             episodes: entry.episodes.clone(),
             removed: BTreeSet::new(),
             confidence: entry.opinion.and_then(|opinion| Some(opinion.confidence?.get())),
@@ -180,39 +208,4 @@ impl PastChange {
 /// The digest of the text that an entry states.
 fn text_of(entry: &Entry) -> Option<Digest> {
     entry.description.as_ref()?.text
-}
-
-/// Reads an event as a change, and updates what stands. `names` has the first name of each event.
-fn past_change(
-    event: Event,
-    number: usize,
-    names: &BTreeMap<Dot, Dot>,
-    standing: &mut BTreeMap<Dot, (Option<usize>, Entry)>,
-) -> PastChange {
-    let Event { dot, writes, removes, .. } = event;
-    let mut removed = BTreeSet::new();
-    for (dot, Removed { parts, .. }) in &removes {
-        if let Some((_, entry)) = standing.get_mut(names.get(dot).unwrap_or(dot)) {
-            let before = entry.episodes.clone();
-            entry.remove(parts);
-            removed.extend(before.difference(&entry.episodes).cloned());
-        }
-    }
-    standing.retain(|_, (_, entry)| !entry.is_empty());
-    // An observation states known episodes again, and replaces the older entries.
-    removed.retain(|episode| !writes.episodes.contains(episode));
-    let stated = writes.description.as_deref().map(Description::parts).unwrap_or_default();
-    let would_replace = |entry: &Entry| {
-        entry.description.as_ref().is_some_and(|old| old.only(stated).is_some())
-            || !writes.episodes.is_disjoint(&entry.episodes)
-    };
-    let others = standing.iter().filter(|(other, _)| other.actor != dot.actor);
-    let unseen = others.filter(|(_, (_, entry))| would_replace(entry));
-    let concurrent: BTreeSet<usize> = unseen.filter_map(|(_, (number, _))| *number).collect();
-    let concurrent = concurrent.into_iter().collect();
-    let change = PastChange { removed, concurrent, ..PastChange::new(&writes) };
-    if !writes.is_empty() {
-        standing.insert(dot, (Some(number), writes));
-    }
-    change
 }

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::writer::{SpaceReplica, SpaceView, Writer};
-use super::{Error, ErrorKind};
+use super::writer::{SpaceReplica, TOGETHER, View, Writer};
+use super::{Error, ErrorKind, lock};
 use crate::model::codec::key;
 use crate::model::{Digest, Dot, Hash4, Key, Pattern, PatternId, SpaceName, Versions};
 use crate::replica::{self, Place, Position, State, Storage, Stored};
@@ -17,10 +16,13 @@ use crate::storage::Reader;
 
 /// Patterns and states are read in pages of about this size, in bytes.
 const PAGE: usize = 1024 * 1024;
-/// Ids are read in pages of this many.
-const IDS: usize = 10_000;
+/// About what a pattern takes without its embeddings and texts, in bytes.
+const ROW: usize = 1000;
 /// A pattern is read again if the log has been truncated meanwhile. That happens rarely.
 const READ_TRIES: usize = 5;
+
+/// Some values in the order of their keys, and the key of the next one.
+pub type Page<T> = (Vec<T>, Option<Key>);
 
 /// What is damaged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,15 +53,15 @@ pub struct DumpEnd {
 }
 
 impl Writer {
-    /// What readers need to know of a space, which must exist.
-    pub fn existing(&self, name: &SpaceName) -> Result<Arc<SpaceView>, Error> {
+    /// As [`Writer::space`], for a space that must exist.
+    pub fn existing(&self, name: &SpaceName) -> Result<View, Error> {
         self.space(name).ok_or_else(|| Error::no_space(name, &self.spaces()))
     }
 
     /// The root of a space, and the number of its patterns. Waits until its tree has been built.
     pub fn totals(&self, space: &SpaceName) -> Result<(Digest, usize), Error> {
         self.commits()?;
-        let view = self.existing(space)?.now();
+        let view = self.existing(space)?;
         Ok((view.root, view.patterns))
     }
 
@@ -82,7 +84,7 @@ impl Writer {
     /// Reads a pattern without the writer thread.
     pub fn get(&self, space: &SpaceName, id: &PatternId) -> Result<Option<Pattern>, Error> {
         let (view, key) = (self.existing(space)?, key(space.as_str(), id));
-        if view.now().lost.contains(&key) {
+        if view.lost.contains(&key) {
             return Err(replica::Error::Lost(id.clone()).into());
         }
         let read = || {
@@ -107,24 +109,6 @@ impl Writer {
         }
     }
 
-    /// The ids of some patterns from this key on, and the key of the next one.
-    pub fn ids(
-        &self,
-        space: &SpaceName,
-        from: Key,
-    ) -> Result<(Vec<PatternId>, Option<Key>), Error> {
-        let view = self.existing(space)?;
-        self.read_many(space, || {
-            let (mut ids, mut rest) = (Vec::new(), None);
-            self.reader().patterns(view.number, &from, |key, stored| {
-                rest = (ids.len() == IDS).then_some(key);
-                ids.extend(rest.is_none().then_some(stored.pattern));
-                Ok(rest.is_none())
-            })?;
-            Ok((ids, rest))
-        })
-    }
-
     /// Reads rows of the index. If one is damaged, the writer thread finds that too with `check`, and rebuilds the index.
     fn read<T>(
         &self,
@@ -141,27 +125,20 @@ impl Writer {
         }
     }
 
-    /// As [`Writer::read`], for rows of many patterns.
-    fn read_many<T>(
-        &self,
-        space: &SpaceName,
-        read: impl Fn() -> io::Result<T>,
-    ) -> Result<T, Error> {
-        self.read(space, read, |replica| {
-            replica.keys().try_for_each(|key| replica.storage().pattern(&key).map(drop))?;
-            Ok(())
-        })
-    }
-
-    /// Some patterns from this key on, and the key of the next one. Leaves out those that cannot be
-    /// read.
-    pub fn page(&self, space: &SpaceName, from: Key) -> Result<(Vec<Pattern>, Option<Key>), Error> {
+    /// Some patterns from this key on. Leaves out those that cannot be read.
+    pub fn page(&self, space: &SpaceName, from: Key) -> Result<Page<Pattern>, Error> {
         let (patterns, rest) = self.read_page(space, from, read_pattern)?;
         Ok((patterns.into_iter().flatten().collect(), rest))
     }
 
-    /// The states of some patterns from this key on, and the key of the next one.
-    pub fn states(&self, space: &SpaceName, from: Key) -> Result<(Vec<State>, Option<Key>), Error> {
+    /// The ids of some patterns from this key on.
+    pub fn ids(&self, space: &SpaceName, from: Key) -> Result<Page<PatternId>, Error> {
+        let (ids, rest) = self.read_page(space, from, |_, stored| Ok(stored.pattern))?;
+        Ok((ids.into_iter().flatten().collect(), rest))
+    }
+
+    /// The states of some patterns from this key on.
+    pub fn states(&self, space: &SpaceName, from: Key) -> Result<Page<State>, Error> {
         let (states, rest) = self.read_page(space, from, |reader, stored| {
             let contents = reader.contents(&stored.contents)?.into_values().collect();
             Ok(State { pattern: stored.pattern, entries: stored.entries, contents })
@@ -169,16 +146,15 @@ impl Writer {
         Ok((states.into_iter().collect::<io::Result<_>>()?, rest))
     }
 
-    /// Reads some patterns from this key on, and returns the key of the next one. Those with damaged embeddings
-    /// have an error in their place.
+    /// Reads some patterns from this key on. Those with damaged embeddings have an error in their place.
     fn read_page<T>(
         &self,
         space: &SpaceName,
         from: Key,
         read: impl Fn(&Reader, Stored) -> io::Result<T>,
-    ) -> Result<(Vec<io::Result<T>>, Option<Key>), Error> {
+    ) -> Result<Page<io::Result<T>>, Error> {
         let view = self.existing(space)?;
-        self.read_many(space, || {
+        let read_all = || {
             let reader = self.reader();
             let (mut found, mut size, mut rest) = (Vec::new(), 0, None);
             reader.patterns(view.number, &from, |key, stored| {
@@ -186,8 +162,7 @@ impl Writer {
                     rest = Some(key);
                     return Ok(false);
                 }
-                size +=
-                    1000 + stored.contents.values().map(|place| place.size as usize).sum::<usize>();
+                size += ROW + stored.contents.values().map(|at| at.size as usize).sum::<usize>();
                 found.push(stored);
                 Ok(true)
             })?;
@@ -199,6 +174,9 @@ impl Writer {
                 }
             }
             Ok((page, rest))
+        };
+        self.read(space, read_all, |replica| {
+            Ok(replica.keys().try_for_each(|key| replica.storage().pattern(&key).map(drop))?)
         })
     }
 
@@ -234,6 +212,11 @@ impl Writer {
         snapshot.ok_or_else(|| Error::new(ErrorKind::Busy, too_much))
     }
 
+    /// Reads the whole log. Returns how many records are damaged.
+    pub(super) fn damaged_records(&self) -> Result<usize, Error> {
+        self.wait(TOGETHER, |writer| Ok(lock(&writer.disk).verify()?.len()))
+    }
+
     /// Finds damaged records, and patterns that cannot be read.
     pub fn verify(&self) -> Result<Damage, Error> {
         let mut damage = Damage { records: self.damaged_records()?, lost: self.lost()? };
@@ -264,11 +247,8 @@ impl Writer {
     fn lost(&self) -> Result<Vec<(SpaceName, Option<PatternId>)>, Error> {
         let mut all = Vec::new();
         for name in self.spaces() {
-            let find = |replica: &mut SpaceReplica| {
-                Ok(replica.lost().values().map(|lost| lost.pattern.clone()).collect::<Vec<_>>())
-            };
-            let lost = self.run(&name, find)?;
-            all.extend(lost.into_iter().map(|pattern| (name.clone(), pattern)));
+            let lost = self.run(&name, |replica| Ok(replica.lost().clone()))?;
+            all.extend(lost.into_values().map(|lost| (name.clone(), lost.pattern)));
         }
         Ok(all)
     }

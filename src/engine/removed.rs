@@ -96,74 +96,59 @@ impl Record {
 
 /// The space that remembers what was removed from this one.
 pub fn space_of(name: &SpaceName) -> SpaceName {
-    name.of_removed(digest(name.as_str().as_bytes()))
+    name.of_removed(name_of(name.as_str()))
 }
 
-/// What the records of an id call it.
+/// What records and requests to erase call an id, or the name of a space.
 pub fn name_of(id: &str) -> Digest {
     digest(id.as_bytes())
 }
 
-/// What these changes of a space change in its records.
-pub fn changes(
-    space: &SpaceReplica,
-    removed: &SpaceReplica,
-    changes: &[(Change, u64)],
-) -> Vec<(Change, u64)> {
-    let follow = |(change, at): &(Change, u64)| -> Vec<(Change, u64)> {
-        let id = change.pattern();
-        // If the pattern cannot be read, the change fails.
-        let pattern = || space.get(id).ok().flatten();
-        let changes = match change {
-            Change::Remove(_) => pattern().map_or_else(Vec::new, |pattern| {
-                let record = known(removed, id);
-                let shortened = record.as_ref().map_or_else(Vec::new, without_text);
-                let old = marks(record, |text| text.starts_with(RESTORED));
-                let mut episodes = pattern.episodes.clone();
-                episodes.extend(EpisodeId::new(REMOVED));
-                let note = Change::Observe(note(&pattern, episodes, None));
-                shortened.into_iter().chain([Change::Retract(id.clone(), old), note]).collect()
-            }),
-            Change::Retract(_, episodes) => pattern().map_or_else(Vec::new, |pattern| {
-                let taken = pattern.episodes.intersection(episodes).cloned().collect();
-                retracted(&pattern, &taken).into_iter().collect()
-            }),
-            Change::Observe(Observation { episodes, .. }) | Change::Cite(_, episodes) => {
-                let Some(record) = known(removed, id) else { return Vec::new() };
-                let shortened = without_text(&record);
-                let again: BTreeSet<_> =
-                    episodes.iter().filter_map(|one| mark(RETRACTED, one.as_str())).collect();
-                let restored = Record::read(&record).is_active().then(|| restored(id)).flatten();
-                let again = marks(Some(record), |text| again.contains(text));
-                let again = (!again.is_empty()).then(|| Change::Retract(id.clone(), again));
-                shortened.into_iter().chain(restored).chain(again).collect()
+/// What a change of a space changes in its records.
+pub fn follow(space: &SpaceReplica, records: &SpaceReplica, change: &Change) -> Vec<Change> {
+    // If the pattern cannot be read, the change fails.
+    let (id, mut notes) = (change.pattern(), Vec::new());
+    match change {
+        Change::Remove(_) => {
+            let Some(pattern) = known(space, id) else { return notes };
+            if let Some(record) = known(records, id) {
+                notes = without_text(&record);
+                notes.push(Change::Retract(id.clone(), Record::read(&record).restored));
             }
-            Change::Withdraw(_) | Change::Undo(..) => Vec::new(),
-        };
-        changes.into_iter().map(|change| (change, *at)).collect()
-    };
-    changes.iter().flat_map(follow).collect()
+            let episodes = pattern.episodes.iter().cloned().chain(EpisodeId::new(REMOVED));
+            notes.push(Change::Observe(note(&pattern, episodes.collect(), None)));
+        }
+        Change::Retract(_, episodes) => {
+            let Some(pattern) = known(space, id) else { return notes };
+            notes.extend(retracted(&pattern, &(&pattern.episodes & episodes)));
+        }
+        Change::Observe(Observation { episodes, .. }) | Change::Cite(_, episodes) => {
+            let Some(record) = known(records, id) else { return notes };
+            notes = without_text(&record);
+            notes.extend(Record::read(&record).is_active().then(|| restored(id)).flatten());
+            let again = &record.episodes & &marks(RETRACTED, episodes);
+            notes.extend((!again.is_empty()).then(|| Change::Retract(id.clone(), again)));
+        }
+        Change::Withdraw(_) | Change::Undo(..) => {}
+    }
+    notes
 }
 
 /// Notes that these episodes of a pattern were retracted. `None` if there are none.
 pub fn retracted(pattern: &Pattern, episodes: &BTreeSet<EpisodeId>) -> Option<Change> {
-    let marks: BTreeSet<_> =
-        episodes.iter().filter_map(|one| mark(RETRACTED, one.as_str())).collect();
+    let marks = marks(RETRACTED, episodes);
     (!marks.is_empty()).then(|| Change::Observe(note(pattern, marks, None)))
 }
 
-/// The record of a pattern.
-fn known(removed: &SpaceReplica, id: &PatternId) -> Option<Pattern> {
-    removed.get(id).ok().flatten()
+/// A pattern or a record, if it can be read.
+fn known(space: &SpaceReplica, id: &PatternId) -> Option<Pattern> {
+    space.get(id).ok().flatten()
 }
 
-fn marks(record: Option<Pattern>, accept: impl Fn(&str) -> bool) -> BTreeSet<EpisodeId> {
-    let episodes = record.into_iter().flat_map(|record| record.episodes);
-    episodes.filter(|episode| accept(episode.as_str())).collect()
-}
-
-fn mark(start: &str, id: &str) -> Option<EpisodeId> {
-    EpisodeId::new(&format!("{start}{}", name_of(id))).ok()
+/// Episodes of a record that name these ids by their digests.
+fn marks(start: &str, ids: impl IntoIterator<Item = impl AsRef<str>>) -> BTreeSet<EpisodeId> {
+    let mark = |id: &str| EpisodeId::new(&format!("{start}{}", name_of(id))).ok();
+    ids.into_iter().filter_map(|id| mark(id.as_ref())).collect()
 }
 
 /// Marks a removed pattern as restored. `None` if it was not removed.
@@ -181,22 +166,20 @@ pub fn restored(id: &PatternId) -> Option<Change> {
 pub fn left<'a>(change: &'a Change, others: impl IntoIterator<Item = &'a PatternId>) -> Change {
     let start = if matches!(change, Change::Remove(_)) { LEFT } else { CITING };
     let id = change.pattern();
-    let all = [id].into_iter().chain(others);
-    Change::Cite(id.clone(), all.filter_map(|one| mark(start, one.as_str())).collect())
+    Change::Cite(id.clone(), marks(start, [id].into_iter().chain(others)))
 }
 
 /// Notes evidence that an engine has reported since a pattern was removed, and the words for it if there were none.
 pub fn held<'a>(
     record: &Pattern,
     episodes: impl IntoIterator<Item = &'a EpisodeId>,
-    words: Option<Label>,
+    label: Option<Label>,
 ) -> Change {
     // The few ids that are too long for this do not count.
     let mark = |episode: &EpisodeId| EpisodeId::new(&format!("{HELD}{episode}")).ok();
     let marks = episodes.into_iter().filter_map(mark).collect();
-    let has_words = record.label.as_ref().is_some_and(|label| *label != NO_WORDS);
-    match words.filter(|_| !has_words && record.embedding.is_some()) {
-        Some(words) => Change::Observe(note(record, marks, Some(words))),
+    match label.filter(|_| words(record).is_none() && record.embedding.is_some()) {
+        Some(label) => Change::Observe(note(record, marks, Some(label))),
         None => Change::Cite(record.id.clone(), marks),
     }
 }
@@ -223,7 +206,8 @@ pub fn kept(pattern: &Pattern, at: u64, by: &str) -> Result<Change, Invalid> {
 
 /// Writes a record again, without the label and the text of its pattern. Empty if it has none.
 pub fn without_text(record: &Pattern) -> Vec<Change> {
-    let episodes = marks(Some(record.clone()), |text| !text.starts_with(KEPT));
+    let mut episodes = record.episodes.clone();
+    episodes.retain(|episode| !episode.as_str().starts_with(KEPT));
     if episodes.len() == record.episodes.len() {
         return Vec::new();
     }

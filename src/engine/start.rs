@@ -4,13 +4,15 @@
 //! trees. A process that stays open, or that needs more, then opens sled and builds the trees.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use super::thread::{LOG_SLACK, Shortening, WriterThread};
+use super::shorten::{LOG_SLACK, Shortening};
+use super::thread::WriterThread;
 use super::writer::{Identity, Job, Shared};
 use super::{Error, lock};
 use crate::model::Author;
@@ -99,14 +101,6 @@ fn open_table(files: &Arc<dyn Files>, place: &IndexPlace) -> Option<(Disk, Arc<T
     Some((disk?, table))
 }
 
-/// What a process does after its first moments.
-pub enum Start {
-    /// It stays open, or does what needs the trees. This job comes next.
-    Stay(Option<Job>),
-    /// It ends.
-    End,
-}
-
 impl WriterThread {
     /// Opens the storage. Patterns can be read when this returns, unless the index is not complete.
     pub fn open(
@@ -124,7 +118,7 @@ impl WriterThread {
         let shared = Arc::new(Shared {
             identity: Mutex::new(identity),
             reader: RwLock::new(disk.reader()),
-            spaces: RwLock::default(),
+            spaces: Mutex::default(),
             commits: Mutex::new(Some(0)),
             committed: Condvar::new(),
             is_brief: AtomicBool::new(disk.is_brief()),
@@ -163,8 +157,9 @@ impl WriterThread {
         lock(&self.disk).is_brief()
     }
 
-    /// Does the first jobs, as long as they only write patterns.
-    pub fn run_briefly(&mut self, queue: &Receiver<Job>) -> Start {
+    /// Does the first jobs, as long as they only write patterns. Continues with the next job if the process stays open,
+    /// or does what needs the trees.
+    pub fn run_briefly(&mut self, queue: &Receiver<Job>) -> ControlFlow<(), Option<Job>> {
         let until = Instant::now() + BRIEF;
         while Instant::now() < until {
             match queue.recv_timeout(until.saturating_duration_since(Instant::now())) {
@@ -175,25 +170,20 @@ impl WriterThread {
                 {
                     let answer = run(self);
                     let committed = self.commit();
-                    if committed.is_ok() {
-                        self.notify_listeners();
-                    }
-                    let has_failed = committed.is_err();
-                    answer(committed);
-                    if has_failed {
+                    self.answer(vec![answer], &committed);
+                    if committed.is_err() {
                         break;
                     }
                 }
-                Ok(job) => return Start::Stay(Some(job)),
+                Ok(job) => return ControlFlow::Continue(Some(job)),
                 Err(RecvTimeoutError::Timeout) => break,
                 Err(RecvTimeoutError::Disconnected) => {
                     self.end();
-                    self.save_table();
-                    return Start::End;
+                    return ControlFlow::Break(());
                 }
             }
         }
-        Start::Stay(None)
+        ControlFlow::Continue(None)
     }
 
     /// Opens the replicas without their trees.

@@ -6,13 +6,14 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use super::shorten::Shortening;
 use super::start::IndexPlace;
-use super::writer::{Answer, Commit, Job, Reported, Shared, SpaceReplica, SpaceView, View, closed};
-use super::{Error, ErrorKind, boot, lock, removed};
+use super::writer::{Answer, Commit, Job, Shared, SpaceReplica, View, closed};
+use super::{Error, ErrorKind, boot, lock};
 use crate::model::codec::{encode, read};
-use crate::model::{Author, Change, Dot, Event, PatternId, SpaceName};
-use crate::replica::{self, Position, Replica, State};
-use crate::storage::{Disk, FILE_MAX, Files, Index, MemoryIndex, Reader, SpaceStorage, Table};
+use crate::model::{Author, Dot, SpaceName};
+use crate::replica::Replica;
+use crate::storage::{Disk, Files, Index, MemoryIndex, Reader, SpaceStorage, Table};
 
 /// A commit is not delayed for more jobs than this, or for more bytes.
 const GROUP_JOBS: usize = 1024;
@@ -21,20 +22,8 @@ const GROUP_BYTES: u64 = 1024 * 1024;
 const MERGE_STEP: usize = 64;
 /// How long a merge waits after it has failed.
 const MERGE_PAUSE: Duration = Duration::from_millis(200);
-/// The log may have this many bytes more than twice the live ones.
-pub const LOG_SLACK: u64 = 16 * 1024 * 1024;
-/// The most files of the log that a process drops when it ends.
-const FILES_MAX: usize = 16;
 /// What an error of a write begins with if the write has not happened.
-const NOTHING: &str = "nothing was written";
-
-/// Whether old files of the log are dropped.
-pub enum Shortening {
-    /// Not before the log has more bytes than this.
-    From(u64),
-    /// Those that end before this position, one after each job.
-    Until(Position),
-}
+pub const NOTHING: &str = "nothing was written";
 
 /// The state of the writer thread.
 pub struct WriterThread {
@@ -79,18 +68,12 @@ impl WriterThread {
                 }
                 Err(TryRecvError::Disconnected) => {
                     self.drop_more_files();
-                    self.end();
-                    self.save_table();
-                    return;
+                    return self.end();
                 }
                 Err(TryRecvError::Empty) => {}
             }
             let committed = self.merge_next().and_then(|()| self.commit());
-            if committed.is_ok() {
-                // First, because the other nodes are further away than the callers.
-                self.notify_listeners();
-            }
-            answers.into_iter().for_each(|answer| answer(committed.clone()));
+            self.answer(answers, &committed);
             match committed {
                 Ok(()) => self.drop_old_files(),
                 Err(error) => {
@@ -105,7 +88,7 @@ impl WriterThread {
         }
     }
 
-    /// Leaves the log for the next process.
+    /// Leaves the log and the sorted file for the next process.
     pub fn end(&self) {
         if let Err(error) = lock(&self.disk).mark_end() {
             tracing::warn!(%error, "cannot mark the end of the log");
@@ -116,6 +99,7 @@ impl WriterThread {
         {
             tracing::debug!(%error, "the next process starts with new actors");
         }
+        self.save_table();
     }
 
     /// The last event of each space, so that the next process can continue with the same actors.
@@ -170,125 +154,6 @@ impl WriterThread {
         Ok(())
     }
 
-    /// Makes changes, and notes in the second space of this one what they remove or restore: see `removed.rs`.
-    pub fn write(&mut self, space: &SpaceName, changes: &[(Change, u64)]) -> Result<usize, Error> {
-        let removed = removed::space_of(space);
-        let replicas = self.replicas.get(space).zip(self.replicas.get(&removed));
-        let notes = replicas.map(|(own, removed)| removed::changes(own, removed, changes));
-        let count = self.write_each(space, changes, write_change)?;
-        self.note_removed(&removed, notes.unwrap_or_default());
-        Ok(count)
-    }
-
-    /// Removes patterns, and keeps what they say in the second space of this one: see `removed.rs`.
-    pub fn forget(
-        &mut self,
-        space: &SpaceName,
-        ids: &[PatternId],
-        at: u64,
-        by: &str,
-    ) -> Result<usize, Error> {
-        let removed = removed::space_of(space);
-        self.create_space(&removed)?;
-        let replica = self.replica(space)?;
-        let patterns = ids.iter().filter_map(|id| replica.get(id).ok().flatten());
-        let notes = patterns.map(|pattern| Ok((removed::kept(&pattern, at, by)?, at)));
-        let notes = notes.collect::<Result<_, Error>>()?;
-        let removals: Vec<_> = ids.iter().map(|id| (Change::Remove(id.clone()), at)).collect();
-        let count = self.write(space, &removals)?;
-        self.note_removed(&removed, notes);
-        Ok(count)
-    }
-
-    /// Makes the changes of an engine that the store accepts. What was removed is still remembered as removed.
-    pub fn report(
-        &mut self,
-        space: &SpaceName,
-        changes: &[(Change, u64)],
-    ) -> Result<Vec<Reported>, Error> {
-        let mut all = Vec::new();
-        self.write_each(space, changes, |replica, (change, at)| {
-            match replica.report(change, *at).map_err(Error::from) {
-                Ok(events) => {
-                    all.push(Ok(events.first().map(|event| event.dot.clone())));
-                    Ok(events)
-                }
-                Err(error) if error.is_about_one_pattern() => {
-                    all.push(Err(error));
-                    Ok(Vec::new())
-                }
-                result => result,
-            }
-        })?;
-        Ok(all)
-    }
-
-    /// Brings back what a space lacks of these states: see [`Replica::bring_back`].
-    pub fn bring_back(&mut self, space: &SpaceName, states: &[State]) -> Result<usize, Error> {
-        let count = self.write_each(space, states, SpaceReplica::bring_back)?;
-        let removed = removed::space_of(space);
-        if let Some(replica) = self.replicas.get(&removed) {
-            let restore = |state: &State| Some((removed::restore(replica, &state.pattern)?, 0));
-            let notes = states.iter().filter_map(restore).collect();
-            self.note_removed(&removed, notes);
-        }
-        Ok(count)
-    }
-
-    /// The changes that these notes follow from count, also if one of the notes is refused.
-    fn note_removed(&mut self, space: &SpaceName, notes: Vec<(Change, u64)>) {
-        for note in notes {
-            if let Err(error) = self.write_each(space, &[note], write_change) {
-                tracing::warn!(%error, "engines may bring back a removed pattern, or hold back a new one");
-            }
-        }
-    }
-
-    /// Writes something for each of these values, and returns for how many there was something new.
-    fn write_each<T, E: Into<Error>>(
-        &mut self,
-        space: &SpaceName,
-        changes: &[T],
-        mut write: impl FnMut(&mut SpaceReplica, &T) -> Result<Vec<Event>, E>,
-    ) -> Result<usize, Error> {
-        let replica = self.replica(space)?;
-        let (mut events, mut count) = (Vec::new(), 0);
-        for change in changes {
-            match write(replica, change) {
-                Ok(new) => {
-                    count += usize::from(!new.is_empty());
-                    events.extend(new);
-                }
-                Err(error) => {
-                    if changes.len() > 1 {
-                        self.recover();
-                    }
-                    let error: Error = error.into();
-                    let is_storage = error.kind() == ErrorKind::Storage;
-                    return Err(if is_storage { error.while_doing(NOTHING) } else { error });
-                }
-            }
-        }
-        if !events.is_empty() {
-            self.reports.push(Commit { space: space.clone(), events });
-        }
-        Ok(count)
-    }
-
-    pub fn restate(
-        &mut self,
-        restate: impl Fn(&SpaceName, &mut SpaceReplica) -> Result<Vec<Event>, replica::Error>,
-    ) -> Result<(), Error> {
-        for (name, replica) in &mut self.replicas {
-            let events = restate(name, replica)?;
-            if !events.is_empty() {
-                self.used.insert(name.clone());
-                self.reports.push(Commit { space: name.clone(), events });
-            }
-        }
-        Ok(())
-    }
-
     /// Merges some of the states that a catch-up has fetched.
     fn merge_next(&mut self) -> Result<(), Error> {
         for (name, replica) in &mut self.replicas {
@@ -323,7 +188,7 @@ impl WriterThread {
 
     /// Drops changes that have not been committed, and continues from what is durable. If that fails
     /// too, it is tried again before the next job.
-    fn recover(&mut self) {
+    pub fn recover(&mut self) {
         self.replicas.clear();
         self.reports.clear();
         lock(&self.disk).undo();
@@ -392,12 +257,11 @@ impl WriterThread {
     /// Makes the existing spaces known to readers before their trees have been built.
     pub fn publish_numbers(&mut self) -> Result<(), Error> {
         let disk = lock(&self.disk);
-        let mut spaces = self.shared.spaces.write().unwrap_or_else(PoisonError::into_inner);
+        let mut spaces = lock(&self.shared.spaces);
         for (number, name) in disk.numbers() {
             let (lost, end) = (Arc::new(disk.lost(number)?), disk.durable_end());
-            let view = View { lost, end, unchanged_since: end, ..View::default() };
-            let view = SpaceView { number, view: Mutex::new(view) };
-            spaces.insert(name.clone(), Arc::new(view));
+            let view = View { number, lost, end, unchanged_since: end, ..View::default() };
+            spaces.insert(name.clone(), view);
         }
         Ok(())
     }
@@ -422,18 +286,13 @@ impl WriterThread {
             // Watchers see the result of a catch-up as a whole: its record names patterns that the index does not
             // have yet.
             let end = replica.merge_start().unwrap_or(end);
-            let mut spaces = self.shared.spaces.write().unwrap_or_else(PoisonError::into_inner);
-            let number = replica.storage().number();
-            let new = || Arc::new(SpaceView { number, view: Mutex::default() });
-            let mut view = lock(&spaces.entry(name).or_insert_with(new).view);
-            *view = View {
-                root: replica.root(),
-                patterns: replica.len(),
-                lost: Arc::new(replica.lost().keys().copied().collect()),
-                end,
-                // A replica that has just been opened counts as changed.
-                unchanged_since: if has_changed { end } else { view.unchanged_since },
-            };
+            let (number, root) = (replica.storage().number(), replica.root());
+            let lost = Arc::new(replica.lost().keys().copied().collect());
+            let mut spaces = lock(&self.shared.spaces);
+            let view = spaces.entry(name).or_default();
+            // A replica that has just been opened counts as changed.
+            let unchanged_since = if has_changed { end } else { view.unchanged_since };
+            *view = View { number, root, patterns: replica.len(), lost, end, unchanged_since };
         }
         if let Some(commits) = &mut *lock(&self.shared.commits) {
             *commits += 1;
@@ -441,117 +300,15 @@ impl WriterThread {
         self.shared.committed.notify_all();
     }
 
-    pub fn notify_listeners(&mut self) {
-        let listeners = lock(&self.shared.listeners);
-        for commit in self.reports.drain(..) {
-            listeners.iter().for_each(|listener| listener(commit.clone()));
-        }
-    }
-
-    /// Does for the short processes before this one what they have left out.
-    fn drop_more_files(&mut self) {
-        for _ in 0..FILES_MAX {
-            let oldest = lock(&self.disk).oldest_file_end();
-            self.drop_old_files();
-            if lock(&self.disk).oldest_file_end() == oldest {
-                break;
+    /// Passes on the result of a commit.
+    pub fn answer(&mut self, answers: Vec<Answer>, committed: &Result<(), Error>) {
+        if committed.is_ok() {
+            // First, because the other nodes are further away than the callers.
+            let listeners = lock(&self.shared.listeners);
+            for commit in self.reports.drain(..) {
+                listeners.iter().for_each(|listener| listener(commit.clone()));
             }
         }
+        answers.into_iter().for_each(|answer| answer(committed.clone()));
     }
-
-    /// If most of the log is out of date, drops its files one by one, with one after each job.
-    fn drop_old_files(&mut self) {
-        let (size, end, oldest) = {
-            let disk = lock(&self.disk);
-            (disk.log_size(), disk.durable_end(), disk.oldest_file_end())
-        };
-        if let Shortening::From(limit) = self.shortening
-            && size > limit
-        {
-            let limit = match self.live_size() {
-                Ok(live) => 2 * live + LOG_SLACK,
-                Err(error) => return tracing::warn!(%error, "cannot measure the log"),
-            };
-            self.shortening = if size <= limit {
-                Shortening::From(limit)
-            } else if self.files.free().unwrap_or(0) > 0 {
-                Shortening::Until(end)
-            } else {
-                // The disk may be full, or the store can only be read.
-                Shortening::From(size + FILE_MAX)
-            };
-        }
-        let Shortening::Until(last) = self.shortening else { return };
-        let Some(until) = oldest.filter(|oldest| *oldest <= last) else {
-            self.shortening = Shortening::From(size + FILE_MAX);
-            return;
-        };
-        // While one space is being fetched, the others may only wait for their turn.
-        let recent = end.saturating_sub(LOG_SLACK);
-        let drops_fetched = self.replicas.values().all(|replica| replica.is_given_up(recent));
-        let can_truncate = |replica: &SpaceReplica| {
-            replica.can_truncate(until) || (drops_fetched && !replica.is_merging())
-        };
-        // Otherwise the same patterns would be saved again and again.
-        if !self.replicas.values().all(can_truncate) {
-            return;
-        }
-        if let Err(error) = self.drop_until(until, drops_fetched) {
-            tracing::warn!(%error, "cannot compact the log");
-            // It is not tried again at once.
-            self.shortening = Shortening::From(size + FILE_MAX);
-            self.recover();
-        }
-    }
-
-    fn live_size(&self) -> Result<u64, Error> {
-        let disk = lock(&self.disk);
-        let size = |(name, replica): (_, &SpaceReplica)| disk.live_size(name, replica.len());
-        Ok(self.replicas.iter().map(size).sum::<Result<u64, _>>()?)
-    }
-
-    /// Drops the records before a position, after saving what is still needed.
-    fn drop_until(&mut self, until: Position, drops_fetched: bool) -> Result<(), Error> {
-        for (name, replica) in &mut self.replicas {
-            if drops_fetched {
-                replica.drop_fetched()?;
-            }
-            replica.truncate(until)?;
-            // Watchers have nothing to read. The network may: damage is noticed here too.
-            if replica.storage().take_changed() {
-                self.reports.push(Commit { space: name.clone(), events: Vec::new() });
-            }
-            self.used.insert(name.clone());
-        }
-        self.commit()
-    }
-
-    pub fn rewrite(&mut self) -> Result<(), Error> {
-        self.replicas.values_mut().try_for_each(Replica::merge_all)?;
-        // The old files are deleted only when the new ones are complete.
-        let (size, free) = (self.live_size()?, self.files.free()?);
-        if size > free {
-            let message = format!(
-                "{NOTHING}: this needs about {} MB on the disk, and {} MB are free",
-                size.div_ceil(1_000_000),
-                free / 1_000_000
-            );
-            return Err(Error::new(ErrorKind::Storage, message));
-        }
-        for (name, replica) in &mut self.replicas {
-            replica.rewrite_log()?;
-            self.used.insert(name.clone());
-        }
-        self.commit()?;
-        // The files of the index still contain removed patterns. The next commit creates new ones.
-        lock(&self.disk).give_up_index();
-        Ok(())
-    }
-}
-
-fn write_change(
-    replica: &mut SpaceReplica,
-    (change, at): &(Change, u64),
-) -> Result<Vec<Event>, replica::Error> {
-    replica.write(change, *at)
 }

@@ -74,7 +74,7 @@ impl Task {
 
     /// Call this when the requests of this node or the list of members may have changed.
     pub fn read_erasures(&mut self) {
-        let root = |space| self.shared.writer.space(space).map(|space| space.now().root);
+        let root = |space| self.shared.writer.space(space).map(|space| space.root);
         let roots = [root(&self.members.space), root(&erasures())];
         let has_changed = roots != self.erasures.seen;
         // Also if nothing has changed, the nodes that are missing may have been forgotten.

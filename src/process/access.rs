@@ -1,5 +1,6 @@
 //! Access to a store, whichever process has it open.
 
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
@@ -9,10 +10,11 @@ use std::time::{Duration, Instant};
 use serde::de::DeserializeOwned;
 
 use super::calls::{Call, answer};
-use super::control::{ControlServer, Remote};
+use super::control::ControlServer;
 use super::holder;
 use super::home::{Home, no_store};
 use super::local::Local;
+use super::remote::Remote;
 use crate::engine::{Error, ErrorKind};
 use crate::model::SpaceName;
 use crate::replica::{Client, Outcome, Replica, Storage, pull_with};
@@ -109,13 +111,7 @@ impl Access {
 
     /// Makes a call. `T` is what [`answer`] returns for it.
     pub fn ask<T: DeserializeOwned + 'static>(&self, call: &Call) -> Result<T, Error> {
-        self.repeat(|backend| match backend {
-            Backend::Local { local, .. } => {
-                answer(local, &mut Client::default(), call.clone())?.get()
-            }
-            Backend::Remote(remote) => remote.ask(call),
-            Backend::Closed => Err(closed()),
-        })
+        self.repeat(|session| session.ask(call))
     }
 
     /// Adds what another replica in this process has to a space.
@@ -124,30 +120,24 @@ impl Access {
         space: &SpaceName,
         peer: &mut Replica<S>,
     ) -> Result<Outcome, Error> {
-        self.repeat(|backend| {
-            let (mut client, mut stream) = (Client::default(), None);
-            let outcome = pull_with(peer, |response| {
-                let call = Call::Pull(space.clone(), response);
-                match backend {
-                    Backend::Local { local, .. } => answer(local, &mut client, call)?.get(),
-                    Backend::Remote(remote) => remote.ask_on(&mut stream, &call),
-                    Backend::Closed => Err(closed()),
-                }
-            })?;
-            if let (Backend::Remote(remote), Some(stream)) = (backend, stream) {
-                remote.release(stream);
-            }
-            Ok(outcome)
-        })
+        self.repeat(|session| pull_with(peer, |last| session.ask(&Call::Pull(space.clone(), last))))
     }
 
     /// Makes calls, and repeats them if the process that has the store open ends meanwhile. It is safe to repeat a change
     /// that this process has already made.
-    fn repeat<T>(&self, mut call: impl FnMut(&Backend) -> Result<T, Error>) -> Result<T, Error> {
+    fn repeat<T>(
+        &self,
+        mut calls: impl FnMut(&mut Session) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let mut tries = 1;
         loop {
             let backend = self.find_backend()?;
-            let error = match call(&backend) {
+            let mut session = Session { backend: &backend, pull: Client::default(), stream: None };
+            let result = calls(&mut session);
+            if let (Backend::Remote(remote), Some(stream)) = (&*backend, session.stream) {
+                remote.release(stream);
+            }
+            let error = match result {
                 Err(error) if tries < TRIES && error.suspended_process().is_none() => error,
                 result => return result,
             };
@@ -254,6 +244,20 @@ impl Backend {
     }
 }
 
-fn closed() -> Error {
-    Error::new(ErrorKind::Closed, "the store is closed")
+/// Calls that belong together, like the steps of a pull.
+struct Session<'a> {
+    backend: &'a Backend,
+    pull: Client,
+    /// The connection to the other process, which keeps the state of the pull for it.
+    stream: Option<UnixStream>,
+}
+
+impl Session<'_> {
+    fn ask<T: DeserializeOwned + 'static>(&mut self, call: &Call) -> Result<T, Error> {
+        match self.backend {
+            Backend::Local { local, .. } => answer(local, &mut self.pull, call.clone())?.get(),
+            Backend::Remote(remote) => remote.ask(&mut self.stream, call),
+            Backend::Closed => Err(Error::new(ErrorKind::Closed, "the store is closed")),
+        }
+    }
 }

@@ -20,7 +20,7 @@ use crate::replica::{Client, Position, Response, State, Taken, VersionRow};
 pub const VERSION: u32 = 6;
 /// A process that does not answer for this long has stopped. Calls that wait add their own time.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
-/// Calls that read or write everything may take this long.
+/// Calls that read everything may take this long, and writes, which can wait behind those.
 const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
 /// What a process asks for. Programs of different versions use one store, so calls and answers keep their form: another
@@ -93,20 +93,8 @@ impl Call {
     /// How long the answer may take.
     pub fn timeout(&self) -> Duration {
         match self {
-            Self::Verify
-            | Self::Repair
-            | Self::Compact
-            | Self::History(..)
-            | Self::FullHistory(..)
-            | Self::Write(..)
-            | Self::Report(..)
-            | Self::Restore(..)
-            | Self::Pull(..)
-            | Self::Erasures
-            | Self::AddErasures(_)
-            | Self::EraseDue
-            | Self::Forget(..)
-            | Self::EraseNow(_) => LONG_TIMEOUT,
+            Self::Verify | Self::History(..) | Self::FullHistory(..) => LONG_TIMEOUT,
+            _ if self.is_write() => LONG_TIMEOUT,
             Self::Network(call) => call.timeout().saturating_add(TIMEOUT).min(LONG_TIMEOUT),
             _ => TIMEOUT,
         }
@@ -220,13 +208,12 @@ pub fn answer(local: &Local, client: &mut Client, call: Call) -> Result<Answer, 
             Answer::new(writer.write(&space, changes)?)
         }
         Call::Forget(space, ids, by) => {
-            let removals: Vec<(Change, u64)> =
-                ids.iter().map(|id| (Change::Remove(id.clone()), 0)).collect();
+            let removals: Vec<_> = ids.iter().map(|id| (Change::Remove(id.clone()), 0)).collect();
             local.note_left(&space, &removals)?;
-            Answer::new(writer.forget(&space, ids, by)?)
+            Answer::new(writer.forget(space, ids, by)?)
         }
-        Call::Report(space, changes) => Answer::new(writer.report(&space, changes)?),
-        Call::Restore(space, states) => Answer::new(writer.bring_back(&space, states)?),
+        Call::Report(space, changes) => Answer::new(writer.report(space, changes)?),
+        Call::Restore(space, states) => Answer::new(writer.bring_back(space, states)?),
         Call::Dimensions(space) => Answer::new(search.dimensions(&space)?),
         Call::Search(space, words, count) => {
             Answer::with_names(search.words(&space, &words, count, None)?)
@@ -234,14 +221,7 @@ pub fn answer(local: &Local, client: &mut Client, call: Call) -> Result<Answer, 
         Call::Changes(space, cursor, wait) => {
             Answer::new(writer.changes(&space, cursor, Duration::from_millis(wait))?)
         }
-        Call::Pull(space, response) => {
-            let old = std::mem::take(client);
-            // The first step starts a new pull.
-            let old = if response.is_some() { old } else { Client::default() };
-            let (new, next) = writer.load_step(&space, old, response)?;
-            *client = new;
-            Answer::new(next)
-        }
+        Call::Pull(space, response) => Answer::new(writer.load_step(&space, client, response)?),
         Call::AcceptLoss(space) => Answer::new(writer.run(&space, SpaceReplica::accept_loss)?),
         Call::Status => Answer::new(local.status()?),
         Call::Verify => Answer::new(writer.verify()?),

@@ -2,15 +2,13 @@
 //!
 //! Only one process can open a store. All others, like the command line, use it through this socket.
 //! A message is its length in 4 bytes and a value as `codec` encodes it: a [`Call`], and then
-//! `Result<answer, Error>`.
-//!
-//! A connection that ends without an answer proves nothing: the other process may have ended, or be closing the store,
-//! or there were too many connections. Only the lock of the store shows who has it open.
+//! `Result<answer, Error>`. `remote.rs` has the side of the caller.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read, Write};
 use std::net::Shutdown;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
@@ -22,26 +20,27 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::calls::{Answer, Call, TIMEOUT, VERSION, answer, decode};
-use super::holder;
+use super::calls::{Answer, Call, TIMEOUT, answer, decode};
 use super::local::Local;
 use crate::engine::{Error, ErrorKind, lock};
 use crate::model::codec::encode;
 use crate::replica::Client;
 
-const SOCKET: &str = "control.sock";
+pub const SOCKET: &str = "control.sock";
+/// The longest path of a socket on Linux, without the byte that ends it.
+const PATH_MAX: usize = 107;
 /// The longest message, in bytes.
 const MESSAGE_MAX: u32 = 256 * 1024 * 1024;
 /// Each connection takes a thread.
 const CONNECTIONS_MAX: usize = 64;
-/// A server that says nothing for this long may be suspended.
-const SILENCE: Duration = Duration::from_millis(500);
 /// A store that is being closed lets others finish what they are doing, for up to this long.
 const CLOSING_MAX: Duration = Duration::from_secs(1);
 /// A process that has made no call for this long has finished.
 const PAUSE: Duration = Duration::from_millis(50);
 /// One call waits for changes at most this many milliseconds.
 const WAIT_MAX: u64 = 1000;
+const UNKNOWN_CALL: &str = "the process that has the store open runs an older version of consilience, which does not \
+                            support this: restart that process (its number is in the file LOCK of the store)";
 
 /// Answers other processes until it is dropped.
 pub struct ControlServer {
@@ -57,11 +56,8 @@ impl ControlServer {
     /// Listens in the folder of the store. Only the owner of the folder can connect.
     pub fn start(folder: &Path, local: &Arc<Local>) -> io::Result<Self> {
         let path = folder.join(SOCKET);
-        // A process that was killed leaves its socket behind.
-        fs::remove_file(&path).or_else(|error| match error.kind() {
-            io::ErrorKind::NotFound => Ok(()),
-            _ => Err(error),
-        })?;
+        // A process that was killed leaves its socket behind. If that stays, binding fails.
+        drop(fs::remove_file(&path));
         let (short, _folder) = shorten(&path)?;
         let listener = UnixListener::bind(short)?;
         fs::set_permissions(&path, Permissions::from_mode(0o600))?;
@@ -117,32 +113,8 @@ fn accept(
             drop(send(&mut stream, &refused));
             continue;
         }
-        // The store can be closed while a process is connected.
         let (local, all) = (local.clone(), connections.clone());
-        let serve = move || {
-            let mut client = Client::default();
-            // A client that does not read its answer is disconnected.
-            let _ = stream.set_write_timeout(Some(TIMEOUT));
-            while let Some(mut call) = next_call(&mut stream)
-                && let Some(local) = local.upgrade()
-            {
-                let is_watching = matches!(call, Ok(Call::Changes(..)));
-                if let Ok(Call::Changes(_, _, wait)) = &mut call {
-                    // The caller asks again. A store that is closed meanwhile is not kept open.
-                    *wait = WAIT_MAX.min(*wait);
-                }
-                all.change(number, |open| (open.idle, open.is_watching) = (None, is_watching));
-                let answer = call.and_then(|call| answer(&local, &mut client, call));
-                let answer = answer.map(Answer::into_bytes);
-                drop(local);
-                let is_sent = send(&mut stream, &answer).is_ok();
-                all.change(number, |open| open.idle = Some(Instant::now()));
-                if !is_sent {
-                    break;
-                }
-            }
-            lock(&all.0).remove(&number);
-        };
+        let serve = move || serve(stream, number, &local, &all);
         if let Err(error) = thread::Builder::new().name("consilience-call".into()).spawn(serve) {
             tracing::warn!(%error, "cannot answer another process");
             lock(&connections.0).remove(&number);
@@ -150,15 +122,31 @@ fn accept(
     }
 }
 
-/// The next call, or an error for the caller if this version does not know it. `None` if the connection has ended.
-fn next_call(stream: &mut UnixStream) -> Option<Result<Call, Error>> {
-    let error = match receive(stream) {
-        Ok(call) => return Some(Ok(call)),
-        Err(error) => error,
-    };
-    let message = "the process that has the store open runs an older version of consilience, which does not support \
-                   this: restart that process (its number is in the file LOCK of the store)";
-    error.downcast::<Error>().ok().map(|_| Err(Error::new(ErrorKind::Locked, message)))
+/// Answers the calls of one connection until it ends. The store can be closed between them.
+fn serve(mut stream: UnixStream, number: u64, local: &Weak<Local>, all: &Connections) {
+    let mut pull = Client::default();
+    // A client that does not read its answer is disconnected.
+    let _ = stream.set_write_timeout(Some(TIMEOUT));
+    loop {
+        let mut call = match receive(&mut stream) {
+            Err(error) if !is_explained(&error) => break,
+            call => call.map_err(|_| Error::new(ErrorKind::Locked, UNKNOWN_CALL)),
+        };
+        let Some(local) = local.upgrade() else { break };
+        let is_watching = matches!(call, Ok(Call::Changes(..)));
+        if let Ok(Call::Changes(_, _, wait)) = &mut call {
+            // The caller asks again. A store that is closed meanwhile is not kept open.
+            *wait = WAIT_MAX.min(*wait);
+        }
+        all.change(number, |open| (open.idle, open.is_watching) = (None, is_watching));
+        let answer = call.and_then(|call| answer(&local, &mut pull, call)).map(Answer::into_bytes);
+        drop(local);
+        if send(&mut stream, &answer).is_err() {
+            break;
+        }
+        all.change(number, |open| open.idle = Some(Instant::now()));
+    }
+    lock(&all.0).remove(&number);
 }
 
 /// Open connections by number.
@@ -205,193 +193,7 @@ impl Connections {
     }
 }
 
-/// A store that another process has open.
-pub struct Remote {
-    folder: PathBuf,
-    idle: Mutex<Vec<UnixStream>>,
-    is_lost: AtomicBool,
-}
-
-/// What the other process returns.
-type Answered = Result<Vec<u8>, Error>;
-
-impl Remote {
-    /// Connects to the process that has the store in this folder open.
-    pub fn connect(folder: &Path) -> Result<Self, Error> {
-        // A process that is closing the store accepts connections, but does not answer any more.
-        let answered = reach(folder)
-            .and_then(|stream| exchange(stream, folder, &Call::Version(VERSION)))
-            .map_err(|error| {
-                error.downcast().unwrap_or_else(|error| {
-                    let folder = folder.display();
-                    let message = format!("no process has the store in {folder} open ({error})");
-                    Error::new(ErrorKind::NotFound, message)
-                })
-            });
-        let (answer, stream) = answered?;
-        answer?;
-        Ok(Self {
-            idle: Mutex::new(vec![stream]),
-            is_lost: AtomicBool::new(false),
-            ..Self::lost(folder)
-        })
-    }
-
-    /// A store that some process may have open.
-    pub fn lost(folder: &Path) -> Self {
-        Self { folder: folder.into(), idle: Mutex::default(), is_lost: AtomicBool::new(true) }
-    }
-
-    /// The folder of the store.
-    pub fn folder(&self) -> &Path {
-        &self.folder
-    }
-
-    /// Whether a call had no answer, so that another process may have the store open now, or none.
-    pub fn is_lost(&self) -> bool {
-        self.is_lost.load(Ordering::Relaxed)
-    }
-
-    /// Makes a call on any connection.
-    pub fn ask<T: DeserializeOwned>(&self, call: &Call) -> Result<T, Error> {
-        let mut stream = None;
-        let answer = self.ask_on(&mut stream, call);
-        stream.into_iter().for_each(|stream| self.release(stream));
-        answer
-    }
-
-    /// Makes a call on this connection. Without one, takes any.
-    pub fn ask_on<T: DeserializeOwned>(
-        &self,
-        stream: &mut Option<UnixStream>,
-        call: &Call,
-    ) -> Result<T, Error> {
-        let answered = match stream.take() {
-            Some(stream) => exchange(stream, &self.folder, call),
-            None => self.ask_any(call),
-        };
-        let error = match answered {
-            Ok((answer, used)) => {
-                *stream = Some(used);
-                match answer {
-                    // Only that process has closed the store.
-                    Err(error) if error.kind() == ErrorKind::Closed => error,
-                    answer => return decode(&answer?),
-                }
-            }
-            Err(error) => match error.downcast::<Error>() {
-                Ok(error) if error.suspended_process().is_none() => return Err(error),
-                Ok(error) => error,
-                Err(error) => {
-                    let message = format!(
-                        "the process that has the store open has closed the connection ({error}). If this happens \
-                         again, it may run an older version of consilience: restart it (its number is in the file \
-                         LOCK of the store)"
-                    );
-                    Error::new(ErrorKind::Locked, message)
-                }
-            },
-        };
-        self.is_lost.store(true, Ordering::Relaxed);
-        Err(error)
-    }
-
-    /// Lets other calls use a connection. It must not have an open answer.
-    pub fn release(&self, stream: UnixStream) {
-        lock(&self.idle).push(stream);
-    }
-
-    fn ask_any(&self, call: &Call) -> io::Result<(Answered, UnixStream)> {
-        let pooled = lock(&self.idle).pop();
-        match pooled.map(|stream| exchange(stream, &self.folder, call)) {
-            Some(Ok(answered)) => Ok(answered),
-            Some(Err(error)) if is_explained(&error) => Err(error),
-            // A connection that has been idle for long may have been closed.
-            _ => exchange(reach(&self.folder)?, &self.folder, call),
-        }
-    }
-}
-
-/// Connects to the process that has the store in this folder open.
-fn reach(folder: &Path) -> io::Result<UnixStream> {
-    // Linux accepts some thousand connections for a suspended process, and lets later ones wait until it continues.
-    holder::check_quickly(folder).map_err(io::Error::other)?;
-    let stream = connect(&folder.join(SOCKET))?;
-    stream.set_read_timeout(Some(SILENCE))?;
-    stream.set_write_timeout(Some(SILENCE))?;
-    Ok(stream)
-}
-
-/// Makes a call. Returns the connection too, unless there is no answer.
-fn exchange(stream: UnixStream, folder: &Path, call: &Call) -> io::Result<(Answered, UnixStream)> {
-    let mut waiting = Waiting { stream: &stream, folder, timeout: call.timeout() };
-    let answer = match send(&mut waiting, call) {
-        Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-            let message = format!(
-                "this is too large to send to the process that has the store open; split it, or close that \
-                 process ({error})"
-            );
-            Err(Error::new(ErrorKind::Invalid, message))
-        }
-        Err(error) if is_explained(&error) => return Err(error),
-        // A process that refuses the connection does not read the call.
-        sent => receive(&mut waiting).map_err(|error| sent.err().unwrap_or(error))?,
-    };
-    Ok((answer, stream))
-}
-
-/// A connection that waits for the other process, unless that one is suspended.
-struct Waiting<'a> {
-    stream: &'a UnixStream,
-    folder: &'a Path,
-    /// How long it may say nothing.
-    timeout: Duration,
-}
-
-impl Waiting<'_> {
-    /// Repeats what takes at most [`SILENCE`].
-    fn wait(&self, mut attempt: impl FnMut() -> io::Result<usize>) -> io::Result<usize> {
-        let start = Instant::now();
-        loop {
-            match attempt() {
-                Err(error) if is_timeout(&error) => {}
-                result => return result,
-            }
-            holder::check(self.folder).map_err(io::Error::other)?;
-            if start.elapsed() >= self.timeout {
-                let message = "the process that has the store open does not answer";
-                return Err(io::Error::other(Error::new(ErrorKind::Locked, message)));
-            }
-        }
-    }
-}
-
-impl Read for Waiting<'_> {
-    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.wait(|| (&mut &*self.stream).read(bytes))
-    }
-}
-
-impl Write for Waiting<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.wait(|| (&mut &*self.stream).write(bytes))
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// Whether the cause is an [`Error`]. Otherwise, the connection has failed, and nothing else is known.
-fn is_explained(error: &io::Error) -> bool {
-    matches!(error.get_ref(), Some(cause) if cause.is::<Error>())
-}
-
-fn is_timeout(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut)
-}
-
-fn connect(path: &Path) -> io::Result<UnixStream> {
+pub fn connect(path: &Path) -> io::Result<UnixStream> {
     let (short, _folder) = shorten(path)?;
     UnixStream::connect(short)
 }
@@ -399,21 +201,14 @@ fn connect(path: &Path) -> io::Result<UnixStream> {
 /// A path to the socket that is short enough for the system: through its open folder, if it has to
 /// be.
 fn shorten(path: &Path) -> io::Result<(PathBuf, Option<File>)> {
-    use std::os::fd::AsRawFd;
-    /// The limit of Linux, without the byte that ends the path.
-    const PATH_MAX: usize = 107;
-    let (Some(folder), Some(name)) = (path.parent(), path.file_name()) else {
+    let Some(folder) = path.parent().filter(|_| path.as_os_str().len() > PATH_MAX) else {
         return Ok((path.into(), None));
     };
-    if path.as_os_str().len() <= PATH_MAX {
-        return Ok((path.into(), None));
-    }
     let folder = File::open(folder)?;
-    let short = PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd())).join(name);
-    Ok((short, Some(folder)))
+    Ok((format!("/proc/self/fd/{}/{SOCKET}", folder.as_raw_fd()).into(), Some(folder)))
 }
 
-fn send<T: Serialize>(stream: &mut impl Write, message: &T) -> io::Result<()> {
+pub fn send<T: Serialize>(stream: &mut impl Write, message: &T) -> io::Result<()> {
     let bytes = encode(message);
     let length = u32::try_from(bytes.len()).ok().filter(|length| *length <= MESSAGE_MAX);
     let length = length.ok_or_else(|| {
@@ -423,8 +218,8 @@ fn send<T: Serialize>(stream: &mut impl Write, message: &T) -> io::Result<()> {
     stream.write_all(&bytes)
 }
 
-/// Receives a message. One that this version does not know is an error with a cause: see [`is_explained`].
-fn receive<T: DeserializeOwned>(stream: &mut impl Read) -> io::Result<T> {
+/// Receives a message. One that this version does not know has an [`Error`] as its cause.
+pub fn receive<T: DeserializeOwned>(stream: &mut impl Read) -> io::Result<T> {
     let mut length = [0; 4];
     stream.read_exact(&mut length)?;
     let length = u32::from_le_bytes(length);
@@ -440,69 +235,7 @@ fn receive<T: DeserializeOwned>(stream: &mut impl Read) -> io::Result<T> {
     decode(&bytes).map_err(io::Error::other)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Answers like earlier versions, which close the connection after an unknown call.
-    fn serve_earlier_version(folder: &Path) {
-        let listener = UnixListener::bind(folder.join(SOCKET)).unwrap();
-        thread::spawn(move || {
-            for mut stream in listener.incoming().map_while(Result::ok) {
-                while let Ok(call) = receive(&mut stream) {
-                    let answer: Answered = match call {
-                        Call::Version(_) => Ok(encode(&VERSION)),
-                        Call::Spaces => Ok(encode(&["default"])),
-                        _ => break,
-                    };
-                    send(&mut stream, &answer).unwrap();
-                }
-            }
-        });
-    }
-
-    #[test]
-    fn an_older_process_answers_or_must_be_restarted() {
-        let folder = tempfile::tempdir().unwrap();
-        serve_earlier_version(folder.path());
-        let remote = Remote::connect(folder.path()).unwrap();
-        assert_eq!(remote.ask::<Vec<String>>(&Call::Spaces).unwrap(), ["default"]);
-        assert!(!remote.is_lost());
-        let error = remote.ask::<()>(&Call::Compact).unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::Locked);
-        assert!(error.to_string().contains("restart it"), "{error}");
-        // The next call is a new attempt.
-        assert!(remote.is_lost() && remote.ask::<Vec<String>>(&Call::Spaces).is_ok());
-    }
-
-    #[test]
-    fn a_process_answers_that_it_does_not_know_a_call() {
-        #[derive(Serialize)]
-        enum Later {
-            Unknown(u8),
-        }
-        let (folder, local) = (tempfile::tempdir().unwrap(), Local::in_memory().unwrap());
-        let local = Arc::new(local);
-        let _server = ControlServer::start(folder.path(), &local).unwrap();
-        let mut stream = reach(folder.path()).unwrap();
-        send(&mut stream, &Later::Unknown(1)).unwrap();
-        let error = receive::<Answered>(&mut stream).unwrap().unwrap_err();
-        assert!(error.to_string().contains("restart that process"), "{error}");
-        send(&mut stream, &Call::Version(VERSION)).unwrap();
-        assert_eq!(decode::<u32>(&receive::<Answered>(&mut stream).unwrap().unwrap()), Ok(VERSION));
-    }
-
-    #[test]
-    fn an_answer_that_breaks_off_is_no_answer() {
-        let folder = tempfile::tempdir().unwrap();
-        let listener = UnixListener::bind(folder.path().join(SOCKET)).unwrap();
-        thread::spawn(move || {
-            let (mut stream, _) = listener.accept().unwrap();
-            receive::<Call>(&mut stream).unwrap();
-            stream.write_all(&[100, 0, 0, 0, 1]).unwrap();
-        });
-        let remote = Remote { is_lost: AtomicBool::new(false), ..Remote::lost(folder.path()) };
-        let error = remote.ask::<Vec<String>>(&Call::Spaces).unwrap_err();
-        assert!(error.kind() == ErrorKind::Locked && remote.is_lost(), "{error}");
-    }
+/// Whether the cause is an [`Error`]. Otherwise, the connection has failed, and nothing else is known.
+pub fn is_explained(error: &io::Error) -> bool {
+    matches!(error.get_ref(), Some(cause) if cause.is::<Error>())
 }

@@ -63,14 +63,21 @@ impl State {
         Self { identity, format, starts: vec![first], boot: boot() }
     }
 
-    fn start_again(&mut self) -> Result<(), Error> {
-        // The clock may have been set back.
-        let last = self.starts.last().map_or(0, |start| start.at + 1);
-        let at = milliseconds(SystemTime::now()).max(last);
-        self.starts.push(Start { at, number: random()? });
-        let old = self.starts.len().saturating_sub(STARTS);
-        self.starts.drain(..old);
-        Ok(())
+    /// The state after the store has been opened again. If it is not in its place, it was moved, copied or restored.
+    fn opened(mut self, is_in_place: bool) -> Result<Self, Error> {
+        let last_boot = std::mem::replace(&mut self.boot, boot());
+        // Older versions do not write the start of the machine.
+        if !is_in_place || (last_boot != self.boot && !last_boot.is_empty()) {
+            // The clock may have been set back.
+            let last = self.starts.last().map_or(0, |start| start.at + 1);
+            let at = milliseconds(SystemTime::now()).max(last);
+            self.starts.push(Start { at, number: random()? });
+            self.starts.drain(..self.starts.len().saturating_sub(STARTS));
+        }
+        if !is_in_place {
+            self.identity = Identity { log: random()?, is_moved: true, ..self.identity };
+        }
+        Ok(self)
     }
 }
 
@@ -101,24 +108,11 @@ impl Home {
         // Another process may have created the store meanwhile.
         let found = read_format(folder)?;
         let is_in_place = found.as_ref().is_some_and(|(_, in_place)| *in_place || is_read_only);
-        let is_new = found.is_none();
-        let mut state = match found {
-            Some((state, _)) => state,
+        let must_save = found.as_ref().is_some_and(|(old, _)| old.boot != boot() && !is_read_only);
+        let state = match found {
+            Some((state, _)) => state.opened(is_in_place)?,
             None => State::new(Identity::new()?, *FORMATS.start()),
         };
-        let boot = boot();
-        // Older versions do not write it.
-        let has_restarted = state.boot != boot && !state.boot.is_empty();
-        let must_save = state.boot != boot && !is_read_only;
-        state.boot = boot;
-        if !is_new && (!is_in_place || has_restarted) {
-            state.start_again()?;
-        }
-        if !is_new && !is_in_place {
-            // It was moved, copied or restored.
-            let Identity { replica, .. } = state.identity;
-            state.identity = Identity { replica, is_moved: true, ..Identity::new()? };
-        }
         // The process may change to another folder later.
         let folder = std::path::absolute(folder).map_err(context)?;
         let home = Self { folder, lock, state: Mutex::new(state), is_read_only };
@@ -181,6 +175,13 @@ impl Home {
     }
 }
 
+impl Drop for Home {
+    fn drop(&mut self) {
+        // Closing the file would release the lock too.
+        let _ = flock(&self.lock, FlockOperation::Unlock);
+    }
+}
+
 fn write_format(folder: &Path, state: &State) -> io::Result<()> {
     let State { identity, format, starts, boot } = state;
     let Identity { replica: ReplicaId(replica), log, is_moved } = identity;
@@ -209,18 +210,10 @@ pub fn repair(folder: &Path) -> Result<(), Error> {
     }
     let (_lock, is_read_only) = lock(folder)?;
     if is_read_only {
-        let message = format!("{} can only be read", folder.display());
-        return Err(Error::new(ErrorKind::ReadOnly, message));
+        return Err(read_only(folder));
     }
     // The log may have texts.
     Ok(write_format(folder, &State::new(Identity::new()?, *FORMATS.end()))?)
-}
-
-impl Drop for Home {
-    fn drop(&mut self) {
-        // Closing the file would release the lock too.
-        let _ = flock(&self.lock, FlockOperation::Unlock);
-    }
 }
 
 /// Replaces a file as a whole, or with `is_new` only creates it: after a crash, it has the old content or the new
@@ -232,8 +225,7 @@ pub fn replace_file(
     permissions: u32,
     content: impl FnOnce(&Metadata) -> Vec<u8>,
 ) -> io::Result<()> {
-    let folder = path.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new("."));
-    let permissions = Permissions::from_mode(permissions);
+    let (folder, permissions) = (parent(path), Permissions::from_mode(permissions));
     let mut file = tempfile::Builder::new().permissions(permissions).tempfile_in(folder)?;
     let content = content(&file.as_file().metadata()?);
     file.write_all(&content)?;
@@ -250,6 +242,10 @@ pub fn replace_file(
 fn has_log(folder: &Path) -> bool {
     let mut files = fs::read_dir(folder.join("log")).into_iter().flatten().flatten();
     files.any(|file| file.path().extension().is_some_and(|extension| extension == "log"))
+}
+
+pub fn read_only(folder: &Path) -> Error {
+    Error::new(ErrorKind::ReadOnly, format!("{} can only be read", folder.display()))
 }
 
 /// Says why there is no store in a folder.
@@ -286,15 +282,17 @@ fn create_folder(folder: &Path) -> io::Result<()> {
     if folder.is_dir() {
         return Ok(());
     }
-    let parent = folder.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let parent = parent.unwrap_or(Path::new("."));
-    create_folder(parent)?;
+    create_folder(parent(folder))?;
     // The patterns are only for the owner.
     match DirBuilder::new().mode(0o700).create(folder) {
         Err(error) if error.kind() != Io::AlreadyExists => return Err(error),
         _ => {}
     }
-    File::open(parent)?.sync_all()
+    File::open(parent(folder))?.sync_all()
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().filter(|folder| *folder != Path::new("")).unwrap_or(Path::new("."))
 }
 
 /// Locks the store for this process. Returns whether it can only be read.

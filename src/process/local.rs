@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use serde::{Deserialize, Serialize};
 
-use super::home::{Home, Start};
+use super::home::{Home, Start, read_only};
 use super::network::{CLUSTER_KEY, NETWORK_KEY, Network, NetworkCall, no_network};
 use crate::engine::{
     Erasure, Error, ErrorKind, Identity, IndexPlace, Own, Writer, erase_now, lock, removed,
@@ -16,7 +16,7 @@ use crate::engine::{
 use crate::model::{Change, Digest, PatternId, ReplicaId, SpaceName};
 use crate::search::Search;
 use crate::search::groups::SAME;
-use crate::storage::{Files, Folder, MemoryIndex};
+use crate::storage::{Files, Folder, MemoryFiles, MemoryIndex};
 
 /// The most patterns that are removed one by one, and the most similar ones that are noted for each.
 const LEFT_MAX: usize = 100;
@@ -112,7 +112,7 @@ impl Local {
         });
         let index = IndexPlace::Folder { path: index, is_read_only, stays };
         let since = home.starts().last().map_or(0, |start| start.at);
-        let writer = Writer::open_at(files, index, home.identity(), since)?;
+        let writer = Writer::open(files, index, home.identity(), since)?;
         Ok(Self::new(writer, Some(home), search))
     }
 
@@ -124,13 +124,13 @@ impl Local {
 
     /// An empty store in memory.
     pub fn in_memory() -> Result<Self, Error> {
-        Ok(Self::new(Writer::in_memory(Identity::new()?)?, None, None))
+        Self::with_log(MemoryFiles::default())
     }
 
     /// An empty store with these files as its log, and everything else in memory.
     pub fn with_log(files: impl Files + 'static) -> Result<Self, Error> {
-        let index = Arc::new(MemoryIndex::default());
-        Ok(Self::new(Writer::open(Arc::new(files), index, Identity::new()?)?, None, None))
+        let index = IndexPlace::Open(Arc::new(MemoryIndex::default()));
+        Ok(Self::new(Writer::open(Arc::new(files), index, Identity::new()?, 0)?, None, None))
     }
 
     /// Where the store is; `None` in memory.
@@ -144,11 +144,8 @@ impl Local {
     }
 
     pub fn life(&self) -> Life {
-        Life { replica: self.writer.id(), starts: self.starts() }
-    }
-
-    fn starts(&self) -> Vec<Start> {
-        self.home.as_ref().map(|home| home.starts()).unwrap_or_default()
+        let starts = self.home.as_ref().map(|home| home.starts()).unwrap_or_default();
+        Life { replica: self.writer.id(), starts }
     }
 
     /// Becomes another replica than `other`, which is a copy of this store. The opinions that only this copy has written
@@ -156,7 +153,7 @@ impl Local {
     /// ends meanwhile, the copies meet again if they still have the same peer id. Otherwise, what this one has stated stays
     /// with the other.
     pub fn separate(&self, other: ReplicaId, own: Option<Own>) -> Result<(), Error> {
-        let last = self.starts().last().map_or(0, |start| start.at);
+        let last = self.life().starts.last().map_or(0, |start| start.at);
         let mut identity = self.writer.identity();
         if identity.replica == other {
             identity = Identity::new()?;
@@ -250,20 +247,15 @@ impl Local {
     }
 
     pub fn check_writable(&self) -> Result<(), Error> {
-        match &self.home {
-            Some(home) if home.is_read_only() => {
-                let message = format!("{} can only be read", home.folder().display());
-                Err(Error::new(ErrorKind::ReadOnly, message))
-            }
-            _ => Ok(()),
-        }
+        let home = self.home.as_ref().filter(|home| home.is_read_only());
+        home.map_or(Ok(()), |home| Err(read_only(home.folder())))
     }
 
     pub fn status(&self) -> Result<Status, Error> {
         self.writer.commits()?;
         let mut spaces = Vec::new();
         for name in self.spaces() {
-            let view = self.writer.existing(&name)?.now();
+            let view = self.writer.existing(&name)?;
             let (events, forks) = self.writer.run(&name, |replica| {
                 let events = replica.versions().iter().map(|dot| dot.counter).sum();
                 Ok((events, replica.forks().len()))
@@ -272,8 +264,8 @@ impl Local {
             spaces.push(SpaceStatus { name, patterns, root, events, lost, forks });
         }
         Ok(Status {
-            replica: format!("{:016x}", self.writer.id().0),
-            folder: self.home.as_ref().map(|home| home.folder().into()),
+            replica: self.writer.id().to_string(),
+            folder: self.folder().map(Into::into),
             is_read_only: self.check_writable().is_err(),
             write_failure: self.writer.write_failure(),
             log_bytes: self.writer.log_size()?,
@@ -284,7 +276,7 @@ impl Local {
     pub fn create_space(&self, name: &SpaceName) -> Result<(), Error> {
         let space = self.writer.space(name);
         // `repair --accept-loss` needs the space.
-        let has_lost = space.as_ref().is_some_and(|space| !space.now().lost.is_empty());
+        let has_lost = space.as_ref().is_some_and(|space| !space.lost.is_empty());
         if name.is_of_members() && !has_lost {
             let message = format!("space name \"{name}\" is reserved for the list of members");
             return Err(Error::new(ErrorKind::Invalid, message));

@@ -1,9 +1,9 @@
 //! Copies of a store: becoming a node of its own. `replica/copies.rs` has what happens to the opinions.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use super::{Error, Store};
-use crate::engine::milliseconds;
+use crate::engine::{milliseconds, time};
 use crate::process::{Call, Life};
 
 impl Store {
@@ -25,7 +25,7 @@ impl Store {
     /// oldest first.
     pub fn starts(&self) -> Result<Vec<SystemTime>, Error> {
         let starts = self.life()?.starts.into_iter().filter(|start| start.at > 0);
-        Ok(starts.map(|start| UNIX_EPOCH + Duration::from_millis(start.at)).collect())
+        Ok(starts.map(|start| time(start.at)).collect())
     }
 
     pub(crate) fn life(&self) -> Result<Life, Error> {

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use super::space::ids;
 use super::{ErasedNode, Error, ErrorKind, Space, Store, Versions};
-use crate::engine::{EVENTS_MAX, Erasure, PATTERNS_MAX, name_of};
+use crate::engine::removed::name_of;
+use crate::engine::{EVENTS_MAX, Erasure, PATTERNS_MAX};
 use crate::model::codec::key;
 use crate::model::{Dot, PatternId};
 use crate::process::{Call, NetworkCall};
@@ -107,7 +108,7 @@ impl Space {
         let before = if are_all_new { before } else { Versions::default() };
         let after = self.versions()?.0.dots.into_iter();
         let new = after.filter(|(actor, counter)| *counter > before.0.get(actor));
-        let name = name_of(&self.name);
+        let name = name_of(self.name());
         erasure.events.extend(new.map(|(actor, counter)| (name, Dot { actor, counter })));
         erasure.keys.extend(ids.iter().map(|id| key(self.name(), id)));
         Ok(())

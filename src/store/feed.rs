@@ -6,13 +6,11 @@ use std::sync::{Arc, Mutex};
 use super::meaning::meaning;
 use super::removed::Removed;
 use super::space::now;
-use super::{Error, ErrorKind, Observation, Pattern, Space, Store, lock, observation};
-use crate::engine::Reported;
+use super::{Error, ErrorKind, Observation, Pattern, Space, lock, observation};
 use crate::engine::removed::{BY_MEANING, retracted, space_of};
+use crate::engine::{Reported, parse_dot};
 use crate::model::codec::{digest, encode};
-use crate::model::{
-    self, Actor, Change, Dot, Embedding, EpisodeId, Label, NewDescription, PatternId,
-};
+use crate::model::{self, Change, Dot, Embedding, EpisodeId, Label, NewDescription, PatternId};
 
 /// Patterns that are written at once. Other writers wait for one such batch at most.
 pub const BATCH: usize = 256;
@@ -52,13 +50,13 @@ struct News {
 }
 
 impl Feed {
-    pub(super) fn new(store: &Store, space: &Space, engine: &str) -> Result<Self, Error> {
+    pub(super) fn new(space: &Space, engine: &str) -> Result<Self, Error> {
         if engine.contains('/') {
             let message = format!("the name of an engine cannot contain \"/\": \"{engine}\"");
             return Err(Error::new(ErrorKind::Invalid, message));
         }
-        let reported = store.space(format!(".feed/{}/{engine}", space.name()))?;
-        let removals = store.space(space_of(&space.name))?;
+        let reported = space.store.space(format!(".feed/{}/{engine}", space.name()))?;
+        let removals = space.store.space(space_of(&space.name))?;
         let (space, removed) = (space.clone(), Arc::default());
         let feed = Self { space, reported, removals, removed, is_by_meaning: false };
         feed.adopt()?;
@@ -113,10 +111,10 @@ impl Feed {
     /// people have written: an engine only adds to it.
     ///
     /// A pattern that was removed on any node stays removed until more than half of its episodes are new, counting all
-    /// that engines on any node have reported since. Then only the
-    /// new ones come back. The same holds for a pattern with another id, if it shares an episode with the removed one and
-    /// the cosine of their embeddings is at least 0.85. If the application itself writes the pattern again, the engine can
-    /// add to it again. Nodes remember removals from the first feed on.
+    /// that engines on any node have reported since. Then only the new ones come back. The same holds for a pattern with
+    /// another id, if it shares an episode with the removed one and the cosine of their embeddings is at least 0.85. If the
+    /// application itself writes the pattern again, the engine can add to it again. Nodes remember removals from the first
+    /// feed on.
     ///
     /// Episodes that were retracted on any node do not come back. A pattern that cannot be stored
     /// is skipped, and tried again with the next report.
@@ -182,29 +180,9 @@ impl Feed {
             }
             known => known?,
         };
-        let label = new.description.as_ref().and_then(|new| new.label.clone());
-        let meaning = meaning(&new);
-        let mut found = removed.sharing(&new.episodes, meaning.as_deref().unwrap_or_default());
-        let stored = if found.is_empty() && removed.get(&id).is_none() {
-            None
-        } else {
-            self.space.get(&id)?
-        };
-        if stored.is_some() {
-            found.clear(); // A pattern that exists has its own id only.
+        if !self.weigh(&mut new, removed)? {
+            return Ok(known.as_ref().map(News::undo));
         }
-        found.extend(removed.get(&id));
-        if !found.is_empty() {
-            let found: Vec<usize> = found.into_iter().collect();
-            let stored = stored.into_iter().flat_map(|stored| stored.episodes);
-            let evidence = new.episodes.iter().cloned().chain(stored).collect();
-            match removed.weigh(&found, &evidence, label.as_ref()) {
-                Some(evidence) => new.episodes = evidence,
-                None => return Ok(known.as_ref().map(News::undo)),
-            }
-        }
-        new.episodes.retain(|episode| !removed.is_retracted(episode, &id, meaning.as_deref()));
-
         cited.retain(|episode| new.episodes.contains(episode));
         let count = u32::try_from(cited.len()).unwrap_or(u32::MAX);
         let weight = *new.weight.get_or_insert(count);
@@ -239,6 +217,29 @@ impl Feed {
         let episodes = new.episodes.union(&restored).cloned().collect();
         let reported = without_opinion(id, episodes, Some(digests));
         Ok(Some(News { observed: Change::Observe(new), reported }))
+    }
+
+    /// Leaves of the episodes of an observation what counts after removals. Returns `false` if it is held back.
+    fn weigh(&self, new: &mut model::Observation, removed: &mut Removed) -> Result<bool, Error> {
+        let (id, meaning) = (&new.pattern, meaning(new));
+        let mut found = removed.sharing(&new.episodes, meaning.as_deref().unwrap_or_default());
+        let own = removed.get(id);
+        if !found.is_empty() || own.is_some() {
+            let mut evidence = new.episodes.clone();
+            if let Some(stored) = self.space.get(id)? {
+                found.clear(); // A pattern that exists has its own id only.
+                evidence.extend(stored.episodes);
+            }
+            found.extend(own);
+            if !found.is_empty() {
+                let label = new.description.as_ref().and_then(|new| new.label.as_ref());
+                let counted = removed.weigh(&Vec::from_iter(found), &evidence, label);
+                let Some(counted) = counted else { return Ok(false) };
+                new.episodes = counted;
+            }
+        }
+        new.episodes.retain(|episode| !removed.is_retracted(episode, id, meaning.as_deref()));
+        Ok(true)
     }
 
     pub(super) fn write_notes(&self, removed: &mut Removed) -> Result<(), Error> {
@@ -307,9 +308,7 @@ pub(super) fn without_opinion(
 
 /// The event that an episode names.
 fn event(episode: &EpisodeId) -> Option<Dot> {
-    let (actor, counter) = episode.as_str().strip_prefix(EVENT)?.split_once('-')?;
-    let actor = Actor(u64::from_str_radix(actor, 16).ok()?);
-    Some(Dot { actor, counter: counter.parse().ok()? })
+    parse_dot(episode.as_str().strip_prefix(EVENT)?)
 }
 
 impl Report {

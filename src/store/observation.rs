@@ -1,12 +1,13 @@
 //! What an application reports about a pattern.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::sync::Arc;
+use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
 use super::Error;
-use crate::engine::milliseconds;
+use crate::engine::{Writes, milliseconds, time};
 use crate::model::{
     self, Embedding, EpisodeId, Invalid, Label, Metadata, NewDescription, Pattern, PatternId,
     Ratio, Text,
@@ -148,17 +149,12 @@ impl Observation {
     }
 
     /// The changes that these observations are. Logs once what is not stored.
-    pub(super) fn into_changes(
-        observations: impl IntoIterator<Item = Self>,
-    ) -> Result<Vec<(model::Change, u64)>, Error> {
+    pub(super) fn into_changes(all: impl IntoIterator<Item = Self>) -> Result<Writes, Error> {
         let mut unstored = BTreeSet::new();
-        let changes = observations.into_iter().map(|observation| {
-            unstored.extend(observation.unstored());
-            observation.into_change()
-        });
-        let changes = changes.collect::<Result<_, _>>()?;
+        let all = all.into_iter().inspect(|one| unstored.extend(one.unstored()));
+        let changes = all.map(Self::into_change).collect::<Result<_, _>>()?;
         warn_about(&unstored);
-        Ok(changes)
+        Ok(Arc::new(changes))
     }
 
     /// The change that this observation is, and the current time.
@@ -211,6 +207,6 @@ impl Pattern {
     /// When it was last observed: the newest time that any replica has stated, the same on all of them. `None` if
     /// the pattern has neither a confidence nor a text.
     pub fn last_observed(&self) -> Option<SystemTime> {
-        self.observed_at.map(|at| UNIX_EPOCH + Duration::from_millis(at))
+        self.observed_at.map(time)
     }
 }

@@ -1,11 +1,12 @@
 //! The changes of a space, in order, and resumable.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use super::{Cursor, Error, ErrorKind, Pattern, Space};
 use crate::engine::Changes;
 use crate::model::{Key, PatternId};
+use crate::process::Call;
 
 /// After this time, a watcher asks again.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
@@ -33,11 +34,62 @@ pub struct Watch {
     ready: VecDeque<Change>,
 }
 
-impl Watch {
-    pub(super) fn new(space: Space, cursor: Option<Cursor>) -> Self {
-        Self { space, cursor, reached: cursor, rest: None, ready: VecDeque::new() }
+impl Space {
+    /// The changes after a cursor, made here or by peers. Waits for new ones. Without a cursor,
+    /// [`Change::Reset`] and every pattern come first.
+    ///
+    /// ```
+    /// # use consilience::{Cursor, Store};
+    /// # fn main() -> Result<(), consilience::Error> {
+    /// # let (store, saved) = (Store::in_memory()?, None::<String>);
+    /// # let space = store.space("default")?;
+    /// # space.cite("pattern", ["episode"])?;
+    /// let cursor = saved.map(|text| text.parse::<Cursor>()).transpose()?;
+    /// let mut watch = space.watch(cursor);
+    /// while let Some(change) = watch.next() {
+    ///     println!("{:?}", change?);
+    ///     if let Some(cursor) = watch.cursor() {
+    ///         let save = cursor.to_string();
+    /// #       return Ok(());
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn watch(&self, cursor: Option<Cursor>) -> Watch {
+        Watch { space: self.clone(), cursor, reached: cursor, rest: None, ready: VecDeque::new() }
     }
 
+    /// The current end of the changes. A watcher that starts here sees only later ones.
+    pub fn cursor(&self) -> Result<Cursor, Error> {
+        Ok(self.changes(None, Duration::ZERO)?.cursor)
+    }
+
+    fn changes(&self, cursor: Option<Cursor>, timeout: Duration) -> Result<Changes, Error> {
+        // Rounded up. Otherwise the caller would ask again and again within the last millisecond.
+        let wait = u64::try_from(timeout.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
+        self.ask(|space| Call::Changes(space, cursor, wait))
+    }
+
+    /// Moves a cursor to the current end. Returns the patterns that have changed in between; `None` if all may have.
+    pub(super) fn changed_since(
+        &self,
+        cursor: &mut Option<Cursor>,
+    ) -> Result<Option<BTreeSet<PatternId>>, Error> {
+        let (end, mut changed) = (self.cursor()?, Some(BTreeSet::new()));
+        while cursor.is_none_or(|cursor| !cursor.reaches(end)) {
+            let Changes { patterns, cursor: next } = self.changes(*cursor, Duration::ZERO)?;
+            changed = changed.zip(patterns).map(|(mut all, new)| {
+                all.extend(new);
+                all
+            });
+            *cursor = Some(next);
+        }
+        Ok(changed)
+    }
+}
+
+impl Watch {
     /// Pass this to [`Space::watch`] to continue after the last change. Several changes can have one
     /// cursor, so a later watcher may return some of them again. `None` until all patterns have been
     /// returned, if this watcher has started with them.

@@ -1,0 +1,148 @@
+//! Keeps the log short: drops its oldest files when most of it is out of date, or writes it again on request.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use super::thread::{NOTHING, WriterThread};
+use super::writer::{ALONE, Commit, SpaceReplica, Writer};
+use super::{Error, ErrorKind, lock};
+use crate::replica::{Position, Replica};
+use crate::storage::FILE_MAX;
+
+/// The log may have this many bytes more than twice the live ones.
+pub const LOG_SLACK: u64 = 16 * 1024 * 1024;
+/// The most files of the log that a process drops when it ends.
+const FILES_MAX: usize = 16;
+/// `compact` waits this long for a load, or a sync that fetches whole patterns.
+const CATCH_UP_MAX: Duration = Duration::from_secs(60);
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(50);
+
+/// Whether old files of the log are dropped.
+pub enum Shortening {
+    /// Not before the log has more bytes than this.
+    From(u64),
+    /// Those that end before this position, one after each job.
+    Until(Position),
+}
+
+impl Writer {
+    /// Rewrites the log without outdated records. A damaged store must be repaired first, because that
+    /// can lose patterns.
+    pub fn compact(&self) -> Result<(), Error> {
+        let records = self.damaged_records()?;
+        if records > 0 {
+            let why = format!("some records are damaged ({records}), so repair the store first");
+            return Err(Error::new(ErrorKind::Damaged, why));
+        }
+        // A catch-up would have to start again. If someone compacts often, it would never end.
+        let until = Instant::now() + CATCH_UP_MAX;
+        for name in self.spaces() {
+            while self.run(&name, |one| Ok(one.is_catching_up()))? && Instant::now() < until {
+                sleep(CATCH_UP_PAUSE);
+            }
+        }
+        self.rewrite()
+    }
+
+    /// Writes everything that can be read to new files of the log, and deletes the old ones.
+    pub fn rewrite(&self) -> Result<(), Error> {
+        self.wait(ALONE, |writer| {
+            writer.replicas.values_mut().try_for_each(Replica::merge_all)?;
+            // The old files are deleted only when the new ones are complete.
+            let (size, free) = (writer.live_size()?, writer.files.free()?);
+            if size > free {
+                let (size, free) = (size.div_ceil(1_000_000), free / 1_000_000);
+                let why = format!("this needs about {size} MB on the disk, and {free} MB are free");
+                return Err(Error::new(ErrorKind::Storage, why).while_doing(NOTHING));
+            }
+            for (name, replica) in &mut writer.replicas {
+                replica.rewrite_log()?;
+                writer.used.insert(name.clone());
+            }
+            writer.commit()?;
+            // The files of the index still contain removed patterns. The next commit creates new ones.
+            lock(&writer.disk).give_up_index();
+            Ok(())
+        })
+    }
+}
+
+impl WriterThread {
+    /// Does for the short processes before this one what they have left out.
+    pub fn drop_more_files(&mut self) {
+        for _ in 0..FILES_MAX {
+            let oldest = lock(&self.disk).oldest_file_end();
+            self.drop_old_files();
+            if lock(&self.disk).oldest_file_end() == oldest {
+                break;
+            }
+        }
+    }
+
+    /// If most of the log is out of date, drops its files one by one, with one after each job.
+    pub fn drop_old_files(&mut self) {
+        let (size, end, oldest) = {
+            let disk = lock(&self.disk);
+            (disk.log_size(), disk.durable_end(), disk.oldest_file_end())
+        };
+        if let Shortening::From(limit) = self.shortening
+            && size > limit
+        {
+            let limit = match self.live_size() {
+                Ok(live) => 2 * live + LOG_SLACK,
+                Err(error) => return tracing::warn!(%error, "cannot measure the log"),
+            };
+            self.shortening = if size <= limit {
+                Shortening::From(limit)
+            } else if self.files.free().unwrap_or(0) > 0 {
+                Shortening::Until(end)
+            } else {
+                // The disk may be full, or the store can only be read.
+                Shortening::From(size + FILE_MAX)
+            };
+        }
+        let Shortening::Until(last) = self.shortening else { return };
+        let Some(until) = oldest.filter(|oldest| *oldest <= last) else {
+            self.shortening = Shortening::From(size + FILE_MAX);
+            return;
+        };
+        // While one space is being fetched, the others may only wait for their turn.
+        let recent = end.saturating_sub(LOG_SLACK);
+        let drops_fetched = self.replicas.values().all(|replica| replica.is_given_up(recent));
+        let can_truncate = |replica: &SpaceReplica| {
+            replica.can_truncate(until) || (drops_fetched && !replica.is_merging())
+        };
+        // Otherwise the same patterns would be saved again and again.
+        if !self.replicas.values().all(can_truncate) {
+            return;
+        }
+        if let Err(error) = self.drop_until(until, drops_fetched) {
+            tracing::warn!(%error, "cannot compact the log");
+            // It is not tried again at once.
+            self.shortening = Shortening::From(size + FILE_MAX);
+            self.recover();
+        }
+    }
+
+    fn live_size(&self) -> Result<u64, Error> {
+        let disk = lock(&self.disk);
+        let size = |(name, replica): (_, &SpaceReplica)| disk.live_size(name, replica.len());
+        Ok(self.replicas.iter().map(size).sum::<Result<u64, _>>()?)
+    }
+
+    /// Drops the records before a position, after saving what is still needed.
+    fn drop_until(&mut self, until: Position, drops_fetched: bool) -> Result<(), Error> {
+        for (name, replica) in &mut self.replicas {
+            if drops_fetched {
+                replica.drop_fetched()?;
+            }
+            replica.truncate(until)?;
+            // Watchers have nothing to read. The network may: damage is noticed here too.
+            if replica.storage().take_changed() {
+                self.reports.push(Commit { space: name.clone(), events: Vec::new() });
+            }
+            self.used.insert(name.clone());
+        }
+        self.commit()
+    }
+}

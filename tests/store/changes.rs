@@ -1,0 +1,189 @@
+//! Following changes: watchers, snapshots, the history, and changes that applications carry.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use consilience::model::EpisodeId;
+use consilience::{Change, ErrorKind, Observation, Space, Store};
+
+use super::rain;
+use crate::support::pull;
+
+#[test]
+fn a_watcher_sees_every_change_and_continues_later() {
+    let folder = tempfile::tempdir().unwrap();
+    let space = Store::open(folder.path()).unwrap().space("s").unwrap();
+    space.observe(rain(1)).unwrap();
+    let soon = Duration::from_millis(1);
+    let mut watch = space.watch(None);
+    let mut next = || watch.next_within(Duration::MAX).unwrap().unwrap();
+    assert_eq!(next(), Change::Reset);
+    assert!(matches!(next(), Change::Updated(pattern) if pattern.id == "rain-1"));
+    let writer = {
+        let space = space.clone();
+        thread::spawn(move || {
+            space.remove("rain-1").unwrap();
+            space.observe(rain(2)).unwrap();
+        })
+    };
+    // Both changes may be in one commit.
+    let changes = [next(), next()];
+    assert!(changes.iter().any(|c| matches!(c, Change::Removed(id) if *id == "rain-1")));
+    assert!(changes.iter().any(|c| matches!(c, Change::Updated(p) if p.id == "rain-2")));
+    writer.join().unwrap();
+    assert_eq!(watch.next_within(soon).unwrap(), None);
+    let cursor = watch.cursor().unwrap().to_string();
+    drop((watch, space));
+
+    let space = Store::open(folder.path()).unwrap().space("s").unwrap();
+    space.observe(rain(3)).unwrap();
+    let mut watch = space.watch(Some(cursor.parse().unwrap()));
+    assert!(matches!(watch.next(), Some(Ok(Change::Updated(p))) if p.id == "rain-3"));
+    assert_eq!(watch.next_within(soon).unwrap(), None);
+}
+
+/// A space in which nothing changes keeps its cursors, however much is written to others.
+#[test]
+fn a_watcher_of_a_quiet_space_needs_no_reset() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = Store::open(folder.path()).unwrap();
+    let [quiet, busy] = ["quiet", "busy"].map(|name| store.space(name).unwrap());
+    quiet.observe(rain(1)).unwrap();
+    let mut watch = quiet.watch(Some(quiet.cursor().unwrap()));
+    let first =
+        || fs::read_dir(folder.path().join("log")).unwrap().map(|f| f.unwrap().path()).min();
+    let oldest = first();
+    for number in 0..50_u8 {
+        let large = |id: u8| {
+            let embedding = vec![f32::from(number); 4_096];
+            Observation::new(format!("{id}")).episodes(["e"]).embedding("label", &embedding)
+        };
+        busy.observe_all((0..60).map(large)).unwrap();
+    }
+    assert_ne!(first(), oldest, "the log has not been compacted");
+    assert_eq!(watch.next_within(Duration::ZERO).unwrap(), None);
+    quiet.remove("rain-1").unwrap();
+    let change = watch.next_within(Duration::MAX).unwrap().unwrap();
+    assert!(matches!(change, Change::Removed(id) if id == "rain-1"));
+}
+
+#[test]
+fn a_watcher_misses_nothing_after_an_error() {
+    let folder = tempfile::tempdir().unwrap();
+    let open = || Store::open(folder.path()).unwrap();
+    let store = open();
+    store.space("s").unwrap().observe_all((0..50).map(rain)).unwrap();
+    let mut watch = Store::attach(folder.path()).unwrap().space("s").unwrap().watch(None);
+    let mut next = || watch.next_within(Duration::from_secs(60));
+    assert_eq!(next().unwrap(), Some(Change::Reset));
+    drop(store);
+    assert_eq!(next().unwrap_err().kind(), ErrorKind::Locked);
+    let store = open();
+    let updated = (0..50).map(|_| match next().unwrap() {
+        Some(Change::Updated(pattern)) => pattern.id.to_string(),
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(updated.collect::<BTreeSet<_>>().len(), 50);
+    drop(store);
+}
+
+#[test]
+fn applications_can_carry_changes_themselves() {
+    let [a, b] = [(); 2].map(|()| Store::in_memory().unwrap().space("s").unwrap());
+    (0..50).for_each(|number| a.observe(rain(number)).unwrap());
+    (40..90).for_each(|number| b.observe(rain(number)).unwrap());
+    for (from, to) in [(&a, &b), (&b, &a)] {
+        loop {
+            let events = from.events_since(&to.versions().unwrap()).unwrap();
+            if events.is_empty() {
+                break;
+            }
+            to.apply(&events).unwrap();
+        }
+    }
+    assert_eq!((a.root().unwrap(), a.len().unwrap()), (b.root().unwrap(), 90));
+    let later = b.events_since(&a.versions().unwrap()).unwrap();
+    assert!(later.is_empty());
+}
+
+#[test]
+fn history_shows_authors_and_concurrent_changes() {
+    let folder = tempfile::tempdir().unwrap();
+    let stores = ["a", "b"].map(|name| Store::open(folder.path().join(name)).unwrap());
+    let [a, b] = stores.each_ref().map(|store| store.space("s").unwrap());
+    let ids = stores.each_ref().map(|store| Some(store.status().unwrap().replica));
+    let observe = |space: &Space, episode: &str, label: &str, vector: &[f32]| {
+        let found = Observation::new("rain").episodes([episode]).embedding(label, vector);
+        space.observe(found.confidence(0.5)).unwrap();
+    };
+    observe(&a, "1", "rain", &[1.0, 0.0]);
+    observe(&b, "2", "storm", &[0.0, 1.0]);
+    pull(&a, &b);
+    observe(&a, "3", "wet", &[1.0, 1.0]);
+    a.retract("rain", ["2"]).unwrap();
+    pull(&b, &a);
+    b.cite("other", ["9"]).unwrap();
+    b.remove("rain").unwrap();
+    pull(&a, &b);
+
+    // The first question after opening a store is answered from the whole log.
+    drop((a, b, stores));
+    let a = Store::open(folder.path().join("a")).unwrap().space("s").unwrap();
+    let changes = a.history("rain").unwrap();
+    let label = |label: &str| Some(consilience::Label::new(label).unwrap());
+    let seen = |index: usize| {
+        let change = &changes[index];
+        let names = |ids: &BTreeSet<EpisodeId>| ids.iter().map(ToString::to_string).collect();
+        let (cited, removed): (Vec<String>, Vec<String>) =
+            (names(&change.episodes), names(&change.removed));
+        (change.replica.clone(), cited.concat(), removed.concat(), change.concurrent.clone())
+    };
+    assert_eq!(changes.len(), 5, "{changes:#?}");
+    assert_eq!(seen(0), (ids[0].clone(), "1".into(), String::new(), vec![]));
+    assert_eq!(seen(1), (ids[1].clone(), "2".into(), String::new(), vec![0]));
+    assert_eq!(seen(2), (ids[0].clone(), "3".into(), String::new(), vec![]));
+    assert_eq!(seen(3), (ids[0].clone(), String::new(), "2".into(), vec![]));
+    assert_eq!(seen(4), (ids[1].clone(), String::new(), "13".into(), vec![]));
+    assert_eq!((&changes[1].label, changes[1].confidence), (&label("storm"), Some(0.5)));
+    assert!(changes[1].at.is_some() && changes[4].at.is_none());
+    assert!(a.history("another").unwrap().is_empty());
+}
+
+#[test]
+fn a_snapshot_follows_changes_and_is_shared() {
+    let (folder, other) = (tempfile::tempdir().unwrap(), Store::in_memory().unwrap());
+    let store = Store::open(folder.path()).unwrap();
+    let space = store.space("s").unwrap();
+    (0..5).for_each(|number| space.observe(rain(number)).unwrap());
+    let first = space.snapshot().unwrap();
+    assert_eq!(first.len(), 5);
+    assert!(Arc::ptr_eq(&first, &store.space("s").unwrap().snapshot().unwrap()), "it is read once");
+    // A change of another node, one of this node, and a removal.
+    let there = other.space("s").unwrap();
+    there.observe(Observation::new("there").text("a text")).unwrap();
+    space.apply(&there.events_since(&space.versions().unwrap()).unwrap()).unwrap();
+    space.cite("rain-0", ["new"]).unwrap();
+    space.remove("rain-1").unwrap();
+    let second = space.snapshot().unwrap();
+    let ids: Vec<&str> = second.keys().map(AsRef::as_ref).collect();
+    assert_eq!(ids, ["rain-0", "rain-2", "rain-3", "rain-4", "there"]);
+    for (id, pattern) in &*second {
+        assert_eq!(space.get(id).unwrap().as_ref(), Some(&**pattern));
+    }
+    assert_eq!(first.len(), 5, "an earlier snapshot stays as it was");
+    assert!(Arc::ptr_eq(&first["rain-2"], &second["rain-2"]), "only changes are read again");
+    let attached = Store::attach(folder.path()).unwrap().space("s").unwrap();
+    assert_eq!(attached.snapshot().unwrap(), second);
+}
+
+#[test]
+fn the_history_of_a_removed_pattern_is_complete() {
+    let space = Store::in_memory().unwrap().space("s").unwrap();
+    space.cite("p", ["1"]).unwrap();
+    space.remove("p").unwrap();
+    let history = space.full_history("p").unwrap();
+    assert!(history.len() == 2 && history.iter().all(|change| !change.is_partial), "{history:?}");
+}

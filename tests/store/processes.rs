@@ -1,0 +1,111 @@
+//! Several processes on one store, and closing it.
+
+use std::sync::mpsc;
+use std::thread;
+use std::time::Duration;
+
+use consilience::{ErrorKind, Store};
+
+use super::{dump, ids, load, rain};
+
+#[test]
+fn another_process_can_use_an_open_store() {
+    let folder = tempfile::tempdir().unwrap();
+    let open = Store::open(folder.path()).unwrap();
+    let space = open.space("s").unwrap();
+    (0..10).for_each(|number| space.observe(rain(number)).unwrap());
+    assert_eq!(Store::open(folder.path()).err().unwrap().kind(), ErrorKind::Locked);
+
+    let attached = Store::attach(folder.path()).unwrap();
+    let other = attached.space("s").unwrap();
+    assert_eq!(other.root().unwrap(), space.root().unwrap());
+    assert_eq!((ids(&other), dump(&other)), (ids(&space), dump(&space)));
+    other.observe(rain(10)).unwrap();
+    assert_eq!(space.get("rain-10").unwrap(), other.get("rain-10").unwrap());
+    let error = other.observe(rain(11).confidence(f64::INFINITY)).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Invalid);
+    let copy = Store::in_memory().unwrap();
+    copy.space("s").unwrap().observe(rain(20)).unwrap();
+    assert_eq!(load(&attached, &self::dump(&copy.space("s").unwrap())), 1);
+    assert!(space.get("rain-20").unwrap().is_some());
+    drop((open, space));
+    assert!(Store::attach(folder.path()).is_err(), "the socket must be gone");
+    // A call that was under way may have kept the store open for a moment.
+    while other.get("rain-1").is_ok() {
+        thread::yield_now();
+    }
+}
+
+#[test]
+fn a_shared_store_outlives_each_process_that_has_it_open() {
+    let folder = tempfile::tempdir().unwrap();
+    let first = Store::share(folder.path()).unwrap();
+    let others = [(); 2].map(|()| Store::share(folder.path()).unwrap());
+    assert!(!first.is_attached() && others.iter().all(Store::is_attached));
+    assert_eq!(Store::open(folder.path()).err().unwrap().kind(), ErrorKind::Locked);
+    let writers = others.map(|store| {
+        thread::spawn(move || {
+            let space = store.space("s").unwrap();
+            for number in 0..200 {
+                space.cite("p", [format!("{:?}-{number}", thread::current().id())]).unwrap();
+            }
+            // The others go on. One of them opens the store.
+            space.get("p").unwrap().unwrap().episodes.len()
+        })
+    });
+    thread::sleep(Duration::from_millis(20));
+    drop(first);
+    let seen = writers.map(|writer| writer.join().unwrap());
+    let store = Store::share(folder.path()).unwrap();
+    let pattern = store.space("s").unwrap().get("p").unwrap().unwrap();
+    assert_eq!((pattern.episodes.len(), seen.into_iter().max()), (400, Some(400)));
+}
+
+#[test]
+fn a_process_learns_when_it_has_opened_a_shared_store() {
+    let folder = tempfile::tempdir().unwrap();
+    let first = Store::share(folder.path()).unwrap();
+    let (sender, opened) = mpsc::channel();
+    let report = |name| {
+        let sender = sender.clone();
+        move |store: &Store| sender.send((name, store.is_attached())).unwrap()
+    };
+    first.when_opened(report("first"));
+    assert_eq!(opened.try_recv(), Ok(("first", false)));
+    let [second, third] = [(); 2].map(|()| Store::share(folder.path()).unwrap());
+    second.when_opened(report("second"));
+    third.when_opened(report("third"));
+    drop(third);
+    assert!(opened.recv_timeout(Duration::from_millis(50)).is_err());
+    drop(first);
+    assert_eq!(opened.recv_timeout(Duration::from_secs(60)), Ok(("second", false)));
+}
+
+#[test]
+fn closing_a_store_ends_everything_that_uses_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = Store::open(folder.path()).unwrap();
+    let space = store.space("s").unwrap();
+    space.cite("p", ["e"]).unwrap();
+    let attached = Store::attach(folder.path()).unwrap();
+    for store in [attached, store] {
+        let is_attached = store.is_attached();
+        let space = store.space("s").unwrap();
+        let watcher = space.watch(Some(space.cursor().unwrap()));
+        let watcher = thread::spawn(move || watcher.count());
+        let reader = space.clone();
+        let reader = thread::spawn(move || while reader.get("p").is_ok() {});
+        thread::sleep(Duration::from_millis(20));
+        store.close();
+        if !is_attached {
+            // Nothing keeps the folder locked, although `space` still exists.
+            let space = Store::open(folder.path()).unwrap().space("s").unwrap();
+            assert!(space.get("p").unwrap().is_some());
+        }
+        reader.join().unwrap();
+        assert_eq!(space.get("p").unwrap_err().kind(), ErrorKind::Closed);
+        assert_eq!(store.status().unwrap_err().kind(), ErrorKind::Closed);
+        store.close();
+        assert_eq!(watcher.join().unwrap(), 0);
+    }
+}

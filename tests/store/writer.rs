@@ -1,0 +1,142 @@
+//! The writer thread on disks that are full or crash.
+
+use std::time::{Duration, Instant};
+
+use consilience::ErrorKind;
+use consilience::engine::{SpaceReplica, Writer};
+use consilience::model::{self, EpisodeId, PatternId, SpaceName};
+use consilience::replica::Storage;
+use consilience::sim::{CrashingIndex, Random};
+use consilience::storage::{MemoryFiles, MemoryIndex};
+
+use crate::support::{self};
+
+/// A full disk refuses writes. Everything else goes on, and writes resume when there is space.
+#[test]
+fn a_full_disk_only_refuses_writes() {
+    let files = MemoryFiles::default();
+    let writer = support::writer(files.clone(), MemoryIndex::default());
+    let name = SpaceName::new("s").unwrap();
+    writer.create_space(&name).unwrap();
+    let cite = |number: u32| {
+        let episodes = [EpisodeId::new(&number.to_string()).unwrap()].into();
+        let change = model::Change::Cite(PatternId::new("p").unwrap(), episodes);
+        writer.write(&name, vec![(change, 1)])
+    };
+    let episodes = || {
+        let pattern = writer.run(&name, |replica| replica.get(&PatternId::new("p").unwrap()));
+        pattern.unwrap().map_or(0, |pattern| pattern.episodes.len())
+    };
+    assert!((0..10).all(|number| cite(number).is_ok()));
+    for free in [0, 10, 100] {
+        files.set_free(Some(free));
+        let errors: Vec<_> = (10..20).filter_map(|number| cite(number).err()).collect();
+        assert!(!errors.is_empty() && errors.iter().all(|e| e.kind() == ErrorKind::Storage));
+        assert!(writer.write_failure().is_some());
+        assert!(writer.rewrite().unwrap_err().to_string().contains("this needs about"));
+        // Peers are still served.
+        let mut peer = support::replica(9);
+        let pull = move |replica: &mut SpaceReplica| peer.pull_from(replica).map(|_| peer.len());
+        assert_eq!(writer.run(&name, pull).unwrap(), 1);
+        files.set_free(None);
+        cite(100).unwrap();
+    }
+    assert!((0..20).all(|number| cite(number).is_ok()));
+    assert_eq!(writer.write_failure(), None);
+    assert_eq!(episodes(), 21);
+}
+
+/// Several spaces share one log. After a crash, each has all that was committed, whatever is left of
+/// the index.
+#[test]
+fn all_spaces_survive_crashes() {
+    let names = ["a", "b", "c"].map(|name| SpaceName::new(name).unwrap());
+    for seed in 0..support::budget("CONSILIENCE_CASES", 1_000).div_ceil(20) {
+        let mut random = Random::new(seed);
+        let (files, mut index) = (MemoryFiles::default(), CrashingIndex::default());
+        let open = |index: &CrashingIndex| support::writer(files.clone(), index.clone());
+        let mut peer = support::replica(1_000 + seed);
+        let mut writer = open(&index);
+        names.iter().for_each(|name| writer.create_space(name).unwrap());
+        for step in 0..60 {
+            let name = &names[random.below(3)];
+            match random.below(10) {
+                0..=5 => {
+                    let change = crate::laws::change(&mut random);
+                    // Some patterns are lost to a retraction of everything.
+                    writer.write(name, vec![(change, step)]).unwrap();
+                }
+                6 => {
+                    peer.write(&crate::laws::change(&mut random), step).unwrap();
+                    let mut copy = support::copy(&peer, 7);
+                    if random.percent(50) {
+                        let end = copy.storage().log_end();
+                        copy.truncate(end).unwrap();
+                    }
+                    let pull = move |r: &mut SpaceReplica| r.pull_from(&mut copy).map(drop);
+                    writer.run(name, pull).unwrap();
+                }
+                7 => writer.rewrite().unwrap(),
+                _ => {
+                    let state = |writer: &Writer| {
+                        names.clone().map(|name| {
+                            let read = |r: &mut SpaceReplica| {
+                                // The result of a catch-up may still be being merged.
+                                r.merge_all()?;
+                                Ok((r.root(), r.versions().clone()))
+                            };
+                            writer.run(&name, read).unwrap()
+                        })
+                    };
+                    let before = state(&writer);
+                    drop(writer);
+                    index = match random.below(4) {
+                        0 => CrashingIndex::default(),
+                        _ => index.after_crash(random.below(60)),
+                    };
+                    // The second process ends while it opens the store, or right after that.
+                    writer = open(&index);
+                    assert_eq!(state(&writer), before, "seed {seed}, step {step}");
+                    drop(writer);
+                    index = index.after_crash(random.below(60));
+                    writer = open(&index);
+                    assert_eq!(state(&writer), before, "seed {seed}, step {step}, second crash");
+                }
+            }
+        }
+    }
+}
+
+/// The network learns from this that it should offer the event to others, even if the writer is gone.
+#[test]
+fn received_events_are_commits_without_events() {
+    let [from, to] =
+        [(); 2].map(|()| support::writer(MemoryFiles::default(), MemoryIndex::default()));
+    let space = SpaceName::new("s").unwrap();
+    for writer in [&from, &to] {
+        writer.create_space(&space).unwrap();
+    }
+    let cite = model::Change::Cite(PatternId::new("p").unwrap(), support::episodes(&["e"]));
+    from.write(&space, vec![(cite, 0)]).unwrap();
+    let events = from.run(&space, |replica| replica.events_since(&model::Versions::new())).unwrap();
+    let (sender, commits) = std::sync::mpsc::channel();
+    to.on_commit(move |commit| sender.send(commit).unwrap_or_default());
+    to.run(&space, move |replica| replica.apply_all(&events.unwrap())).unwrap();
+    let commit = commits.recv_timeout(Duration::from_secs(60)).unwrap();
+    assert!(commit.space == space && commit.events.is_empty());
+}
+
+/// `serve` asks once a second, and ends with an error then.
+#[test]
+fn a_store_whose_writer_thread_has_ended_says_so() {
+    let writer = support::writer(MemoryFiles::default(), MemoryIndex::default());
+    let space = SpaceName::new("s").unwrap();
+    writer.create_space(&space).unwrap();
+    assert!(writer.commits().is_ok());
+    let ended = writer.run(&space, |_| -> Result<(), _> { panic!("as intended") });
+    assert_eq!(ended.unwrap_err().kind(), ErrorKind::Closed);
+    let deadline = Instant::now() + Duration::from_secs(60);
+    while writer.commits().is_ok() {
+        assert!(Instant::now() < deadline, "nothing says that the thread has ended");
+    }
+}

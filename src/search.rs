@@ -10,6 +10,7 @@ mod index;
 pub mod meanings;
 mod rank;
 mod small;
+mod threads;
 mod vectors;
 mod words;
 

@@ -3,10 +3,10 @@
 // Only what is inlined uses the vector instructions that `dispatch!` has chosen.
 #![allow(clippy::inline_always)]
 
-use std::thread;
-
 use fearless_simd::prelude::*;
 use fearless_simd::{Level, dispatch, i16x32};
+
+use super::threads::in_parallel;
 
 /// The most dimensions of a short form. With many more, the product of two would not fit in 16 bits.
 const WIDTH_MAX: usize = 2048;
@@ -156,21 +156,6 @@ fearless_simd::kernel!(
         sums.map(|(low, high)| low.combine(high).into())
     }
 );
-
-pub fn threads() -> usize {
-    thread::available_parallelism().map_or(1, usize::from)
-}
-
-/// Runs the work on all processors.
-pub fn in_parallel<T: Send>(mut items: Vec<T>, work: impl Fn(T) + Sync) {
-    let size = items.len().div_ceil(threads()).max(1);
-    thread::scope(|scope| {
-        while !items.is_empty() {
-            let (part, work) = (items.split_off(items.len().saturating_sub(size)), &work);
-            scope.spawn(move || part.into_iter().for_each(work));
-        }
-    });
-}
 
 /// The most dimensions that a subspace for the short forms has.
 fn width_max(dimensions: usize) -> usize {

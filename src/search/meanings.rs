@@ -9,9 +9,8 @@ use std::collections::BTreeMap;
 use fearless_simd::prelude::*;
 use fearless_simd::{Level, dispatch};
 
-use super::forms::{
-    Form, Group, LANES, OFFSET, SLACK, TOGETHER, UNIT, in_parallel, products, threads, unit,
-};
+use super::forms::{Form, Group, LANES, OFFSET, SLACK, TOGETHER, UNIT, products, unit};
+use super::threads::{THREADS, in_parallel};
 
 /// The length of a vector after rounding. A product of two vectors then fits in 32 bits.
 const LENGTH: f64 = 32_767.0;
@@ -130,42 +129,25 @@ impl Meanings {
 
     /// For each of these rows, all others that are similar enough, with a number that is higher for more similar ones.
     pub fn near(&self, rows: &[usize]) -> Vec<Vec<(i32, usize)>> {
-        let (leaders, level) =
-            (rows.chunks(TOGETHER).map(|rows| self.leaders_from(rows)), Level::new());
-        let (leaders, least) = (leaders.collect::<Vec<_>>(), product(self.similarity));
+        let leaders: Vec<_> = rows.chunks(TOGETHER).map(|rows| self.leaders_from(rows)).collect();
+        let (least, level) = (product(self.similarity), Level::new());
         let limits = [limit(least - 1); LANES];
-        let compare = |groups: std::ops::Range<usize>, found: &mut Vec<(usize, i32, usize)>| {
-            dispatch!(level, simd => for group in groups {
-                for (leaders, rows) in leaders.iter().zip(rows.chunks(TOGETHER)) {
+        let threads = if rows.len() * self.len() < MANY { 1 } else { *THREADS };
+        let (size, mut found) = (self.groups.len().div_ceil(threads), vec![Vec::new(); threads]);
+        in_parallel(found.iter_mut().enumerate().collect(), |(part, found)| {
+            dispatch!(level, simd => for group in (0..self.groups.len()).skip(part * size).take(size) {
+                for leaders in &leaders {
                     let candidates = self.candidates(simd, leaders, group, &limits);
-                    for (lane, candidates) in candidates.into_iter().enumerate() {
-                        let other = group * LANES + lane;
-                        for (place, row) in rows.iter().enumerate() {
-                            if candidates & 1 << place != 0 && other != *row && other < self.len() {
-                                let similarity = dot(self.row(*row), self.row(other));
-                                if similarity >= least {
-                                    found.push((*row, similarity, other));
-                                }
-                            }
+                    self.compare(leaders, group, &candidates, |row, other, similarity| {
+                        if similarity >= least {
+                            found.push((row, similarity, other));
                         }
-                    }
+                    });
                 }
             });
-        };
-        let count = self.groups.len();
-        let size = if rows.len() * self.len() < MANY { count } else { count.div_ceil(threads()) };
-        let starts = (0..count).step_by(size.max(1));
-        let mut parts: Vec<_> =
-            starts.map(|start| (start..count.min(start + size), Vec::new())).collect();
-        if parts.len() > 1 {
-            in_parallel(parts.iter_mut().collect(), |(groups, found)| {
-                compare(groups.clone(), found);
-            });
-        } else {
-            parts.iter_mut().for_each(|(groups, found)| compare(groups.clone(), found));
-        }
+        });
         let mut by_row: BTreeMap<usize, Vec<(i32, usize)>> = BTreeMap::new();
-        for (row, similarity, other) in parts.into_iter().flat_map(|(_, found)| found) {
+        for (row, similarity, other) in found.into_iter().flatten() {
             by_row.entry(row).or_default().push((similarity, other));
         }
         rows.iter().map(|row| by_row.get(row).cloned().unwrap_or_default()).collect()
@@ -177,6 +159,7 @@ impl Meanings {
     }
 
     /// How similar two rows are, as in [`Meanings::near`].
+    #[inline(always)]
     pub fn similarity(&self, a: usize, b: usize) -> i32 {
         dot(self.row(a), self.row(b))
     }
@@ -244,36 +227,40 @@ impl Meanings {
         candidates
     }
 
-    /// Compares leaders with the rows of a group that come after them, and replaces the leader of a row if
-    /// another one is more similar.
+    /// Compares the candidates of a group exactly. `found` gets a leader, another row, and how similar they are.
     #[inline(always)]
-    fn compare<S: Simd>(&self, simd: S, leaders: &Leaders, number: usize, best: &mut Best) {
-        let candidates = self.candidates(simd, leaders, number, &best.limits);
-        if candidates == [0; LANES] {
+    fn compare(
+        &self,
+        leaders: &Leaders,
+        number: usize,
+        candidates: &[u32; LANES],
+        mut found: impl FnMut(usize, usize, i32),
+    ) {
+        if *candidates == [0; LANES] {
             return;
         }
-        for (lane, candidates) in candidates.into_iter().enumerate() {
-            if candidates != 0 {
-                for (place, leader) in leaders.rows.iter().enumerate() {
-                    if candidates & 1 << place != 0 {
-                        self.compare_exactly(*leader, number * LANES + lane, lane, best);
-                    }
+        let rows = (number * LANES..self.len()).zip(candidates);
+        for (row, candidates) in rows.filter(|(_, candidates)| **candidates != 0) {
+            for (place, leader) in leaders.rows.into_iter().enumerate() {
+                if candidates & 1 << place != 0 && leader != row {
+                    found(leader, row, self.similarity(leader, row));
                 }
             }
         }
     }
 
+    /// Gives the rows of a group one of these leaders, if it comes before them and is the most similar so far.
     #[inline(always)]
-    fn compare_exactly(&self, leader: usize, row: usize, lane: usize, best: &mut Best) {
-        if row <= leader || row * self.dimensions >= self.numbers.len() {
-            return;
-        }
-        let similarity = dot(self.row(leader), self.row(row));
-        if similarity > best.similarities[lane] {
-            best.similarities[lane] = similarity;
-            best.limits[lane] = limit(similarity);
-            best.leaders[lane] = Some(leader);
-        }
+    fn improve<S: Simd>(&self, simd: S, leaders: &Leaders, number: usize, best: &mut Best) {
+        let candidates = self.candidates(simd, leaders, number, &best.limits);
+        self.compare(leaders, number, &candidates, |leader, row, similarity| {
+            let lane = row % LANES;
+            if leader < row && similarity > best.similarities[lane] {
+                best.similarities[lane] = similarity;
+                best.limits[lane] = limit(similarity);
+                best.leaders[lane] = Some(leader);
+            }
+        });
     }
 
     /// The leader of each row. Rows that are similar to none before them lead themselves.
@@ -296,7 +283,7 @@ impl Meanings {
             in_parallel(parts.collect(), |(start, groups)| {
                 dispatch!(level, simd => for leaders in &leaders {
                     for (group, best) in (start..).zip(&mut *groups) {
-                        self.compare(simd, leaders, group, best);
+                        self.improve(simd, leaders, group, best);
                     }
                 });
             });
@@ -308,7 +295,7 @@ impl Meanings {
                     let leader = self.leaders_from(&[row]);
                     let later = (group..).zip(&mut groups[group - start..]);
                     dispatch!(level, simd => for (group, best) in later {
-                        self.compare(simd, &leader, group, best);
+                        self.improve(simd, &leader, group, best);
                     });
                     added.push(row);
                 }

@@ -10,12 +10,11 @@ use std::array;
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::io;
-use std::sync::LazyLock;
-use std::thread;
 
 use fearless_simd::prelude::*;
 use fearless_simd::{Level, dispatch, i16x32, u16x32};
 
+use super::threads::{THREADS, in_parallel};
 use crate::engine::Error;
 use crate::model::Pattern;
 use crate::storage::{Index, SortedWriter};
@@ -33,11 +32,6 @@ const SLACK: f32 = 1e-5;
 const UNITS: f32 = 16_777_216.0;
 /// The bytes that one thread reads at least. For fewer, starting another one takes longer than it saves.
 const BYTES_MIN: usize = 4 << 20;
-
-/// Asking the system takes as long as a search among a thousand patterns.
-static THREADS: LazyLock<usize> =
-    LazyLock::new(|| thread::available_parallelism().map_or(1, usize::from));
-
 /// The bytes in one row of a file.
 const PART: usize = 256 * 1024;
 
@@ -214,23 +208,15 @@ impl Vectors {
     fn compare(&self, query: &Query) -> Vec<i32> {
         let (width, level) = (query.width(), Level::new());
         let mut all = vec![0; self.rows.len()];
-        let compare = |start: usize, highest: &mut [i32]| {
+        let threads = (self.upper.len() * 2 / BYTES_MIN).clamp(1, *THREADS);
+        let size = all.len().div_ceil(threads).max(1);
+        in_parallel((0..).step_by(size).zip(all.chunks_mut(size)).collect(), |(start, highest)| {
             let halves = self.upper[start * width..].chunks_exact(width);
             let rows = self.rows[start..].iter().zip(halves);
             dispatch!(level, simd => for (highest, (row, halves)) in highest.iter_mut().zip(rows) {
                 let product = 16 * query.multiply_short(simd, halves);
                 *highest = query.highest(product, row[0], row[2]);
             });
-        };
-        let threads = (self.upper.len() * 2 / BYTES_MIN).clamp(1, *THREADS);
-        let size = all.len().div_ceil(threads).max(1);
-        thread::scope(|scope| {
-            let mut parts = (0..).step_by(size).zip(all.chunks_mut(size));
-            let first = parts.next();
-            for (start, part) in parts {
-                scope.spawn(move || compare(start, part));
-            }
-            first.into_iter().for_each(|(start, part)| compare(start, part));
         });
         all
     }

@@ -5,7 +5,7 @@
 //! they arrive, and more evidence changes nothing.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::meanings::{Meanings, rounded};
 use crate::model::codec::digest;
@@ -57,7 +57,7 @@ struct Changes<'a> {
 }
 
 /// Rows that need a leader, the first ones first.
-type Queue = BinaryHeap<Reverse<(Digest, usize)>>;
+type Queue = BTreeSet<(Digest, usize)>;
 
 impl Groups {
     /// Changes the embeddings of patterns; without one, a pattern leaves. Returns the leaders of all beliefs that have
@@ -65,21 +65,17 @@ impl Groups {
     pub fn set(&mut self, changes: &[(PatternId, Option<&[f32]>)]) -> BTreeSet<PatternId> {
         let (mut touched, mut by_dimensions) = (BTreeSet::new(), BTreeMap::<_, Changes>::new());
         for (id, embedding) in changes {
-            let dimensions = embedding.map(<[f32]>::len);
-            if let Some((old, row)) = self.places.get(id).copied()
+            if embedding.is_some_and(|new| self.has(id, new)) {
+                continue;
+            }
+            if let Some((old, row)) = self.places.remove(id)
                 && let Some(rows) = self.by_dimensions.get_mut(&old)
             {
-                if dimensions == Some(old)
-                    && embedding.is_some_and(|new| rows.meanings.has(row, new))
-                {
-                    continue;
-                }
-                self.places.remove(id);
-                let left = rows.remove(row, &mut touched);
-                by_dimensions.entry(old).or_default().left.extend(left);
+                by_dimensions.entry(old).or_default().left.extend(rows.leave(row, &mut touched));
+                rows.clear(row);
             }
-            if let (Some(dimensions), Some(embedding)) = (dimensions, embedding) {
-                by_dimensions.entry(dimensions).or_default().new.push((id, *embedding));
+            if let Some(embedding) = embedding {
+                by_dimensions.entry(embedding.len()).or_default().new.push((id, *embedding));
             }
         }
         for (dimensions, Changes { left, new }) in by_dimensions {
@@ -88,15 +84,12 @@ impl Groups {
             let count = left.len() + new.len();
             if count > TOGETHER && SHARE * count > rows.members.len() {
                 touched.extend(rows.leaders());
-                rows.start_again(new);
+                *rows = Rows::new(dimensions, rows.patterns_with(new));
                 touched.extend(rows.leaders());
-                for (row, member) in rows.members.iter().enumerate() {
-                    let id = member.iter().map(|member| member.id.clone());
-                    self.places.extend(id.map(|id| (id, (dimensions, row))));
-                }
+                self.places.extend(rows.ids().map(|(row, id)| (id.clone(), (dimensions, row))));
                 continue;
             }
-            let mut queue: Queue = left.into_iter().flat_map(|row| rows.waiting(row)).collect();
+            let mut queue: Queue = left.into_iter().filter_map(|row| rows.waiting(row)).collect();
             for (id, embedding) in new {
                 let row = rows.add(embedding);
                 rows.members[row] = Some(Member::new(id.clone()));
@@ -110,34 +103,28 @@ impl Groups {
 
     /// Whether a pattern has this embedding.
     pub fn has(&self, id: &PatternId, embedding: &[f32]) -> bool {
-        self.places.get(id).is_some_and(|(dimensions, row)| {
-            let rows = self.by_dimensions.get(dimensions);
-            *dimensions == embedding.len()
-                && rows.is_some_and(|rows| rows.meanings.has(*row, embedding))
-        })
+        self.place(id).is_some_and(|(rows, row)| rows.meanings.row(row) == rounded(embedding))
     }
 
     /// The pattern that leads the belief of this one.
     pub fn leader(&self, id: &PatternId) -> Option<&PatternId> {
-        let (rows, member) = self.member(id)?;
-        rows.members[member.leader?].as_ref().map(|leader| &leader.id)
+        let (rows, row) = self.place(id)?;
+        rows.id(rows.leader(row)?)
     }
 
     /// All patterns of the belief that this one leads, itself first. Empty if it leads none.
     pub fn members(&self, leader: &PatternId) -> Vec<PatternId> {
-        let Some((rows, member)) = self.member(leader) else { return Vec::new() };
-        let leads = member.leader.and_then(|row| rows.members[row].as_ref()).map(|one| &one.id);
-        let others = member.others.iter().filter_map(|row| rows.members[*row].as_ref());
-        let mut others: Vec<_> = others.map(|other| (other.rank, other.id.clone())).collect();
-        others.sort();
-        let all = [leader.clone()].into_iter().chain(others.into_iter().map(|(_, id)| id));
-        if leads == Some(leader) { all.collect() } else { Vec::new() }
+        let place = self.place(leader).filter(|(rows, row)| rows.leads(*row));
+        let Some((rows, row)) = place else { return Vec::new() };
+        let others = rows.members[row].iter().flat_map(|leader| &leader.others);
+        let mut others: Vec<usize> = others.copied().collect();
+        others.sort_by_key(|other| rows.rank(*other));
+        [row].into_iter().chain(others).filter_map(|row| rows.id(row).cloned()).collect()
     }
 
-    fn member(&self, id: &PatternId) -> Option<(&Rows, &Member)> {
+    fn place(&self, id: &PatternId) -> Option<(&Rows, usize)> {
         let (dimensions, row) = self.places.get(id)?;
-        let rows = self.by_dimensions.get(dimensions)?;
-        Some((rows, rows.members[*row].as_ref()?))
+        Some((self.by_dimensions.get(dimensions)?, *row))
     }
 
     /// Looks for each of these embeddings at the patterns that mean the same, most similar first. If `accept` returns an
@@ -161,10 +148,9 @@ impl Groups {
                 let near = rows.meanings.near(&added);
                 for (((at, _), row), mut near) in all.iter().zip(added).zip(near) {
                     near.retain(|(_, other)| rows.members[*other].is_some());
-                    let known = near.iter().filter_map(|(similarity, other)| {
-                        Some((*similarity, rows.members[*other].as_ref()?.id.clone()))
-                    });
-                    let mut known: Vec<Near> = known.collect();
+                    let named =
+                        |(like, other): &(i32, usize)| Some((*like, rows.id(*other)?.clone()));
+                    let mut known: Vec<Near> = near.iter().filter_map(named).collect();
                     known.sort_by(|a, b| (b.0, &a.1).cmp(&(a.0, &b.1)));
                     let Some(id) = accept(*at, &known) else {
                         rows.clear(row);
@@ -172,7 +158,8 @@ impl Groups {
                     };
                     self.places.insert(id.clone(), (dimensions, row));
                     rows.members[row] = Some(Member::new(id));
-                    rows.settle(rows.waiting(row).collect(), [(row, near)].into(), &mut touched);
+                    let queue = Queue::from_iter(rows.waiting(row));
+                    rows.settle(queue, [(row, near)].into(), &mut touched);
                 }
             }
         }
@@ -188,8 +175,9 @@ impl Member {
 }
 
 impl Rows {
-    /// Patterns with these embeddings, in order.
-    fn new(dimensions: usize, patterns: Vec<(Member, Vec<i16>)>) -> Self {
+    /// Decides about all these patterns at once. Their embeddings are [`rounded`].
+    fn new(dimensions: usize, mut patterns: Vec<(Member, Vec<i16>)>) -> Self {
+        patterns.sort_by_key(|(member, _)| member.rank);
         let numbers = patterns.iter().flat_map(|(_, numbers)| numbers).copied().collect();
         let meanings = Meanings::new(dimensions, numbers, SAME);
         let members = patterns.into_iter().map(|(member, _)| Some(member)).collect();
@@ -200,24 +188,20 @@ impl Rows {
         rows
     }
 
-    /// Decides about all patterns again, and these new ones.
-    fn start_again(&mut self, new: Vec<(&PatternId, &[f32])>) {
-        let old = self.members.iter().enumerate();
-        let old = old.filter_map(|(row, member)| {
-            Some((&member.as_ref()?.id, self.meanings.row(row).to_vec()))
-        });
+    /// All patterns and these new ones, for [`Rows::new`].
+    fn patterns_with(&self, new: Vec<(&PatternId, &[f32])>) -> Vec<(Member, Vec<i16>)> {
+        let old = self.ids().map(|(row, id)| (id, self.meanings.row(row).to_vec()));
         let new = new.into_iter().map(|(id, embedding)| (id, rounded(embedding)));
-        let all = old.chain(new).map(|(id, numbers)| (Member::new(id.clone()), numbers));
-        let mut all: Vec<_> = all.collect();
-        all.sort_by_key(|(member, _)| member.rank);
-        *self = Self::new(self.meanings.dimensions(), all);
+        old.chain(new).map(|(id, numbers)| (Member::new(id.clone()), numbers)).collect()
+    }
+
+    /// The rows that have a pattern.
+    fn ids(&self) -> impl Iterator<Item = (usize, &PatternId)> {
+        (0..self.members.len()).filter_map(|row| Some((row, self.id(row)?)))
     }
 
     fn leaders(&self) -> impl Iterator<Item = PatternId> {
-        let leaders = self.members.iter().enumerate().filter_map(|(row, member)| {
-            member.as_ref().filter(|member| member.leader == Some(row))
-        });
-        leaders.map(|leader| leader.id.clone())
+        self.ids().filter(|(row, _)| self.leads(*row)).map(|(_, id)| id.clone())
     }
 
     /// A row for an embedding that has no pattern yet.
@@ -236,17 +220,25 @@ impl Rows {
         self.free.push(row);
     }
 
-    fn rank(&self, row: usize) -> Option<Digest> {
-        self.members[row].as_ref().map(|member| member.rank)
+    fn id(&self, row: usize) -> Option<&PatternId> {
+        Some(&self.members[row].as_ref()?.id)
     }
 
-    /// A row as it is queued.
-    fn waiting(&self, row: usize) -> impl Iterator<Item = Reverse<(Digest, usize)>> + use<> {
-        self.rank(row).into_iter().map(move |rank| Reverse((rank, row)))
+    fn rank(&self, row: usize) -> Option<Digest> {
+        Some(self.members[row].as_ref()?.rank)
+    }
+
+    fn leader(&self, row: usize) -> Option<usize> {
+        self.members[row].as_ref()?.leader
     }
 
     fn leads(&self, row: usize) -> bool {
-        self.members[row].as_ref().is_some_and(|member| member.leader == Some(row))
+        self.leader(row) == Some(row)
+    }
+
+    /// A row as it is queued.
+    fn waiting(&self, row: usize) -> Option<(Digest, usize)> {
+        Some((self.rank(row)?, row))
     }
 
     fn join(&mut self, row: usize, leader: usize) {
@@ -274,13 +266,6 @@ impl Rows {
         others
     }
 
-    /// Removes a pattern. Returns those that it has led.
-    fn remove(&mut self, row: usize, touched: &mut BTreeSet<PatternId>) -> BTreeSet<usize> {
-        let others = self.leave(row, touched);
-        self.clear(row);
-        others
-    }
-
     /// Finds a leader for each row in the queue. `near` has what is known already of similar rows.
     fn settle(
         &mut self,
@@ -288,49 +273,37 @@ impl Rows {
         mut near: BTreeMap<usize, Vec<(i32, usize)>>,
         touched: &mut BTreeSet<PatternId>,
     ) {
-        while let Some(Reverse((rank, row))) = queue.pop() {
-            if self.members[row].as_ref().is_none_or(|member| member.leader.is_some()) {
-                continue;
-            }
+        while let Some((rank, row)) = queue.pop_first() {
             if !near.contains_key(&row) {
                 // The next ones will need theirs too.
-                let next =
-                    queue.iter().map(|next| next.0.1).filter(|next| !near.contains_key(next));
-                let next: BTreeSet<usize> =
-                    [row].into_iter().chain(next.take(TOGETHER - 1)).collect();
-                let next: Vec<usize> = next.into_iter().collect();
+                let next = queue.iter().map(|next| next.1).filter(|next| !near.contains_key(next));
+                let next: Vec<usize> = [row].into_iter().chain(next).take(TOGETHER).collect();
                 near.extend(next.iter().copied().zip(self.meanings.near(&next)));
             }
-            let similar = near.remove(&row).unwrap_or_default();
-            let before = similar.iter().filter(|(_, other)| self.leads(*other));
-            let before = before.filter_map(|(similarity, other)| {
-                self.rank(*other)
-                    .filter(|other| *other < rank)
-                    .map(|rank| (*similarity, Reverse(rank), *other))
-            });
-            if let Some((.., leader)) = before.max() {
-                self.join(row, leader);
-                touched.extend(self.members[leader].as_ref().map(|leader| leader.id.clone()));
+            let similar = near.remove(&row).unwrap_or_default().into_iter();
+            let (before, after): (Vec<_>, _) =
+                similar.partition(|(_, other)| self.rank(*other) < Some(rank));
+            // The most similar leader wins, and then the first.
+            let fit = |rows: &Self, similarity, leader| (similarity, Reverse(rows.rank(leader)));
+            let leaders = before.into_iter().filter(|(_, other)| self.leads(*other));
+            let best = leaders.max_by_key(|(similarity, other)| fit(self, *similarity, *other));
+            let leader = best.map_or(row, |(_, leader)| leader);
+            self.join(row, leader);
+            touched.extend(self.id(leader).cloned());
+            if leader != row {
                 continue;
             }
-            self.join(row, row);
-            touched.extend(self.members[row].as_ref().map(|member| member.id.clone()));
             // Those after it may have to join it.
-            for (similarity, other) in similar {
-                let Some(member) = &self.members[other] else { continue };
-                let Some(leader) = member.leader.filter(|_| member.rank > rank) else { continue };
-                if leader == other {
-                    let others = self.leave(other, touched);
-                    queue.extend(
-                        others.into_iter().chain([other]).flat_map(|row| self.waiting(row)),
-                    );
-                } else {
-                    let old =
-                        (self.meanings.similarity(leader, other), self.rank(leader).map(Reverse));
-                    if (similarity, Some(Reverse(rank))) > old {
-                        self.leave(other, touched);
-                        self.join(other, row);
-                    }
+            for (similarity, other) in after {
+                let Some(old) = self.leader(other) else { continue };
+                if old == other {
+                    let left = self.leave(other, touched).into_iter().chain([other]);
+                    queue.extend(left.filter_map(|row| self.waiting(row)));
+                } else if fit(self, similarity, row)
+                    > fit(self, self.meanings.similarity(old, other), old)
+                {
+                    self.leave(other, touched);
+                    self.join(other, row);
                 }
             }
         }

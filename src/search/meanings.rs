@@ -99,11 +99,6 @@ impl Meanings {
         self.form.width.div_ceil(2)
     }
 
-    /// Whether a row has this embedding.
-    pub fn has(&self, row: usize, embedding: &[f32]) -> bool {
-        rounded(embedding) == self.row(row)
-    }
-
     /// Adds a row at the end, or replaces one. Without an embedding, the row is similar to nothing.
     pub fn set(&mut self, row: usize, embedding: Option<&[f32]>) {
         let (dimensions, start) = (self.dimensions, row * self.dimensions);
@@ -121,7 +116,7 @@ impl Meanings {
             self.groups.push(Group::default());
             self.short.resize(self.short.len() + pairs, [0; LANES]);
         }
-        let unit = unit(&self.numbers[start..][..dimensions]);
+        let unit = unit(self.row(row));
         let short = &mut self.short[group * pairs..][..pairs];
         let (group, form) = (&mut self.groups[group], &self.form);
         dispatch!(Level::new(), _simd => group.shorten(row % LANES, &unit, form, short));
@@ -151,11 +146,6 @@ impl Meanings {
             by_row.entry(row).or_default().push((similarity, other));
         }
         rows.iter().map(|row| by_row.get(row).cloned().unwrap_or_default()).collect()
-    }
-
-    /// The number of dimensions.
-    pub fn dimensions(&self) -> usize {
-        self.dimensions
     }
 
     /// How similar two rows are, as in [`Meanings::near`].
@@ -275,7 +265,7 @@ impl Meanings {
             leaders: [None; LANES],
         };
         let (mut all, level) = (vec![none; self.groups.len()], Level::new());
-        let count = self.numbers.len() / self.dimensions;
+        let count = self.len();
         let mut leaders: Vec<Leaders> = Vec::new();
         for (block, groups) in all.chunks_mut(BLOCK).enumerate() {
             let start = block * BLOCK;
@@ -306,23 +296,18 @@ impl Meanings {
         leaders.map(|(row, leader)| leader.unwrap_or(row)).collect()
     }
 }
-/// Sets a vector in the same direction, in integers.
-#[inline(always)]
-fn round(embedding: &[f32], numbers: &mut [i16]) {
-    // These operations give the same bits on every machine.
-    let square: f64 = embedding.iter().map(|value| f64::from(*value).powi(2)).sum();
-    let factor = if square > 0.0 { LENGTH / square.sqrt() } else { 0.0 };
-    for (number, value) in numbers.iter_mut().zip(embedding) {
-        #[allow(clippy::cast_possible_truncation)] // at most LENGTH
-        let rounded = (f64::from(*value) * factor).round_ties_even() as i16;
-        *number = rounded;
-    }
-}
 
 /// A vector in the same direction, in integers.
 pub fn rounded(embedding: &[f32]) -> Vec<i16> {
     let mut numbers = vec![0; embedding.len()];
-    dispatch!(Level::new(), _simd => round(embedding, &mut numbers));
+    // These operations give the same bits on every machine.
+    let square: f64 = embedding.iter().map(|value| f64::from(*value).powi(2)).sum();
+    let factor = if square > 0.0 { LENGTH / square.sqrt() } else { 0.0 };
+    dispatch!(Level::new(), _simd => for (number, value) in numbers.iter_mut().zip(embedding) {
+        #[allow(clippy::cast_possible_truncation)] // at most LENGTH
+        let rounded = (f64::from(*value) * factor).round_ties_even() as i16;
+        *number = rounded;
+    });
     numbers
 }
 
@@ -337,10 +322,9 @@ pub fn are_similar(a: &[f32], b: &[f32], cosine: f64) -> bool {
 }
 
 /// Short forms whose product is not above this are not more similar than two vectors with this product.
+#[allow(clippy::cast_precision_loss)] // part of the slack
 fn limit(product: i32) -> f32 {
-    #[allow(clippy::cast_precision_loss)] // part of the slack
-    let cosine = product as f32 * UNIT;
-    cosine - SLACK
+    product as f32 * UNIT - SLACK
 }
 
 /// The product of two rounded vectors whose angle has this cosine.

@@ -4,8 +4,7 @@
 //! it is, hardly matters for memories, which are short. But what was learned together belongs together: a pattern also
 //! counts for what others with a common episode say.
 
-use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::io;
 
 use super::index::SearchIndex;
@@ -22,27 +21,6 @@ const CONNECTED_MAX: usize = 50;
 /// The best patterns that others count for.
 const SOURCES: usize = 100;
 
-/// A pattern that was found. The greatest is the best.
-#[derive(PartialEq)]
-struct Found {
-    score: f32,
-    number: Reverse<u32>,
-}
-
-impl Eq for Found {}
-
-impl Ord for Found {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        self.score.total_cmp(&other.score).then(self.number.cmp(&other.number))
-    }
-}
-
-impl PartialOrd for Found {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
 impl SearchIndex {
     /// The patterns with some words of a question, best first, and then by id. With `among`, only these numbers.
     pub fn best(
@@ -56,13 +34,9 @@ impl SearchIndex {
             let others = (0..).zip(&mut scores).filter(|(number, _)| !among.contains(number));
             others.for_each(|(_, score)| *score = 0.0);
         }
-        let found = (0..).zip(&scores).filter(|(_, score)| **score > 0.0);
-        // Only the first ones are needed, so they are not all sorted.
-        let mut own: BinaryHeap<Found> =
-            found.map(|(number, score)| Found { score: *score, number: Reverse(number) }).collect();
+        let own = (0..).zip(scores.iter().copied()).filter(|(_, score)| *score > 0.0).collect();
         let (mut all, mut connected) = (HashMap::new(), HashMap::new());
-        for at in 0..count.max(SOURCES) {
-            let Some(Found { score, number: Reverse(number) }) = own.pop() else { break };
+        for (at, (number, score)) in highest(own, count.max(SOURCES)).into_iter().enumerate() {
             all.insert(number, score);
             let episodes = if at < SOURCES { self.episodes(number)? } else { Vec::new() };
             for episode in episodes {
@@ -79,20 +53,13 @@ impl SearchIndex {
         for (number, other) in connected {
             *all.entry(number).or_insert(scores[number as usize]) += COMMON * other;
         }
-        let mut all: Vec<Found> = all
-            .into_iter()
-            .map(|(number, score)| Found { score, number: Reverse(number) })
-            .collect();
-        all.sort_unstable_by(|a, b| b.cmp(a));
-        let last =
-            count.checked_sub(1).and_then(|last| all.get(last)).map_or(0.0, |last| last.score);
-        all.retain(|found| found.score >= last);
-        let named = all.iter().map(|found| {
-            let id = self.pattern(found.number.0)?;
-            Ok(id.map(|id| (id, found.score)))
-        });
-        let mut named: Vec<(PatternId, f32)> =
-            named.filter_map(io::Result::transpose).collect::<io::Result<_>>()?;
+        let all = highest(all.into_iter().collect(), usize::MAX);
+        // Among equal scores, the ids decide.
+        let last = count.checked_sub(1).and_then(|last| all.get(last)).map_or(0.0, |last| last.1);
+        let mut named = Vec::new();
+        for (number, score) in all.into_iter().take_while(|(_, score)| *score >= last) {
+            named.extend(self.pattern(number)?.map(|id| (id, score)));
+        }
         named.sort_by(|(a, a_score), (b, b_score)| b_score.total_cmp(a_score).then(a.cmp(b)));
         named.truncate(count);
         Ok(named)
@@ -129,4 +96,16 @@ impl SearchIndex {
         }
         Ok(scores)
     }
+}
+
+/// The numbers with the highest scores, best first, and then by number.
+fn highest(mut found: Vec<(u32, f32)>, count: usize) -> Vec<(u32, f32)> {
+    let order = |a: &(u32, f32), b: &(u32, f32)| b.1.total_cmp(&a.1).then(a.0.cmp(&b.0));
+    if count < found.len() {
+        // Only the first ones are needed, so they are not all sorted.
+        found.select_nth_unstable_by(count, order);
+        found.truncate(count);
+    }
+    found.sort_unstable_by(order);
+    found
 }

@@ -54,7 +54,7 @@ pub struct SearchIndex {
     /// Up to where the index contains the changes of the space.
     pub cursor: Option<Cursor>,
     rows: Arc<dyn Index>,
-    /// By number: how many words a pattern has, at most 255, and at least 1. 0 if the number is out of date.
+    /// By number: how many words a pattern has, plus 1, and at most 255. 0 if the number is out of date.
     lengths: Vec<u8>,
     /// How many patterns there are.
     count: usize,
@@ -66,6 +66,7 @@ pub struct SearchIndex {
     pub unsaved: usize,
 }
 
+/// The first row of the file.
 #[derive(Serialize, Deserialize)]
 struct Head {
     format: u32,
@@ -140,7 +141,7 @@ impl SearchIndex {
         }
         for (dimensions, vectors) in &mut self.vectors {
             vectors.retain(|number| is_current(&self.lengths, number));
-            vectors.save(&mut file, &vectors_key(*dimensions))?;
+            vectors.save(&mut file, &key(kind::VECTORS, &dimensions.to_be_bytes()))?;
         }
         file.finish(path)?;
         self.rows = Arc::new(Table::new(SortedFile::open(path)?));
@@ -181,26 +182,25 @@ impl SearchIndex {
         pattern: Option<Pattern>,
         new: &mut New,
     ) -> io::Result<()> {
-        let key = pattern_key(id);
-        if let Some(row) = self.rows.get(&key)? {
-            let old = number(&row)? as usize;
-            self.count -= usize::from(self.lengths.get(old).is_some_and(|length| *length > 0));
-            if let Some(length) = self.lengths.get_mut(old) {
-                *length = 0;
-            }
+        let pattern_key = hashed_key(kind::PATTERN, id.as_str());
+        if let Some(row) = self.rows.get(&pattern_key)?
+            && let Some(length) = self.lengths.get_mut(number(&row)? as usize)
+        {
+            self.count -= usize::from(*length > 0);
+            *length = 0;
         }
         let Some(pattern) = pattern else {
-            new.rows.insert(key.into(), None);
+            new.rows.insert(pattern_key.into(), None);
             return Ok(());
         };
         let number = u32::try_from(self.lengths.len()).map_err(|_| damaged("it is full"))?;
-        let number_row = number.to_be_bytes();
-        new.rows.insert(key.into(), Some(number_row.into()));
+        new.rows.insert(pattern_key.into(), Some(number.to_be_bytes().into()));
         let mut cited = |key: Vec<u8>| new.numbers.entry(key).or_default().push(number);
-        let episodes: Vec<Digest> = pattern.episodes.iter().map(episode_digest).collect();
-        episodes.iter().for_each(|episode| cited(episode_key(*episode)));
+        let episodes = pattern.episodes.iter().map(|episode| digest(episode.as_str().as_bytes()));
+        let mut episodes: Vec<Digest> = episodes.collect();
+        episodes.iter().for_each(|episode| cited(key(kind::EPISODE, &episode.0)));
         let fields = pattern.metadata.iter().flat_map(Metadata::terms);
-        fields.for_each(|field| cited(field_key(&field)));
+        fields.for_each(|field| cited(hashed_key(kind::METADATA, &field)));
         let mut all = terms(&text_of(&pattern));
         let words = all.iter().filter(|term| term.kind == TermKind::Word).count();
         self.lengths.push(u8::try_from(words + 1).unwrap_or(u8::MAX));
@@ -211,13 +211,13 @@ impl SearchIndex {
         if let Some(embedding) = &pattern.embedding {
             self.vectors.entry(embedding.len()).or_default().add(number, embedding);
         }
-        let episodes = episodes.into_iter().take(EPISODES).collect();
+        episodes.truncate(EPISODES);
         let row = encode(&Row { pattern: pattern.id, episodes });
-        new.rows.insert([&[kind::NUMBER], number_row.as_slice()].concat().into(), Some(row.into()));
+        new.rows.insert(key(kind::NUMBER, &number.to_be_bytes()).into(), Some(row.into()));
         Ok(())
     }
 
-    /// By number: how many words a pattern has, at most 255.
+    /// By number: how many words a pattern has, plus 1, and at most 255.
     pub fn lengths(&self) -> &[u8] {
         &self.lengths
     }
@@ -231,16 +231,17 @@ impl SearchIndex {
         numbers(row).filter(|number| self.has(*number))
     }
 
+    fn numbers_at(&self, key: &[u8]) -> io::Result<Vec<u32>> {
+        Ok(self.numbers(&self.rows.get(key)?.unwrap_or_default()).collect())
+    }
+
     /// Visits all terms that can be forms of this one, with the numbers of the patterns.
     pub fn visit(&self, term: &Term, visit: &mut dyn FnMut(f32, u32)) -> io::Result<()> {
         let Some(start) = term.start() else {
-            if let Some(row) = self.rows.get(&term_key(term))? {
-                self.numbers(&row).for_each(|number| visit(1.0, number));
-            }
+            self.numbers_at(&term_key(term))?.into_iter().for_each(|number| visit(1.0, number));
             return Ok(());
         };
-        let prefix = [&[kind::WORD], start.as_bytes()].concat();
-        self.rows.scan(&prefix, &[], &mut |key, row| {
+        self.rows.scan(&key(kind::WORD, start.as_bytes()), &[], &mut |key, row| {
             let likeness = std::str::from_utf8(&key[1..]).map_or(0.0, |other| term.likeness(other));
             if likeness > 0.0 {
                 self.numbers(row).for_each(|number| visit(likeness, number));
@@ -263,31 +264,27 @@ impl SearchIndex {
         if !self.has(number) {
             return Ok(None);
         }
-        let row = self.rows.get(&[&[kind::NUMBER], number.to_be_bytes().as_slice()].concat())?;
+        let row = self.rows.get(&key(kind::NUMBER, &number.to_be_bytes()))?;
         row.map(|row| read(&row).map_err(damaged)).transpose()
     }
 
     /// The patterns that cite an episode.
     pub fn with_episode(&self, episode: Digest) -> io::Result<Vec<u32>> {
-        let row = self.rows.get(&episode_key(episode))?.unwrap_or_default();
-        Ok(self.numbers(&row).collect())
+        self.numbers_at(&key(kind::EPISODE, &episode.0))
     }
 
     /// The patterns that cite an episode, by id.
     pub fn citing(&self, episode: &EpisodeId) -> io::Result<Vec<PatternId>> {
-        self.named(self.with_episode(episode_digest(episode))?)
+        self.named(self.numbers_at(&hashed_key(kind::EPISODE, episode.as_str()))?)
     }
 
     /// The patterns whose metadata have all these fields, with these values.
     pub fn matching(&self, metadata: &Metadata) -> io::Result<HashSet<u32>> {
         let mut found: Option<HashSet<u32>> = None;
         for field in metadata.terms() {
-            let row = self.rows.get(&field_key(&field))?.unwrap_or_default();
-            let has_field = self.numbers(&row);
-            found = Some(match found {
-                Some(found) => has_field.filter(|number| found.contains(number)).collect(),
-                None => has_field.collect(),
-            });
+            let mut numbers = self.numbers_at(&hashed_key(kind::METADATA, &field))?;
+            numbers.retain(|number| found.as_ref().is_none_or(|found| found.contains(number)));
+            found = Some(numbers.into_iter().collect());
         }
         let all = || (0..).take(self.lengths.len()).filter(|number| self.has(*number)).collect();
         Ok(found.unwrap_or_else(all))
@@ -310,7 +307,7 @@ impl SearchIndex {
     pub fn load_vectors(&mut self) -> io::Result<()> {
         while let Some(dimensions) = self.stored_vectors.pop_first() {
             let vectors = self.vectors.entry(dimensions).or_default();
-            vectors.load(&*self.rows, &vectors_key(dimensions))?;
+            vectors.load(&*self.rows, &key(kind::VECTORS, &dimensions.to_be_bytes()))?;
         }
         Ok(())
     }
@@ -352,29 +349,17 @@ fn is_hashed(id: &PatternId) -> bool {
     })
 }
 
-fn episode_digest(episode: &EpisodeId) -> Digest {
-    digest(episode.as_str().as_bytes())
+fn key(kind: u8, name: &[u8]) -> Vec<u8> {
+    [&[kind], name].concat()
 }
 
-fn episode_key(episode: Digest) -> Vec<u8> {
-    [&[kind::EPISODE], episode.0.as_slice()].concat()
-}
-
-fn field_key(field: &str) -> Vec<u8> {
-    [&[kind::METADATA], digest(field.as_bytes()).0.as_slice()].concat()
-}
-
-fn pattern_key(id: &PatternId) -> Vec<u8> {
-    [&[kind::PATTERN], digest(id.as_str().as_bytes()).0.as_slice()].concat()
-}
-
-fn vectors_key(dimensions: usize) -> Vec<u8> {
-    [&[kind::VECTORS], dimensions.to_be_bytes().as_slice()].concat()
+/// Ids and fields can be longer than a key.
+fn hashed_key(kind: u8, name: &str) -> Vec<u8> {
+    key(kind, &digest(name.as_bytes()).0)
 }
 
 fn term_key(term: &Term) -> Vec<u8> {
-    let kind = if term.kind == TermKind::Word { kind::WORD } else { kind::PAIR };
-    [&[kind], term.text.as_bytes()].concat()
+    key(if term.kind == TermKind::Word { kind::WORD } else { kind::PAIR }, term.text.as_bytes())
 }
 
 fn number(bytes: &[u8]) -> io::Result<u32> {

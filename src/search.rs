@@ -17,7 +17,7 @@ mod words;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockWriteGuard};
 use std::time::Duration;
 
 pub use self::excerpt::excerpt;
@@ -42,38 +42,30 @@ pub struct Search {
 }
 
 impl SearchIndex {
-    /// Adds some of what has changed since the last call. Returns whether more may have changed.
-    fn update(&mut self, writer: &Writer, space: &SpaceName) -> Result<bool, Error> {
+    /// Adds some of what has changed since the last call. After an error, the index has only a part of it.
+    fn update(&mut self, writer: &Writer, space: &SpaceName) -> Result<(), Error> {
         let Changes { patterns, cursor } = writer.changes(space, self.cursor, Duration::ZERO)?;
-        let Some(patterns) = patterns.filter(|_| !self.is_outdated()) else {
-            self.build(writer, space)?;
-            self.cursor = Some(cursor);
-            return Ok(true);
-        };
-        let has_more = !patterns.is_empty();
-        let read = |id: PatternId| Ok((id.clone(), writer.get_readable(space, &id)?));
-        let patterns: Vec<_> = patterns.into_iter().map(read).collect::<Result<_, Error>>()?;
-        self.change(patterns.into_iter())?;
+        if let Some(ids) = patterns.filter(|_| !self.is_outdated()) {
+            let read = |id: PatternId| Ok((id.clone(), writer.get_readable(space, &id)?));
+            self.change([ids.into_iter().map(read).collect()])?;
+        } else {
+            *self = Self::default();
+            let mut next = Some(Key::default());
+            self.change(std::iter::from_fn(|| {
+                let page = writer.page(space, next.take()?).map(|(page, rest)| {
+                    next = rest;
+                    page.into_iter().map(|pattern| (pattern.id.clone(), Some(pattern))).collect()
+                });
+                Some(page)
+            }))?;
+        }
         self.cursor = Some(cursor);
-        Ok(has_more)
+        Ok(())
     }
 
-    /// Begins again with all patterns.
-    fn build(&mut self, writer: &Writer, space: &SpaceName) -> Result<(), Error> {
-        *self = Self::default();
-        let (mut next, mut failure) = (Some(Key::default()), None);
-        let pages = std::iter::from_fn(|| {
-            let page = writer.page(space, next.take()?);
-            let (page, rest) = page.map_err(|error| failure = Some(error)).ok()?;
-            next = rest;
-            Some(page)
-        });
-        let patterns = pages.flatten().map(|pattern| (pattern.id.clone(), Some(pattern)));
-        self.change(patterns)?;
-        failure.map_or(Ok(()), |error| {
-            *self = Self::default();
-            Err(error)
-        })
+    /// Whether it has all changes before this cursor.
+    fn reaches(&self, end: Cursor) -> bool {
+        self.cursor.is_some_and(|cursor| cursor.reaches(end))
     }
 
     /// How many changes should not be written yet.
@@ -111,7 +103,7 @@ impl Search {
     /// Forgets all indexes, and deletes their files: they can have words of patterns that were erased.
     pub fn clear(&self) {
         for (space, index) in lock(&self.indexes).iter() {
-            let mut index = index.write().unwrap_or_else(PoisonError::into_inner);
+            let mut index = write(index);
             *index = SearchIndex::default();
             // The folder may have gone already.
             self.path(space).map(fs::remove_file);
@@ -126,42 +118,39 @@ impl Search {
         needs_vectors: bool,
         search: impl Fn(&SearchIndex) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let end = self.writer.changes(space, None, Duration::ZERO)?.cursor;
+        let end = self.end(space)?;
         let index = lock(&self.indexes)
             .entry(space.clone())
             .or_insert_with(|| Arc::new(RwLock::new(self.open(space))))
             .clone();
-        let mut is_new = false;
-        loop {
-            // While nothing changes, searches run at the same time.
-            let found = {
+        let attempt = || loop {
+            {
+                // While nothing changes, searches run at the same time.
                 let index = index.read().unwrap_or_else(PoisonError::into_inner);
-                let is_ready = index.cursor.is_some_and(|cursor| cursor.reaches(end))
-                    && (!needs_vectors || index.has_vectors());
-                is_ready.then(|| search(&index))
-            };
-            match found {
-                // The file may be damaged.
-                Some(Err(error)) if error.kind() == ErrorKind::Damaged && !is_new => {}
-                Some(found) => return found,
-                None => {
-                    let mut index = index.write().unwrap_or_else(PoisonError::into_inner);
-                    let updated = self.update(end, space, &mut index, needs_vectors);
-                    match updated {
-                        Err(error) if error.kind() == ErrorKind::Damaged && !is_new => {}
-                        updated => {
-                            updated?;
-                            continue;
-                        }
-                    }
+                if index.reaches(end) && (!needs_vectors || index.has_vectors()) {
+                    return search(&index);
                 }
             }
-            is_new = true;
-            *index.write().unwrap_or_else(PoisonError::into_inner) = SearchIndex::default();
+            let mut index = write(&index);
+            let updated = self.update(end, space, &mut index, needs_vectors);
+            updated.inspect_err(|_| *index = SearchIndex::default())?;
+        };
+        match attempt() {
+            // The file may be damaged.
+            Err(error) if error.kind() == ErrorKind::Damaged => {
+                *write(&index) = SearchIndex::default();
+                attempt()
+            }
+            found => found,
         }
     }
 
-    /// Brings an index up to date.
+    /// The place after the last change of a space.
+    fn end(&self, space: &SpaceName) -> Result<Cursor, Error> {
+        Ok(self.writer.changes(space, None, Duration::ZERO)?.cursor)
+    }
+
+    /// Brings an index up to date. After an error, it cannot be used.
     fn update(
         &self,
         end: Cursor,
@@ -169,12 +158,11 @@ impl Search {
         index: &mut SearchIndex,
         needs_vectors: bool,
     ) -> Result<(), Error> {
-        while index.cursor.is_none_or(|cursor| !cursor.reaches(end)) {
+        while !index.reaches(end) {
             index.update(&self.writer, space)?;
         }
-        if needs_vectors && let Err(error) = index.load_vectors() {
-            *index = SearchIndex::default();
-            return Err(error.into());
+        if needs_vectors {
+            index.load_vectors()?;
         }
         if index.unsaved > UNSAVED_LONGER * index.unsaved_max() {
             self.save(space, index);
@@ -217,11 +205,11 @@ impl Search {
     ) -> Result<Vec<Similar>, Error> {
         self.search(space, false, |index| {
             let among = metadata.map(|metadata| index.matching(metadata)).transpose()?;
-            let found = index.best(words, count, among.as_ref())?.into_iter().map(|(id, score)| {
-                let pattern = self.writer.get_readable(space, &id)?;
-                Ok(pattern.map(|pattern| (pattern, score)))
-            });
-            found.filter_map(Result::transpose).collect()
+            let mut found = Vec::new();
+            for (id, score) in index.best(words, count, among.as_ref())? {
+                found.extend(self.writer.get_readable(space, &id)?.map(|pattern| (pattern, score)));
+            }
+            Ok(found)
         })
     }
 
@@ -249,10 +237,9 @@ impl Drop for Search {
     /// Leaves the indexes for the next process.
     fn drop(&mut self) {
         for (space, index) in std::mem::take(&mut *lock(&self.indexes)) {
-            let mut index = index.write().unwrap_or_else(PoisonError::into_inner);
-            let end = self.writer.changes(&space, None, Duration::ZERO).map(|end| end.cursor);
+            let mut index = write(&index);
             // What was erased meanwhile must not be written again.
-            let is_current = end.is_ok_and(|end| {
+            let is_current = self.end(&space).is_ok_and(|end| {
                 index.cursor == Some(end)
                     || index.update(&self.writer, &space).is_ok() && index.cursor == Some(end)
             });
@@ -261,4 +248,8 @@ impl Drop for Search {
             }
         }
     }
+}
+
+fn write(index: &RwLock<SearchIndex>) -> RwLockWriteGuard<'_, SearchIndex> {
+    index.write().unwrap_or_else(PoisonError::into_inner)
 }

@@ -15,7 +15,7 @@ use serde_bytes::ByteBuf;
 
 use super::vectors::Vectors;
 use super::words::{Term, TermKind, terms};
-use crate::engine::Cursor;
+use crate::engine::{Cursor, Error};
 use crate::model::codec::{digest, encode, read};
 use crate::model::{Digest, EpisodeId, Metadata, Pattern, PatternId};
 use crate::storage::{Batch, Index, MemoryIndex, SortedFile, SortedWriter, Table};
@@ -162,18 +162,20 @@ impl SearchIndex {
     /// Replaces what is known of these patterns. `None` if one does not exist any more.
     pub fn change(
         &mut self,
-        changes: impl Iterator<Item = (PatternId, Option<Pattern>)>,
-    ) -> io::Result<()> {
+        pages: impl IntoIterator<Item = Result<Vec<(PatternId, Option<Pattern>)>, Error>>,
+    ) -> Result<(), Error> {
         let mut new = New::default();
-        for (id, pattern) in changes {
-            self.change_one(&id, pattern, &mut new)?;
-            self.unsaved += 1;
+        for page in pages {
+            for (id, pattern) in page? {
+                self.change_one(&id, pattern, &mut new)?;
+                self.unsaved += 1;
+            }
         }
         for (key, numbers) in new.numbers {
             let row = with_numbers(self.rows.get(&key)?, &numbers);
             new.rows.insert(key.into(), Some(row.into()));
         }
-        self.rows.apply(&new.rows)
+        Ok(self.rows.apply(&new.rows)?)
     }
 
     fn change_one(

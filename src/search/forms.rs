@@ -157,51 +157,44 @@ fearless_simd::kernel!(
     }
 );
 
-/// The most dimensions that a subspace for the short forms has.
-fn width_max(dimensions: usize) -> usize {
-    (dimensions / SHARE).max(WIDTH_MIN).min(dimensions)
-}
-
 impl Form {
     /// The form that rules out most pairs of these vectors in the least time.
     pub fn new(numbers: &[i16], dimensions: usize, similarity: f64) -> Self {
+        dispatch!(Level::new(), _simd => Self::choose(numbers, dimensions, similarity))
+    }
+
+    #[inline(always)]
+    fn choose(numbers: &[i16], dimensions: usize, similarity: f64) -> Self {
+        let count = numbers.len() / dimensions;
         let rows = |first: usize, most: usize| -> Vec<Vec<f32>> {
-            let count = numbers.len() / dimensions;
             let step = (count / (2 * most)).max(1) * 2;
             numbers.chunks(dimensions).skip(first).step_by(step).take(most).map(unit).collect()
         };
-        let level = Level::new();
-        dispatch!(level, _simd => {
-            let mut center = vec![0.0; dimensions];
-            rows(0, OTHERS).iter().for_each(|row| add(&mut center, row, 1.0));
-            let length = dot_f32(&center, &center).sqrt();
-            center.iter_mut().for_each(|value| *value /= length.max(1.0));
-            if length < 1.0 {
-                center.fill(0.0);
-            }
-            let mut form = Self { center, basis: Vec::new(), width: dimensions.min(WIDTH_MAX) };
-            let others = rows(1, OTHERS);
-            let whole = form.cost(&others, similarity);
-            form.width = whole.1;
-            // For few vectors, or if they are spread evenly, finding a subspace takes longer than it saves.
-            let (axes, samples) = (width_max(dimensions), SAMPLES * width_max(dimensions));
-            if numbers.len() / dimensions >= 2 * samples && form.spread(&others) < 2 * axes {
-                let samples: Vec<_> = rows(0, samples).iter().map(|row| form.split(row).1).collect();
-                let axes = main_axes(&samples);
-                let basis = (0..dimensions).flat_map(|at| axes.iter().map(move |axis| axis[at]));
-                let mut part = Self { basis: basis.collect(), width: axes.len(), ..form };
-                // The axes contain more of the samples than of other vectors.
-                let (cost, width) = part.cost(&others, similarity);
-                if cost < whole.0 {
-                    part.basis = part.basis.chunks(part.width).flat_map(|all| &all[..width]).copied().collect();
-                    part.width = width;
-                    return part;
-                }
-                (form.center, form.width) = (part.center, whole.1);
-                form.basis = Vec::new();
-            }
-            form
-        })
+        let mut center = vec![0.0; dimensions];
+        rows(0, OTHERS).iter().for_each(|row| add(&mut center, row, 1.0));
+        let length = dot_f32(&center, &center).sqrt();
+        center
+            .iter_mut()
+            .for_each(|value| *value = if length < 1.0 { 0.0 } else { *value / length });
+        let mut whole = Self { center, basis: Vec::new(), width: dimensions.min(WIDTH_MAX) };
+        let others = rows(1, OTHERS);
+        let (whole_cost, width) = whole.cost(&others, similarity);
+        whole.width = width;
+        // For few vectors, or if they are spread evenly, finding a subspace takes longer than it saves.
+        let width_max = (dimensions / SHARE).max(WIDTH_MIN).min(dimensions);
+        if count < 2 * SAMPLES * width_max || whole.spread(&others) >= 2 * width_max {
+            return whole;
+        }
+        let samples = rows(0, SAMPLES * width_max);
+        let samples: Vec<_> = samples.iter().map(|row| whole.split(row).1).collect();
+        let axes = main_axes(&samples);
+        let subspace = |axes: &[Vec<f32>]| {
+            let basis = (0..dimensions).flat_map(|at| axes.iter().map(move |axis| axis[at]));
+            Self { center: whole.center.clone(), basis: basis.collect(), width: axes.len() }
+        };
+        // The axes contain more of the samples than of other vectors.
+        let (cost, width) = subspace(&axes).cost(&others, similarity);
+        if cost < whole_cost { subspace(&axes[..width]) } else { whole }
     }
 
     /// The part of a vector in the common direction, and the rest.
@@ -266,6 +259,7 @@ impl Form {
 
     /// In how many dimensions these vectors are spread, apart from the common one.
     #[inline(always)]
+    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // an estimate
     fn spread(&self, vectors: &[Vec<f32>]) -> usize {
         let rests: Vec<_> = vectors.iter().map(|row| self.split(row).1).collect();
         let (mut squares, mut count) = (0.0_f32, 0.0);
@@ -276,9 +270,7 @@ impl Form {
                 count += 1.0;
             }
         }
-        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // an estimate
-        let spread = (count / squares.max(f32::MIN_POSITIVE)) as usize;
-        spread
+        (count / squares.max(f32::MIN_POSITIVE)) as usize
     }
 }
 

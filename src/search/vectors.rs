@@ -7,7 +7,6 @@
 #![allow(clippy::inline_always)]
 
 use std::array;
-use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 use std::io;
 
@@ -195,7 +194,7 @@ impl Vectors {
                 continue;
             };
             let place = best.partition_point(|(other, known)| {
-                other.total_cmp(&exact).then(pattern.id.cmp(&known.id)) == Ordering::Greater
+                other.total_cmp(&exact).then(pattern.id.cmp(&known.id)).is_gt()
             });
             best.insert(place, (exact, pattern));
             best.truncate(count);
@@ -349,13 +348,12 @@ impl Query {
 
     /// The similarity to a row, and what the errors of both can add.
     #[inline(always)]
+    #[allow(clippy::cast_precision_loss)] // part of the slack
+    #[allow(clippy::cast_possible_truncation)] // less than 4
     fn highest(&self, product: i32, scale: f32, error: f32) -> i32 {
-        #[allow(clippy::cast_precision_loss)] // part of the slack
         let similarity = product as f32 * self.scale * scale;
         let highest = similarity + error + (1.0 + error) * self.error + SLACK;
-        #[allow(clippy::cast_possible_truncation)] // less than 4
-        let units = (highest * UNITS) as i32;
-        units
+        (highest * UNITS) as i32
     }
 }
 
@@ -374,32 +372,28 @@ fn round(vector: &[f32], max: f32) -> (Vec<i16>, f32) {
     let step = (largest / max).max(f32::MIN_POSITIVE);
     #[allow(clippy::cast_possible_truncation)] // from -max to max
     let numbers = vector.iter().map(|value| (value / step).round().clamp(-max, max) as i16);
-    let length = length(vector);
+    let length = dot(vector, vector).sqrt();
     #[allow(clippy::cast_possible_truncation)] // the error counts it
     let scale = if length == 0.0 { 0.0 } else { (f64::from(step) / length) as f32 };
     (numbers.collect(), scale)
 }
 
 /// The length of the rounding error, relative to that of the vector.
+#[allow(clippy::cast_possible_truncation)] // part of the slack
 fn error(vector: &[f32], numbers: impl Iterator<Item = i16>, scale: f32) -> f32 {
-    let length = length(vector).max(f64::MIN_POSITIVE);
+    let length = dot(vector, vector).sqrt().max(f64::MIN_POSITIVE);
     let rounded = numbers.map(|number| f64::from(number) * f64::from(scale));
     let errors = vector.iter().zip(rounded).map(|(v, n)| (f64::from(*v) / length - n).powi(2));
-    #[allow(clippy::cast_possible_truncation)] // part of the slack
-    let error = errors.sum::<f64>().sqrt() as f32;
-    error
+    errors.sum::<f64>().sqrt() as f32
 }
 
-fn length(vector: &[f32]) -> f64 {
-    vector.iter().map(|value| f64::from(*value) * f64::from(*value)).sum::<f64>().sqrt()
+fn dot(a: &[f32], b: &[f32]) -> f64 {
+    a.iter().zip(b).map(|(a, b)| f64::from(*a) * f64::from(*b)).sum()
 }
 
 /// The cosine of the angle between two vectors; 0 if one has no length, and `None` if their numbers of
 /// dimensions differ.
 fn cosine(a: &[f32], b: &[f32]) -> Option<f64> {
-    let dot = |a: &[f32], b: &[f32]| {
-        a.iter().zip(b).map(|(a, b)| f64::from(*a) * f64::from(*b)).sum::<f64>()
-    };
     let length = (dot(a, a) * dot(b, b)).sqrt();
     (a.len() == b.len()).then(|| if length == 0.0 { 0.0 } else { dot(a, b) / length })
 }

@@ -178,31 +178,27 @@ fn normalized(text: &str) -> Cow<'_, str> {
     text.nfkd().filter(is_kept).nfc().collect::<String>().into()
 }
 
+/// Adds a letter in lower case, and in the form that people type in its place.
 fn push_folded(letter: char, word: &mut String) {
     if letter.is_ascii() {
         return word.push(letter.to_ascii_lowercase());
     }
     for lower in letter.to_lowercase() {
-        word.push(match lower {
-            'ı' => 'i',
-            'ø' => 'o',
-            'ł' => 'l',
-            'đ' | 'ð' => 'd',
-            'ς' => 'σ',
-            'ى' | 'ی' => 'ي',
-            'ة' => 'ه',
-            'ک' => 'ك',
-            'ß' | 'æ' | 'œ' | 'þ' => {
-                word.push_str(match lower {
-                    'ß' => "ss",
-                    'æ' => "ae",
-                    'œ' => "oe",
-                    _ => "th",
-                });
-                continue;
-            }
-            _ => lower,
-        });
+        match lower {
+            'ı' => word.push('i'),
+            'ø' => word.push('o'),
+            'ł' => word.push('l'),
+            'đ' | 'ð' => word.push('d'),
+            'ς' => word.push('σ'),
+            'ى' | 'ی' => word.push('ي'),
+            'ة' => word.push('ه'),
+            'ک' => word.push('ك'),
+            'ß' => word.push_str("ss"),
+            'æ' => word.push_str("ae"),
+            'œ' => word.push_str("oe"),
+            'þ' => word.push_str("th"),
+            _ => word.push(lower),
+        }
     }
 }
 

@@ -1,20 +1,21 @@
 //! Plain observations, as a consolidation engine or a person writes them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, BufRead};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
 use unicode_normalization::UnicodeNormalization;
 
-use super::Loaded;
-use super::dump::is_dump;
+use super::lines::Header;
+use super::spool::Spool;
 use super::values::Values;
-use crate::engine::{Error, ErrorKind};
+use super::{Loaded, count_changed};
+use crate::engine::Error;
 use crate::model::codec::key;
 use crate::model::{Key, Metadata, Pattern, SpaceName};
 use crate::replica::Position;
-use crate::store::{Observation, Store};
+use crate::store::{Observation, Space, Store};
 
 /// Numbers of at least this size are milliseconds since 1970, and smaller ones seconds. As seconds, this is the
 /// year 5138, and as milliseconds 1973.
@@ -23,6 +24,13 @@ const MILLISECONDS_MIN: f64 = 1e11;
 const SECONDS_MIN: f64 = 1e8;
 /// Observations are stored in batches of about this many bytes.
 const BATCH: u64 = 4 * 1024 * 1024;
+
+/// The observations for one space: where the spool has them, and the pattern of each.
+#[derive(Default)]
+struct Waiting {
+    places: Vec<Position>,
+    patterns: Vec<Key>,
+}
 
 #[derive(Deserialize)]
 struct Line {
@@ -83,72 +91,44 @@ impl Store {
         input: &mut dyn BufRead,
         space: Option<&str>,
     ) -> Result<Vec<Loaded>, Error> {
-        let (mut values, mut unknown_fields) = (Values::new(input), BTreeSet::new());
-        let (mut spool, mut spaces) =
-            (self.spool(), BTreeMap::<String, (Vec<Position>, Vec<Key>)>::new());
+        let (mut values, mut spool) = (Values::new(input), self.spool());
+        let mut spaces = BTreeMap::<SpaceName, Waiting>::new();
         while let Some(text) = values.next_value()? {
-            let read = values.parse(&text, &mut unknown_fields);
-            let Complete(mut line) = read.map_err(|error| {
+            let Complete(mut line) = values.parse(&text).map_err(|error| {
+                let is_dump = serde_json::from_slice::<Header>(&text).is_ok();
                 let what = "this is a dump, and not a file with observations";
-                if is_dump(&text) { values.error(what) } else { error }
+                if is_dump { values.error(what) } else { error }
             })?;
-            let name = space.or(line.space.as_deref()).unwrap_or("default").to_owned();
-            SpaceName::new(&name).map_err(|error| values.error(&error.to_string()))?;
+            let name = SpaceName::new(space.or(line.space.as_deref()).unwrap_or("default"));
+            let name = name.map_err(|error| values.error(error))?;
             let pattern = self.id_to_write(&name, &line.pattern);
-            line.pattern = pattern.map_err(|what| values.error(&what))?;
+            line.pattern = pattern.map_err(|what| values.error(what))?;
             if line.label.is_none() && line.embedding.is_some() {
                 // An embedding alone would give the store format 2, which earlier versions cannot open.
                 let label = self.known(&name, &line.pattern).and_then(|known| known.label);
                 line.label = Some(label.map_or(line.pattern.clone(), |label| label.to_string()));
             }
-            let observation = line.into_observation();
-            let change = observation.and_then(|observation| {
-                unknown_fields.extend(observation.unstored().map(ToOwned::to_owned));
-                observation.into_change()
-            });
-            let change = change.map_err(|error| values.error(&error.to_string()))?;
-            let key = key(&name, change.0.pattern());
-            let (places, patterns) = spaces.entry(name).or_default();
-            places.push(spool.add(&change));
-            patterns.push(key);
+            let observation = line.into_observation().map_err(|what| values.error(what))?;
+            values.unknown_fields.extend(observation.unstored().map(ToOwned::to_owned));
+            let change = observation.into_change().map_err(|error| values.error(error))?;
+            let key = key(name.as_str(), change.0.pattern());
+            let waiting = spaces.entry(name).or_default();
+            waiting.places.push(spool.add(&change));
+            waiting.patterns.push(key);
         }
-        let mut loaded = Vec::new();
-        for (name, (places, mut patterns)) in spaces {
-            let space = self.space(&name)?;
-            patterns.sort_unstable();
-            patterns.dedup();
-            let mut new = Loaded::new(space.name.clone(), patterns.len());
-            new.unknown_fields.clone_from(&unknown_fields);
-            // Several observations can change one pattern, which counts once. Comparing all patterns takes longer.
-            let is_repeated = patterns.len() < places.len();
-            let before = is_repeated.then(|| space.digests()).transpose()?;
-            let (mut rest, mut stored) = (places.into_iter().peekable(), 0);
-            while let Some(first) = rest.peek().copied() {
-                let batch = std::iter::from_fn(|| rest.next_if(|at| *at < first + BATCH));
-                let batch = batch.map(|at| spool.get(at)).collect::<io::Result<Vec<_>>>()?;
-                let count = batch.len();
-                new.changed += space.change_all(batch).map_err(|error| match stored {
-                    0 => error,
-                    _ => error.with(&format!(" (the first {stored} observations are stored)")),
-                })?;
-                stored += count;
-            }
-            if let Some(before) = before {
-                let after = space.digests()?;
-                let changed = patterns.iter().filter(|key| before.get(key) != after.get(key));
-                new.changed = changed.count();
-            }
-            loaded.push(new);
-        }
-        Ok(loaded)
+        let store = |(name, waiting): (SpaceName, Waiting)| {
+            let loaded = waiting.store(&self.space(name)?, &spool)?;
+            Ok(Loaded { unknown_fields: values.unknown_fields.clone(), ..loaded })
+        };
+        spaces.into_iter().map(store).collect()
     }
 
-    fn known(&self, space: &str, id: &str) -> Option<Pattern> {
+    fn known(&self, space: &SpaceName, id: &str) -> Option<Pattern> {
         self.existing_space(space).and_then(|space| space.get(id)).ok()?
     }
 
     /// The id for an observation of a person. Patterns that exist keep theirs.
-    fn id_to_write(&self, space: &str, id: &str) -> Result<String, String> {
+    fn id_to_write(&self, space: &SpaceName, id: &str) -> Result<String, String> {
         let composed: String = id.nfc().collect();
         let has_control = id.contains(char::is_control);
         if (has_control || composed != id) && self.known(space, id).is_some() {
@@ -158,6 +138,33 @@ impl Store {
             return Err(format!("pattern id {id:?} contains a control character"));
         }
         Ok(composed)
+    }
+}
+
+impl Waiting {
+    fn store(self, space: &Space, spool: &Spool) -> Result<Loaded, Error> {
+        let Self { places, mut patterns } = self;
+        patterns.sort_unstable();
+        patterns.dedup();
+        let mut loaded = Loaded::new(space.name.clone(), patterns.len());
+        // Several observations can change one pattern, which counts once. Comparing all patterns takes longer.
+        let is_repeated = patterns.len() < places.len();
+        let before = is_repeated.then(|| space.digests()).transpose()?;
+        let mut stored = 0;
+        while let Some(first) = places.get(stored) {
+            let batch = places[stored..].iter().take_while(|at| **at < first + BATCH);
+            let batch = batch.map(|at| spool.get(*at)).collect::<io::Result<Vec<_>>>()?;
+            let count = batch.len();
+            loaded.changed += space.change_all(batch).map_err(|error| match stored {
+                0 => error,
+                _ => error.with(&format!(" (the first {stored} observations are stored)")),
+            })?;
+            stored += count;
+        }
+        if let Some(before) = before {
+            loaded.changed = count_changed(&patterns, &before, &space.digests()?);
+        }
+        Ok(loaded)
     }
 }
 
@@ -175,13 +182,12 @@ impl TryFrom<Line> for Complete {
 }
 
 impl Line {
-    fn into_observation(self) -> Result<Observation, Error> {
-        let invalid = |what: String| Error::new(ErrorKind::Invalid, what);
+    fn into_observation(self) -> Result<Observation, String> {
         for ratio in [self.confidence, self.strength].into_iter().flatten() {
             // An engine may compute 1.0000001, but 1.5 is another unit.
             if !(-0.001..=1.001).contains(&ratio) {
-                let what = format!("pattern \"{}\": {ratio} is not between 0 and 1", self.pattern);
-                return Err(invalid(what));
+                let pattern = self.pattern;
+                return Err(format!("pattern \"{pattern}\": {ratio} is not between 0 and 1"));
             }
         }
         Ok(Observation {
@@ -193,7 +199,7 @@ impl Line {
             embedding: self.embedding,
             confidence: self.confidence,
             strength: self.strength,
-            at: self.last_consolidated.map(Time::read).transpose().map_err(invalid)?,
+            at: self.last_consolidated.map(Time::read).transpose()?,
             ..Observation::default()
         })
     }

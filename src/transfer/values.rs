@@ -1,6 +1,7 @@
 //! Reads JSON values from files as people save them: one on each line, over several lines, or in one list.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::io::BufRead;
 
 use serde::de::DeserializeOwned;
@@ -21,6 +22,8 @@ pub struct Values<'a> {
     start: Place,
     /// Set inside of a list that contains the values.
     is_list: bool,
+    /// The fields that have no meaning, in the values that were parsed.
+    pub unknown_fields: BTreeSet<String>,
 }
 
 /// A place in a text.
@@ -82,11 +85,12 @@ impl Reading {
 
 impl<'a> Values<'a> {
     pub fn new(input: &'a mut dyn BufRead) -> Self {
-        let start = Place { line: 0, column: 0 };
-        Self { input, end: Place { line: 1, column: 0 }, start, is_list: false }
+        let (start, end) = (Place { line: 0, column: 0 }, Place { line: 1, column: 0 });
+        Self { input, end, start, is_list: false, unknown_fields: BTreeSet::new() }
     }
 
-    pub fn error(&self, what: &str) -> Error {
+    /// An error in the last value.
+    pub fn error(&self, what: impl Display) -> Error {
         Error::new(ErrorKind::Invalid, format!("line {}: {what}", self.start.line))
     }
 
@@ -142,12 +146,8 @@ impl<'a> Values<'a> {
         }
     }
 
-    /// Reads a value, and says where it is not right. Adds the names of fields that have no meaning.
-    pub fn parse<T: DeserializeOwned>(
-        &self,
-        value: &[u8],
-        unknown_fields: &mut BTreeSet<String>,
-    ) -> Result<T, Error> {
+    /// Reads the last value, and says where it is not right.
+    pub fn parse<T: DeserializeOwned>(&mut self, value: &[u8]) -> Result<T, Error> {
         let text = std::str::from_utf8(value)
             .map_err(|_| self.error("not valid UTF-8: save the file in that encoding"))?;
         // In a list, the comma after a word or a number belongs to nothing.
@@ -156,13 +156,13 @@ impl<'a> Values<'a> {
         let read = serde_ignored::deserialize(&mut reader, |field| {
             unknown.insert(field.to_string());
         });
-        let error: serde_json::Error = match read {
-            Ok(value) => {
-                unknown_fields.append(&mut unknown);
-                return Ok(value);
-            }
-            Err(error) => error,
-        };
+        let value = read.map_err(|error| self.explain(&error, text, &unknown))?;
+        self.unknown_fields.append(&mut unknown);
+        Ok(value)
+    }
+
+    /// An error with its place in the file, and what may have caused it.
+    fn explain(&self, error: &serde_json::Error, text: &str, unknown: &BTreeSet<String>) -> Error {
         let (line, column) = (error.line().max(1), error.column());
         let what = error.to_string();
         let what = what.split(" at line ").next().unwrap_or_default();
@@ -181,9 +181,9 @@ impl<'a> Values<'a> {
         };
         let before = if line == 1 { self.start.column } else { 0 };
         let (line, column) = (self.start.line + line - 1, before + column);
-        let names = unknown.into_iter().collect::<Vec<_>>().join(", ");
+        let names = unknown.iter().cloned().collect::<Vec<_>>().join(", ");
         let names = if names.is_empty() { names } else { format!("; unknown fields: {names}") };
         let what = format!("line {line}: {what} at column {column}{hint}{names}");
-        Err(Error::new(ErrorKind::Invalid, what))
+        Error::new(ErrorKind::Invalid, what)
     }
 }

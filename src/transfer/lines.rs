@@ -1,0 +1,309 @@
+//! The lines of a dump: a space as text that can be loaded again.
+//!
+//! A dump has one JSON object on each line. Equal replicas have equal dumps, to the byte.
+//!
+//! ```text
+//! {"dump":1,"space":…}
+//! {"pattern":…,"label":…,"episodes":[…],"confidence":{…},"strength":{…},"events":[…],"embeddings":{…},"texts":{…}}
+//! {"actor":…,"hashes":…}
+//! {"patterns":…,"root":…,"versions":{ACTOR:EVENTS,…},"hash":…}
+//! ```
+//!
+//! The fields from `label` to `strength` are for people and scripts. Loading reports those that were edited, and reads
+//! only `events`: each is what is left of one change, by its dot and its hash. A pattern that changes while the dump is
+//! written has a second line at the end, which replaces the first; without events, it has been removed. `hashes` has 8
+//! digits for each event of an actor, if nothing is left of some of them. They show whether another process has used
+//! the same actor. They are empty if that is known: see `replica/forks.rs`.
+//!
+//! Later versions may add lines, and fields outside of `events`. Readers ignore them, with a message. The first number
+//! rises only when a reader must refuse. It is 3 if the store has disk format 3, and 2 has been used to test that.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::codec::{content_digest, encode};
+use crate::model::{
+    Actor, Content, Description, Digest, Dot, Embedding, Entries, Entry, EpisodeId, Hash4, Invalid,
+    Label, Metadata, Opinion, Pattern, PatternId, Ratio, ReplicaId, Stated, Summary, Text,
+};
+use crate::replica::State;
+
+/// The versions of the format. Stores of disk format 3 need the second one.
+pub const FORMATS: [u32; 2] = [1, 3];
+/// The most events of one writer. A store takes a new actor long before. Each event costs 4 bytes.
+pub const EVENTS_MAX: u64 = 1 << 20;
+
+/// The first line.
+#[derive(Serialize, Deserialize)]
+pub struct Header {
+    pub dump: u32,
+    pub space: String,
+}
+
+#[derive(Serialize, Deserialize)]
+pub struct PatternLine {
+    pub pattern: PatternId,
+    label: Option<String>,
+    episodes: BTreeSet<String>,
+    confidence: Option<Summary>,
+    strength: Option<Summary>,
+    events: Vec<EventLine>,
+    embeddings: BTreeMap<String, EmbeddingLine>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    texts: BTreeMap<String, Text>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    metadata: BTreeMap<String, String>,
+}
+
+/// What is left of one event.
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct EventLine {
+    /// `ACTOR:NUMBER:HASH`. Older dumps have no hash.
+    event: String,
+    episodes: BTreeSet<EpisodeId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    opinion: Option<OpinionLine>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    description: Option<DescriptionLine>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OpinionLine {
+    replica: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    confidence: Option<f64>,
+    strength: f64,
+    weight: u32,
+    at: jiff::Timestamp,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct DescriptionLine {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    label: Option<Label>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    embedding: Option<String>,
+    weight: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replica: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    at: Option<jiff::Timestamp>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    text: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    metadata: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum EmbeddingLine {
+    F32(Vec<f32>),
+    Int8 { scale: f32, int8: Vec<i8> },
+}
+
+/// The hashes of all events of one actor. Without any, the actor is forked.
+#[derive(Serialize, Deserialize)]
+pub struct HashesLine {
+    pub actor: String,
+    pub hashes: String,
+}
+
+/// The last line.
+#[derive(Serialize, Deserialize)]
+pub struct End {
+    pub patterns: u64,
+    pub root: String,
+    pub versions: BTreeMap<String, u64>,
+    /// See [`Names`]. Older dumps have none.
+    pub hash: Option<String>,
+}
+
+/// The hash in the last line. It covers the names of all events, in the order of the lines, and the versions.
+#[derive(Default)]
+pub struct Names(blake3::Hasher);
+
+impl Names {
+    pub fn add_pattern(&mut self, line: &PatternLine) {
+        line.events.iter().for_each(|event| _ = self.0.update(event.event.as_bytes()));
+    }
+
+    pub fn add_hashes(&mut self, line: &HashesLine) {
+        self.0.update(line.actor.as_bytes()).update(line.hashes.as_bytes());
+    }
+
+    pub fn finish(&mut self, versions: &BTreeMap<String, u64>) -> String {
+        self.0.update(&encode(versions)).finalize().to_string()
+    }
+}
+
+impl HashesLine {
+    /// The events with their hashes; `None` if no dump has such a line.
+    pub fn read(&self) -> Option<Vec<(Dot, Hash4)>> {
+        let actor = Actor(number(&self.actor)?);
+        let hashes = Hash4::from_digits(&self.hashes)?;
+        let named = |(counter, hash)| (Dot { actor, counter }, hash);
+        (hashes.len() as u64 <= EVENTS_MAX).then(|| (1..).zip(hashes).map(named).collect())
+    }
+}
+
+impl PatternLine {
+    pub fn new(state: &State, hashes: &BTreeMap<Dot, Hash4>) -> Self {
+        let (mut embeddings, mut texts) = (BTreeMap::new(), BTreeMap::new());
+        let mut metadata = BTreeMap::new();
+        for content in &state.contents {
+            let digest = content_digest(&state.pattern, content).to_string();
+            match content.clone() {
+                Content::Text(text) => _ = texts.insert(digest, text),
+                Content::Metadata(fields) => _ = metadata.insert(digest, fields.as_str().into()),
+                Content::Embedding(Embedding::F32(values)) => {
+                    embeddings.insert(digest, EmbeddingLine::F32(values));
+                }
+                Content::Embedding(Embedding::Int8 { scale, numbers }) => {
+                    embeddings.insert(digest, EmbeddingLine::Int8 { scale, int8: numbers });
+                }
+            }
+        }
+        let event = |(dot, entry): (&Dot, &Entry)| {
+            EventLine::new(dot, hashes.get(dot).copied().unwrap_or_default(), entry)
+        };
+        let events = state.entries.iter().map(event).collect();
+        let pattern = state.pattern.clone();
+        let (label, episodes, confidence, strength) = shown(&pattern, &state.entries);
+        Self { pattern, label, episodes, confidence, strength, events, embeddings, texts, metadata }
+    }
+
+    /// The state, and whether the fields for people were edited. Also notes the hashes of the events.
+    pub fn into_state(self, hashes: &mut BTreeMap<Dot, Hash4>) -> Result<(State, bool), Invalid> {
+        let embeddings = self.embeddings.into_values().map(|embedding| match embedding {
+            EmbeddingLine::F32(values) => Embedding::from_f32(values),
+            EmbeddingLine::Int8 { scale, int8 } => Embedding::from_int8(scale, int8),
+        });
+        let embeddings = embeddings.map(|embedding| embedding.map(Content::Embedding));
+        let texts = self.texts.into_values().map(|text| Ok(Content::Text(text)));
+        let metadata = self.metadata.values();
+        let metadata = metadata.map(|fields| Metadata::from_json(fields).map(Content::Metadata));
+        let entries = self.events.into_iter().map(|event| {
+            let (dot, hash, entry) = event.into_entry()?;
+            hashes.insert(dot.clone(), hash);
+            Ok((dot, entry))
+        });
+        let state = State {
+            pattern: self.pattern,
+            entries: entries.collect::<Result<_, Invalid>>()?,
+            contents: embeddings.chain(texts).chain(metadata).collect::<Result<_, _>>()?,
+        };
+        let found = state.contents.iter().map(|e| content_digest(&state.pattern, e));
+        let found: BTreeSet<Digest> = found.collect();
+        if found != state.entries.contents() {
+            return Err(Invalid::Text("content", "does not match its digest".into()));
+        }
+        let written = (self.label, self.episodes, self.confidence, self.strength);
+        let is_edited = written != shown(&state.pattern, &state.entries);
+        Ok((state, is_edited))
+    }
+}
+
+impl EventLine {
+    fn new(dot: &Dot, hash: Hash4, entry: &Entry) -> Self {
+        let opinion = entry.opinion.as_ref().map(|opinion| OpinionLine {
+            replica: opinion.replica.to_string(),
+            confidence: opinion.confidence.map(Ratio::get),
+            strength: opinion.strength.get(),
+            weight: opinion.weight,
+            at: timestamp(opinion.at),
+        });
+        let description = entry.description.as_ref().map(|description| DescriptionLine {
+            label: description.label.clone(),
+            embedding: description.embedding.map(|digest| digest.to_string()),
+            weight: description.weight,
+            replica: description.stated.map(|stated| stated.by.to_string()),
+            at: description.stated.map(|stated| timestamp(stated.at)),
+            text: description.text.map(|digest| digest.to_string()),
+            metadata: description.metadata.map(|digest| digest.to_string()),
+        });
+        Self {
+            event: format!("{}:{}:{:08x}", dot.actor, dot.counter, hash.0),
+            episodes: entry.episodes.clone(),
+            opinion,
+            description,
+        }
+    }
+
+    /// The dot and the hash of the event.
+    fn name(&self) -> Result<(Dot, Hash4), Invalid> {
+        let mut parts = self.event.split(':');
+        let mut read = || {
+            let (actor, counter) = (number(parts.next()?)?, parts.next()?.parse().ok()?);
+            let hash = parts.next().map_or(Some(0), |hash| u32::from_str_radix(hash, 16).ok())?;
+            let dot = Dot { actor: Actor(actor), counter };
+            parts.next().is_none().then_some((dot, Hash4(hash)))
+        };
+        read().ok_or_else(|| Invalid::Text("event", format!("\"{}\"", self.event)))
+    }
+
+    fn into_entry(self) -> Result<(Dot, Hash4, Entry), Invalid> {
+        let invalid = |what: &'static str, text: &str| Invalid::Text(what, format!("\"{text}\""));
+        let (dot, hash) = self.name()?;
+        let replica = |id: &str| number(id).map(ReplicaId).ok_or(invalid("replica", id));
+        let milliseconds = |at: jiff::Timestamp| u64::try_from(at.as_millisecond()).unwrap_or(0);
+        let opinion = self.opinion.map(|opinion| {
+            Ok(Opinion {
+                replica: replica(&opinion.replica)?,
+                confidence: opinion.confidence.map(Ratio::new).transpose()?,
+                strength: Ratio::new(opinion.strength)?,
+                weight: opinion.weight,
+                at: milliseconds(opinion.at),
+            })
+        });
+        let description = self.description.map(|description| {
+            let digest = |text: &Option<String>| text.as_deref().map(str::parse).transpose();
+            let stated = match (description.at, &description.replica) {
+                (Some(at), Some(by)) => Some(Stated { at: milliseconds(at), by: replica(by)? }),
+                _ => None,
+            };
+            let description = Description {
+                label: description.label,
+                embedding: digest(&description.embedding)?,
+                weight: description.weight,
+                stated,
+                text: digest(&description.text)?,
+                metadata: digest(&description.metadata)?,
+            };
+            if description.is_sound() { Ok(description) } else { Err(invalid("description", "")) }
+        });
+        let entry = Entry {
+            episodes: self.episodes,
+            opinion: opinion.transpose()?,
+            description: description.transpose()?.map(Box::new),
+        };
+        Ok((dot, hash, entry))
+    }
+}
+
+/// What people and scripts read of a pattern: its label, episodes, confidence and strength.
+fn shown(
+    id: &PatternId,
+    entries: &Entries,
+) -> (Option<String>, BTreeSet<String>, Option<Summary>, Option<Summary>) {
+    if entries.is_empty() {
+        return Default::default();
+    }
+    let Ok(read) = Pattern::read(id.clone(), entries.clone(), |_| Ok::<_, Infallible>(None));
+    let episodes = read.episodes.iter().map(ToString::to_string).collect();
+    (read.label.map(|label| label.to_string()), episodes, read.confidence, read.strength)
+}
+
+fn timestamp(milliseconds: u64) -> jiff::Timestamp {
+    let at = i64::try_from(milliseconds).ok();
+    at.and_then(|at| jiff::Timestamp::from_millisecond(at).ok()).unwrap_or(jiff::Timestamp::MAX)
+}
+
+/// Reads an actor or a replica id.
+pub fn number(text: &str) -> Option<u64> {
+    u64::from_str_radix(text, 16).ok()
+}

@@ -1,13 +1,12 @@
 //! Sync through a folder that machines share in some other way, so they need not be on at the same time.
 //!
-//! `replica/exchange.rs` decides what to read, write and delete. Here are the files, and the loop that keeps a store in sync
-//! with them.
+//! `replica/exchange.rs` decides what to read, write and delete. This module does that for all spaces of a store, once or in
+//! the background.
 
 mod folder;
+mod key;
 mod sealed;
 
-use std::collections::BTreeSet;
-use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
@@ -16,12 +15,14 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
-use self::folder::{Folder, Found, Listing, Name, Place, Writer};
+use self::folder::{Folder, Found, Listing, Name, Place, SharedFile, Writer};
+pub use self::key::adopt_key;
+use self::key::find_key;
 use self::sealed::Key;
 use crate::engine::{Erasure, Error, ErrorKind};
 use crate::model;
-use crate::process::{CLUSTER_KEY, NETWORK_KEY, Start, replace_file};
-use crate::replica::exchange::{Header, Kind, Shared, Site, exchange};
+use crate::process::Start;
+use crate::replica::exchange::{Header, Kind, Site, exchange};
 use crate::replica::{Taken, VersionRow};
 use crate::store::{Space, Store, Versions};
 
@@ -137,70 +138,17 @@ impl Exchanger {
             let what = "a copy of this store is in use too. This one is a node of its own now";
             done.problems.push(format!("{}: {what}", self.folder.path.display()));
         }
-        let requests =
-            found.files.iter().flat_map(|(_, file)| file.file.writer.erasures.clone()).collect();
-        self.folder.own.erasures = self.erasures(requests)?;
-        let erasures = &self.folder.own.erasures;
-        let lists = |file: &Shared<Place>, one: &Erasure| {
-            file.file.writer.erasures.iter().any(|listed| listed.id == one.id)
-        };
-        // What was erased may still be in older files of this node.
-        let is_outdated = |file: &Arc<Shared<Place>>| {
-            let is_own = file.node.as_ref() == Some(&self.folder.node);
-            is_own && !erasures.iter().all(|one| lists(file, one))
-        };
-        let is_carried = |one| found.files.iter().any(|(_, file)| lists(file, one));
-        let mut must_write = !erasures.iter().all(is_carried);
-        let mut spaces = self.spaces()?;
-        let mut known: BTreeSet<Name> = spaces.iter().map(|(name, _)| name.clone()).collect();
-        for (name, _) in &found.files {
-            let is_chosen = self.space.as_ref().is_none_or(|only| name.space == **only);
-            if !is_chosen || known.contains(name) {
-                continue;
-            }
-            if known.len() >= 2 * SPACES_MAX {
-                done.problems.push(format!("only {SPACES_MAX} spaces are exchanged"));
-                break;
-            }
-            let space = self.store.space(&name.space)?;
-            let space = name.removed.as_ref().map_or(Ok(space), |name| self.store.space(name))?;
-            spaces.push((name.clone(), space));
-            known.insert(name.clone());
-        }
+        let requests = found.files.iter().flat_map(|file| file.file.writer.erasures.clone());
+        self.folder.own.erasures = self.erasures(requests.collect())?;
+        let is_carried = |one| found.files.iter().any(|file| file.file.writer.lists(one));
+        let mut must_write = !self.folder.own.erasures.iter().all(is_carried);
         let mut failure = None;
-        for (name, space) in spaces {
-            let files = found.files.iter().filter(|(of, _)| *of == name);
-            let mut files: Vec<_> = files.map(|(_, file)| file.clone()).collect();
-            let outdated: Vec<_> = files.iter().filter(|file| is_outdated(file)).cloned().collect();
-            let must_write = std::mem::take(&mut must_write) || !outdated.is_empty();
-            let mut site = SharedSpace {
-                store: &self.store,
-                folder: &self.folder,
-                space,
-                name,
-                problems: Vec::new(),
-            };
-            match exchange(&mut site, &mut files, must_write) {
-                Ok(new) => {
-                    outdated.iter().for_each(|file| self.folder.delete(file));
-                    files.retain(|file| !outdated.iter().any(|old| Arc::ptr_eq(old, file)));
-                    done.received += new.received;
-                    done.written += new.written;
-                    if new.failed > 0 {
-                        site.problems.push(CANNOT_APPLY.into());
-                    }
-                    if new.waiting > 0 {
-                        site.problems.push(NOT_ARRIVED.into());
-                    }
-                }
-                // The others may still work.
-                Err(error) => drop(failure.get_or_insert(error)),
-            }
-            let problems = site.problems.into_iter();
-            done.problems
-                .extend(problems.map(|what| format!("{}: {what}", self.folder.path.display())));
-            done.files += files.len();
-            done.bytes += files.iter().map(|file| file.size).sum::<u64>();
+        for (name, space) in self.spaces_with(&found, &mut done.problems)? {
+            let (store, folder) = (&self.store, &self.folder);
+            let site = SharedSpace { store, folder, space, name, problems: Vec::new() };
+            let result = site.exchange(&found, std::mem::take(&mut must_write), &mut done);
+            // The others may still work.
+            failure = failure.or(result.err());
         }
         if !self.folder.own.erasures.is_empty() && failure.is_none() {
             // What still waits is tried again with the next exchange.
@@ -228,13 +176,13 @@ impl Exchanger {
     /// in use.
     fn find_copy(&self, found: &Found) -> Result<Option<u64>, Error> {
         let own = &self.folder.own.starts;
-        for (name, file) in &found.files {
-            let Writer { written, starts, .. } = &file.file.writer;
+        for file in &found.files {
+            let Place { space: name, writer: Writer { written, starts, .. }, .. } = &file.file;
             let Some(first) = own.iter().find(|start| !starts.contains(start)) else { continue };
             // Only the last ones are known.
             let is_other = |start: &&Start| !own.contains(start) && Some(*start) > own.first();
             let other = starts.iter().find(is_other);
-            let is_own = file.node.as_ref() == Some(&self.folder.node) && !starts.is_empty();
+            let is_own = self.folder.is_own(file) && !starts.is_empty();
             if !is_own || other > Some(first) || *written < first.at {
                 continue;
             }
@@ -249,10 +197,10 @@ impl Exchanger {
     }
 
     /// The replicated spaces of the store.
-    fn spaces(&self) -> Result<Vec<(Name, Space)>, Error> {
+    fn spaces(&self) -> Result<Spaces, Error> {
         let mut spaces = Vec::new();
         for name in self.store.spaces()? {
-            if name.is_local() || self.space.as_ref().is_some_and(|only| name != **only) {
+            if name.is_local() || !self.is_chosen(&name) {
                 continue;
             }
             let space = self.store.space(&name)?;
@@ -263,6 +211,28 @@ impl Exchanger {
             spaces.push((Name { space: name, removed: None }, space));
         }
         Ok(spaces)
+    }
+
+    /// The same, and those that only the folder has. They are created.
+    fn spaces_with(&self, found: &Found, problems: &mut Vec<String>) -> Result<Spaces, Error> {
+        let mut spaces = self.spaces()?;
+        for name in found.files.iter().map(|file| &file.file.space) {
+            if !self.is_chosen(&name.space) || spaces.iter().any(|(known, _)| known == name) {
+                continue;
+            }
+            if spaces.len() >= 2 * SPACES_MAX {
+                problems.push(format!("only {SPACES_MAX} spaces are exchanged"));
+                break;
+            }
+            let space = self.store.space(&name.space)?;
+            let space = name.removed.as_ref().map_or(Ok(space), |name| self.store.space(name))?;
+            spaces.push((name.clone(), space));
+        }
+        Ok(spaces)
+    }
+
+    fn is_chosen(&self, space: &model::SpaceName) -> bool {
+        self.space.as_ref().is_none_or(|only| *space == **only)
     }
 
     fn state(&self) -> Result<State, Error> {
@@ -276,6 +246,9 @@ impl Exchanger {
         error.into().while_doing(&self.folder.path.display().to_string())
     }
 }
+
+/// Spaces of the store, with their names in files.
+type Spaces = Vec<(Name, Space)>;
 
 /// If this has not changed, there is nothing to exchange.
 #[derive(PartialEq)]
@@ -325,7 +298,7 @@ impl Site for SharedSpace<'_> {
         self.space.compare(&theirs)
     }
 
-    fn take(&mut self, file: &Shared<Place>) -> Result<Option<Taken>, Error> {
+    fn take(&mut self, file: &SharedFile) -> Result<Option<Taken>, Error> {
         use ErrorKind::{Damaged, Format, Invalid, NotFound};
         match self.apply(file) {
             Err(error) if matches!(error.kind(), NotFound | Invalid | Damaged | Format) => {
@@ -340,7 +313,7 @@ impl Site for SharedSpace<'_> {
         &mut self,
         header: Header,
         since: &model::Versions,
-    ) -> Result<Option<Shared<Place>>, Error> {
+    ) -> Result<Option<SharedFile>, Error> {
         let (kind, until) = (header.kind.clone(), Versions(header.until.versions()));
         self.folder.write(&self.name, header, |mut output| match kind {
             Kind::Request(_) => Ok(true),
@@ -366,13 +339,42 @@ impl Site for SharedSpace<'_> {
         })
     }
 
-    fn delete(&mut self, file: &Shared<Place>) {
+    fn delete(&mut self, file: &SharedFile) {
         self.folder.delete(file);
     }
 }
 
 impl SharedSpace<'_> {
-    fn apply(&self, file: &Shared<Place>) -> Result<Taken, Error> {
+    /// Exchanges this space, and adds what that has done.
+    fn exchange(
+        mut self,
+        all: &Found,
+        must_write: bool,
+        done: &mut Exchanged,
+    ) -> Result<(), Error> {
+        let files = all.files.iter().filter(|file| file.file.space == self.name);
+        let (mut files, folder): (Vec<_>, _) = (files.cloned().collect(), self.folder);
+        // What was erased may still be in older files of this node.
+        let is_outdated = |file: &&Arc<SharedFile>| {
+            folder.is_own(file)
+                && !folder.own.erasures.iter().all(|one| file.file.writer.lists(one))
+        };
+        let outdated: Vec<_> = files.iter().filter(is_outdated).cloned().collect();
+        let new = exchange(&mut self, &mut files, must_write || !outdated.is_empty())?;
+        outdated.iter().for_each(|file| folder.delete(file));
+        files.retain(|file| !outdated.iter().any(|old| Arc::ptr_eq(old, file)));
+        done.received += new.received;
+        done.written += new.written;
+        done.files += files.len();
+        done.bytes += files.iter().map(|file| file.size).sum::<u64>();
+        self.problems.extend((new.failed > 0).then(|| CANNOT_APPLY.into()));
+        self.problems.extend((new.waiting > 0).then(|| NOT_ARRIVED.into()));
+        let at = |what| format!("{}: {what}", folder.path.display());
+        done.problems.extend(self.problems.into_iter().map(at));
+        Ok(())
+    }
+
+    fn apply(&self, file: &SharedFile) -> Result<Taken, Error> {
         let mut content = self.folder.open(file)?;
         if file.header.kind == Kind::Snapshot {
             let loaded = self.store.load(&mut content, Some(self.space.name()));
@@ -394,47 +396,4 @@ impl SharedSpace<'_> {
             taken = taken.max(self.space.take(&events)?);
         }
     }
-}
-
-/// Gives a store the cluster key in this file, unless it has been connected with another one.
-pub fn adopt_key(store: &Path, file: &Path) -> Result<(), Error> {
-    let key = read_key(file)?;
-    let is_free = !store.join(NETWORK_KEY).exists();
-    if is_free { write_key(&store.join(CLUSTER_KEY), key, false) } else { Ok(()) }
-}
-
-/// Reads the cluster key from a file, or from the store. A store without one gets a new one.
-fn find_key(store: Option<&Path>, file: Option<&Path>) -> Result<[u8; 32], Error> {
-    let missing = || Error::new(ErrorKind::Invalid, "a store in memory needs a cluster key");
-    let path = match file {
-        Some(file) => return read_key(file),
-        None => store.ok_or_else(missing)?.join(CLUSTER_KEY),
-    };
-    if !path.exists() {
-        let mut key = [0; 32];
-        getrandom::fill(&mut key).map_err(io::Error::other)?;
-        write_key(&path, key, true)?;
-    }
-    read_key(&path)
-}
-
-fn write_key(path: &Path, key: [u8; 32], is_new: bool) -> Result<(), Error> {
-    let text = format!("{}\n", blake3::Hash::from(key).to_hex());
-    // Only the owner can read it.
-    match replace_file(path, is_new, 0o600, |_| text.into()) {
-        // Another process may have created it just now.
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error.into()),
-        _ => Ok(()),
-    }
-}
-
-fn read_key(file: &Path) -> Result<[u8; 32], Error> {
-    let at = |error: Error| error.while_doing(&file.display().to_string());
-    let mut text = Vec::new();
-    let read = File::open(file).and_then(|file| file.take(1024).read_to_end(&mut text));
-    read.map_err(|error| at(error.into()))?;
-    let key = blake3::Hash::from_hex(text.trim_ascii()).map_err(|_| {
-        at(Error::new(ErrorKind::Invalid, "not a cluster key (64 hexadecimal digits)"))
-    })?;
-    Ok(key.into())
 }

@@ -86,8 +86,12 @@ pub struct Writer {
     pub erasures: Vec<Erasure>,
 }
 
-/// What the first line of a file says.
-type Said = (Name, Header, Writer);
+impl Writer {
+    /// Whether it has this request to erase.
+    pub fn lists(&self, erasure: &Erasure) -> bool {
+        self.erasures.iter().any(|listed| listed.id == erasure.id)
+    }
+}
 
 impl Line {
     fn new(name: &Name, header: &Header, writer: &Writer) -> Self {
@@ -98,7 +102,7 @@ impl Line {
         Self { name, kind, number, since, until, hashes, forks, writer }
     }
 
-    fn read(self) -> Option<Said> {
+    fn read(self) -> Option<(Name, Header, Writer)> {
         let Self { name, kind, number, since, until, hashes, forks, writer } = self;
         let rows = |versions: Versions, digits| {
             let is_valid = versions.iter().all(|dot| (1..=EVENTS_MAX).contains(&dot.counter));
@@ -110,13 +114,17 @@ impl Line {
     }
 }
 
-/// The name of a file, and what only this module reads of its header.
+/// A file in the folder.
+pub type SharedFile = Shared<Place>;
+
+/// The name of a file, and the parts of its header that `replica/exchange.rs` does not need.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Place {
     name: OsString,
     modified: SystemTime,
     /// The size of the header in bytes.
     described: usize,
+    pub space: Name,
     pub writer: Writer,
 }
 
@@ -126,7 +134,7 @@ type Content = BufReader<Guarded<GzDecoder<Opener<File>>>>;
 /// What was found in the folder.
 #[derive(Default)]
 pub struct Found {
-    pub files: Vec<(Name, Arc<Shared<Place>>)>,
+    pub files: Vec<Arc<SharedFile>>,
     /// Files that are damaged or incomplete, or too many.
     pub damaged: Vec<OsString>,
     /// Files of other clusters.
@@ -146,7 +154,7 @@ pub struct Folder {
     /// Set to end what is being read or written.
     pub stopped: Arc<AtomicBool>,
     /// Files that have been read to their end.
-    known: BTreeMap<OsString, (Name, Arc<Shared<Place>>)>,
+    known: BTreeMap<OsString, Arc<SharedFile>>,
 }
 
 impl Folder {
@@ -198,19 +206,19 @@ impl Folder {
         let mut known = std::mem::take(&mut self.known);
         for (number, (name, size, modified)) in self.list()?.into_iter().enumerate() {
             let old = known.remove(&name);
-            let old = old.filter(|(_, old)| (old.size, old.file.modified) == (size, modified));
+            let old = old.filter(|old| (old.size, old.file.modified) == (size, modified));
             let file = match old {
                 _ if number >= FILES_MAX || described > HEADERS_MAX => Err(Unreadable::Damaged),
-                Some(old) => Ok(old),
+                Some(old) => Ok(Arc::unwrap_or_clone(old)),
                 None => self.describe(&name, size, modified),
             };
             match file {
-                Ok((of, file)) => {
+                Ok(file) => {
                     described += file.file.described;
                     let age = modified.elapsed().unwrap_or_default();
-                    let file = Arc::new(Shared { age, ..Shared::clone(&file) });
-                    self.known.insert(name, (of.clone(), file.clone()));
-                    found.files.push((of, file));
+                    let file = Arc::new(Shared { age, ..file });
+                    self.known.insert(name, file.clone());
+                    found.files.push(file);
                 }
                 Err(Unreadable::Damaged) => found.damaged.push(name),
                 Err(Unreadable::OtherKey) => found.other_keys += 1,
@@ -219,48 +227,39 @@ impl Folder {
         Ok(found)
     }
 
-    fn describe(
-        &self,
-        name: &OsStr,
-        size: u64,
-        modified: SystemTime,
-    ) -> Result<(Name, Arc<Shared<Place>>), Unreadable> {
-        let ((of, header, writer), described, content) = self.open_file(name)?;
-        // The rest only has to be there.
-        let rest = content.into_inner().inner.into_inner();
-        io::copy(&mut self.guard(rest), &mut io::sink()).map_err(|_| Unreadable::Damaged)?;
-        let (node, name) = (node_of(name), name.to_owned());
-        let file = Place { name, modified, described, writer };
-        Ok((of, Arc::new(Shared { header, size, node, age: Duration::ZERO, file })))
+    /// Reads the header of a file, and checks that the rest is there.
+    fn describe(&self, name: &OsStr, size: u64, at: SystemTime) -> Result<SharedFile, Unreadable> {
+        let (line, described, content) = self.open_file(name)?;
+        let (space, header, writer) = line.read().ok_or(Unreadable::Damaged)?;
+        // It need not be decompressed for that.
+        io::copy(&mut self.guard(content.into_inner().inner.into_inner()), &mut io::sink())?;
+        let file = Place { name: name.into(), modified: at, described, space, writer };
+        Ok(Shared { header, size, node: node_of(name), age: Duration::ZERO, file })
     }
 
-    /// Reads the header of a file, and returns its length and the content after it.
-    fn open_file(&self, name: &OsStr) -> Result<(Said, usize, Content), Unreadable> {
-        let file = File::open(self.path.join(name)).map_err(|_| Unreadable::Damaged)?;
-        let input = GzDecoder::new(Opener::new(&self.key, file)?);
-        let mut input = BufReader::new(self.guard(input));
-        let mut line = Vec::new();
-        let read = input.by_ref().take(HEADER_MAX as u64).read_until(b'\n', &mut line);
-        read.map_err(|_| Unreadable::Damaged)?;
-        let read: Line = serde_json::from_slice(&line).map_err(|_| Unreadable::Damaged)?;
-        Ok((read.read().ok_or(Unreadable::Damaged)?, line.len(), input))
+    /// Reads the first line of a file, and returns its length and the content after it.
+    fn open_file(&self, name: &OsStr) -> Result<(Line, usize, Content), Unreadable> {
+        let input = GzDecoder::new(Opener::new(&self.key, File::open(self.path.join(name))?)?);
+        let (mut input, mut line) = (BufReader::new(self.guard(input)), Vec::new());
+        input.by_ref().take(HEADER_MAX as u64).read_until(b'\n', &mut line)?;
+        Ok((serde_json::from_slice(&line).map_err(io::Error::from)?, line.len(), input))
     }
 
     /// The content of a file.
-    pub fn open(&self, file: &Shared<Place>) -> io::Result<impl BufRead + use<>> {
-        match self.open_file(&file.file.name) {
-            Ok(((_, header, _), _, content)) if header == file.header => Ok(content),
-            _ => Err(io::Error::new(io::ErrorKind::InvalidData, "the file has changed")),
-        }
+    pub fn open(&self, file: &SharedFile) -> io::Result<impl BufRead + use<>> {
+        let opened = self.open_file(&file.file.name).ok().and_then(|(line, _, content)| {
+            line.read().filter(|(_, header, _)| *header == file.header).map(|_| content)
+        });
+        opened.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the file has changed"))
     }
 
     /// Writes a file. It becomes visible to others when it is complete; `None` if `write` returns `false`.
     pub fn write(
         &self,
-        name: &Name,
+        space: &Name,
         header: Header,
         write: impl FnOnce(&mut dyn Write) -> Result<bool, Error>,
-    ) -> Result<Option<Shared<Place>>, Error> {
+    ) -> Result<Option<SharedFile>, Error> {
         let mut builder = tempfile::Builder::new();
         builder.prefix(UNFINISHED.0).suffix(UNFINISHED.1);
         // Other users of a network drive need to read it.
@@ -271,7 +270,7 @@ impl Folder {
         {
             let sealer = Sealer::new(&self.key, io::BufWriter::new(file.as_file()))?;
             let mut output = self.guard(GzEncoder::new(sealer, Compression::fast()));
-            let line = Line::new(name, &header, &writer);
+            let line = Line::new(space, &header, &writer);
             output.write_all(&serde_json::to_vec(&line).map_err(io::Error::from)?)?;
             output.write_all(b"\n")?;
             if !write(&mut output)? {
@@ -285,12 +284,17 @@ impl Folder {
         file.persist(self.path.join(&name)).map_err(|error| error.error)?;
         let (size, modified) = (metadata.len(), metadata.modified()?);
         let (node, age) = (Some(self.node.clone()), Duration::ZERO);
-        let file = Place { name: name.into(), modified, described: 0, writer };
+        let file =
+            Place { name: name.into(), modified, described: 0, space: space.clone(), writer };
         Ok(Some(Shared { header, size, node, age, file }))
     }
 
-    /// Deletes a file.
-    pub fn delete(&self, file: &Shared<Place>) {
+    /// Whether a file has the name of this node.
+    pub fn is_own(&self, file: &SharedFile) -> bool {
+        file.node.as_ref() == Some(&self.node)
+    }
+
+    pub fn delete(&self, file: &SharedFile) {
         // If this fails, the next exchange tries again.
         let _ = fs::remove_file(self.path.join(&file.file.name));
     }

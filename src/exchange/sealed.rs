@@ -24,6 +24,8 @@ const NONCE: usize = 19;
 const HEAD: usize = MAGIC.len() + KEY_ID + NONCE;
 const BLOCK: usize = 64 * 1024;
 const TAG: usize = size_of::<Tag>();
+/// A whole block in the file.
+const SEALED: u64 = (BLOCK + TAG) as u64;
 /// Longer contents are filled up to a multiple of this, and shorter ones to a power of two. So the length of a file
 /// says little about a single pattern.
 const ROUNDED: u64 = 1024 * 1024;
@@ -43,6 +45,12 @@ pub enum Unreadable {
     OtherKey,
     /// It is incomplete, damaged, of another version, or something else.
     Damaged,
+}
+
+impl From<io::Error> for Unreadable {
+    fn from(_: io::Error) -> Self {
+        Self::Damaged
+    }
 }
 
 impl Key {
@@ -155,7 +163,7 @@ impl<R: Read + Seek> Opener<R> {
     /// Also checks that the end of the file is there.
     pub fn new(key: &Key, mut input: R) -> Result<Self, Unreadable> {
         let mut head = [0; HEAD];
-        input.read_exact(&mut head).map_err(|_| Unreadable::Damaged)?;
+        input.read_exact(&mut head)?;
         if head[..MAGIC.len()] != MAGIC {
             return Err(Unreadable::Damaged);
         }
@@ -163,18 +171,13 @@ impl<R: Read + Seek> Opener<R> {
             return Err(Unreadable::OtherKey);
         }
         let blocks = key.blocks(head);
-        let mut check = || {
-            let rest = input.seek(SeekFrom::End(0))?.saturating_sub(HEAD as u64);
-            let last = rest.saturating_sub(1) / (BLOCK + TAG) as u64;
-            let start = HEAD as u64 + last * (BLOCK + TAG) as u64;
-            input.seek(SeekFrom::Start(start))?;
-            let mut block = Vec::new();
-            input.by_ref().take((BLOCK + TAG) as u64).read_to_end(&mut block)?;
-            blocks.decrypt(u32::try_from(last).map_err(|_| damaged())?, true, &block)?;
-            input.seek(SeekFrom::Start(HEAD as u64))?;
-            Ok::<_, io::Error>(rest)
-        };
-        let rest = check().map_err(|_| Unreadable::Damaged)?;
+        let rest = input.seek(SeekFrom::End(0))?.saturating_sub(HEAD as u64);
+        let last = rest.saturating_sub(1) / SEALED;
+        input.seek(SeekFrom::Start(HEAD as u64 + last * SEALED))?;
+        let mut block = Vec::new();
+        input.by_ref().take(SEALED).read_to_end(&mut block)?;
+        blocks.decrypt(u32::try_from(last).map_err(|_| damaged())?, true, &block)?;
+        input.seek(SeekFrom::Start(HEAD as u64))?;
         Ok(Self { input, blocks, next: 0, rest, block: io::Cursor::default() })
     }
 }
@@ -185,7 +188,7 @@ impl<R: Read> Read for Opener<R> {
         if count > 0 || buffer.is_empty() || self.rest == 0 {
             return Ok(count);
         }
-        let length = self.rest.min((BLOCK + TAG) as u64);
+        let length = self.rest.min(SEALED);
         let mut block = Vec::new();
         self.input.by_ref().take(length).read_to_end(&mut block)?;
         self.rest -= length;

@@ -72,6 +72,15 @@ impl Beliefs {
     pub fn is_empty(&self) -> bool {
         self.beliefs.is_empty()
     }
+
+    /// Sets or removes a belief, and returns the old one.
+    fn replace(&mut self, id: &PatternId, new: Option<CurrentBelief>) -> Option<CurrentBelief> {
+        let Some(new) = new else { return self.beliefs.remove(id) };
+        self.others.remove(id);
+        let others = new.members.iter().filter(|member| *member != id);
+        self.others.extend(others.map(|other| (other.clone(), id.clone())));
+        self.beliefs.insert(id.clone(), new)
+    }
 }
 
 /// The beliefs that the patterns of a view add up to.
@@ -164,21 +173,13 @@ impl Believed {
                     Arc::new(pattern)
                 }),
             };
-            let old = if let Some(pattern) = pattern {
-                all.others.remove(&id);
-                let others = members.iter().filter(|member| **member != id);
-                all.others.extend(others.map(|other| (other.clone(), id.clone())));
-                let belief = CurrentBelief { pattern, members: members.clone() };
-                all.beliefs.insert(id.clone(), belief)
-            } else {
-                all.beliefs.remove(&id)
-            };
-            let is_new = old.as_ref().is_none_or(|old| old.members != members);
-            if !is_first && is_new && (members.len() > 1 || old.is_some()) {
-                let opinions =
-                    all.beliefs.get(&id).map_or(&[][..], |new| &new.pattern.sources.opinions);
-                let nodes = opinions.iter().map(|opinion| format!("{:016x}", opinion.replica.0));
-                let nodes = nodes.collect::<Vec<_>>();
+            let new = pattern.map(|pattern| CurrentBelief { pattern, members: members.clone() });
+            let old = all.replace(&id, new);
+            let has_changed = old.map_or(members.len() > 1, |old| old.members != members);
+            if !is_first && has_changed {
+                let opinions = all.beliefs.get(&id).into_iter();
+                let opinions = opinions.flat_map(|new| &new.pattern.sources.opinions);
+                let nodes: Vec<_> = opinions.map(|opinion| opinion.replica.to_string()).collect();
                 tracing::info!(belief = %id, ?members, ?nodes, "a belief has other members");
             }
         }

@@ -27,7 +27,7 @@ use self::space::Space;
 use super::{Error, ErrorKind, Store};
 use crate::engine::Identity;
 use crate::model::ReplicaId;
-use crate::process::{self, Access, Home, Local};
+use crate::process::{self, Access, Home, Local, NETWORK_KEY};
 
 /// The first line of the old file `FORMAT`. Today's has a space in it.
 const MAGIC: &str = "consilience-store";
@@ -37,7 +37,7 @@ const FINISHED: &str = "migrated";
 /// Where the old store stays if the new one lacks something.
 const KEPT: &str = "format-0";
 /// What moves from the new store to the folder before `FORMAT` does. Only a node has the last two.
-const MOVED: [&str; 4] = ["log", "index", members::PEERS, members::NETWORK_KEY];
+const MOVED: [&str; 4] = ["log", "index", members::PEERS, NETWORK_KEY];
 /// The old files, apart from the folders with the rows. The name of the current one of these is in `CURRENT`.
 const OLD: [&str; 7] =
     ["CURRENT", "CURRENT.new", "FORMAT.new", "reserve", "ctl.sock", members::OLD, members::OLD_KEY];
@@ -64,8 +64,7 @@ fn migrate_locked(folder: &Path) -> Result<(), Error> {
     // Another process may have done it meanwhile.
     if is_old(folder) {
         tracing::info!("converting {} to today's format", folder.display());
-        let converted = convert(folder);
-        if let Err(error) = converted {
+        if let Err(error) = convert(folder) {
             // The disk may be full.
             let _ = delete(&folder.join(UNFINISHED));
             let what = format!("cannot convert {} from format 0", folder.display());

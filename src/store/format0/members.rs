@@ -7,13 +7,12 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use crate::process::replace_file;
+use crate::process::{NETWORK_KEY, replace_file};
 
-/// The old files, and those that take their place.
+/// The old files, and the one that takes the place of the first.
 pub const OLD: &str = "members";
 pub const OLD_KEY: &str = "identity.key";
 pub const PEERS: &str = "peers.json";
-pub const NETWORK_KEY: &str = "network.key";
 
 /// Writes the network files of the new store, if the old one was a node. The cluster key stays where it is.
 pub fn convert(old: &Path, new: &Path) -> io::Result<()> {

@@ -140,7 +140,7 @@ pub fn readable<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-fn damaged() -> io::Error {
+pub fn damaged() -> io::Error {
     io::ErrorKind::InvalidData.into()
 }
 

@@ -10,7 +10,7 @@ use std::io;
 use crdts::CmRDT;
 
 use super::record::{Event, Pattern, read_description};
-use super::rows::{Rows, checksum, readable};
+use super::rows::{Rows, checksum, damaged, readable};
 use crate::engine::Error;
 use crate::model::codec::{digest, encode};
 use crate::model::{
@@ -100,19 +100,15 @@ impl Source<'_> {
     }
 
     fn name(&self) -> Result<SpaceName, Error> {
-        let name = |letter, at: usize| {
-            let row = self.rows.get(&self.key(letter, &[]))?;
-            let name = row.and_then(|row| String::from_utf8(row.get(at..)?.into()).ok());
-            Ok::<_, io::Error>(name.filter(|name| !name.is_empty()))
-        };
-        let name = match name(b's', NAME)? {
-            Some(name) => name,
-            None => name(b'a', DESCRIPTOR + NAME)?.unwrap_or_else(|| {
-                let number = self.number.iter().fold(0, |all, byte| all << 8 | u64::from(*byte));
-                format!("space-{number}")
-            }),
-        };
-        Ok(SpaceName::new(&name)?)
+        for (letter, at) in [(b's', NAME), (b'a', DESCRIPTOR + NAME)] {
+            let row = self.rows.get(&self.key(letter, &[]))?.unwrap_or_default();
+            let name = row.get(at..).and_then(|name| str::from_utf8(name).ok());
+            if let Some(name) = name.filter(|name| !name.is_empty()) {
+                return Ok(SpaceName::new(name)?);
+            }
+        }
+        let number = self.number.iter().fold(0, |all, byte| all << 8 | u64::from(*byte));
+        Ok(SpaceName::new(&format!("space-{number}"))?)
     }
 
     /// The events that all patterns include, and whether that is sure.
@@ -167,7 +163,6 @@ impl Source<'_> {
     }
 
     fn pattern(&self, name: &[u8]) -> io::Result<Pattern> {
-        let damaged = || io::Error::from(io::ErrorKind::InvalidData);
         let digest = self.rows.get(&self.key(b'd', name))?.ok_or_else(damaged)?;
         let key = self.key(b'r', name);
         let record = self.rows.get_long(&key)?.ok_or_else(damaged)?;
@@ -269,7 +264,8 @@ fn replica(
 fn versions<'a>(known: impl Iterator<Item = (&'a Actor, &'a u64)>) -> Versions {
     let mut versions = Versions::new();
     for (actor, events) in known {
-        for counter in (EVENTS_MAX..*events).step_by(1 << 20).chain([*events]) {
+        let full = (1..events.div_ceil(EVENTS_MAX)).map(|actors| actors * EVENTS_MAX);
+        for counter in full.chain([*events]) {
             versions.apply(rename(Dot { actor: *actor, counter }).into());
         }
     }

@@ -103,7 +103,7 @@ fn conflicts_list_what_needs_attention_first() {
 }
 
 #[test]
-fn equal_embeddings_are_one_belief_and_a_common_episode_is_no_conflict() {
+fn equal_embeddings_are_one_belief() {
     let space = Store::in_memory().unwrap().space("s").unwrap();
     for id in ["a", "b"] {
         space
@@ -111,6 +111,12 @@ fn equal_embeddings_are_one_belief_and_a_common_episode_is_no_conflict() {
             .unwrap();
     }
     assert_eq!(space.beliefs(1.0).unwrap().len(), 1);
+    assert_eq!(space.conflicts().unwrap(), []);
+}
+
+#[test]
+fn an_episode_of_many_patterns_is_no_conflict() {
+    let space = Store::in_memory().unwrap().space("s").unwrap();
     for number in 0..60_u8 {
         let (x, y) = f32::from(number).sin_cos();
         let observation = Observation::new(format!("{number}")).episodes(["import"]);

@@ -82,10 +82,8 @@ fn expected(folder: &Path) -> BTreeMap<String, Value> {
 
 /// The same from a store.
 fn found(store: &Store) -> BTreeMap<String, Value> {
-    let mut dump = Vec::new();
-    store.dump(&mut dump).unwrap();
     let (mut parts, mut space) = (BTreeMap::new(), String::new());
-    for line in String::from_utf8(dump).unwrap().lines() {
+    for line in String::from_utf8(dump(store)).unwrap().lines() {
         let line: Value = serde_json::from_str(line).unwrap();
         if let Some(name) = line["space"].as_str() {
             space = name.into();

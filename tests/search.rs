@@ -28,6 +28,16 @@ fn observation(random: &mut Random, number: usize) -> Observation {
     if number.is_multiple_of(3) { found.int8() } else { found }
 }
 
+/// Observes or removes one of 400 patterns.
+fn change(space: &Space, random: &mut Random) {
+    let number = random.below(400);
+    if random.percent(20) {
+        space.remove(format!("p-{number}")).unwrap();
+    } else {
+        space.observe(observation(random, number)).unwrap();
+    }
+}
+
 /// The ids of the best patterns, from a comparison with all of them in 64 bits.
 fn best(space: &Space, query: &[f32], count: usize) -> Vec<String> {
     let mut all: Vec<(f64, String)> = space
@@ -70,14 +80,7 @@ fn search_is_exact_after_any_change() {
     let (space, mut random) = (Store::in_memory().unwrap().space("s").unwrap(), Random::new(1));
     assert!(space.similar(&[1.0], 3).unwrap().is_empty() && space.citing("e").unwrap().is_empty());
     for _ in 0..6 {
-        for _ in 0..150 {
-            let number = random.below(400);
-            if random.percent(20) {
-                space.remove(format!("p-{number}")).unwrap();
-            } else {
-                space.observe(observation(&mut random, number)).unwrap();
-            }
-        }
+        (0..150).for_each(|_| change(&space, &mut random));
         check(&space, &mut random);
     }
     assert!(space.similar(&[f32::NAN], 1).is_err());
@@ -247,14 +250,7 @@ fn the_next_process_continues_with_the_index_of_the_last_one() {
     for round in 0..12 {
         let space = Store::open(folder.path()).unwrap().space("s").unwrap();
         check(&space, &mut random);
-        for _ in 0..random.below(500) {
-            let number = random.below(400);
-            if random.percent(20) {
-                space.remove(format!("p-{number}")).unwrap();
-            } else {
-                space.observe(observation(&mut random, number)).unwrap();
-            }
-        }
+        (0..random.below(500)).for_each(|_| change(&space, &mut random));
         if random.percent(50) {
             check(&space, &mut random);
         }

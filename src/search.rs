@@ -118,12 +118,12 @@ impl Search {
         needs_vectors: bool,
         search: impl Fn(&SearchIndex) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let end = self.end(space)?;
+        let mut end = self.end(space)?;
         let index = lock(&self.indexes)
             .entry(space.clone())
             .or_insert_with(|| Arc::new(RwLock::new(self.open(space))))
             .clone();
-        let attempt = || loop {
+        let mut attempt = || loop {
             {
                 // While nothing changes, searches run at the same time.
                 let index = index.read().unwrap_or_else(PoisonError::into_inner);
@@ -132,7 +132,7 @@ impl Search {
                 }
             }
             let mut index = write(&index);
-            let updated = self.update(end, space, &mut index, needs_vectors);
+            let updated = self.update(&mut end, space, &mut index, needs_vectors);
             updated.inspect_err(|_| *index = SearchIndex::default())?;
         };
         match attempt() {
@@ -153,12 +153,17 @@ impl Search {
     /// Brings an index up to date. After an error, it cannot be used.
     fn update(
         &self,
-        end: Cursor,
+        end: &mut Cursor,
         space: &SpaceName,
         index: &mut SearchIndex,
         needs_vectors: bool,
     ) -> Result<(), Error> {
-        while !index.reaches(end) {
+        while !index.reaches(*end) {
+            // If the store has taken new ids, no cursor reaches an older one.
+            let now = self.end(space)?;
+            if !now.reaches(*end) {
+                *end = now;
+            }
             index.update(&self.writer, space)?;
         }
         if needs_vectors {
@@ -252,4 +257,31 @@ impl Drop for Search {
 
 fn write(index: &RwLock<SearchIndex>) -> RwLockWriteGuard<'_, SearchIndex> {
     index.write().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+    use std::thread;
+
+    use super::*;
+    use crate::engine::{Identity, Own};
+
+    /// The cursors of the new log never reach the end that the search has seen at its start.
+    #[test]
+    fn a_search_ends_if_the_store_gets_new_ids_meanwhile() {
+        let writer = Writer::in_memory(Identity::new().unwrap()).unwrap();
+        let (search, space) = (Search::new(writer.clone(), None), SpaceName::new("s").unwrap());
+        writer.create_space(&space).unwrap();
+        let index = lock(&search.indexes).entry(space.clone()).or_default().clone();
+        let (held, (done, found)) = (write(&index), channel());
+        thread::spawn(move || done.send(search.words(&space, "rain", 1, None)));
+        // It takes the index after it has asked for the end.
+        while Arc::strong_count(&index) < 3 {
+            thread::yield_now();
+        }
+        writer.separate(writer.id(), Identity::new().unwrap(), Own::Since(0)).unwrap();
+        drop(held);
+        assert_eq!(found.recv_timeout(Duration::from_secs(10)), Ok(Ok(Vec::new())));
+    }
 }

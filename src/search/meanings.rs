@@ -9,9 +9,8 @@ use std::collections::BTreeMap;
 use fearless_simd::prelude::*;
 use fearless_simd::{Level, dispatch};
 
-use super::forms::{
-    Form, Group, LANES, OFFSET, SLACK, TOGETHER, UNIT, in_parallel, products, threads, unit,
-};
+use super::forms::{Form, Group, LANES, OFFSET, SLACK, TOGETHER, UNIT, products, unit};
+use super::threads::{THREADS, in_parallel};
 
 /// The length of a vector after rounding. A product of two vectors then fits in 32 bits.
 const LENGTH: f64 = 32_767.0;
@@ -100,11 +99,6 @@ impl Meanings {
         self.form.width.div_ceil(2)
     }
 
-    /// Whether a row has this embedding.
-    pub fn has(&self, row: usize, embedding: &[f32]) -> bool {
-        rounded(embedding) == self.row(row)
-    }
-
     /// Adds a row at the end, or replaces one. Without an embedding, the row is similar to nothing.
     pub fn set(&mut self, row: usize, embedding: Option<&[f32]>) {
         let (dimensions, start) = (self.dimensions, row * self.dimensions);
@@ -122,7 +116,7 @@ impl Meanings {
             self.groups.push(Group::default());
             self.short.resize(self.short.len() + pairs, [0; LANES]);
         }
-        let unit = unit(&self.numbers[start..][..dimensions]);
+        let unit = unit(self.row(row));
         let short = &mut self.short[group * pairs..][..pairs];
         let (group, form) = (&mut self.groups[group], &self.form);
         dispatch!(Level::new(), _simd => group.shorten(row % LANES, &unit, form, short));
@@ -130,53 +124,32 @@ impl Meanings {
 
     /// For each of these rows, all others that are similar enough, with a number that is higher for more similar ones.
     pub fn near(&self, rows: &[usize]) -> Vec<Vec<(i32, usize)>> {
-        let (leaders, level) =
-            (rows.chunks(TOGETHER).map(|rows| self.leaders_from(rows)), Level::new());
-        let (leaders, least) = (leaders.collect::<Vec<_>>(), product(self.similarity));
+        let leaders: Vec<_> = rows.chunks(TOGETHER).map(|rows| self.leaders_from(rows)).collect();
+        let (least, level) = (product(self.similarity), Level::new());
         let limits = [limit(least - 1); LANES];
-        let compare = |groups: std::ops::Range<usize>, found: &mut Vec<(usize, i32, usize)>| {
-            dispatch!(level, simd => for group in groups {
-                for (leaders, rows) in leaders.iter().zip(rows.chunks(TOGETHER)) {
+        let threads = if rows.len() * self.len() < MANY { 1 } else { *THREADS };
+        let (size, mut found) = (self.groups.len().div_ceil(threads), vec![Vec::new(); threads]);
+        in_parallel(found.iter_mut().enumerate().collect(), |(part, found)| {
+            dispatch!(level, simd => for group in (0..self.groups.len()).skip(part * size).take(size) {
+                for leaders in &leaders {
                     let candidates = self.candidates(simd, leaders, group, &limits);
-                    for (lane, candidates) in candidates.into_iter().enumerate() {
-                        let other = group * LANES + lane;
-                        for (place, row) in rows.iter().enumerate() {
-                            if candidates & 1 << place != 0 && other != *row && other < self.len() {
-                                let similarity = dot(self.row(*row), self.row(other));
-                                if similarity >= least {
-                                    found.push((*row, similarity, other));
-                                }
-                            }
+                    self.compare(leaders, group, &candidates, |row, other, similarity| {
+                        if similarity >= least {
+                            found.push((row, similarity, other));
                         }
-                    }
+                    });
                 }
             });
-        };
-        let count = self.groups.len();
-        let size = if rows.len() * self.len() < MANY { count } else { count.div_ceil(threads()) };
-        let starts = (0..count).step_by(size.max(1));
-        let mut parts: Vec<_> =
-            starts.map(|start| (start..count.min(start + size), Vec::new())).collect();
-        if parts.len() > 1 {
-            in_parallel(parts.iter_mut().collect(), |(groups, found)| {
-                compare(groups.clone(), found);
-            });
-        } else {
-            parts.iter_mut().for_each(|(groups, found)| compare(groups.clone(), found));
-        }
+        });
         let mut by_row: BTreeMap<usize, Vec<(i32, usize)>> = BTreeMap::new();
-        for (row, similarity, other) in parts.into_iter().flat_map(|(_, found)| found) {
+        for (row, similarity, other) in found.into_iter().flatten() {
             by_row.entry(row).or_default().push((similarity, other));
         }
         rows.iter().map(|row| by_row.get(row).cloned().unwrap_or_default()).collect()
     }
 
-    /// The number of dimensions.
-    pub fn dimensions(&self) -> usize {
-        self.dimensions
-    }
-
     /// How similar two rows are, as in [`Meanings::near`].
+    #[inline(always)]
     pub fn similarity(&self, a: usize, b: usize) -> i32 {
         dot(self.row(a), self.row(b))
     }
@@ -244,36 +217,40 @@ impl Meanings {
         candidates
     }
 
-    /// Compares leaders with the rows of a group that come after them, and replaces the leader of a row if
-    /// another one is more similar.
+    /// Compares the candidates of a group exactly. `found` gets a leader, another row, and how similar they are.
     #[inline(always)]
-    fn compare<S: Simd>(&self, simd: S, leaders: &Leaders, number: usize, best: &mut Best) {
-        let candidates = self.candidates(simd, leaders, number, &best.limits);
-        if candidates == [0; LANES] {
+    fn compare(
+        &self,
+        leaders: &Leaders,
+        number: usize,
+        candidates: &[u32; LANES],
+        mut found: impl FnMut(usize, usize, i32),
+    ) {
+        if *candidates == [0; LANES] {
             return;
         }
-        for (lane, candidates) in candidates.into_iter().enumerate() {
-            if candidates != 0 {
-                for (place, leader) in leaders.rows.iter().enumerate() {
-                    if candidates & 1 << place != 0 {
-                        self.compare_exactly(*leader, number * LANES + lane, lane, best);
-                    }
+        let rows = (number * LANES..self.len()).zip(candidates);
+        for (row, candidates) in rows.filter(|(_, candidates)| **candidates != 0) {
+            for (place, leader) in leaders.rows.into_iter().enumerate() {
+                if candidates & 1 << place != 0 && leader != row {
+                    found(leader, row, self.similarity(leader, row));
                 }
             }
         }
     }
 
+    /// Gives the rows of a group one of these leaders, if it comes before them and is the most similar so far.
     #[inline(always)]
-    fn compare_exactly(&self, leader: usize, row: usize, lane: usize, best: &mut Best) {
-        if row <= leader || row * self.dimensions >= self.numbers.len() {
-            return;
-        }
-        let similarity = dot(self.row(leader), self.row(row));
-        if similarity > best.similarities[lane] {
-            best.similarities[lane] = similarity;
-            best.limits[lane] = limit(similarity);
-            best.leaders[lane] = Some(leader);
-        }
+    fn improve<S: Simd>(&self, simd: S, leaders: &Leaders, number: usize, best: &mut Best) {
+        let candidates = self.candidates(simd, leaders, number, &best.limits);
+        self.compare(leaders, number, &candidates, |leader, row, similarity| {
+            let lane = row % LANES;
+            if leader < row && similarity > best.similarities[lane] {
+                best.similarities[lane] = similarity;
+                best.limits[lane] = limit(similarity);
+                best.leaders[lane] = Some(leader);
+            }
+        });
     }
 
     /// The leader of each row. Rows that are similar to none before them lead themselves.
@@ -288,7 +265,7 @@ impl Meanings {
             leaders: [None; LANES],
         };
         let (mut all, level) = (vec![none; self.groups.len()], Level::new());
-        let count = self.numbers.len() / self.dimensions;
+        let count = self.len();
         let mut leaders: Vec<Leaders> = Vec::new();
         for (block, groups) in all.chunks_mut(BLOCK).enumerate() {
             let start = block * BLOCK;
@@ -296,7 +273,7 @@ impl Meanings {
             in_parallel(parts.collect(), |(start, groups)| {
                 dispatch!(level, simd => for leaders in &leaders {
                     for (group, best) in (start..).zip(&mut *groups) {
-                        self.compare(simd, leaders, group, best);
+                        self.improve(simd, leaders, group, best);
                     }
                 });
             });
@@ -308,7 +285,7 @@ impl Meanings {
                     let leader = self.leaders_from(&[row]);
                     let later = (group..).zip(&mut groups[group - start..]);
                     dispatch!(level, simd => for (group, best) in later {
-                        self.compare(simd, &leader, group, best);
+                        self.improve(simd, &leader, group, best);
                     });
                     added.push(row);
                 }
@@ -319,23 +296,18 @@ impl Meanings {
         leaders.map(|(row, leader)| leader.unwrap_or(row)).collect()
     }
 }
-/// Sets a vector in the same direction, in integers.
-#[inline(always)]
-fn round(embedding: &[f32], numbers: &mut [i16]) {
-    // These operations give the same bits on every machine.
-    let square: f64 = embedding.iter().map(|value| f64::from(*value).powi(2)).sum();
-    let factor = if square > 0.0 { LENGTH / square.sqrt() } else { 0.0 };
-    for (number, value) in numbers.iter_mut().zip(embedding) {
-        #[allow(clippy::cast_possible_truncation)] // at most LENGTH
-        let rounded = (f64::from(*value) * factor).round_ties_even() as i16;
-        *number = rounded;
-    }
-}
 
 /// A vector in the same direction, in integers.
 pub fn rounded(embedding: &[f32]) -> Vec<i16> {
     let mut numbers = vec![0; embedding.len()];
-    dispatch!(Level::new(), _simd => round(embedding, &mut numbers));
+    // These operations give the same bits on every machine.
+    let square: f64 = embedding.iter().map(|value| f64::from(*value).powi(2)).sum();
+    let factor = if square > 0.0 { LENGTH / square.sqrt() } else { 0.0 };
+    dispatch!(Level::new(), _simd => for (number, value) in numbers.iter_mut().zip(embedding) {
+        #[allow(clippy::cast_possible_truncation)] // at most LENGTH
+        let rounded = (f64::from(*value) * factor).round_ties_even() as i16;
+        *number = rounded;
+    });
     numbers
 }
 
@@ -350,10 +322,9 @@ pub fn are_similar(a: &[f32], b: &[f32], cosine: f64) -> bool {
 }
 
 /// Short forms whose product is not above this are not more similar than two vectors with this product.
+#[allow(clippy::cast_precision_loss)] // part of the slack
 fn limit(product: i32) -> f32 {
-    #[allow(clippy::cast_precision_loss)] // part of the slack
-    let cosine = product as f32 * UNIT;
-    cosine - SLACK
+    product as f32 * UNIT - SLACK
 }
 
 /// The product of two rounded vectors whose angle has this cosine.

@@ -16,14 +16,14 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
+use rustix::io::Errno;
+
 use super::files::Files;
 use crate::replica::Position;
 
 /// A new file is started when the current one is longer.
 pub const FILE_MAX: u64 = 8 * 1024 * 1024;
 const HEADER: usize = 12;
-/// The error number of a damaged sector, on all Unix systems.
-const EIO: i32 = 5;
 /// After a damaged sector, reading continues this many bytes later.
 const SECTOR: usize = 512;
 /// Most records are shorter than this, in bytes, and need only one read.
@@ -61,15 +61,24 @@ pub struct RawRecord {
     pub is_start: bool,
     /// The header and the encoded record.
     bytes: Vec<u8>,
-    /// Whether the next record belongs to the same write.
-    continues: bool,
-    /// Whether all earlier records were durable before this one was written.
-    follows_sync: bool,
     /// The position after it.
     pub next: Position,
 }
 
 impl RawRecord {
+    /// Checks the body. `bytes` are as long as [`record_length`] says.
+    fn new(at: Position, bytes: Vec<u8>) -> io::Result<Self> {
+        if checksum(at, &bytes[HEADER..]).to_le_bytes() != bytes[8..HEADER] {
+            return Err(damaged(at));
+        }
+        let ((flags, space), next) = (fields(&bytes), at + bytes.len() as u64);
+        Ok(Self { space, is_start: flags & START != 0, bytes, next })
+    }
+
+    fn has(&self, flag: u32) -> bool {
+        fields(&self.bytes).0 & flag != 0
+    }
+
     pub fn body(&self) -> &[u8] {
         &self.bytes[HEADER..]
     }
@@ -102,11 +111,11 @@ impl Log {
             && let Ok(entry) = self.read(position)
         {
             position = entry.next;
-            complete = if entry.continues { complete } else { position };
+            complete = if entry.has(CONTINUES) { complete } else { position };
         }
         while let Some(next) = self.next_readable(position)? {
             let entry = self.read(next)?;
-            if entry.follows_sync {
+            if entry.has(SYNCED) {
                 return Ok(()); // not torn, but damaged
             }
             position = entry.next;
@@ -166,8 +175,8 @@ impl Log {
         let Some(position) = self.last.take() else { return };
         let at = usize::try_from(position - self.synced).unwrap_or(usize::MAX);
         if let Some(old) = self.buffer.get_mut(at..at + 8) {
-            let length = u32::from_le_bytes(part(old, 0)) & !CONTINUES;
-            old.copy_from_slice(&header(position, length, u16::from_le_bytes(part(old, 4))));
+            let (flags, space) = fields(old);
+            old.copy_from_slice(&header(position, flags & !CONTINUES, space));
         }
     }
 
@@ -212,7 +221,8 @@ impl Log {
         }
         let at_buffer = usize::try_from(at - self.synced).unwrap_or(usize::MAX);
         let bytes = self.buffer.get(at_buffer..).unwrap_or_default();
-        Header::parse(at, bytes)?.entry(at, |length| bytes.get(..length).map(<[u8]>::to_vec))
+        let bytes = bytes.get(..record_length(at, bytes)?).ok_or_else(|| damaged(at))?;
+        RawRecord::new(at, bytes.to_vec())
     }
 
     /// The next position from here on at which a record can be read.
@@ -227,7 +237,7 @@ impl Log {
                 lengths.get(start).map_or(0, |length| (start + length).saturating_sub(first));
             let (bytes, _) = read_around_damage(&*self.files, first, length)?;
             for (at, header) in (first..).zip(bytes.windows(HEADER)) {
-                if Header::parse(at, header).is_ok() && self.read(at).is_ok() {
+                if record_length(at, header).is_ok() && self.read(at).is_ok() {
                     return Ok(Some(at));
                 }
             }
@@ -286,7 +296,7 @@ impl Log {
 
 /// Whether the disk could not read a sector.
 fn is_bad_sector(error: &io::Error) -> bool {
-    error.raw_os_error() == Some(EIO)
+    Errno::from_io_error(error) == Some(Errno::IO)
 }
 
 /// Reads a part of one file, with zeros in place of damaged sectors. Returns whether there are any.
@@ -318,70 +328,35 @@ pub fn read(files: &dyn Files, at: Position, expected: usize) -> io::Result<RawR
         Err(error) if is_bad_sector(&error) => return Err(damaged(at)),
         count => count?,
     };
-    bytes.truncate(count);
-    let header = Header::parse(at, &bytes)?;
-    header.entry(at, |length| {
-        if length > bytes.len() {
-            bytes = vec![0; length];
-            files.read(at, &mut bytes).ok().filter(|count| *count == length)?;
+    let length = record_length(at, &bytes[..count])?;
+    if length > count {
+        bytes = vec![0; length];
+        if files.read(at, &mut bytes).ok() != Some(length) {
+            return Err(damaged(at));
         }
-        bytes.truncate(length);
-        Some(bytes)
-    })
+    }
+    bytes.truncate(length);
+    RawRecord::new(at, bytes)
 }
 
-/// The header of a record whose first checksum fits.
-struct Header {
-    flags: u32,
-    space: u16,
-    length: usize,
-    checksum: u32,
-}
-
-impl Header {
-    fn parse(at: Position, bytes: &[u8]) -> io::Result<Self> {
-        if bytes.len() < HEADER {
-            return Err(damaged(at));
-        }
-        let (flags, space) = (u32::from_le_bytes(part(bytes, 0)), part(bytes, 4));
-        let space = u16::from_le_bytes(space);
-        if bytes[..8] != header(at, flags, space) {
-            return Err(damaged(at));
-        }
-        let length = usize::try_from(flags & LENGTH).unwrap_or(usize::MAX);
-        Ok(Self { flags, space, length, checksum: u32::from_le_bytes(part(bytes, 8)) })
+/// Checks the header with which these bytes start, and returns the length of its record.
+fn record_length(at: Position, bytes: &[u8]) -> io::Result<usize> {
+    let (flags, space) = bytes.get(..HEADER).map(fields).ok_or_else(|| damaged(at))?;
+    if bytes[..8] != header(at, flags, space) {
+        return Err(damaged(at));
     }
-
-    /// The whole record. `read` returns its first bytes, if there are that many.
-    fn entry(
-        self,
-        at: Position,
-        read: impl FnOnce(usize) -> Option<Vec<u8>>,
-    ) -> io::Result<RawRecord> {
-        let Self { flags, space, length, checksum: sum } = self;
-        let bytes = read(HEADER + length).ok_or_else(|| damaged(at))?;
-        if checksum(at, &bytes[HEADER..]) != sum {
-            return Err(damaged(at));
-        }
-        let next = at + bytes.len() as u64;
-        let has = |flag| flags & flag != 0;
-        let (is_start, continues, follows_sync) = (has(START), has(CONTINUES), has(SYNCED));
-        Ok(RawRecord { space, is_start, bytes, continues, follows_sync, next })
-    }
+    Ok(HEADER + (flags & LENGTH) as usize)
 }
 
 fn damaged(at: Position) -> io::Error {
-    io::Error::new(
-        io::ErrorKind::InvalidData,
-        format!("log record at {at} is damaged: repair the store"),
-    )
+    let why = format!("log record at {at} is damaged: repair the store");
+    io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// Some of these bytes.
-fn part<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
-    let mut part = [0; N];
-    part.copy_from_slice(&bytes[at..at + N]);
-    part
+/// The length with the flags, and the number of the space.
+fn fields(header: &[u8]) -> (u32, u16) {
+    let flags = u32::from_le_bytes([header[0], header[1], header[2], header[3]]);
+    (flags, u16::from_le_bytes([header[4], header[5]]))
 }
 
 /// The first 8 bytes of a record.
@@ -507,7 +482,7 @@ mod tests {
         }
         fn read(&self, at: Position, buffer: &mut [u8]) -> io::Result<usize> {
             if self.1.contains(&at) {
-                return Err(io::Error::from_raw_os_error(EIO));
+                return Err(Errno::IO.into());
             }
             let rest = if at < self.1.start { self.1.start - at } else { u64::MAX };
             let length = buffer.len().min(usize::try_from(rest).unwrap_or(usize::MAX));

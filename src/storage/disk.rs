@@ -192,18 +192,13 @@ impl Disk {
     }
 
     /// Finds the spaces that the index does not have.
-    fn find_starts(&mut self, mut position: Position) -> io::Result<()> {
-        while position < self.log.end() {
-            let Ok(entry) = self.log.read(position) else {
-                position = self.log.after_damage(position)?;
-                continue;
-            };
-            let length = entry.next - position;
-            position = entry.next;
+    fn find_starts(&mut self, from: Position) -> io::Result<()> {
+        for found in self.log.records(from) {
+            let (at, Some(entry)) = found? else { continue };
             if entry.space == END {
                 continue;
             }
-            self.lacking += if entry.is_start { 0 } else { weight(length) };
+            self.lacking += if entry.is_start { 0 } else { weight(entry.next - at) };
             self.highest = self.highest.max(Some(entry.space));
             if entry.is_start && !self.spaces.contains_key(&entry.space) {
                 let (name, versions): Start = read(entry.body()).map_err(damaged)?;
@@ -226,12 +221,8 @@ impl Disk {
 
     /// Events from before the first file are not in the log.
     fn note_log_start(&mut self) -> io::Result<()> {
-        let mut position = self.log.start();
-        while position < self.log.end() {
-            let Ok(entry) = self.log.read(position) else {
-                position = self.log.after_damage(position)?;
-                continue;
-            };
+        for found in self.log.records(self.log.start()) {
+            let (_, Some(entry)) = found? else { continue };
             if !entry.is_start {
                 break;
             }
@@ -239,7 +230,6 @@ impl Disk {
                 let (_, versions): Start = read(entry.body()).map_err(damaged)?;
                 space.complete_from.merge(versions);
             }
-            position = entry.next;
         }
         Ok(())
     }
@@ -382,10 +372,8 @@ impl Disk {
     /// Continues the log in a new file, unless a merge is in progress: the versions at the start of
     /// the file would lack those of the merge. Call it after a commit.
     pub(super) fn start_file(&mut self) -> io::Result<()> {
-        if self.spaces.values().any(|space| space.is_merging) || self.log.is_at_file_start() {
-            return Ok(());
-        }
-        self.log.start_file()
+        let is_merging = self.spaces.values().any(|space| space.is_merging);
+        if is_merging { Ok(()) } else { self.log.start_file() }
     }
 
     /// Deletes the files of the log that no space needs.

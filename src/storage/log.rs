@@ -245,18 +245,22 @@ impl Log {
         Ok(None)
     }
 
+    /// The records from this position on, with their positions. There is none in place of a damaged one.
+    pub fn records(
+        &self,
+        mut at: Position,
+    ) -> impl Iterator<Item = io::Result<(Position, Option<RawRecord>)>> {
+        std::iter::from_fn(move || {
+            let entry = (at < self.end()).then(|| self.read(at).ok())?;
+            let next = entry.as_ref().map_or_else(|| self.after_damage(at), |entry| Ok(entry.next));
+            Some(next.map(|next| (std::mem::replace(&mut at, next), entry)))
+        })
+    }
+
     /// Reads all records, and returns the places of those that are damaged.
     pub fn verify(&self) -> io::Result<Vec<Position>> {
-        let (mut position, mut damaged) = (self.start(), Vec::new());
-        while position < self.end() {
-            if let Ok(entry) = self.read(position) {
-                position = entry.next;
-            } else {
-                damaged.push(position);
-                position = self.after_damage(position)?;
-            }
-        }
-        Ok(damaged)
+        let damaged = self.records(self.start()).filter(|found| !matches!(found, Ok((_, Some(_)))));
+        damaged.map(|found| Ok(found?.0)).collect()
     }
 
     /// The position of the next sound record after a damaged one, or the end.

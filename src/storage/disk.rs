@@ -13,7 +13,7 @@ use super::files::Files;
 use super::index::{Batch, Index, Visit};
 use super::log::Log;
 use super::reader::Reader;
-use super::rows::{self, Events, Kind, actor_of, damaged, events_key, number};
+use super::rows::{self, Events, Kind, POSITION, actor_of, damaged, events_key};
 use crate::model::codec::{encode, read};
 use crate::model::{Key, SpaceName, Versions};
 use crate::replica::Position;
@@ -69,11 +69,10 @@ pub(super) struct Space {
 
 impl Space {
     fn new(name: SpaceName) -> Self {
-        let (versions, complete_from) = (Versions::new(), Versions::new());
         Self {
             name,
-            versions,
-            complete_from,
+            versions: Versions::new(),
+            complete_from: Versions::new(),
             needed_from: 0,
             is_merging: false,
             is_changed: false,
@@ -96,26 +95,22 @@ fn weight(length: u64) -> usize {
 
 /// Up to where an index contains the log.
 fn position(index: &dyn Index) -> io::Result<Option<Position>> {
-    let row = index.get(&rows::key(Kind::Position, 0, &[]))?;
-    row.map(|row| number(&row)).transpose()
+    rows::position(index.get(POSITION)?)
 }
 
 impl Disk {
     /// Opens the log in these files. If the index does not fit the log, it is emptied, and the
     /// replicas rebuild it.
     pub fn open(files: Arc<dyn Files>, index: Arc<dyn Index>) -> io::Result<Self> {
-        let log = Log::open(files.clone())?;
-        let reader = Reader { index, files };
-        let (spaces, staged) = (BTreeMap::new(), Batch::new());
         let mut disk = Self {
-            log,
-            reader,
-            spaces,
+            log: Log::open(files.clone())?,
+            reader: Reader { index, files },
+            spaces: BTreeMap::new(),
             highest: None,
             lacking: 0,
             table: None,
             is_end_marked: true,
-            staged,
+            staged: Batch::new(),
             must_rebuild: false,
             is_behind: false,
             replayed_from: None,
@@ -357,8 +352,7 @@ impl Disk {
 
     fn set_position(&self, position: Option<Position>) -> io::Result<()> {
         let row = position.map(|position| position.to_le_bytes().as_slice().into());
-        let key = rows::key(Kind::Position, 0, &[]);
-        self.reader.index.apply(&Batch::from([(key.into(), row)]))
+        self.reader.index.apply(&Batch::from([(POSITION.into(), row)]))
     }
 
     /// From where a replica replays the log.
@@ -466,14 +460,15 @@ impl Disk {
 
     /// Whether an older index lacks no more than this number of records: see [`weight`].
     pub fn lacks_at_most(&self, index: &dyn Index, count: usize) -> bool {
-        let (mut position, mut lacking) = (position(index).ok().flatten(), 0);
+        let Ok(Some(mut position)) = position(index) else { return false };
+        let mut lacking = 0;
         while lacking <= count
-            && let Some(Ok(entry)) = position.map(|position| self.log.read(position))
+            && let Ok(entry) = self.log.read(position)
         {
-            lacking += weight(entry.next - position.unwrap_or(entry.next));
-            position = Some(entry.next);
+            lacking += weight(entry.next - position);
+            position = entry.next;
         }
-        position == Some(self.log.end())
+        position == self.log.end()
     }
 
     /// The numbers and names of all spaces.
@@ -500,8 +495,7 @@ impl Disk {
     pub(super) fn stage_position(&mut self, position: Position) {
         // While spaces replay the log one after the other, there is no common position.
         if self.replayed_from.is_none() {
-            let key = rows::key(Kind::Position, 0, &[]);
-            self.stage(key, Some(position.to_le_bytes().into()));
+            self.stage(POSITION.into(), Some(position.to_le_bytes().into()));
         }
     }
 

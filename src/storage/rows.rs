@@ -38,7 +38,10 @@ pub enum Kind {
 /// Events in one row.
 const EVENTS: u64 = 32;
 /// The kind and the number of the space.
-pub const PREFIX: usize = 3;
+const PREFIX: usize = 3;
+/// The keys of the rows that belong to no space.
+pub const POSITION: &[u8] = &[Kind::Position as u8, 0, 0];
+pub const WHOLE_UNTIL: &[u8] = &[Kind::WholeUntil as u8, 0, 0];
 
 pub fn key(kind: Kind, space: u16, rest: &[u8]) -> Vec<u8> {
     [&[kind as u8], space.to_be_bytes().as_slice(), rest].concat()
@@ -97,25 +100,22 @@ fn place(event: u64) -> usize {
 /// A row for a pattern. The digest stands in front, so that the tree can be built without decoding
 /// the pattern.
 pub fn encode_pattern(stored: &Stored) -> Vec<u8> {
-    let mut row = stored.digest.0.to_vec();
-    row.extend(encode(stored));
-    row
+    [&stored.digest.0, encode(stored).as_slice()].concat()
 }
 
 /// The pattern in a row.
 pub fn decode_pattern(row: &[u8]) -> io::Result<Stored> {
     let digest = pattern_digest(row)?;
-    let stored: Stored = read(&row[16..]).map_err(damaged)?;
-    Ok(Stored { digest, ..stored })
+    Ok(Stored { digest, ..read(&row[16..]).map_err(damaged)? })
 }
 
 pub fn pattern_digest(row: &[u8]) -> io::Result<Digest> {
     Ok(Digest(part(row, 0)?))
 }
 
-/// The number at the start of a row.
-pub fn number(row: &[u8]) -> io::Result<u64> {
-    Ok(u64::from_le_bytes(part(row, 0)?))
+/// The position of the log in a row, if there is one.
+pub fn position(row: Option<Vec<u8>>) -> io::Result<Option<Position>> {
+    row.map(|row| part(&row, 0).map(Position::from_le_bytes)).transpose()
 }
 
 /// The number of the space in a key.

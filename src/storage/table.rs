@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::index::{Batch, Index, Visit};
-use super::rows::{self, Kind, damaged};
+use super::rows::{Kind, POSITION, WHOLE_UNTIL, damaged, position};
 use super::sorted::{SortedFile, SortedWriter};
 use crate::replica::Position;
 
@@ -48,9 +48,9 @@ impl Table {
         let mut blocks = SortedWriter::new(folder)?;
         index.scan(&[], &[], &mut |key, value| blocks.add(key, value).map(|()| true))?;
         if !index.is_brief()
-            && let Some(position) = index.get(&rows::key(Kind::Position, 0, &[]))?
+            && let Some(position) = index.get(POSITION)?
         {
-            blocks.add(&rows::key(Kind::WholeUntil, 0, &[]), &position)?;
+            blocks.add(WHOLE_UNTIL, &position)?;
         }
         blocks.finish(&folder.join(NAME))
     }
@@ -65,8 +65,7 @@ impl Table {
 
     /// Where the log ended when a process wrote the file that had the whole index. Since then, only short ones have.
     pub fn whole_until(&self) -> io::Result<Position> {
-        let row = self.file.get(&rows::key(Kind::WholeUntil, 0, &[]))?;
-        row.map_or(Ok(0), |row| rows::number(&row))
+        Ok(position(self.file.get(WHOLE_UNTIL)?)?.unwrap_or(0))
     }
 
     /// How many blocks it has. Most have about 100 rows.
@@ -81,10 +80,8 @@ impl Table {
     /// Gives the index of the same log what has changed since the file was written. Returns whether both have the same
     /// rows now. The index may be a little older, or newer than the file.
     pub fn complete(&self, index: &dyn Index) -> io::Result<bool> {
-        let key = rows::key(Kind::Position, 0, &[]);
-        let number = |row: Option<Vec<u8>>| row.map(|row| rows::number(&row)).transpose();
-        let known = number(self.file.get(&key)?)?..=number(self.get(&key)?)?;
-        let is_known = number(index.get(&key)?)?.is_some_and(|at| known.contains(&Some(at)));
+        let known = position(self.file.get(POSITION)?)?..=position(self.get(POSITION)?)?;
+        let is_known = position(index.get(POSITION)?)?.is_some_and(|at| known.contains(&Some(at)));
         if is_known {
             index.apply(&self.changes())?;
         }

@@ -13,6 +13,8 @@ mod sorted;
 mod space;
 mod table;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 pub use disk::Disk;
 pub use files::{Files, Folder, MemoryFiles, make_durable, replace};
 #[cfg(feature = "internals")]
@@ -26,3 +28,8 @@ pub use sled::SledIndex;
 pub use sorted::{SortedFile, SortedWriter};
 pub use space::SpaceStorage;
 pub use table::Table;
+
+/// Nothing panics while it holds one of these locks; if it did, the data would still be complete.
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

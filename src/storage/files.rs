@@ -6,13 +6,14 @@ use std::io::{self, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockWriteGuard};
 
 use rustix::fs::fsync;
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use tempfile::NamedTempFile;
 
+use super::lock;
 use crate::model::codec::{encode, read};
 use crate::replica::Position;
 
@@ -134,10 +135,8 @@ impl Folder {
             let Some(start) = start.filter(|start| file_name(*start) == name) else {
                 // File managers and file systems add files of their own. A copy can be all that is left.
                 if name.contains(".log") {
-                    tracing::warn!(
-                        "{} is ignored, because the log has no such file",
-                        path.display()
-                    );
+                    let path = path.display();
+                    tracing::warn!("{path} is ignored, because the log has no such file");
                 }
                 continue;
             };
@@ -179,17 +178,13 @@ impl Folder {
         })
     }
 
-    fn change(&self, change: impl FnOnce(&mut BTreeMap<Position, Arc<File>>)) {
-        change(&mut self.open.write().unwrap_or_else(PoisonError::into_inner));
-    }
-
-    fn tail(&self) -> MutexGuard<'_, Tail> {
-        self.tail.lock().unwrap_or_else(PoisonError::into_inner)
+    fn files_mut(&self) -> RwLockWriteGuard<'_, BTreeMap<Position, Arc<File>>> {
+        self.open.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Cuts the zeros off.
     fn trim(&self) -> io::Result<()> {
-        let mut tail = self.tail();
+        let mut tail = lock(&self.tail);
         if tail.filled > tail.end {
             let (start, file) = self.file(tail.end)?;
             file.set_len(tail.end - start)?;
@@ -223,7 +218,7 @@ fn file_name(start: Position) -> String {
 impl Files for Folder {
     fn list(&self) -> io::Result<BTreeMap<Position, u64>> {
         let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
-        let end = self.tail().end;
+        let end = lock(&self.tail).end;
         let length = |start, file: &File| Ok((start, file.metadata()?.len().min(end - start)));
         open.iter().map(|(start, file)| length(*start, file)).collect()
     }
@@ -243,15 +238,15 @@ impl Files for Folder {
             drop(fs::remove_file(path));
             return Err(error);
         }
-        self.change(|open| drop(open.insert(start, Arc::new(file))));
-        let mut tail = self.tail();
+        self.files_mut().insert(start, Arc::new(file));
+        let mut tail = lock(&self.tail);
         (tail.end, tail.filled) = (start, start);
         Ok(())
     }
 
     fn delete(&self, start: Position) -> io::Result<()> {
         let path = self.name(start)?;
-        self.change(|open| drop(open.remove(&start)));
+        self.files_mut().remove(&start);
         fs::remove_file(path)?;
         self.handle.sync_all()
     }
@@ -273,7 +268,7 @@ impl Files for Folder {
 
     fn write(&self, at: Position, bytes: &[u8]) -> io::Result<()> {
         let (start, file) = self.file(at)?;
-        let (mut tail, end) = (self.tail(), at + bytes.len() as u64);
+        let (mut tail, end) = (lock(&self.tail), at + bytes.len() as u64);
         if bytes.len() <= SHORT {
             tail.short_writes += 1;
             if end > tail.filled && tail.short_writes > SHORT_WRITES {
@@ -296,7 +291,7 @@ impl Files for Folder {
         if self.is_read_only {
             return Ok(());
         }
-        let ((start, file), mut tail) = (self.file(at)?, self.tail());
+        let ((start, file), mut tail) = (self.file(at)?, lock(&self.tail));
         file.set_len(at - start)?;
         (tail.end, tail.filled) = (at, at);
         file.sync_all()
@@ -388,30 +383,24 @@ pub(super) struct Memory {
     format: u32,
 }
 
-impl MemoryFiles {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Memory> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Files for MemoryFiles {
     fn list(&self) -> io::Result<BTreeMap<Position, u64>> {
-        let memory = self.lock();
+        let memory = lock(&self.0);
         Ok(memory.files.iter().map(|(start, bytes)| (*start, bytes.len() as u64)).collect())
     }
 
     fn create(&self, start: Position) -> io::Result<()> {
-        self.lock().files.insert(start, Vec::new());
+        lock(&self.0).files.insert(start, Vec::new());
         Ok(())
     }
 
     fn delete(&self, start: Position) -> io::Result<()> {
-        self.lock().files.remove(&start);
+        lock(&self.0).files.remove(&start);
         Ok(())
     }
 
     fn read(&self, at: Position, buffer: &mut [u8]) -> io::Result<usize> {
-        let memory = self.lock();
+        let memory = lock(&self.0);
         let (start, file) = memory.files.range(..=at).next_back().ok_or(io::ErrorKind::NotFound)?;
         let rest = file.get(length(at - start)..).unwrap_or_default();
         let count = rest.len().min(buffer.len());
@@ -420,7 +409,7 @@ impl Files for MemoryFiles {
     }
 
     fn write(&self, at: Position, bytes: &[u8]) -> io::Result<()> {
-        let mut memory = self.lock();
+        let mut memory = lock(&self.0);
         let fits = memory.free.unwrap_or(usize::MAX).min(bytes.len());
         memory.free = memory.free.map(|free| free - fits);
         let (start, file) = memory.files.iter_mut().next_back().ok_or(io::ErrorKind::NotFound)?;
@@ -430,22 +419,22 @@ impl Files for MemoryFiles {
     }
 
     fn cut(&self, at: Position) -> io::Result<()> {
-        let mut memory = self.lock();
+        let mut memory = lock(&self.0);
         let (start, file) = memory.files.iter_mut().next_back().ok_or(io::ErrorKind::NotFound)?;
         file.truncate(length(at - start));
         Ok(())
     }
 
     fn free(&self) -> io::Result<u64> {
-        Ok(self.lock().free.map_or(u64::MAX, |free| free as u64))
+        Ok(lock(&self.0).free.map_or(u64::MAX, |free| free as u64))
     }
 
     fn format(&self) -> u32 {
-        self.lock().format
+        lock(&self.0).format
     }
 
     fn raise_format(&self, format: u32) -> io::Result<()> {
-        self.lock().format = format;
+        lock(&self.0).format = format;
         Ok(())
     }
 }

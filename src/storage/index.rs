@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
+
+use super::lock;
 
 /// Rows to write, and rows to remove.
 pub type Batch = BTreeMap<Arc<[u8]>, Option<Arc<[u8]>>>;
@@ -35,42 +37,30 @@ pub struct MemoryIndex(Arc<Mutex<Rows>>);
 
 type Rows = BTreeMap<Arc<[u8]>, Arc<[u8]>>;
 
-impl MemoryIndex {
-    fn rows(&self) -> MutexGuard<'_, Rows> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
 impl Index for MemoryIndex {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        Ok(self.rows().get(key).map(|value| value.to_vec()))
+        Ok(lock(&self.0).get(key).map(|value| value.to_vec()))
     }
 
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
         const PAGE: usize = 256;
-        let (mut from, mut page) = (Arc::from(from.max(prefix)), Vec::new());
+        let mut from = Arc::<[u8]>::from(from.max(prefix));
         loop {
             // Writers do not wait for the visitor.
-            {
-                let rows = self.rows();
-                let rows = rows.range::<Arc<[u8]>, _>(&from..).take(PAGE);
-                page.extend(rows.map(|(key, value)| (key.clone(), value.clone())));
-            }
-            let is_last = page.len() < PAGE;
-            for (key, value) in page.drain(..) {
-                if !key.starts_with(prefix) || !visit(&key, &value)? {
+            let copy = |(key, value)| (Arc::clone(key), Arc::clone(value));
+            let page: Vec<_> = lock(&self.0).range(from..).take(PAGE).map(copy).collect();
+            for (key, value) in &page {
+                if !key.starts_with(prefix) || !visit(key, value)? {
                     return Ok(());
                 }
-                from = [&*key, &[0]].concat().into();
             }
-            if is_last {
-                return Ok(());
-            }
+            let Some((last, _)) = page.get(PAGE - 1) else { return Ok(()) };
+            from = [&**last, &[0]].concat().into();
         }
     }
 
     fn apply(&self, batch: &Batch) -> io::Result<()> {
-        let mut rows = self.rows();
+        let mut rows = lock(&self.0);
         for (key, value) in batch {
             match value {
                 Some(value) => drop(rows.insert(key.clone(), value.clone())),
@@ -85,7 +75,7 @@ impl Index for MemoryIndex {
     }
 
     fn clear(&self) -> io::Result<()> {
-        self.rows().clear();
+        lock(&self.0).clear();
         Ok(())
     }
 }

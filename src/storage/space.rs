@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use crdts::{CmRDT, CvRDT};
 use serde::Deserialize;
 
 use super::disk::{Disk, Space};
+use super::lock;
 use super::reader::content;
 use super::rows::{
     self, Events, Kind, actor_of, damaged, decode_pattern, digest_of, encode_pattern, events_key,
@@ -37,18 +38,14 @@ impl SpaceStorage {
     /// The disk format of the store: it has no pattern that this format does not know.
     #[cfg(feature = "net")]
     pub fn format(&self) -> u32 {
-        self.lock().reader.files.format()
+        lock(&self.disk).reader.files.format()
     }
 
     /// Whether the space has changed since the last call.
     pub fn take_changed(&self) -> bool {
-        let mut disk = self.lock();
+        let mut disk = lock(&self.disk);
         let space = disk.spaces.get_mut(&self.number);
         space.is_some_and(|space| std::mem::take(&mut space.is_changed))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Disk> {
-        lock(&self.disk)
     }
 
     fn key(&self, kind: Kind, rest: &[u8]) -> Vec<u8> {
@@ -62,7 +59,7 @@ impl SpaceStorage {
         name: fn(&[u8]) -> io::Result<K>,
     ) -> io::Result<BTreeMap<K, T>> {
         let mut rows = BTreeMap::new();
-        self.lock().scan(&self.key(kind, &[]), &mut |key, row| {
+        lock(&self.disk).scan(&self.key(kind, &[]), &mut |key, row| {
             rows.insert(name(key)?, read(row).map_err(damaged)?);
             Ok(true)
         })?;
@@ -152,14 +149,9 @@ impl SpaceStorage {
     }
 }
 
-fn lock(disk: &Mutex<Disk>) -> MutexGuard<'_, Disk> {
-    // Nothing panics while it holds the lock; if it did, the data would still be complete.
-    disk.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl Storage for SpaceStorage {
     fn append(&mut self, record: &Arc<Record>) -> io::Result<Position> {
-        let mut disk = self.lock();
+        let mut disk = lock(&self.disk);
         let (known, needed) = (disk.reader.files.format(), record.format());
         if needed > known {
             disk.reader.files.raise_format(needed)?;
@@ -168,15 +160,15 @@ impl Storage for SpaceStorage {
     }
 
     fn log_start(&self) -> Position {
-        self.lock().log.start()
+        lock(&self.disk).log.start()
     }
 
     fn log_end(&self) -> Position {
-        self.lock().log.end()
+        lock(&self.disk).log.end()
     }
 
     fn read(&self, at: Position) -> io::Result<(Arc<Record>, Position)> {
-        let entry = self.lock().log.read(at)?;
+        let entry = lock(&self.disk).log.read(at)?;
         let is_own = entry.space == self.number && !entry.is_start;
         // Records of other spaces have no effect here.
         let record = if is_own {
@@ -188,14 +180,14 @@ impl Storage for SpaceStorage {
     }
 
     fn after_damage(&self, at: Position) -> io::Result<Position> {
-        let disk = &mut *self.lock();
+        let disk = &mut *lock(&self.disk);
         self.space(disk, |space| space.is_damaged = true);
         tracing::error!(position = at, "a record of the log is damaged; repair the store");
         disk.log.after_damage(at)
     }
 
     fn first_missing(&self, versions: &Versions) -> Position {
-        let mut disk = self.lock();
+        let mut disk = lock(&self.disk);
         let own = disk.spaces.get(&self.number).map(|space| space.versions.iter());
         let lacking = own.into_iter().flatten().filter(|dot| versions.get(dot.actor) < dot.counter);
         let next = lacking.map(|dot| (*dot.actor, versions.get(dot.actor) + 1)).collect::<Vec<_>>();
@@ -210,7 +202,7 @@ impl Storage for SpaceStorage {
     }
 
     fn is_complete_for(&self, has: &dyn Fn(&Actor, u64) -> bool) -> bool {
-        let disk = self.lock();
+        let disk = lock(&self.disk);
         let space = disk.spaces.get(&self.number);
         space.is_none_or(|space| {
             let lacking = if space.is_damaged { &space.versions } else { &space.complete_from };
@@ -219,7 +211,7 @@ impl Storage for SpaceStorage {
     }
 
     fn content(&self, place: Place) -> io::Result<Option<Content>> {
-        let disk = self.lock();
+        let disk = lock(&self.disk);
         if place.record < disk.log.start() {
             return Ok(None);
         }
@@ -227,13 +219,13 @@ impl Storage for SpaceStorage {
     }
 
     fn truncate(&mut self, until: Position) -> io::Result<()> {
-        let disk = &mut *self.lock();
+        let disk = &mut *lock(&self.disk);
         self.space(disk, |space| space.needed_from = until);
         disk.truncate()
     }
 
     fn start_file(&mut self) -> io::Result<()> {
-        let mut disk = self.lock();
+        let mut disk = lock(&self.disk);
         disk.commit()?;
         disk.start_file()
     }
@@ -241,7 +233,7 @@ impl Storage for SpaceStorage {
     fn load(&self) -> io::Result<Loaded> {
         let mut loaded = Loaded::default();
         {
-            let disk = self.lock();
+            let disk = lock(&self.disk);
             loaded.is_brief = disk.is_brief();
             loaded.position = disk.replay_position()?;
             if let Some(space) = disk.spaces.get(&self.number) {
@@ -249,8 +241,8 @@ impl Storage for SpaceStorage {
             }
         }
         if !loaded.is_brief {
-            let index = self.lock().table.clone();
-            let index = index.unwrap_or_else(|| self.lock().reader.index.clone());
+            let index = lock(&self.disk).table.clone();
+            let index = index.unwrap_or_else(|| lock(&self.disk).reader.index.clone());
             index.scan(&self.key(Kind::Pattern, &[]), &[], &mut |key, row| {
                 loaded.digests.push((digest_of(key)?, rows::pattern_digest(row)?));
                 Ok(true)
@@ -268,24 +260,24 @@ impl Storage for SpaceStorage {
         if dot.counter == 0 {
             return Ok(Hash4::UNKNOWN);
         }
-        let row = self.lock().get(&events_key(self.number, dot.actor, dot.counter))?;
+        let row = lock(&self.disk).get(&events_key(self.number, dot.actor, dot.counter))?;
         Ok(Events::decode(row)?.hash(dot.counter))
     }
 
     fn pattern(&self, key: &Key) -> io::Result<Option<Stored>> {
-        let row = self.lock().get(&self.key(Kind::Pattern, &key.0))?;
+        let row = lock(&self.disk).get(&self.key(Kind::Pattern, &key.0))?;
         row.map(|row| decode_pattern(&row)).transpose()
     }
 
     fn apply(&mut self, changes: Vec<IndexChange>) -> io::Result<()> {
-        let disk = &mut *self.lock();
+        let disk = &mut *lock(&self.disk);
         changes.into_iter().try_for_each(|change| self.change(disk, change))?;
         self.space(disk, |space| space.is_changed = true);
         disk.limit_replay()
     }
 
     fn sync_index(&mut self) -> io::Result<()> {
-        let mut disk = self.lock();
+        let mut disk = lock(&self.disk);
         disk.commit()?;
         disk.reader.index.sync()
     }

@@ -7,9 +7,10 @@ use std::fs;
 use std::io;
 use std::ops::Bound;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use super::index::{Batch, Index, Visit};
+use super::lock;
 use super::rows::{Kind, POSITION, WHOLE_UNTIL, damaged, position};
 use super::sorted::{SortedFile, SortedWriter};
 use crate::replica::Position;
@@ -73,17 +74,13 @@ impl Table {
         self.file.blocks()
     }
 
-    fn changes(&self) -> MutexGuard<'_, Batch> {
-        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Gives the index of the same log what has changed since the file was written. Returns whether both have the same
     /// rows now. The index may be a little older, or newer than the file.
     pub fn complete(&self, index: &dyn Index) -> io::Result<bool> {
         let known = position(self.file.get(POSITION)?)?..=position(self.get(POSITION)?)?;
         let is_known = position(index.get(POSITION)?)?.is_some_and(|at| known.contains(&Some(at)));
         if is_known {
-            index.apply(&self.changes())?;
+            index.apply(&lock(&self.changes))?;
         }
         Ok(is_known)
     }
@@ -91,7 +88,7 @@ impl Table {
 
 impl Index for Table {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        if let Some(change) = self.changes().get(key) {
+        if let Some(change) = lock(&self.changes).get(key) {
             return Ok(change.as_ref().map(|value| value.to_vec()));
         }
         self.file.get(key)
@@ -100,7 +97,7 @@ impl Index for Table {
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
         let from = from.max(prefix);
         let changes: Vec<_> = {
-            let (changes, all) = (self.changes(), (Bound::Included(from), Bound::Unbounded));
+            let (changes, all) = (lock(&self.changes), (Bound::Included(from), Bound::Unbounded));
             let changes = changes.range::<[u8], _>(all);
             let changes = changes.take_while(|(key, _)| key.starts_with(prefix));
             changes.map(|(key, value)| (key.clone(), value.clone())).collect()
@@ -136,7 +133,7 @@ impl Index for Table {
     }
 
     fn apply(&self, batch: &Batch) -> io::Result<()> {
-        self.changes().extend(batch.iter().map(|(key, value)| (key.clone(), value.clone())));
+        lock(&self.changes).extend(batch.iter().map(|(key, value)| (key.clone(), value.clone())));
         Ok(())
     }
 

@@ -53,9 +53,7 @@ impl Reader {
     /// belongs to another space.
     pub fn record(&self, space: u16, at: Position) -> io::Result<(Option<Record>, Position)> {
         let entry = log::read(&*self.files, at, log::FIRST_READ)?;
-        let is_own = entry.space == space && !entry.is_start;
-        let record = is_own.then(|| read(entry.body()).map_err(damaged)).transpose()?;
-        Ok((record, entry.next))
+        Ok((record(&entry, space)?, entry.next))
     }
 
     /// Reads all embeddings and texts of a pattern. Fails if the log has been truncated since the places were read.
@@ -85,6 +83,12 @@ impl Reader {
     }
 }
 
+/// Decodes a record, if it changes this space.
+pub fn record(entry: &RawRecord, space: u16) -> io::Result<Option<Record>> {
+    let is_own = entry.space == space && !entry.is_start;
+    is_own.then(|| read(entry.body()).map_err(damaged)).transpose()
+}
+
 /// The embedding or text of a record at this place.
 pub fn content(entry: &RawRecord, place: Place) -> io::Result<Content> {
     take(&mut all_contents(entry)?, place)
@@ -92,40 +96,28 @@ pub fn content(entry: &RawRecord, place: Place) -> io::Result<Content> {
 
 /// All embeddings and texts of a record.
 fn all_contents(entry: &RawRecord) -> io::Result<Vec<Option<Content>>> {
-    let record: Partial = read(entry.body()).map_err(damaged)?;
-    let all = match record {
-        Partial::Event { event, .. } => event.5.into_iter().chain(event.6).collect(),
-        Partial::Fetched(state) | Partial::Snapshot { state: Some(state), .. } => state.2,
+    let all = match read(entry.body()).map_err(damaged)? {
+        Partial::Event(event, _) => event.5.into_iter().chain(event.6).collect(),
+        Partial::Fetched(state) | Partial::Snapshot(_, Some(state), _) => state.2,
         Partial::Contents(_, contents) => contents,
-        Partial::Snapshot { state: None, .. } => Vec::new(),
+        Partial::Snapshot(_, None, _) => Vec::new(),
     };
     Ok(all.into_iter().map(Some).collect())
 }
 
 fn take(all: &mut [Option<Content>], place: Place) -> io::Result<Content> {
-    let number = usize::try_from(place.number).unwrap_or(usize::MAX);
-    all.get_mut(number).and_then(Option::take).ok_or_else(|| damaged("no content"))
+    all.get_mut(place.number as usize).and_then(Option::take).ok_or_else(|| damaged("no content"))
 }
 
-/// A [`crate::replica::Record`] of which only the embeddings and texts are decoded. The other fields take most
-/// of the time.
+/// A [`Record`] of which only the embeddings and texts are decoded. The other fields take most of the time.
+/// Fields are encoded without their names, so only their order has to match.
 #[derive(Deserialize)]
 enum Partial {
-    Event {
-        event: Event,
-        #[serde(rename = "hash")]
-        _hash: Skipped,
-    },
+    Event(Event, Skipped),
     Fetched(State),
     #[serde(rename = "Embeddings")]
     Contents(Skipped, Vec<Content>),
-    Snapshot {
-        #[serde(rename = "key")]
-        _key: Skipped,
-        state: Option<State>,
-        #[serde(rename = "lost")]
-        _lost: Skipped,
-    },
+    Snapshot(Skipped, Option<State>, Skipped),
 }
 
 /// The fields of an event, and those of a state.

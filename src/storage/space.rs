@@ -5,11 +5,11 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use crdts::{CmRDT, CvRDT};
-use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
 use super::disk::{Disk, Space};
 use super::lock;
-use super::reader::content;
+use super::reader::{content, record};
 use super::rows::{
     self, Events, Kind, actor_of, damaged, decode_pattern, digest_of, encode_pattern, events_key,
 };
@@ -43,9 +43,8 @@ impl SpaceStorage {
 
     /// Whether the space has changed since the last call.
     pub fn take_changed(&self) -> bool {
-        let mut disk = lock(&self.disk);
-        let space = disk.spaces.get_mut(&self.number);
-        space.is_some_and(|space| std::mem::take(&mut space.is_changed))
+        let take = |space: &mut Space| std::mem::take(&mut space.is_changed);
+        self.space(&mut lock(&self.disk), take).unwrap_or(false)
     }
 
     fn key(&self, kind: Kind, rest: &[u8]) -> Vec<u8> {
@@ -53,13 +52,14 @@ impl SpaceStorage {
     }
 
     /// The rows of one kind, by what `name` reads of their keys. Call it only while no change is staged.
-    fn rows<K: Ord, T: for<'a> Deserialize<'a>>(
+    fn rows<K: Ord, T: DeserializeOwned>(
         &self,
+        disk: &mut Disk,
         kind: Kind,
         name: fn(&[u8]) -> io::Result<K>,
     ) -> io::Result<BTreeMap<K, T>> {
         let mut rows = BTreeMap::new();
-        lock(&self.disk).scan(&self.key(kind, &[]), &mut |key, row| {
+        disk.scan(&self.key(kind, &[]), &mut |key, row| {
             rows.insert(name(key)?, read(row).map_err(damaged)?);
             Ok(true)
         })?;
@@ -101,9 +101,7 @@ impl SpaceStorage {
                 keys.iter().for_each(|key| stage(disk, Kind::Fetched, &key.0, None));
             }
             IndexChange::Fork(actor, position) => {
-                self.space(disk, |space| {
-                    space.versions.dots.remove(&actor);
-                });
+                self.space(disk, |space| space.versions.dots.remove(&actor));
                 stage(disk, Kind::Fork, &actor.0.to_be_bytes(), Some(encode(&position)));
             }
             IndexChange::Foreign(actor, own) => {
@@ -114,10 +112,9 @@ impl SpaceStorage {
         Ok(())
     }
 
-    fn space(&self, disk: &mut Disk, change: impl FnOnce(&mut Space)) {
-        if let Some(space) = disk.spaces.get_mut(&self.number) {
-            change(space);
-        }
+    /// Changes what is known of the space. It is missing if its creation has been undone.
+    fn space<T>(&self, disk: &mut Disk, change: impl FnOnce(&mut Space) -> T) -> Option<T> {
+        disk.spaces.get_mut(&self.number).map(change)
     }
 
     /// Changes the row that contains an event.
@@ -136,9 +133,9 @@ impl SpaceStorage {
 
     /// Notes events that a catch-up has brought.
     fn add_versions(&self, disk: &mut Disk, new: Versions) -> io::Result<()> {
-        for dot in new.iter() {
-            let dot = Dot { actor: *dot.actor, counter: dot.counter };
-            self.change_events(disk, &dot, |events| events.set_applied(dot.counter))?;
+        for (&actor, &counter) in &new.dots {
+            let dot = Dot { actor, counter };
+            self.change_events(disk, &dot, |events| events.set_applied(counter))?;
         }
         self.space(disk, |space| {
             space.versions.merge(new.clone());
@@ -169,13 +166,8 @@ impl Storage for SpaceStorage {
 
     fn read(&self, at: Position) -> io::Result<(Arc<Record>, Position)> {
         let entry = lock(&self.disk).log.read(at)?;
-        let is_own = entry.space == self.number && !entry.is_start;
         // Records of other spaces have no effect here.
-        let record = if is_own {
-            read(entry.body()).map_err(damaged)?
-        } else {
-            Record::OldHashes(Vec::new())
-        };
+        let record = record(&entry, self.number)?.unwrap_or(Record::OldHashes(Vec::new()));
         Ok((Arc::new(record), entry.next))
     }
 
@@ -231,29 +223,27 @@ impl Storage for SpaceStorage {
     }
 
     fn load(&self) -> io::Result<Loaded> {
-        let mut loaded = Loaded::default();
-        {
-            let disk = lock(&self.disk);
-            loaded.is_brief = disk.is_brief();
-            loaded.position = disk.replay_position()?;
-            if let Some(space) = disk.spaces.get(&self.number) {
-                loaded.versions = space.versions.clone();
-            }
-        }
-        if !loaded.is_brief {
-            let index = lock(&self.disk).table.clone();
-            let index = index.unwrap_or_else(|| lock(&self.disk).reader.index.clone());
+        let disk = &mut *lock(&self.disk);
+        let (position, mut digests) = (disk.replay_position()?, Vec::new());
+        if !disk.is_brief() {
+            let index = disk.table.as_ref().unwrap_or(&disk.reader.index);
             index.scan(&self.key(Kind::Pattern, &[]), &[], &mut |key, row| {
-                loaded.digests.push((digest_of(key)?, rows::pattern_digest(row)?));
+                digests.push((digest_of(key)?, rows::pattern_digest(row)?));
                 Ok(true)
             })?;
         }
-        loaded.lost = self.rows(Kind::Lost, digest_of)?;
-        loaded.fetched = self.rows(Kind::Fetched, digest_of)?;
-        loaded.forks = self.rows::<_, Position>(Kind::Fork, actor_of)?.into_keys().collect();
-        loaded.foreign = self.rows(Kind::Foreign, actor_of)?;
-        loaded.merge = self.rows(Kind::Merge, |_| Ok(()))?.remove(&());
-        Ok(loaded)
+        let versions = disk.spaces.get(&self.number).map(|space| space.versions.clone());
+        Ok(Loaded {
+            versions: versions.unwrap_or_default(),
+            digests,
+            is_brief: disk.is_brief(),
+            lost: self.rows(disk, Kind::Lost, digest_of)?,
+            merge: self.rows(disk, Kind::Merge, |_| Ok(()))?.remove(&()),
+            fetched: self.rows(disk, Kind::Fetched, digest_of)?,
+            forks: self.rows::<_, Position>(disk, Kind::Fork, actor_of)?.into_keys().collect(),
+            foreign: self.rows(disk, Kind::Foreign, actor_of)?,
+            position,
+        })
     }
 
     fn hash(&self, dot: &Dot) -> io::Result<Hash4> {

@@ -36,7 +36,7 @@ pub enum Change {
 pub struct Planned {
     pub writes: Entry,
     pub removes: BTreeMap<Dot, Parts>,
-    /// The embedding and the text, if the pattern does not have them yet.
+    /// The long parts of the description, if the pattern does not have them yet.
     pub contents: Vec<Content>,
 }
 

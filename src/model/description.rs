@@ -1,6 +1,6 @@
 //! What a pattern is about. Long parts are stored apart from the entries, and named by their digests.
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::codec::content_digest;
 use super::embedding::Encoded;
@@ -42,7 +42,8 @@ pub struct Stated {
 pub struct Described(u8);
 
 /// A long part of a description.
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug, Deserialize)]
+#[serde(try_from = "Encoded")]
 pub enum Content {
     Embedding(Embedding),
     Text(Text),
@@ -133,10 +134,9 @@ impl Description {
 impl Serialize for Description {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { label, embedding, weight, stated, text, metadata } = self;
-        let start = (label, embedding, weight);
         // Missing parts at the end are left out, as in earlier formats.
         match (stated, text, metadata) {
-            (None, None, None) => start.serialize(serializer),
+            (None, None, None) => (label, embedding, weight).serialize(serializer),
             (_, None, None) => (label, embedding, weight, stated).serialize(serializer),
             (_, _, None) => (label, embedding, weight, stated, text).serialize(serializer),
             _ => (label, embedding, weight, stated, text, metadata).serialize(serializer),
@@ -277,13 +277,14 @@ impl Serialize for Content {
     }
 }
 
-impl<'de> Deserialize<'de> for Content {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let read = |encoded| match encoded {
+impl TryFrom<Encoded<'_>> for Content {
+    type Error = Invalid;
+
+    fn try_from(encoded: Encoded<'_>) -> Result<Self, Invalid> {
+        match encoded {
             Encoded::Text(text) => Ok(Self::Text(text)),
             Encoded::Metadata(metadata) => Ok(Self::Metadata(metadata)),
-            encoded => Embedding::try_from(encoded).map(Self::Embedding),
-        };
-        read(Encoded::deserialize(deserializer)?).map_err(|error: Invalid| de::Error::custom(error))
+            encoded => encoded.try_into().map(Self::Embedding),
+        }
     }
 }

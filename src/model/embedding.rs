@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::{Invalid, Metadata, Text};
 
@@ -11,7 +11,8 @@ pub const DIMENSIONS_MAX: usize = 4096;
 const UNIT_BITS: i32 = 30;
 
 /// A vector that describes a pattern. Every replica stores the bytes of the writer.
-#[derive(Clone, PartialEq, Debug)]
+#[derive(Clone, PartialEq, Debug, Deserialize)]
+#[serde(try_from = "Encoded")]
 pub enum Embedding {
     /// 4 bytes for each dimension.
     F32(Vec<f32>),
@@ -51,9 +52,8 @@ impl Embedding {
     /// Rounds each value to one byte. The error is at most 1/254 of the largest value.
     pub fn int8(values: &[f32]) -> Result<Self, Invalid> {
         Self::f32(values)?;
-        let largest = values.iter().fold(0.0_f32, |max, value| max.max(value.abs()));
         // Tiny values would give a scale of 0.
-        let scale = (largest / 127.0).max(f32::MIN_POSITIVE);
+        let scale = (largest(values) / 127.0).max(f32::MIN_POSITIVE);
         #[allow(clippy::cast_possible_truncation)] // -127 to 127
         let round = |value: &f32| (value / scale).round_ties_even().clamp(-127.0, 127.0) as i8;
         Self::Int8 { scale, numbers: values.iter().map(round).collect() }.checked()
@@ -76,10 +76,7 @@ impl Embedding {
             Self::F32(values) => values.iter().position(|value| !value.is_finite()),
             Self::Int8 { scale, .. } => (!(127.0 * scale).is_finite()).then_some(0),
         };
-        match not_finite {
-            Some(at) => Err(Invalid::Value(at)),
-            None => Ok(self),
-        }
+        not_finite.map_or(Ok(self), |at| Err(Invalid::Value(at)))
     }
 
     pub fn dimensions(&self) -> usize {
@@ -114,24 +111,28 @@ impl Embedding {
         }
     }
 
-    /// The values as integers in units of `2^(exponent - 30)`, and that exponent: the smallest
-    /// for which all values are below `2^exponent`.
-    fn units(&self) -> (Vec<i64>, i32) {
-        let values = self.to_f32();
-        let largest = values.iter().fold(0.0_f64, |max, value| max.max(f64::from(value.abs())));
-        let exponent = (-149..129).find(|e| largest < exp2(*e)).unwrap_or(129);
-        (values.iter().map(|value| to_units(*value, exponent)).collect(), exponent)
+    /// The smallest exponent for which all values are below `2^exponent`.
+    fn exponent(&self) -> i32 {
+        let largest = f64::from(largest(&self.to_f32()));
+        (-149..129).find(|e| largest < exp2(*e)).unwrap_or(129)
     }
+
+    /// The values as integers in units of `2^(exponent - 30)`.
+    fn units(&self, exponent: i32) -> impl Iterator<Item = i128> {
+        let scale = exp2(UNIT_BITS - exponent);
+        #[allow(clippy::cast_possible_truncation)] // at most 2^30: the caller chose the exponent
+        let round = move |value| (f64::from(value) * scale).round_ties_even() as i64;
+        self.to_f32().into_iter().map(round).map(i128::from)
+    }
+}
+
+fn largest(values: &[f32]) -> f32 {
+    values.iter().fold(0.0, |max, value| max.max(value.abs()))
 }
 
 /// A power of two, exactly. Exponents here are between -200 and 200.
 fn exp2(exponent: i32) -> f64 {
     f64::from_bits(u64::from((exponent + 1023).unsigned_abs()) << 52)
-}
-
-#[allow(clippy::cast_possible_truncation)] // at most 2^30: the caller chose the exponent
-fn to_units(value: f32, exponent: i32) -> i64 {
-    (f64::from(value) * exp2(UNIT_BITS - exponent)).round_ties_even() as i64
 }
 
 /// Whether the cosine of two embeddings is at least 0.8. Exact, so all replicas agree.
@@ -140,10 +141,8 @@ pub fn are_similar(a: &Embedding, b: &Embedding) -> bool {
         return false;
     }
     // 15 of 30 bits, so that the square of a sum fits in 128 bits.
-    let short = |embedding: &Embedding| -> Vec<i128> {
-        embedding.units().0.into_iter().map(|unit| i128::from(unit >> 15)).collect()
-    };
-    let (a, b) = (short(a), short(b));
+    let [a, b]: [Vec<i128>; 2] =
+        [a, b].map(|one| one.units(one.exponent()).map(|unit| unit >> 15).collect());
     let dot = |a: &[i128], b: &[i128]| a.iter().zip(b).map(|(a, b)| a * b).sum::<i128>();
     let product = dot(&a, &b);
     product > 0 && 25 * product * product >= 16 * dot(&a, &a) * dot(&b, &b)
@@ -151,15 +150,15 @@ pub fn are_similar(a: &Embedding, b: &Embedding) -> bool {
 
 /// The weighted mean of embeddings of equal dimension. Exact up to the last rounding.
 pub(super) fn mean(embeddings: &[(&Embedding, u32)]) -> Vec<f32> {
-    let exponent = embeddings.iter().map(|(embedding, _)| embedding.units().1).max().unwrap_or(0);
+    let exponent = embeddings.iter().map(|(embedding, _)| embedding.exponent()).max().unwrap_or(0);
     let mut sums = vec![0_i128; embeddings.first().map_or(0, |(first, _)| first.dimensions())];
     let mut weights = 0_i128;
     for (embedding, weight) in embeddings {
         let weight = i128::from((*weight).max(1));
         weights += weight;
-        for (sum, value) in sums.iter_mut().zip(embedding.to_f32()) {
-            *sum += weight * i128::from(to_units(value, exponent));
-        }
+        sums.iter_mut()
+            .zip(embedding.units(exponent))
+            .for_each(|(sum, unit)| *sum += weight * unit);
     }
     #[allow(clippy::cast_precision_loss, clippy::cast_possible_truncation)] // at most 2^30
     let value = |sum: i128| ((sum / weights) as f64 * exp2(exponent - UNIT_BITS)) as f32;
@@ -180,12 +179,6 @@ impl Serialize for Embedding {
             }
         };
         encoded.serialize(serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for Embedding {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Encoded::deserialize(deserializer)?.try_into().map_err(serde::de::Error::custom)
     }
 }
 

@@ -43,7 +43,7 @@ impl Entry {
         entries.collect()
     }
 
-    /// The digests of the embedding and the text.
+    /// The digests of the long parts of the description.
     pub fn contents(&self) -> impl Iterator<Item = Digest> {
         self.description.iter().flat_map(|description| description.contents())
     }
@@ -102,7 +102,7 @@ pub struct Event {
     pub pattern: PatternId,
     pub writes: Entry,
     pub removes: BTreeMap<Dot, Removed>,
-    /// The embedding and the text of the description, if the pattern did not have them before.
+    /// The long parts of the description, if the pattern did not have them before.
     pub contents: Vec<Content>,
 }
 
@@ -149,9 +149,8 @@ impl Serialize for Event {
 
 impl From<Fields> for Event {
     fn from(fields: Fields) -> Self {
-        let Fields { dot, previous, pattern, writes, removes, embedding, mut contents, .. } =
-            fields;
-        contents.extend(embedding);
+        let Fields { dot, previous, pattern, writes, removes, mut contents, .. } = fields;
+        contents.extend(fields.embedding);
         Self { dot, previous, pattern, writes, removes, contents }
     }
 }

@@ -12,7 +12,7 @@ const DIGITS: i32 = 9;
 
 /// A number from 0 to 1, in units of 2^-30. Integers give the same result on every machine.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
-#[serde(try_from = "u32", into = "u32")]
+#[serde(try_from = "u32")]
 pub struct Ratio(u32);
 
 impl Ratio {
@@ -31,11 +31,11 @@ impl Ratio {
     /// The shortest decimal number that is stored as this one: 0.8, and not 0.7999999998.
     pub fn get(self) -> f64 {
         let exact = f64::from(self.0) / f64::from(Self::ONE.0);
-        let short = (1..=DIGITS).map(|digits| {
+        let mut short = (1..=DIGITS).map(|digits| {
             let scale = 10_f64.powi(digits);
             (exact * scale).round() / scale
         });
-        short.into_iter().find(|short| Self::new(*short) == Ok(self)).unwrap_or(exact)
+        short.find(|short| Self::new(*short) == Ok(self)).unwrap_or(exact)
     }
 }
 
@@ -44,12 +44,6 @@ impl TryFrom<u32> for Ratio {
 
     fn try_from(units: u32) -> Result<Self, Invalid> {
         if units > Self::ONE.0 { Err(Invalid::NotARatio) } else { Ok(Self(units)) }
-    }
-}
-
-impl From<Ratio> for u32 {
-    fn from(ratio: Ratio) -> Self {
-        ratio.0
     }
 }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::change::parts_of;
 use super::{
-    Author, Content, Description, Digest, Dot, Entries, Entry, EpisodeId, NewDescription, Opinion,
+    Author, Content, Description, Dot, Entries, Entry, EpisodeId, NewDescription, Opinion,
     PatternId, Planned, Ratio, Stated, TIME_MAX,
 };
 
@@ -66,37 +66,20 @@ impl Observation {
             weight,
             at: self.at.unwrap_or(stays.map_or(now, |old| now.max(old.at + 1).min(TIME_MAX))),
         });
-        let stated = Stated { at: self.at.unwrap_or(now), by: replica };
-        let new = self.description.as_ref();
-        let said = if author.is_engine { Cow::Borrowed(entries) } else { entries.of_people() };
-        // Words of people come first.
-        let words = if author.is_engine { 0 } else { weight.max(1) };
+        let is_late = self
+            .at
+            .zip(newest)
+            .is_some_and(|(at, old)| opinion.map_or(at < old.at, |new| new.order() < old.order()));
         let has_time = opinion.is_some() || self.at.is_none();
         let (description, contents) =
-            new.map(|new| new.to_stored(&self.pattern, words, stated, has_time)).unzip();
-        let description = match description {
-            Some(new) if author.is_engine => new.only(entries.of_people().described().others()),
-            other => other,
-        };
-        let is_older = |at: u64| {
-            newest.is_some_and(|old| opinion.map_or(at < old.at, |new| new.order() < old.order()))
-        };
-        let is_late = self.at.is_some_and(is_older);
-        // In format 1, a description has the time of the opinion. If there is none, it is taken for newer than an import.
-        let is_undated = entries.opinions().next().is_none()
-            && entries.descriptions().any(|old| old.stated.is_none());
-        let is_import = self.at.is_some_and(|at| at.saturating_add(DAY) < now);
-        let has_later = is_late || (is_undated && is_import);
-        let description = description.filter(|new: &Description| match new.stated {
-            None => !has_later,
-            Some(stated) => self.at.is_none() || !is_outdated(new, stated, entries, has_later),
-        });
+            self.describe(entries, author, weight, has_time, is_late, now).unzip();
         let opinion = opinion.filter(|_| !is_late);
         let episodes = if is_late || author.is_engine {
             self.episodes.difference(cited).cloned().collect()
         } else {
             self.episodes.clone()
         };
+        let said = if author.is_engine { Cow::Borrowed(entries) } else { entries.of_people() };
         // A newer time matters only if the application keeps track of times.
         let has_time = |old: &Opinion, new: &Opinion| self.at.is_none() || new.at <= old.at;
         let is_hidden =
@@ -117,17 +100,53 @@ impl Observation {
             return None;
         }
         let parts = description.as_ref().map(Description::parts).unwrap_or_default();
-        let known = entries.contents();
-        let named: Vec<Digest> = description.iter().flat_map(Description::contents).collect();
-        let mut contents: Vec<(Digest, Content)> = contents.unwrap_or_default();
-        contents.retain(|(digest, _)| named.contains(digest) && !known.contains(digest));
         let is_replaced = |dot: &Dot, old: &Opinion| {
             opinion.is_some() && is_own(dot, old) && author.replaces(old, now)
         };
         let removes = parts_of(entries, &episodes, is_replaced, parts);
         let writes = Entry { episodes, opinion, description: description.map(Box::new) };
-        let contents = contents.into_iter().map(|(_, content)| content).collect();
-        Some(Planned { writes, removes, contents })
+        Some(Planned { writes, removes, contents: contents.unwrap_or_default() })
+    }
+
+    /// The description to write, and those of its long parts that the pattern lacks. `has_time` if format 1 can tell
+    /// when it was written; `is_late` if this replica has stated a later opinion.
+    fn describe(
+        &self,
+        entries: &Entries,
+        author: Author,
+        weight: u32,
+        has_time: bool,
+        is_late: bool,
+        now: u64,
+    ) -> Option<(Description, Vec<Content>)> {
+        let stated = Stated { at: self.at.unwrap_or(now), by: author.id };
+        // Words of people come first.
+        let weight = if author.is_engine { 0 } else { weight.max(1) };
+        let (mut new, mut contents) =
+            self.description.as_ref()?.to_stored(&self.pattern, weight, stated, has_time);
+        if author.is_engine {
+            new = new.only(entries.of_people().described().others())?;
+        }
+        if self.is_outdated(&new, entries, is_late, now) {
+            return None;
+        }
+        let known = entries.contents();
+        contents.retain(|(digest, content)| {
+            new.digest_of(content).is_some() && !known.contains(digest)
+        });
+        Some((new, contents.into_iter().map(|(_, content)| content).collect()))
+    }
+
+    /// Whether this replica has stated a part of the description again later.
+    fn is_outdated(&self, new: &Description, entries: &Entries, is_late: bool, now: u64) -> bool {
+        let Some(at) = self.at else { return false };
+        // In format 1, a description has the time of the opinion. If there is none, it is taken for newer than an import.
+        let is_undated = entries.opinions().next().is_none()
+            && entries.descriptions().any(|old| old.stated.is_none());
+        let has_later = is_late || (is_undated && at.saturating_add(DAY) < now);
+        let Some(stated) = new.stated else { return has_later };
+        let mut old = entries.descriptions().filter_map(|old| old.only(new.parts()));
+        old.any(|old| old.stated.map_or(has_later, |old| old.by == stated.by && old.at > stated.at))
     }
 
     /// The number of episodes behind it. The replica may report only new ones, or all of them again. One that was
@@ -157,11 +176,4 @@ impl Observation {
             old.says_same(new) && (has_more || has_same)
         })
     }
-}
-
-/// Whether the same replica has stated a part of this description again later. `has_later` says that of descriptions without
-/// a time.
-fn is_outdated(new: &Description, stated: Stated, entries: &Entries, has_later: bool) -> bool {
-    let mut old = entries.descriptions().filter_map(|old| old.only(new.parts()));
-    old.any(|old| old.stated.map_or(has_later, |old| old.by == stated.by && old.at > stated.at))
 }

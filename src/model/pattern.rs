@@ -90,33 +90,13 @@ impl Pattern {
         let labels = || descriptions.iter().filter_map(|description| description.label.as_ref());
         let label =
             labels().find(|label| label.as_str() != id.as_str()).or(labels().next()).cloned();
-        // Each of the different ones, the best first.
-        let all = |read: fn(&Description) -> Option<Digest>| {
-            let mut all = Vec::new();
-            for digest in descriptions.iter().filter_map(|description| read(description)) {
-                if !all.contains(&digest) {
-                    all.push(digest);
-                }
-            }
-            all
-        };
-        let (vectors, texts) = (all(|one| one.embedding), all(|one| one.text));
-        let metadata = all(|one| one.metadata);
-        let embedding = |one: &&Description| match contents.get(&one.embedding?)? {
-            Content::Embedding(embedding) => Some((embedding, one.weight)),
-            _ => None,
-        };
-        let embeddings: Vec<(&Embedding, u32)> =
-            descriptions.iter().filter_map(embedding).collect();
-        let mut others =
-            embeddings.iter().filter(|(other, _)| *other != embeddings[0].0).peekable();
-        let is_one = others.peek().is_none();
-        let are_similar = others.all(|(other, _)| are_similar(embeddings[0].0, other));
-        let mean = (!is_one && are_similar).then(|| mean(&embeddings));
-        let first_embedding = match vectors.iter().min() {
-            Some(first) if vectors.len() > 1 => contents.get(first).cloned(),
-            _ => None,
-        };
+        let vectors = distinct(&descriptions, |one| one.embedding);
+        let texts = distinct(&descriptions, |one| one.text);
+        let metadata = distinct(&descriptions, |one| one.metadata);
+        let (are_similar, mean) = compare_embeddings(&descriptions, &contents);
+        let first = vectors.iter().min().filter(|_| vectors.len() > 1);
+        let first_embedding =
+            first.and_then(|one| Some(contents.get(one)?.clone().into_embedding()?.into_f32()));
         let mut best = vectors.iter().filter_map(|one| contents.remove(one)?.into_embedding());
         let embedding = mean.or_else(|| best.next().map(Embedding::into_f32));
         let mut other_texts: Vec<Text> =
@@ -132,13 +112,7 @@ impl Pattern {
             text: (!other_texts.is_empty()).then(|| other_texts.remove(0)),
             other_texts,
             metadata: metadata.first().and_then(|one| contents.remove(one)?.into_metadata()),
-            sources: Box::new(Sources {
-                opinions,
-                is_of_people,
-                first_embedding: first_embedding
-                    .and_then(Content::into_embedding)
-                    .map(Embedding::into_f32),
-            }),
+            sources: Box::new(Sources { opinions, is_of_people, first_embedding }),
             episodes: entries.into_episodes(),
         })
     }
@@ -189,6 +163,36 @@ impl Pattern {
     pub(crate) fn meaning(&self) -> Option<&[f32]> {
         self.sources.first_embedding.as_ref().or(self.embedding.as_ref()).map(Vec::as_slice)
     }
+}
+
+/// The different digests of one part, in the order of the descriptions.
+fn distinct(
+    descriptions: &[&Description],
+    part: fn(&Description) -> Option<Digest>,
+) -> Vec<Digest> {
+    let mut all = Vec::new();
+    for digest in descriptions.iter().filter_map(|description| part(description)) {
+        if !all.contains(&digest) {
+            all.push(digest);
+        }
+    }
+    all
+}
+
+/// Whether all embeddings are similar to the first one; and their mean, if they are similar and not all equal.
+fn compare_embeddings(
+    descriptions: &[&Description],
+    contents: &BTreeMap<Digest, Content>,
+) -> (bool, Option<Vec<f32>>) {
+    let embedding = |one: &&Description| match contents.get(&one.embedding?)? {
+        Content::Embedding(embedding) => Some((embedding, one.weight)),
+        _ => None,
+    };
+    let all: Vec<(&Embedding, u32)> = descriptions.iter().filter_map(embedding).collect();
+    let mut others = all.iter().filter(|(other, _)| *other != all[0].0).peekable();
+    let is_one = others.peek().is_none();
+    let are_similar = others.all(|(other, _)| are_similar(all[0].0, other));
+    (are_similar, (!is_one && are_similar).then(|| mean(&all)))
 }
 
 fn letters(text: &str) -> usize {

@@ -110,8 +110,8 @@ pub struct Replica<S: ?Sized> {
     is_brief: bool,
     lost: BTreeMap<Key, Lost>,
     merge: Option<Merge>,
-    /// The record of the merge in progress and its position, once it has been read. It can be large.
-    merge_record: Option<(Position, Arc<Record>)>,
+    /// The record of the merge in progress, once it has been read. It can be large.
+    merge_record: Option<Arc<Record>>,
     /// States that an unfinished catch-up has fetched.
     fetched: BTreeMap<Key, Fetched>,
     /// Patterns that have not changed since their last snapshot, and its position in the log.

@@ -3,16 +3,17 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use crdts::CmRDT;
 
 use super::copies::foreign;
 use super::storage::{Place, Places, places};
 use super::{
-    EventHashes, Fetched, IndexChange, Position, Record, Replica, Result, Rule, State, Storage,
-    Stored, Theirs,
+    EventHashes, IndexChange, Position, Record, Replica, Result, Rule, State, Storage, Stored,
+    Theirs,
 };
-use crate::model::codec::{Malformed, content_digest, entries_digest, event_hash, unique_dot};
+use crate::model::codec::{Malformed, content_digest, event_hash, unique_dot};
 use crate::model::{Actor, Content, Digest, Dot, Event, Hash4, Key, PatternId, Versions};
 
 /// What a replica can do with an event of another one.
@@ -141,55 +142,19 @@ impl<S: Storage + ?Sized> Replica<S> {
     pub(super) fn apply_record(&mut self, record: &Record, at: Range<Position>) -> Result<()> {
         let mut rows = Vec::new();
         match record {
-            Record::Event { event, hash } => {
-                self.apply_event_record(event, at.start, &mut rows)?;
-                rows.push(IndexChange::Event(event.dot.clone(), *hash, at.start));
-                if has_new_name(event) {
-                    // Others cannot take it from the log.
-                    let new = [crdts::Dot::from(event.dot.clone())].into_iter().collect();
-                    rows.push(IndexChange::Versions(new));
-                }
-            }
-            Record::Fetched(state) => {
-                let key = self.key(&state.pattern);
-                // A state comes without the embeddings and texts that this replica has.
-                let mut contents = self.places(&key)?;
-                let earlier = self.fetched.remove(&key).map(|fetched| fetched.contents);
-                contents.extend(earlier.into_iter().flatten());
-                contents.extend(places(&state.pattern, &state.contents, at.start));
-                let named = state.entries.contents();
-                contents.retain(|digest, _| named.contains(digest));
-                let digest = entries_digest(&state.entries);
-                let contents = contents.into_iter().collect();
-                let fetched = Fetched { position: at.start, digest, contents };
-                self.set_fetched(key, fetched, &mut rows);
-            }
+            Record::Event { event, hash } => self.apply_event(event, *hash, at.start, &mut rows)?,
+            Record::Fetched(state) => self.add_fetched(state, at.start, &mut rows)?,
             Record::Contents(pattern, new) => {
                 let key = self.key(pattern);
-                if let Some(mut fetched) = self.fetched.remove(&key) {
-                    let mut contents: Places = fetched.contents.into_iter().collect();
+                if let Some(fetched) = self.fetched.get_mut(&key) {
+                    let mut contents: Places = fetched.contents.iter().copied().collect();
                     contents.extend(places(pattern, new, at.start));
                     fetched.contents = contents.into_iter().collect();
-                    self.set_fetched(key, fetched, &mut rows);
+                    rows.push(IndexChange::Fetched(key, fetched.clone()));
                 }
             }
             Record::Hashes(_) | Record::Restored(_) => {}
-            Record::CatchUp(catch_up) => {
-                self.merge_all()?;
-                // The peer may have events of this process that the process has forgotten.
-                let is_known = |own: &Actor| catch_up.versions.get(own) <= self.versions.get(own);
-                self.actor = self.actor.filter(|own| is_known(own) && is_known(&own.of_engines()));
-                let merge = super::Merge { record: at.start, next: Key::default() };
-                self.merge = Some(merge);
-                rows.push(IndexChange::Merge(self.merge));
-                // After a truncation, the hashes follow later in the log.
-                let start = self.storage.log_start();
-                for position in catch_up.hashes.iter().filter(|at| **at >= start) {
-                    if let Some(Record::Hashes(all)) = self.read_record(*position)?.0.as_deref() {
-                        rows.extend(all.iter().cloned().map(IndexChange::Hashes));
-                    }
-                }
-            }
+            Record::CatchUp(catch_up) => self.start_merge(catch_up, at.start, &mut rows)?,
             Record::Snapshot { key, state, lost } => {
                 let stored = state.as_ref().and_then(|State { pattern, entries, contents }| {
                     let contents = places(pattern, contents, at.start);
@@ -217,9 +182,10 @@ impl<S: Storage + ?Sized> Replica<S> {
         }
     }
 
-    fn apply_event_record(
+    fn apply_event(
         &mut self,
         event: &Event,
+        hash: Hash4,
         position: Position,
         rows: &mut Vec<IndexChange>,
     ) -> Result<()> {
@@ -242,12 +208,12 @@ impl<S: Storage + ?Sized> Replica<S> {
             let lost = self.lost_and_changed(Some(event.pattern.clone()), versions);
             self.set_lost(key, Some(lost), rows);
         }
+        rows.push(IndexChange::Event(event.dot.clone(), hash, position));
+        if has_new_name(event) {
+            // Others cannot take it from the log.
+            rows.push(IndexChange::Versions(crdts::Dot::from(event.dot.clone()).into()));
+        }
         Ok(())
-    }
-
-    fn set_fetched(&mut self, key: Key, fetched: Fetched, rows: &mut Vec<IndexChange>) {
-        self.fetched.insert(key, fetched.clone());
-        rows.push(IndexChange::Fetched(key, fetched));
     }
 
     /// Truncates the log. A snapshot of each pattern that the dropped records name is appended first,
@@ -317,12 +283,9 @@ impl<S: Storage + ?Sized> Replica<S> {
                     for (key, theirs) in &catch_up.patterns {
                         if let Some(stored) = self.stored(key)? {
                             ids.insert(stored.pattern);
-                        } else if let Theirs::Fetched(at) = theirs
-                            && let Some(Record::Fetched(state)) =
-                                self.read_record(*at)?.0.as_deref()
-                        {
+                        } else if let Theirs::Fetched(at) = theirs {
                             // It is gone now. Its state can have arrived before this position.
-                            ids.insert(state.pattern.clone());
+                            ids.extend(self.state_at(*at)?.map(|state| state.pattern));
                         }
                     }
                 }
@@ -389,11 +352,13 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// The state of a pattern that an unfinished catch-up has fetched, if it can be read.
     pub(super) fn fetched_state(&self, key: &Key) -> Result<Option<State>> {
-        let Some(fetched) = self.fetched.get(key) else {
-            return Ok(None);
-        };
-        match self.read_record(fetched.position)?.0.as_deref() {
-            Some(Record::Fetched(state)) => Ok(Some(state.clone())),
+        self.fetched.get(key).map_or(Ok(None), |fetched| self.state_at(fetched.position))
+    }
+
+    /// The state that a catch-up has written at this position of the log, if it can be read.
+    pub(super) fn state_at(&self, position: Position) -> Result<Option<State>> {
+        match self.read_record(position)?.0.map(Arc::unwrap_or_clone) {
+            Some(Record::Fetched(state)) => Ok(Some(state)),
             _ => Ok(None),
         }
     }

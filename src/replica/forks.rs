@@ -123,8 +123,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         rows.extend(events.under_new_dots().into_iter().map(IndexChange::Hashes));
         // The log has these events only under their old dots.
         rows.push(IndexChange::Versions(self.versions.clone()));
-        let fetched = std::mem::take(&mut self.fetched);
-        rows.push(IndexChange::ForgetFetched(fetched.into_keys().collect()));
+        rows.push(self.take_fetched());
         Ok(())
     }
 }

@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use crdts::CvRDT;
 
-use super::storage::{CatchUp, Theirs};
+use super::storage::{CatchUp, Fetched, State, Theirs, places};
 use super::{
     DAMAGED_LOG, IndexChange, Key, Lost, Merge, Position, Record, Replica, Result, Rule, Storage,
     Stored, includes,
 };
-use crate::model::{Dot, Entries};
+use crate::model::codec::entries_digest;
+use crate::model::{Actor, Dot, Entries};
 
 /// Patterns that [`Replica::merge_all`] merges in one batch.
 const BATCH: usize = 64;
@@ -27,6 +28,50 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.merge.map(|merge| merge.record)
     }
 
+    /// Takes note of a state that a catch-up has written at this position of the log.
+    pub(super) fn add_fetched(
+        &mut self,
+        state: &State,
+        position: Position,
+        rows: &mut Vec<IndexChange>,
+    ) -> Result<()> {
+        let key = self.key(&state.pattern);
+        // A state comes without the embeddings and texts that this replica has.
+        let mut contents = self.places(&key)?;
+        contents.extend(self.fetched.remove(&key).into_iter().flat_map(|old| old.contents));
+        contents.extend(places(&state.pattern, &state.contents, position));
+        let named = state.entries.contents();
+        contents.retain(|digest, _| named.contains(digest));
+        let digest = entries_digest(&state.entries);
+        let fetched = Fetched { position, digest, contents: contents.into_iter().collect() };
+        self.fetched.insert(key, fetched.clone());
+        rows.push(IndexChange::Fetched(key, fetched));
+        Ok(())
+    }
+
+    /// Starts to merge the result of a catch-up, which is at this position of the log.
+    pub(super) fn start_merge(
+        &mut self,
+        catch_up: &CatchUp,
+        position: Position,
+        rows: &mut Vec<IndexChange>,
+    ) -> Result<()> {
+        self.merge_all()?;
+        // The peer may have events of this process that the process has forgotten.
+        let is_known = |own: &Actor| catch_up.versions.get(own) <= self.versions.get(own);
+        self.actor = self.actor.filter(|own| is_known(own) && is_known(&own.of_engines()));
+        self.merge = Some(Merge { record: position, next: Key::default() });
+        rows.push(IndexChange::Merge(self.merge));
+        // After a truncation, the hashes follow later in the log.
+        let start = self.storage.log_start();
+        for position in catch_up.hashes.iter().filter(|at| **at >= start) {
+            if let Some(Record::Hashes(all)) = self.read_record(*position)?.0.as_deref() {
+                rows.extend(all.iter().cloned().map(IndexChange::Hashes));
+            }
+        }
+        Ok(())
+    }
+
     /// Completes the merge in progress.
     pub fn merge_all(&mut self) -> Result<()> {
         while self.merge_next(BATCH)? {}
@@ -40,8 +85,8 @@ impl<S: Storage + ?Sized> Replica<S> {
             return Ok(false);
         };
         let record = match self.merge_record.take() {
-            Some((at, record)) if at == position => Some(record),
-            _ => self.read_record(position)?.0,
+            None => self.read_record(position)?.0,
+            record => record,
         };
         let Some(Record::CatchUp(catch_up)) = record.as_deref() else {
             // It is damaged. A peer has to send the rest again.
@@ -61,8 +106,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         }
         rows.push(IndexChange::Merge(self.merge));
         self.change_index(rows)?;
-        let record = record.filter(|_| self.merge.is_some());
-        self.merge_record = record.map(|record| (position, record));
+        self.merge_record = record.filter(|_| self.merge.is_some());
         Ok(self.merge.is_some())
     }
 
@@ -79,14 +123,13 @@ impl<S: Storage + ?Sized> Replica<S> {
         }
         rows.push(IndexChange::Versions(catch_up.versions.clone()));
         self.versions = Arc::unwrap_or_clone(versions);
-        rows.push(IndexChange::ForgetFetched(self.fetched.keys().copied().collect()));
-        self.fetched.clear();
+        rows.push(self.take_fetched());
     }
 
     /// After a pull, drops the states that an abandoned catch-up has fetched, if events have brought the
     /// same.
     pub(super) fn forget_fetched(&mut self) -> Result<()> {
-        if self.merge.is_some() || self.catch_up.strong_count() > 0 {
+        if self.is_merging() || self.is_catching_up() {
             return Ok(());
         }
         let is_new = |dot: &Dot| !self.has_applied(dot) && !self.forks.contains(&dot.actor);
@@ -121,8 +164,13 @@ impl<S: Storage + ?Sized> Replica<S> {
         if self.fetched.is_empty() {
             return Ok(());
         }
-        let fetched = std::mem::take(&mut self.fetched);
-        self.change_index(vec![IndexChange::ForgetFetched(fetched.into_keys().collect())])
+        let change = self.take_fetched();
+        self.change_index(vec![change])
+    }
+
+    /// Drops all fetched states from memory, and returns the same change for the index.
+    pub(super) fn take_fetched(&mut self) -> IndexChange {
+        IndexChange::ForgetFetched(std::mem::take(&mut self.fetched).into_keys().collect())
     }
 
     /// Completes a repair that a crash has interrupted, before anything else is written.
@@ -149,12 +197,11 @@ impl<S: Storage + ?Sized> Replica<S> {
             // After a truncation, a snapshot later in the log replaces the state.
             Theirs::Fetched(position) if position < self.storage.log_start() => return Ok(()),
             Theirs::Fetched(position) => {
-                let record = self.read_record(position)?.0;
-                let Some(Record::Fetched(state)) = record.as_deref() else {
+                let Some(state) = self.state_at(position)? else {
                     self.lose_records(rows);
                     return Ok(());
                 };
-                Some(state.clone())
+                Some(state)
             }
         };
         if let Some(lost) = self.lost.get(&key)

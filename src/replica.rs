@@ -211,8 +211,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         let mut events = Vec::new();
         for writes in entries.lacks(&state.entries) {
             let named: Vec<Digest> = writes.contents().collect();
-            let is_named =
-                |content: &&Content| named.contains(&content_digest(&state.pattern, content));
+            let is_named = |one: &&Content| named.contains(&content_digest(&state.pattern, one));
             let contents = state.contents.iter().filter(is_named).cloned().collect();
             let planned = Planned { writes, contents, ..Planned::default() };
             events.extend(self.write_planned(&state.pattern, planned, false)?);
@@ -287,9 +286,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         if self.lost.contains_key(&self.key(pattern)) {
             return Err(Error::Lost(pattern.clone()));
         }
-        let Some(stored) = self.stored(&self.key(pattern))? else {
-            return Ok(None);
-        };
+        let Some(stored) = self.stored(&self.key(pattern))? else { return Ok(None) };
         let mut contents = self.contents(&stored.contents)?;
         Pattern::read(stored.pattern, stored.entries, |digest| Ok(contents.remove(digest)))
             .map(Some)
@@ -337,7 +334,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     }
 
     /// The place of each pattern in the tree, also of lost ones.
-    pub fn keys(&self) -> impl Iterator<Item = Key> {
+    pub fn keys(&self) -> impl Iterator<Item = Key> + use<S> {
         self.digests().into_keys()
     }
 
@@ -389,9 +386,9 @@ impl<S: Storage + ?Sized> Replica<S> {
         Dot { actor, counter: self.versions.get(&actor) }
     }
 
-    fn row(&self, actor: Actor) -> Result<VersionRow> {
-        let newest = self.newest(actor);
-        Ok(VersionRow { actor, events: newest.counter, hash: self.storage.hash(&newest)? })
+    /// The row of a version vector that ends with this event.
+    fn row(&self, last: &Dot) -> Result<VersionRow> {
+        Ok(VersionRow { actor: last.actor, events: last.counter, hash: self.storage.hash(last)? })
     }
 
     /// The rows of the version vector that have changed since a position of the log; all of them
@@ -401,7 +398,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         let position = position.filter(|position| *position >= self.storage.log_start());
         let changed = position.map_or(Ok(None), |position| self.actors_since(position))?;
         let all = || self.versions.dots.keys().chain(&self.forks).copied().collect();
-        changed.unwrap_or_else(all).into_iter().map(|actor| self.row(actor)).collect()
+        changed.unwrap_or_else(all).into_iter().map(|actor| self.row(&self.newest(actor))).collect()
     }
 
     /// The actors whose rows have changed since a position of the log. `None` if it can be any.
@@ -437,10 +434,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     ) -> impl Iterator<Item = Result<Option<Arc<Record>>>> {
         std::iter::from_fn(move || {
             let record = (position < until).then(|| self.read_record(position))?;
-            Some(record.map(|(record, next)| {
-                position = next;
-                record
-            }))
+            Some(record.inspect(|(_, next)| position = *next).map(|(record, _)| record))
         })
     }
 

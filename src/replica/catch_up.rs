@@ -11,7 +11,7 @@ use crdts::CmRDT;
 
 use super::client::Peer;
 use super::message::{Listing, Next, Outcome, Request, Response, UNEXPECTED, VersionRow};
-use super::server::{CONTENTS_MAX, LIST_MAX, REPETITIONS_MAX, ROWS_MAX, below, short};
+use super::server::{CONTENTS_MAX, LIST_MAX, REPETITIONS_MAX, below, check_rows, short, take_list};
 use super::storage::{CatchUp, Theirs};
 use super::{AnyReplica, Error, EventHashes, Key, Position, Record, Result, Rule, State, includes};
 use crate::model::codec::content_digest;
@@ -203,10 +203,8 @@ impl CatchUpClient {
             self.again.append(&mut patterns);
         }
         if !self.again.is_empty() {
-            let rest = self.again.len().saturating_sub(LIST_MAX);
-            let keys = self.again.split_off(rest);
             self.asked = Asked::Patterns(Vec::new());
-            return Ok(Next::Send(vec![Request::Get(keys)]));
+            return Ok(Next::Send(vec![Request::Get(take_list(&mut self.again))]));
         }
         self.asked = Asked::Versions;
         self.result.versions = replica.versions.clone();
@@ -316,17 +314,14 @@ impl CatchUpClient {
     /// Notes in which rows the versions of the peer differ from those of this replica.
     fn versions(&mut self, replica: &AnyReplica, rows: &[VersionRow]) -> Result<()> {
         for row in rows {
-            let newest = Dot { actor: row.actor, counter: row.events };
+            let newest = row.dot();
             if replica.has_applied(&newest) && replica.storage.hash(&newest)?.differs(row.hash) {
                 self.forks.push(row.actor);
             }
             self.result.versions.dots.remove(&row.actor);
             self.result.versions.apply(newest.into());
         }
-        if self.result.versions.dots.len() > replica.versions.dots.len() + ROWS_MAX {
-            return Err(Error::Unexpected("a version vector with too many rows"));
-        }
-        Ok(())
+        check_rows(replica, &self.result.versions)
     }
 
     /// Hashes must follow each other without a gap.

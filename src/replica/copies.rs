@@ -46,11 +46,10 @@ impl<S: Storage + ?Sized> Replica<S> {
         let mut stated = Versions::new();
         for key in self.keys() {
             let entries = self.stored(&key)?.map(|stored| stored.entries).unwrap_or_default();
-            let is_own = |(dot, entry): &(&Dot, &Entry)| {
-                entry.opinion.is_some_and(|opinion| opinion.replica == id) && !self.is_foreign(dot)
-            };
-            for (dot, _) in entries.iter().filter(is_own) {
-                stated.apply(dot.clone().into());
+            for (dot, entry) in entries.iter() {
+                if entry.opinion.is_some_and(|one| one.replica == id) && !self.is_foreign(dot) {
+                    stated.apply(dot.clone().into());
+                }
             }
         }
         Ok(stated)
@@ -58,14 +57,11 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// The events of these actors that this replica has too, and not from outside.
     pub fn in_common(&self, events: &Versions) -> Result<Vec<VersionRow>> {
-        let mut rows = Vec::new();
-        for dot in events.iter() {
-            let own = self.foreign.get(dot.actor).copied().unwrap_or(u64::MAX);
-            let counter = dot.counter.min(self.versions.get(dot.actor)).min(own);
-            let hash = self.storage.hash(&Dot { actor: *dot.actor, counter })?;
-            rows.push(VersionRow { actor: *dot.actor, events: counter, hash });
-        }
-        Ok(rows)
+        let row = |(&actor, &last): (&Actor, &u64)| {
+            let own = self.foreign.get(&actor).copied().unwrap_or(u64::MAX);
+            self.row(&Dot { actor, counter: last.min(self.versions.get(&actor)).min(own) })
+        };
+        events.dots.iter().map(row).collect()
     }
 
     /// Continues with a new id. Gives it the opinions under the id `from` that were written here, and that
@@ -77,11 +73,10 @@ impl<S: Storage + ?Sized> Replica<S> {
         in_common: &[VersionRow],
     ) -> Result<Vec<Event>> {
         let mut common = Versions::new();
-        for VersionRow { actor, events: counter, hash } in in_common {
-            let dot = Dot { actor: *actor, counter: *counter };
+        for row in in_common {
             // Copies of a running process can write different events with the same dots.
-            if !self.storage.hash(&dot)?.differs(*hash) {
-                common.apply(dot.into());
+            if !self.storage.hash(&row.dot())?.differs(row.hash) {
+                common.apply(row.dot().into());
             }
         }
         self.move_opinions(from, id, |dot, _| common.get(&dot.actor) < dot.counter)
@@ -137,7 +132,7 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     fn restate(&mut self, plan: impl Fn(&Self, &Entries) -> Option<Planned>) -> Result<Vec<Event>> {
         let mut events = Vec::new();
-        for key in self.keys().collect::<Vec<_>>() {
+        for key in self.keys() {
             if let Some(stored) = self.stored(&key)?
                 && let Some(planned) = plan(self, &stored.entries)
             {

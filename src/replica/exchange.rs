@@ -211,12 +211,11 @@ impl Own {
     /// A row of a file under the name that this node uses. After a fork, only the last event of an actor is there. Without a
     /// hash, that one has no new name.
     fn named_row(&self, row: &VersionRow) -> VersionRow {
-        let VersionRow { actor, events: counter, hash } = *row;
-        if !self.forks.contains(&actor) || hash == Hash4::UNKNOWN {
+        if !self.forks.contains(&row.actor) || row.hash == Hash4::UNKNOWN {
             return *row;
         }
-        let Dot { actor, counter } = unique_dot(&Dot { actor, counter }, hash);
-        VersionRow { actor, events: counter, hash }
+        let Dot { actor, counter } = unique_dot(&row.dot(), row.hash);
+        VersionRow { actor, events: counter, hash: row.hash }
     }
 
     fn named(&self, rows: &Rows) -> Rows {

@@ -43,17 +43,14 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.merge_all()?;
         let own = self.rows_since(None)?;
         let mut forks = BTreeSet::new();
-        for VersionRow { actor, events, hash } in theirs {
+        for row @ VersionRow { actor, events, hash } in theirs {
             let at = own.binary_search_by_key(actor, |row| row.actor);
             let known = at.map_or(0, |at| own[at].events);
             let is_fork = match at {
                 Ok(_) if known == 0 => false,
                 _ if *events == 0 => true,
                 Ok(at) if known == *events => own[at].hash.differs(*hash),
-                _ if known > *events => {
-                    let dot = Dot { actor: *actor, counter: *events };
-                    self.storage.hash(&dot)?.differs(*hash)
-                }
+                _ if known > *events => self.storage.hash(&row.dot())?.differs(*hash),
                 _ => {
                     // A process that continues from an older state has forgotten events.
                     self.stop_using(*actor);
@@ -92,7 +89,7 @@ impl<S: Storage + ?Sized> Replica<S> {
             self.set_foreign(new.actor, 0, rows);
         }
         let mut remaining = Versions::new();
-        for key in self.keys().collect::<Vec<_>>() {
+        for key in self.keys() {
             let Some(Stored { pattern, entries, contents, .. }) = self.stored(&key)? else {
                 continue;
             };

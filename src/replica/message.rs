@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Error, EventHashes, Position, State};
 use crate::model::merkle::Prefix;
-use crate::model::{Actor, Content, Digest, Hash4, Key};
+use crate::model::{Actor, Content, Digest, Dot, Hash4, Key};
 
 /// A peer sent a response that does not belong to the last request.
 pub(super) const UNEXPECTED: Error = Error::Unexpected("a response to another request");
@@ -17,6 +17,13 @@ pub struct VersionRow {
     pub events: u64,
     /// The hash of the last one. Equal hashes mean equal events up to there.
     pub hash: Hash4,
+}
+
+impl VersionRow {
+    /// The last event.
+    pub(super) fn dot(&self) -> Dot {
+        Dot { actor: self.actor, counter: self.events }
+    }
 }
 
 /// What a client asks for.
@@ -136,8 +143,8 @@ pub enum Response {
     /// not have, by their place in the request.
     #[serde(rename = "f")]
     Unmatched(Vec<u32>),
-    /// The answer to `Contents`, in the same order. If it is shorter, the client asks again for the rest. An embedding or text is missing if the server has
-    /// removed the description that it belongs to.
+    /// The answer to `Contents`, in the same order. If it is shorter, the client asks again for the rest.
+    /// An embedding or text is missing if the server has removed the description that it belongs to.
     #[serde(rename = "i")]
     Contents(Vec<Option<Content>>),
     /// Rows in which the versions of the server differ from those of the client.
@@ -199,7 +206,7 @@ pub enum Outcome {
         /// Whether the peer had all events of this replica too.
         has_all: bool,
     },
-    /// States have been fetched. The writer thread calls [`Replica::merge_next`] until they are merged.
+    /// States have been fetched. The writer thread calls [`super::Replica::merge_next`] until they are merged.
     Merging {
         /// The patterns differed although both replicas had the same events. This must be logged:
         /// it shows damage that no checksum found, or a forged event.

@@ -43,7 +43,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.storage.start_file()?;
         let start = self.storage.log_end();
         let mut file = start;
-        for key in self.keys().collect::<Vec<_>>() {
+        for key in self.keys() {
             if self.storage.log_end() - file > REWRITE_STEP {
                 self.storage.start_file()?;
                 file = self.storage.log_end();

@@ -20,7 +20,7 @@ use crate::model::merkle::Prefix;
 use crate::model::{Actor, Content, Digest, Dot, Entries, Event, Hash4, Key, PatternId, Versions};
 
 /// The most actors that a peer may claim and this replica does not know. They take about 23 MB.
-pub const ROWS_MAX: usize = 1 << 19;
+const ROWS_MAX: usize = 1 << 19;
 /// The most forked actors that a replica learns on one connection. If a hostile peer has reported
 /// more, honest ones pass them on with several connections, so exceeding this is no offence.
 pub(super) const FORKS_MAX: usize = 1 << 16;
@@ -167,13 +167,10 @@ impl Server {
                 replica.found_fork(row.actor)?;
                 continue;
             }
-            self.client.apply(crdts::Dot::new(row.actor, row.events));
+            self.client.apply(row.dot().into());
             self.unchecked.insert(row.actor, row.hash);
         }
-        if self.client.dots.len() > replica.versions.dots.len() + ROWS_MAX {
-            return Err(Error::Unexpected("a version vector with too many rows"));
-        }
-        Ok(())
+        check_rows(replica, &self.client)
     }
 
     /// Finds actors whose history differs at the client.
@@ -309,18 +306,15 @@ impl Server {
                 return Ok(Response::Again(end));
             }
         }
-        for dot in replica.versions.iter() {
-            let (actor, from, to) = (*dot.actor, self.client.get(dot.actor), dot.counter);
-            if from < to {
-                self.answer.hashes.push_back((actor, from..to));
+        let unknown = self.client.dots.keys().filter(|actor| replica.versions.get(actor) == 0);
+        for actor in replica.versions.dots.keys().chain(unknown) {
+            let (from, newest) = (self.client.get(actor), replica.newest(*actor));
+            if from < newest.counter {
+                self.answer.hashes.push_back((*actor, from..newest.counter));
             }
-            if from != to {
-                self.answer.versions.push(replica.row(actor)?);
+            if from != newest.counter {
+                self.answer.versions.push(replica.row(&newest)?);
             }
-        }
-        let unknown = self.client.iter().filter(|dot| replica.versions.get(dot.actor) == 0);
-        for dot in unknown {
-            self.answer.versions.push(replica.row(*dot.actor)?);
         }
         let has_lost_records = replica.lost.contains_key(&DAMAGED_LOG);
         Ok(Response::Finished { has_lost_records })
@@ -546,13 +540,19 @@ fn split(state: State) -> Vec<Piece> {
     pieces
 }
 
+/// Refuses a version vector of a peer that would take too much memory.
+pub(super) fn check_rows(replica: &AnyReplica, theirs: &Versions) -> Result<()> {
+    let is_long = theirs.dots.len() > replica.versions.dots.len() + ROWS_MAX;
+    if is_long { Err(Error::Unexpected("a version vector with too many rows")) } else { Ok(()) }
+}
+
 pub(super) fn check_new_forks(count: usize) -> io::Result<()> {
     let too_many = || io::Error::other("too many new forks on one connection");
     if count > FORKS_MAX { Err(too_many()) } else { Ok(()) }
 }
 
 /// Takes what fits in one message.
-fn take_list<T>(all: &mut Vec<T>) -> Vec<T> {
+pub(super) fn take_list<T>(all: &mut Vec<T>) -> Vec<T> {
     all.split_off(all.len().saturating_sub(LIST_MAX))
 }
 

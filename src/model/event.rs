@@ -123,6 +123,15 @@ struct Fields {
 }
 
 impl Event {
+    /// Adds the long parts that it names and does not contain, as far as `find` has them.
+    pub fn add_contents<'a>(&mut self, find: impl Fn(&Digest) -> Option<&'a Content>) {
+        for content in self.writes.contents().filter_map(|digest| find(&digest)) {
+            if !self.contents.contains(content) {
+                self.contents.push(content.clone());
+            }
+        }
+    }
+
     /// The first disk format that can express it.
     pub fn format(&self) -> u32 {
         let removed = self.removes.values().map(|removed| match removed.parts {

@@ -1,5 +1,5 @@
-//! Catching up with a peer whose log is too short, or which has restored a lost pattern: find the patterns that differ along the Merkle
-//! tree, fetch their states, and then merge them: see `merge.rs`.
+//! Catching up with a peer whose log is too short, or which can restore a lost pattern: find the patterns that
+//! differ along the Merkle tree, fetch their states, and then merge them: see `merge.rs`.
 //!
 //! Fetched states have no effect before that. So a catch-up can end at any moment, and the
 //! next one, with any peer, uses what has arrived. Events and writes go on.
@@ -106,6 +106,7 @@ impl CatchUpClient {
         response: Response,
         peer: &mut Peer,
     ) -> Result<Next> {
+        let is_last = response.is_last();
         match (&mut self.asked, response) {
             (_, Response::States(pieces)) => {
                 for received in peer.states(&pieces) {
@@ -118,17 +119,16 @@ impl CatchUpClient {
                 }
             }
             (_, Response::Missing { nothing, lost }) => {
-                let is_known = |key: &Key| {
-                    replica.tree.get(key).is_some() || self.result.patterns.contains_key(key)
-                };
-                let nothing: Vec<Key> = nothing.into_iter().filter(is_known).collect();
-                let nothing = nothing.into_iter().map(|key| (key, Theirs::Nothing));
                 self.lost += lost.len();
                 if self.lost > LOST_MAX {
                     return Err(Error::Unexpected("too many lost patterns"));
                 }
-                let lost = lost.into_iter().map(|key| (key, Theirs::Lost));
-                self.result.patterns.extend(nothing.chain(lost));
+                for key in nothing {
+                    if replica.tree.get(&key).is_some() || self.result.patterns.contains_key(&key) {
+                        self.result.patterns.insert(key, Theirs::Nothing);
+                    }
+                }
+                self.result.patterns.extend(lost.into_iter().map(|key| (key, Theirs::Lost)));
             }
             (Asked::Versions, Response::Versions(rows)) => self.versions(replica, &rows)?,
             (Asked::Versions, Response::Hashes(hashes)) => {
@@ -145,27 +145,23 @@ impl CatchUpClient {
                     return Err(Error::Unexpected("a catch-up without end"));
                 }
                 (self.changed_here_since, self.changed_there_since) = (self.asked_at, Some(there));
-                return self.next_request(replica, peer);
             }
             (Asked::Nodes(nodes), Response::Differ { position, nodes: differ }) => {
                 let nodes = std::mem::take(nodes);
                 self.changed_there_since.get_or_insert(position);
                 self.descend(nodes, &differ)?;
-                return self.next_request(replica, peer);
             }
             (Asked::Patterns(keys), Response::Unmatched(unmatched)) => {
                 let keys = std::mem::take(keys);
                 self.mark_missing(&keys, &unmatched)?;
-                return self.next_request(replica, peer);
             }
             (Asked::Contents(asked), Response::Contents(found)) => {
                 let asked = std::mem::take(asked);
                 self.contents(replica, asked, found)?;
-                return self.next_request(replica, peer);
             }
             _ => return Err(UNEXPECTED),
         }
-        Ok(Next::Wait)
+        if is_last { self.next_request(replica, peer) } else { Ok(Next::Wait) }
     }
 
     /// The next request: compare inner nodes, fetch the patterns of leaves that differ, fetch
@@ -350,7 +346,7 @@ impl CatchUpClient {
             return Ok(Next::Done(Outcome::Busy));
         }
         self.compare_hashes(replica)?;
-        self.forks.iter().try_for_each(|actor| replica.found_fork(*actor))?;
+        replica.add_forks(self.forks.iter().copied())?;
         if !self.forks.is_empty() {
             // The fetched states name events by their old dots.
             return Ok(Next::Done(Outcome::Busy));

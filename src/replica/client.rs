@@ -92,44 +92,7 @@ impl Client {
             (Stage::Idle, _) => Err(Error::Unexpected("a response without a request")),
             (Stage::Ignore, response) if !response.is_last() => Ok(self.wait(Stage::Ignore)),
             (Stage::Ignore, _) | (_, Response::Busy) => Ok(Next::Done(Outcome::Busy)),
-            (Stage::Pull, Response::Events(events)) => {
-                self.apply(replica, &events)?;
-                Ok(self.wait(Stage::Pull))
-            }
-            (Stage::Pull, Response::Equal) => self.request_lost(replica, true),
-            (Stage::Pull, Response::Forks(forks)) => {
-                let before = replica.forks.len();
-                forks.into_iter().try_for_each(|actor| replica.found_fork(actor))?;
-                let new = replica.forks.len() - before;
-                self.new_forks += new;
-                check_new_forks(self.new_forks)?;
-                if new > 0 { self.pull(replica) } else { Ok(Next::Done(Outcome::Busy)) }
-            }
-            (Stage::Pull, Response::Done { has_all }) => {
-                let missing = self.needed.iter().filter(|(_, (_, content))| content.is_none());
-                let missing: Vec<(Key, Digest)> =
-                    missing.map(|(digest, (id, _))| (replica.key(id), *digest)).collect();
-                if missing.is_empty() {
-                    return self.request_lost(replica, has_all);
-                }
-                self.stage = Stage::Contents;
-                Ok(Next::Send(vec![Request::Contents(missing)]))
-            }
-            (Stage::Pull, Response::CompareTrees { is_damaged: true })
-                if replica.root() != self.root =>
-            {
-                // A pull from another peer may have repaired it.
-                Ok(Next::Done(Outcome::Busy))
-            }
-            // Lost patterns explain why the trees differ.
-            (Stage::Pull, Response::CompareTrees { is_damaged: true })
-                if !replica.lost.is_empty() =>
-            {
-                self.request_lost(replica, true)
-            }
-            (Stage::Pull, Response::CompareTrees { is_damaged }) => {
-                self.catch_up(replica, is_damaged)
-            }
+            (Stage::Pull, response) => self.receive_pulled(replica, response),
             (Stage::Contents, Response::Contents(found)) => self.pull_again(replica, found),
             (Stage::Restore { has_all, is_other }, response) => {
                 self.receive_lost(replica, response, has_all, is_other)
@@ -153,6 +116,45 @@ impl Client {
         }
     }
 
+    /// Takes a response to [`Request::Pull`].
+    fn receive_pulled(&mut self, replica: &mut AnyReplica, response: Response) -> Result<Next> {
+        match response {
+            Response::Events(events) => {
+                self.apply(replica, &events)?;
+                Ok(self.wait(Stage::Pull))
+            }
+            Response::Equal => self.request_lost(replica, true),
+            Response::Forks(forks) => {
+                let before = replica.forks.len();
+                replica.add_forks(forks)?;
+                let new = replica.forks.len() - before;
+                self.new_forks += new;
+                check_new_forks(self.new_forks)?;
+                if new > 0 { self.pull(replica) } else { Ok(Next::Done(Outcome::Busy)) }
+            }
+            Response::Done { has_all } => {
+                let missing = self.needed.iter().filter(|(_, (_, content))| content.is_none());
+                let missing: Vec<(Key, Digest)> =
+                    missing.map(|(digest, (id, _))| (replica.key(id), *digest)).collect();
+                if missing.is_empty() {
+                    return self.request_lost(replica, has_all);
+                }
+                self.stage = Stage::Contents;
+                Ok(Next::Send(vec![Request::Contents(missing)]))
+            }
+            // A pull from another peer may have repaired it.
+            Response::CompareTrees { is_damaged: true } if replica.root() != self.root => {
+                Ok(Next::Done(Outcome::Busy))
+            }
+            // Lost patterns explain why the trees differ.
+            Response::CompareTrees { is_damaged: true } if !replica.lost.is_empty() => {
+                self.request_lost(replica, true)
+            }
+            Response::CompareTrees { is_damaged } => self.catch_up(replica, is_damaged),
+            _ => Err(UNEXPECTED),
+        }
+    }
+
     fn wait(&mut self, stage: Stage) -> Next {
         self.stage = stage;
         Next::Wait
@@ -162,13 +164,7 @@ impl Client {
     fn apply(&mut self, replica: &mut AnyReplica, events: &[u8]) -> Result<()> {
         for event in Sequence::<Event>::new(events) {
             let mut event = event?;
-            for digest in event.writes.contents() {
-                if let Some((_, Some(content))) = self.needed.get(&digest)
-                    && !event.contents.contains(content)
-                {
-                    event.contents.push(content.clone());
-                }
-            }
+            event.add_contents(|digest| self.needed.get(digest)?.1.as_ref());
             match replica.apply(&event)? {
                 Applied::New | Applied::Known => {}
                 Applied::NeedsContent(digest) if self.needed.len() < CONTENTS_MAX => {
@@ -252,7 +248,7 @@ impl Client {
     fn catch_up(&mut self, replica: &mut AnyReplica, is_damaged: bool) -> Result<Next> {
         self.needed.clear();
         self.peer.partial = None;
-        if replica.is_merging() || replica.catch_up.strong_count() > 0 {
+        if replica.is_merging() || replica.is_catching_up() {
             return Ok(Next::Done(Outcome::Busy));
         }
         let mut catch_up = Box::new(CatchUpClient::new(replica, is_damaged)?);
@@ -268,9 +264,9 @@ pub(super) struct Peer {
     /// The peer knows the version vector that this replica had at this position of the log.
     sent_until: Option<Position>,
     /// The lost patterns before this key have been asked for.
-    pub next_lost: Key,
+    next_lost: Key,
     /// The first pieces of a long state, and the memory that they take.
-    pub partial: Option<(State, usize)>,
+    partial: Option<(State, usize)>,
 }
 
 impl Peer {

@@ -473,10 +473,7 @@ impl<S: Storage + ?Sized> Replica<S> {
                     Some(logged) => logged,
                     none => none.insert(self.logged_contents(events)?),
                 };
-                let found = event.writes.contents().filter_map(|digest| logged.get(&digest));
-                let new: Vec<Content> =
-                    found.filter(|content| !event.contents.contains(content)).cloned().collect();
-                event.contents.extend(new);
+                event.add_contents(|digest| logged.get(digest));
                 applied = self.apply(&event)?;
             }
             taken = taken.max(match applied {

@@ -10,6 +10,7 @@ mod apply;
 mod catch_up;
 mod client;
 mod copies;
+mod events;
 #[cfg(feature = "exchange")]
 pub mod exchange;
 mod forks;
@@ -22,6 +23,7 @@ mod server;
 #[cfg(feature = "internals")]
 mod sim;
 mod storage;
+mod truncate;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -36,6 +38,7 @@ use crate::model::{
 
 pub use apply::Applied;
 pub use client::Client;
+pub use events::Taken;
 #[cfg(feature = "internals")]
 pub use memory::Index;
 pub use memory::Memory;
@@ -45,7 +48,7 @@ pub use message::{Next, Outcome, Request, Response, VersionRow};
 pub use rules::Rule;
 #[cfg(feature = "internals")]
 pub use rules::without;
-pub use server::{Server, Taken, pull_with};
+pub use server::{Server, pull_with};
 #[cfg(feature = "internals")]
 pub use storage::CatchUp;
 pub use storage::{

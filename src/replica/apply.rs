@@ -7,12 +7,8 @@ use std::sync::Arc;
 
 use crdts::CmRDT;
 
-use super::copies::foreign;
 use super::storage::{Place, Places, places};
-use super::{
-    EventHashes, IndexChange, Position, Record, Replica, Result, Rule, State, Storage, Stored,
-    Theirs,
-};
+use super::{IndexChange, Position, Record, Replica, Result, Rule, State, Storage, Stored, Theirs};
 use crate::model::codec::{Malformed, content_digest, event_hash, unique_dot};
 use crate::model::{Actor, Content, Digest, Dot, Event, Hash4, Key, PatternId, Versions};
 
@@ -216,62 +212,6 @@ impl<S: Storage + ?Sized> Replica<S> {
         Ok(())
     }
 
-    /// Truncates the log. A snapshot of each pattern that the dropped records name is appended first,
-    /// unless there is one that is up to date. So the log alone can still restore everything.
-    ///
-    /// Keeps the states that an unfinished catch-up has fetched, and does nothing during a merge.
-    pub fn truncate(&mut self, until: Position) -> Result<()> {
-        let fetched = self.fetched.values().map(|fetched| fetched.position);
-        let until = fetched.chain([until]).fold(self.storage.log_end(), Position::min);
-        let start = self.storage.log_start();
-        if self.merge.is_some() || until <= start {
-            return Ok(());
-        }
-        for key in self.named_between(start, until, Record::names)? {
-            if Rule::Snapshot.holds() && !self.is_saved(&key, until) {
-                let position = self.save(key)?;
-                self.saved.insert(key, position);
-            }
-            if let Some(state) = self.fetched_state(&key)?
-                && let Some(fetched) = self.fetched.get(&key)
-            {
-                let contents = self.contents(&fetched.contents.iter().copied().collect())?;
-                let contents = contents.into_values().collect();
-                self.record(Record::Contents(state.pattern, contents))?;
-            }
-        }
-        self.saved.retain(|_, snapshot| *snapshot >= until);
-        self.keep_hashes(start, until)?;
-        self.drop_records(until)
-    }
-
-    /// Writes the whole state of a pattern to the log again. Returns the position of the record.
-    pub(super) fn save(&mut self, key: Key) -> Result<Position> {
-        let state = self.state_or_loss(&key)?;
-        let lost = self.lost.get(&key).cloned();
-        self.record(Record::Snapshot { key, state, lost })
-    }
-
-    /// Drops the records before a position, after all patterns and hashes that need them were written again.
-    pub(super) fn drop_records(&mut self, until: Position) -> Result<()> {
-        for actor in self.forks.clone() {
-            // The events have their new dots already.
-            self.record(Record::Fork(EventHashes { actor, after: 0, hashes: Vec::new() }))?;
-        }
-        for (actor, own) in self.foreign.clone() {
-            self.record(foreign(actor, own))?;
-        }
-        self.storage.sync_index()?;
-        Ok(self.storage.truncate(until)?)
-    }
-
-    /// Whether the log from this position on restores a pattern without a new snapshot.
-    fn is_saved(&self, key: &Key, from: Position) -> bool {
-        // Its last snapshot was empty too, and no later record names it.
-        let is_missing = self.tree.get(key).is_none();
-        self.saved.get(key).is_some_and(|snapshot| *snapshot >= from || is_missing)
-    }
-
     /// The patterns that have changed since a position of the log, as they are now.
     pub fn changed_since(&self, position: Position) -> Result<Vec<(PatternId, Option<State>)>> {
         let mut ids = BTreeSet::new();
@@ -318,36 +258,6 @@ impl<S: Storage + ?Sized> Replica<S> {
             }
         }
         Ok(keys)
-    }
-
-    /// Appends the hashes of events again that records between two positions of the log contain.
-    fn keep_hashes(&mut self, mut position: Position, until: Position) -> Result<()> {
-        let mut own = BTreeMap::new();
-        while position < until {
-            let (record, next) = self.read_record(position)?;
-            match record.as_deref() {
-                Some(Record::Event { event, hash }) => {
-                    own.insert(event.dot.clone(), *hash);
-                }
-                Some(Record::Hashes(all) | Record::OldHashes(all)) => {
-                    let mut kept = Vec::new();
-                    for list in all {
-                        // An abandoned catch-up may have fetched others. The last hash covers all.
-                        let last = Dot { actor: list.actor, counter: list.last() };
-                        let is_own = self.has_applied(&last)
-                            && list.hashes.last() == Some(&self.storage.hash(&last)?);
-                        kept.extend(is_own.then(|| list.clone()));
-                    }
-                    self.record(Record::OldHashes(kept))?;
-                }
-                Some(Record::Fork(events)) => {
-                    self.record(Record::OldHashes(events.under_new_dots()))?;
-                }
-                _ => {}
-            }
-            position = next;
-        }
-        self.record(Record::OldHashes(EventHashes::lists(own))).map(drop)
     }
 
     /// The state of a pattern that an unfinished catch-up has fetched, if it can be read.

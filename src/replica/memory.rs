@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use crdts::{CmRDT, CvRDT};
 
-use super::storage::{
-    EventHashes, IndexChange, Loaded, Place, Position, Record, State, Storage, Stored,
+use super::{
+    EventHashes, IndexChange, Loaded, Place, Position, Record, Replica, Result, State, Storage,
+    Stored,
 };
 use crate::model::{Actor, Content, Dot, Hash4, Key, ReplicaId, Versions};
 
@@ -123,8 +124,7 @@ impl Storage for Memory {
         if place.record < self.log_start {
             return Ok(None);
         }
-        let number = usize::try_from(place.number).unwrap_or(usize::MAX);
-        Ok(self.record(place.record)?.contents().get(number).cloned())
+        Ok(self.record(place.record)?.contents().get(place.number as usize).cloned())
     }
 
     fn truncate(&mut self, until: Position) -> io::Result<()> {
@@ -170,14 +170,14 @@ impl Storage for Memory {
     }
 }
 
-impl super::Replica<Memory> {
-    /// A replica with these patterns, for example from a backup: see [`super::Replica::fill`].
+impl Replica<Memory> {
+    /// A replica with these patterns, for example from a backup: see [`Replica::fill`].
     pub fn from_states(
         space: &str,
         versions: Versions,
         states: Vec<State>,
         hashes: impl IntoIterator<Item = (Dot, Hash4)>,
-    ) -> Result<Self, super::Error> {
+    ) -> Result<Self> {
         // It never writes, so it needs neither an id nor random numbers.
         let mut new = Self::open(space, ReplicaId(0), Memory::default(), Box::new(|| 0))?;
         new.fill(states)?;
@@ -186,10 +186,10 @@ impl super::Replica<Memory> {
     }
 }
 
-impl<S: Storage + ?Sized> super::Replica<S> {
-    /// Adds patterns to a replica that is new. Before [`super::Replica::end_filling`], no peer may see it, and it must not
+impl<S: Storage + ?Sized> Replica<S> {
+    /// Adds patterns to a replica that is new. Before [`Replica::end_filling`], no peer may see it, and it must not
     /// be opened again.
-    pub fn fill(&mut self, states: Vec<State>) -> Result<(), super::Error> {
+    pub fn fill(&mut self, states: Vec<State>) -> Result<()> {
         for state in states {
             let key = self.key(&state.pattern);
             self.record(Record::Snapshot { key, state: Some(state), lost: None })?;
@@ -202,7 +202,7 @@ impl<S: Storage + ?Sized> super::Replica<S> {
         &mut self,
         versions: Versions,
         hashes: impl IntoIterator<Item = (Dot, Hash4)>,
-    ) -> Result<(), super::Error> {
+    ) -> Result<()> {
         let hashes = EventHashes::lists(hashes).into_iter().map(IndexChange::Hashes);
         self.change_index(hashes.chain([IndexChange::Versions(versions.clone())]).collect())?;
         self.versions = versions;

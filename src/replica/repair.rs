@@ -2,17 +2,9 @@
 
 use std::sync::Arc;
 
-use super::{
-    DAMAGED_LOG, IndexChange, Key, Lost, Position, Record, Replica, Result, Rule, State, Storage,
-    unless_damaged,
-};
+use super::{DAMAGED_LOG, IndexChange, Key, Lost, Record, Replica, Result, Rule, State, Storage};
 use crate::model::codec::entries_digest;
 use crate::model::{Digest, PatternId, Versions};
-
-/// When the log is written again, a new file starts after this many bytes.
-const REWRITE_STEP: Position = 8 * 1024 * 1024;
-/// Hashes of events in one record, when the log is written again.
-const HASHES: usize = 8192;
 
 impl<S: Storage + ?Sized> Replica<S> {
     /// Marks a pattern as lost: its stored entries cannot be read.
@@ -30,47 +22,6 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.set_lost(key, Some(lost), &mut rows);
         self.change_index(rows)?;
         Ok(self.storage.sync_index()?)
-    }
-
-    /// Writes everything that can be read to the end of the log, and drops all older records. For a
-    /// log with damaged records: what only they contain is lost, until a peer restores it.
-    ///
-    /// Takes time and space in proportion to all patterns.
-    pub fn rewrite_log(&mut self) -> Result<()> {
-        self.merge_all()?;
-        // A catch-up that is in progress has to start again.
-        self.drop_fetched()?;
-        self.storage.start_file()?;
-        let start = self.storage.log_end();
-        let mut file = start;
-        for key in self.keys() {
-            if self.storage.log_end() - file > REWRITE_STEP {
-                self.storage.start_file()?;
-                file = self.storage.log_end();
-            }
-            self.save(key)?;
-        }
-        for row in self.rows_since(None)? {
-            for after in (0..row.events).step_by(HASHES) {
-                let last = row.events.min(after + HASHES as u64);
-                let hashes = self.hashes(row.actor, after, last)?;
-                self.record(Record::OldHashes(vec![hashes]))?;
-            }
-        }
-        self.drop_records(start)
-    }
-
-    /// The state of a pattern for a snapshot. If a part of it cannot be read, for example the embedding, all of it is
-    /// marked as lost. Its digest stays in the tree, so that a peer restores all of it.
-    pub(super) fn state_or_loss(&mut self, key: &Key) -> Result<Option<State>> {
-        // If this fails, the index is damaged. Then nothing is lost: the log has everything.
-        let is_stored = self.stored(key)?.is_some();
-        let is_complete = |state: &State| state.contents.len() == state.entries.contents().len();
-        let state = unless_damaged(self.state(key))?.flatten().filter(is_complete);
-        if state.is_none() && (is_stored || !self.lost.contains_key(key)) {
-            self.lose(*key)?;
-        }
-        Ok(state)
     }
 
     /// Notes that records of the log are lost. What is missing here has not been removed.

@@ -5,19 +5,16 @@ use std::io;
 use std::ops::Range;
 
 use crdts::CmRDT;
-use serde::{Deserialize, Serialize};
 
 use super::message::{Listing, Next, Outcome, Piece, Request, Response, VersionRow};
 use super::storage::Places;
 use super::{
-    AnyReplica, Applied, DAMAGED_LOG, Error, EventHashes, Position, Record, Replica, Result, Rule,
-    State, Storage, Stored, includes, unless_damaged,
+    AnyReplica, DAMAGED_LOG, Error, EventHashes, Position, Record, Result, Rule, State, Stored,
+    includes, unless_damaged,
 };
-use crate::model::codec::{
-    EVENT_MAX, EVENT_VERSIONS, FRAME_MAX, Malformed, Sequence, check_event, content_digest, encode,
-};
+use crate::model::codec::{EVENT_MAX, FRAME_MAX, encode};
 use crate::model::merkle::Prefix;
-use crate::model::{Actor, Content, Digest, Dot, Entries, Event, Hash4, Key, PatternId, Versions};
+use crate::model::{Actor, Content, Digest, Dot, Entries, Hash4, Key, Versions};
 
 /// The most actors that a peer may claim and this replica does not know. They take about 23 MB.
 const ROWS_MAX: usize = 1 << 19;
@@ -34,17 +31,6 @@ pub(super) const CONTENTS_MAX: usize = 256;
 const CONTENTS_SIZE: usize = EVENT_MAX - 128 * 1024;
 /// Keys, hashes or rows in one message.
 pub(super) const LIST_MAX: usize = 8192;
-
-/// How many of some events a replica has now.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub enum Taken {
-    /// All of them.
-    All,
-    /// Some follow others that it lacks.
-    NeedsOthers,
-    /// Some name an embedding or text that is in none of them, and that it lacks.
-    NeedsContent,
-}
 
 /// Answers the requests of one client. For each request, call [`Server::receive`] and then
 /// [`Server::next`] until there is no more response.
@@ -124,12 +110,18 @@ impl Server {
 
     /// The next message of the answer; `None` at its end.
     pub fn next(&mut self, replica: &AnyReplica) -> Result<Option<Response>> {
-        if let Some(range) = self.answer.events.take() {
+        if let Some(mut range) = self.answer.events.take() {
             if range.start < replica.storage.log_start() {
                 self.answer = Answer::default();
                 return Ok(Some(Response::Busy));
             }
-            let events = self.next_events(replica, range)?;
+            let (events, is_damaged) = replica.next_events(&self.client, &mut range)?;
+            if is_damaged {
+                // Later events would not fit. The next pull catches up.
+                self.answer.last = Some(Response::Busy);
+            } else if !range.is_empty() {
+                self.answer.events = Some(range);
+            }
             if !events.is_empty() {
                 return Ok(Some(Response::Events(events)));
             }
@@ -211,35 +203,6 @@ impl Server {
         let first = replica.storage.first_missing(&self.client);
         self.answer.events = Some(first..replica.storage.log_end());
         Response::Done { has_all }
-    }
-
-    fn next_events(
-        &mut self,
-        replica: &AnyReplica,
-        Range { start: mut position, end }: Range<Position>,
-    ) -> Result<Vec<u8>> {
-        let mut events = Vec::new();
-        while events.len() < FRAME_MAX && position < end {
-            let (record, next) = replica.read_record(position)?;
-            if record.is_none() {
-                // Later events would not fit. The next pull catches up.
-                self.answer.last = Some(Response::Busy);
-                return Ok(events);
-            }
-            if let Some(Record::Event { event, .. }) = record.as_deref()
-                && self.client.get(&event.dot.actor) < event.dot.counter
-                && !replica.forks.contains(&event.dot.actor)
-            {
-                let bytes = encode(event);
-                if !events.is_empty() && events.len() + bytes.len() > FRAME_MAX {
-                    break;
-                }
-                events.extend(bytes);
-            }
-            position = next;
-        }
-        self.answer.events = (position < end).then_some(position..end);
-        Ok(events)
     }
 
     fn want(&mut self, keys: impl IntoIterator<Item = Key>) {
@@ -407,113 +370,10 @@ pub fn pull_with<E: From<Error>>(
     }
 }
 
-impl<S: Storage> Replica<S> {
-    /// The next events that a replica with these versions lacks, encoded one after the other: about
-    /// 256 KiB of them. `None` if some have left the log.
-    pub fn events_since(&self, versions: &Versions) -> Result<Option<Vec<u8>>> {
-        if !self.is_log_complete_for(versions) {
-            return Ok(None);
-        }
-        let mut server = Server { client: versions.clone(), ..Server::default() };
-        let first = self.storage.first_missing(versions);
-        let events = server.next_events(self, first..self.storage.log_end())?;
-        let is_damaged = events.is_empty() && server.answer.last.is_some();
-        if is_damaged { Ok(None) } else { self.with_contents(&events).map(Some) }
-    }
-}
-
-impl<S: Storage + ?Sized> Replica<S> {
-    /// Whether the log has all events that a replica with these versions lacks. After a fork, the
-    /// storage may still name events by their old dots, but also names them by the new ones.
-    fn is_log_complete_for(&self, versions: &Versions) -> bool {
-        // Only newer events are certainly in the log.
-        if self.lost.get(&DAMAGED_LOG).is_some_and(|lost| !includes(versions, &lost.versions)) {
-            return false;
-        }
-        let has = |actor: &Actor, event| versions.get(actor) >= event || self.forks.contains(actor);
-        self.storage.is_complete_for(&has)
-    }
-
-    /// Adds the embeddings and texts that events name, as far as this replica still has them. The receiver may have
-    /// removed them, and cannot ask for them.
-    fn with_contents(&self, events: &[u8]) -> Result<Vec<u8>> {
-        let mut complete = Vec::with_capacity(events.len());
-        for event in Sequence::<Event>::new(events) {
-            let event = event?;
-            let mut named: BTreeSet<Digest> = event.writes.contents().collect();
-            for content in &event.contents {
-                named.remove(&content_digest(&event.pattern, content));
-            }
-            let mut places = self.places(&self.key(&event.pattern))?;
-            places.retain(|digest, _| named.contains(digest));
-            let mut whole = event.clone();
-            // What is damaged stays out.
-            whole.contents.extend(self.contents(&places).unwrap_or_default().into_values());
-            let fits = check_event(&whole).is_ok();
-            complete.extend(encode(if fits { &whole } else { &event }));
-        }
-        Ok(complete)
-    }
-
-    /// Applies those of the events that fit. [`Replica::events_since`] has returned them.
-    pub fn apply_all(&mut self, events: &[u8]) -> Result<Taken> {
-        if events.first().is_some_and(|version| !EVENT_VERSIONS.contains(version)) {
-            return Err(Malformed::EventVersion.into());
-        }
-        let (mut logged, mut taken) = (None, Taken::All);
-        for event in Sequence::<Event>::new(events) {
-            let mut event = event?;
-            let mut applied = self.apply(&event)?;
-            while let Applied::Fork(_) = applied {
-                // Now it has another name.
-                applied = self.apply(&event)?;
-            }
-            if let Applied::NeedsContent(_) = applied {
-                let logged = match &mut logged {
-                    Some(logged) => logged,
-                    none => none.insert(self.logged_contents(events)?),
-                };
-                event.add_contents(|digest| logged.get(digest));
-                applied = self.apply(&event)?;
-            }
-            taken = taken.max(match applied {
-                Applied::New | Applied::Known => Taken::All,
-                Applied::NeedsContent(_) => Taken::NeedsContent,
-                Applied::Early | Applied::Fork(_) => Taken::NeedsOthers,
-            });
-        }
-        Ok(taken)
-    }
-
-    /// The embeddings and texts that these events name, also those of removed patterns, as far as the log still has
-    /// them. Reads all of the log.
-    fn logged_contents(&self, events: &[u8]) -> Result<BTreeMap<Digest, Content>> {
-        let (mut patterns, mut named) = (BTreeMap::new(), BTreeSet::new());
-        for event in Sequence::<Event>::new(events) {
-            let Event { pattern, writes, .. } = event?;
-            named.extend(writes.contents());
-            patterns.insert(self.key(&pattern), pattern);
-        }
-        let mut found = BTreeMap::new();
-        for record in self.records(self.storage.log_start(), self.storage.log_end()) {
-            if let Some(record) = record?.filter(|record| !record.contents().is_empty()) {
-                let keys = record.names(&self.space);
-                for pattern in keys.iter().filter_map(|key| patterns.get(key)) {
-                    let contents = record.contents().iter();
-                    let all = contents.map(|content| (content_digest(pattern, content), content));
-                    let wanted = all.filter(|(digest, _)| named.contains(digest));
-                    found.extend(wanted.map(|(digest, content)| (digest, content.clone())));
-                }
-            }
-        }
-        Ok(found)
-    }
-}
-
 /// Splits a long state. An entry stays whole; it is not longer than its event.
 fn split(state: State) -> Vec<Piece> {
     let State { pattern, entries, contents } = state;
-    let piece = |pattern: &PatternId, entries, contents| Piece {
+    let piece = |entries, contents| Piece {
         state: State { pattern: pattern.clone(), entries, contents },
         continues: true,
     };
@@ -521,16 +381,14 @@ fn split(state: State) -> Vec<Piece> {
     for (dot, entry) in entries.iter() {
         let length = encode(&(dot, entry)).len();
         if size + length > FRAME_MAX && !group.is_empty() {
-            pieces.push(piece(&pattern, group.drain(..).collect(), Vec::new()));
+            pieces.push(piece(group.drain(..).collect(), Vec::new()));
             size = 0;
         }
         size += length;
         group.push((dot.clone(), entry.clone()));
     }
-    pieces.push(piece(&pattern, group.into_iter().collect(), Vec::new()));
-    for content in contents {
-        pieces.push(piece(&pattern, Entries::default(), vec![content]));
-    }
+    pieces.push(piece(group.into_iter().collect(), Vec::new()));
+    pieces.extend(contents.into_iter().map(|content| piece(Entries::default(), vec![content])));
     if let Some(last) = pieces.last_mut() {
         last.continues = false;
     }

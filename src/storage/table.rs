@@ -103,33 +103,25 @@ impl Index for Table {
             changes.map(|(key, value)| (key.clone(), value.clone())).collect()
         };
         let mut changes = changes.into_iter().peekable();
-        let mut visit = |key: &[u8], value: Option<&[u8]>| match value {
-            Some(value) => visit(key, value),
-            // It has been removed.
-            None => Ok(true),
-        };
         let mut has_more = true;
+        // A row without a value has been removed.
+        let mut visit = |key: &[u8], value: Option<&[u8]>| {
+            if has_more && let Some(value) = value {
+                has_more = visit(key, value)?;
+            }
+            Ok(has_more)
+        };
         self.file.scan(from, &mut |key, value| {
             if !key.starts_with(prefix) {
                 return Ok(false);
             }
             while let Some((new, value)) = changes.next_if(|(new, _)| **new < *key) {
-                has_more = visit(&new, value.as_deref())?;
-                if !has_more {
-                    return Ok(false);
-                }
+                visit(&new, value.as_deref())?;
             }
             let change = changes.next_if(|(changed, _)| **changed == *key);
-            let value = change.as_ref().map_or(Some(value), |(_, value)| value.as_deref());
-            has_more = visit(key, value)?;
-            Ok(has_more)
+            visit(key, change.as_ref().map_or(Some(value), |(_, value)| value.as_deref()))
         })?;
-        for (key, value) in changes {
-            if !has_more || !visit(&key, value.as_deref())? {
-                break;
-            }
-        }
-        Ok(())
+        changes.try_for_each(|(key, value)| visit(&key, value.as_deref()).map(drop))
     }
 
     fn apply(&self, batch: &Batch) -> io::Result<()> {

@@ -1,0 +1,203 @@
+//! Connections between nodes: pulls and gossip, with their delays and losses.
+
+use super::{Cluster, End, Link, Process, Result, Task, pair};
+use crate::model::Event;
+use crate::model::codec::frames;
+use crate::replica::{Applied, Next, Outcome, Replica, Request, Response};
+use crate::sim::disk::Medium;
+
+impl<M: Medium> Cluster<M> {
+    fn is_reachable(&self, a: usize, b: usize) -> bool {
+        let is_up = |node: usize| matches!(self.nodes[node].process, Process::Up(_));
+        let is_cut = self.partitions.get(&pair(a, b)).is_some_and(|end| *end > self.now);
+        a != b && is_up(a) && is_up(b) && !is_cut
+    }
+
+    /// Copies with the same peer id do not sync with each other.
+    fn is_connected(&self, a: usize, b: usize) -> bool {
+        self.is_reachable(a, b) && self.nodes[a].key != self.nodes[b].key
+    }
+
+    pub(super) fn is_current(&self, a: usize, b: usize, link: u64) -> bool {
+        self.links.get(&pair(a, b)).is_some_and(|now| now.number == link)
+    }
+
+    fn is_hostile(&self, node: usize, peer: usize) -> bool {
+        self.links.get(&pair(node, peer)).is_some_and(|link| link.hostile == Some(node))
+    }
+
+    /// Runs something with the end of a node and its replica. After an error the link is closed.
+    pub(super) fn with_end<T>(
+        &mut self,
+        node: usize,
+        peer: usize,
+        run: impl FnOnce(&mut End, &mut Replica<M>) -> std::result::Result<T, crate::replica::Error>,
+    ) -> Option<T> {
+        if !self.is_connected(node, peer) {
+            return None;
+        }
+        self.scheduled += 1;
+        let new = || Link {
+            number: self.scheduled,
+            ends: Default::default(),
+            last: [0; 2],
+            hostile: None,
+        };
+        let mut link = self.links.remove(&pair(node, peer)).unwrap_or_else(new);
+        let end = &mut link.ends[usize::from(node > peer)];
+        let changed = self.change(node, |replica| Ok(run(end, replica)));
+        match changed.map_err(|what| self.failure.get_or_insert(what)).ok()?? {
+            Ok(result) => {
+                self.links.insert(pair(node, peer), link);
+                return Some(result);
+            }
+            Err(_) if link.hostile.is_some() => {
+                self.totals.count("connections closed after an error");
+            }
+            Err(error) => {
+                let what = format!("node {node} closed the connection to {peer}: {error}");
+                self.failure.get_or_insert(what);
+            }
+        }
+        None
+    }
+
+    pub(super) fn send<T: serde::Serialize>(
+        &mut self,
+        from: usize,
+        to: usize,
+        is_request: bool,
+        message: &T,
+    ) {
+        let delay = self.random.between(self.network.delay.0, self.network.delay.1);
+        let arrival = self.now + delay;
+        let Some(link) = self.links.get_mut(&pair(from, to)) else {
+            return;
+        };
+        let last = &mut link.last[usize::from(from > to)];
+        *last = arrival.max(*last);
+        let (delay, link) = (*last - self.now, link.number);
+        for frame in frames(message) {
+            self.schedule(delay, Task::Frame { from, to, link, is_request, frame });
+        }
+    }
+
+    pub(super) fn pull(&mut self, node: usize, peer: usize) {
+        let (own, other) = (self.identity(node), self.identity(peer));
+        if self.is_reachable(node, peer) && (own.0 == other.0 || own.1 == other.1) {
+            let met = self.meet(node, peer);
+            self.failure = self.failure.take().or(met.err());
+        }
+        if self.is_hostile(node, peer) {
+            return;
+        }
+        let next = self.with_end(node, peer, |end, replica| {
+            if end.client.is_idle() { end.client.pull(replica) } else { Ok(Next::Wait) }
+        });
+        self.proceed(node, peer, next);
+    }
+
+    fn proceed(&mut self, node: usize, peer: usize, next: Option<Next>) {
+        match next {
+            Some(Next::Send(requests)) => {
+                for request in requests {
+                    if let Request::Finish { .. } = request {
+                        self.totals.count("catch-ups that asked for versions");
+                    }
+                    self.send(node, peer, true, &request);
+                }
+            }
+            Some(Next::Done(Outcome::Merging { was_damaged })) => {
+                if was_damaged && !self.has_silent_loss {
+                    let what = format!("node {node} has the events of {peer}, but other patterns");
+                    self.failure.get_or_insert(what);
+                }
+                self.totals.count(if was_damaged { "repairs" } else { "catch-ups completed" });
+                if !self.network.is_manual {
+                    self.schedule(1, Task::Tick { node });
+                }
+            }
+            _ => {}
+        }
+    }
+
+    pub(super) fn receive(&mut self, from: usize, to: usize, is_request: bool, frame: &[u8]) {
+        if self.is_hostile(to, from) {
+            return;
+        }
+        if is_request {
+            let received = self.with_end(to, from, |end, replica| {
+                let request = end.requests.push::<Request>(frame)?;
+                let is_new = request.is_some();
+                request.map_or(Ok(()), |request| end.server.receive(replica, request))?;
+                Ok(is_new)
+            });
+            if received == Some(true) {
+                self.answer(to, from);
+            }
+        } else {
+            let next = self.with_end(to, from, |end, replica| {
+                let response = end.responses.push::<Response>(frame)?;
+                response.map_or(Ok(Next::Wait), |response| end.client.receive(replica, response))
+            });
+            self.proceed(to, from, next);
+        }
+    }
+
+    /// Sends one response. The next one follows later, so that much can happen in between.
+    pub(super) fn answer(&mut self, node: usize, peer: usize) {
+        let answer = self.with_end(node, peer, |end, replica| {
+            Ok((end.server.next(replica)?, end.server.is_behind()))
+        });
+        match answer {
+            Some((Some(response), _)) => {
+                self.send(node, peer, false, &response);
+                let link = self.links.get(&pair(node, peer)).map_or(0, |link| link.number);
+                self.schedule(1, Task::Answer { node, peer, link });
+            }
+            Some((None, true)) if !self.network.is_manual => self.pull(node, peer),
+            _ => {}
+        }
+    }
+
+    pub(super) fn disconnect(&mut self, a: usize, b: usize) {
+        if let Some(link) = self.links.remove(&pair(a, b)) {
+            let is_busy = link.ends.iter().any(|end| !end.client.is_idle());
+            self.totals.count(if is_busy { "pulls interrupted" } else { "idle links broken" });
+        }
+    }
+
+    pub(in crate::sim) fn disconnect_all(&mut self, node: usize) {
+        (0..self.nodes.len()).for_each(|peer| self.disconnect(node, peer));
+    }
+
+    pub(super) fn gossip(&mut self, from: usize, event: &Event) {
+        for to in 0..self.nodes.len() {
+            if self.random.percent(self.network.lost) || !self.is_connected(from, to) {
+                self.totals.count("gossip lost");
+                continue;
+            }
+            let copies = 1 + u64::from(self.random.percent(self.network.twice));
+            for copy in 0..copies {
+                let mut delay = self.random.between(self.network.delay.0, self.network.delay.1);
+                if self.random.percent(self.network.late) {
+                    delay += self.random.between(0, 20_000);
+                    self.totals.count("gossip late");
+                }
+                if copy > 0 {
+                    self.totals.count("gossip twice");
+                }
+                self.schedule(delay, Task::Gossip { from, to, event: event.clone() });
+            }
+        }
+    }
+
+    pub(super) fn gossip_arrives(&mut self, from: usize, to: usize, event: &Event) -> Result<()> {
+        match self.change(to, |replica| replica.apply(event))? {
+            None | Some(Applied::New | Applied::Known) => {}
+            _ if self.network.is_manual => {}
+            _ => self.pull(to, from),
+        }
+        Ok(())
+    }
+}

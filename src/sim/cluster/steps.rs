@@ -1,0 +1,270 @@
+//! What each step of a plan does to a cluster.
+
+use super::{Cluster, NODES_MAX, Node, Process, Result, Task, episode, observation, pair, pattern};
+use crate::model::codec::frames;
+use crate::model::{Change, ReplicaId};
+use crate::replica::{Error, Replica, Request, Response};
+use crate::sim::Random;
+use crate::sim::disk::Medium;
+use crate::sim::plan::Step;
+
+impl<M: Medium> Cluster<M> {
+    pub(super) fn execute(&mut self, step: Step) -> Result<()> {
+        let count = self.nodes.len();
+        match step {
+            Step::Observe { node, pattern, contents } => {
+                return self.write(node % count, &observation(pattern, contents));
+            }
+            Step::Retract { node, pattern: number, episode: of } => {
+                let change = Change::Retract(pattern(number), [episode(of)].into());
+                return self.write(node % count, &change);
+            }
+            Step::Remove { node, pattern: number } => {
+                return self.write(node % count, &Change::Remove(pattern(number)));
+            }
+            Step::Pull { node, peer } => self.pull(node % count, peer % count),
+            Step::Gossip { node, peer, back } => {
+                self.late_gossip(node % count, peer % count, back)?;
+            }
+            Step::Merge { node } => {
+                self.change(node % count, |replica| replica.merge_next(1))?;
+            }
+            Step::Partition { a, b, ms } if a % count != b % count => {
+                self.disconnect(a % count, b % count);
+                self.partitions.insert(pair(a % count, b % count), self.now + ms);
+                self.totals.count("partitions");
+            }
+            Step::Disconnect { a, b } => self.disconnect(a % count, b % count),
+            Step::Calm => self.calm()?,
+            Step::Exchange { node } => self.exchange(node % count, true)?,
+            Step::Meet { through_dumps } => self.meet_without_network(through_dumps)?,
+            Step::Join if count < NODES_MAX => {
+                let key = self.random.number();
+                self.join(ReplicaId(key), key, M::default());
+                self.totals.count("nodes joined");
+            }
+            Step::Copy { node } if count < NODES_MAX => {
+                let (id, key) = self.identity(node % count);
+                // The copied node may never have been connected.
+                let key = if self.random.percent(30) { self.random.number() } else { key };
+                if let Some(replica) = self.replica(node % count) {
+                    let disk = replica.storage().clone();
+                    let clock = self.nodes[node % count].clock;
+                    self.join(id, key, disk);
+                    (self.nodes[count].clock, self.nodes[count].since) = (clock, self.now + clock);
+                    (self.nodes[count].copied, self.nodes[node % count].copied) =
+                        (self.now, self.now);
+                    self.totals.count("nodes copied");
+                }
+            }
+            Step::Partition { .. } | Step::Join | Step::Copy { .. } => {}
+            Step::Misbehave { node, peer, seed } => {
+                self.misbehave(node % count, peer % count, seed);
+            }
+            _ => self.fault(step)?,
+        }
+        Ok(())
+    }
+
+    pub(super) fn write(&mut self, node: usize, change: &Change) -> Result<()> {
+        let now = self.now + self.nodes[node].clock;
+        let mut events = Vec::new();
+        let written = self.change(node, |replica| match replica.write(change, now) {
+            Err(Error::Lost(_)) => Ok(()),
+            result => result.map(|new| events = new),
+        })?;
+        // Events that met a full disk may be there after the restart or not.
+        events.iter().for_each(|event| self.oracle.add(event));
+        self.opinions.note(node, change, &events, self.now);
+        let pattern = change.pattern();
+        let is_lost = |replica: &mut Replica<M>| replica.lost().contains_key(&replica.key(pattern));
+        if written.is_none() || self.replica(node).is_some_and(is_lost) {
+            // The event may be gone, or be older than what the node does not know now.
+            self.opinions.forget_pattern(pattern);
+        }
+        if written.is_none() {
+            return Ok(());
+        }
+        for event in events {
+            self.totals.count("writes");
+            if !self.network.is_manual {
+                self.gossip(node, &event);
+            }
+        }
+        Ok(())
+    }
+
+    fn late_gossip(&mut self, node: usize, peer: usize, back: usize) -> Result<()> {
+        let Some(replica) = self.replica(node) else {
+            return Ok(());
+        };
+        let disk = replica.storage();
+        let at = disk.log_end().saturating_sub(1 + back as u64).max(disk.log_start());
+        if let Ok((record, _)) = disk.read(at)
+            && let crate::replica::Record::Event { event, .. } = &*record
+        {
+            self.gossip_arrives(node, peer, event)?;
+        }
+        Ok(())
+    }
+
+    /// Faults of a node.
+    fn fault(&mut self, step: Step) -> Result<()> {
+        let (Step::Crash { node, .. }
+        | Step::Fill { node, .. }
+        | Step::Truncate { node, .. }
+        | Step::Lose { node, .. }
+        | Step::BackUp { node }
+        | Step::Restore { node }
+        | Step::Suspend { node }
+        | Step::Resume { node }
+        | Step::Destroy { node }) = step
+        else {
+            return Ok(());
+        };
+        let node = node % self.nodes.len();
+        if !matches!(self.nodes[node].process, Process::Up(_)) {
+            return Ok(());
+        }
+        match step {
+            Step::Crash { keep, ms, .. } => {
+                self.crash(node, keep, ms);
+                self.totals.count("crashes");
+                return Ok(());
+            }
+            Step::Fill { bytes, .. } => {
+                let fill = |replica: &mut Replica<M>| {
+                    replica.storage_mut().set_free(Some(bytes));
+                    Ok(())
+                };
+                return self.change(node, fill).map(drop);
+            }
+            Step::Truncate { percent, .. } => {
+                self.totals.count("logs truncated");
+                let truncate = |replica: &mut Replica<M>| {
+                    let (start, end) = (replica.storage().log_start(), replica.storage().log_end());
+                    replica.truncate(start + (end - start) * percent / 100)
+                };
+                return self.change(node, truncate).map(drop);
+            }
+            Step::Lose { pattern: number, .. } => {
+                let lose = |replica: &mut Replica<M>| {
+                    let (key, before) = (replica.key(&pattern(number)), replica.lost().len());
+                    replica.lose(key)?;
+                    Ok(replica.lost().len() > before)
+                };
+                self.opinions.forget_pattern(&pattern(number));
+                if self.change(node, lose)? == Some(true) {
+                    self.totals.count("patterns damaged");
+                }
+                return Ok(());
+            }
+            _ => {}
+        }
+        let Process::Up(mut replica) =
+            std::mem::replace(&mut self.nodes[node].process, Process::Gone)
+        else {
+            return Ok(());
+        };
+        match step {
+            Step::BackUp { .. } => {
+                let (disk, last) = (replica.storage().clone(), replica.last_written());
+                self.backups.push((node, self.identity(node), disk, last));
+            }
+            Step::Restore { .. } => {
+                if let Some(restored) = self.restore(node)? {
+                    *replica = restored;
+                }
+            }
+            Step::Suspend { .. } => {
+                let mut random = Random::new(self.random.number());
+                let process = replica.clone_process(Box::new(move || random.number()));
+                self.suspended.push((self.identity(node), process));
+            }
+            Step::Resume { .. } if !self.suspended.is_empty() => {
+                // Several processes can continue from the same snapshot.
+                let at = self.random.below(self.suspended.len());
+                let mut random = Random::new(self.random.number());
+                let (id, process) = &self.suspended[at];
+                let id = *id;
+                *replica = process.clone_process(Box::new(move || random.number()));
+                self.restart(node, id);
+                self.disconnect_all(node);
+                self.totals.count("processes resumed from a memory snapshot");
+            }
+            Step::Destroy { .. } if self.nodes.len() > 2 => {
+                let is_up = |node: &Node<M>| !matches!(node.process, Process::Gone);
+                if self.nodes.iter().any(is_up) {
+                    self.disconnect_all(node);
+                    self.opinions.forget_node(node);
+                    self.totals.count("nodes destroyed");
+                    return Ok(());
+                }
+            }
+            _ => {}
+        }
+        self.nodes[node].durable = replica.versions().clone();
+        self.nodes[node].process = Process::Up(replica);
+        Ok(())
+    }
+
+    /// Starts a node from its last backup, if there is one.
+    fn restore(&mut self, node: usize) -> Result<Option<Replica<M>>> {
+        let mut backups = self.backups.iter().filter(|(of, ..)| *of == node);
+        let Some((_, id, disk, last)) = backups.next_back() else { return Ok(None) };
+        let (id, disk, last) = (*id, disk.clone(), last.clone());
+        // If a whole disk is rolled back, the process cannot notice it.
+        let last = last.filter(|_| self.random.percent(50));
+        self.restart(node, id);
+        self.nodes[node].since = self.now + self.nodes[node].clock;
+        let replica = self.open(node, disk, last.as_ref())?;
+        self.disconnect_all(node);
+        self.totals.count("backups restored");
+        Ok(Some(replica))
+    }
+
+    /// Sends messages that are damaged, unexpected or absurd. They must not change the peer.
+    fn misbehave(&mut self, node: usize, peer: usize, seed: u64) {
+        let mut random = Random::new(seed);
+        self.disconnect(node, peer);
+        if self.with_end(node, peer, |_, _| Ok(())).is_none() {
+            return;
+        }
+        let mut link = 0;
+        if let Some(new) = self.links.get_mut(&pair(node, peer)) {
+            new.hostile = Some(node);
+            link = new.number;
+        }
+        self.schedule(5_000, Task::HangUp { a: node, b: peer, link });
+        self.pull(peer, node);
+        self.totals.count("misbehaving peers");
+        let noise: Vec<u8> =
+            (0..random.below(200)).map(|_| random.number().to_le_bytes()[0]).collect();
+        let key = crate::model::codec::digest(&noise);
+        match random.below(10) {
+            0 => self.send(node, peer, random.percent(50), &noise),
+            1 => self.send(node, peer, false, &Response::Events(noise)),
+            2 => self.send(node, peer, false, &Response::States(noise)),
+            3 => self.send(node, peer, false, &Response::Unmatched(vec![u32::MAX])),
+            4 => self.send(node, peer, false, &Response::Contents(vec![None; noise.len()])),
+            5 => self.send(node, peer, true, &Request::Get(vec![key; noise.len()])),
+            6 => self.send(node, peer, true, &Request::Contents(vec![(key, key); noise.len()])),
+            7 => {
+                let compare = Request::Compare { levels: 9, nodes: Vec::new(), digests: noise };
+                self.send(node, peer, true, &compare);
+            }
+            8 => {
+                let finish = Request::Finish { since: random.number(), patterns: vec![key] };
+                self.send(node, peer, true, &finish);
+            }
+            _ => {
+                let mut frame = frames(&Request::Contents(vec![(key, key)])).remove(0);
+                let at = random.below(frame.len());
+                frame[at] ^= 1 << random.below(8);
+                let is_request = true;
+                let task = Task::Frame { from: node, to: peer, link, is_request, frame };
+                self.schedule(1, task);
+            }
+        }
+    }
+}

@@ -32,7 +32,7 @@ fn a_pull_ends_while_the_peer_writes() {
 }
 
 #[test]
-fn an_interrupted_catch_up_continues_after_a_pull_from_an_empty_peer() {
+fn a_catch_up_continues_after_a_pull_from_an_empty_peer() {
     let (mut peer, mut new) = (with_patterns(1, 1000), replica(2));
     peer.truncate(u64::MAX).unwrap();
     // Returns how many messages with states have arrived when the client asks for the versions.

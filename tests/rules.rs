@@ -24,7 +24,7 @@ fn assert_needed(rule: Rule, steps: &[(u64, Step)]) {
 }
 
 #[test]
-fn in_order() {
+fn events_must_be_applied_in_order() {
     // Node 0 receives the second event only.
     assert_needed(
         Rule::InOrder,
@@ -37,7 +37,7 @@ fn in_order() {
 }
 
 #[test]
-fn causal() {
+fn a_removal_must_wait_for_what_it_removes() {
     // Node 0 receives a removal before the event that it removes.
     assert_needed(
         Rule::Causal,
@@ -51,7 +51,7 @@ fn causal() {
 }
 
 #[test]
-fn changed_there() {
+fn a_catch_up_must_fetch_what_the_peer_changed() {
     // Node 1 changes the pattern after node 0 has fetched it.
     assert_needed(
         Rule::ChangedThere,
@@ -66,7 +66,7 @@ fn changed_there() {
 }
 
 #[test]
-fn changed_here() {
+fn a_catch_up_must_fetch_what_changed_here() {
     // Node 0 has removed what node 2 observed. Node 1 compares trees with node 0, and only then
     // receives the observation.
     assert_needed(
@@ -83,7 +83,7 @@ fn changed_here() {
 }
 
 #[test]
-fn pause() {
+fn events_must_wait_for_a_merge() {
     // As above, but the observation arrives while node 1 merges another pattern.
     assert_needed(
         Rule::Pause,
@@ -100,7 +100,7 @@ fn pause() {
 }
 
 #[test]
-fn progress() {
+fn a_merge_must_store_its_progress() {
     // Node 1 merges one of two patterns, removes both, and crashes.
     assert_needed(
         Rule::Progress,
@@ -118,7 +118,7 @@ fn progress() {
 }
 
 #[test]
-fn position() {
+fn the_index_must_store_its_position() {
     // After a crash, node 1 still has the newest state, but does not know that.
     assert_needed(
         Rule::Position,
@@ -135,7 +135,7 @@ fn position() {
 }
 
 #[test]
-fn order() {
+fn a_replay_must_complete_a_merge_first() {
     // Node 0 removes a pattern after it has merged it. Then it restores both from its log.
     assert_needed(
         Rule::MergeFirst,
@@ -151,7 +151,7 @@ fn order() {
 }
 
 #[test]
-fn snapshot() {
+fn truncating_must_save_patterns_first() {
     // The only record about the pattern leaves the log, and the index is lost.
     assert_needed(
         Rule::Snapshot,
@@ -164,7 +164,7 @@ fn snapshot() {
 }
 
 #[test]
-fn lost() {
+fn lost_must_not_count_as_removed() {
     // Node 1 has seen the first observation, but cannot read it any more.
     assert_needed(
         Rule::Lost,
@@ -180,7 +180,7 @@ fn lost() {
 }
 
 #[test]
-fn digest() {
+fn an_equal_digest_must_restore_a_lost_pattern() {
     // The peers have exactly the state that node 1 has lost, so the trees are equal.
     assert_needed(
         Rule::Digest,
@@ -189,7 +189,7 @@ fn digest() {
 }
 
 #[test]
-fn superset() {
+fn only_a_peer_with_all_events_may_restore_a_pattern() {
     // Node 0 has an older state than the one that node 1 has lost.
     assert_needed(
         Rule::Superset,
@@ -208,7 +208,7 @@ fn superset() {
 }
 
 #[test]
-fn report() {
+fn a_peer_must_report_its_lost_patterns() {
     // Node 0 adopts the versions of node 1, which cannot read the pattern.
     assert_needed(
         Rule::Report,
@@ -221,7 +221,7 @@ fn report() {
 }
 
 #[test]
-fn old_names() {
+fn events_in_older_files_must_get_their_new_names() {
     // Node 2 continues as node 0. The files have what both have written under one name.
     assert_needed(
         Rule::OldNames,
@@ -238,7 +238,7 @@ fn old_names() {
 }
 
 #[test]
-fn hashes() {
+fn files_must_have_the_hashes_of_their_rows() {
     // Node 0 goes back, and then writes as many events as it had written before.
     assert_needed(
         Rule::Hashes,
@@ -255,7 +255,7 @@ fn hashes() {
 }
 
 #[test]
-fn forks() {
+fn files_must_name_the_forked_actors() {
     // Node 2 continues as node 0. Node 1 only receives what both have in the end.
     assert_needed(
         Rule::Forks,
@@ -271,7 +271,7 @@ fn forks() {
 }
 
 #[test]
-fn hide() {
+fn opinions_from_before_a_copy_must_only_be_hidden() {
     // Node 3 is a copy of node 0, and states an opinion before they meet.
     assert_needed(
         Rule::Hide,

@@ -145,6 +145,23 @@ fn a_log_truncated_during_a_catch_up_restores_everything() {
     }
 }
 
+/// All spaces share the log, so each one reads the records of the others when it truncates.
+#[test]
+fn truncating_does_not_copy_the_records_of_other_spaces() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut store = Store::open(folder.path(), MemoryIndex::default(), 1);
+    let other = SpaceStorage::open(store.disk.clone(), &SpaceName::new("other").unwrap()).unwrap();
+    let mut other = Replica::open("other", ReplicaId(1), other, Box::new(|| 2)).unwrap();
+    for number in 0..1_000 {
+        other.write(&Change::Cite(pattern(&format!("{number}")), episodes(&["e"])), 1).unwrap();
+    }
+    store.commit();
+    let before = store.replica.storage().log_end();
+    store.replica.truncate(before).unwrap();
+    let written = store.replica.storage().log_end() - before;
+    assert!(written < 100, "an empty space has written {written} bytes");
+}
+
 #[test]
 fn a_crashed_index_has_no_change_without_those_before_it() {
     let index = CrashingIndex::default();

@@ -122,7 +122,10 @@ impl<S: Storage + ?Sized> Replica<S> {
                             && list.hashes.last() == Some(&self.storage.hash(&last)?);
                         kept.extend(is_own.then(|| list.clone()));
                     }
-                    self.record(Record::OldHashes(kept))?;
+                    // Each record of another space is read as an empty list too.
+                    if !kept.is_empty() {
+                        self.record(Record::OldHashes(kept))?;
+                    }
                 }
                 Some(Record::Fork(events)) => {
                     self.record(Record::OldHashes(events.under_new_dots()))?;

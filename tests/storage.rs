@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use consilience::model::{Change, Digest, Entries, EpisodeId, ReplicaId, SpaceName, Versions};
 use consilience::replica::{Client, Memory, Next, Outcome, Replica, Server, Storage};
 use consilience::sim::{CrashingIndex, Random};
-use consilience::storage::{Batch, Disk, Folder, Index, MemoryIndex, SpaceStorage, Visit};
+use consilience::storage::{Batch, Disk, Folder, Index, Log, MemoryIndex, SpaceStorage, Visit};
 
 use super::laws::change;
 use super::support::{budget, copy, episodes, observe, pattern, replica, resume};
@@ -160,6 +160,31 @@ fn truncating_does_not_copy_the_records_of_other_spaces() {
     store.replica.truncate(before).unwrap();
     let written = store.replica.storage().log_end() - before;
     assert!(written < 100, "an empty space has written {written} bytes");
+}
+
+/// Otherwise the next process would take the gap for damage, and replay outdated records.
+#[test]
+fn a_file_that_cannot_be_deleted_leaves_no_gap_in_the_log() {
+    let folder = tempfile::tempdir().unwrap();
+    let open = || Log::open(Arc::new(Folder::open(folder.path()).unwrap())).unwrap();
+    let mut log = open();
+    for _ in 0..3 {
+        log.start_file().unwrap();
+        log.append(0, false, b"record").unwrap();
+        log.end_write();
+        log.sync().unwrap();
+    }
+    // While a folder has its name, the first file cannot be deleted.
+    let (first, aside) = (log_files(folder.path()).remove(0), folder.path().join("aside"));
+    std::fs::rename(&first, &aside).unwrap();
+    std::fs::create_dir(&first).unwrap();
+    log.truncate(u64::MAX).unwrap_err();
+    std::fs::remove_dir(&first).unwrap();
+    std::fs::rename(&aside, &first).unwrap();
+    assert_eq!(log.verify().unwrap(), [0; 0]);
+    log.truncate(u64::MAX).unwrap();
+    assert_eq!(open().verify().unwrap(), [0; 0]);
+    assert_eq!(log_files(folder.path()).len(), 1);
 }
 
 #[test]

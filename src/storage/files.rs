@@ -24,7 +24,7 @@ pub trait Files: Send + Sync {
     fn list(&self) -> io::Result<BTreeMap<Position, u64>>;
     /// Starts a new file at the end. It is durable when this returns.
     fn create(&self, start: Position) -> io::Result<()>;
-    /// Deletes the file that starts here.
+    /// Deletes the file that starts here. If it cannot be deleted, it stays in the list.
     fn delete(&self, start: Position) -> io::Result<()>;
     /// Reads from one file, up to the length of the buffer. Returns the number of bytes. It is smaller at the
     /// end of the file, and in front of a damaged sector.
@@ -245,9 +245,10 @@ impl Files for Folder {
     }
 
     fn delete(&self, start: Position) -> io::Result<()> {
-        let path = self.name(start)?;
-        self.files_mut().remove(&start);
-        fs::remove_file(path)?;
+        match fs::remove_file(self.name(start)?) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => self.files_mut().remove(&start),
+        };
         self.handle.sync_all()
     }
 

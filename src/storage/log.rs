@@ -270,11 +270,14 @@ impl Log {
 
     /// Deletes the files that only contain records before this position.
     pub fn truncate(&mut self, until: Position) -> io::Result<()> {
-        while let Some(next) = self.starts.iter().nth(1)
-            && *next <= until
+        while self.second_start().is_some_and(|next| next <= until)
             && let Some(start) = self.starts.pop_first()
         {
-            self.files.delete(start)?;
+            if let Err(error) = self.files.delete(start) {
+                // If it is still there, deleting the next one would leave a gap.
+                self.starts.extend(self.files.list()?.into_keys());
+                return Err(error);
+            }
         }
         Ok(())
     }

@@ -3,16 +3,13 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::sync::Arc;
 
 use crdts::CmRDT;
 
-use super::copies::foreign;
 use super::storage::{Place, Places, places};
-use super::{
-    EventHashes, Fetched, IndexChange, Position, Record, Replica, Result, Rule, State, Storage,
-    Stored, Theirs,
-};
-use crate::model::codec::{Malformed, content_digest, entries_digest, event_hash, unique_dot};
+use super::{IndexChange, Position, Record, Replica, Result, Rule, State, Storage, Stored, Theirs};
+use crate::model::codec::{Malformed, content_digest, event_hash, unique_dot};
 use crate::model::{Actor, Content, Digest, Dot, Event, Hash4, Key, PatternId, Versions};
 
 /// What a replica can do with an event of another one.
@@ -141,55 +138,19 @@ impl<S: Storage + ?Sized> Replica<S> {
     pub(super) fn apply_record(&mut self, record: &Record, at: Range<Position>) -> Result<()> {
         let mut rows = Vec::new();
         match record {
-            Record::Event { event, hash } => {
-                self.apply_event_record(event, at.start, &mut rows)?;
-                rows.push(IndexChange::Event(event.dot.clone(), *hash, at.start));
-                if has_new_name(event) {
-                    // Others cannot take it from the log.
-                    let new = [crdts::Dot::from(event.dot.clone())].into_iter().collect();
-                    rows.push(IndexChange::Versions(new));
-                }
-            }
-            Record::Fetched(state) => {
-                let key = self.key(&state.pattern);
-                // A state comes without the embeddings and texts that this replica has.
-                let mut contents = self.places(&key)?;
-                let earlier = self.fetched.remove(&key).map(|fetched| fetched.contents);
-                contents.extend(earlier.into_iter().flatten());
-                contents.extend(places(&state.pattern, &state.contents, at.start));
-                let named = state.entries.contents();
-                contents.retain(|digest, _| named.contains(digest));
-                let digest = entries_digest(&state.entries);
-                let contents = contents.into_iter().collect();
-                let fetched = Fetched { position: at.start, digest, contents };
-                self.set_fetched(key, fetched, &mut rows);
-            }
+            Record::Event { event, hash } => self.apply_event(event, *hash, at.start, &mut rows)?,
+            Record::Fetched(state) => self.add_fetched(state, at.start, &mut rows)?,
             Record::Contents(pattern, new) => {
                 let key = self.key(pattern);
-                if let Some(mut fetched) = self.fetched.remove(&key) {
-                    let mut contents: Places = fetched.contents.into_iter().collect();
+                if let Some(fetched) = self.fetched.get_mut(&key) {
+                    let mut contents: Places = fetched.contents.iter().copied().collect();
                     contents.extend(places(pattern, new, at.start));
                     fetched.contents = contents.into_iter().collect();
-                    self.set_fetched(key, fetched, &mut rows);
+                    rows.push(IndexChange::Fetched(key, fetched.clone()));
                 }
             }
             Record::Hashes(_) | Record::Restored(_) => {}
-            Record::CatchUp(catch_up) => {
-                self.merge_all()?;
-                // The peer may have events of this process that the process has forgotten.
-                let is_known = |own: &Actor| catch_up.versions.get(own) <= self.versions.get(own);
-                self.actor = self.actor.filter(|own| is_known(own) && is_known(&own.of_engines()));
-                let merge = super::Merge { record: at.start, next: Key::default() };
-                self.merge = Some(merge);
-                rows.push(IndexChange::Merge(self.merge));
-                // After a truncation, the hashes follow later in the log.
-                let start = self.storage.log_start();
-                for position in catch_up.hashes.iter().filter(|at| **at >= start) {
-                    if let Some(Record::Hashes(all)) = self.read_record(*position)?.0.as_deref() {
-                        rows.extend(all.iter().cloned().map(IndexChange::Hashes));
-                    }
-                }
-            }
+            Record::CatchUp(catch_up) => self.start_merge(catch_up, at.start, &mut rows)?,
             Record::Snapshot { key, state, lost } => {
                 let stored = state.as_ref().and_then(|State { pattern, entries, contents }| {
                     let contents = places(pattern, contents, at.start);
@@ -217,9 +178,10 @@ impl<S: Storage + ?Sized> Replica<S> {
         }
     }
 
-    fn apply_event_record(
+    fn apply_event(
         &mut self,
         event: &Event,
+        hash: Hash4,
         position: Position,
         rows: &mut Vec<IndexChange>,
     ) -> Result<()> {
@@ -242,68 +204,12 @@ impl<S: Storage + ?Sized> Replica<S> {
             let lost = self.lost_and_changed(Some(event.pattern.clone()), versions);
             self.set_lost(key, Some(lost), rows);
         }
+        rows.push(IndexChange::Event(event.dot.clone(), hash, position));
+        if has_new_name(event) {
+            // Others cannot take it from the log.
+            rows.push(IndexChange::Versions(crdts::Dot::from(event.dot.clone()).into()));
+        }
         Ok(())
-    }
-
-    fn set_fetched(&mut self, key: Key, fetched: Fetched, rows: &mut Vec<IndexChange>) {
-        self.fetched.insert(key, fetched.clone());
-        rows.push(IndexChange::Fetched(key, fetched));
-    }
-
-    /// Truncates the log. A snapshot of each pattern that the dropped records name is appended first,
-    /// unless there is one that is up to date. So the log alone can still restore everything.
-    ///
-    /// Keeps the states that an unfinished catch-up has fetched, and does nothing during a merge.
-    pub fn truncate(&mut self, until: Position) -> Result<()> {
-        let fetched = self.fetched.values().map(|fetched| fetched.position);
-        let until = fetched.chain([until]).fold(self.storage.log_end(), Position::min);
-        let start = self.storage.log_start();
-        if self.merge.is_some() || until <= start {
-            return Ok(());
-        }
-        for key in self.named_between(start, until, Record::names)? {
-            if Rule::Snapshot.holds() && !self.is_saved(&key, until) {
-                let position = self.save(key)?;
-                self.saved.insert(key, position);
-            }
-            if let Some(state) = self.fetched_state(&key)?
-                && let Some(fetched) = self.fetched.get(&key)
-            {
-                let contents = self.contents(&fetched.contents.iter().copied().collect())?;
-                let contents = contents.into_values().collect();
-                self.record(Record::Contents(state.pattern, contents))?;
-            }
-        }
-        self.saved.retain(|_, snapshot| *snapshot >= until);
-        self.keep_hashes(start, until)?;
-        self.drop_records(until)
-    }
-
-    /// Writes the whole state of a pattern to the log again. Returns the position of the record.
-    pub(super) fn save(&mut self, key: Key) -> Result<Position> {
-        let state = self.state_or_loss(&key)?;
-        let lost = self.lost.get(&key).cloned();
-        self.record(Record::Snapshot { key, state, lost })
-    }
-
-    /// Drops the records before a position, after all patterns and hashes that need them were written again.
-    pub(super) fn drop_records(&mut self, until: Position) -> Result<()> {
-        for actor in self.forks.clone() {
-            // The events have their new dots already.
-            self.record(Record::Fork(EventHashes { actor, after: 0, hashes: Vec::new() }))?;
-        }
-        for (actor, own) in self.foreign.clone() {
-            self.record(foreign(actor, own))?;
-        }
-        self.storage.sync_index()?;
-        Ok(self.storage.truncate(until)?)
-    }
-
-    /// Whether the log from this position on restores a pattern without a new snapshot.
-    fn is_saved(&self, key: &Key, from: Position) -> bool {
-        // Its last snapshot was empty too, and no later record names it.
-        let is_missing = self.tree.get(key).is_none();
-        self.saved.get(key).is_some_and(|snapshot| *snapshot >= from || is_missing)
     }
 
     /// The patterns that have changed since a position of the log, as they are now.
@@ -317,12 +223,9 @@ impl<S: Storage + ?Sized> Replica<S> {
                     for (key, theirs) in &catch_up.patterns {
                         if let Some(stored) = self.stored(key)? {
                             ids.insert(stored.pattern);
-                        } else if let Theirs::Fetched(at) = theirs
-                            && let Some(Record::Fetched(state)) =
-                                self.read_record(*at)?.0.as_deref()
-                        {
+                        } else if let Theirs::Fetched(at) = theirs {
                             // It is gone now. Its state can have arrived before this position.
-                            ids.insert(state.pattern.clone());
+                            ids.extend(self.state_at(*at)?.map(|state| state.pattern));
                         }
                     }
                 }
@@ -357,43 +260,15 @@ impl<S: Storage + ?Sized> Replica<S> {
         Ok(keys)
     }
 
-    /// Appends the hashes of events again that records between two positions of the log contain.
-    fn keep_hashes(&mut self, mut position: Position, until: Position) -> Result<()> {
-        let mut own = BTreeMap::new();
-        while position < until {
-            let (record, next) = self.read_record(position)?;
-            match record.as_deref() {
-                Some(Record::Event { event, hash }) => {
-                    own.insert(event.dot.clone(), *hash);
-                }
-                Some(Record::Hashes(all) | Record::OldHashes(all)) => {
-                    let mut kept = Vec::new();
-                    for list in all {
-                        // An abandoned catch-up may have fetched others. The last hash covers all.
-                        let last = Dot { actor: list.actor, counter: list.last() };
-                        let is_own = self.has_applied(&last)
-                            && list.hashes.last() == Some(&self.storage.hash(&last)?);
-                        kept.extend(is_own.then(|| list.clone()));
-                    }
-                    self.record(Record::OldHashes(kept))?;
-                }
-                Some(Record::Fork(events)) => {
-                    self.record(Record::OldHashes(events.under_new_dots()))?;
-                }
-                _ => {}
-            }
-            position = next;
-        }
-        self.record(Record::OldHashes(EventHashes::lists(own))).map(drop)
-    }
-
     /// The state of a pattern that an unfinished catch-up has fetched, if it can be read.
     pub(super) fn fetched_state(&self, key: &Key) -> Result<Option<State>> {
-        let Some(fetched) = self.fetched.get(key) else {
-            return Ok(None);
-        };
-        match self.read_record(fetched.position)?.0.as_deref() {
-            Some(Record::Fetched(state)) => Ok(Some(state.clone())),
+        self.fetched.get(key).map_or(Ok(None), |fetched| self.state_at(fetched.position))
+    }
+
+    /// The state that a catch-up has written at this position of the log, if it can be read.
+    pub(super) fn state_at(&self, position: Position) -> Result<Option<State>> {
+        match self.read_record(position)?.0.map(Arc::unwrap_or_clone) {
+            Some(Record::Fetched(state)) => Ok(Some(state)),
             _ => Ok(None),
         }
     }

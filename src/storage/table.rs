@@ -7,10 +7,11 @@ use std::fs;
 use std::io;
 use std::ops::Bound;
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use super::index::{Batch, Index, Visit};
-use super::rows::{self, Kind, damaged};
+use super::lock;
+use super::rows::{Kind, POSITION, WHOLE_UNTIL, damaged, position};
 use super::sorted::{SortedFile, SortedWriter};
 use crate::replica::Position;
 
@@ -48,9 +49,9 @@ impl Table {
         let mut blocks = SortedWriter::new(folder)?;
         index.scan(&[], &[], &mut |key, value| blocks.add(key, value).map(|()| true))?;
         if !index.is_brief()
-            && let Some(position) = index.get(&rows::key(Kind::Position, 0, &[]))?
+            && let Some(position) = index.get(POSITION)?
         {
-            blocks.add(&rows::key(Kind::WholeUntil, 0, &[]), &position)?;
+            blocks.add(WHOLE_UNTIL, &position)?;
         }
         blocks.finish(&folder.join(NAME))
     }
@@ -65,8 +66,7 @@ impl Table {
 
     /// Where the log ended when a process wrote the file that had the whole index. Since then, only short ones have.
     pub fn whole_until(&self) -> io::Result<Position> {
-        let row = self.file.get(&rows::key(Kind::WholeUntil, 0, &[]))?;
-        row.map_or(Ok(0), |row| rows::number(&row))
+        Ok(position(self.file.get(WHOLE_UNTIL)?)?.unwrap_or(0))
     }
 
     /// How many blocks it has. Most have about 100 rows.
@@ -74,19 +74,13 @@ impl Table {
         self.file.blocks()
     }
 
-    fn changes(&self) -> MutexGuard<'_, Batch> {
-        self.changes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Gives the index of the same log what has changed since the file was written. Returns whether both have the same
     /// rows now. The index may be a little older, or newer than the file.
     pub fn complete(&self, index: &dyn Index) -> io::Result<bool> {
-        let key = rows::key(Kind::Position, 0, &[]);
-        let number = |row: Option<Vec<u8>>| row.map(|row| rows::number(&row)).transpose();
-        let known = number(self.file.get(&key)?)?..=number(self.get(&key)?)?;
-        let is_known = number(index.get(&key)?)?.is_some_and(|at| known.contains(&Some(at)));
+        let known = position(self.file.get(POSITION)?)?..=position(self.get(POSITION)?)?;
+        let is_known = position(index.get(POSITION)?)?.is_some_and(|at| known.contains(&Some(at)));
         if is_known {
-            index.apply(&self.changes())?;
+            index.apply(&lock(&self.changes))?;
         }
         Ok(is_known)
     }
@@ -94,7 +88,7 @@ impl Table {
 
 impl Index for Table {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        if let Some(change) = self.changes().get(key) {
+        if let Some(change) = lock(&self.changes).get(key) {
             return Ok(change.as_ref().map(|value| value.to_vec()));
         }
         self.file.get(key)
@@ -103,43 +97,35 @@ impl Index for Table {
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
         let from = from.max(prefix);
         let changes: Vec<_> = {
-            let (changes, all) = (self.changes(), (Bound::Included(from), Bound::Unbounded));
+            let (changes, all) = (lock(&self.changes), (Bound::Included(from), Bound::Unbounded));
             let changes = changes.range::<[u8], _>(all);
             let changes = changes.take_while(|(key, _)| key.starts_with(prefix));
             changes.map(|(key, value)| (key.clone(), value.clone())).collect()
         };
         let mut changes = changes.into_iter().peekable();
-        let mut visit = |key: &[u8], value: Option<&[u8]>| match value {
-            Some(value) => visit(key, value),
-            // It has been removed.
-            None => Ok(true),
-        };
         let mut has_more = true;
+        // A row without a value has been removed.
+        let mut visit = |key: &[u8], value: Option<&[u8]>| {
+            if has_more && let Some(value) = value {
+                has_more = visit(key, value)?;
+            }
+            Ok(has_more)
+        };
         self.file.scan(from, &mut |key, value| {
             if !key.starts_with(prefix) {
                 return Ok(false);
             }
             while let Some((new, value)) = changes.next_if(|(new, _)| **new < *key) {
-                has_more = visit(&new, value.as_deref())?;
-                if !has_more {
-                    return Ok(false);
-                }
+                visit(&new, value.as_deref())?;
             }
             let change = changes.next_if(|(changed, _)| **changed == *key);
-            let value = change.as_ref().map_or(Some(value), |(_, value)| value.as_deref());
-            has_more = visit(key, value)?;
-            Ok(has_more)
+            visit(key, change.as_ref().map_or(Some(value), |(_, value)| value.as_deref()))
         })?;
-        for (key, value) in changes {
-            if !has_more || !visit(&key, value.as_deref())? {
-                break;
-            }
-        }
-        Ok(())
+        changes.try_for_each(|(key, value)| visit(&key, value.as_deref()).map(drop))
     }
 
     fn apply(&self, batch: &Batch) -> io::Result<()> {
-        self.changes().extend(batch.iter().map(|(key, value)| (key.clone(), value.clone())));
+        lock(&self.changes).extend(batch.iter().map(|(key, value)| (key.clone(), value.clone())));
         Ok(())
     }
 

@@ -270,7 +270,7 @@ mod tests {
     /// The cursors of the new log never reach the end that the search has seen at its start.
     #[test]
     fn a_search_ends_if_the_store_gets_new_ids_meanwhile() {
-        let writer = Writer::in_memory(Identity::new().unwrap()).unwrap();
+        let writer = crate::process::Local::in_memory().unwrap().writer;
         let (search, space) = (Search::new(writer.clone(), None), SpaceName::new("s").unwrap());
         writer.create_space(&space).unwrap();
         let index = lock(&search.indexes).entry(space.clone()).or_default().clone();

@@ -1,6 +1,7 @@
 //! The arguments of the command line, with their help texts.
 
-use std::path::PathBuf;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf, absolute};
 use std::time::SystemTime;
 
 use clap::{Command, CommandFactory, Parser, Subcommand};
@@ -9,14 +10,14 @@ use consilience::Cursor;
 use super::ids::Exact;
 use super::since::{self, Since};
 use super::source::Source;
-use super::{changes, cluster, files, mcp, queries, service, setup};
+use super::{Failure, Result, changes, cluster, files, mcp, queries, service, setup};
 
 /// A replicated store for the patterns that AI memory systems learn.
 #[derive(Parser)]
 #[command(name = "consilience", version, max_term_width = 100, after_help = EXIT_CODES)]
 pub struct Arguments {
     #[command(flatten)]
-    pub common: Common,
+    pub cli: Cli,
     #[command(subcommand)]
     pub verb: Verb,
 }
@@ -42,8 +43,9 @@ const COMMON: &str = "Options of all commands";
 const SPACE: &str = "The set of patterns to use [default: $CONSILIENCE_SPACE, the only one of the store, \
                      or \"default\"; for load: those in the file; for serve: all]";
 
+// The options of all commands. `output.rs` prints as they say. A doc comment here would become a help text.
 #[derive(Clone, clap::Args)]
-pub struct Common {
+pub struct Cli {
     /// The folder of the store. Commands that show patterns also take a dump, or - for stdin [default: the memory
     /// that `consilience mcp` has created]
     #[arg(long, global = true, env = "CONSILIENCE_STORE", value_name = "DIR", help_heading = COMMON)]
@@ -53,6 +55,23 @@ pub struct Common {
     /// Print one JSON object per line instead of a table
     #[arg(long, global = true, help_heading = COMMON)]
     pub json: bool,
+}
+
+impl Cli {
+    /// The folder of the store.
+    pub fn store(&self) -> Result<&Path> {
+        self.store.as_deref().ok_or_else(|| {
+            Failure::new(2, "no store given: use --store DIR, or set CONSILIENCE_STORE")
+        })
+    }
+
+    /// How to start this program with the same store and space, from any folder.
+    pub fn command(&self, program: &[OsString]) -> Result<Vec<String>> {
+        let store = absolute(self.store()?)?.display().to_string();
+        let program = program.iter().map(|part| part.display().to_string());
+        let space = self.space.iter().flat_map(|space| ["--space".into(), space.clone()]);
+        Ok(program.chain(["--store".into(), store]).chain(space).collect())
+    }
 }
 
 #[derive(Subcommand)]

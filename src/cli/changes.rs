@@ -3,16 +3,15 @@
 use std::time::Duration;
 
 use consilience::{Config, ErasedNode, Metadata, Observation, Space, Store};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::arguments::ratio;
 use super::cluster::host_name;
 use super::ids::WholeBelief;
 use super::input::{read_numbers, read_stdin};
-use super::output::Cli;
 use super::source::{open, open_or_create, space, space_to_write};
 use super::words::remove_about;
-use super::{Failure, Result, ensure, ids};
+use super::{Cli, Failure, Result, ensure, ids};
 
 /// Patterns that are removed at once.
 const REMOVED: usize = 1_000;
@@ -123,12 +122,12 @@ pub struct Remove {
     pub yes: bool,
 }
 
-pub fn remove(options: &Remove, cli: &mut Cli) -> Result<()> {
+pub fn remove(options: &Remove, cli: &Cli) -> Result<()> {
     let Remove { patterns, all, belief, name, .. } = options;
     if let Some(name) = name {
         return remove_about(name, options, cli);
     }
-    if *all && cli.common.space.is_none() {
+    if *all && cli.space.is_none() {
         return Err(Failure::new(2, "name the space that you want to empty: use --space"));
     }
     let space = space(cli, &open(cli)?)?;
@@ -163,7 +162,7 @@ pub struct Erase {
     belief: WholeBelief,
 }
 
-pub fn erase(options: Erase, cli: &mut Cli) -> Result<()> {
+pub fn erase(options: Erase, cli: &Cli) -> Result<()> {
     let store = open(cli)?;
     let space = space(cli, &store)?;
     let find = |id: String| match ids::find_to_erase(&space, &id) {
@@ -181,7 +180,7 @@ pub fn erase_all(
     space: &Space,
     ids: Vec<String>,
     timeout: Duration,
-    cli: &mut Cli,
+    cli: &Cli,
 ) -> Result<()> {
     if !store.is_attached() {
         store.connect_when_needed(Config { name: host_name(), ..Config::default() })?;
@@ -189,7 +188,7 @@ pub fn erase_all(
     let nodes = space.erase(&ids, timeout)?;
     let row = |node: &ErasedNode| {
         let short = &node.id[node.id.len().saturating_sub(8)..];
-        let name = match (short, cli.common.json) {
+        let name = match (short, cli.json) {
             ("", _) => host_name(),
             (_, true) => node.name.clone(),
             (_, false) => format!("{} ({short})", node.name),
@@ -201,8 +200,7 @@ pub fn erase_all(
         };
         json!({ "node": name, "peer_id": node.id, "erased": node.is_done, "state": state })
     };
-    let rows: Vec<Value> = nodes.iter().map(row).collect();
-    cli.rows("node state", &rows)?;
+    cli.rows("node state", nodes.iter().map(row))?;
     say!("backups still have it");
     let is_done = nodes.iter().all(|node| node.is_done);
     let mut is_complete = is_done;

@@ -13,14 +13,14 @@ use serde_json::{Value, json};
 
 use super::arguments::ClusterKey;
 use super::http::Monitoring;
-use super::output::{Cli, bytes};
+use super::output::{Stdout, bytes};
 use super::router::{address_file, is_private, open_port};
 use super::signals::on_end;
 use super::since;
 use super::source::{
     OTHER_PROCESS, Source, is_emptied, open, open_or_create, retry, say_what_stays, shared_spaces,
 };
-use super::{Context, Failure, Result, ensure, input};
+use super::{Cli, Context, Failure, Result, ensure, input};
 
 /// How long `join` waits for the patterns of the others.
 const FIRST_SYNC: Duration = Duration::from_secs(60);
@@ -61,7 +61,7 @@ pub struct Serve {
     monitoring: Monitoring,
 }
 
-pub fn serve(options: Serve, cli: &mut Cli) -> Result<()> {
+pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
     let (signal, signals) = channel();
     // Sending fails if the command is already ending.
     on_end(move || signal.send(()).unwrap_or_default())?;
@@ -82,7 +82,7 @@ pub fn serve(options: Serve, cli: &mut Cli) -> Result<()> {
         peers: options.peer,
         cluster_key: options.key.cluster_key,
         mdns: !options.no_mdns,
-        spaces: cli.common.space.clone().map(|space| vec![space]),
+        spaces: cli.space.clone().map(|space| vec![space]),
         no_gossip: options.no_gossip,
     };
     if !store.is_attached() {
@@ -93,7 +93,7 @@ pub fn serve(options: Serve, cli: &mut Cli) -> Result<()> {
     let http = options.monitoring.start(&store, &folder, &name)?;
     let _port = options.router.then(|| open_port(&store, &folder)).transpose()?;
     let start = |folder: PathBuf| {
-        let exchanger = Exchanger::new(&store, &folder, key.as_deref(), cli.common.space.clone())?;
+        let exchanger = Exchanger::new(&store, &folder, key.as_deref(), cli.space.clone())?;
         exchanger.start(|problem| say!("{problem}"))
     };
     let _exchange = options.exchange.map(start).transpose()?;
@@ -104,18 +104,17 @@ pub fn serve(options: Serve, cli: &mut Cli) -> Result<()> {
         "control": folder.join("control.sock"),
         "http": http.as_ref().map(|server| &server.url),
     });
-    if io::stdout().is_terminal() && !cli.common.json {
+    if io::stdout().is_terminal() && !cli.json {
         let (address, folder) = (ready["listen"][0].as_str().unwrap_or("-"), folder.display());
-        writeln!(cli, "serving {folder} at {address}")?;
-        writeln!(cli, "to add a machine: consilience --store {folder} invite")?;
+        writeln!(Stdout, "serving {folder} at {address}")?;
+        writeln!(Stdout, "to add a machine: consilience --store {folder} invite")?;
         if let Some(server) = &http {
-            writeln!(cli, "to see the cluster: {}", server.url)?;
-            writeln!(cli, "to see and change what is remembered: {}", server.memories)?;
+            writeln!(Stdout, "to see the cluster: {}", server.url)?;
+            writeln!(Stdout, "to see and change what is remembered: {}", server.memories)?;
         }
     } else {
-        writeln!(cli, "{ready}")?;
+        writeln!(Stdout, "{ready}")?;
     }
-    cli.flush()?;
     let (mut known, mut unsynced) = (BTreeMap::new(), BTreeSet::new());
     loop {
         match signals.recv_timeout(Duration::from_secs(1)) {
@@ -130,7 +129,7 @@ pub fn serve(options: Serve, cli: &mut Cli) -> Result<()> {
             Err(error) if error.kind() == ErrorKind::Timeout => {}
             peers => print_changes(&peers?, &mut known),
         }
-        if let Some(only) = &cli.common.space {
+        if let Some(only) = &cli.space {
             for space in shared_spaces(&store)? {
                 if space != **only && unsynced.insert(space.clone()) {
                     say!(
@@ -180,7 +179,7 @@ fn connect(store: Store, cluster_key: Option<PathBuf>) -> Result<Store> {
     Ok(store)
 }
 
-pub fn invite(address: &[String], rotate: bool, key: ClusterKey, cli: &mut Cli) -> Result<()> {
+pub fn invite(address: &[String], rotate: bool, key: ClusterKey, cli: &Cli) -> Result<()> {
     let store = connect(open(cli)?, key.cluster_key)?;
     let router = fs::read_to_string(address_file(cli.store()?)).ok();
     let mut all = address.to_vec();
@@ -230,7 +229,7 @@ fn is_local(address: &str) -> bool {
         .any(|start| address.starts_with(start))
 }
 
-pub fn join(mut ticket: String, replace: bool, key: ClusterKey, cli: &mut Cli) -> Result<()> {
+pub fn join(mut ticket: String, replace: bool, key: ClusterKey, cli: &Cli) -> Result<()> {
     if ticket == "-" {
         ticket = input::read_text(Path::new("-"), TICKET_MAX)?;
     }
@@ -252,7 +251,7 @@ pub fn join(mut ticket: String, replace: bool, key: ClusterKey, cli: &mut Cli) -
     Ok(())
 }
 
-pub fn status(source: &Source, cli: &mut Cli) -> Result<()> {
+pub fn status(source: &Source, cli: &Cli) -> Result<()> {
     let store = source.open(cli)?;
     let status = store.status()?;
     let peers = store.peers();
@@ -264,7 +263,7 @@ pub fn status(source: &Source, cli: &mut Cli) -> Result<()> {
     let spaces: Vec<Value> = status
         .spaces
         .iter()
-        .filter(|space| cli.common.json || !is_emptied(space))
+        .filter(|space| cli.json || !is_emptied(space))
         .map(|space| {
             json!({
                 "space": space.name,
@@ -277,7 +276,7 @@ pub fn status(source: &Source, cli: &mut Cli) -> Result<()> {
             })
         })
         .collect();
-    if cli.common.json {
+    if cli.json {
         let status = json!({
             "store": status.folder,
             "replica": status.replica,
@@ -289,23 +288,24 @@ pub fn status(source: &Source, cli: &mut Cli) -> Result<()> {
             "spaces": spaces,
             "peers": peers.iter().map(peer_row).collect::<Vec<_>>(),
         });
-        writeln!(cli, "{status}")?;
+        writeln!(Stdout, "{status}")?;
         return Ok(());
     }
     let is_on_disk = status.folder.is_some();
     if let Some(folder) = status.folder {
         let access = if status.is_read_only { ", can only be read" } else { "" };
-        writeln!(cli, "store {}, {}{access}\n", folder.display(), bytes(status.log_bytes))?;
+        writeln!(Stdout, "store {}, {}{access}\n", folder.display(), bytes(status.log_bytes))?;
     }
     if let Some(failure) = status.write_failure {
         say!("the last write has failed: {failure}");
     }
-    cli.rows("space patterns lost root", &spaces)?;
+    let is_empty = spaces.is_empty();
+    cli.rows("space patterns lost root", spaces)?;
     say_what_stays(&store)?;
-    if spaces.is_empty() {
-        writeln!(cli, "no patterns yet: `consilience observe` adds one")?;
+    if is_empty {
+        writeln!(Stdout, "no patterns yet: `consilience observe` adds one")?;
     }
-    writeln!(cli)?;
+    writeln!(Stdout)?;
     let hint = match (is_connected, store.is_attached(), is_on_disk) {
         (true, ..) => "no peers yet: `consilience invite` prints a ticket for another machine",
         (_, true, _) => "not connected: the process that has the store open does not sync it",
@@ -315,7 +315,7 @@ pub fn status(source: &Source, cli: &mut Cli) -> Result<()> {
     if !peers.is_empty() {
         show_peers(peers, cli)?;
     } else if !hint.is_empty() {
-        writeln!(cli, "{hint}")?;
+        writeln!(Stdout, "{hint}")?;
     }
     if is_revoked {
         say!(
@@ -326,7 +326,7 @@ pub fn status(source: &Source, cli: &mut Cli) -> Result<()> {
     Ok(())
 }
 
-pub fn peers(cli: &mut Cli) -> Result<()> {
+pub fn peers(cli: &Cli) -> Result<()> {
     show_peers(open(cli)?.peers()?, cli)
 }
 
@@ -335,11 +335,11 @@ fn peer_row(peer: &PeerStatus) -> Value {
     serde_json::from_str(&peer.to_json()).expect("this is JSON")
 }
 
-fn show_peers(mut peers: Vec<PeerStatus>, cli: &mut Cli) -> Result<()> {
+fn show_peers(mut peers: Vec<PeerStatus>, cli: &Cli) -> Result<()> {
     peers.sort_by(|a, b| a.name.cmp(&b.name));
     let row = |peer: &PeerStatus| {
         let mut row = peer_row(peer);
-        if !cli.common.json {
+        if !cli.json {
             row["name"] = json!(peer.to_string());
             row["sent_bytes"] = json!(bytes(peer.traffic.sent));
             row["received_bytes"] = json!(bytes(peer.traffic.received));
@@ -361,12 +361,11 @@ fn show_peers(mut peers: Vec<PeerStatus>, cli: &mut Cli) -> Result<()> {
         }
         row
     };
-    let rows: Vec<Value> = peers.iter().map(row).collect();
     let zone = if peers.iter().any(|peer| !peer.zone.is_empty()) { " zone" } else { "" };
     let fields = format!("name=peer{zone} state address sent_bytes=sent received_bytes=received");
-    cli.rows(&fields, &rows)?;
+    cli.rows(&fields, peers.iter().map(row))?;
     for peer in peers {
-        if let Some(failure) = peer.failure.as_ref().filter(|_| !cli.common.json) {
+        if let Some(failure) = peer.failure.as_ref().filter(|_| !cli.json) {
             say!("{peer}: {failure}");
         }
     }
@@ -387,7 +386,7 @@ pub fn wait(timeout: u64, cli: &Cli) -> Result<()> {
     Ok(())
 }
 
-pub fn sync(address: String, timeout: u64, key: ClusterKey, cli: &mut Cli) -> Result<()> {
+pub fn sync(address: String, timeout: u64, key: ClusterKey, cli: &Cli) -> Result<()> {
     let store = connect(open_or_create(cli)?, key.cluster_key)?;
     let synced = store.sync_with(address, Duration::from_secs(timeout))?;
     let row = json!({
@@ -403,14 +402,14 @@ pub fn sync(address: String, timeout: u64, key: ClusterKey, cli: &mut Cli) -> Re
 }
 
 /// Syncs through a folder that machines share in some other way.
-pub fn exchange(folder: &Path, cluster_key: Option<&Path>, cli: &mut Cli) -> Result<()> {
+pub fn exchange(folder: &Path, cluster_key: Option<&Path>, cli: &Cli) -> Result<()> {
     // Before a store is created.
     fs::read_dir(folder).context(folder.display())?;
     let store = open_or_create(cli)?;
     if let Some(key) = cluster_key {
         adopt_key(cli.store()?, key)?;
     }
-    let done = Exchanger::new(&store, folder, cluster_key, cli.common.space.clone())?.run()?;
+    let done = Exchanger::new(&store, folder, cluster_key, cli.space.clone())?.run()?;
     let row = json!({
         "received_changes": done.received,
         "written_changes": done.written,
@@ -430,7 +429,7 @@ fn find(store: &Store, peers: Vec<String>) -> Result<Vec<String>> {
     peers.into_iter().map(|peer| Ok(store.find_peer(peer)?)).collect()
 }
 
-pub fn admit(peers: Vec<String>, admission: Option<String>, cli: &mut Cli) -> Result<()> {
+pub fn admit(peers: Vec<String>, admission: Option<String>, cli: &Cli) -> Result<()> {
     let store = connect(open(cli)?, None)?;
     find(&store, peers)?.into_iter().try_for_each(|peer| store.admit(peer))?;
     if let Some(admission) = admission {
@@ -440,7 +439,7 @@ pub fn admit(peers: Vec<String>, admission: Option<String>, cli: &mut Cli) -> Re
     members(&store, cli)
 }
 
-pub fn revoke(peers: Vec<String>, cli: &mut Cli) -> Result<()> {
+pub fn revoke(peers: Vec<String>, cli: &Cli) -> Result<()> {
     let store = connect(open(cli)?, None)?;
     find(&store, peers)?.into_iter().try_for_each(|peer| store.revoke(peer))?;
     members(&store, cli)?;
@@ -470,15 +469,14 @@ pub fn leave(cli: &Cli) -> Result<()> {
     Ok(())
 }
 
-pub fn separate(since: Option<SystemTime>, starts: bool, cli: &mut Cli) -> Result<()> {
+pub fn separate(since: Option<SystemTime>, starts: bool, cli: &Cli) -> Result<()> {
     if since.is_some_and(|since| since > SystemTime::now()) {
         return Err(Failure::new(2, "--since is in the future"));
     }
     let store = open(cli)?;
     if starts {
         let starts = store.starts()?.into_iter().filter_map(since::text);
-        let rows: Vec<Value> = starts.map(|start| json!({ "started": start })).collect();
-        return cli.rows("started", &rows);
+        return cli.rows("started", starts.map(|start| json!({ "started": start })));
     }
     let peer = since.map_or_else(|| store.separate(), |since| store.separate_since(since))?;
     cli.block("peer_id=new_peer_id", &json!({ "peer_id": peer }))?;
@@ -488,12 +486,12 @@ pub fn separate(since: Option<SystemTime>, starts: bool, cli: &mut Cli) -> Resul
     Ok(())
 }
 
-fn members(store: &Store, cli: &mut Cli) -> Result<()> {
-    let decisions = store.decisions()?.into_iter();
-    let row = |(peer, decision)| json!({ "peer_id": peer, "decision": decision });
-    let rows: Vec<Value> = decisions.map(row).collect();
-    cli.rows("peer_id=peer decision", &rows)?;
-    if rows.is_empty() {
+fn members(store: &Store, cli: &Cli) -> Result<()> {
+    let decisions = store.decisions()?;
+    let rows =
+        decisions.iter().map(|(peer, decision)| json!({ "peer_id": peer, "decision": decision }));
+    cli.rows("peer_id=peer decision", rows)?;
+    if decisions.is_empty() {
         say!("no peer has been admitted or revoked by its id");
     }
     let who = match store.admission()? {

@@ -13,8 +13,7 @@ use std::time::{Duration, Instant};
 use consilience::{Digest, Observation, Space, Store};
 use serde_json::{Value, json};
 
-use super::output::Cli;
-use super::{Failure, Result, ensure};
+use super::{Cli, Failure, Result, ensure};
 
 /// How long the nodes may take to agree. They need about a second.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -25,7 +24,7 @@ const REMOVED: usize = 10;
 
 static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-pub fn demo(keep: Option<&Path>, program: &[OsString], cli: &mut Cli) -> Result<()> {
+pub fn demo(keep: Option<&Path>, program: &[OsString], cli: &Cli) -> Result<()> {
     if keep.as_ref().and_then(|folder| folder.read_dir().ok()?.next()).is_some() {
         return Err(Failure::new(2, "the folder is not empty: name a new one"));
     }
@@ -41,7 +40,7 @@ pub fn demo(keep: Option<&Path>, program: &[OsString], cli: &mut Cli) -> Result<
     result
 }
 
-fn play(program: &[OsString], folder: &Path, cli: &mut Cli) -> Result<()> {
+fn play(program: &[OsString], folder: &Path, cli: &Cli) -> Result<()> {
     let start = Instant::now();
     for (number, name) in ["a", "b", "c"].into_iter().enumerate() {
         let space = Store::open(folder.join(name))?.space("default")?;

@@ -10,27 +10,29 @@ use consilience::{Damage, Space, Store, make_durable};
 use itertools::Itertools;
 use serde_json::{Value, json};
 
-use super::output::{Cli, bytes, progress};
+use super::output::{Stdout, bytes, progress};
 use super::signals::explain_interruption;
 use super::source::{Source, open, open_or_create, read, shared_spaces, space};
-use super::{Context, Failure, Result, ensure, ignored, input};
+use super::{Cli, Context, Failure, Result, ensure, ignored, input};
 
-pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &mut Cli) -> Result<()> {
+pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Result<()> {
     let store = source.open(cli)?;
     let space = if all { None } else { Some(space(cli, &store)?) };
-    let dump = |output: &mut dyn Write| match &space {
-        Some(space) => space.dump(output),
-        None => store.dump(output),
+    let dump = |output: &mut dyn Write| {
+        let mut output = BufWriter::new(output);
+        match &space {
+            Some(space) => space.dump(&mut output)?,
+            None => store.dump(&mut output)?,
+        }
+        Ok(output.flush()?)
     };
-    let Some(path) = file else { return Ok(dump(cli)?) };
+    let Some(path) = file else { return dump(&mut Stdout) };
     let written = replace_with(path, 0o666, |file, unfinished| {
         if unfinished.is_some() {
             explain_interruption(format!("{} has not changed", path.display()), unfinished);
         }
         let _progress = progress("writing the dump", None);
-        let mut file = BufWriter::new(file);
-        dump(&mut file)?;
-        Ok(file.flush()?)
+        dump(file)
     });
     written.context(format!("cannot write {}", path.display()))
 }
@@ -85,10 +87,10 @@ pub struct Load {
     restore: bool,
 }
 
-pub fn load(options: &Load, cli: &mut Cli) -> Result<()> {
+pub fn load(options: &Load, cli: &Cli) -> Result<()> {
     options.files.iter().try_for_each(|path| input::check(path))?;
     let store = open_or_create(cli)?;
-    let space = cli.common.space.as_deref();
+    let space = cli.space.as_deref();
     let load = match (options.as_observations, options.restore) {
         (true, _) => Store::load_observations,
         (false, true) => Store::restore,
@@ -119,7 +121,7 @@ pub fn load(options: &Load, cli: &mut Cli) -> Result<()> {
         Ok::<_, Failure>(())
     });
     // The files before a wrong one are stored.
-    cli.rows("file space patterns changed", &rows)?;
+    cli.rows("file space patterns changed", rows)?;
     result?;
     if removed > 0 {
         say!(
@@ -138,13 +140,13 @@ pub fn load(options: &Load, cli: &mut Cli) -> Result<()> {
     Ok(())
 }
 
-pub fn root(source: &Source, cli: &mut Cli) -> Result<()> {
+pub fn root(source: &Source, cli: &Cli) -> Result<()> {
     let space = space(cli, &source.open(cli)?)?;
     let root = space.root()?.to_string();
     cli.line(&json!({ "space": space.name(), "root": root }), &root)
 }
 
-pub fn diff(a: &Path, b: &Path, cli: &mut Cli) -> Result<()> {
+pub fn diff(a: &Path, b: &Path, cli: &Cli) -> Result<()> {
     let patterns = |path: &Path| {
         let store = read(path)?;
         let space = space(cli, &store).context(path.display())?;
@@ -153,7 +155,7 @@ pub fn diff(a: &Path, b: &Path, cli: &mut Cli) -> Result<()> {
         Ok::<_, Failure>((lines, has_others.then(|| space.name().to_owned())))
     };
     let ((a, first), (b, second)) = (patterns(a)?, patterns(b)?);
-    if let Some(space) = first.or(second).filter(|_| cli.common.space.is_none()) {
+    if let Some(space) = first.or(second).filter(|_| cli.space.is_none()) {
         say!("compared only the space \"{space}\": use --space for the others");
     }
     let mut rows = Vec::new();
@@ -170,8 +172,9 @@ pub fn diff(a: &Path, b: &Path, cli: &mut Cli) -> Result<()> {
         };
         rows.push(json!({ "pattern": pattern, "difference": difference }));
     }
-    cli.rows("pattern difference", &rows)?;
-    ensure(rows.is_empty(), "")
+    let is_equal = rows.is_empty();
+    cli.rows("pattern difference", rows)?;
+    ensure(is_equal, "")
 }
 
 /// The lines of a dump, by pattern.
@@ -202,7 +205,7 @@ fn with_progress<T>(what: &str, run: impl FnOnce() -> T) -> T {
     run()
 }
 
-pub fn verify(cli: &mut Cli) -> Result<()> {
+pub fn verify(cli: &Cli) -> Result<()> {
     let store = open(cli)?;
     let damage = with_progress("reading the store", || store.verify())?;
     report(&damage, cli)?;
@@ -212,7 +215,7 @@ pub fn verify(cli: &mut Cli) -> Result<()> {
     ensure(damage.is_empty(), "")
 }
 
-pub fn repair(accept_loss: bool, cli: &mut Cli) -> Result<()> {
+pub fn repair(accept_loss: bool, cli: &Cli) -> Result<()> {
     let store = open(cli).or_else(|failure| {
         // Something else may be wrong, and then the first message is the right one.
         if !matches!(failure.code, 1 | 10) || Store::repair_folder(cli.store()?).is_err() {
@@ -241,17 +244,17 @@ pub fn repair(accept_loss: bool, cli: &mut Cli) -> Result<()> {
     Err(Failure::new(1, hint))
 }
 
-fn report(damage: &Damage, cli: &mut Cli) -> Result<()> {
+fn report(damage: &Damage, cli: &Cli) -> Result<()> {
     let row = |(space, id)| json!({ "space": space, "pattern": id });
     let rows: Vec<Value> = damage.lost.iter().cloned().map(row).collect();
-    if cli.common.json {
+    if cli.json {
         return cli.line(&json!({ "damaged_records": damage.records, "lost": rows }), "");
     }
     say!("damaged records: {}, lost patterns: {}", damage.records, rows.len());
-    cli.rows("space pattern=lost_pattern", &rows)
+    cli.rows("space pattern=lost_pattern", rows)
 }
 
-pub fn compact(cli: &mut Cli) -> Result<()> {
+pub fn compact(cli: &Cli) -> Result<()> {
     let store = open(cli)?;
     let before = store.status()?.log_bytes;
     with_progress("rewriting the store", || store.compact())?;

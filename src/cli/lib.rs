@@ -1,6 +1,6 @@
 //! The command line of consilience, for each package that installs it. It uses only the public API of the library.
 
-/// Prints a message for people. Data goes to [`Output`].
+/// Prints a message for people. Data goes to [`Stdout`].
 macro_rules! say {
     ($($message:tt)*) => { $crate::say(format_args!($($message)*)) };
 }
@@ -37,9 +37,9 @@ use consilience::{Error, ErrorKind};
 use itertools::Itertools;
 use tracing_subscriber::EnvFilter;
 
-use arguments::{Arguments, Verb};
+use arguments::{Arguments, Cli, Verb};
 pub use cluster::host_name;
-use output::Cli;
+use output::Stdout;
 
 /// Commands that can change a store.
 const WRITING: [&str; 16] = [
@@ -156,11 +156,11 @@ pub fn main(program: &[OsString], arguments: impl IntoIterator<Item = OsString>)
     let is_one_of =
         |names: &[&str]| matches.subcommand_name().is_some_and(|it| names.contains(&it));
     let arguments = Arguments::from_arg_matches(&matches);
-    let Arguments { mut common, verb } = arguments.unwrap_or_else(|error| error.exit());
-    common.store = common.store.map(expand_home);
-    if common.store.is_none() {
-        common.store = memory_folder().filter(|folder| is_one_of(&CREATING) || folder.exists());
-        if let Some(folder) = common.store.as_ref().filter(|_| is_one_of(&WRITING)) {
+    let Arguments { mut cli, verb } = arguments.unwrap_or_else(|error| error.exit());
+    cli.store = cli.store.map(expand_home);
+    if cli.store.is_none() {
+        cli.store = memory_folder().filter(|folder| is_one_of(&CREATING) || folder.exists());
+        if let Some(folder) = cli.store.as_ref().filter(|_| is_one_of(&WRITING)) {
             say!("using the store {}", folder.display());
         }
     }
@@ -169,11 +169,8 @@ pub fn main(program: &[OsString], arguments: impl IntoIterator<Item = OsString>)
     if !is_one_of(&BRIEF) {
         signals::hand_over_when_suspended();
     }
-    let mut cli = Cli::new(common);
-    let result = run(verb, program, &mut cli);
-    // What was printed comes before the message.
-    match cli.flush().map_err(Failure::from).and(result) {
-        Err(Failure { code, message }) if !cli.is_closed => {
+    match run(verb, program, &cli).and_then(|()| Ok(Stdout.flush()?)) {
+        Err(Failure { code, message }) if !Stdout::is_closed() => {
             if !message.is_empty() {
                 say!("{message}");
             }
@@ -200,7 +197,7 @@ pub fn log_to_stderr() {
     let _ = subscriber.try_init();
 }
 
-fn run(verb: Verb, program: &[OsString], cli: &mut Cli) -> Result<()> {
+fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
     match verb {
         Verb::Observe(options) => changes::observe(options, cli),
         Verb::Cite { pattern, episodes } => changes::cite(&pattern, &episodes, cli),
@@ -251,9 +248,9 @@ fn run(verb: Verb, program: &[OsString], cli: &mut Cli) -> Result<()> {
         Verb::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut arguments::command(), "consilience", &mut script);
-            Ok(cli.write_all(&script)?)
+            Ok(Stdout.write_all(&script)?)
         }
-        Verb::Man => Ok(clap_mangen::Man::new(arguments::command()).render(cli)?),
+        Verb::Man => Ok(clap_mangen::Man::new(arguments::command()).render(&mut Stdout)?),
     }
 }
 

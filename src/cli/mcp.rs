@@ -33,10 +33,9 @@ use self::memory::{Memory, lock};
 use self::tools::{Returned, call, prepare};
 use super::cluster::host_name;
 use super::http::Monitoring;
-use super::output::Cli;
 use super::signals::on_end;
 use super::source::{open_or_create, space_of_assistant};
-use super::{Failure, Result, ensure, ignored};
+use super::{Cli, Failure, Result, ensure, ignored};
 
 const RESOURCE: &str = "memory://knowledge-graph";
 const INSTRUCTIONS: &str = "This memory is shared by all assistants of the user, on all of their machines. Look \
@@ -69,8 +68,8 @@ pub struct Mcp {
     monitoring: Monitoring,
 }
 
-pub fn mcp(options: Mcp, cli: &mut Cli) -> Result<()> {
-    let memory = Arc::new(Opening { cli: Cli::new(cli.common.clone()), opened: Mutex::default() });
+pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
+    let memory = Arc::new(Opening { cli: cli.clone(), opened: Mutex::default() });
     if let Some(path) = &options.import {
         let found = import::read(path)?;
         if options.dry_run {
@@ -110,7 +109,7 @@ pub fn mcp(options: Mcp, cli: &mut Cli) -> Result<()> {
             return result;
         }
     };
-    let exchange = connect(&store, options.exchange, cli.common.space.clone());
+    let exchange = connect(&store, options.exchange, cli.space.clone());
     if io::stdin().is_terminal() {
         say!("waiting for an assistant: add this command to its configuration");
     }

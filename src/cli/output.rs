@@ -1,9 +1,8 @@
 //! Standard output: tables for people, or JSON for programs.
 
-use std::ffi::OsString;
 use std::fmt::Display;
-use std::io::{self, BufWriter, IsTerminal, Stdout, Write};
-use std::path::{Path, absolute};
+use std::io::{self, BufWriter, IsTerminal, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use comfy_table::{ColumnConstraint, ContentArrangement, Row, Table, presets};
@@ -13,9 +12,8 @@ use itertools::Itertools;
 use serde_json::{Value, json};
 use terminal_size::Width;
 
-use super::arguments::Common;
 use super::mcp::known::Kind;
-use super::{Failure, Result, since};
+use super::{Cli, Failure, Result, since};
 
 /// In files and pipes, cells after the first column are cut at this length.
 const CELL_MAX: usize = 60;
@@ -23,39 +21,45 @@ const CELL_MAX: usize = 60;
 /// This many letters of a text stand for it in a table.
 const START: usize = 40;
 
-/// What all commands use: their common options, and stdout.
-pub struct Cli {
-    pub common: Common,
-    stdout: BufWriter<Stdout>,
-    /// A reader like `head` has seen enough. That is no failure.
-    pub is_closed: bool,
+static IS_CLOSED: AtomicBool = AtomicBool::new(false);
+
+/// Standard output, which notes when its reader has gone. It passes on each line at once.
+pub struct Stdout;
+
+impl Stdout {
+    /// Whether a reader like `head` has seen enough. That is no failure.
+    pub fn is_closed() -> bool {
+        IS_CLOSED.load(Ordering::Relaxed)
+    }
+
+    fn note_end(error: &io::Error) {
+        IS_CLOSED.fetch_or(error.kind() == io::ErrorKind::BrokenPipe, Ordering::Relaxed);
+    }
+}
+
+impl Write for Stdout {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        io::stdout().write(bytes).inspect_err(Self::note_end)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stdout().flush().inspect_err(Self::note_end)
+    }
+}
+
+/// Prints many lines with few writes.
+fn print(lines: impl IntoIterator<Item = impl Display>) -> Result<()> {
+    let mut output = BufWriter::new(Stdout);
+    lines.into_iter().try_for_each(|line| writeln!(output, "{line}"))?;
+    Ok(output.flush()?)
 }
 
 impl Cli {
-    pub fn new(common: Common) -> Self {
-        Self { common, stdout: BufWriter::new(io::stdout()), is_closed: false }
-    }
-
-    /// The folder of the store.
-    pub fn store(&self) -> Result<&Path> {
-        self.common.store.as_deref().ok_or_else(|| {
-            Failure::new(2, "no store given: use --store DIR, or set CONSILIENCE_STORE")
-        })
-    }
-
-    /// How to start this program with the same store and space, from any folder.
-    pub fn command(&self, program: &[OsString]) -> Result<Vec<String>> {
-        let store = absolute(self.store()?)?.display().to_string();
-        let program = program.iter().map(|part| part.display().to_string());
-        let space = self.common.space.iter().flat_map(|space| ["--space".into(), space.clone()]);
-        Ok(program.chain(["--store".into(), store]).chain(space).collect())
-    }
-
     /// A pattern as a row of a table. For people, the start of the text stands where there is no label, or the part that
     /// answers a question. It also stands behind the label then, or if an assistant has written it: then the id says nothing.
     pub fn row(&self, pattern: &Pattern, question: Option<&str>) -> Value {
         let mut row = row(pattern);
-        if !self.common.json {
+        if !self.json {
             row["observed"] = json!(pattern.last_observed().and_then(since::date));
             let text = pattern.text.as_ref().map(|text| match question {
                 Some(question) => excerpt(text.as_ref(), question, START),
@@ -72,95 +76,70 @@ impl Cli {
     }
 
     /// Prints a JSON object for programs, or a line for people.
-    pub fn line(&mut self, row: &Value, line: impl Display) -> Result<()> {
-        if self.common.json { writeln!(self, "{row}") } else { writeln!(self, "{line}") }?;
-        Ok(self.flush()?)
+    pub fn line(&self, row: &Value, line: impl Display) -> Result<()> {
+        if self.json { print([row]) } else { print([line]) }
     }
 
     /// Prints rows, which are JSON objects. A table shows these [`columns`].
-    pub fn rows(&mut self, fields: &str, rows: &[Value]) -> Result<()> {
-        if self.common.json {
-            rows.iter().try_for_each(|row| writeln!(self, "{row}"))?;
-        } else if !rows.is_empty() {
-            self.table(fields, rows)?;
+    pub fn rows(&self, fields: &str, rows: impl IntoIterator<Item = Value>) -> Result<()> {
+        if self.json {
+            return print(rows);
         }
-        // Messages follow.
-        Ok(self.flush()?)
-    }
-
-    fn table(&mut self, fields: &str, rows: &[Value]) -> io::Result<()> {
-        let width = terminal_size::terminal_size_of(io::stdout()).map(|(Width(width), _)| width);
-        let columns = columns(fields);
-        let mut table = Table::new();
-        table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
-        table.set_truncation_indicator("…");
-        table.set_header(columns.iter().map(|(title, _)| title.to_uppercase()));
-        for row in rows {
-            let cells = columns.iter().enumerate().map(|(column, (_, field))| {
-                let text = text(&row[*field]);
-                if column == 0 || width.is_some() { text } else { shorten(&text, CELL_MAX) }
-            });
-            let mut row = Row::from(cells);
-            table.add_row(std::mem::take(row.max_height(1)));
+        let table = table(fields, rows);
+        if table.is_empty() {
+            return Ok(());
         }
-        if let Some(width) = width {
-            table.set_width(width);
-            // Ids must be complete, so that they can be copied. Of very long ones, the first letters are enough.
-            let longest = rows.iter().map(|row| text(&row[columns[0].1]).chars().count()).max();
-            let most = width / 3 * 2;
-            let is_short = longest.unwrap_or(0) <= usize::from(most);
-            if let Some(first) = table.column_mut(0) {
-                first.set_constraint(if is_short {
-                    ColumnConstraint::ContentWidth
-                } else {
-                    ColumnConstraint::Absolute(comfy_table::Width::Fixed(most))
-                });
-            }
-        }
-        table.lines().try_for_each(|line| writeln!(self, "{}", line.trim()))
+        print(table.lines().map(|line| line.trim().to_owned()))
     }
 
     /// Prints one row as a block, with one of these [`columns`] on each line.
-    pub fn block(&mut self, fields: &str, row: &Value) -> Result<()> {
-        if self.common.json {
-            return self.line(row, "");
+    pub fn block(&self, fields: &str, row: &Value) -> Result<()> {
+        if self.json {
+            return print([row]);
         }
-        let columns = columns(fields);
+        let (columns, mut lines) = (columns(fields), Vec::new());
         let width = columns.iter().map(|(title, _)| title.len()).max().unwrap_or(0);
         for (mut title, field) in columns {
-            let value = &row[field];
-            if value.is_null() || value.as_array().is_some_and(Vec::is_empty) {
-                continue;
-            }
-            let text = match value {
+            let text = match &row[field] {
+                Value::Null => continue,
+                Value::Array(values) if values.is_empty() => continue,
                 Value::String(text) => escaped(&text.replace("\r\n", "\n"), "\n\t"),
-                _ => text(value),
+                value => text(value),
             };
             for line in text.split('\n') {
-                writeln!(self, "{}", format!("{title:width$}  {line}").trim_end())?;
+                lines.push(format!("{title:width$}  {line}"));
                 title.clear();
             }
         }
-        Ok(self.flush()?)
-    }
-
-    fn note_end<T>(&mut self, written: io::Result<T>) -> io::Result<T> {
-        let is_end = |error: &io::Error| error.kind() == io::ErrorKind::BrokenPipe;
-        self.is_closed |= written.as_ref().is_err_and(is_end);
-        written
+        print(lines.iter().map(|line| line.trim_end()))
     }
 }
 
-impl Write for Cli {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let written = self.stdout.write(bytes);
-        self.note_end(written)
+fn table(fields: &str, rows: impl IntoIterator<Item = Value>) -> Table {
+    let width = terminal_size::terminal_size_of(io::stdout()).map(|(Width(width), _)| width);
+    let (columns, mut table, mut longest) = (columns(fields), Table::new(), 0);
+    table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
+    table.set_truncation_indicator("…");
+    table.set_header(columns.iter().map(|(title, _)| title.to_uppercase()));
+    for row in rows {
+        longest = longest.max(text(&row[columns[0].1]).chars().count());
+        let cells = columns.iter().enumerate().map(|(column, (_, field))| {
+            let text = text(&row[*field]);
+            if column == 0 || width.is_some() { text } else { shorten(&text, CELL_MAX) }
+        });
+        table.add_row(std::mem::take(Row::from(cells).max_height(1)));
     }
-
-    fn flush(&mut self) -> io::Result<()> {
-        let written = self.stdout.flush();
-        self.note_end(written)
+    if let Some(width) = width {
+        // Ids must be complete, so that they can be copied. Of very long ones, the first letters are enough.
+        let most = width / 3 * 2;
+        let first = if longest <= usize::from(most) {
+            ColumnConstraint::ContentWidth
+        } else {
+            ColumnConstraint::Absolute(comfy_table::Width::Fixed(most))
+        };
+        table.set_width(width).set_constraints([first]);
     }
+    table
 }
 
 /// A pattern with all that people and programs see of it, apart from the numbers of its embedding.

@@ -14,20 +14,20 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::ids::{Exact, WholeBelief};
-use super::output::{Cli, printable, rounded, row, start};
+use super::output::{Stdout, printable, rounded, row, start};
 use super::since::Since;
 use super::source::{open_to_watch, space, space_to_read};
-use super::{Result, ensure, input, source};
+use super::{Cli, Result, ensure, input, source};
 
 /// The longest file with a vector, in bytes.
 const VECTOR_MAX: u64 = 1024 * 1024;
 
-pub fn get(patterns: &[String], exact: Exact, cli: &mut Cli) -> Result<()> {
+pub fn get(patterns: &[String], exact: Exact, cli: &Cli) -> Result<()> {
     let space = space_to_read(cli)?;
     for id in patterns {
         let Some(pattern) = space.get(exact.find(&space, id)?)? else { continue };
         let mut row = row(&pattern);
-        if cli.common.json {
+        if cli.json {
             let numbers = pattern.embedding.map(|all| all.into_iter().map(short).collect());
             row["embedding"] = numbers.unwrap_or(Value::Null);
         }
@@ -102,7 +102,7 @@ impl List {
     }
 }
 
-pub fn list(list: &List, cli: &mut Cli) -> Result<()> {
+pub fn list(list: &List, cli: &Cli) -> Result<()> {
     let space = space_to_read(cli)?;
     let (root, mut rows) = (space.root()?, Vec::new());
     let among =
@@ -125,11 +125,12 @@ pub fn list(list: &List, cli: &mut Cli) -> Result<()> {
         Order::Episodes => sort_by("episode_count"),
         Order::Confidence => sort_by("confidence"),
     }
-    cli.rows("pattern label episode_count=episodes confidence observed", &rows)?;
+    let count = rows.len();
+    cli.rows("pattern label episode_count=episodes confidence observed", rows)?;
     if let Some(why) = list.why_empty() {
-        return ensure(!rows.is_empty(), why);
+        return ensure(count > 0, why);
     }
-    let damaged = space.len()?.saturating_sub(rows.len());
+    let damaged = space.len()?.saturating_sub(count);
     // If the patterns have changed meanwhile, the numbers cannot be compared.
     let is_complete = damaged == 0 || space.root()? != root;
     let why = format!("damaged patterns, which are left out: {damaged}. Run `consilience verify`");
@@ -155,7 +156,7 @@ pub struct Similar {
     exact: Exact,
 }
 
-pub fn similar(options: Similar, cli: &mut Cli) -> Result<()> {
+pub fn similar(options: Similar, cli: &Cli) -> Result<()> {
     let space = space_to_read(cli)?;
     let (query, own) = if let Some(path) = options.vector {
         let text = input::read_text(&path, VECTOR_MAX)?;
@@ -176,8 +177,7 @@ pub fn similar(options: Similar, cli: &mut Cli) -> Result<()> {
         row["similarity"] = json!(rounded(f64::from(*similarity)));
         row
     });
-    let rows: Vec<Value> = rows.collect();
-    cli.rows("pattern similarity label episode_count=episodes", &rows)?;
+    cli.rows("pattern similarity label episode_count=episodes", rows)?;
     // An older process that has the store open does not know this.
     let mut others = space.dimensions().unwrap_or_default();
     others.remove(&dimensions);
@@ -189,7 +189,7 @@ pub fn similar(options: Similar, cli: &mut Cli) -> Result<()> {
         );
     }
     let why = format!("no pattern to compare with has {dimensions} dimensions");
-    ensure(!rows.is_empty(), why)
+    ensure(!found.is_empty(), why)
 }
 
 /// The shortest number that is read as this one.
@@ -197,38 +197,35 @@ fn short(value: f32) -> Value {
     json!(value.to_string().parse().unwrap_or(f64::NAN))
 }
 
-pub fn search(words: &[String], count: u32, among: Among, cli: &mut Cli) -> Result<()> {
+pub fn search(words: &[String], count: u32, among: Among, cli: &Cli) -> Result<()> {
     let words = words.join(" ");
     let query = Query { question: &words, metadata: among.metadata, ..Query::default() };
     let found = space_to_read(cli)?.find(&query, count as usize)?;
-    let rows = found.into_iter().map(|(pattern, score)| {
-        let mut row = cli.row(&pattern, Some(&words));
-        row["score"] = short(score);
+    let rows = found.iter().map(|(pattern, score)| {
+        let mut row = cli.row(pattern, Some(&words));
+        row["score"] = short(*score);
         row
     });
-    let rows: Vec<Value> = rows.collect();
-    cli.rows("pattern score label episode_count=episodes", &rows)?;
-    ensure(!rows.is_empty(), format!("no id, label or text has one of these words: {words}"))
+    cli.rows("pattern score label episode_count=episodes", rows)?;
+    ensure(!found.is_empty(), format!("no id, label or text has one of these words: {words}"))
 }
 
-pub fn citing(episode: &str, cli: &mut Cli) -> Result<()> {
+pub fn citing(episode: &str, cli: &Cli) -> Result<()> {
     let found = space_to_read(cli)?.citing(episode)?;
-    let rows: Vec<Value> = found.iter().map(|id| json!({ "pattern": id })).collect();
-    cli.rows("pattern", &rows)?;
-    ensure(!rows.is_empty(), format!("no pattern cites \"{episode}\""))
+    cli.rows("pattern", found.iter().map(|id| json!({ "pattern": id })))?;
+    ensure(!found.is_empty(), format!("no pattern cites \"{episode}\""))
 }
 
-pub fn beliefs(similarity: f64, cli: &mut Cli) -> Result<()> {
+pub fn beliefs(similarity: f64, cli: &Cli) -> Result<()> {
     let rows = space_to_read(cli)?.beliefs(similarity)?.into_iter().map(|belief| {
         let mut row = cli.row(&belief.pattern, None);
         row["also"] = json!(belief.members[1..]);
         row
     });
-    let rows: Vec<Value> = rows.collect();
-    cli.rows("pattern=belief label episode_count=episodes confidence also", &rows)
+    cli.rows("pattern=belief label episode_count=episodes confidence also", rows)
 }
 
-pub fn conflicts(cli: &mut Cli) -> Result<()> {
+pub fn conflicts(cli: &Cli) -> Result<()> {
     let space = space_to_read(cli)?;
     let mut rows = Vec::new();
     for conflict in space.conflicts()? {
@@ -253,7 +250,7 @@ pub fn conflicts(cli: &mut Cli) -> Result<()> {
     if rows.is_empty() {
         say!("no conflicts");
     }
-    cli.rows("patterns problem", &rows)
+    cli.rows("patterns problem", rows)
 }
 
 #[derive(clap::Args)]
@@ -271,14 +268,14 @@ pub struct History {
     belief: WholeBelief,
 }
 
-pub fn history(options: &History, cli: &mut Cli) -> Result<()> {
+pub fn history(options: &History, cli: &Cli) -> Result<()> {
     let store = source::read(cli.store()?)?;
     let space = space(cli, &store)?;
     let ids = options.belief.all(&space, vec![options.pattern.clone()])?;
     for (number, pattern) in ids.iter().enumerate() {
-        if !cli.common.json && ids.len() > 1 {
+        if !cli.json && ids.len() > 1 {
             let line = if number > 0 { "\n" } else { "" };
-            writeln!(cli, "{line}{}:", printable(pattern))?;
+            writeln!(Stdout, "{line}{}:", printable(pattern))?;
         }
         history_of(pattern, options, &store, &space, cli)?;
     }
@@ -290,7 +287,7 @@ fn history_of(
     options: &History,
     store: &Store,
     space: &Space,
-    cli: &mut Cli,
+    cli: &Cli,
 ) -> Result<()> {
     let mut changes = all_changes(space, pattern)?;
     if changes.is_empty() {
@@ -320,7 +317,7 @@ fn history_of(
             "complete": partial == 0,
             "text": change.text,
         });
-        if !cli.common.json {
+        if !cli.json {
             row["change"] = json!(describe(change));
             if change.replica.as_ref() == Some(&own) {
                 row["replica"] = json!("this node");
@@ -330,8 +327,7 @@ fn history_of(
         }
         row
     });
-    let rows: Vec<Value> = rows.collect();
-    cli.rows("number=# time replica=node change concurrent_with", &rows)?;
+    cli.rows("number=# time replica=node change concurrent_with", rows)?;
     if partial > 0 {
         let why = "these are not all changes: some are no longer in the log, or came with a whole pattern";
         let hint = if is_all { "" } else { ". `history --all` shows what is left of them" };
@@ -369,7 +365,7 @@ fn describe(change: &PastChange) -> String {
     }
 }
 
-pub fn watch(after: Option<Cursor>, since: Since, cli: &mut Cli) -> Result<()> {
+pub fn watch(after: Option<Cursor>, since: Since, cli: &Cli) -> Result<()> {
     let space = space(cli, &open_to_watch(cli)?)?;
     let start = after.map_or_else(|| space.cursor(), Ok)?;
     if since.is_set() {
@@ -398,7 +394,7 @@ fn updated(pattern: &Pattern) -> Value {
     json!({ "change": "updated", "pattern": pattern.id, "episodes": pattern.episodes.len() })
 }
 
-fn print_change(cli: &mut Cli, mut change: Value, cursor: Option<Cursor>) -> Result<()> {
+fn print_change(cli: &Cli, mut change: Value, cursor: Option<Cursor>) -> Result<()> {
     change["cursor"] = json!(cursor.map(|cursor| cursor.to_string()));
     let [kind, pattern] = ["change", "pattern"].map(|field| change[field].as_str());
     let pattern = pattern.unwrap_or("(all patterns follow)");

@@ -8,10 +8,10 @@ use consilience::{Pattern, excerpt};
 use itertools::Itertools;
 use serde_json::Value;
 
-use super::Result;
 use super::mcp::known::{Kind, about, is_memory, statement};
-use super::output::Cli;
+use super::output::Stdout;
 use super::source::space_to_read;
+use super::{Cli, Result};
 
 /// The longest prompt that is read, in bytes.
 const PROMPT_MAX: u64 = 1024 * 1024;
@@ -27,7 +27,7 @@ const SMALL: usize = 5_000;
 
 /// Prints what fits the prompt on stdin: plain text, or the JSON that Claude Code passes to hooks. An assistant works without
 /// it, so nothing here is a failure.
-pub fn recall(cli: &mut Cli) -> Result<()> {
+pub fn recall(cli: &Cli) -> Result<()> {
     let mut input = String::new();
     drop(io::stdin().take(PROMPT_MAX).read_to_string(&mut input));
     let hook: Value = serde_json::from_str(&input).unwrap_or_default();
@@ -47,7 +47,7 @@ pub fn recall(cli: &mut Cli) -> Result<()> {
         let _ = writeln!(shown, "- {line}");
     }
     if !shown.is_empty() {
-        write!(cli, "From the shared memory (search_nodes has more):\n{shown}")?;
+        write!(Stdout, "From the shared memory (search_nodes has more):\n{shown}")?;
     }
     Ok(())
 }

@@ -6,8 +6,8 @@ use std::io::Write;
 
 use itertools::Itertools;
 
-use super::output::Cli;
-use super::{Result, arguments};
+use super::output::Stdout;
+use super::{Cli, Result, arguments};
 
 #[derive(clap::Args)]
 pub struct Service {
@@ -22,7 +22,7 @@ pub struct Service {
     options: Vec<String>,
 }
 
-pub fn service(options: Service, program: &[OsString], cli: &mut Cli) -> Result<()> {
+pub fn service(options: Service, program: &[OsString], cli: &Cli) -> Result<()> {
     let mut command = cli.command(program)?;
     command.push("serve".into());
     command.extend(options.options);
@@ -30,13 +30,13 @@ pub fn service(options: Service, program: &[OsString], cli: &mut Cli) -> Result<
     let checked = arguments::command().try_get_matches_from(&command[program.len() - 1..]);
     checked.unwrap_or_else(|error| error.exit());
     if options.launchd || (cfg!(target_os = "macos") && !options.systemd) {
-        write!(cli, "{}", property_list(&command))?;
+        write!(Stdout, "{}", property_list(&command))?;
         say!(
             "save this as ~/Library/LaunchAgents/consilience.plist, and run: \
              launchctl load ~/Library/LaunchAgents/consilience.plist"
         );
     } else {
-        write!(cli, "{}", unit(&command))?;
+        write!(Stdout, "{}", unit(&command))?;
         say!(
             "save this as ~/.config/systemd/user/consilience.service, and run: \
              systemctl --user enable --now consilience. To serve also before you log in: loginctl enable-linger"

@@ -15,9 +15,9 @@ use super::arguments::ClusterKey;
 use super::files::replace;
 use super::mcp::import;
 use super::mcp::memory::Memory;
-use super::output::{Cli, confirm};
+use super::output::{Stdout, confirm};
 use super::source::{open_or_create, space_of_assistant};
-use super::{Context, Failure, Result, cluster, ensure, mcp};
+use super::{Cli, Context, Failure, Result, cluster, ensure, mcp};
 
 /// What the name of a file gets when it is changed for the first time, and kept beside the new one.
 const BACKUP: &str = ".before-consilience";
@@ -85,12 +85,12 @@ impl Change {
     }
 }
 
-pub fn setup(options: &Setup, program: &[OsString], cli: &mut Cli) -> Result<()> {
+pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
     let mut command = cli.command(program)?;
     if options.print {
         command.push("mcp".into());
         let entry = json!({ "mcpServers": { "memory": entry(&command) } });
-        writeln!(cli, "{}", serde_json::to_string_pretty(&entry).unwrap_or_default())?;
+        writeln!(Stdout, "{}", serde_json::to_string_pretty(&entry).unwrap_or_default())?;
         return Ok(());
     }
     let home = env::home_dir().ok_or_else(|| Failure::new(2, "HOME is not set"))?;
@@ -110,7 +110,7 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &mut Cli) -> Result<()>
         let Assistant { name, file, .. } = &change.assistant;
         json!({ "assistant": name, "change": change.describe(), "file": file })
     });
-    cli.rows("assistant change file", &rows.collect::<Vec<_>>())?;
+    cli.rows("assistant change file", rows)?;
     let memories = official_memories(&changes, &home);
     for memory in &memories {
         say!("what the official memory server remembers is imported: {}", memory.display());
@@ -166,7 +166,7 @@ fn official_memories(changes: &[Change], home: &Path) -> BTreeSet<PathBuf> {
 }
 
 /// Makes files what they were. What the assistants have changed since stays.
-fn undo(assistants: Vec<Assistant>, command: &[String], cli: &mut Cli) -> Result<()> {
+fn undo(assistants: Vec<Assistant>, command: &[String], cli: &Cli) -> Result<()> {
     let mut rows = Vec::new();
     for assistant in assistants {
         let (file, backup) = (&assistant.file, backup(&assistant.file));
@@ -194,7 +194,7 @@ fn undo(assistants: Vec<Assistant>, command: &[String], cli: &mut Cli) -> Result
     if rows.is_empty() {
         say!("nothing to take back");
     }
-    cli.rows("assistant file", &rows)
+    cli.rows("assistant file", rows)
 }
 
 fn backup(file: &Path) -> PathBuf {

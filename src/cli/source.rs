@@ -8,8 +8,7 @@ use consilience::{ErrorKind, Space, SpaceName, SpaceStatus, Store, Versions};
 use itertools::Itertools;
 
 use super::mcp::known::Kind;
-use super::output::Cli;
-use super::{Context, Failure, Result, input};
+use super::{Cli, Context, Failure, Result, input};
 
 /// The space of those who name none.
 const DEFAULT: &str = "default";
@@ -120,7 +119,7 @@ pub fn shared_spaces(store: &Store) -> Result<Vec<SpaceName>> {
 fn named_space(cli: &Cli) -> Option<String> {
     // Commands about several spaces ignore the variable.
     let variable = || std::env::var("CONSILIENCE_SPACE").ok().filter(|name| !name.is_empty());
-    cli.common.space.clone().or_else(variable)
+    cli.space.clone().or_else(variable)
 }
 
 /// The space that was named, the only one that is replicated and has something, or the one with the name "default".

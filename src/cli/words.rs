@@ -10,9 +10,9 @@ use super::changes::{Remove, erase_all};
 use super::cluster::host_name;
 use super::mcp::known::{NAMED, about, has_parts, meant, statement, text};
 use super::mcp::memory::{Memory, about_entity, has_name, mentions};
-use super::output::{Cli, confirm, quoted, start};
+use super::output::{confirm, quoted, start};
 use super::source::{open, space};
-use super::{Failure, Result, ensure, since};
+use super::{Cli, Failure, Result, ensure, since};
 
 /// The memories of the space that a command is about. What it changes is said by this machine.
 fn memory(cli: &Cli, store: &Store) -> Result<Memory> {
@@ -43,7 +43,7 @@ pub fn correct(old: &str, new: &str, cli: &Cli) -> Result<()> {
 }
 
 /// Removes all that is known about a name, or also erases it.
-pub fn remove_about(name: &str, options: &Remove, cli: &mut Cli) -> Result<()> {
+pub fn remove_about(name: &str, options: &Remove, cli: &Cli) -> Result<()> {
     if name.trim().is_empty() {
         return Err(Failure::new(2, "the name after --about is empty"));
     }
@@ -69,9 +69,8 @@ pub fn remove_about(name: &str, options: &Remove, cli: &mut Cli) -> Result<()> {
     });
     found.extend(deleted.iter().map(|one| &one.pattern));
     ensure(!found.is_empty(), format!("nothing is remembered about \"{name}\""))?;
-    let rows: Vec<Value> = found.iter().map(|pattern| row(pattern)).collect();
-    cli.rows("about text=memory", &rows)?;
-    let count = rows.len();
+    cli.rows("about text=memory", found.iter().copied().map(row))?;
+    let count = found.len();
     let what = if options.erase { "Erase" } else { "Remove" };
     if !options.yes && !confirm(&format!("{what} all of this on all machines ({count})?"))? {
         return Err(Failure::new(1, "nothing is removed"));
@@ -97,7 +96,7 @@ fn row(pattern: &Pattern) -> Value {
 
 /// Lists what was removed and can be brought back, or brings it back: what people have removed by its name, and what engines
 /// still report.
-pub fn removed(words: &[String], bring_back: bool, cli: &mut Cli) -> Result<()> {
+pub fn removed(words: &[String], bring_back: bool, cli: &Cli) -> Result<()> {
     let (memory, words) = (memory(cli, &open(cli)?)?, words.join(" "));
     let forgotten = memory.forgotten(&words)?;
     if bring_back && !forgotten.is_empty() {
@@ -135,7 +134,7 @@ pub fn removed(words: &[String], bring_back: bool, cli: &mut Cli) -> Result<()> 
         row["removed_by"] = json!(by);
         row
     });
-    cli.rows("about text=memory removed removed_by=by", &rows.collect::<Vec<_>>())?;
+    cli.rows("about text=memory removed removed_by=by", rows)?;
     let rows = held.iter().map(|one| {
         json!({
             "pattern": one.pattern,
@@ -145,6 +144,6 @@ pub fn removed(words: &[String], bring_back: bool, cli: &mut Cli) -> Result<()> 
             "known": one.removed,
         })
     });
-    cli.rows("pattern label new=new_episodes known=earlier_episodes", &rows.collect::<Vec<_>>())?;
+    cli.rows("pattern label new=new_episodes known=earlier_episodes", rows)?;
     ensure(!bring_back, "several have these words: name one of them")
 }

@@ -12,8 +12,7 @@ use super::import::Found;
 use super::known::{Entity, Graph, Relation};
 use super::memory::{Memory, entity_id, observation_id, relation_id};
 use crate::files::replace;
-use crate::output::Cli;
-use crate::{Context, Result};
+use crate::{Cli, Context, Result};
 
 #[derive(Serialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
@@ -23,7 +22,7 @@ enum Item {
 }
 
 /// Adds what was found in a file or a folder and the memory lacks. Returns whether all of it could be read.
-pub fn import(memory: &Memory, path: &Path, found: Found, cli: &mut Cli) -> Result<bool> {
+pub fn import(memory: &Memory, path: &Path, found: Found, cli: &Cli) -> Result<bool> {
     let is_complete = found.report();
     let Found { mut entities, mut relations, .. } = found;
     memory.start_session(&format!("import of {}", path.file_name().unwrap_or_default().display()));
@@ -63,7 +62,7 @@ pub fn import(memory: &Memory, path: &Path, found: Found, cli: &mut Cli) -> Resu
         "observations": entities.iter().map(|entity| entity.observations.len()).sum::<usize>(),
         "relations": relations.iter().collect::<BTreeSet<_>>().len(),
     });
-    cli.rows("entities=new_entities observations relations", &[row])?;
+    cli.rows("entities=new_entities observations relations", [row])?;
     Ok(is_complete)
 }
 

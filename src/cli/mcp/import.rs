@@ -12,8 +12,8 @@ use serde_json::{Deserializer, Map, Value, json};
 use super::known::{Entity, Relation};
 use super::memory::{check_entity, check_relation, check_text};
 use super::notes;
-use crate::output::{Cli, bytes, start};
-use crate::{Context, Failure, Result, ensure, ignored, input};
+use crate::output::{bytes, start};
+use crate::{Cli, Context, Failure, Result, ensure, ignored, input};
 
 /// The most that one import reads, in bytes. All of it is in memory at once.
 const SIZE_MAX: u64 = 64_000_000;
@@ -46,9 +46,9 @@ pub fn read(path: &Path) -> Result<Found> {
 
 impl Found {
     /// Prints the entities, facts and relations.
-    pub fn show(&self, cli: &mut Cli) -> Result<()> {
+    pub fn show(&self, cli: &Cli) -> Result<()> {
         let is_complete = self.report();
-        let is_json = cli.common.json;
+        let is_json = cli.json;
         let row = |about: &str, text: &str| {
             let text = if is_json { text.into() } else { start(text) };
             json!({ "about": about, "text": text })
@@ -60,7 +60,7 @@ impl Found {
             rows.extend(observations.iter().map(|text| row(name, text)));
         }
         rows.extend(self.relations.iter().map(|one| row(&one.from, &one.to_string())));
-        cli.rows("about text=memory", &rows)?;
+        cli.rows("about text=memory", rows)?;
         ensure(is_complete, "")
     }
 

@@ -10,7 +10,7 @@ use consilience::Cursor;
 use super::ids::Exact;
 use super::since::{self, Since};
 use super::source::Source;
-use super::{Failure, Result, changes, cluster, files, mcp, queries, service, setup};
+use super::{Code, Failure, Result, changes, cluster, files, mcp, queries, service, setup};
 
 /// A replicated store for the patterns that AI memory systems learn.
 #[derive(Parser)]
@@ -60,9 +60,8 @@ pub struct Cli {
 impl Cli {
     /// The folder of the store.
     pub fn store(&self) -> Result<&Path> {
-        self.store.as_deref().ok_or_else(|| {
-            Failure::new(2, "no store given: use --store DIR, or set CONSILIENCE_STORE")
-        })
+        let why = "no store given: use --store DIR, or set CONSILIENCE_STORE";
+        self.store.as_deref().ok_or_else(|| Failure::new(Code::Usage, why))
     }
 
     /// How to start this program with the same store and space, from any folder.

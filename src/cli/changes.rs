@@ -11,7 +11,7 @@ use super::ids::WholeBelief;
 use super::input::{read_numbers, read_stdin};
 use super::source::{open, open_or_create, space, space_to_write};
 use super::words::remove_about;
-use super::{Cli, Failure, Result, ensure, ids};
+use super::{Cli, Code, Failure, Result, ensure, ids};
 
 /// Patterns that are removed at once.
 const REMOVED: usize = 1_000;
@@ -128,7 +128,8 @@ pub fn remove(options: &Remove, cli: &Cli) -> Result<()> {
         return remove_about(name, options, cli);
     }
     if *all && cli.space.is_none() {
-        return Err(Failure::new(2, "name the space that you want to empty: use --space"));
+        let why = "name the space that you want to empty: use --space";
+        return Err(Failure::new(Code::Usage, why));
     }
     let space = space(cli, &open(cli)?)?;
     // All of them must exist before any is removed.
@@ -166,7 +167,7 @@ pub fn erase(options: Erase, cli: &Cli) -> Result<()> {
     let store = open(cli)?;
     let space = space(cli, &store)?;
     let find = |id: String| match ids::find_to_erase(&space, &id) {
-        Err(failure) if options.force && failure.code == 1 => Ok(id),
+        Err(failure) if options.force && failure.code == Code::Negative => Ok(id),
         found => found,
     };
     let ids = options.patterns.into_iter().map(find).collect::<Result<_>>()?;

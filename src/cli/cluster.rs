@@ -20,7 +20,7 @@ use super::since;
 use super::source::{
     OTHER_PROCESS, Source, is_emptied, open, open_or_create, retry, say_what_stays, shared_spaces,
 };
-use super::{Cli, Context, Failure, Result, ensure, input};
+use super::{Cli, Code, Context, Failure, Result, ensure, input};
 
 /// How long `join` waits for the patterns of the others.
 const FIRST_SYNC: Duration = Duration::from_secs(60);
@@ -174,7 +174,7 @@ fn connect(store: Store, cluster_key: Option<PathBuf>) -> Result<Store> {
         store.connect(Config { cluster_key, name: host_name(), ..Config::default() })?;
     } else if cluster_key.is_some() {
         let why = "--cluster-key has no effect, because another process has the store open";
-        return Err(Failure::new(2, why));
+        return Err(Failure::new(Code::Usage, why));
     }
     Ok(store)
 }
@@ -377,8 +377,9 @@ pub fn wait(timeout: u64, cli: &Cli) -> Result<()> {
     // `serve` may only just have started.
     let limit = OTHER_PROCESS.min(timeout);
     let served = retry(limit, ErrorKind::NotFound, || Store::attach(folder));
+    let why = "the store is not being served: run `consilience serve`";
     let served = served.map_err(|failure| match failure.code {
-        1 => Failure::new(13, "the store is not being served: run `consilience serve`"),
+        Code::Negative => Failure::new(Code::Unreachable, why),
         _ => failure,
     })?;
     retry(limit, ErrorKind::NotConnected, || served.wait_in_sync(timeout))?;
@@ -471,7 +472,7 @@ pub fn leave(cli: &Cli) -> Result<()> {
 
 pub fn separate(since: Option<SystemTime>, starts: bool, cli: &Cli) -> Result<()> {
     if since.is_some_and(|since| since > SystemTime::now()) {
-        return Err(Failure::new(2, "--since is in the future"));
+        return Err(Failure::new(Code::Usage, "--since is in the future"));
     }
     let store = open(cli)?;
     if starts {

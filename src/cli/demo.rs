@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use consilience::{Digest, Observation, Space, Store};
 use serde_json::{Value, json};
 
-use super::{Cli, Failure, Result, ensure};
+use super::{Cli, Code, Failure, Result, ensure};
 
 /// How long the nodes may take to agree. They need about a second.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,7 +26,7 @@ static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 pub fn demo(keep: Option<&Path>, program: &[OsString], cli: &Cli) -> Result<()> {
     if keep.as_ref().and_then(|folder| folder.read_dir().ok()?.next()).is_some() {
-        return Err(Failure::new(2, "the folder is not empty: name a new one"));
+        return Err(Failure::new(Code::Usage, "the folder is not empty: name a new one"));
     }
     // The nodes end and the folder goes in any case. Without the handler, only Ctrl-C ends the nodes.
     let _ = ctrlc::set_handler(|| IS_INTERRUPTED.store(true, Ordering::SeqCst));
@@ -97,11 +97,9 @@ fn agree(nodes: &[&Node]) -> Result<Digest> {
             return Ok(roots[0]);
         }
         if IS_INTERRUPTED.load(Ordering::SeqCst) {
-            return Err(Failure::new(130, "interrupted"));
+            return Err(Failure::new(Code::Interrupted, "interrupted"));
         }
-        if Instant::now() > end {
-            return Err(Failure::new(1, format!("the nodes did not agree within {TIMEOUT:?}")));
-        }
+        ensure(Instant::now() <= end, format!("the nodes did not agree within {TIMEOUT:?}"))?;
         sleep(Duration::from_millis(50));
     }
 }
@@ -133,7 +131,7 @@ impl Node {
             BufReader::new(stdout).read_line(&mut line)?;
         }
         let ready: Value = serde_json::from_str(&line)
-            .map_err(|_| Failure::new(3, format!("node {name} did not start")))?;
+            .map_err(|_| Failure::new(Code::Io, format!("node {name} did not start")))?;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let store = Store::attach(&path)?;
         let space = store.space("default")?;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::output::{Stdout, bytes, progress};
 use super::signals::explain_interruption;
 use super::source::{Source, open, open_or_create, read, shared_spaces, space};
-use super::{Cli, Context, Failure, Result, ensure, ignored, input};
+use super::{Cli, Code, Context, Failure, Result, ensure, ignored, input};
 
 pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Result<()> {
     let store = source.open(cli)?;
@@ -218,7 +218,8 @@ pub fn verify(cli: &Cli) -> Result<()> {
 pub fn repair(accept_loss: bool, cli: &Cli) -> Result<()> {
     let store = open(cli).or_else(|failure| {
         // Something else may be wrong, and then the first message is the right one.
-        if !matches!(failure.code, 1 | 10) || Store::repair_folder(cli.store()?).is_err() {
+        let may_be_format = matches!(failure.code, Code::Negative | Code::NoStore);
+if !may_be_format || Store::repair_folder(cli.store()?).is_err() {
             return Err(failure);
         }
         say!(
@@ -241,7 +242,7 @@ pub fn repair(accept_loss: bool, cli: &Cli) -> Result<()> {
     }
     let hint = "a peer or a backup that has the lost patterns restores them. If there is none: \
          consilience repair --accept-loss";
-    Err(Failure::new(1, hint))
+    Err(Failure::new(Code::Negative, hint))
 }
 
 fn report(damage: &Damage, cli: &Cli) -> Result<()> {

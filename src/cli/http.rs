@@ -31,7 +31,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::memories::{self, Memories};
-use super::{Context, Failure, Result};
+use super::{Code, Context, Failure, Result};
 
 /// The page contains its script and styles. It can only send requests to this server, and browsers
 /// that know trusted types do not let it turn text into markup.
@@ -210,7 +210,7 @@ impl Access {
                  set CONSILIENCE_HTTP_TOKEN, or use 127.0.0.1"
             ),
         };
-        Err(Failure::new(2, message))
+        Err(Failure::new(Code::Usage, message))
     }
 
     /// The response to a request that is not allowed.

@@ -7,7 +7,7 @@ use unicode_normalization::UnicodeNormalization;
 
 use super::mcp::known::Kind;
 use super::output::printable;
-use super::{Failure, Result};
+use super::{Code, Failure, Result};
 
 /// The most ids that are suggested for one that does not exist.
 const SUGGESTIONS: usize = 3;
@@ -61,7 +61,7 @@ impl Exact {
                 let more = rest.len();
                 let more = if more > 0 { format!(" and {more} more") } else { String::new() };
                 let what = format!("several patterns start with \"{id}\": {first}, {second}{more}");
-                Err(Failure::new(1, what))
+                Err(what.into())
             }
         }
     }
@@ -128,7 +128,8 @@ pub fn check_episodes(ids: &[String]) -> Result<()> {
 /// New ids have no control characters, because people neither see nor type them.
 fn check(what: &str, id: &str) -> Result<()> {
     if id.contains(char::is_control) {
-        return Err(Failure::new(14, format!("{what} id {id:?} contains a control character")));
+        let why = format!("{what} id {id:?} contains a control character");
+        return Err(Failure::new(Code::Invalid, why));
     }
     Ok(())
 }
@@ -150,5 +151,5 @@ fn missing(space: &Space, id: &str, mut ids: Vec<String>) -> Failure {
     ids.truncate(SUGGESTIONS);
     let similar = ids.join(", ");
     let hint = if ids.is_empty() { String::new() } else { format!(" (similar: {similar})") };
-    Failure::new(1, format!("no pattern \"{id}\" in space \"{}\"{hint}", space.name()))
+    format!("no pattern \"{id}\" in space \"{}\"{hint}", space.name()).into()
 }

@@ -9,7 +9,7 @@ use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::bufread::MultiGzDecoder;
 
 use super::output::progress;
-use super::{Context, Failure, Result};
+use super::{Code, Context, Failure, Result};
 
 /// The first bytes of packed files that are not read, and what writes them.
 const PACKED: [(&[u8], &str); 4] = [
@@ -34,7 +34,8 @@ pub fn check(path: &Path) -> Result<()> {
     }
     // A pipe can be opened only once.
     if path.metadata().context(name(path))?.is_dir() {
-        return Err(Failure::new(3, "this is a folder, and not a file")).context(name(path));
+        let why = "this is a folder, and not a file";
+        return Err(Failure::new(Code::Io, why)).context(name(path));
     }
     Ok(())
 }
@@ -74,7 +75,7 @@ pub fn read_stdin() -> Result<String> {
 
 /// Reads the numbers of a vector. `name` says where they come from.
 pub fn read_numbers(name: &str, text: &str) -> Result<Vec<f32>> {
-    let wrong = |what: String| Failure::new(14, format!("{name}: {what}"));
+    let wrong = |what: String| Failure::new(Code::Invalid, format!("{name}: {what}"));
     let separators = |c: char| c.is_whitespace() || ",[]".contains(c);
     let numbers = text.split(separators).filter(|number| !number.is_empty());
     let numbers: Vec<f32> = numbers

@@ -9,6 +9,7 @@ mod arguments;
 mod changes;
 mod cluster;
 mod demo;
+mod failure;
 mod files;
 mod http;
 mod ids;
@@ -33,12 +34,12 @@ use std::path::{Path, PathBuf};
 use std::{env, fmt};
 
 use clap::FromArgMatches;
-use consilience::{Error, ErrorKind};
 use itertools::Itertools;
 use tracing_subscriber::EnvFilter;
 
 use arguments::{Arguments, Cli, Verb};
 pub use cluster::host_name;
+use failure::{Code, Context, Failure, Result, ensure};
 use output::Stdout;
 
 /// Commands that can change a store.
@@ -46,76 +47,10 @@ const WRITING: [&str; 16] = [
     "correct", "observe", "cite", "retract", "remove", "erase", "load", "exchange", "sync",
     "serve", "mcp", "join", "leave", "separate", "repair", "compact",
 ];
-/// Why a peer can be out of reach on macOS.
-const LOCAL_NETWORK: &str = ". macOS may not let this program use the local network: allow it for the app that has started it, \
-     in System Settings, Privacy & Security, Local Network";
 /// Commands that create the store of the assistants if it is missing.
 const CREATING: [&str; 4] = ["mcp", "join", "exchange", "setup"];
 /// Commands that scripts call often.
 const BRIEF: [&str; 5] = ["observe", "cite", "get", "retract", "remove"];
-
-/// Why a command has failed, and its exit code.
-struct Failure {
-    code: u8,
-    message: String,
-}
-
-type Result<T> = std::result::Result<T, Failure>;
-
-impl Failure {
-    fn new(code: u8, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
-    }
-}
-
-/// Fails unless this is true: something is not found, different or damaged. Without a reason, the output says enough.
-fn ensure(is_true: bool, why: impl Into<String>) -> Result<()> {
-    if is_true { Ok(()) } else { Err(Failure::new(1, why)) }
-}
-
-trait Context<T> {
-    /// Says what was attempted, in front of the message of an error.
-    fn context(self, what: impl fmt::Display) -> Result<T>;
-}
-
-impl<T, E: Into<Failure>> Context<T> for std::result::Result<T, E> {
-    fn context(self, what: impl fmt::Display) -> Result<T> {
-        self.map_err(|error| {
-            let Failure { code, message } = error.into();
-            Failure { code, message: format!("{what}: {message}") }
-        })
-    }
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        let code = match error.kind() {
-            ErrorKind::NotFound | ErrorKind::Damaged => 1,
-            ErrorKind::NoStore => 10,
-            ErrorKind::Locked => 11,
-            ErrorKind::Format => 12,
-            ErrorKind::Unreachable | ErrorKind::NotConnected | ErrorKind::Timeout => 13,
-            ErrorKind::Invalid | ErrorKind::OtherCluster => 14,
-            _ => 3,
-        };
-        let is_unreachable = cfg!(target_os = "macos") && error.kind() == ErrorKind::Unreachable;
-        let hint = if is_unreachable { LOCAL_NETWORK } else { "" };
-        Self::new(code, format!("{error}{hint}"))
-    }
-}
-
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Self {
-        Self::new(3, error.to_string())
-    }
-}
-
-/// Why something that was asked for is not possible.
-impl From<String> for Failure {
-    fn from(message: String) -> Self {
-        Self::new(1, message)
-    }
-}
 
 /// The folder that an environment variable names.
 fn folder_of(variable: &str) -> Option<PathBuf> {
@@ -174,7 +109,7 @@ pub fn main(program: &[OsString], arguments: impl IntoIterator<Item = OsString>)
             if !message.is_empty() {
                 say!("{message}");
             }
-            code
+            code as u8
         }
         _ => 0,
     }

@@ -35,7 +35,7 @@ use super::cluster::host_name;
 use super::http::Monitoring;
 use super::signals::on_end;
 use super::source::{open_or_create, space_of_assistant};
-use super::{Cli, Failure, Result, ensure, ignored};
+use super::{Cli, Code, Failure, Result, ensure, ignored};
 
 const RESOURCE: &str = "memory://knowledge-graph";
 const INSTRUCTIONS: &str = "This memory is shared by all assistants of the user, on all of their machines. Look \
@@ -47,8 +47,6 @@ const PAGE_CHECK: Duration = Duration::from_secs(3);
 /// After a signal, the process ends within this time, also if a shared folder or another process is slow. What was written
 /// is durable.
 const END_MAX: Duration = Duration::from_millis(1500);
-/// The exit code if another process has the store open.
-const LOCKED: u8 = 11;
 
 #[derive(clap::Args)]
 pub struct Mcp {
@@ -98,11 +96,11 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
         match memory.open() {
             Ok((store, _)) => break store,
             // Calls fail with the same message until the other process continues or ends.
-            Err(Failure { code: LOCKED, message }) if message != shown => {
+            Err(Failure { code: Code::Locked, message }) if message != shown => {
                 say!("{message}");
                 shown = message;
             }
-            Err(failure) if failure.code != LOCKED => return Err(failure),
+            Err(failure) if failure.code != Code::Locked => return Err(failure),
             Err(_) => {}
         }
         if let Ok(result) = ended.recv_timeout(CHECK) {
@@ -207,7 +205,7 @@ struct Server {
 impl Server {
     /// Answers the client until it closes the connection.
     async fn run(self) -> Result<()> {
-        let failed = |error: &dyn Display| Failure::new(3, error.to_string());
+        let failed = |error: &dyn Display| Failure::new(Code::Io, error.to_string());
         match self.serve(transport::stdio()).await {
             // The client closed the connection before initializing.
             Err(ServerInitializeError::ConnectionClosed(_)) => Ok(()),

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use terminal_size::Width;
 
 use super::mcp::known::Kind;
-use super::{Cli, Failure, Result, since};
+use super::{Cli, Code, Failure, Result, since};
 
 /// In files and pipes, cells after the first column are cut at this length.
 const CELL_MAX: usize = 60;
@@ -240,7 +240,7 @@ pub fn quoted(word: &str) -> String {
 /// Asks on the terminal. Without one, the command needs `--yes`.
 pub fn confirm(question: &str) -> Result<bool> {
     if !io::stdin().is_terminal() {
-        return Err(Failure::new(2, "there is no terminal to ask on: add --yes"));
+        return Err(Failure::new(Code::Usage, "there is no terminal to ask on: add --yes"));
     }
     let mut stderr = io::stderr();
     write!(stderr, "{question} [y/N] ")?;

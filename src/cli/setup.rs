@@ -17,7 +17,7 @@ use super::mcp::import;
 use super::mcp::memory::Memory;
 use super::output::{Stdout, confirm};
 use super::source::{open_or_create, space_of_assistant};
-use super::{Cli, Context, Failure, Result, cluster, ensure, mcp};
+use super::{Cli, Code, Context, Failure, Result, cluster, ensure, mcp};
 
 /// What the name of a file gets when it is changed for the first time, and kept beside the new one.
 const BACKUP: &str = ".before-consilience";
@@ -93,7 +93,7 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
         writeln!(Stdout, "{}", serde_json::to_string_pretty(&entry).unwrap_or_default())?;
         return Ok(());
     }
-    let home = env::home_dir().ok_or_else(|| Failure::new(2, "HOME is not set"))?;
+    let home = env::home_dir().ok_or_else(|| Failure::new(Code::Usage, "HOME is not set"))?;
     let mut assistants = Assistant::all(&home);
     if options.hooks || options.undo {
         assistants.push(Assistant::hooks(&home));
@@ -116,9 +116,7 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
         say!("what the official memory server remembers is imported: {}", memory.display());
     }
     let is_new = changes.iter().any(|change| change.new_file().is_some()) || !memories.is_empty();
-    if is_new && !options.yes && !confirm("Write this?")? {
-        return Err(Failure::new(1, "nothing is written"));
-    }
+    ensure(!is_new || options.yes || confirm("Write this?")?, "nothing is written")?;
     // If this fails, the official server is still there.
     for file in memories {
         let memory = Memory::new(space_of_assistant(cli, &open_or_create(cli)?)?);

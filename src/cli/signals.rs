@@ -6,7 +6,7 @@ use std::{fs, process, thread};
 use consilience::Store;
 use nix::sys::signal::{SigSet, Signal, raise};
 
-use super::{Failure, Result};
+use super::{Code, Failure, Result};
 
 /// Calls `end` for Ctrl-C, SIGTERM, and SIGHUP. If SIGHUP was ignored before, as under `nohup`, it stays ignored.
 pub fn on_end(end: impl FnMut() + Send + 'static) -> Result<()> {
@@ -15,7 +15,7 @@ pub fn on_end(end: impl FnMut() + Send + 'static) -> Result<()> {
     if old == libc::SIG_IGN || result.is_err() {
         set_hangup(old);
     }
-    result.map_err(|error| Failure::new(3, format!("cannot handle signals: {error}")))
+    result.map_err(|error| Failure::new(Code::Io, format!("cannot handle signals: {error}")))
 }
 
 /// Replaces what SIGHUP does, and returns what it did before.
@@ -35,7 +35,7 @@ pub fn explain_interruption(message: String, unfinished: Option<PathBuf>) {
             drop(fs::remove_file(path));
         }
         say!("interrupted: {message}");
-        process::exit(130);
+        process::exit(Code::Interrupted as i32);
     });
 }
 

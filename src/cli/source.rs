@@ -8,7 +8,7 @@ use consilience::{ErrorKind, Space, SpaceName, SpaceStatus, Store, Versions};
 use itertools::Itertools;
 
 use super::mcp::known::Kind;
-use super::{Cli, Context, Failure, Result, input};
+use super::{Cli, Code, Context, Failure, Result, input};
 
 /// The space of those who name none.
 const DEFAULT: &str = "default";
@@ -142,7 +142,8 @@ fn default_space(cli: &Cli, store: &Store) -> Result<String> {
         all if all.is_empty() || has_default => Ok(DEFAULT.into()),
         all => {
             let names = all.iter().join(", ");
-            Err(Failure::new(2, format!("the store has several spaces ({names}): use --space")))
+            let why = format!("the store has several spaces ({names}): use --space");
+            Err(Failure::new(Code::Usage, why))
         }
     }
 }

@@ -12,7 +12,7 @@ use super::mcp::known::{NAMED, about, has_parts, meant, statement, text};
 use super::mcp::memory::{Memory, about_entity, has_name, mentions};
 use super::output::{confirm, quoted, start};
 use super::source::{open, space};
-use super::{Cli, Failure, Result, ensure, since};
+use super::{Cli, Code, Failure, Result, ensure, since};
 
 /// The memories of the space that a command is about. What it changes is said by this machine.
 fn memory(cli: &Cli, store: &Store) -> Result<Memory> {
@@ -35,7 +35,7 @@ pub fn correct(old: &str, new: &str, cli: &Cli) -> Result<()> {
         let named = named.map(|one| format!("\"{}: {}\"", about(one), start(text(one)))).join(", ");
         let more = if found.len() > NAMED { " and others" } else { "" };
         let why = format!("several memories have these words: {named}{more}");
-        return Err(Failure::new(1, why + ". Add a word of the right one"));
+        return Err((why + ". Add a word of the right one").into());
     };
     memory.correct(only, new)?;
     say!("\"{}\" is now \"{}\"", start(text(only)), start(new));
@@ -45,7 +45,7 @@ pub fn correct(old: &str, new: &str, cli: &Cli) -> Result<()> {
 /// Removes all that is known about a name, or also erases it.
 pub fn remove_about(name: &str, options: &Remove, cli: &Cli) -> Result<()> {
     if name.trim().is_empty() {
-        return Err(Failure::new(2, "the name after --about is empty"));
+        return Err(Failure::new(Code::Usage, "the name after --about is empty"));
     }
     let store = open(cli)?;
     let memory = memory(cli, &store)?;
@@ -72,9 +72,8 @@ pub fn remove_about(name: &str, options: &Remove, cli: &Cli) -> Result<()> {
     cli.rows("about text=memory", found.iter().copied().map(row))?;
     let count = found.len();
     let what = if options.erase { "Erase" } else { "Remove" };
-    if !options.yes && !confirm(&format!("{what} all of this on all machines ({count})?"))? {
-        return Err(Failure::new(1, "nothing is removed"));
-    }
+    let question = format!("{what} all of this on all machines ({count})?");
+    ensure(options.yes || confirm(&question)?, "nothing is removed")?;
     if options.erase {
         let ids = found.iter().map(|pattern| pattern.id.to_string()).sorted().dedup();
         return erase_all(&store, &memory.space, ids.collect(), ERASE_TIMEOUT, cli);

@@ -13,7 +13,7 @@ use super::known::{Entity, Relation};
 use super::memory::{check_entity, check_relation, check_text};
 use super::notes;
 use crate::output::{bytes, start};
-use crate::{Cli, Context, Failure, Result, ensure, ignored, input};
+use crate::{Cli, Code, Context, Failure, Result, ensure, ignored, input};
 
 /// The most that one import reads, in bytes. All of it is in memory at once.
 const SIZE_MAX: u64 = 64_000_000;
@@ -39,7 +39,7 @@ pub fn read(path: &Path) -> Result<Found> {
     found.add(path)?;
     if found.size == 0 && found.problems.is_empty() && path.is_dir() {
         let why = "no notes in this folder: their names end in .md, .markdown or .txt";
-        return Err(Failure::new(3, why)).context(path.display());
+        return Err(Failure::new(Code::Io, why)).context(path.display());
     }
     Ok(found)
 }
@@ -99,15 +99,15 @@ impl Found {
         let size = content.len() as u64;
         if size > left {
             let why = format!("too large: one import reads up to {}", bytes(SIZE_MAX));
-            return Err(Failure::new(3, why)).context(name);
+            return Err(Failure::new(Code::Io, why)).context(name);
         }
         self.size += size;
         let is_note = is_note(path);
         let text = match String::from_utf8(content) {
             Ok(text) => text,
             Err(_) if is_note => {
-                return Err(Failure::new(3, "not in UTF-8: save it in this encoding"))
-                    .context(name);
+                let why = "not in UTF-8: save it in this encoding";
+                return Err(Failure::new(Code::Io, why)).context(name);
             }
             // The other lines can still be read.
             Err(error) => {

@@ -1,0 +1,88 @@
+//! Why a command has failed, and its exit code.
+
+use std::{fmt, io};
+
+use consilience::{Error, ErrorKind};
+
+/// Why a peer can be out of reach on macOS.
+const LOCAL_NETWORK: &str = ". macOS may not let this program use the local network: allow it for the app that has started it, \
+     in System Settings, Privacy & Security, Local Network";
+
+/// The exit codes. `consilience --help` explains them.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Code {
+    /// Something is not found, different or damaged.
+    Negative = 1,
+    Usage = 2,
+    Io = 3,
+    NoStore = 10,
+    Locked = 11,
+    Format = 12,
+    Unreachable = 13,
+    Invalid = 14,
+    Interrupted = 130,
+}
+
+pub struct Failure {
+    pub code: Code,
+    pub message: String,
+}
+
+pub type Result<T> = std::result::Result<T, Failure>;
+
+impl Failure {
+    pub fn new(code: Code, message: impl Into<String>) -> Self {
+        Self { code, message: message.into() }
+    }
+}
+
+/// Fails unless this is true. Without a reason, the output says enough.
+pub fn ensure(is_true: bool, why: impl Into<String>) -> Result<()> {
+    if is_true { Ok(()) } else { Err(Failure::new(Code::Negative, why)) }
+}
+
+pub trait Context<T> {
+    /// Says what was attempted, in front of the message of an error.
+    fn context(self, what: impl fmt::Display) -> Result<T>;
+}
+
+impl<T, E: Into<Failure>> Context<T> for std::result::Result<T, E> {
+    fn context(self, what: impl fmt::Display) -> Result<T> {
+        self.map_err(|error| {
+            let Failure { code, message } = error.into();
+            Failure { code, message: format!("{what}: {message}") }
+        })
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let code = match error.kind() {
+            ErrorKind::NotFound | ErrorKind::Damaged => Code::Negative,
+            ErrorKind::NoStore => Code::NoStore,
+            ErrorKind::Locked => Code::Locked,
+            ErrorKind::Format => Code::Format,
+            ErrorKind::Unreachable | ErrorKind::NotConnected | ErrorKind::Timeout => {
+                Code::Unreachable
+            }
+            ErrorKind::Invalid | ErrorKind::OtherCluster => Code::Invalid,
+            _ => Code::Io,
+        };
+        let is_unreachable = cfg!(target_os = "macos") && error.kind() == ErrorKind::Unreachable;
+        let hint = if is_unreachable { LOCAL_NETWORK } else { "" };
+        Self::new(code, format!("{error}{hint}"))
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        Self::new(Code::Io, error.to_string())
+    }
+}
+
+/// Why something that was asked for is not possible.
+impl From<String> for Failure {
+    fn from(message: String) -> Self {
+        Self::new(Code::Negative, message)
+    }
+}

@@ -10,7 +10,7 @@ use consilience::Cursor;
 use super::ids::Exact;
 use super::since::{self, Since};
 use super::source::Source;
-use super::{Code, Failure, Result, changes, cluster, files, mcp, queries, service, setup};
+use super::{Code, Failure, Result, changes, files, mcp, queries, serve, service, setup};
 
 /// A replicated store for the patterns that AI memory systems learn.
 #[derive(Parser)]
@@ -167,7 +167,7 @@ pub enum Verb {
     },
 
     /// Keep the store in sync with its peers, until SIGTERM or Ctrl-C
-    Serve(cluster::Serve),
+    Serve(serve::Serve),
     /// Be the memory of an assistant that speaks the Model Context Protocol
     Mcp(mcp::Mcp),
     /// Add the memory to the assistants on this machine
@@ -339,7 +339,7 @@ needed:
 Files can be packed with gzip. While one is read, its content is in a temporary file in the folder of the store.";
 
 /// Reads a number from 0 to 1.
-pub fn ratio(text: &str) -> std::result::Result<f64, String> {
+pub fn ratio(text: &str) -> Result<f64, String> {
     let number: f64 = text.parse().map_err(|_| "not a number".to_owned())?;
     if (0.0..=1.0).contains(&number) { Ok(number) } else { Err("not between 0 and 1".into()) }
 }

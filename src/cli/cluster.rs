@@ -1,166 +1,23 @@
-//! Commands about other nodes.
+//! Commands that form a cluster, sync with it, and decide about its members.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, SystemTime};
 
 use consilience::exchange::{Exchanger, adopt_key};
-use consilience::{Admission, Config, Decision, ErrorKind, PeerState, PeerStatus, Store};
-use serde_json::{Value, json};
+use consilience::{Admission, Config, ErrorKind, Store};
+use serde_json::json;
 
 use super::arguments::ClusterKey;
-use super::http::Monitoring;
-use super::output::{Stdout, bytes};
-use super::router::{address_file, is_private, open_port};
-use super::signals::on_end;
-use super::since;
-use super::source::{
-    OTHER_PROCESS, Source, is_emptied, open, open_or_create, retry, say_what_stays, shared_spaces,
-};
-use super::{Cli, Code, Context, Failure, Result, ensure, input};
+use super::output::bytes;
+use super::router::{address_file, is_private};
+use super::source::{OTHER_PROCESS, open, open_or_create, retry, say_what_stays};
+use super::{Cli, Code, Context, Failure, Result, ensure, input, since};
 
 /// How long `join` waits for the patterns of the others.
 const FIRST_SYNC: Duration = Duration::from_secs(60);
 /// The longest ticket that is read from stdin, in bytes.
 const TICKET_MAX: u64 = 16 * 1024;
-
-#[derive(clap::Args)]
-pub struct Serve {
-    /// Listen on this address, for example /ip4/0.0.0.0/tcp/4747 [default: all interfaces, port 4747
-    /// or the next free one]
-    #[arg(long, value_name = "ADDRESS")]
-    listen: Vec<String>,
-    /// Connect to this peer, in addition to those that the store remembers
-    #[arg(long, value_name = "ADDRESS")]
-    peer: Vec<String>,
-    #[command(flatten)]
-    key: ClusterKey,
-    /// The name of this node, for people [default: the host name]
-    #[arg(long)]
-    name: Option<String>,
-    /// Where this node is, for example a data centre or a home network. In a large cluster, most traffic stays within a
-    /// zone. The store remembers it
-    #[arg(long)]
-    zone: Option<String>,
-    /// Do not look for peers on the local network
-    #[arg(long)]
-    no_mdns: bool,
-    /// Ask the router to let machines in other networks reach this one (UPnP). Only those with the cluster key can do
-    /// more than connect
-    #[arg(long)]
-    router: bool,
-    /// Also sync through this shared folder, with machines that are never on at the same time: see `exchange`
-    #[arg(long, value_name = "FOLDER")]
-    exchange: Option<PathBuf>,
-    #[arg(long, hide = true)]
-    no_gossip: bool,
-    #[command(flatten)]
-    monitoring: Monitoring,
-}
-
-pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
-    let (signal, signals) = channel();
-    // Sending fails if the command is already ending.
-    on_end(move || signal.send(()).unwrap_or_default())?;
-    let folder = cli.store()?.to_owned();
-    let store = match retry(OTHER_PROCESS, ErrorKind::Locked, || Store::open(&folder)) {
-        Err(failure) if options.monitoring.is_on() => {
-            let store = Store::attach(&folder).map_err(|_| failure)?;
-            say!("another process has the store open, so this one only serves HTTP");
-            store
-        }
-        store => store?,
-    };
-    let name = options.name.unwrap_or_else(host_name);
-    let key = options.key.cluster_key.clone();
-    let config = Config {
-        name: name.clone(),
-        listen: options.listen,
-        peers: options.peer,
-        cluster_key: options.key.cluster_key,
-        mdns: !options.no_mdns,
-        spaces: cli.space.clone().map(|space| vec![space]),
-        no_gossip: options.no_gossip,
-    };
-    if !store.is_attached() {
-        store.connect(config)?;
-        options.zone.map_or(Ok(()), |zone| store.set_zone(zone))?;
-    }
-    // Stops before the store is closed.
-    let http = options.monitoring.start(&store, &folder, &name)?;
-    let _port = options.router.then(|| open_port(&store, &folder)).transpose()?;
-    let start = |folder: PathBuf| {
-        let exchanger = Exchanger::new(&store, &folder, key.as_deref(), cli.space.clone())?;
-        exchanger.start(|problem| say!("{problem}"))
-    };
-    let _exchange = options.exchange.map(start).transpose()?;
-    let ready = json!({
-        "peer_id": if_connected(store.peer_id().map(Some))?,
-        "listen": if_connected(store.addresses())?,
-        "store": folder,
-        "control": folder.join("control.sock"),
-        "http": http.as_ref().map(|server| &server.url),
-    });
-    if io::stdout().is_terminal() && !cli.json {
-        let (address, folder) = (ready["listen"][0].as_str().unwrap_or("-"), folder.display());
-        writeln!(Stdout, "serving {folder} at {address}")?;
-        writeln!(Stdout, "to add a machine: consilience --store {folder} invite")?;
-        if let Some(server) = &http {
-            writeln!(Stdout, "to see the cluster: {}", server.url)?;
-            writeln!(Stdout, "to see and change what is remembered: {}", server.memories)?;
-        }
-    } else {
-        writeln!(Stdout, "{ready}")?;
-    }
-    let (mut known, mut unsynced) = (BTreeMap::new(), BTreeSet::new());
-    loop {
-        match signals.recv_timeout(Duration::from_secs(1)) {
-            Err(RecvTimeoutError::Timeout) => {}
-            _ => return Ok(()),
-        }
-        // Fails if the thread of the network or the one that writes has ended. On a slow disk, the
-        // answer can be late.
-        let is_watched = io::stderr().is_terminal();
-        let peers = if is_watched { store.peers() } else { store.peer_id().map(|_| Vec::new()) };
-        match if_connected(peers) {
-            Err(error) if error.kind() == ErrorKind::Timeout => {}
-            peers => print_changes(&peers?, &mut known),
-        }
-        if let Some(only) = &cli.space {
-            for space in shared_spaces(&store)? {
-                if space != **only && unsynced.insert(space.clone()) {
-                    say!(
-                        "the space \"{space}\" stays on this node: `serve --space {only}` syncs only that one"
-                    );
-                }
-            }
-        }
-    }
-}
-
-/// Prints a line when the state of a peer changes. `known` has the last one of each.
-fn print_changes(peers: &[PeerStatus], known: &mut BTreeMap<String, String>) {
-    for peer in peers.iter().filter(|peer| !peer.through_others) {
-        let state = peer.state.to_string();
-        if peer.state != PeerState::Connecting && known.get(&peer.id) != Some(&state) {
-            say!("{peer}: {state}");
-            known.insert(peer.id.clone(), state);
-        }
-    }
-}
-
-/// Nothing, if the process that has the store open does not connect it.
-fn if_connected<T: Default>(
-    result: std::result::Result<T, consilience::Error>,
-) -> std::result::Result<T, consilience::Error> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotConnected => Ok(T::default()),
-        result => result,
-    }
-}
 
 /// What this machine is called.
 pub fn host_name() -> String {
@@ -246,127 +103,6 @@ pub fn join(mut ticket: String, replace: bool, key: ClusterKey, cli: &Cli) -> Re
             Err(error) => {
                 say!("not all patterns are here yet: {error}. Run `consilience serve` to go on");
             }
-        }
-    }
-    Ok(())
-}
-
-pub fn status(source: &Source, cli: &Cli) -> Result<()> {
-    let store = source.open(cli)?;
-    let status = store.status()?;
-    let peers = store.peers();
-    let is_connected = peers.is_ok();
-    let peers = peers.unwrap_or_default();
-    // As far as this node knows.
-    let own = (store.peer_id().unwrap_or_default(), Decision::Revoked);
-    let is_revoked = store.decisions().is_ok_and(|all| all.contains(&own));
-    let spaces: Vec<Value> = status
-        .spaces
-        .iter()
-        .filter(|space| cli.json || !is_emptied(space))
-        .map(|space| {
-            json!({
-                "space": space.name,
-                "patterns": space.patterns,
-                "events": space.events,
-                "lost": space.lost,
-                "forks": space.forks,
-                "replicated": !space.name.is_local(),
-                "root": space.root.to_string(),
-            })
-        })
-        .collect();
-    if cli.json {
-        let status = json!({
-            "store": status.folder,
-            "replica": status.replica,
-            "read_only": status.is_read_only,
-            "log_bytes": status.log_bytes,
-            "write_failure": status.write_failure,
-            "connected": is_connected,
-            "revoked": is_revoked,
-            "spaces": spaces,
-            "peers": peers.iter().map(peer_row).collect::<Vec<_>>(),
-        });
-        writeln!(Stdout, "{status}")?;
-        return Ok(());
-    }
-    let is_on_disk = status.folder.is_some();
-    if let Some(folder) = status.folder {
-        let access = if status.is_read_only { ", can only be read" } else { "" };
-        writeln!(Stdout, "store {}, {}{access}\n", folder.display(), bytes(status.log_bytes))?;
-    }
-    if let Some(failure) = status.write_failure {
-        say!("the last write has failed: {failure}");
-    }
-    let is_empty = spaces.is_empty();
-    cli.rows("space patterns lost root", spaces)?;
-    say_what_stays(&store)?;
-    if is_empty {
-        writeln!(Stdout, "no patterns yet: `consilience observe` adds one")?;
-    }
-    writeln!(Stdout)?;
-    let hint = match (is_connected, store.is_attached(), is_on_disk) {
-        (true, ..) => "no peers yet: `consilience invite` prints a ticket for another machine",
-        (_, true, _) => "not connected: the process that has the store open does not sync it",
-        (.., true) => "not connected: `consilience serve` keeps the store in sync with its peers",
-        _ => "",
-    };
-    if !peers.is_empty() {
-        show_peers(peers, cli)?;
-    } else if !hint.is_empty() {
-        writeln!(Stdout, "{hint}")?;
-    }
-    if is_revoked {
-        say!(
-            "this node has been revoked, so its peers refuse it: run `consilience admit {}` on one of them",
-            own.0
-        );
-    }
-    Ok(())
-}
-
-pub fn peers(cli: &Cli) -> Result<()> {
-    show_peers(open(cli)?.peers()?, cli)
-}
-
-/// A peer for programs.
-fn peer_row(peer: &PeerStatus) -> Value {
-    serde_json::from_str(&peer.to_json()).expect("this is JSON")
-}
-
-fn show_peers(mut peers: Vec<PeerStatus>, cli: &Cli) -> Result<()> {
-    peers.sort_by(|a, b| a.name.cmp(&b.name));
-    let row = |peer: &PeerStatus| {
-        let mut row = peer_row(peer);
-        if !cli.json {
-            row["name"] = json!(peer.to_string());
-            row["sent_bytes"] = json!(bytes(peer.traffic.sent));
-            row["received_bytes"] = json!(bytes(peer.traffic.received));
-            let mut state = match peer.state {
-                PeerState::Behind { events: 1 } => "behind by 1 event".into(),
-                PeerState::Behind { events } => format!("behind by {events} events"),
-                PeerState::Unreachable { since: Some(since) } => {
-                    format!("unreachable for {} s", since.elapsed().unwrap_or_default().as_secs())
-                }
-                // The spaces of nodes that do not have the same ones cannot be compared.
-                PeerState::Connecting if peer.through_others => "alive".into(),
-                state => state.to_string(),
-            };
-            if peer.through_others {
-                let seconds = peer.seconds_since_contact().unwrap_or_default();
-                state = format!("{state} {seconds} s ago");
-            }
-            row["state"] = json!(state);
-        }
-        row
-    };
-    let zone = if peers.iter().any(|peer| !peer.zone.is_empty()) { " zone" } else { "" };
-    let fields = format!("name=peer{zone} state address sent_bytes=sent received_bytes=received");
-    cli.rows(&fields, peers.iter().map(row))?;
-    for peer in peers {
-        if let Some(failure) = peer.failure.as_ref().filter(|_| !cli.json) {
-            say!("{peer}: {failure}");
         }
     }
     Ok(())

@@ -92,7 +92,7 @@ fn agree(nodes: &[&Node]) -> Result<Digest> {
     let end = Instant::now() + TIMEOUT;
     loop {
         let roots = nodes.iter().map(|node| node.space.root());
-        let roots = roots.collect::<std::result::Result<Vec<_>, _>>()?;
+        let roots = roots.collect::<Result<Vec<_>, _>>()?;
         if roots.iter().all(|root| *root == roots[0]) {
             return Ok(roots[0]);
         }

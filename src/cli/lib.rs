@@ -20,11 +20,13 @@ mod output;
 mod queries;
 mod recall;
 mod router;
+mod serve;
 mod service;
 mod setup;
 mod signals;
 mod since;
 mod source;
+mod status;
 mod words;
 
 use std::collections::BTreeSet;
@@ -152,20 +154,20 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
         Verb::Removed { words, bring_back } => words::removed(&words, bring_back, cli),
         Verb::Erase(options) => changes::erase(options, cli),
         Verb::Watch { after, since } => queries::watch(after, since, cli),
-        Verb::Serve(options) => cluster::serve(options, cli),
+        Verb::Serve(options) => serve::serve(options, cli),
         Verb::Mcp(options) => mcp::mcp(options, cli),
         Verb::Setup(options) => setup::setup(&options, program, cli),
         Verb::Recall => recall::recall(cli),
         Verb::Service(options) => service::service(options, program, cli),
         Verb::Invite { address, rotate, key } => cluster::invite(&address, rotate, key, cli),
         Verb::Join { ticket, replace, key } => cluster::join(ticket, replace, key, cli),
-        Verb::Status(source) => cluster::status(&source, cli),
+        Verb::Status(source) => status::status(&source, cli),
         Verb::Wait { timeout } => cluster::wait(timeout, cli),
         Verb::Sync { address, timeout, key } => cluster::sync(address, timeout, key, cli),
         Verb::Exchange { folder, cluster_key } => {
             cluster::exchange(&folder, cluster_key.as_deref(), cli)
         }
-        Verb::Peers => cluster::peers(cli),
+        Verb::Peers => status::peers(cli),
         Verb::Admit { peers, admission } => cluster::admit(peers, admission, cli),
         Verb::Revoke { peers } => cluster::revoke(peers, cli),
         Verb::Forget { peers } => cluster::forget(peers, cli),

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use std::{process, thread};
 
-use consilience::exchange::{Background, Exchanger};
+use consilience::exchange::Background;
 use consilience::{Config, Store};
 use rmcp::model::{
     CallToolRequestParams, CallToolResponse, CallToolResult, ContentBlock, Implementation,
@@ -33,6 +33,7 @@ use self::memory::{Memory, lock};
 use self::tools::{Returned, call, prepare};
 use super::cluster::host_name;
 use super::http::Monitoring;
+use super::serve::keep_exchanging;
 use super::signals::on_end;
 use super::source::{open_or_create, space_of_assistant};
 use super::{Cli, Code, Failure, Result, ensure, ignored};
@@ -107,7 +108,7 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
             return result;
         }
     };
-    let exchange = connect(&store, options.exchange, cli.space.clone());
+    let exchange = connect(&store, options.exchange, cli.clone());
     if io::stdin().is_terminal() {
         say!("waiting for an assistant: add this command to its configuration");
     }
@@ -143,7 +144,7 @@ type Running = Arc<Mutex<Option<Background>>>;
 
 /// Connects the store if it is in a cluster, and syncs it through a shared folder, as soon as no other process has it open.
 /// Problems are printed: the memory works without other machines.
-fn connect(store: &Store, folder: Option<PathBuf>, space: Option<String>) -> Running {
+fn connect(store: &Store, folder: Option<PathBuf>, cli: Cli) -> Running {
     let running = Running::default();
     if store.is_attached() && folder.is_some() {
         let when = "this one syncs through the folder when that one has ended";
@@ -153,10 +154,7 @@ fn connect(store: &Store, folder: Option<PathBuf>, space: Option<String>) -> Run
     store.when_opened(move |store| {
         let config = Config { name: host_name(), mdns: true, ..Config::default() };
         let connected = store.connect_when_needed(config);
-        let start = |folder: PathBuf| {
-            Exchanger::new(store, &folder, None, space)?.start(|problem| say!("{problem}"))
-        };
-        let started = folder.map(start).transpose();
+        let started = keep_exchanging(store, folder, None, &cli);
         for error in connected.as_ref().err().into_iter().chain(started.as_ref().err()) {
             say!("not in sync with other machines: {error}");
         }
@@ -227,7 +225,7 @@ impl Server {
 
 type Page = Option<PaginatedRequestParams>;
 type Context = RequestContext<RoleServer>;
-type Answered<T> = std::result::Result<T, ErrorData>;
+type Answered<T> = Result<T, ErrorData>;
 
 impl ServerHandler for Server {
     fn get_info(&self) -> ServerConfig {

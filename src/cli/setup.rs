@@ -46,7 +46,7 @@ pub struct Setup {
 struct Change {
     assistant: Assistant,
     old: String,
-    edited: std::result::Result<Option<Edited>, String>,
+    edited: Result<Option<Edited>, String>,
 }
 
 impl Change {

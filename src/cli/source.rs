@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use consilience::{ErrorKind, Space, SpaceName, SpaceStatus, Store, Versions};
+use consilience::{Error, ErrorKind, Space, SpaceName, SpaceStatus, Store, Versions};
 use itertools::Itertools;
 
 use super::mcp::known::Kind;
@@ -51,12 +51,12 @@ pub fn open_to_watch(cli: &Cli) -> Result<Store> {
 pub fn retry<T>(
     limit: Duration,
     kind: ErrorKind,
-    attempt: impl Fn() -> std::result::Result<T, consilience::Error>,
+    attempt: impl Fn() -> Result<T, Error>,
 ) -> Result<T> {
     let start = Instant::now();
     loop {
         let result = attempt();
-        let may_change = |error: &consilience::Error| {
+        let may_change = |error: &Error| {
             error.kind() == kind && error.suspended_process().is_none() && start.elapsed() < limit
         };
         if !result.as_ref().is_err_and(may_change) {

@@ -284,7 +284,7 @@ impl Memory {
     /// Deletes what was found. Returns why the rest was not.
     fn delete(
         &self,
-        found: impl Iterator<Item = std::result::Result<Vec<PatternId>, Unclear>>,
+        found: impl Iterator<Item = Result<Vec<PatternId>, Unclear>>,
     ) -> Result<Vec<String>> {
         let (ids, problems): (Vec<_>, Vec<_>) = found.partition_result();
         self.forget(ids.concat())?;

@@ -1,0 +1,165 @@
+//! `consilience serve`: keeps a store in sync until the process ends.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::Duration;
+
+use consilience::exchange::{Background, Exchanger};
+use consilience::{Config, Error, ErrorKind, PeerState, PeerStatus, Store};
+use serde_json::json;
+
+use super::arguments::ClusterKey;
+use super::http::{Monitoring, Server};
+use super::output::Stdout;
+use super::router::open_port;
+use super::signals::on_end;
+use super::source::{OTHER_PROCESS, retry, shared_spaces};
+use super::{Cli, Result, host_name};
+
+#[derive(clap::Args)]
+pub struct Serve {
+    /// Listen on this address, for example /ip4/0.0.0.0/tcp/4747 [default: all interfaces, port 4747
+    /// or the next free one]
+    #[arg(long, value_name = "ADDRESS")]
+    listen: Vec<String>,
+    /// Connect to this peer, in addition to those that the store remembers
+    #[arg(long, value_name = "ADDRESS")]
+    peer: Vec<String>,
+    #[command(flatten)]
+    key: ClusterKey,
+    /// The name of this node, for people [default: the host name]
+    #[arg(long)]
+    name: Option<String>,
+    /// Where this node is, for example a data centre or a home network. In a large cluster, most traffic stays within a
+    /// zone. The store remembers it
+    #[arg(long)]
+    zone: Option<String>,
+    /// Do not look for peers on the local network
+    #[arg(long)]
+    no_mdns: bool,
+    /// Ask the router to let machines in other networks reach this one (UPnP). Only those with the cluster key can do
+    /// more than connect
+    #[arg(long)]
+    router: bool,
+    /// Also sync through this shared folder, with machines that are never on at the same time: see `exchange`
+    #[arg(long, value_name = "FOLDER")]
+    exchange: Option<PathBuf>,
+    #[arg(long, hide = true)]
+    no_gossip: bool,
+    #[command(flatten)]
+    monitoring: Monitoring,
+}
+
+pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
+    let (signal, signals) = channel();
+    // Sending fails if the command is already ending.
+    on_end(move || signal.send(()).unwrap_or_default())?;
+    let folder = cli.store()?;
+    let store = match retry(OTHER_PROCESS, ErrorKind::Locked, || Store::open(folder)) {
+        Err(failure) if options.monitoring.is_on() => {
+            let store = Store::attach(folder).map_err(|_| failure)?;
+            say!("another process has the store open, so this one only serves HTTP");
+            store
+        }
+        store => store?,
+    };
+    let (name, key) = (options.name.unwrap_or_else(host_name), options.key.cluster_key);
+    if !store.is_attached() {
+        store.connect(Config {
+            name: name.clone(),
+            listen: options.listen,
+            peers: options.peer,
+            cluster_key: key.clone(),
+            mdns: !options.no_mdns,
+            spaces: cli.space.clone().map(|space| vec![space]),
+            no_gossip: options.no_gossip,
+        })?;
+        options.zone.map_or(Ok(()), |zone| store.set_zone(zone))?;
+    }
+    // These stop before the store is closed.
+    let http = options.monitoring.start(&store, folder, &name)?;
+    let _port = options.router.then(|| open_port(&store, folder)).transpose()?;
+    let _exchange = keep_exchanging(&store, options.exchange, key.as_deref(), cli)?;
+    print_ready(&store, http.as_ref(), cli)?;
+    watch(&store, &signals, cli)
+}
+
+/// Syncs through a shared folder, if there is one, until the result is dropped.
+pub fn keep_exchanging(
+    store: &Store,
+    folder: Option<PathBuf>,
+    key: Option<&Path>,
+    cli: &Cli,
+) -> Result<Option<Background>, Error> {
+    let Some(folder) = folder else { return Ok(None) };
+    let exchanger = Exchanger::new(store, &folder, key, cli.space.clone())?;
+    exchanger.start(|problem| say!("{problem}")).map(Some)
+}
+
+/// Prints where the store is served. Programs wait for this line.
+fn print_ready(store: &Store, http: Option<&Server>, cli: &Cli) -> Result<()> {
+    let folder = cli.store()?;
+    let ready = json!({
+        "peer_id": if_connected(store.peer_id().map(Some))?,
+        "listen": if_connected(store.addresses())?,
+        "store": folder,
+        "control": folder.join("control.sock"),
+        "http": http.map(|server| &server.url),
+    });
+    if cli.json || !io::stdout().is_terminal() {
+        return cli.line(&ready, &ready);
+    }
+    let (address, folder) = (ready["listen"][0].as_str().unwrap_or("-"), folder.display());
+    writeln!(Stdout, "serving {folder} at {address}")?;
+    writeln!(Stdout, "to add a machine: consilience --store {folder} invite")?;
+    if let Some(server) = http {
+        writeln!(Stdout, "to see the cluster: {}", server.url)?;
+        writeln!(Stdout, "to see and change what is remembered: {}", server.memories)?;
+    }
+    Ok(())
+}
+
+/// Reports what happens until a signal arrives, or the store fails.
+fn watch(store: &Store, signals: &Receiver<()>, cli: &Cli) -> Result<()> {
+    let (mut known, mut unsynced) = (BTreeMap::new(), BTreeSet::new());
+    while signals.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout) {
+        // Fails if the thread of the network or the one that writes has ended. On a slow disk, the
+        // answer can be late.
+        let is_watched = io::stderr().is_terminal();
+        let peers = if is_watched { store.peers() } else { store.peer_id().map(|_| Vec::new()) };
+        match if_connected(peers) {
+            Err(error) if error.kind() == ErrorKind::Timeout => {}
+            peers => print_changes(&peers?, &mut known),
+        }
+        let Some(only) = &cli.space else { continue };
+        for space in shared_spaces(store)? {
+            if space != **only && unsynced.insert(space.clone()) {
+                say!(
+                    "the space \"{space}\" stays on this node: `serve --space {only}` syncs only that one"
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Prints a line when the state of a peer changes. `known` has the last one of each.
+fn print_changes(peers: &[PeerStatus], known: &mut BTreeMap<String, String>) {
+    for peer in peers.iter().filter(|peer| !peer.through_others) {
+        let state = peer.state.to_string();
+        if peer.state != PeerState::Connecting && known.get(&peer.id) != Some(&state) {
+            say!("{peer}: {state}");
+            known.insert(peer.id.clone(), state);
+        }
+    }
+}
+
+/// Nothing, if the process that has the store open does not connect it.
+fn if_connected<T: Default>(result: Result<T, Error>) -> Result<T, Error> {
+    match result {
+        Err(error) if error.kind() == ErrorKind::NotConnected => Ok(T::default()),
+        result => result,
+    }
+}

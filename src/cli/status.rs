@@ -1,0 +1,124 @@
+//! Commands that show a store and its peers.
+
+use std::io::Write;
+
+use consilience::{Decision, PeerState, PeerStatus, SpaceStatus};
+use serde_json::{Value, json};
+
+use super::output::{Stdout, bytes};
+use super::source::{Source, is_emptied, open, say_what_stays};
+use super::{Cli, Result};
+
+pub fn status(source: &Source, cli: &Cli) -> Result<()> {
+    let store = source.open(cli)?;
+    let (mut status, peers) = (store.status()?, store.peers().ok());
+    // As far as this node knows.
+    let own = (store.peer_id().unwrap_or_default(), Decision::Revoked);
+    let is_revoked = store.decisions().is_ok_and(|all| all.contains(&own));
+    if cli.json {
+        let status = json!({
+            "store": status.folder,
+            "replica": status.replica,
+            "read_only": status.is_read_only,
+            "log_bytes": status.log_bytes,
+            "write_failure": status.write_failure,
+            "connected": peers.is_some(),
+            "revoked": is_revoked,
+            "spaces": status.spaces.iter().map(space_row).collect::<Value>(),
+            "peers": peers.iter().flatten().map(peer_row).collect::<Value>(),
+        });
+        return cli.line(&status, "");
+    }
+    if let Some(folder) = &status.folder {
+        let access = if status.is_read_only { ", can only be read" } else { "" };
+        writeln!(Stdout, "store {}, {}{access}\n", folder.display(), bytes(status.log_bytes))?;
+    }
+    if let Some(failure) = status.write_failure {
+        say!("the last write has failed: {failure}");
+    }
+    status.spaces.retain(|space| !is_emptied(space));
+    cli.rows("space patterns lost root", status.spaces.iter().map(space_row))?;
+    say_what_stays(&store)?;
+    if status.spaces.is_empty() {
+        writeln!(Stdout, "no patterns yet: `consilience observe` adds one")?;
+    }
+    writeln!(Stdout)?;
+    let hint = match (peers.is_some(), store.is_attached()) {
+        (true, _) => "no peers yet: `consilience invite` prints a ticket for another machine",
+        (_, true) => "not connected: the process that has the store open does not sync it",
+        _ => "not connected: `consilience serve` keeps the store in sync with its peers",
+    };
+    match peers {
+        Some(peers) if !peers.is_empty() => show_peers(peers, cli)?,
+        // A dump has no folder, and cannot be served.
+        _ if status.folder.is_none() => {}
+        _ => writeln!(Stdout, "{hint}")?,
+    }
+    if is_revoked {
+        say!(
+            "this node has been revoked, so its peers refuse it: run `consilience admit {}` on one of them",
+            own.0
+        );
+    }
+    Ok(())
+}
+
+fn space_row(space: &SpaceStatus) -> Value {
+    json!({
+        "space": space.name,
+        "patterns": space.patterns,
+        "events": space.events,
+        "lost": space.lost,
+        "forks": space.forks,
+        "replicated": !space.name.is_local(),
+        "root": space.root.to_string(),
+    })
+}
+
+pub fn peers(cli: &Cli) -> Result<()> {
+    show_peers(open(cli)?.peers()?, cli)
+}
+
+/// A peer for programs.
+fn peer_row(peer: &PeerStatus) -> Value {
+    serde_json::from_str(&peer.to_json()).expect("this is JSON")
+}
+
+fn show_peers(mut peers: Vec<PeerStatus>, cli: &Cli) -> Result<()> {
+    peers.sort_by(|a, b| a.name.cmp(&b.name));
+    if cli.json {
+        return cli.rows("", peers.iter().map(peer_row));
+    }
+    let rows = peers.iter().map(|peer| {
+        json!({
+            "peer": peer.to_string(),
+            "zone": peer.zone,
+            "state": state(peer),
+            "address": peer.address,
+            "sent": bytes(peer.traffic.sent),
+            "received": bytes(peer.traffic.received),
+        })
+    });
+    let zone = if peers.iter().any(|peer| !peer.zone.is_empty()) { " zone" } else { "" };
+    cli.rows(&format!("peer{zone} state address sent received"), rows)?;
+    for peer in &peers {
+        peer.failure.iter().for_each(|failure| say!("{peer}: {failure}"));
+    }
+    Ok(())
+}
+
+/// The state of a peer for people.
+fn state(peer: &PeerStatus) -> String {
+    let state = match peer.state {
+        PeerState::Behind { events: 1 } => "behind by 1 event".into(),
+        PeerState::Behind { events } => format!("behind by {events} events"),
+        PeerState::Unreachable { since: Some(since) } => {
+            format!("unreachable for {} s", since.elapsed().unwrap_or_default().as_secs())
+        }
+        // The spaces of nodes that do not have the same ones cannot be compared.
+        PeerState::Connecting if peer.through_others => "alive".into(),
+        state => state.to_string(),
+    };
+    let seconds = peer.seconds_since_contact().unwrap_or_default();
+    if peer.through_others { format!("{state} {seconds} s ago") } else { state }
+}

@@ -44,71 +44,64 @@ impl WholeBelief {
 impl Exact {
     /// The id of an existing pattern. Only for commands that change nothing.
     pub fn find(self, space: &Space, id: &str) -> Result<String> {
-        let (found, ids) = find_whole(space, id)?;
-        if let Some(id) = found {
-            return Ok(id);
-        }
-        let starts = |known: &&String| known.starts_with(id) && !self.exact;
-        match &ids.iter().filter(starts).collect::<Vec<_>>()[..] {
-            [] => Err(missing(space, id, ids)),
-            [only] => {
-                say!(
-                    "no pattern is called \"{id}\", so this is about \"{only}\" (--exact prevents that)"
-                );
-                Ok((*only).clone())
+        find_or(space, id, |ids| {
+            let starts = |known: &&String| known.starts_with(id) && !self.exact;
+            match &ids.iter().filter(starts).collect::<Vec<_>>()[..] {
+                [] => Err(missing(space, id, ids).into()),
+                [only] => {
+                    say!(
+                        "no pattern is called \"{id}\", so this is about \"{only}\" (--exact prevents that)"
+                    );
+                    Ok((*only).clone())
+                }
+                [first, second, rest @ ..] => {
+                    let more = rest.len();
+                    let more = if more > 0 { format!(" and {more} more") } else { String::new() };
+                    let why = format!("several patterns start with \"{id}\": {first}, {second}");
+                    Err((why + &more).into())
+                }
             }
-            [first, second, rest @ ..] => {
-                let more = rest.len();
-                let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-                let what = format!("several patterns start with \"{id}\": {first}, {second}{more}");
-                Err(what.into())
-            }
-        }
+        })
     }
 }
 
 /// The id of an existing pattern, for commands that remove something. The first letters are not enough: a script
 /// that removes a pattern twice would then remove another one.
 pub fn find_to_remove(space: &Space, id: &str) -> Result<String> {
-    let (found, ids) = find_whole(space, id)?;
-    if let Some(id) = found {
-        return Ok(id);
-    }
-    let has_memories = ids.iter().any(|id| Kind::of_id(id).is_some());
-    let mut missing = missing(space, id, ids);
-    if has_memories {
-        missing.message +=
-            ". To remove all that is remembered about a name, use `remove --about NAME`";
-    }
-    Err(missing)
+    find_or(space, id, |ids| {
+        let has_memories = ids.iter().any(|id| Kind::of_id(id).is_some());
+        let hint = ". To remove all that is remembered about a name, use `remove --about NAME`";
+        Err((missing(space, id, ids) + if has_memories { hint } else { "" }).into())
+    })
 }
 
 /// As [`find_to_remove`], or the id of a pattern that was removed before and may still be in the files.
 pub fn find_to_erase(space: &Space, id: &str) -> Result<String> {
-    let (found, ids) = find_whole(space, id)?;
-    if let Some(id) = found {
-        return Ok(id);
-    }
-    for id in [id.to_owned(), composed(id)] {
-        if space.has_traces(&id)? {
-            return Ok(id);
+    find_or(space, id, |ids| {
+        for id in [id.to_owned(), composed(id)] {
+            if space.has_traces(&id)? {
+                return Ok(id);
+            }
         }
-    }
-    let mut missing = missing(space, id, ids);
-    missing.message +=
-        ", and no trace of one in the files here. If other nodes may have one, add --force";
-    Err(missing)
+        let hint =
+            ", and no trace of one in the files here. If other nodes may have one, add --force";
+        Err((missing(space, id, ids) + hint).into())
+    })
 }
 
-/// The id of the pattern with this name. Without one, also the ids of all patterns.
-fn find_whole(space: &Space, id: &str) -> Result<(Option<String>, Vec<String>)> {
+/// The id of the pattern with this name. Without one, `otherwise` receives the ids of all patterns.
+fn find_or(
+    space: &Space,
+    id: &str,
+    otherwise: impl FnOnce(Vec<String>) -> Result<String>,
+) -> Result<String> {
     if space.get(id)?.is_some() {
-        return Ok((Some(id.into()), Vec::new()));
+        return Ok(id.into());
     }
     // Older ids can contain control characters. They are printed with escapes.
-    let is_same = |known: &String| composed(known) == composed(id) || printable(known) == id;
+    let is_same = |known: &&String| composed(known) == composed(id) || printable(known) == id;
     let ids = all(space)?;
-    Ok((ids.iter().find(|known| is_same(known)).cloned(), ids))
+    ids.iter().find(is_same).cloned().map_or_else(|| otherwise(ids), Ok)
 }
 
 /// The id under which to write to a pattern, which may be new. Letters with accents can be encoded in two ways;
@@ -118,7 +111,7 @@ pub fn to_write(space: &Space, id: &str) -> Result<String> {
     if id.is_ascii() && checked.is_ok() {
         return Ok(id.into());
     }
-    find_whole(space, id)?.0.map_or_else(|| checked.map(|()| composed(id)), Ok)
+    find_or(space, id, |_| checked.map(|()| composed(id)))
 }
 
 pub fn check_episodes(ids: &[String]) -> Result<()> {
@@ -145,11 +138,11 @@ pub fn all(space: &Space) -> Result<Vec<String>> {
 }
 
 /// Names those of all `ids` that are most similar to one that does not exist.
-fn missing(space: &Space, id: &str, mut ids: Vec<String>) -> Failure {
+fn missing(space: &Space, id: &str, mut ids: Vec<String>) -> String {
     ids.retain(|known| Kind::of_id(known).is_none() || known.starts_with(id));
     ids.sort_by_cached_key(|known| (!known.starts_with(id), levenshtein(known, id), known.clone()));
     ids.truncate(SUGGESTIONS);
     let similar = ids.join(", ");
     let hint = if ids.is_empty() { String::new() } else { format!(" (similar: {similar})") };
-    format!("no pattern \"{id}\" in space \"{}\"{hint}", space.name()).into()
+    format!("no pattern \"{id}\" in space \"{}\"{hint}", space.name())
 }

@@ -152,7 +152,7 @@ pub fn row(pattern: &Pattern) -> Value {
         "strength": pattern.strength.map(|strength| rounded(strength.mean)),
         "dimensions": pattern.embedding.as_ref().map(Vec::len),
         "conflict": pattern.is_conflict,
-        "last_observed": pattern.last_observed().and_then(|at| jiff::Timestamp::try_from(at).ok()),
+        "last_observed": pattern.last_observed().and_then(since::timestamp),
         "episode_count": pattern.episodes.len(),
         "episodes": pattern.episodes,
         "text": pattern.text,

@@ -17,7 +17,7 @@ use super::ids::{Exact, WholeBelief};
 use super::output::{Stdout, printable, rounded, row, start};
 use super::since::Since;
 use super::source::{open_to_watch, space, space_to_read};
-use super::{Cli, Result, ensure, input, source};
+use super::{Cli, Result, ensure, input, since, source};
 
 /// The longest file with a vector, in bytes.
 const VECTOR_MAX: u64 = 1024 * 1024;
@@ -305,7 +305,7 @@ fn history_of(
         let mut row = json!({
             "pattern": pattern,
             "number": index + 1 - left_out,
-            "time": change.at.and_then(|at| Timestamp::try_from(at).ok()),
+            "time": change.at.and_then(since::timestamp),
             "replica": change.replica,
             "node": change.replica.as_ref().and_then(|replica| names.get(replica)),
             "episodes": change.episodes,

@@ -59,16 +59,19 @@ fn read(text: &str, now: &Zoned) -> Option<Timestamp> {
     (span.signum() > 0).then(|| now.checked_sub(span).ok()).flatten().map(|then| then.timestamp())
 }
 
+/// A time for JSON. `None` outside the years -9999 to 9999.
+pub fn timestamp(time: SystemTime) -> Option<Timestamp> {
+    time.try_into().ok()
+}
+
 /// A time in the time zone of this machine. `--since` reads it.
 pub fn text(time: SystemTime) -> Option<String> {
-    let time = Timestamp::try_from(time).ok()?.to_zoned(TimeZone::system());
-    Some(time.strftime("%Y-%m-%d %H:%M:%S").to_string())
+    Some(timestamp(time)?.to_zoned(TimeZone::system()).strftime("%Y-%m-%d %H:%M:%S").to_string())
 }
 
 /// A time as a date, for tables.
 pub fn date(time: SystemTime) -> Option<String> {
-    let time = Timestamp::try_from(time).ok()?;
-    Some(time.to_zoned(TimeZone::system()).date().to_string())
+    Some(timestamp(time)?.to_zoned(TimeZone::system()).date().to_string())
 }
 
 #[cfg(test)]

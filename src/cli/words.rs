@@ -128,7 +128,7 @@ pub fn removed(words: &[String], bring_back: bool, cli: &Cli) -> Result<()> {
     }
     let rows = forgotten.iter().map(|Forgotten { pattern, at, by, .. }| {
         let mut row = row(pattern);
-        row["removed_at"] = json!(jiff::Timestamp::try_from(*at).ok());
+        row["removed_at"] = json!(since::timestamp(*at));
         row["removed"] = json!(since::date(*at));
         row["removed_by"] = json!(by);
         row

@@ -10,11 +10,10 @@ use std::sync::Arc;
 
 use consilience::{EpisodeId, Pattern, PatternId, Snapshot};
 use itertools::Itertools;
-use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use unicode_normalization::UnicodeNormalization;
 
-use crate::Failure;
+use crate::{Failure, since};
 
 /// The length of a time like 2026-12-20T08:00:00.000000Z.
 const TIME: usize = 27;
@@ -354,7 +353,7 @@ pub fn first_said(pattern: &Pattern) -> &str {
 
 /// When it was first said, or last observed if another program has written it.
 fn place(pattern: &Pattern) -> String {
-    let last = || pattern.last_observed().and_then(|at| Timestamp::try_from(at).ok());
+    let last = || pattern.last_observed().and_then(since::timestamp);
     match first_said(pattern) {
         "" => last().map_or(String::new(), |at| format!("{at:.6}")),
         first => first.into(),

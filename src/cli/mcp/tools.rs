@@ -11,7 +11,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::known::{Entity, Graph, Known, KnownEntity, about, first_said, said, statement, text};
+use super::known::{
+    Entity, Graph, Known, KnownEntity, Relation, about, first_said, said, statement, text,
+};
 use super::memory::{Deletion, Memory, Wanted};
 use crate::{Result, ensure, since};
 
@@ -88,12 +90,9 @@ impl Returned {
 
     /// As many of these facts as an answer has room for.
     fn facts(mut facts: Vec<Value>) -> Self {
-        let mut size = 0;
-        let fitting = facts.iter().take_while(|fact| {
-            size += fact.to_string().len();
-            size <= BYTES
-        });
-        let shown = fitting.count().max(1).min(facts.len());
+        let (mut left, sizes) = (BYTES, facts.iter().map(|fact| fact.to_string().len()));
+        let fits = |&(at, size): &(usize, usize)| take_room(&mut left, size, at == 0);
+        let shown = sizes.enumerate().take_while(fits).count();
         let omitted = facts.len() - shown;
         facts.truncate(shown);
         let note = (omitted > 0).then(|| format!("{omitted} more facts are left out"));
@@ -124,28 +123,30 @@ pub fn as_text<T: Serialize>(value: &T) -> String {
     serde_json::to_string(value).expect("memories have an encoding")
 }
 
+/// Takes room for something from the bytes that are `left` in an answer, if it fits. The first thing always does.
+fn take_room(left: &mut usize, size: usize, is_first: bool) -> bool {
+    let fits = is_first || size <= *left;
+    if fits {
+        *left = left.saturating_sub(size);
+    }
+    fits
+}
+
 /// As many of these entities as there is room for, at most half of the rest for each.
 fn within(known: &Known, wanted: &[Wanted], limit: usize, bytes: usize, question: &str) -> Graph {
     let (mut graph, mut left) = (Graph::default(), bytes);
     for (name, found) in wanted.iter().take(limit) {
         let Some(entity) = known.entities.get(*name) else { continue };
         let shown = shortened(name, entity, found, left / 2, question);
-        let size = as_text(&shown).len();
-        if size > left && !graph.entities.is_empty() {
+        if !take_room(&mut left, as_text(&shown).len(), graph.entities.is_empty()) {
             break;
         }
-        left = left.saturating_sub(size);
         graph.entities.push(shown);
     }
     let names: BTreeSet<&str> = graph.entities.iter().map(|entity| &*entity.name).collect();
     let relations = known.relations.values();
     let relations = relations.filter(|r| names.contains(&*r.from) || names.contains(&*r.to));
-    let relations = relations.take_while(|relation| {
-        let size = as_text(relation).len();
-        let has_room = size <= left;
-        left = left.saturating_sub(size);
-        has_room
-    });
+    let relations = relations.take_while(|one| take_room(&mut left, as_text(one).len(), false));
     graph.relations = relations.cloned().collect();
     graph.omitted = NonZeroUsize::new(wanted.len() - graph.entities.len());
     graph
@@ -169,11 +170,9 @@ fn shortened(
     let by_rank = (0..all.len()).rev().sorted_by_key(rank);
     let (mut left, mut kept) = (bytes, BTreeSet::new());
     for at in by_rank {
-        let size = text(all[at]).len().min(2 * LONG);
-        if size > left && !kept.is_empty() {
+        if !take_room(&mut left, text(all[at]).len().min(2 * LONG), kept.is_empty()) {
             break;
         }
-        left = left.saturating_sub(size);
         kept.insert(at);
     }
     shown.omitted = NonZeroUsize::new(all.len() - kept.len());
@@ -208,14 +207,7 @@ pub fn call(memory: &Memory, tool: &str, arguments: &Value) -> Result<Returned> 
             let (added, refused) = memory.create_entities(field(arguments, "entities")?)?;
             Returned::list("entities", &added, refused)
         }
-        "create_relations" => {
-            let new = memory.create_relations(field(arguments, "relations")?)?;
-            let (known, ends) = (memory.known()?, new.iter().flat_map(|one| [&one.from, &one.to]));
-            let unknown = ends.filter(|name| !known.entities.contains_key(*name));
-            let unknown = unknown.sorted().dedup();
-            let notes = unknown.map(|name| format!("there is no entity \"{name}\" yet"));
-            Returned::list("relations", &new, notes.collect())
-        }
+        "create_relations" => create_relations(memory, field(arguments, "relations")?)?,
         "add_observations" => {
             let (added, refused) = memory.add_observations(field(arguments, "observations")?)?;
             Returned::list("results", &added, refused)
@@ -237,24 +229,9 @@ pub fn call(memory: &Memory, tool: &str, arguments: &Value) -> Result<Returned> 
         "read_graph" => newest(&*memory.known()?, field(arguments, "limit")?),
         "search_nodes" => {
             let question: String = field(arguments, "query")?;
-            let limit = field::<Option<usize>>(arguments, "limit")?.unwrap_or(FOUND);
-            let known = memory.known()?;
-            let bytes = limit.max(FOUND).saturating_mul(FOUND_BYTES);
-            let found = memory.search(&known, &question)?;
-            let graph = within(&known, &found, limit, bytes, &question);
-            Returned::graph(&graph, "The best ones come first")
+            search(memory, &question, field(arguments, "limit")?)?
         }
-        "open_nodes" => {
-            let (names, known) = (field::<Vec<String>>(arguments, "names")?, memory.known()?);
-            let (found, unclear): (Vec<_>, Vec<_>) =
-                names.iter().map(|name| known.meant(name)).partition_result();
-            let found = found.into_iter().sorted_by_key(|(_, entity)| entity.place());
-            let wanted: Vec<Wanted> = found.map(|(name, _)| (name, Vec::new())).dedup().collect();
-            let graph = within(&known, &wanted, usize::MAX, BYTES, "");
-            let mut returned = Returned::graph(&graph, "Open them one by one");
-            returned.notes.extend(unclear.iter().map(ToString::to_string));
-            returned
-        }
+        "open_nodes" => open(&field::<Vec<String>>(arguments, "names")?, &*memory.known()?),
         "explain_memories" => {
             let (names, known) = (field::<Vec<String>>(arguments, "names")?, memory.known()?);
             let entities = names.iter().filter_map(|name| known.meant(name).ok());
@@ -287,8 +264,34 @@ pub fn call(memory: &Memory, tool: &str, arguments: &Value) -> Result<Returned> 
     })
 }
 
+fn create_relations(memory: &Memory, relations: Vec<Relation>) -> Result<Returned> {
+    let new = memory.create_relations(relations)?;
+    let (known, ends) = (memory.known()?, new.iter().flat_map(|one| [&one.from, &one.to]));
+    let unknown = ends.filter(|name| !known.entities.contains_key(*name)).sorted().dedup();
+    let notes = unknown.map(|name| format!("there is no entity \"{name}\" yet"));
+    Ok(Returned::list("relations", &new, notes.collect()))
+}
+
+fn search(memory: &Memory, question: &str, limit: Option<usize>) -> Result<Returned> {
+    let (known, limit) = (memory.known()?, limit.unwrap_or(FOUND));
+    let bytes = limit.max(FOUND).saturating_mul(FOUND_BYTES);
+    let graph = within(&known, &memory.search(&known, question)?, limit, bytes, question);
+    Ok(Returned::graph(&graph, "The best ones come first"))
+}
+
+fn open(names: &[String], known: &Known) -> Returned {
+    let (found, unclear): (Vec<_>, Vec<_>) =
+        names.iter().map(|name| known.meant(name)).partition_result();
+    let found = found.into_iter().sorted_by_key(|(_, entity)| entity.place());
+    let wanted: Vec<Wanted> = found.map(|(name, _)| (name, Vec::new())).dedup().collect();
+    let graph = within(known, &wanted, usize::MAX, BYTES, "");
+    let mut returned = Returned::graph(&graph, "Open them one by one");
+    returned.notes.extend(unclear.iter().map(ToString::to_string));
+    returned
+}
+
 fn time(time: SystemTime) -> String {
-    jiff::Timestamp::try_from(time).map_or_else(|_| String::new(), |time| format!("{time:.0}"))
+    since::timestamp(time).map_or_else(String::new, |time| format!("{time:.0}"))
 }
 
 /// Where a memory comes from.

@@ -90,24 +90,7 @@ impl Memories {
         }
         let mut found = Vec::new();
         for (space, patterns) in &snapshots {
-            let described = described(patterns);
-            let wanted = |pattern: &&Arc<Pattern>| match about {
-                // Its relations are shown in another way.
-                Some(about) => label(pattern) == about && !is_relation(pattern),
-                // That an entity exists is also clear from its other memories.
-                None if query.is_empty() && Kind::of(pattern) == Some(Kind::Entity) => {
-                    !described.contains(label(pattern))
-                }
-                None => true,
-            };
-            let mut answers: Vec<(&Arc<Pattern>, f32)> = if query.is_empty() {
-                patterns.values().map(|pattern| (pattern, 0.0)).collect()
-            } else {
-                let answers = space.search(query, FOUND)?.into_iter();
-                answers.filter_map(|(one, score)| Some((patterns.get(&one.id)?, score))).collect()
-            };
-            answers.retain(|(pattern, _)| is_memory(pattern) && wanted(pattern));
-            let answers = answers.into_iter();
+            let answers = answers(space, patterns, query, about)?.into_iter();
             found.extend(answers.map(|(pattern, score)| (*space, patterns, pattern, score)));
         }
         found.sort_by(|(a_space, _, a, a_score), (b_space, _, b, b_score)| {
@@ -120,7 +103,6 @@ impl Memories {
         let memories = found
             .into_iter()
             .map(|(space, patterns, pattern, _)| memory(space.name(), patterns, pattern, query));
-        let memories: Vec<Value> = memories.collect();
         let relations = about.map(|name| {
             limited(snapshots.iter().flat_map(|(_, all)| relations(all, name)), RELATIONS)
         });
@@ -133,7 +115,7 @@ impl Memories {
             "node": self.node,
             "topics": topics,
             "spaces": spaces.len(),
-            "memories": memories,
+            "memories": memories.collect::<Value>(),
             "has_more": has_more,
             // Earlier versions could end a search early.
             "is_late": false,
@@ -143,10 +125,7 @@ impl Memories {
 
     /// The full text, the relations and the history of one memory. `None` if it does not exist.
     pub fn details(&self, space: &str, id: &str) -> Result<Option<Value>> {
-        let spaces = self.spaces()?;
-        let Some(space) = spaces.into_iter().find(|known| known.name() == space) else {
-            return Ok(None);
-        };
+        let Some(space) = self.space(space)? else { return Ok(None) };
         let patterns = space.snapshot()?;
         let Some(pattern) = patterns.get(id).filter(|pattern| is_memory(pattern)) else {
             return Ok(None);
@@ -187,9 +166,7 @@ impl Memories {
         | Change::Delete { space, .. }
         | Change::DeleteAbout { space, .. }
         | Change::BringBack { space, .. }) = &change;
-        let Some(space) = self.spaces()?.into_iter().find(|known| known.name() == space) else {
-            return Ok(None);
-        };
+        let Some(space) = self.space(space)? else { return Ok(None) };
         let memory = Memory::new(space);
         memory.start_session(&format!("browser@{}", self.node));
         let patterns: Vec<String> = match change {
@@ -226,6 +203,10 @@ impl Memories {
         names.iter().map(|name| Ok(self.store.existing_space(name)?)).collect()
     }
 
+    fn space(&self, name: &str) -> Result<Option<Space>> {
+        Ok(self.spaces()?.into_iter().find(|space| space.name() == name))
+    }
+
     /// The changes of a memory, latest first.
     fn history(&self, space: &Space, id: &str) -> Result<Value> {
         let changes = all_changes(space, id)?;
@@ -250,6 +231,33 @@ impl Memories {
         });
         Ok(limited(rows, CHANGES))
     }
+}
+
+/// The memories of one space for [`Memories::find`], with their scores.
+fn answers<'a>(
+    space: &Space,
+    patterns: &'a Snapshot,
+    query: &str,
+    about: Option<&str>,
+) -> Result<Vec<(&'a Arc<Pattern>, f32)>> {
+    let described = described(patterns);
+    let is_wanted = |pattern: &Pattern| match about {
+        // Its relations are shown in another way.
+        Some(about) => label(pattern) == about && !is_relation(pattern),
+        // That an entity exists is also clear from its other memories.
+        None if query.is_empty() && Kind::of(pattern) == Some(Kind::Entity) => {
+            !described.contains(label(pattern))
+        }
+        None => true,
+    };
+    let mut answers: Vec<_> = if query.is_empty() {
+        patterns.values().map(|pattern| (pattern, 0.0)).collect()
+    } else {
+        let answers = space.search(query, FOUND)?.into_iter();
+        answers.filter_map(|(one, score)| Some((patterns.get(&one.id)?, score))).collect()
+    };
+    answers.retain(|(pattern, _)| is_memory(pattern) && is_wanted(pattern));
+    Ok(answers)
 }
 
 /// The text that a change states.

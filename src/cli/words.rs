@@ -2,17 +2,20 @@
 
 use std::time::Duration;
 
-use consilience::{Forgotten, HeldBack, Pattern, PatternId, Store};
+use consilience::{Forgotten, HeldBack, Pattern, Store};
 use itertools::Itertools;
 use serde_json::{Value, json};
 
 use super::changes::{Remove, erase_all};
 use super::cluster::host_name;
-use super::mcp::known::{NAMED, about, has_parts, meant, statement, text};
+use super::mcp::known::{NAMED, about, all_words, has_parts, meant, statement, text};
 use super::mcp::memory::{Memory, about_entity, has_name, mentions};
 use super::output::{confirm, quoted, start};
 use super::source::{open, space};
 use super::{Cli, Code, Failure, Result, ensure, since};
+
+/// How long to wait for the other connected nodes.
+const ERASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The memories of the space that a command is about. What it changes is said by this machine.
 fn memory(cli: &Cli, store: &Store) -> Result<Memory> {
@@ -64,9 +67,7 @@ pub fn remove_about(name: &str, options: &Remove, cli: &Cli) -> Result<()> {
     found.extend(mentions(&known, name));
     let mut deleted = if options.erase { memory.forgotten(name)? } else { Vec::new() };
     // A part of a word is enough to find something, but not to erase it.
-    deleted.retain(|Forgotten { pattern, .. }| {
-        has_name(&format!("{} {}", about(pattern), statement(pattern)), name)
-    });
+    deleted.retain(|one| has_name(&all_words(&one.pattern), name));
     found.extend(deleted.iter().map(|one| &one.pattern));
     ensure(!found.is_empty(), format!("nothing is remembered about \"{name}\""))?;
     cli.rows("about text=memory", found.iter().copied().map(row))?;
@@ -86,9 +87,6 @@ pub fn remove_about(name: &str, options: &Remove, cli: &Cli) -> Result<()> {
     Ok(())
 }
 
-/// How long to wait for the other connected nodes.
-const ERASE_TIMEOUT: Duration = Duration::from_secs(60);
-
 fn row(pattern: &Pattern) -> Value {
     json!({ "pattern": pattern.id, "about": about(pattern), "text": statement(pattern) })
 }
@@ -99,8 +97,7 @@ pub fn removed(words: &[String], bring_back: bool, cli: &Cli) -> Result<()> {
     let (memory, words) = (memory(cli, &open(cli)?)?, words.join(" "));
     let forgotten = memory.forgotten(&words)?;
     if bring_back && !forgotten.is_empty() {
-        let ids: Vec<&PatternId> = forgotten.iter().map(|one| &one.pattern.id).collect();
-        memory.bring_back(&ids)?;
+        memory.bring_back(forgotten.iter().map(|one| &one.pattern.id))?;
         for Forgotten { pattern, .. } in &forgotten {
             say!("brought back \"{}\"", start(&statement(pattern)));
         }

@@ -337,6 +337,11 @@ pub fn statement(pattern: &Pattern) -> Cow<'_, str> {
     }
 }
 
+/// What a pattern is about and what it says, to look for words in it.
+pub fn all_words(pattern: &Pattern) -> String {
+    format!("{} {}", about(pattern), statement(pattern))
+}
+
 /// The session that an episode stands for, and when something was said there. Other programs cite episodes without a time.
 pub fn said(episode: &EpisodeId) -> (&str, Option<&str>) {
     let parts = episode.as_str().rsplit_once('/');

@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::known::{
-    self, Entity, HASH, Kind, Known, KnownEntity, Relation, Unclear, about, folded, has_parts,
-    meant, statement, text,
+    self, Entity, HASH, Kind, Known, KnownEntity, Relation, Unclear, about, all_words, folded,
+    has_parts, meant, text,
 };
 use crate::{Result, ensure};
 
@@ -329,17 +329,15 @@ impl Memory {
     /// What was deleted in the last 90 days and has all of these words, the latest first.
     pub fn forgotten(&self, words: &str) -> Result<Vec<Forgotten>> {
         let mut found = self.space.forgotten()?;
-        found.retain(|Forgotten { pattern, .. }| {
-            has_parts(&format!("{} {}", about(pattern), statement(pattern)), words)
-        });
+        found.retain(|one| has_parts(&all_words(&one.pattern), words));
         Ok(found)
     }
 
     /// Brings back what was deleted, on all machines, and the entities that it is about.
-    pub fn bring_back<P: AsRef<str>>(&self, patterns: &[P]) -> Result<()> {
-        for id in patterns {
-            self.space.bring_back(id)?;
-            let pattern = self.space.get(id)?;
+    pub fn bring_back<P: AsRef<str>>(&self, ids: impl IntoIterator<Item = P>) -> Result<()> {
+        for id in ids {
+            self.space.bring_back(&id)?;
+            let pattern = self.space.get(&id)?;
             if let Some(fact) = pattern.filter(|one| Kind::of(one) == Some(Kind::Observation)) {
                 self.space.bring_back(entity_id(about(&fact)))?;
             }
@@ -389,7 +387,7 @@ pub fn has_name(text: &str, name: &str) -> bool {
 }
 
 /// Who speaks in a session, for people: "claude on laptop" for `claude@laptop-1a2b`.
-pub fn speaker(session: &str) -> String {
+fn speaker(session: &str) -> String {
     let is_number = |end: &str| end.len() == 4 && end.bytes().all(|byte| byte.is_ascii_hexdigit());
     let name = session.rsplit_once('-').filter(|(_, number)| is_number(number));
     name.map_or(session, |(name, _)| name).replacen('@', " on ", 1)

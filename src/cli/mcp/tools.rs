@@ -256,8 +256,7 @@ pub fn call(memory: &Memory, tool: &str, arguments: &Value) -> Result<Returned> 
             let found = memory.forgotten(&words)?;
             let why = format!("nothing with these words was deleted in the last 90 days: {words}");
             ensure(!found.is_empty(), why)?;
-            let ids: Vec<&PatternId> = found.iter().map(|one| &one.pattern.id).collect();
-            memory.bring_back(&ids)?;
+            memory.bring_back(found.iter().map(|one| &one.pattern.id))?;
             Returned::facts(found.iter().map(forgotten).collect())
         }
         _ => return Err(format!("MCP error -32602: Tool {tool} not found").into()),

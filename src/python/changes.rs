@@ -6,12 +6,10 @@ use std::time::{Duration, Instant};
 use consilience::ErrorKind;
 use pyo3::prelude::*;
 
+use crate::calls::CHECK;
 use crate::errors::raise;
 use crate::pattern::Pattern;
 use crate::process::{PerProcess, lock};
-
-/// How often a waiting thread looks whether Ctrl-C was pressed.
-pub const CHECK: Duration = Duration::from_millis(50);
 
 /// A change of a space.
 #[pyclass(frozen, module = "consilience")]

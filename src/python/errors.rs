@@ -4,11 +4,6 @@ use consilience::{Error, ErrorKind};
 use pyo3::prelude::*;
 use pyo3::types::PyType;
 
-/// Calls the library while other threads can use Python.
-pub fn detached<T: Send>(call: impl FnOnce() -> Result<T, Error> + Send) -> PyResult<T> {
-    Python::attach(|py| py.detach(call)).map_err(raise)
-}
-
 /// The exception for an error.
 #[allow(clippy::needless_pass_by_value)] // for map_err
 pub fn raise(error: Error) -> PyErr {

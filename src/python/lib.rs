@@ -1,5 +1,6 @@
 //! The module `consilience._native`. The package `consilience` shows what is in it.
 
+mod calls;
 mod changes;
 mod errors;
 mod logs;

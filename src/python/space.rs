@@ -8,12 +8,13 @@ use pyo3::exceptions::PyKeyError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
+use crate::calls::{detached, seconds, wait, write};
 use crate::changes::Watch;
-use crate::errors::{detached, invalid, raise};
+use crate::errors::{invalid, raise};
 use crate::observation::Observation;
 use crate::pattern::{Belief, Id, PastChange, Pattern, ids, read_metadata, texts};
 use crate::process::{PerProcess, lock};
-use crate::store::{Store, seconds};
+use crate::store::Store;
 use crate::vector;
 
 /// A set of patterns that is shared as a whole.
@@ -44,13 +45,13 @@ impl Space {
         detached(move || call(&space))
     }
 
-    /// As [`Space::call`], for what can take long. Ctrl-C ends the wait.
+    /// As [`Space::call`], for what can take long: see [`wait`].
     fn wait<T: Send + 'static>(
         &self,
         call: impl FnOnce(&consilience::Space) -> Result<T, Error> + Send + 'static,
     ) -> PyResult<T> {
         let space = self.get()?;
-        self.store.get().wait(move |_| call(&space))
+        wait(move || call(&space))
     }
 }
 
@@ -82,7 +83,7 @@ impl Space {
     /// Returns how many contained something new. This is much faster than one call for each.
     fn observe_all(&self, observations: &Bound<'_, PyAny>) -> PyResult<usize> {
         let (new, space) = (read(observations)?, self.get()?);
-        self.store.get().write(move |_| space.observe_all(new))
+        write(move || space.observe_all(new))
     }
 
     /// Takes reports of an engine that hands over all its patterns after each run. Only what is new is stored, and what
@@ -112,7 +113,7 @@ impl Space {
     /// Removes several patterns at once. Returns how many there were.
     fn remove_all(&self, patterns: &Bound<'_, PyAny>) -> PyResult<usize> {
         let (all, space) = (ids::<Id>(patterns, "patterns")?, self.get()?);
-        self.store.get().write(move |_| space.remove_all(all))
+        write(move || space.remove_all(all))
     }
 
     /// Removes patterns, and erases them from the disks of all machines, for example because they contain a password. Waits
@@ -120,17 +121,16 @@ impl Space {
     /// return.
     #[pyo3(signature = (patterns, timeout=60.0))]
     fn erase(&self, patterns: &Bound<'_, PyAny>, timeout: f64) -> PyResult<bool> {
-        let (all, space) = (ids::<Id>(patterns, "patterns")?, self.get()?);
-        let timeout = seconds(timeout)?;
-        let nodes = self.store.get().wait(move |_| space.erase(all, timeout))?;
+        let (all, timeout) = (ids::<Id>(patterns, "patterns")?, seconds(timeout)?);
+        let nodes = self.wait(move |space| space.erase(all, timeout))?;
         Ok(nodes.iter().all(|node| node.is_done))
     }
 
     /// Removes patterns so that `bring_back` can undo it for 90 days. `by` says who has removed them. Returns how many there
     /// were.
-    fn forget(&self, patterns: &Bound<'_, PyAny>, by: &str) -> PyResult<usize> {
-        let (all, by, space) = (ids::<Id>(patterns, "patterns")?, by.to_owned(), self.get()?);
-        self.store.get().write(move |_| space.forget(all, &by))
+    fn forget(&self, patterns: &Bound<'_, PyAny>, by: String) -> PyResult<usize> {
+        let (all, space) = (ids::<Id>(patterns, "patterns")?, self.get()?);
+        write(move || space.forget(all, &by))
     }
 
     /// What `forget` has removed on any machine in the last 90 days, the latest first.
@@ -269,8 +269,7 @@ impl Space {
     }
 
     /// The ids of the patterns that cite an episode.
-    fn citing(&self, episode: &str) -> PyResult<Vec<String>> {
-        let episode = episode.to_owned();
+    fn citing(&self, episode: String) -> PyResult<Vec<String>> {
         self.wait(move |space| space.citing(episode)).map(texts)
     }
 
@@ -359,7 +358,7 @@ impl Feed {
         let new = read(observations)?;
         let open = || self.space.get().call(|space| space.feed(&self.engine));
         let feed = self.handle.get(open)?;
-        let report = self.space.get().store.get().write(move |_| feed.report(new))?;
+        let report = write(move || feed.report(new))?;
         let refused = report.refused.into_iter().map(|(id, error)| (id, error.to_string()));
         Ok(Report { changed: report.changed, refused: refused.collect() })
     }

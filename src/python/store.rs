@@ -6,16 +6,14 @@ use std::io::{self, BufReader, BufWriter, Write};
 use std::path::{Path, PathBuf, absolute};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use consilience::{Config, Error, Loaded, PeerStatus};
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
 
-use crate::changes::CHECK;
-use crate::errors::{closed, detached, invalid, raise};
+use crate::calls::{detached, seconds, wait, write};
+use crate::errors::{closed, invalid};
 use crate::logs::log;
 use crate::pattern::texts;
 use crate::process::{PerProcess, lock};
@@ -82,11 +80,6 @@ fn share(folder: &Path, connect: bool) -> Result<consilience::Store, Error> {
     Ok(store)
 }
 
-/// A time to wait.
-pub fn seconds(timeout: f64) -> PyResult<Duration> {
-    Duration::try_from_secs_f64(timeout).map_err(|error| invalid(error.to_string()))
-}
-
 impl Store {
     fn new(store: consilience::Store, folder: Option<PathBuf>, connect: bool) -> Self {
         Self { handle: PerProcess::new(store), folder, connect, is_closed: AtomicBool::new(false) }
@@ -112,55 +105,13 @@ impl Store {
         detached(move || call(&store))
     }
 
-    /// Calls something that can take long. Ctrl-C ends the wait, but not the call.
-    pub fn wait<T: Send + 'static>(
+    /// As [`Store::call`], for what can take long: see [`wait`].
+    fn wait<T: Send + 'static>(
         &self,
         call: impl FnOnce(&consilience::Store) -> Result<T, Error> + Send + 'static,
     ) -> PyResult<T> {
-        self.wait_or(call, |_| None)
-    }
-
-    /// As [`Store::wait`]. If Ctrl-C ends the wait, the exception says whether the call has written something.
-    pub fn write<T: Send + 'static>(
-        &self,
-        call: impl FnOnce(&consilience::Store) -> Result<T, Error> + Send + 'static,
-    ) -> PyResult<T> {
-        self.wait_or(call, |ended| {
-            Some(match ended {
-                Some(Ok(_)) => "Everything was stored before.",
-                Some(Err(_)) => "Nothing was stored.",
-                None => "The store still writes, and goes on while this process lives.",
-            })
-        })
-    }
-
-    /// `note` returns what an interruption says, after the result of the call if it has one.
-    fn wait_or<T: Send + 'static>(
-        &self,
-        call: impl FnOnce(&consilience::Store) -> Result<T, Error> + Send + 'static,
-        note: impl FnOnce(Option<Result<T, Error>>) -> Option<&'static str>,
-    ) -> PyResult<T> {
-        let (store, (sender, answer)) = (self.get()?, mpsc::channel());
-        thread::spawn(move || sender.send(call(&store)));
-        let answer = Mutex::new(answer);
-        Python::attach(|py| {
-            loop {
-                let received = py.detach(|| lock(&answer).recv_timeout(CHECK));
-                match (received, py.check_signals()) {
-                    (Ok(result), Ok(())) => return result.map_err(raise),
-                    (Err(RecvTimeoutError::Timeout), Ok(())) => {}
-                    (Err(RecvTimeoutError::Disconnected), Ok(())) => {
-                        return Err(invalid("the call has panicked"));
-                    }
-                    (received, Err(interrupt)) => {
-                        if let Some(note) = note(received.ok()) {
-                            interrupt.value(py).call_method1("add_note", (note,))?;
-                        }
-                        return Err(interrupt);
-                    }
-                }
-            }
-        })
+        let store = self.get()?;
+        wait(move || call(&store))
     }
 }
 
@@ -287,7 +238,8 @@ impl Store {
             // With these arguments, it becomes a `FileNotFoundError`, for example.
             Err(PyOSError::new_err((number, message, file)))
         })?;
-        let loaded = self.write(move |store| {
+        let store = self.get()?;
+        let loaded = write(move || {
             let mut input = BufReader::new(opened);
             if restore { store.restore(&mut input, None) } else { store.load(&mut input, None) }
         })?;

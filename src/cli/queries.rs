@@ -397,6 +397,6 @@ fn updated(pattern: &Pattern) -> Value {
 fn print_change(cli: &Cli, mut change: Value, cursor: Option<Cursor>) -> Result<()> {
     change["cursor"] = json!(cursor.map(|cursor| cursor.to_string()));
     let [kind, pattern] = ["change", "pattern"].map(|field| change[field].as_str());
-    let pattern = pattern.unwrap_or("(all patterns follow)");
+    let pattern = printable(pattern.unwrap_or("(all patterns follow)"));
     cli.line(&change, format!("{:8} {pattern}", kind.unwrap_or_default()))
 }

@@ -1,7 +1,7 @@
 //! Single commands: what they print, and how they fail.
 
 use std::fs;
-use std::io::Write;
+use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
@@ -186,6 +186,15 @@ fn labels_cannot_control_the_terminal() {
     ok(&store, &["cite", "turned \u{202e}tfel", "e"]);
     assert!(ok(&store, &["ls"]).contains(r"turned \u{202e}tfel"));
     assert!(fails(&store, 1, &["get", "\u{1b}[31m"]).contains(r"\u{1b}[31m"));
+
+    let store = folder.path().join("watched");
+    ok(&store, &["observe", "turned \u{202e}tfel", "--text", "a text"]);
+    let mut watch = consilience(&store);
+    let mut watch = watch.args(["watch", "--since", "1d"]).stdout(Stdio::piped()).spawn().unwrap();
+    let line = BufReader::new(watch.stdout.take().unwrap()).lines().next();
+    watch.kill().unwrap();
+    watch.wait().unwrap();
+    assert_eq!(line.unwrap().unwrap(), r"updated  turned \u{202e}tfel");
 }
 
 #[test]

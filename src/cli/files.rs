@@ -15,6 +15,10 @@ use super::signals::explain_interruption;
 use super::source::{Source, open, open_or_create, read, shared_spaces, space};
 use super::{Cli, Code, Context, Failure, Result, ensure, ignored, input};
 
+/// The fields of a dump that `diff` names.
+const COMPARED: [&str; 7] =
+    ["episodes", "confidence", "strength", "label", "embeddings", "texts", "metadata"];
+
 pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Result<()> {
     let store = source.open(cli)?;
     let space = if all { None } else { Some(space(cli, &store)?) };
@@ -163,8 +167,7 @@ pub fn diff(a: &Path, b: &Path, cli: &Cli) -> Result<()> {
         let difference = match (a.get(pattern), b.get(pattern)) {
             (Some(a), Some(b)) if a == b => continue,
             (Some(a), Some(b)) => {
-                let fields = ["episodes", "confidence", "strength", "label", "embeddings"];
-                let differ: Vec<&str> = fields.into_iter().filter(|f| a[f] != b[f]).collect();
+                let differ: Vec<&str> = COMPARED.into_iter().filter(|f| a[f] != b[f]).collect();
                 if differ.is_empty() { "who wrote it".into() } else { differ.join(", ") }
             }
             (Some(_), None) => "only in the first".into(),

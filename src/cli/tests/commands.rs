@@ -264,6 +264,19 @@ fn dumps_are_compared_loaded_and_piped() {
 }
 
 #[test]
+fn diff_names_texts_and_metadata_that_differ() {
+    let folder = tempfile::tempdir().unwrap();
+    let [a, b] = ["a", "b"].map(|name| {
+        let (store, metadata) = (folder.path().join(name), format!(r#"{{"user":"{name}"}}"#));
+        ok(&store, &["observe", "p", "--text", name, "--metadata", &metadata]);
+        store
+    });
+    let output = run(&a, &["diff", a.to_str().unwrap(), b.to_str().unwrap(), "--json"]);
+    let row = json(std::str::from_utf8(&output.stdout).unwrap());
+    assert_eq!(row["difference"], "texts, metadata");
+}
+
+#[test]
 fn verify_names_damaged_patterns_and_repair_ends_the_damage() {
     let folder = tempfile::tempdir().unwrap();
     let store = filled(folder.path());

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use consilience::exchange::{Exchanger, adopt_key};
 use consilience::{Admission, Config, ErrorKind, Store};
+use nix::unistd::gethostname;
 use serde_json::json;
 
 use super::arguments::ClusterKey;
@@ -21,8 +22,15 @@ const TICKET_MAX: u64 = 16 * 1024;
 
 /// What this machine is called.
 pub fn host_name() -> String {
-    let name = fs::read_to_string("/etc/hostname").unwrap_or_default();
-    name.trim().into()
+    name_in(Path::new("/etc/hostname"))
+}
+
+/// The name in a file, or else the one that the system knows: macOS has no such file.
+fn name_in(file: &Path) -> String {
+    match fs::read_to_string(file).unwrap_or_default().trim() {
+        "" => gethostname().unwrap_or_default().to_string_lossy().into(),
+        name => name.into(),
+    }
 }
 
 /// Connects a store to its cluster, if no other process does that.
@@ -242,4 +250,14 @@ fn members(store: &Store, cli: &Cli) -> Result<()> {
 pub fn isolate(peers: &[String], cli: &Cli) -> Result<()> {
     let peers: Vec<&str> = peers.iter().map(String::as_str).collect();
     Ok(open(cli)?.isolate(&peers)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_machine_has_a_name_without_a_file_for_it() {
+        assert_ne!(name_in(Path::new("/does/not/exist")), "");
+    }
 }

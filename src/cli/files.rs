@@ -22,7 +22,7 @@ const COMPARED: [&str; 7] =
 pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Result<()> {
     let store = source.open(cli)?;
     let space = if all { None } else { Some(space(cli, &store)?) };
-    let dump = |output: &mut dyn Write| {
+    let dump = |output: &mut dyn Write| -> Result<()> {
         let mut output = BufWriter::new(output);
         match &space {
             Some(space) => space.dump(&mut output)?,
@@ -49,11 +49,12 @@ pub fn replace(path: &Path, content: &str) -> Result<()> {
 
 /// Writes a file that appears only when it is complete. It keeps the permissions of an earlier one, and a new one gets
 /// these. `write` also receives the path of the unfinished file, unless it writes to a device or a pipe.
-fn replace_with(
+#[doc(hidden)] // for the Python package
+pub fn replace_with<E: From<io::Error>>(
     path: &Path,
     permissions: u32,
-    write: impl FnOnce(&mut File, Option<PathBuf>) -> Result<()>,
-) -> Result<()> {
+    write: impl FnOnce(&mut File, Option<PathBuf>) -> Result<(), E>,
+) -> Result<(), E> {
     // Behind a link, the target is replaced.
     let target = path.canonicalize().unwrap_or_else(|_| path.into());
     let old = target.metadata().ok();

@@ -42,6 +42,7 @@ use tracing_subscriber::EnvFilter;
 use arguments::{Arguments, Cli, Verb};
 pub use cluster::host_name;
 use failure::{Code, Context, Failure, Result, ensure};
+pub use files::replace_with;
 use output::Stdout;
 
 /// Commands that can change a store.

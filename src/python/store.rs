@@ -205,20 +205,18 @@ impl Store {
     fn dump(&self, file: PathBuf) -> PyResult<()> {
         self.wait(move |store| {
             // An earlier backup stays until the new one is complete.
-            let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
-            let new = tempfile::NamedTempFile::new_in(folder.unwrap_or(Path::new(".")));
-            // The error names the temporary file.
-            let new = new.map_err(|error| {
-                let message = format!("cannot write {}: {}", file.display(), error.kind());
-                io::Error::new(error.kind(), message)
-            })?;
-            let mut writer = BufWriter::new(&new);
-            store.dump(&mut writer)?;
-            writer.flush()?;
-            drop(writer);
-            consilience::make_durable(new.as_file())?;
-            new.persist(&file).map_err(|error| error.error)?;
-            Ok(())
+            let written = consilience_cli::replace_with(&file, 0o600, |new, _| {
+                let mut writer = BufWriter::new(new);
+                store.dump(&mut writer).map_err(io::Error::other)?;
+                writer.flush()
+            });
+            // Errors of the store keep their kind.
+            written.map_err(|error| {
+                error.downcast().unwrap_or_else(|error| {
+                    let message = format!("cannot write {}: {error}", file.display());
+                    io::Error::new(error.kind(), message).into()
+                })
+            })
         })
     }
 

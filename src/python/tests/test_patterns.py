@@ -259,6 +259,18 @@ def test_a_backup_brings_back_what_was_removed(tmp_path: Path) -> None:
             store.load(tmp_path / "missing")
 
 
+def test_a_backup_keeps_links_and_permissions(tmp_path: Path) -> None:
+    backup, link = tmp_path / "backup.jsonl", tmp_path / "link"
+    backup.touch()
+    backup.chmod(0o640)
+    link.symlink_to(backup)
+    with consilience.in_memory() as store:
+        store["notes"].observe("a", text="green tea")
+        store.dump(link)
+    assert link.is_symlink() and "green tea" in backup.read_text()
+    assert backup.stat().st_mode & 0o777 == 0o640
+
+
 FIELDS: dict[str, tuple[Any, str]] = {
     "episodes": (["ep-7"], '"ep-7"'),
     "text": ("oat milk", "oat milk"),

@@ -36,10 +36,17 @@ def _let_go() -> None:
 
 
 def _address(fd: int) -> object:
-    inherited = socket.socket(fileno=fd)
-    address = inherited.getsockname()
-    inherited.detach()
-    return address
+    # With a default timeout, Python would make the socket non-blocking, also for the parent.
+    timeout = socket.getdefaulttimeout()
+    socket.setdefaulttimeout(None)
+    try:
+        inherited = socket.socket(fileno=fd)
+    finally:
+        socket.setdefaulttimeout(timeout)
+    try:
+        return inherited.getsockname()
+    finally:
+        inherited.detach()
 
 
 os.register_at_fork(after_in_child=_let_go)

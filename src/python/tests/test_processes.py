@@ -70,6 +70,20 @@ def test_children_use_the_store_of_their_parent(tmp_path: Path) -> None:
         assert len(space) == 4
 
 
+def test_a_fork_leaves_sockets_blocking(tmp_path: Path) -> None:
+    code = """if True:
+        import os, socket, sys, consilience
+        with consilience.open(sys.argv[1], connect=False):
+            own, other = socket.socketpair()
+            socket.setdefaulttimeout(5)
+            if os.fork() == 0:
+                os._exit(0)
+            os.wait()
+            print("blocking:", os.get_blocking(own.fileno()))
+    """
+    assert "blocking: True" in run(code, tmp_path)
+
+
 def test_a_child_closes_and_continues_nothing_of_its_parent(tmp_path: Path) -> None:
     code = """if True:
         import os, sys, consilience

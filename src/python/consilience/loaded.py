@@ -30,3 +30,8 @@ class Loaded(int):
         new.patterns, new.removed = patterns, removed
         new.edited, new.unknown_fields = edited, unknown_fields
         return new
+
+    def __reduce__(self) -> tuple[type[Self], tuple[object, ...]]:
+        """Let `pickle` and `copy` create it with all its arguments."""
+        fields = self.patterns, self.removed, self.edited, self.unknown_fields
+        return type(self), (int(self), *fields)

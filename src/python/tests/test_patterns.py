@@ -253,6 +253,8 @@ def test_a_backup_brings_back_what_was_removed(tmp_path: Path) -> None:
         space.remove("a")
         loaded = store.load(backup)
         assert (loaded, loaded.patterns, loaded.removed) == (0, 1, 1)
+        copy = pickle.loads(pickle.dumps(loaded))
+        assert (copy, copy.patterns, copy.removed) == (0, 1, 1)
         assert store.load(backup, restore=True) == 1
         assert space["a"].text == "1"
         with pytest.raises(FileNotFoundError, match="missing"):

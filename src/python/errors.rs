@@ -14,17 +14,13 @@ pub fn raise(error: Error) -> PyErr {
     exception(&format!("{:?}Error", error.kind()), error.to_string())
 }
 
-/// The exception for a store that was closed.
-pub fn closed() -> PyErr {
-    exception("ClosedError", "the store is closed".into())
-}
-
 /// The exception for a wrong value.
 pub fn invalid(message: impl Into<String>) -> PyErr {
     exception("InvalidError", message.into())
 }
 
-fn exception(name: &str, message: String) -> PyErr {
+/// The exception with this name in `errors.py`.
+pub fn exception(name: &str, message: String) -> PyErr {
     Python::attach(|py| {
         let class = py.import("consilience.errors").and_then(|errors| {
             // Later versions of the library may have other kinds.

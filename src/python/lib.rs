@@ -25,15 +25,12 @@ fn run_command(program: Vec<OsString>, arguments: Vec<OsString>) {
 #[pymodule]
 mod _native {
     #[pymodule_export]
-    use super::changes::{Change, Watch};
-    #[pymodule_export]
-    use super::observation::Observation;
-    #[pymodule_export]
-    use super::pattern::{Belief, PastChange, Pattern};
-    #[pymodule_export]
-    use super::run_command;
-    #[pymodule_export]
-    use super::space::{Feed, Report, Space};
-    #[pymodule_export]
-    use super::store::{Peer, Store, in_memory, open, opened_folders};
+    use super::{
+        changes::{Change, Watch},
+        observation::Observation,
+        pattern::{Belief, PastChange, Pattern},
+        run_command,
+        space::{Feed, Report, Space},
+        store::{Peer, Store, in_memory, open, opened_folders},
+    };
 }

@@ -1,8 +1,7 @@
 //! Patterns, and other things that Python code reads.
 
-use std::collections::hash_map::DefaultHasher;
 use std::fmt::Write;
-use std::hash::{Hash, Hasher};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -112,9 +111,7 @@ impl Pattern {
     }
 
     fn __hash__(&self) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        self.0.id.hash(&mut hasher);
-        hasher.finish()
+        BuildHasherDefault::<DefaultHasher>::new().hash_one(&self.0.id)
     }
 
     fn __repr__(&self, py: Python<'_>) -> PyResult<String> {

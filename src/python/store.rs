@@ -13,7 +13,7 @@ use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
 
 use crate::calls::{detached, seconds, wait, write};
-use crate::errors::{closed, invalid};
+use crate::errors::{exception, invalid};
 use crate::logs::log;
 use crate::pattern::texts;
 use crate::process::{PerProcess, lock};
@@ -62,8 +62,7 @@ pub fn opened_folders() -> Vec<PathBuf> {
 #[pyfunction]
 pub fn in_memory() -> PyResult<Store> {
     log();
-    let store = detached(consilience::Store::in_memory)?;
-    Ok(Store::new(store, None, false))
+    Ok(Store::new(detached(consilience::Store::in_memory)?, None, false))
 }
 
 fn share(folder: &Path, connect: bool) -> Result<consilience::Store, Error> {
@@ -88,7 +87,7 @@ impl Store {
     pub fn get(&self) -> PyResult<consilience::Store> {
         self.handle.get(|| {
             if self.is_closed.load(Ordering::Relaxed) {
-                return Err(closed());
+                return Err(exception("ClosedError", "the store is closed".into()));
             }
             let folder = self.folder.as_deref();
             let folder = folder
@@ -103,15 +102,6 @@ impl Store {
     ) -> PyResult<T> {
         let store = self.get()?;
         detached(move || call(&store))
-    }
-
-    /// As [`Store::call`], for what can take long: see [`wait`].
-    fn wait<T: Send + 'static>(
-        &self,
-        call: impl FnOnce(&consilience::Store) -> Result<T, Error> + Send + 'static,
-    ) -> PyResult<T> {
-        let store = self.get()?;
-        wait(move || call(&store))
     }
 }
 
@@ -145,7 +135,8 @@ impl Store {
     fn join(&self, ticket: String, leave: bool) -> PyResult<String> {
         let join =
             if leave { consilience::Store::leave_and_join } else { consilience::Store::join };
-        Ok(self.wait(move |store| join(store, ticket))?.peer)
+        let store = self.get()?;
+        Ok(wait(move || join(&store, ticket))?.peer)
     }
 
     /// Creates a ticket with which another node can join this cluster. It contains the secret that protects the connection.
@@ -197,13 +188,14 @@ impl Store {
     /// waits for a first peer. `TimeoutError` if this takes longer than `timeout` seconds.
     #[pyo3(signature = (timeout=30.0))]
     fn wait_in_sync(&self, timeout: f64) -> PyResult<()> {
-        let timeout = seconds(timeout)?;
-        self.wait(move |store| store.wait_in_sync(timeout))
+        let (timeout, store) = (seconds(timeout)?, self.get()?);
+        wait(move || store.wait_in_sync(timeout))
     }
 
     /// Writes a backup to a file, which `load` and the command `consilience` can read.
     fn dump(&self, file: PathBuf) -> PyResult<()> {
-        self.wait(move |store| {
+        let store = self.get()?;
+        wait(move || {
             // An earlier backup stays until the new one is complete.
             let written = consilience_cli::replace_with(&file, 0o600, |new, _| {
                 let mut writer = BufWriter::new(new);
@@ -245,10 +237,9 @@ impl Store {
         let edited = texts(loaded.iter().flat_map(|loaded| &loaded.edited));
         let unknown: BTreeSet<&String> =
             loaded.iter().flat_map(|loaded| &loaded.unknown_fields).collect();
-        let counts = (sum(|one| one.changed), sum(|one| one.patterns), sum(|one| one.removed));
-        let (changed, patterns, removed) = counts;
+        let (changed, patterns) = (sum(|one| one.changed), sum(|one| one.patterns));
         let class = py.import("consilience.loaded")?.getattr("Loaded")?;
-        class.call1((changed, patterns, removed, edited, texts(unknown)))
+        class.call1((changed, patterns, sum(|one| one.removed), edited, texts(unknown)))
     }
 
     /// Closes the store. Its spaces cannot be used any more.

@@ -12,8 +12,8 @@ use pyo3::types::{PyByteArray, PyBytes, PyMemoryView, PyString};
 
 /// Reads a vector from anything with the buffer protocol, like an array of numpy, or from any other iterable of numbers.
 pub fn read(value: &Bound<'_, PyAny>) -> PyResult<Vec<f32>> {
-    #[allow(clippy::cast_possible_truncation)]
     // The store keeps 32 bits, and refuses what becomes infinite.
+    #[allow(clippy::cast_possible_truncation)]
     let short = |number: f64| number as f32;
     if let Some(values) = read_buffer(value)? {
         return Ok(values);

@@ -91,7 +91,7 @@ fn without_gossip_and_with_truncated_logs_nodes_still_agree() {
 }
 
 #[test]
-fn a_ticket_joins_another_store_and_both_reconnect_after_restarts() {
+fn stores_joined_by_a_ticket_reconnect_after_restarts() {
     let folder = tempfile::tempdir().unwrap();
     let (a, b) = (folder.path().join("a"), folder.path().join("b"));
     ok(&a, &["cite", "--space", "one", "from-a", "e"]);

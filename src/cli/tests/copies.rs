@@ -71,7 +71,7 @@ fn a_moved_store_replaces_its_own_opinion() {
 }
 
 #[test]
-fn a_restored_store_replaces_what_it_had_stated_after_the_backup() {
+fn a_restored_store_replaces_what_it_stated_after_the_backup() {
     let folder = tempfile::tempdir().unwrap();
     let [store, backup] = copies(folder.path(), true);
     let other = Served::start(&folder.path().join("other"), &[]);

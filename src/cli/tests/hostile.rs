@@ -5,6 +5,9 @@
 //! Most tests start a [`Victim`] and call [`Victim::survives`] for each attack, which also checks the
 //! memory.
 
+mod member;
+mod wire;
+
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
 use std::future::Future;
@@ -19,18 +22,9 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use futures::{AsyncReadExt, AsyncWriteExt, StreamExt};
-use libp2p::core::upgrade::Version;
-use libp2p::identity::Keypair;
-use libp2p::pnet::{PnetConfig, PreSharedKey};
-use libp2p::swarm::{NetworkBehaviour, SwarmEvent};
-use libp2p::{
-    Multiaddr, PeerId, Stream, StreamProtocol, SwarmBuilder, Transport, identify, noise, ping, tcp,
-    yamux,
-};
-use libp2p_stream::{Control, IncomingStreams};
-use serde::Serialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use futures::{AsyncReadExt, AsyncWriteExt};
+use libp2p::{Multiaddr, PeerId, Stream};
+use serde::de::IgnoredAny;
 use serde_bytes::{ByteBuf, Bytes};
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -38,19 +32,18 @@ use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
+use self::member::{Member, Target};
+use self::wire::{
+    CONTINUES, FRAME_MAX, Request, compressed, decode, encode, event, fetch, frame, gossip, hello,
+    named, news, pull, receive, request, requested, response,
+};
 use super::samples::data;
 use super::{LIMIT, SERVE, Served, json, ok, until};
 
 /// What one attack may take, in KiB.
 const MEMORY_MAX: u64 = 64 * 1024;
-const SYNC: &str = "/consilience/sync/1";
-const GOSSIP: &str = "/meshsub/1.1.0";
 /// The space in which the victim has patterns.
 const SPACE: &str = "kjv";
-/// The longest frame and the flags in its header.
-const FRAME_MAX: usize = 256 * 1024;
-const COMPRESSED: u8 = 1;
-const CONTINUES: u8 = 2;
 
 /// A process that is attacked.
 struct Victim {
@@ -149,291 +142,6 @@ impl Victim {
         let key = (0..64).step_by(2).map(digits).collect();
         Target { key, address: self.served.address().parse().unwrap() }
     }
-}
-
-/// What a ticket contains.
-#[derive(Clone)]
-struct Target {
-    key: Vec<u8>,
-    address: Multiaddr,
-}
-
-impl Target {
-    /// The topic on which the cluster exchanges new events of the space.
-    fn topic(&self) -> String {
-        self.topic_of(SPACE)
-    }
-
-    fn topic_of(&self, space: &str) -> String {
-        let key = blake3::derive_key("consilience 1 topics", &self.key);
-        blake3::keyed_hash(&key, space.as_bytes()).to_hex()[..32].to_owned()
-    }
-
-    /// The topic for new entries of the list of members.
-    fn topic_of_members(&self) -> String {
-        let cluster = blake3::hash(&blake3::derive_key("consilience 1 members", &self.key));
-        self.topic_of(&format!(".consilience-members-{}", &cluster.to_hex()[..32]))
-    }
-
-    /// Connects a new peer.
-    async fn connect(&self) -> io::Result<Member> {
-        self.connect_with_pause(None).await
-    }
-
-    /// As [`Target::connect`], with a pause after both ends have shown that they have the key. The pause
-    /// begins when somebody else waits at the barrier too, and ends when that happens again.
-    async fn connect_with_pause(&self, pause: Option<Arc<Barrier>>) -> io::Result<Member> {
-        let key = blake3::derive_key("consilience 1 pre-shared key", &self.key);
-        let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true));
-        let private = tcp.and_then(move |socket, _| async move {
-            let socket = PnetConfig::new(PreSharedKey::new(key)).handshake(socket).await;
-            let mut socket = socket.map_err(io::Error::other)?;
-            socket.write_all(b"consilience sync").await?;
-            socket.flush().await?;
-            socket.read_exact(&mut [0; 16]).await?;
-            if let Some(pause) = pause {
-                pause.wait().await;
-                pause.wait().await;
-            }
-            Ok::<_, io::Error>(socket)
-        });
-        let transport = |identity: &Keypair| {
-            let noise = noise::Config::new(identity).unwrap();
-            private.upgrade(Version::V1Lazy).authenticate(noise).multiplex(yamux::Config::default())
-        };
-        let protocols = |identity: &Keypair| Protocols {
-            identify: identify::Behaviour::new(identify::Config::new(
-                "/consilience/1".into(),
-                identity.public(),
-            )),
-            ping: ping::Behaviour::default(),
-            streams: libp2p_stream::Behaviour::new(),
-        };
-        let mut swarm = SwarmBuilder::with_new_identity()
-            .with_tokio()
-            .with_other_transport(transport)
-            .unwrap()
-            .with_behaviour(protocols)
-            .unwrap()
-            .with_swarm_config(|swarm| swarm.with_idle_connection_timeout(LIMIT))
-            .build();
-        let mut control = swarm.behaviour().streams.new_control();
-        let pulls = control.accept(StreamProtocol::new(SYNC)).unwrap();
-        let mut gossip = control.accept(StreamProtocol::new(GOSSIP)).unwrap();
-        swarm.dial(self.address.clone()).unwrap();
-        let victim = loop {
-            match swarm.select_next_some().await {
-                SwarmEvent::ConnectionEstablished { peer_id, .. } => break peer_id,
-                // Both processes may have been too slow.
-                SwarmEvent::OutgoingConnectionError { .. } => {
-                    swarm.dial(self.address.clone()).unwrap();
-                }
-                _ => {}
-            }
-        };
-        let mut connection = JoinSet::new();
-        connection.spawn(async move {
-            let mut open = Vec::new();
-            loop {
-                tokio::select! {
-                    _ = swarm.select_next_some() => {}
-                    Some((_, stream)) = gossip.next() => open.push(stream),
-                }
-            }
-        });
-        // Without gossip, the victim would close the connection after a while.
-        let mut gossip = open(&mut control, victim, GOSSIP).await?;
-        gossip.write_all(&subscription(&self.topic())).await?;
-        Ok(Member { victim, control, pulls, gossip, _connection: connection })
-    }
-}
-
-/// What a member needs so that the victim pulls from it.
-#[derive(NetworkBehaviour)]
-struct Protocols {
-    identify: identify::Behaviour,
-    ping: ping::Behaviour,
-    streams: libp2p_stream::Behaviour,
-}
-
-/// A connected peer that has the cluster key, and sends what it wants.
-struct Member {
-    victim: PeerId,
-    control: Control,
-    /// Streams that the victim opens to pull.
-    pulls: IncomingStreams,
-    /// Carries gossip to the victim.
-    gossip: Stream,
-    /// Ends when the member is dropped.
-    _connection: JoinSet<()>,
-}
-
-impl Member {
-    /// Opens a stream on which the victim answers requests.
-    async fn open(&mut self) -> io::Result<Stream> {
-        open(&mut self.control, self.victim, SYNC).await
-    }
-
-    /// Sends bytes, and waits until the victim ends the stream.
-    async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let mut stream = self.open().await?;
-        stream.write_all(bytes).await?;
-        stream.flush().await?;
-        stream.read_to_end(&mut Vec::new()).await.map(drop)
-    }
-
-    /// Waits until the victim pulls.
-    async fn pulled(&mut self) -> io::Result<(Stream, Stream)> {
-        let mut own = self.open().await?;
-        own.write_all(&hello()).await?;
-        own.flush().await?;
-        let (_, stream) = self.pulls.next().await.ok_or(io::ErrorKind::NotConnected)?;
-        Ok((own, stream))
-    }
-
-    /// What the victim has: the number and hash of the last event of each actor.
-    async fn versions(&mut self) -> io::Result<Vec<(u64, u64, u32)>> {
-        type Pull = (ByteBuf, Vec<(u64, u64, u32)>);
-        let (_own, mut stream) = self.pulled().await?;
-        let (_, message) = requested(&mut stream).await?;
-        Ok(decode::<Request<Pull>>(&message).remove("r").unwrap().1.remove("p").unwrap().1)
-    }
-
-    /// Answers the requests of the victim until it ends the stream. `answer` receives the name and
-    /// the content of a request.
-    async fn serve(&mut self, mut answer: impl FnMut(&str, &[u8]) -> Vec<u8>) -> io::Result<()> {
-        let (_own, mut stream) = self.pulled().await?;
-        loop {
-            let (name, request) = requested(&mut stream).await?;
-            stream.write_all(&answer(&name, &request)).await?;
-            stream.flush().await?;
-        }
-    }
-}
-
-/// A request of the victim: `{"r": [space, {name: content}]}`.
-type Request<T> = BTreeMap<String, (String, BTreeMap<String, T>)>;
-
-async fn open(control: &mut Control, peer: PeerId, protocol: &'static str) -> io::Result<Stream> {
-    control.open_stream(peer, StreamProtocol::new(protocol)).await.map_err(io::Error::other)
-}
-
-/// Receives the next request of the victim, and the name of the request.
-async fn requested(stream: &mut Stream) -> io::Result<(String, Vec<u8>)> {
-    loop {
-        let message = receive(stream).await?;
-        // Other messages contain what the victim says about itself.
-        if let Ok(request) = rmp_serde::from_slice::<Request<IgnoredAny>>(&message) {
-            return Ok((request["r"].1.keys().next().unwrap().clone(), message));
-        }
-    }
-}
-
-/// Receives a message.
-async fn receive(stream: &mut Stream) -> io::Result<Vec<u8>> {
-    let mut message = Vec::new();
-    loop {
-        let mut header = [0; 6];
-        stream.read_exact(&mut header).await?;
-        let [a, b, c, d, _, flags] = header;
-        let mut body = vec![0; u32::from_le_bytes([a, b, c, d]) as usize];
-        stream.read_exact(&mut body).await?;
-        if flags & COMPRESSED > 0 {
-            body = lz4_flex::block::decompress(&body[4..], FRAME_MAX).map_err(io::Error::other)?;
-        }
-        message.extend(body);
-        if flags & CONTINUES == 0 {
-            return Ok(message);
-        }
-    }
-}
-
-fn decode<T: DeserializeOwned>(bytes: &[u8]) -> T {
-    rmp_serde::from_slice(bytes).unwrap()
-}
-
-/// A frame: the length of its body, the version, flags, and the body.
-fn frame(flags: u8, body: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(body.len()).unwrap().to_le_bytes();
-    [length.as_slice(), &[1, flags], body].concat()
-}
-
-/// A compressed frame that claims to unpack to this many bytes.
-fn compressed(flags: u8, length: u32, body: &[u8]) -> Vec<u8> {
-    let packed = lz4_flex::block::compress(body);
-    frame(COMPRESSED | flags, &[length.to_le_bytes().as_slice(), &packed].concat())
-}
-
-fn encode(value: &impl Serialize) -> Vec<u8> {
-    rmp_serde::to_vec(value).unwrap()
-}
-
-/// A value with a name, as enums are encoded.
-fn named<T: Serialize>(name: &'static str, value: T) -> BTreeMap<&'static str, T> {
-    BTreeMap::from([(name, value)])
-}
-
-/// What a member says about itself, so that the victim pulls from it: its name, its spaces, whether
-/// it wants all others, and its peers.
-fn hello() -> Vec<u8> {
-    frame(0, &encode(&named("h", ("hostile", [SPACE], true, [0; 0]))))
-}
-
-fn request(name: &'static str, value: impl Serialize) -> Vec<u8> {
-    frame(0, &encode(&named("r", (SPACE, named(name, value)))))
-}
-
-/// Asks for events, as a client with these events: actor, number and hash of the last one.
-fn pull(versions: &[(u64, u64, u32)]) -> Vec<u8> {
-    request("p", (Bytes::new(&[0; 16]), versions))
-}
-
-/// Asks for all patterns.
-fn fetch() -> Vec<u8> {
-    request("f", [([0; 0], Bytes::new(&[]))])
-}
-
-fn response(name: &'static str, value: impl Serialize) -> Vec<u8> {
-    frame(0, &encode(&named(name, value)))
-}
-
-/// An event that cites one episode.
-fn event(actor: u64, number: u64, pattern: &str, episode: &str) -> Vec<u8> {
-    let removes = BTreeMap::<u8, u8>::new();
-    encode(&((actor, number), 0, pattern, ([episode], (), ()), removes, ()))
-}
-
-/// A field with bytes, in the protobuf encoding of gossipsub.
-fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
-    [[number << 3 | 2].as_slice(), &varint(bytes.len()), bytes].concat()
-}
-
-/// A gossip message.
-fn gossip(topic: &str, data: &[u8]) -> Vec<u8> {
-    let message = field(2, &[field(2, data), field(4, topic.as_bytes())].concat());
-    [varint(message.len()), message].concat()
-}
-
-/// Announces that a peer wants the gossip of a topic.
-fn subscription(topic: &str) -> Vec<u8> {
-    let subscribe = [vec![1 << 3, 1], field(2, topic.as_bytes())].concat();
-    let message = field(1, &subscribe);
-    [varint(message.len()), message].concat()
-}
-
-/// Gossip with these events.
-fn news(topic: &str, events: &[u8]) -> Vec<u8> {
-    gossip(topic, &encode(&named("e", Bytes::new(events))))
-}
-
-fn varint(mut number: usize) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    while number > 127 {
-        bytes.push(u8::try_from(number & 127).unwrap() | 128);
-        number >>= 7;
-    }
-    bytes.push(u8::try_from(number).unwrap());
-    bytes
 }
 
 #[test]

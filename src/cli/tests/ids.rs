@@ -78,7 +78,7 @@ fn equal_words_are_one_id_on_every_system() {
 }
 
 #[test]
-fn control_characters_are_refused_in_new_ids_and_old_ones_can_be_named() {
+fn only_old_ids_can_have_control_characters() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");
     for args in [["cite", "a\tb", "e"], ["cite", "a", "e\u{7}"]] {

@@ -1,0 +1,191 @@
+//! A peer that has the cluster key, and sends what a test wants.
+
+use std::io;
+use std::sync::Arc;
+
+use futures::{AsyncReadExt, AsyncWriteExt, StreamExt};
+use libp2p::core::upgrade::Version;
+use libp2p::identity::Keypair;
+use libp2p::pnet::{PnetConfig, PreSharedKey};
+use libp2p::swarm::{NetworkBehaviour, SwarmEvent};
+use libp2p::{
+    Multiaddr, PeerId, Stream, StreamProtocol, SwarmBuilder, Transport, identify, noise, ping, tcp,
+    yamux,
+};
+use libp2p_stream::{Control, IncomingStreams};
+use serde_bytes::ByteBuf;
+use tokio::sync::Barrier;
+use tokio::task::JoinSet;
+
+use super::wire::{Request, decode, hello, requested, subscription};
+use super::{LIMIT, SPACE};
+
+const SYNC: &str = "/consilience/sync/1";
+const GOSSIP: &str = "/meshsub/1.1.0";
+
+/// What a ticket contains.
+#[derive(Clone)]
+pub struct Target {
+    pub key: Vec<u8>,
+    pub address: Multiaddr,
+}
+
+impl Target {
+    /// The topic on which the cluster exchanges new events of the space.
+    pub fn topic(&self) -> String {
+        self.topic_of(SPACE)
+    }
+
+    fn topic_of(&self, space: &str) -> String {
+        let key = blake3::derive_key("consilience 1 topics", &self.key);
+        blake3::keyed_hash(&key, space.as_bytes()).to_hex()[..32].to_owned()
+    }
+
+    /// The topic for new entries of the list of members.
+    pub fn topic_of_members(&self) -> String {
+        let cluster = blake3::hash(&blake3::derive_key("consilience 1 members", &self.key));
+        self.topic_of(&format!(".consilience-members-{}", &cluster.to_hex()[..32]))
+    }
+
+    /// Connects a new peer.
+    pub async fn connect(&self) -> io::Result<Member> {
+        self.connect_with_pause(None).await
+    }
+
+    /// As [`Target::connect`], with a pause after both ends have shown that they have the key. The pause
+    /// begins when somebody else waits at the barrier too, and ends when that happens again.
+    pub async fn connect_with_pause(&self, pause: Option<Arc<Barrier>>) -> io::Result<Member> {
+        let key = blake3::derive_key("consilience 1 pre-shared key", &self.key);
+        let tcp = tcp::tokio::Transport::new(tcp::Config::default().nodelay(true));
+        let private = tcp.and_then(move |socket, _| async move {
+            let socket = PnetConfig::new(PreSharedKey::new(key)).handshake(socket).await;
+            let mut socket = socket.map_err(io::Error::other)?;
+            socket.write_all(b"consilience sync").await?;
+            socket.flush().await?;
+            socket.read_exact(&mut [0; 16]).await?;
+            if let Some(pause) = pause {
+                pause.wait().await;
+                pause.wait().await;
+            }
+            Ok::<_, io::Error>(socket)
+        });
+        let transport = |identity: &Keypair| {
+            let noise = noise::Config::new(identity).unwrap();
+            private.upgrade(Version::V1Lazy).authenticate(noise).multiplex(yamux::Config::default())
+        };
+        let protocols = |identity: &Keypair| Protocols {
+            identify: identify::Behaviour::new(identify::Config::new(
+                "/consilience/1".into(),
+                identity.public(),
+            )),
+            ping: ping::Behaviour::default(),
+            streams: libp2p_stream::Behaviour::new(),
+        };
+        let mut swarm = SwarmBuilder::with_new_identity()
+            .with_tokio()
+            .with_other_transport(transport)
+            .unwrap()
+            .with_behaviour(protocols)
+            .unwrap()
+            .with_swarm_config(|swarm| swarm.with_idle_connection_timeout(LIMIT))
+            .build();
+        let mut control = swarm.behaviour().streams.new_control();
+        let pulls = control.accept(StreamProtocol::new(SYNC)).unwrap();
+        let mut gossip = control.accept(StreamProtocol::new(GOSSIP)).unwrap();
+        swarm.dial(self.address.clone()).unwrap();
+        let victim = loop {
+            match swarm.select_next_some().await {
+                SwarmEvent::ConnectionEstablished { peer_id, .. } => break peer_id,
+                // Both processes may have been too slow.
+                SwarmEvent::OutgoingConnectionError { .. } => {
+                    swarm.dial(self.address.clone()).unwrap();
+                }
+                _ => {}
+            }
+        };
+        let mut connection = JoinSet::new();
+        connection.spawn(async move {
+            let mut open = Vec::new();
+            loop {
+                tokio::select! {
+                    _ = swarm.select_next_some() => {}
+                    Some((_, stream)) = gossip.next() => open.push(stream),
+                }
+            }
+        });
+        // Without gossip, the victim would close the connection after a while.
+        let mut gossip = open(&mut control, victim, GOSSIP).await?;
+        gossip.write_all(&subscription(&self.topic())).await?;
+        Ok(Member { victim, control, pulls, gossip, _connection: connection })
+    }
+}
+
+/// What a member needs so that the victim pulls from it.
+#[derive(NetworkBehaviour)]
+struct Protocols {
+    identify: identify::Behaviour,
+    ping: ping::Behaviour,
+    streams: libp2p_stream::Behaviour,
+}
+
+/// A connected peer that has the cluster key, and sends what it wants.
+pub struct Member {
+    victim: PeerId,
+    control: Control,
+    /// Streams that the victim opens to pull.
+    pulls: IncomingStreams,
+    /// Carries gossip to the victim.
+    pub gossip: Stream,
+    /// Ends when the member is dropped.
+    _connection: JoinSet<()>,
+}
+
+impl Member {
+    /// Opens a stream on which the victim answers requests.
+    pub async fn open(&mut self) -> io::Result<Stream> {
+        open(&mut self.control, self.victim, SYNC).await
+    }
+
+    /// Sends bytes, and waits until the victim ends the stream.
+    pub async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let mut stream = self.open().await?;
+        stream.write_all(bytes).await?;
+        stream.flush().await?;
+        stream.read_to_end(&mut Vec::new()).await.map(drop)
+    }
+
+    /// Waits until the victim pulls.
+    pub async fn pulled(&mut self) -> io::Result<(Stream, Stream)> {
+        let mut own = self.open().await?;
+        own.write_all(&hello()).await?;
+        own.flush().await?;
+        let (_, stream) = self.pulls.next().await.ok_or(io::ErrorKind::NotConnected)?;
+        Ok((own, stream))
+    }
+
+    /// What the victim has: the number and hash of the last event of each actor.
+    pub async fn versions(&mut self) -> io::Result<Vec<(u64, u64, u32)>> {
+        type Pull = (ByteBuf, Vec<(u64, u64, u32)>);
+        let (_own, mut stream) = self.pulled().await?;
+        let (_, message) = requested(&mut stream).await?;
+        Ok(decode::<Request<Pull>>(&message).remove("r").unwrap().1.remove("p").unwrap().1)
+    }
+
+    /// Answers the requests of the victim until it ends the stream. `answer` receives the name and
+    /// the content of a request.
+    pub async fn serve(
+        &mut self,
+        mut answer: impl FnMut(&str, &[u8]) -> Vec<u8>,
+    ) -> io::Result<()> {
+        let (_own, mut stream) = self.pulled().await?;
+        loop {
+            let (name, request) = requested(&mut stream).await?;
+            stream.write_all(&answer(&name, &request)).await?;
+            stream.flush().await?;
+        }
+    }
+}
+
+async fn open(control: &mut Control, peer: PeerId, protocol: &'static str) -> io::Result<Stream> {
+    control.open_stream(peer, StreamProtocol::new(protocol)).await.map_err(io::Error::other)
+}

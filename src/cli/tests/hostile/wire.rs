@@ -1,0 +1,138 @@
+//! The bytes of frames, requests, events and gossip.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use futures::AsyncReadExt;
+use libp2p::Stream;
+use serde::Serialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_bytes::Bytes;
+
+use super::SPACE;
+
+/// The longest frame and the flags in its header.
+pub const FRAME_MAX: usize = 256 * 1024;
+const COMPRESSED: u8 = 1;
+pub const CONTINUES: u8 = 2;
+
+/// A request of the victim: `{"r": [space, {name: content}]}`.
+pub type Request<T> = BTreeMap<String, (String, BTreeMap<String, T>)>;
+
+/// Receives the next request of the victim, and the name of the request.
+pub async fn requested(stream: &mut Stream) -> io::Result<(String, Vec<u8>)> {
+    loop {
+        let message = receive(stream).await?;
+        // Other messages contain what the victim says about itself.
+        if let Ok(request) = rmp_serde::from_slice::<Request<IgnoredAny>>(&message) {
+            return Ok((request["r"].1.keys().next().unwrap().clone(), message));
+        }
+    }
+}
+
+/// Receives a message.
+pub async fn receive(stream: &mut Stream) -> io::Result<Vec<u8>> {
+    let mut message = Vec::new();
+    loop {
+        let mut header = [0; 6];
+        stream.read_exact(&mut header).await?;
+        let [a, b, c, d, _, flags] = header;
+        let mut body = vec![0; u32::from_le_bytes([a, b, c, d]) as usize];
+        stream.read_exact(&mut body).await?;
+        if flags & COMPRESSED > 0 {
+            body = lz4_flex::block::decompress(&body[4..], FRAME_MAX).map_err(io::Error::other)?;
+        }
+        message.extend(body);
+        if flags & CONTINUES == 0 {
+            return Ok(message);
+        }
+    }
+}
+
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> T {
+    rmp_serde::from_slice(bytes).unwrap()
+}
+
+/// A frame: the length of its body, the version, flags, and the body.
+pub fn frame(flags: u8, body: &[u8]) -> Vec<u8> {
+    let length = u32::try_from(body.len()).unwrap().to_le_bytes();
+    [length.as_slice(), &[1, flags], body].concat()
+}
+
+/// A compressed frame that claims to unpack to this many bytes.
+pub fn compressed(flags: u8, length: u32, body: &[u8]) -> Vec<u8> {
+    let packed = lz4_flex::block::compress(body);
+    frame(COMPRESSED | flags, &[length.to_le_bytes().as_slice(), &packed].concat())
+}
+
+pub fn encode(value: &impl Serialize) -> Vec<u8> {
+    rmp_serde::to_vec(value).unwrap()
+}
+
+/// A value with a name, as enums are encoded.
+pub fn named<T: Serialize>(name: &'static str, value: T) -> BTreeMap<&'static str, T> {
+    BTreeMap::from([(name, value)])
+}
+
+/// What a member says about itself, so that the victim pulls from it: its name, its spaces, whether
+/// it wants all others, and its peers.
+pub fn hello() -> Vec<u8> {
+    frame(0, &encode(&named("h", ("hostile", [SPACE], true, [0; 0]))))
+}
+
+pub fn request(name: &'static str, value: impl Serialize) -> Vec<u8> {
+    frame(0, &encode(&named("r", (SPACE, named(name, value)))))
+}
+
+/// Asks for events, as a client with these events: actor, number and hash of the last one.
+pub fn pull(versions: &[(u64, u64, u32)]) -> Vec<u8> {
+    request("p", (Bytes::new(&[0; 16]), versions))
+}
+
+/// Asks for all patterns.
+pub fn fetch() -> Vec<u8> {
+    request("f", [([0; 0], Bytes::new(&[]))])
+}
+
+pub fn response(name: &'static str, value: impl Serialize) -> Vec<u8> {
+    frame(0, &encode(&named(name, value)))
+}
+
+/// An event that cites one episode.
+pub fn event(actor: u64, number: u64, pattern: &str, episode: &str) -> Vec<u8> {
+    let removes = BTreeMap::<u8, u8>::new();
+    encode(&((actor, number), 0, pattern, ([episode], (), ()), removes, ()))
+}
+
+/// A field with bytes, in the protobuf encoding of gossipsub.
+fn field(number: u8, bytes: &[u8]) -> Vec<u8> {
+    [[number << 3 | 2].as_slice(), &varint(bytes.len()), bytes].concat()
+}
+
+/// A gossip message.
+pub fn gossip(topic: &str, data: &[u8]) -> Vec<u8> {
+    let message = field(2, &[field(2, data), field(4, topic.as_bytes())].concat());
+    [varint(message.len()), message].concat()
+}
+
+/// Announces that a peer wants the gossip of a topic.
+pub fn subscription(topic: &str) -> Vec<u8> {
+    let subscribe = [vec![1 << 3, 1], field(2, topic.as_bytes())].concat();
+    let message = field(1, &subscribe);
+    [varint(message.len()), message].concat()
+}
+
+/// Gossip with these events.
+pub fn news(topic: &str, events: &[u8]) -> Vec<u8> {
+    gossip(topic, &encode(&named("e", Bytes::new(events))))
+}
+
+fn varint(mut number: usize) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    while number > 127 {
+        bytes.push(u8::try_from(number & 127).unwrap() | 128);
+        number >>= 7;
+    }
+    bytes.push(u8::try_from(number).unwrap());
+    bytes
+}

@@ -1,172 +1,36 @@
-//! Commands about other nodes.
+//! Commands that form a cluster, sync with it, and decide about its members.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, SystemTime};
 
 use consilience::exchange::{Exchanger, adopt_key};
-use consilience::{Admission, Config, Decision, ErrorKind, PeerState, PeerStatus, Store};
-use serde_json::{Value, json};
+use consilience::{Admission, Config, ErrorKind, Store};
+use nix::unistd::gethostname;
+use serde_json::json;
 
 use super::arguments::ClusterKey;
-use super::http::Monitoring;
-use super::output::{Cli, bytes};
-use super::router::{address_file, is_private, open_port};
-use super::signals::on_end;
-use super::since;
-use super::source::{
-    OTHER_PROCESS, Source, is_emptied, open, open_or_create, retry, say_what_stays, shared_spaces,
-};
-use super::{Context, Failure, Result, ensure, input};
+use super::output::bytes;
+use super::router::{address_file, is_private};
+use super::source::{OTHER_PROCESS, open, open_or_create, retry, say_what_stays};
+use super::{Cli, Code, Context, Failure, Result, ensure, input, since};
 
 /// How long `join` waits for the patterns of the others.
 const FIRST_SYNC: Duration = Duration::from_secs(60);
 /// The longest ticket that is read from stdin, in bytes.
 const TICKET_MAX: u64 = 16 * 1024;
 
-#[derive(clap::Args)]
-pub struct Serve {
-    /// Listen on this address, for example /ip4/0.0.0.0/tcp/4747 [default: all interfaces, port 4747
-    /// or the next free one]
-    #[arg(long, value_name = "ADDRESS")]
-    listen: Vec<String>,
-    /// Connect to this peer, in addition to those that the store remembers
-    #[arg(long, value_name = "ADDRESS")]
-    peer: Vec<String>,
-    #[command(flatten)]
-    key: ClusterKey,
-    /// The name of this node, for people [default: the host name]
-    #[arg(long)]
-    name: Option<String>,
-    /// Where this node is, for example a data centre or a home network. In a large cluster, most traffic stays within a
-    /// zone. The store remembers it
-    #[arg(long)]
-    zone: Option<String>,
-    /// Do not look for peers on the local network
-    #[arg(long)]
-    no_mdns: bool,
-    /// Ask the router to let machines in other networks reach this one (UPnP). Only those with the cluster key can do
-    /// more than connect
-    #[arg(long)]
-    router: bool,
-    /// Also sync through this shared folder, with machines that are never on at the same time: see `exchange`
-    #[arg(long, value_name = "FOLDER")]
-    exchange: Option<PathBuf>,
-    #[arg(long, hide = true)]
-    no_gossip: bool,
-    #[command(flatten)]
-    monitoring: Monitoring,
-}
-
-pub fn serve(options: Serve, cli: &mut Cli) -> Result<()> {
-    let (signal, signals) = channel();
-    // Sending fails if the command is already ending.
-    on_end(move || signal.send(()).unwrap_or_default())?;
-    let folder = cli.store()?.to_owned();
-    let store = match retry(OTHER_PROCESS, ErrorKind::Locked, || Store::open(&folder)) {
-        Err(failure) if options.monitoring.is_on() => {
-            let store = Store::attach(&folder).map_err(|_| failure)?;
-            say!("another process has the store open, so this one only serves HTTP");
-            store
-        }
-        store => store?,
-    };
-    let name = options.name.unwrap_or_else(host_name);
-    let key = options.key.cluster_key.clone();
-    let config = Config {
-        name: name.clone(),
-        listen: options.listen,
-        peers: options.peer,
-        cluster_key: options.key.cluster_key,
-        mdns: !options.no_mdns,
-        spaces: cli.common.space.clone().map(|space| vec![space]),
-        no_gossip: options.no_gossip,
-    };
-    if !store.is_attached() {
-        store.connect(config)?;
-        options.zone.map_or(Ok(()), |zone| store.set_zone(zone))?;
-    }
-    // Stops before the store is closed.
-    let http = options.monitoring.start(&store, &folder, &name)?;
-    let _port = options.router.then(|| open_port(&store, &folder)).transpose()?;
-    let start = |folder: PathBuf| {
-        let exchanger = Exchanger::new(&store, &folder, key.as_deref(), cli.common.space.clone())?;
-        exchanger.start(|problem| say!("{problem}"))
-    };
-    let _exchange = options.exchange.map(start).transpose()?;
-    let ready = json!({
-        "peer_id": if_connected(store.peer_id().map(Some))?,
-        "listen": if_connected(store.addresses())?,
-        "store": folder,
-        "control": folder.join("control.sock"),
-        "http": http.as_ref().map(|server| &server.url),
-    });
-    if io::stdout().is_terminal() && !cli.common.json {
-        let (address, folder) = (ready["listen"][0].as_str().unwrap_or("-"), folder.display());
-        writeln!(cli, "serving {folder} at {address}")?;
-        writeln!(cli, "to add a machine: consilience --store {folder} invite")?;
-        if let Some(server) = &http {
-            writeln!(cli, "to see the cluster: {}", server.url)?;
-            writeln!(cli, "to see and change what is remembered: {}", server.memories)?;
-        }
-    } else {
-        writeln!(cli, "{ready}")?;
-    }
-    cli.flush()?;
-    let (mut known, mut unsynced) = (BTreeMap::new(), BTreeSet::new());
-    loop {
-        match signals.recv_timeout(Duration::from_secs(1)) {
-            Err(RecvTimeoutError::Timeout) => {}
-            _ => return Ok(()),
-        }
-        // Fails if the thread of the network or the one that writes has ended. On a slow disk, the
-        // answer can be late.
-        let is_watched = io::stderr().is_terminal();
-        let peers = if is_watched { store.peers() } else { store.peer_id().map(|_| Vec::new()) };
-        match if_connected(peers) {
-            Err(error) if error.kind() == ErrorKind::Timeout => {}
-            peers => print_changes(&peers?, &mut known),
-        }
-        if let Some(only) = &cli.common.space {
-            for space in shared_spaces(&store)? {
-                if space != **only && unsynced.insert(space.clone()) {
-                    say!(
-                        "the space \"{space}\" stays on this node: `serve --space {only}` syncs only that one"
-                    );
-                }
-            }
-        }
-    }
-}
-
-/// Prints a line when the state of a peer changes. `known` has the last one of each.
-fn print_changes(peers: &[PeerStatus], known: &mut BTreeMap<String, String>) {
-    for peer in peers.iter().filter(|peer| !peer.through_others) {
-        let state = peer.state.to_string();
-        if peer.state != PeerState::Connecting && known.get(&peer.id) != Some(&state) {
-            say!("{peer}: {state}");
-            known.insert(peer.id.clone(), state);
-        }
-    }
-}
-
-/// Nothing, if the process that has the store open does not connect it.
-fn if_connected<T: Default>(
-    result: std::result::Result<T, consilience::Error>,
-) -> std::result::Result<T, consilience::Error> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotConnected => Ok(T::default()),
-        result => result,
-    }
-}
-
 /// What this machine is called.
 pub fn host_name() -> String {
-    let name = fs::read_to_string("/etc/hostname").unwrap_or_default();
-    name.trim().into()
+    name_in(Path::new("/etc/hostname"))
+}
+
+/// The name in a file, or else the one that the system knows: macOS has no such file.
+fn name_in(file: &Path) -> String {
+    match fs::read_to_string(file).unwrap_or_default().trim() {
+        "" => gethostname().unwrap_or_default().to_string_lossy().into(),
+        name => name.into(),
+    }
 }
 
 /// Connects a store to its cluster, if no other process does that.
@@ -175,12 +39,12 @@ fn connect(store: Store, cluster_key: Option<PathBuf>) -> Result<Store> {
         store.connect(Config { cluster_key, name: host_name(), ..Config::default() })?;
     } else if cluster_key.is_some() {
         let why = "--cluster-key has no effect, because another process has the store open";
-        return Err(Failure::new(2, why));
+        return Err(Failure::new(Code::Usage, why));
     }
     Ok(store)
 }
 
-pub fn invite(address: &[String], rotate: bool, key: ClusterKey, cli: &mut Cli) -> Result<()> {
+pub fn invite(address: &[String], rotate: bool, key: ClusterKey, cli: &Cli) -> Result<()> {
     let store = connect(open(cli)?, key.cluster_key)?;
     let router = fs::read_to_string(address_file(cli.store()?)).ok();
     let mut all = address.to_vec();
@@ -230,7 +94,7 @@ fn is_local(address: &str) -> bool {
         .any(|start| address.starts_with(start))
 }
 
-pub fn join(mut ticket: String, replace: bool, key: ClusterKey, cli: &mut Cli) -> Result<()> {
+pub fn join(mut ticket: String, replace: bool, key: ClusterKey, cli: &Cli) -> Result<()> {
     if ticket == "-" {
         ticket = input::read_text(Path::new("-"), TICKET_MAX)?;
     }
@@ -252,134 +116,14 @@ pub fn join(mut ticket: String, replace: bool, key: ClusterKey, cli: &mut Cli) -
     Ok(())
 }
 
-pub fn status(source: &Source, cli: &mut Cli) -> Result<()> {
-    let store = source.open(cli)?;
-    let status = store.status()?;
-    let peers = store.peers();
-    let is_connected = peers.is_ok();
-    let peers = peers.unwrap_or_default();
-    // As far as this node knows.
-    let own = (store.peer_id().unwrap_or_default(), Decision::Revoked);
-    let is_revoked = store.decisions().is_ok_and(|all| all.contains(&own));
-    let spaces: Vec<Value> = status
-        .spaces
-        .iter()
-        .filter(|space| cli.common.json || !is_emptied(space))
-        .map(|space| {
-            json!({
-                "space": space.name,
-                "patterns": space.patterns,
-                "events": space.events,
-                "lost": space.lost,
-                "forks": space.forks,
-                "replicated": !space.name.is_local(),
-                "root": space.root.to_string(),
-            })
-        })
-        .collect();
-    if cli.common.json {
-        let status = json!({
-            "store": status.folder,
-            "replica": status.replica,
-            "read_only": status.is_read_only,
-            "log_bytes": status.log_bytes,
-            "write_failure": status.write_failure,
-            "connected": is_connected,
-            "revoked": is_revoked,
-            "spaces": spaces,
-            "peers": peers.iter().map(peer_row).collect::<Vec<_>>(),
-        });
-        writeln!(cli, "{status}")?;
-        return Ok(());
-    }
-    let is_on_disk = status.folder.is_some();
-    if let Some(folder) = status.folder {
-        let access = if status.is_read_only { ", can only be read" } else { "" };
-        writeln!(cli, "store {}, {}{access}\n", folder.display(), bytes(status.log_bytes))?;
-    }
-    if let Some(failure) = status.write_failure {
-        say!("the last write has failed: {failure}");
-    }
-    cli.rows("space patterns lost root", &spaces)?;
-    say_what_stays(&store)?;
-    if spaces.is_empty() {
-        writeln!(cli, "no patterns yet: `consilience observe` adds one")?;
-    }
-    writeln!(cli)?;
-    let hint = match (is_connected, store.is_attached(), is_on_disk) {
-        (true, ..) => "no peers yet: `consilience invite` prints a ticket for another machine",
-        (_, true, _) => "not connected: the process that has the store open does not sync it",
-        (.., true) => "not connected: `consilience serve` keeps the store in sync with its peers",
-        _ => "",
-    };
-    if !peers.is_empty() {
-        show_peers(peers, cli)?;
-    } else if !hint.is_empty() {
-        writeln!(cli, "{hint}")?;
-    }
-    if is_revoked {
-        say!(
-            "this node has been revoked, so its peers refuse it: run `consilience admit {}` on one of them",
-            own.0
-        );
-    }
-    Ok(())
-}
-
-pub fn peers(cli: &mut Cli) -> Result<()> {
-    show_peers(open(cli)?.peers()?, cli)
-}
-
-/// A peer for programs.
-fn peer_row(peer: &PeerStatus) -> Value {
-    serde_json::from_str(&peer.to_json()).expect("this is JSON")
-}
-
-fn show_peers(mut peers: Vec<PeerStatus>, cli: &mut Cli) -> Result<()> {
-    peers.sort_by(|a, b| a.name.cmp(&b.name));
-    let row = |peer: &PeerStatus| {
-        let mut row = peer_row(peer);
-        if !cli.common.json {
-            row["name"] = json!(peer.to_string());
-            row["sent_bytes"] = json!(bytes(peer.traffic.sent));
-            row["received_bytes"] = json!(bytes(peer.traffic.received));
-            let mut state = match peer.state {
-                PeerState::Behind { events: 1 } => "behind by 1 event".into(),
-                PeerState::Behind { events } => format!("behind by {events} events"),
-                PeerState::Unreachable { since: Some(since) } => {
-                    format!("unreachable for {} s", since.elapsed().unwrap_or_default().as_secs())
-                }
-                // The spaces of nodes that do not have the same ones cannot be compared.
-                PeerState::Connecting if peer.through_others => "alive".into(),
-                state => state.to_string(),
-            };
-            if peer.through_others {
-                let seconds = peer.seconds_since_contact().unwrap_or_default();
-                state = format!("{state} {seconds} s ago");
-            }
-            row["state"] = json!(state);
-        }
-        row
-    };
-    let rows: Vec<Value> = peers.iter().map(row).collect();
-    let zone = if peers.iter().any(|peer| !peer.zone.is_empty()) { " zone" } else { "" };
-    let fields = format!("name=peer{zone} state address sent_bytes=sent received_bytes=received");
-    cli.rows(&fields, &rows)?;
-    for peer in peers {
-        if let Some(failure) = peer.failure.as_ref().filter(|_| !cli.common.json) {
-            say!("{peer}: {failure}");
-        }
-    }
-    Ok(())
-}
-
 pub fn wait(timeout: u64, cli: &Cli) -> Result<()> {
     let (folder, timeout) = (cli.store()?, Duration::from_secs(timeout));
     // `serve` may only just have started.
     let limit = OTHER_PROCESS.min(timeout);
     let served = retry(limit, ErrorKind::NotFound, || Store::attach(folder));
+    let why = "the store is not being served: run `consilience serve`";
     let served = served.map_err(|failure| match failure.code {
-        1 => Failure::new(13, "the store is not being served: run `consilience serve`"),
+        Code::Negative => Failure::new(Code::Unreachable, why),
         _ => failure,
     })?;
     retry(limit, ErrorKind::NotConnected, || served.wait_in_sync(timeout))?;
@@ -387,7 +131,7 @@ pub fn wait(timeout: u64, cli: &Cli) -> Result<()> {
     Ok(())
 }
 
-pub fn sync(address: String, timeout: u64, key: ClusterKey, cli: &mut Cli) -> Result<()> {
+pub fn sync(address: String, timeout: u64, key: ClusterKey, cli: &Cli) -> Result<()> {
     let store = connect(open_or_create(cli)?, key.cluster_key)?;
     let synced = store.sync_with(address, Duration::from_secs(timeout))?;
     let row = json!({
@@ -403,14 +147,14 @@ pub fn sync(address: String, timeout: u64, key: ClusterKey, cli: &mut Cli) -> Re
 }
 
 /// Syncs through a folder that machines share in some other way.
-pub fn exchange(folder: &Path, cluster_key: Option<&Path>, cli: &mut Cli) -> Result<()> {
+pub fn exchange(folder: &Path, cluster_key: Option<&Path>, cli: &Cli) -> Result<()> {
     // Before a store is created.
     fs::read_dir(folder).context(folder.display())?;
     let store = open_or_create(cli)?;
     if let Some(key) = cluster_key {
         adopt_key(cli.store()?, key)?;
     }
-    let done = Exchanger::new(&store, folder, cluster_key, cli.common.space.clone())?.run()?;
+    let done = Exchanger::new(&store, folder, cluster_key, cli.space.clone())?.run()?;
     let row = json!({
         "received_changes": done.received,
         "written_changes": done.written,
@@ -430,7 +174,7 @@ fn find(store: &Store, peers: Vec<String>) -> Result<Vec<String>> {
     peers.into_iter().map(|peer| Ok(store.find_peer(peer)?)).collect()
 }
 
-pub fn admit(peers: Vec<String>, admission: Option<String>, cli: &mut Cli) -> Result<()> {
+pub fn admit(peers: Vec<String>, admission: Option<String>, cli: &Cli) -> Result<()> {
     let store = connect(open(cli)?, None)?;
     find(&store, peers)?.into_iter().try_for_each(|peer| store.admit(peer))?;
     if let Some(admission) = admission {
@@ -440,7 +184,7 @@ pub fn admit(peers: Vec<String>, admission: Option<String>, cli: &mut Cli) -> Re
     members(&store, cli)
 }
 
-pub fn revoke(peers: Vec<String>, cli: &mut Cli) -> Result<()> {
+pub fn revoke(peers: Vec<String>, cli: &Cli) -> Result<()> {
     let store = connect(open(cli)?, None)?;
     find(&store, peers)?.into_iter().try_for_each(|peer| store.revoke(peer))?;
     members(&store, cli)?;
@@ -470,15 +214,14 @@ pub fn leave(cli: &Cli) -> Result<()> {
     Ok(())
 }
 
-pub fn separate(since: Option<SystemTime>, starts: bool, cli: &mut Cli) -> Result<()> {
+pub fn separate(since: Option<SystemTime>, starts: bool, cli: &Cli) -> Result<()> {
     if since.is_some_and(|since| since > SystemTime::now()) {
-        return Err(Failure::new(2, "--since is in the future"));
+        return Err(Failure::new(Code::Usage, "--since is in the future"));
     }
     let store = open(cli)?;
     if starts {
         let starts = store.starts()?.into_iter().filter_map(since::text);
-        let rows: Vec<Value> = starts.map(|start| json!({ "started": start })).collect();
-        return cli.rows("started", &rows);
+        return cli.rows("started", starts.map(|start| json!({ "started": start })));
     }
     let peer = since.map_or_else(|| store.separate(), |since| store.separate_since(since))?;
     cli.block("peer_id=new_peer_id", &json!({ "peer_id": peer }))?;
@@ -488,12 +231,12 @@ pub fn separate(since: Option<SystemTime>, starts: bool, cli: &mut Cli) -> Resul
     Ok(())
 }
 
-fn members(store: &Store, cli: &mut Cli) -> Result<()> {
-    let decisions = store.decisions()?.into_iter();
-    let row = |(peer, decision)| json!({ "peer_id": peer, "decision": decision });
-    let rows: Vec<Value> = decisions.map(row).collect();
-    cli.rows("peer_id=peer decision", &rows)?;
-    if rows.is_empty() {
+fn members(store: &Store, cli: &Cli) -> Result<()> {
+    let decisions = store.decisions()?;
+    let rows =
+        decisions.iter().map(|(peer, decision)| json!({ "peer_id": peer, "decision": decision }));
+    cli.rows("peer_id=peer decision", rows)?;
+    if decisions.is_empty() {
         say!("no peer has been admitted or revoked by its id");
     }
     let who = match store.admission()? {
@@ -507,4 +250,14 @@ fn members(store: &Store, cli: &mut Cli) -> Result<()> {
 pub fn isolate(peers: &[String], cli: &Cli) -> Result<()> {
     let peers: Vec<&str> = peers.iter().map(String::as_str).collect();
     Ok(open(cli)?.isolate(&peers)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_machine_has_a_name_without_a_file_for_it() {
+        assert_ne!(name_in(Path::new("/does/not/exist")), "");
+    }
 }

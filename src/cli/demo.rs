@@ -13,8 +13,7 @@ use std::time::{Duration, Instant};
 use consilience::{Digest, Observation, Space, Store};
 use serde_json::{Value, json};
 
-use super::output::Cli;
-use super::{Failure, Result, ensure};
+use super::{Cli, Code, Failure, Result, ensure};
 
 /// How long the nodes may take to agree. They need about a second.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -25,9 +24,9 @@ const REMOVED: usize = 10;
 
 static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
-pub fn demo(keep: Option<&Path>, program: &[OsString], cli: &mut Cli) -> Result<()> {
+pub fn demo(keep: Option<&Path>, program: &[OsString], cli: &Cli) -> Result<()> {
     if keep.as_ref().and_then(|folder| folder.read_dir().ok()?.next()).is_some() {
-        return Err(Failure::new(2, "the folder is not empty: name a new one"));
+        return Err(Failure::new(Code::Usage, "the folder is not empty: name a new one"));
     }
     // The nodes end and the folder goes in any case. Without the handler, only Ctrl-C ends the nodes.
     let _ = ctrlc::set_handler(|| IS_INTERRUPTED.store(true, Ordering::SeqCst));
@@ -41,7 +40,7 @@ pub fn demo(keep: Option<&Path>, program: &[OsString], cli: &mut Cli) -> Result<
     result
 }
 
-fn play(program: &[OsString], folder: &Path, cli: &mut Cli) -> Result<()> {
+fn play(program: &[OsString], folder: &Path, cli: &Cli) -> Result<()> {
     let start = Instant::now();
     for (number, name) in ["a", "b", "c"].into_iter().enumerate() {
         let space = Store::open(folder.join(name))?.space("default")?;
@@ -93,16 +92,14 @@ fn agree(nodes: &[&Node]) -> Result<Digest> {
     let end = Instant::now() + TIMEOUT;
     loop {
         let roots = nodes.iter().map(|node| node.space.root());
-        let roots = roots.collect::<std::result::Result<Vec<_>, _>>()?;
+        let roots = roots.collect::<Result<Vec<_>, _>>()?;
         if roots.iter().all(|root| *root == roots[0]) {
             return Ok(roots[0]);
         }
         if IS_INTERRUPTED.load(Ordering::SeqCst) {
-            return Err(Failure::new(130, "interrupted"));
+            return Err(Failure::new(Code::Interrupted, "interrupted"));
         }
-        if Instant::now() > end {
-            return Err(Failure::new(1, format!("the nodes did not agree within {TIMEOUT:?}")));
-        }
+        ensure(Instant::now() <= end, format!("the nodes did not agree within {TIMEOUT:?}"))?;
         sleep(Duration::from_millis(50));
     }
 }
@@ -134,7 +131,7 @@ impl Node {
             BufReader::new(stdout).read_line(&mut line)?;
         }
         let ready: Value = serde_json::from_str(&line)
-            .map_err(|_| Failure::new(3, format!("node {name} did not start")))?;
+            .map_err(|_| Failure::new(Code::Io, format!("node {name} did not start")))?;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let store = Store::attach(&path)?;
         let space = store.space("default")?;

@@ -1,6 +1,6 @@
 //! The command line of consilience, for each package that installs it. It uses only the public API of the library.
 
-/// Prints a message for people. Data goes to [`Output`].
+/// Prints a message for people. Data goes to [`Stdout`].
 macro_rules! say {
     ($($message:tt)*) => { $crate::say(format_args!($($message)*)) };
 }
@@ -9,6 +9,7 @@ mod arguments;
 mod changes;
 mod cluster;
 mod demo;
+mod failure;
 mod files;
 mod http;
 mod ids;
@@ -19,11 +20,13 @@ mod output;
 mod queries;
 mod recall;
 mod router;
+mod serve;
 mod service;
 mod setup;
 mod signals;
 mod since;
 mod source;
+mod status;
 mod words;
 
 use std::collections::BTreeSet;
@@ -33,89 +36,24 @@ use std::path::{Path, PathBuf};
 use std::{env, fmt};
 
 use clap::FromArgMatches;
-use consilience::{Error, ErrorKind};
 use itertools::Itertools;
 use tracing_subscriber::EnvFilter;
 
-use arguments::{Arguments, Verb};
+use arguments::{Arguments, Cli, Verb};
 pub use cluster::host_name;
-use output::Cli;
+use failure::{Code, Context, Failure, Result, ensure};
+pub use files::replace_with;
+use output::Stdout;
 
 /// Commands that can change a store.
 const WRITING: [&str; 16] = [
     "correct", "observe", "cite", "retract", "remove", "erase", "load", "exchange", "sync",
     "serve", "mcp", "join", "leave", "separate", "repair", "compact",
 ];
-/// Why a peer can be out of reach on macOS.
-const LOCAL_NETWORK: &str = ". macOS may not let this program use the local network: allow it for the app that has started it, \
-     in System Settings, Privacy & Security, Local Network";
 /// Commands that create the store of the assistants if it is missing.
 const CREATING: [&str; 4] = ["mcp", "join", "exchange", "setup"];
 /// Commands that scripts call often.
 const BRIEF: [&str; 5] = ["observe", "cite", "get", "retract", "remove"];
-
-/// Why a command has failed, and its exit code.
-struct Failure {
-    code: u8,
-    message: String,
-}
-
-type Result<T> = std::result::Result<T, Failure>;
-
-impl Failure {
-    fn new(code: u8, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
-    }
-}
-
-/// Fails unless this is true: something is not found, different or damaged. Without a reason, the output says enough.
-fn ensure(is_true: bool, why: impl Into<String>) -> Result<()> {
-    if is_true { Ok(()) } else { Err(Failure::new(1, why)) }
-}
-
-trait Context<T> {
-    /// Says what was attempted, in front of the message of an error.
-    fn context(self, what: impl fmt::Display) -> Result<T>;
-}
-
-impl<T, E: Into<Failure>> Context<T> for std::result::Result<T, E> {
-    fn context(self, what: impl fmt::Display) -> Result<T> {
-        self.map_err(|error| {
-            let Failure { code, message } = error.into();
-            Failure { code, message: format!("{what}: {message}") }
-        })
-    }
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        let code = match error.kind() {
-            ErrorKind::NotFound | ErrorKind::Damaged => 1,
-            ErrorKind::NoStore => 10,
-            ErrorKind::Locked => 11,
-            ErrorKind::Format => 12,
-            ErrorKind::Unreachable | ErrorKind::NotConnected | ErrorKind::Timeout => 13,
-            ErrorKind::Invalid | ErrorKind::OtherCluster => 14,
-            _ => 3,
-        };
-        let is_unreachable = cfg!(target_os = "macos") && error.kind() == ErrorKind::Unreachable;
-        let hint = if is_unreachable { LOCAL_NETWORK } else { "" };
-        Self::new(code, format!("{error}{hint}"))
-    }
-}
-
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Self {
-        Self::new(3, error.to_string())
-    }
-}
-
-/// Why something that was asked for is not possible.
-impl From<String> for Failure {
-    fn from(message: String) -> Self {
-        Self::new(1, message)
-    }
-}
 
 /// The folder that an environment variable names.
 fn folder_of(variable: &str) -> Option<PathBuf> {
@@ -156,11 +94,11 @@ pub fn main(program: &[OsString], arguments: impl IntoIterator<Item = OsString>)
     let is_one_of =
         |names: &[&str]| matches.subcommand_name().is_some_and(|it| names.contains(&it));
     let arguments = Arguments::from_arg_matches(&matches);
-    let Arguments { mut common, verb } = arguments.unwrap_or_else(|error| error.exit());
-    common.store = common.store.map(expand_home);
-    if common.store.is_none() {
-        common.store = memory_folder().filter(|folder| is_one_of(&CREATING) || folder.exists());
-        if let Some(folder) = common.store.as_ref().filter(|_| is_one_of(&WRITING)) {
+    let Arguments { mut cli, verb } = arguments.unwrap_or_else(|error| error.exit());
+    cli.store = cli.store.map(expand_home);
+    if cli.store.is_none() {
+        cli.store = memory_folder().filter(|folder| is_one_of(&CREATING) || folder.exists());
+        if let Some(folder) = cli.store.as_ref().filter(|_| is_one_of(&WRITING)) {
             say!("using the store {}", folder.display());
         }
     }
@@ -169,15 +107,12 @@ pub fn main(program: &[OsString], arguments: impl IntoIterator<Item = OsString>)
     if !is_one_of(&BRIEF) {
         signals::hand_over_when_suspended();
     }
-    let mut cli = Cli::new(common);
-    let result = run(verb, program, &mut cli);
-    // What was printed comes before the message.
-    match cli.flush().map_err(Failure::from).and(result) {
-        Err(Failure { code, message }) if !cli.is_closed => {
+    match run(verb, program, &cli).and_then(|()| Ok(Stdout.flush()?)) {
+        Err(Failure { code, message }) if !Stdout::is_closed() => {
             if !message.is_empty() {
                 say!("{message}");
             }
-            code
+            code as u8
         }
         _ => 0,
     }
@@ -200,7 +135,7 @@ pub fn log_to_stderr() {
     let _ = subscriber.try_init();
 }
 
-fn run(verb: Verb, program: &[OsString], cli: &mut Cli) -> Result<()> {
+fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
     match verb {
         Verb::Observe(options) => changes::observe(options, cli),
         Verb::Cite { pattern, episodes } => changes::cite(&pattern, &episodes, cli),
@@ -220,20 +155,20 @@ fn run(verb: Verb, program: &[OsString], cli: &mut Cli) -> Result<()> {
         Verb::Removed { words, bring_back } => words::removed(&words, bring_back, cli),
         Verb::Erase(options) => changes::erase(options, cli),
         Verb::Watch { after, since } => queries::watch(after, since, cli),
-        Verb::Serve(options) => cluster::serve(options, cli),
+        Verb::Serve(options) => serve::serve(options, cli),
         Verb::Mcp(options) => mcp::mcp(options, cli),
         Verb::Setup(options) => setup::setup(&options, program, cli),
         Verb::Recall => recall::recall(cli),
         Verb::Service(options) => service::service(options, program, cli),
         Verb::Invite { address, rotate, key } => cluster::invite(&address, rotate, key, cli),
         Verb::Join { ticket, replace, key } => cluster::join(ticket, replace, key, cli),
-        Verb::Status(source) => cluster::status(&source, cli),
+        Verb::Status(source) => status::status(&source, cli),
         Verb::Wait { timeout } => cluster::wait(timeout, cli),
         Verb::Sync { address, timeout, key } => cluster::sync(address, timeout, key, cli),
         Verb::Exchange { folder, cluster_key } => {
             cluster::exchange(&folder, cluster_key.as_deref(), cli)
         }
-        Verb::Peers => cluster::peers(cli),
+        Verb::Peers => status::peers(cli),
         Verb::Admit { peers, admission } => cluster::admit(peers, admission, cli),
         Verb::Revoke { peers } => cluster::revoke(peers, cli),
         Verb::Forget { peers } => cluster::forget(peers, cli),
@@ -251,9 +186,9 @@ fn run(verb: Verb, program: &[OsString], cli: &mut Cli) -> Result<()> {
         Verb::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut arguments::command(), "consilience", &mut script);
-            Ok(cli.write_all(&script)?)
+            Ok(Stdout.write_all(&script)?)
         }
-        Verb::Man => Ok(clap_mangen::Man::new(arguments::command()).render(cli)?),
+        Verb::Man => Ok(clap_mangen::Man::new(arguments::command()).render(&mut Stdout)?),
     }
 }
 

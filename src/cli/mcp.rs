@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use std::{process, thread};
 
-use consilience::exchange::{Background, Exchanger};
+use consilience::exchange::Background;
 use consilience::{Config, Store};
 use rmcp::model::{
     CallToolRequestParams, CallToolResponse, CallToolResult, ContentBlock, Implementation,
@@ -33,10 +33,10 @@ use self::memory::{Memory, lock};
 use self::tools::{Returned, call, prepare};
 use super::cluster::host_name;
 use super::http::Monitoring;
-use super::output::Cli;
+use super::serve::keep_exchanging;
 use super::signals::on_end;
 use super::source::{open_or_create, space_of_assistant};
-use super::{Failure, Result, ensure, ignored};
+use super::{Cli, Code, Failure, Result, ensure, ignored};
 
 const RESOURCE: &str = "memory://knowledge-graph";
 const INSTRUCTIONS: &str = "This memory is shared by all assistants of the user, on all of their machines. Look \
@@ -48,8 +48,6 @@ const PAGE_CHECK: Duration = Duration::from_secs(3);
 /// After a signal, the process ends within this time, also if a shared folder or another process is slow. What was written
 /// is durable.
 const END_MAX: Duration = Duration::from_millis(1500);
-/// The exit code if another process has the store open.
-const LOCKED: u8 = 11;
 
 #[derive(clap::Args)]
 pub struct Mcp {
@@ -69,8 +67,8 @@ pub struct Mcp {
     monitoring: Monitoring,
 }
 
-pub fn mcp(options: Mcp, cli: &mut Cli) -> Result<()> {
-    let memory = Arc::new(Opening { cli: Cli::new(cli.common.clone()), opened: Mutex::default() });
+pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
+    let memory = Arc::new(Opening { cli: cli.clone(), opened: Mutex::default() });
     if let Some(path) = &options.import {
         let found = import::read(path)?;
         if options.dry_run {
@@ -99,18 +97,18 @@ pub fn mcp(options: Mcp, cli: &mut Cli) -> Result<()> {
         match memory.open() {
             Ok((store, _)) => break store,
             // Calls fail with the same message until the other process continues or ends.
-            Err(Failure { code: LOCKED, message }) if message != shown => {
+            Err(Failure { code: Code::Locked, message }) if message != shown => {
                 say!("{message}");
                 shown = message;
             }
-            Err(failure) if failure.code != LOCKED => return Err(failure),
+            Err(failure) if failure.code != Code::Locked => return Err(failure),
             Err(_) => {}
         }
         if let Ok(result) = ended.recv_timeout(CHECK) {
             return result;
         }
     };
-    let exchange = connect(&store, options.exchange, cli.common.space.clone());
+    let exchange = connect(&store, options.exchange, cli.clone());
     if io::stdin().is_terminal() {
         say!("waiting for an assistant: add this command to its configuration");
     }
@@ -146,7 +144,7 @@ type Running = Arc<Mutex<Option<Background>>>;
 
 /// Connects the store if it is in a cluster, and syncs it through a shared folder, as soon as no other process has it open.
 /// Problems are printed: the memory works without other machines.
-fn connect(store: &Store, folder: Option<PathBuf>, space: Option<String>) -> Running {
+fn connect(store: &Store, folder: Option<PathBuf>, cli: Cli) -> Running {
     let running = Running::default();
     if store.is_attached() && folder.is_some() {
         let when = "this one syncs through the folder when that one has ended";
@@ -156,10 +154,7 @@ fn connect(store: &Store, folder: Option<PathBuf>, space: Option<String>) -> Run
     store.when_opened(move |store| {
         let config = Config { name: host_name(), mdns: true, ..Config::default() };
         let connected = store.connect_when_needed(config);
-        let start = |folder: PathBuf| {
-            Exchanger::new(store, &folder, None, space)?.start(|problem| say!("{problem}"))
-        };
-        let started = folder.map(start).transpose();
+        let started = keep_exchanging(store, folder, None, &cli);
         for error in connected.as_ref().err().into_iter().chain(started.as_ref().err()) {
             say!("not in sync with other machines: {error}");
         }
@@ -208,7 +203,7 @@ struct Server {
 impl Server {
     /// Answers the client until it closes the connection.
     async fn run(self) -> Result<()> {
-        let failed = |error: &dyn Display| Failure::new(3, error.to_string());
+        let failed = |error: &dyn Display| Failure::new(Code::Io, error.to_string());
         match self.serve(transport::stdio()).await {
             // The client closed the connection before initializing.
             Err(ServerInitializeError::ConnectionClosed(_)) => Ok(()),
@@ -230,7 +225,7 @@ impl Server {
 
 type Page = Option<PaginatedRequestParams>;
 type Context = RequestContext<RoleServer>;
-type Answered<T> = std::result::Result<T, ErrorData>;
+type Answered<T> = Result<T, ErrorData>;
 
 impl ServerHandler for Server {
     fn get_info(&self) -> ServerConfig {

@@ -4,12 +4,11 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use consilience::{ErrorKind, Space, SpaceName, SpaceStatus, Store, Versions};
+use consilience::{Error, ErrorKind, Space, SpaceName, SpaceStatus, Store, Versions};
 use itertools::Itertools;
 
 use super::mcp::known::Kind;
-use super::output::Cli;
-use super::{Context, Failure, Result, input};
+use super::{Cli, Code, Context, Failure, Result, input};
 
 /// The space of those who name none.
 const DEFAULT: &str = "default";
@@ -52,12 +51,12 @@ pub fn open_to_watch(cli: &Cli) -> Result<Store> {
 pub fn retry<T>(
     limit: Duration,
     kind: ErrorKind,
-    attempt: impl Fn() -> std::result::Result<T, consilience::Error>,
+    attempt: impl Fn() -> Result<T, Error>,
 ) -> Result<T> {
     let start = Instant::now();
     loop {
         let result = attempt();
-        let may_change = |error: &consilience::Error| {
+        let may_change = |error: &Error| {
             error.kind() == kind && error.suspended_process().is_none() && start.elapsed() < limit
         };
         if !result.as_ref().is_err_and(may_change) {
@@ -120,7 +119,7 @@ pub fn shared_spaces(store: &Store) -> Result<Vec<SpaceName>> {
 fn named_space(cli: &Cli) -> Option<String> {
     // Commands about several spaces ignore the variable.
     let variable = || std::env::var("CONSILIENCE_SPACE").ok().filter(|name| !name.is_empty());
-    cli.common.space.clone().or_else(variable)
+    cli.space.clone().or_else(variable)
 }
 
 /// The space that was named, the only one that is replicated and has something, or the one with the name "default".
@@ -143,7 +142,8 @@ fn default_space(cli: &Cli, store: &Store) -> Result<String> {
         all if all.is_empty() || has_default => Ok(DEFAULT.into()),
         all => {
             let names = all.iter().join(", ");
-            Err(Failure::new(2, format!("the store has several spaces ({names}): use --space")))
+            let why = format!("the store has several spaces ({names}): use --space");
+            Err(Failure::new(Code::Usage, why))
         }
     }
 }

@@ -2,17 +2,20 @@
 
 use std::time::Duration;
 
-use consilience::{Forgotten, HeldBack, Pattern, PatternId, Store};
+use consilience::{Forgotten, HeldBack, Pattern, Store};
 use itertools::Itertools;
 use serde_json::{Value, json};
 
 use super::changes::{Remove, erase_all};
 use super::cluster::host_name;
-use super::mcp::known::{NAMED, about, has_parts, meant, statement, text};
+use super::mcp::known::{NAMED, about, all_words, has_parts, meant, statement, text};
 use super::mcp::memory::{Memory, about_entity, has_name, mentions};
-use super::output::{Cli, confirm, quoted, start};
+use super::output::{confirm, quoted, start};
 use super::source::{open, space};
-use super::{Failure, Result, ensure, since};
+use super::{Cli, Code, Failure, Result, ensure, since};
+
+/// How long to wait for the other connected nodes.
+const ERASE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The memories of the space that a command is about. What it changes is said by this machine.
 fn memory(cli: &Cli, store: &Store) -> Result<Memory> {
@@ -35,7 +38,7 @@ pub fn correct(old: &str, new: &str, cli: &Cli) -> Result<()> {
         let named = named.map(|one| format!("\"{}: {}\"", about(one), start(text(one)))).join(", ");
         let more = if found.len() > NAMED { " and others" } else { "" };
         let why = format!("several memories have these words: {named}{more}");
-        return Err(Failure::new(1, why + ". Add a word of the right one"));
+        return Err((why + ". Add a word of the right one").into());
     };
     memory.correct(only, new)?;
     say!("\"{}\" is now \"{}\"", start(text(only)), start(new));
@@ -43,9 +46,9 @@ pub fn correct(old: &str, new: &str, cli: &Cli) -> Result<()> {
 }
 
 /// Removes all that is known about a name, or also erases it.
-pub fn remove_about(name: &str, options: &Remove, cli: &mut Cli) -> Result<()> {
+pub fn remove_about(name: &str, options: &Remove, cli: &Cli) -> Result<()> {
     if name.trim().is_empty() {
-        return Err(Failure::new(2, "the name after --about is empty"));
+        return Err(Failure::new(Code::Usage, "the name after --about is empty"));
     }
     let store = open(cli)?;
     let memory = memory(cli, &store)?;
@@ -64,18 +67,14 @@ pub fn remove_about(name: &str, options: &Remove, cli: &mut Cli) -> Result<()> {
     found.extend(mentions(&known, name));
     let mut deleted = if options.erase { memory.forgotten(name)? } else { Vec::new() };
     // A part of a word is enough to find something, but not to erase it.
-    deleted.retain(|Forgotten { pattern, .. }| {
-        has_name(&format!("{} {}", about(pattern), statement(pattern)), name)
-    });
+    deleted.retain(|one| has_name(&all_words(&one.pattern), name));
     found.extend(deleted.iter().map(|one| &one.pattern));
     ensure(!found.is_empty(), format!("nothing is remembered about \"{name}\""))?;
-    let rows: Vec<Value> = found.iter().map(|pattern| row(pattern)).collect();
-    cli.rows("about text=memory", &rows)?;
-    let count = rows.len();
+    cli.rows("about text=memory", found.iter().copied().map(row))?;
+    let count = found.len();
     let what = if options.erase { "Erase" } else { "Remove" };
-    if !options.yes && !confirm(&format!("{what} all of this on all machines ({count})?"))? {
-        return Err(Failure::new(1, "nothing is removed"));
-    }
+    let question = format!("{what} all of this on all machines ({count})?");
+    ensure(options.yes || confirm(&question)?, "nothing is removed")?;
     if options.erase {
         let ids = found.iter().map(|pattern| pattern.id.to_string()).sorted().dedup();
         return erase_all(&store, &memory.space, ids.collect(), ERASE_TIMEOUT, cli);
@@ -88,21 +87,17 @@ pub fn remove_about(name: &str, options: &Remove, cli: &mut Cli) -> Result<()> {
     Ok(())
 }
 
-/// How long to wait for the other connected nodes.
-const ERASE_TIMEOUT: Duration = Duration::from_secs(60);
-
 fn row(pattern: &Pattern) -> Value {
     json!({ "pattern": pattern.id, "about": about(pattern), "text": statement(pattern) })
 }
 
 /// Lists what was removed and can be brought back, or brings it back: what people have removed by its name, and what engines
 /// still report.
-pub fn removed(words: &[String], bring_back: bool, cli: &mut Cli) -> Result<()> {
+pub fn removed(words: &[String], bring_back: bool, cli: &Cli) -> Result<()> {
     let (memory, words) = (memory(cli, &open(cli)?)?, words.join(" "));
     let forgotten = memory.forgotten(&words)?;
     if bring_back && !forgotten.is_empty() {
-        let ids: Vec<&PatternId> = forgotten.iter().map(|one| &one.pattern.id).collect();
-        memory.bring_back(&ids)?;
+        memory.bring_back(forgotten.iter().map(|one| &one.pattern.id))?;
         for Forgotten { pattern, .. } in &forgotten {
             say!("brought back \"{}\"", start(&statement(pattern)));
         }
@@ -130,12 +125,12 @@ pub fn removed(words: &[String], bring_back: bool, cli: &mut Cli) -> Result<()> 
     }
     let rows = forgotten.iter().map(|Forgotten { pattern, at, by, .. }| {
         let mut row = row(pattern);
-        row["removed_at"] = json!(jiff::Timestamp::try_from(*at).ok());
+        row["removed_at"] = json!(since::timestamp(*at));
         row["removed"] = json!(since::date(*at));
         row["removed_by"] = json!(by);
         row
     });
-    cli.rows("about text=memory removed removed_by=by", &rows.collect::<Vec<_>>())?;
+    cli.rows("about text=memory removed removed_by=by", rows)?;
     let rows = held.iter().map(|one| {
         json!({
             "pattern": one.pattern,
@@ -145,6 +140,6 @@ pub fn removed(words: &[String], bring_back: bool, cli: &mut Cli) -> Result<()> 
             "known": one.removed,
         })
     });
-    cli.rows("pattern label new=new_episodes known=earlier_episodes", &rows.collect::<Vec<_>>())?;
+    cli.rows("pattern label new=new_episodes known=earlier_episodes", rows)?;
     ensure(!bring_back, "several have these words: name one of them")
 }

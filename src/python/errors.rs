@@ -4,11 +4,6 @@ use consilience::{Error, ErrorKind};
 use pyo3::prelude::*;
 use pyo3::types::PyType;
 
-/// Calls the library while other threads can use Python.
-pub fn detached<T: Send>(call: impl FnOnce() -> Result<T, Error> + Send) -> PyResult<T> {
-    Python::attach(|py| py.detach(call)).map_err(raise)
-}
-
 /// The exception for an error.
 #[allow(clippy::needless_pass_by_value)] // for map_err
 pub fn raise(error: Error) -> PyErr {
@@ -19,17 +14,13 @@ pub fn raise(error: Error) -> PyErr {
     exception(&format!("{:?}Error", error.kind()), error.to_string())
 }
 
-/// The exception for a store that was closed.
-pub fn closed() -> PyErr {
-    exception("ClosedError", "the store is closed".into())
-}
-
 /// The exception for a wrong value.
 pub fn invalid(message: impl Into<String>) -> PyErr {
     exception("InvalidError", message.into())
 }
 
-fn exception(name: &str, message: String) -> PyErr {
+/// The exception with this name in `errors.py`.
+pub fn exception(name: &str, message: String) -> PyErr {
     Python::attach(|py| {
         let class = py.import("consilience.errors").and_then(|errors| {
             // Later versions of the library may have other kinds.

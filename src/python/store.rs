@@ -6,16 +6,14 @@ use std::io::{self, BufReader, BufWriter, Write};
 use std::path::{Path, PathBuf, absolute};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use consilience::{Config, Error, Loaded, PeerStatus};
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
 
-use crate::changes::CHECK;
-use crate::errors::{closed, detached, invalid, raise};
+use crate::calls::{detached, seconds, wait, write};
+use crate::errors::{exception, invalid};
 use crate::logs::log;
 use crate::pattern::texts;
 use crate::process::{PerProcess, lock};
@@ -64,8 +62,7 @@ pub fn opened_folders() -> Vec<PathBuf> {
 #[pyfunction]
 pub fn in_memory() -> PyResult<Store> {
     log();
-    let store = detached(consilience::Store::in_memory)?;
-    Ok(Store::new(store, None, false))
+    Ok(Store::new(detached(consilience::Store::in_memory)?, None, false))
 }
 
 fn share(folder: &Path, connect: bool) -> Result<consilience::Store, Error> {
@@ -82,11 +79,6 @@ fn share(folder: &Path, connect: bool) -> Result<consilience::Store, Error> {
     Ok(store)
 }
 
-/// A time to wait.
-pub fn seconds(timeout: f64) -> PyResult<Duration> {
-    Duration::try_from_secs_f64(timeout).map_err(|error| invalid(error.to_string()))
-}
-
 impl Store {
     fn new(store: consilience::Store, folder: Option<PathBuf>, connect: bool) -> Self {
         Self { handle: PerProcess::new(store), folder, connect, is_closed: AtomicBool::new(false) }
@@ -95,7 +87,7 @@ impl Store {
     pub fn get(&self) -> PyResult<consilience::Store> {
         self.handle.get(|| {
             if self.is_closed.load(Ordering::Relaxed) {
-                return Err(closed());
+                return Err(exception("ClosedError", "the store is closed".into()));
             }
             let folder = self.folder.as_deref();
             let folder = folder
@@ -110,57 +102,6 @@ impl Store {
     ) -> PyResult<T> {
         let store = self.get()?;
         detached(move || call(&store))
-    }
-
-    /// Calls something that can take long. Ctrl-C ends the wait, but not the call.
-    pub fn wait<T: Send + 'static>(
-        &self,
-        call: impl FnOnce(&consilience::Store) -> Result<T, Error> + Send + 'static,
-    ) -> PyResult<T> {
-        self.wait_or(call, |_| None)
-    }
-
-    /// As [`Store::wait`]. If Ctrl-C ends the wait, the exception says whether the call has written something.
-    pub fn write<T: Send + 'static>(
-        &self,
-        call: impl FnOnce(&consilience::Store) -> Result<T, Error> + Send + 'static,
-    ) -> PyResult<T> {
-        self.wait_or(call, |ended| {
-            Some(match ended {
-                Some(Ok(_)) => "Everything was stored before.",
-                Some(Err(_)) => "Nothing was stored.",
-                None => "The store still writes, and goes on while this process lives.",
-            })
-        })
-    }
-
-    /// `note` returns what an interruption says, after the result of the call if it has one.
-    fn wait_or<T: Send + 'static>(
-        &self,
-        call: impl FnOnce(&consilience::Store) -> Result<T, Error> + Send + 'static,
-        note: impl FnOnce(Option<Result<T, Error>>) -> Option<&'static str>,
-    ) -> PyResult<T> {
-        let (store, (sender, answer)) = (self.get()?, mpsc::channel());
-        thread::spawn(move || sender.send(call(&store)));
-        let answer = Mutex::new(answer);
-        Python::attach(|py| {
-            loop {
-                let received = py.detach(|| lock(&answer).recv_timeout(CHECK));
-                match (received, py.check_signals()) {
-                    (Ok(result), Ok(())) => return result.map_err(raise),
-                    (Err(RecvTimeoutError::Timeout), Ok(())) => {}
-                    (Err(RecvTimeoutError::Disconnected), Ok(())) => {
-                        return Err(invalid("the call has panicked"));
-                    }
-                    (received, Err(interrupt)) => {
-                        if let Some(note) = note(received.ok()) {
-                            interrupt.value(py).call_method1("add_note", (note,))?;
-                        }
-                        return Err(interrupt);
-                    }
-                }
-            }
-        })
     }
 }
 
@@ -194,7 +135,8 @@ impl Store {
     fn join(&self, ticket: String, leave: bool) -> PyResult<String> {
         let join =
             if leave { consilience::Store::leave_and_join } else { consilience::Store::join };
-        Ok(self.wait(move |store| join(store, ticket))?.peer)
+        let store = self.get()?;
+        Ok(wait(move || join(&store, ticket))?.peer)
     }
 
     /// Creates a ticket with which another node can join this cluster. It contains the secret that protects the connection.
@@ -246,28 +188,27 @@ impl Store {
     /// waits for a first peer. `TimeoutError` if this takes longer than `timeout` seconds.
     #[pyo3(signature = (timeout=30.0))]
     fn wait_in_sync(&self, timeout: f64) -> PyResult<()> {
-        let timeout = seconds(timeout)?;
-        self.wait(move |store| store.wait_in_sync(timeout))
+        let (timeout, store) = (seconds(timeout)?, self.get()?);
+        wait(move || store.wait_in_sync(timeout))
     }
 
     /// Writes a backup to a file, which `load` and the command `consilience` can read.
     fn dump(&self, file: PathBuf) -> PyResult<()> {
-        self.wait(move |store| {
+        let store = self.get()?;
+        wait(move || {
             // An earlier backup stays until the new one is complete.
-            let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty());
-            let new = tempfile::NamedTempFile::new_in(folder.unwrap_or(Path::new(".")));
-            // The error names the temporary file.
-            let new = new.map_err(|error| {
-                let message = format!("cannot write {}: {}", file.display(), error.kind());
-                io::Error::new(error.kind(), message)
-            })?;
-            let mut writer = BufWriter::new(&new);
-            store.dump(&mut writer)?;
-            writer.flush()?;
-            drop(writer);
-            consilience::make_durable(new.as_file())?;
-            new.persist(&file).map_err(|error| error.error)?;
-            Ok(())
+            let written = consilience_cli::replace_with(&file, 0o600, |new, _| {
+                let mut writer = BufWriter::new(new);
+                store.dump(&mut writer).map_err(io::Error::other)?;
+                writer.flush()
+            });
+            // Errors of the store keep their kind.
+            written.map_err(|error| {
+                error.downcast().unwrap_or_else(|error| {
+                    let message = format!("cannot write {}: {error}", file.display());
+                    io::Error::new(error.kind(), message).into()
+                })
+            })
         })
     }
 
@@ -287,7 +228,8 @@ impl Store {
             // With these arguments, it becomes a `FileNotFoundError`, for example.
             Err(PyOSError::new_err((number, message, file)))
         })?;
-        let loaded = self.write(move |store| {
+        let store = self.get()?;
+        let loaded = write(move || {
             let mut input = BufReader::new(opened);
             if restore { store.restore(&mut input, None) } else { store.load(&mut input, None) }
         })?;
@@ -295,10 +237,9 @@ impl Store {
         let edited = texts(loaded.iter().flat_map(|loaded| &loaded.edited));
         let unknown: BTreeSet<&String> =
             loaded.iter().flat_map(|loaded| &loaded.unknown_fields).collect();
-        let counts = (sum(|one| one.changed), sum(|one| one.patterns), sum(|one| one.removed));
-        let (changed, patterns, removed) = counts;
+        let (changed, patterns) = (sum(|one| one.changed), sum(|one| one.patterns));
         let class = py.import("consilience.loaded")?.getattr("Loaded")?;
-        class.call1((changed, patterns, removed, edited, texts(unknown)))
+        class.call1((changed, patterns, sum(|one| one.removed), edited, texts(unknown)))
     }
 
     /// Closes the store. Its spaces cannot be used any more.

@@ -12,8 +12,8 @@ use serde_json::{Deserializer, Map, Value, json};
 use super::known::{Entity, Relation};
 use super::memory::{check_entity, check_relation, check_text};
 use super::notes;
-use crate::output::{Cli, bytes, start};
-use crate::{Context, Failure, Result, ensure, ignored, input};
+use crate::output::{bytes, start};
+use crate::{Cli, Code, Context, Failure, Result, ensure, ignored, input};
 
 /// The most that one import reads, in bytes. All of it is in memory at once.
 const SIZE_MAX: u64 = 64_000_000;
@@ -39,16 +39,16 @@ pub fn read(path: &Path) -> Result<Found> {
     found.add(path)?;
     if found.size == 0 && found.problems.is_empty() && path.is_dir() {
         let why = "no notes in this folder: their names end in .md, .markdown or .txt";
-        return Err(Failure::new(3, why)).context(path.display());
+        return Err(Failure::new(Code::Io, why)).context(path.display());
     }
     Ok(found)
 }
 
 impl Found {
     /// Prints the entities, facts and relations.
-    pub fn show(&self, cli: &mut Cli) -> Result<()> {
+    pub fn show(&self, cli: &Cli) -> Result<()> {
         let is_complete = self.report();
-        let is_json = cli.common.json;
+        let is_json = cli.json;
         let row = |about: &str, text: &str| {
             let text = if is_json { text.into() } else { start(text) };
             json!({ "about": about, "text": text })
@@ -60,7 +60,7 @@ impl Found {
             rows.extend(observations.iter().map(|text| row(name, text)));
         }
         rows.extend(self.relations.iter().map(|one| row(&one.from, &one.to_string())));
-        cli.rows("about text=memory", &rows)?;
+        cli.rows("about text=memory", rows)?;
         ensure(is_complete, "")
     }
 
@@ -99,15 +99,15 @@ impl Found {
         let size = content.len() as u64;
         if size > left {
             let why = format!("too large: one import reads up to {}", bytes(SIZE_MAX));
-            return Err(Failure::new(3, why)).context(name);
+            return Err(Failure::new(Code::Io, why)).context(name);
         }
         self.size += size;
         let is_note = is_note(path);
         let text = match String::from_utf8(content) {
             Ok(text) => text,
             Err(_) if is_note => {
-                return Err(Failure::new(3, "not in UTF-8: save it in this encoding"))
-                    .context(name);
+                let why = "not in UTF-8: save it in this encoding";
+                return Err(Failure::new(Code::Io, why)).context(name);
             }
             // The other lines can still be read.
             Err(error) => {

@@ -253,10 +253,24 @@ def test_a_backup_brings_back_what_was_removed(tmp_path: Path) -> None:
         space.remove("a")
         loaded = store.load(backup)
         assert (loaded, loaded.patterns, loaded.removed) == (0, 1, 1)
+        copy = pickle.loads(pickle.dumps(loaded))
+        assert (copy, copy.patterns, copy.removed) == (0, 1, 1)
         assert store.load(backup, restore=True) == 1
         assert space["a"].text == "1"
         with pytest.raises(FileNotFoundError, match="missing"):
             store.load(tmp_path / "missing")
+
+
+def test_a_backup_keeps_links_and_permissions(tmp_path: Path) -> None:
+    backup, link = tmp_path / "backup.jsonl", tmp_path / "link"
+    backup.touch()
+    backup.chmod(0o640)
+    link.symlink_to(backup)
+    with consilience.in_memory() as store:
+        store["notes"].observe("a", text="green tea")
+        store.dump(link)
+    assert link.is_symlink() and "green tea" in backup.read_text()
+    assert backup.stat().st_mode & 0o777 == 0o640
 
 
 FIELDS: dict[str, tuple[Any, str]] = {

@@ -128,7 +128,7 @@ impl Local {
     }
 
     /// An empty store with these files as its log, and everything else in memory.
-    pub fn with_log(files: impl Files + 'static) -> Result<Self, Error> {
+    pub fn with_log(files: MemoryFiles) -> Result<Self, Error> {
         let index = IndexPlace::Open(Arc::new(MemoryIndex::default()));
         Ok(Self::new(Writer::open(Arc::new(files), index, Identity::new()?, 0)?, None, None))
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockWriteGuard};
 use rustix::fs::fsync;
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, SpooledTempFile};
 
 use super::lock;
 use crate::model::codec::{encode, read};
@@ -372,26 +372,48 @@ fn use_best(calls: &[&dyn Fn() -> io::Result<()>]) -> io::Result<()> {
     calls.iter().map(|call| call()).find(|result| !is_unsupported(result)).unwrap_or(Ok(()))
 }
 
-/// Files in memory. All clones are handles of the same files.
+/// The log of a store that is gone when it is closed. By default, it is in memory. All clones are handles of the same files.
 #[derive(Clone, Debug, Default)]
 pub struct MemoryFiles(pub(super) Arc<Mutex<Memory>>);
 
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(super) struct Memory {
-    pub files: BTreeMap<Position, Vec<u8>>,
+    pub files: BTreeMap<Position, SpooledTempFile>,
     /// Bytes that can still be written; no limit without it.
     pub free: Option<usize>,
-    format: u32,
+    pub format: u32,
+    /// A longer file becomes a temporary one, which the system deletes also after a crash.
+    pub file_max: Option<usize>,
+}
+
+impl MemoryFiles {
+    /// Files that leave the memory when they grow, unless the system has no place for temporary files.
+    pub fn temporary() -> Self {
+        let file_max = tempfile::tempfile().is_ok().then_some(1024 * 1024);
+        Self(Arc::new(Mutex::new(Memory { file_max, ..Memory::default() })))
+    }
+}
+
+impl Memory {
+    /// The file that contains a position, ready to be read or written there, and the place in it.
+    fn seek(&mut self, at: Position) -> io::Result<(&mut SpooledTempFile, u64)> {
+        let (start, file) =
+            self.files.range_mut(..=at).next_back().ok_or(io::ErrorKind::NotFound)?;
+        let place = file.seek(SeekFrom::Start(at - start))?;
+        Ok((file, place))
+    }
 }
 
 impl Files for MemoryFiles {
     fn list(&self) -> io::Result<BTreeMap<Position, u64>> {
-        let memory = lock(&self.0);
-        Ok(memory.files.iter().map(|(start, bytes)| (*start, bytes.len() as u64)).collect())
+        let files = &mut lock(&self.0).files;
+        files.iter_mut().map(|(start, file)| Ok((*start, file.seek(SeekFrom::End(0))?))).collect()
     }
 
     fn create(&self, start: Position) -> io::Result<()> {
-        lock(&self.0).files.insert(start, Vec::new());
+        let mut memory = lock(&self.0);
+        let file = SpooledTempFile::new(memory.file_max.unwrap_or(usize::MAX));
+        memory.files.insert(start, file);
         Ok(())
     }
 
@@ -401,29 +423,19 @@ impl Files for MemoryFiles {
     }
 
     fn read(&self, at: Position, buffer: &mut [u8]) -> io::Result<usize> {
-        let memory = lock(&self.0);
-        let (start, file) = memory.files.range(..=at).next_back().ok_or(io::ErrorKind::NotFound)?;
-        let rest = file.get(length(at - start)..).unwrap_or_default();
-        let count = rest.len().min(buffer.len());
-        buffer[..count].copy_from_slice(&rest[..count]);
-        Ok(count)
+        lock(&self.0).seek(at)?.0.read(buffer)
     }
 
     fn write(&self, at: Position, bytes: &[u8]) -> io::Result<()> {
         let mut memory = lock(&self.0);
         let fits = memory.free.unwrap_or(usize::MAX).min(bytes.len());
         memory.free = memory.free.map(|free| free - fits);
-        let (start, file) = memory.files.iter_mut().next_back().ok_or(io::ErrorKind::NotFound)?;
-        file.truncate(length(at - start));
-        file.extend_from_slice(&bytes[..fits]);
+        memory.seek(at)?.0.write_all(&bytes[..fits])?;
         if fits < bytes.len() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
     fn cut(&self, at: Position) -> io::Result<()> {
-        let mut memory = lock(&self.0);
-        let (start, file) = memory.files.iter_mut().next_back().ok_or(io::ErrorKind::NotFound)?;
-        file.truncate(length(at - start));
-        Ok(())
+        lock(&self.0).seek(at).and_then(|(file, place)| file.set_len(place))
     }
 
     fn free(&self) -> io::Result<u64> {
@@ -438,10 +450,6 @@ impl Files for MemoryFiles {
         lock(&self.0).format = format;
         Ok(())
     }
-}
-
-fn length(bytes: u64) -> usize {
-    usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
 #[cfg(test)]

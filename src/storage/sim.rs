@@ -1,8 +1,10 @@
 //! What only the simulator and tests need of the storage.
 
-use std::sync::{Arc, Mutex};
+use std::io::{Seek, SeekFrom, Write};
 
-use super::{Disk, MemoryFiles, lock};
+use super::{Disk, Files, MemoryFiles, lock};
+
+const IN_MEMORY: &str = "the files of a simulation are in memory";
 
 impl Disk {
     /// The bytes that the next commit would write to the log.
@@ -15,7 +17,15 @@ impl MemoryFiles {
     /// Copies the files.
     #[must_use]
     pub fn copy(&self) -> Self {
-        Self(Arc::new(Mutex::new(lock(&self.0).clone())))
+        let copy = Self::default();
+        for (start, length) in self.list().expect(IN_MEMORY) {
+            let mut bytes = vec![0; usize::try_from(length).expect(IN_MEMORY)];
+            self.read(start, &mut bytes).and_then(|_| copy.create(start)).expect(IN_MEMORY);
+            copy.tear(&bytes);
+        }
+        copy.set_free(lock(&self.0).free);
+        lock(&copy.0).format = self.format();
+        copy
     }
 
     /// Sets how many more bytes can be written, or removes the limit.
@@ -26,7 +36,7 @@ impl MemoryFiles {
     /// Adds what a crash has left of a write that was not durable.
     pub fn tear(&self, bytes: &[u8]) {
         if let Some(file) = lock(&self.0).files.values_mut().next_back() {
-            file.extend_from_slice(bytes);
+            file.seek(SeekFrom::End(0)).and_then(|_| file.write_all(bytes)).expect(IN_MEMORY);
         }
     }
 }

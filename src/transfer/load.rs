@@ -9,7 +9,7 @@ use crdts::CmRDT;
 use serde_json::{Map, Value};
 
 use super::lines::{EVENTS_MAX, End, FORMATS, HashesLine, Header, Names, PatternLine, number};
-use super::spool::{Scratch, Spool, Spooled};
+use super::spool::{Spool, Spooled};
 use super::values::Values;
 use super::{Digests, Loaded, count_changed, plain};
 use crate::engine::{Error, ErrorKind};
@@ -18,6 +18,7 @@ use crate::model::merkle::Tree;
 use crate::model::{Actor, Digest, Dot, Hash4, Key, ReplicaId, SpaceName, Versions};
 use crate::process::{Access, Call, Local};
 use crate::replica::{Position, Replica, Stored};
+use crate::storage::MemoryFiles;
 use crate::store::{Space, Store};
 
 /// States are restored in batches of about this many bytes.
@@ -26,11 +27,10 @@ const RESTORED: usize = 4 * 1024 * 1024;
 const BATCH: usize = 256;
 
 impl Store {
-    /// Opens dumps to read them. The store is gone when it is closed. Embeddings and texts are in a temporary file, which
+    /// Opens dumps to read them. The store is gone when it is closed. Embeddings and texts are in temporary files, which
     /// the system deletes, and all else is in memory.
     pub fn from_dump(input: &mut dyn BufRead) -> Result<Self, Error> {
-        // Without a disk, the log is in memory too.
-        let local = Scratch::new().map_or_else(|_| Local::in_memory(), Local::with_log)?;
+        let local = Local::with_log(MemoryFiles::temporary())?;
         let (writer, store) = (local.writer.clone(), Self::new(Access::private(local)));
         let mut spool = store.spool();
         for dump in Dump::read_all(input, None, &mut spool)? {

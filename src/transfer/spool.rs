@@ -4,23 +4,21 @@
 //! twice. Its values wait in a temporary file instead, in the encoding of the log, which takes a third of the space and is
 //! faster to read.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::engine::lock;
 use crate::model::codec::{content_digest, encode, read};
 use crate::model::{Actor, Content, Digest, Dot, Hash4, Key, Versions};
 use crate::replica::{
     IndexChange, Loaded, Memory, Place, Position, Record, State, Storage, Stored,
 };
-use crate::storage::Files;
 
 /// The values of small files stay in memory, up to this many bytes.
 const BUFFER: usize = 1024 * 1024;
@@ -182,84 +180,6 @@ impl Storage for Spooled<'_> {
     }
 
     fn sync_index(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-/// The log of a store that is gone when it is closed, in a temporary file.
-#[derive(Debug)]
-pub struct Scratch {
-    file: File,
-    log: Mutex<Scratched>,
-}
-
-#[derive(Debug, Default)]
-struct Scratched {
-    /// Where each file of the log starts. All of them are in the one on the disk.
-    starts: BTreeSet<Position>,
-    end: Position,
-    format: u32,
-}
-
-impl Scratch {
-    /// Creates the file in the folder of the system for such files.
-    pub fn new() -> io::Result<Self> {
-        Ok(Self { file: tempfile::tempfile()?, log: Mutex::default() })
-    }
-}
-
-impl Files for Scratch {
-    fn list(&self) -> io::Result<BTreeMap<Position, u64>> {
-        let log = lock(&self.log);
-        let ends = log.starts.iter().skip(1).chain([&log.end]);
-        Ok(log.starts.iter().zip(ends).map(|(start, end)| (*start, end - start)).collect())
-    }
-
-    fn create(&self, start: Position) -> io::Result<()> {
-        let mut log = lock(&self.log);
-        log.starts.insert(start);
-        log.end = start;
-        Ok(())
-    }
-
-    fn delete(&self, start: Position) -> io::Result<()> {
-        lock(&self.log).starts.remove(&start);
-        Ok(())
-    }
-
-    fn read(&self, at: Position, buffer: &mut [u8]) -> io::Result<usize> {
-        let log = lock(&self.log);
-        if log.starts.first().is_none_or(|start| at < *start) {
-            return Err(io::ErrorKind::NotFound.into());
-        }
-        let rest = usize::try_from(log.end.saturating_sub(at)).unwrap_or(usize::MAX);
-        drop(log);
-        let count = rest.min(buffer.len());
-        self.file.read_exact_at(&mut buffer[..count], at)?;
-        Ok(count)
-    }
-
-    fn write(&self, at: Position, bytes: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(bytes, at)?;
-        lock(&self.log).end = at + bytes.len() as u64;
-        Ok(())
-    }
-
-    fn cut(&self, at: Position) -> io::Result<()> {
-        lock(&self.log).end = at;
-        Ok(())
-    }
-
-    fn free(&self) -> io::Result<u64> {
-        Ok(u64::MAX)
-    }
-
-    fn format(&self) -> u32 {
-        lock(&self.log).format
-    }
-
-    fn raise_format(&self, format: u32) -> io::Result<()> {
-        lock(&self.log).format = format;
         Ok(())
     }
 }

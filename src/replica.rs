@@ -41,7 +41,7 @@ pub use client::Client;
 pub use events::Taken;
 #[cfg(feature = "internals")]
 pub use memory::Index;
-pub use memory::Memory;
+pub use memory::{Archive, Memory};
 #[cfg(feature = "internals")]
 pub use message::{Listing, Piece};
 pub use message::{Next, Outcome, Request, Response, VersionRow};

@@ -1,6 +1,7 @@
 //! Storage in memory.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::fmt::Debug;
 use std::io;
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use super::{
     EventHashes, IndexChange, Loaded, Place, Position, Record, Replica, Result, State, Storage,
     Stored,
 };
-use crate::model::{Actor, Content, Dot, Hash4, Key, ReplicaId, Versions};
+use crate::model::{Actor, Content, Digest, Dot, Hash4, Key, ReplicaId, Versions};
 
 /// A log and an index in memory.
 #[derive(Clone, Debug, Default)]
@@ -22,6 +23,17 @@ pub struct Memory {
     /// A peer that has these versions finds all later events in the log.
     complete_from: Versions,
     pub(super) index: Index,
+    /// Where the patterns of a dump are, so that they do not take memory.
+    archive: Option<Arc<dyn Archive>>,
+    /// The place and the digest of each pattern in the archive, until it changes. That only happens if a fork renames its
+    /// events.
+    archived: BTreeMap<Key, (Position, Digest)>,
+}
+
+/// Patterns in a file. Their embeddings and texts have places of their own.
+pub trait Archive: Debug + Send + Sync {
+    fn pattern(&self, at: Position) -> io::Result<Stored>;
+    fn content(&self, at: Position) -> io::Result<Content>;
 }
 
 /// The state that follows from the log.
@@ -74,6 +86,11 @@ fn set<V>(map: &mut BTreeMap<Key, V>, key: Key, value: Option<V>) {
 }
 
 impl Memory {
+    /// Storage with these patterns of an archive, for a replica that others pull from.
+    pub fn of(archive: Arc<dyn Archive>, archived: BTreeMap<Key, (Position, Digest)>) -> Self {
+        Self { archive: Some(archive), archived, ..Self::default() }
+    }
+
     fn record(&self, at: Position) -> io::Result<&Arc<Record>> {
         let at = at.checked_sub(self.log_start).and_then(|at| usize::try_from(at).ok());
         at.and_then(|at| self.log.get(at)).ok_or_else(|| {
@@ -121,6 +138,9 @@ impl Storage for Memory {
     }
 
     fn content(&self, place: Place) -> io::Result<Option<Content>> {
+        if let Some(archive) = &self.archive {
+            return archive.content(place.record).map(Some);
+        }
         if place.record < self.log_start {
             return Ok(None);
         }
@@ -148,17 +168,23 @@ impl Storage for Memory {
 
     fn load(&self) -> io::Result<Loaded> {
         let digests = self.index.patterns.iter().map(|(key, stored)| (*key, stored.digest));
-        Ok(Loaded { digests: digests.collect(), ..self.index.rest.clone() })
+        let archived = self.archived.iter().map(|(key, (_, digest))| (*key, *digest));
+        Ok(Loaded { digests: digests.chain(archived).collect(), ..self.index.rest.clone() })
     }
 
     fn pattern(&self, key: &Key) -> io::Result<Option<Stored>> {
-        Ok(self.index.patterns.get(key).cloned())
+        match self.archive.as_ref().zip(self.archived.get(key)) {
+            Some((archive, &(at, digest))) => Ok(Some(Stored { digest, ..archive.pattern(at)? })),
+            None => Ok(self.index.patterns.get(key).cloned()),
+        }
     }
 
     fn apply(&mut self, rows: Vec<IndexChange>) -> io::Result<()> {
         for row in &rows {
-            if let IndexChange::Versions(versions) = row {
-                self.complete_from.merge(versions.clone());
+            match row {
+                IndexChange::Versions(versions) => self.complete_from.merge(versions.clone()),
+                IndexChange::Pattern(key, _) => drop(self.archived.remove(key)),
+                _ => {}
             }
         }
         self.index.apply(rows);

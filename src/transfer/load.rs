@@ -9,7 +9,7 @@ use crdts::CmRDT;
 use serde_json::{Map, Value};
 
 use super::lines::{EVENTS_MAX, End, FORMATS, HashesLine, Header, Names, PatternLine, number};
-use super::spool::{Spool, Spooled};
+use super::spool::Spool;
 use super::values::Values;
 use super::{Digests, Loaded, count_changed, plain};
 use crate::engine::{Error, ErrorKind};
@@ -17,7 +17,7 @@ use crate::model::codec::{encode, entries_digest, key};
 use crate::model::merkle::Tree;
 use crate::model::{Actor, Digest, Dot, Hash4, Key, ReplicaId, SpaceName, Versions};
 use crate::process::{Access, Call, Local};
-use crate::replica::{Position, Replica, Stored};
+use crate::replica::{Memory, Position, Replica, Stored};
 use crate::storage::MemoryFiles;
 use crate::store::{Space, Store};
 
@@ -32,8 +32,8 @@ impl Store {
     pub fn from_dump(input: &mut dyn BufRead) -> Result<Self, Error> {
         let local = Local::with_log(MemoryFiles::temporary())?;
         let (writer, store) = (local.writer.clone(), Self::new(Access::private(local)));
-        let mut spool = store.spool();
-        for dump in Dump::read_all(input, None, &mut spool)? {
+        let (dumps, spool) = store.read_dumps(input, None)?;
+        for dump in dumps {
             if writer.space(&dump.loaded.space).is_some() {
                 store.merge(dump, &spool)?;
                 continue;
@@ -62,9 +62,8 @@ impl Store {
     ///
     /// What was removed after the dump stays removed: see [`Store::restore`].
     pub fn load(&self, input: &mut dyn BufRead, space: Option<&str>) -> Result<Vec<Loaded>, Error> {
-        let mut spool = self.spool();
-        let dumps = Dump::read_all(input, space, &mut spool)?.into_iter();
-        let loaded = dumps.map(|dump| self.merge(dump, &spool));
+        let (dumps, spool) = self.read_dumps(input, space)?;
+        let loaded = dumps.into_iter().map(|dump| self.merge(dump, &spool));
         let mut loaded = loaded.collect::<Result<Vec<_>, _>>()?;
         loaded.retain(|loaded| !loaded.space.is_hidden());
         Ok(loaded)
@@ -78,8 +77,7 @@ impl Store {
         input: &mut dyn BufRead,
         space: Option<&str>,
     ) -> Result<Vec<Loaded>, Error> {
-        let mut spool = self.spool();
-        let mut dumps = Dump::read_all(input, space, &mut spool)?;
+        let (mut dumps, spool) = self.read_dumps(input, space)?;
         // What was removed comes back, so it is not remembered as removed.
         dumps.retain(|dump| !dump.loaded.space.is_hidden());
         dumps.into_iter().map(|dump| self.write_again(dump, &spool)).collect()
@@ -91,7 +89,41 @@ impl Store {
         Spool::new(self.access().folder().unwrap_or_else(env::temp_dir))
     }
 
-    fn merge(&self, dump: Dump, spool: &Spool) -> Result<Loaded, Error> {
+    /// Reads and checks all dumps, or only that of this space. Their patterns are in the spool.
+    fn read_dumps(
+        &self,
+        input: &mut dyn BufRead,
+        space: Option<&str>,
+    ) -> Result<(Vec<Dump>, Arc<Spool>), Error> {
+        let (mut values, mut spool, mut dumps) = (Values::new(input), self.spool(), Vec::new());
+        while let Some(header) = values.next_value()? {
+            dumps.push(Dump::new(&header, &mut values, space)?.read(&mut values, &mut spool)?);
+        }
+        if dumps.is_empty() {
+            return Err(values.error("the file is empty"));
+        }
+        if let Some(name) = space {
+            // What a feed has reported belongs to its own space.
+            let shared = dumps.iter().map(|dump| &dump.from).filter(|from| !from.starts_with('.'));
+            let shared: BTreeSet<String> = shared.cloned().collect();
+            let from = match shared.first() {
+                _ if dumps.iter().any(|dump| dump.from == name) => name.to_owned(),
+                Some(_) if shared.len() > 1 => {
+                    let all = shared.into_iter().collect::<Vec<_>>().join(", ");
+                    let what = format!("no space \"{name}\" in the dump (it has: {all})");
+                    return Err(Error::new(ErrorKind::NotFound, what));
+                }
+                only => only.unwrap_or(&dumps[0].from).clone(),
+            };
+            dumps.retain(|dump| dump.from == from);
+        } else {
+            // Versions that do not know the list of members dump it like a space of the application.
+            dumps.retain(|dump| !dump.loaded.space.is_of_members());
+        }
+        Ok((dumps, Arc::new(spool)))
+    }
+
+    fn merge(&self, dump: Dump, spool: &Arc<Spool>) -> Result<Loaded, Error> {
         let space = self.space(&dump.loaded.space)?;
         let (loaded, patterns, mut replica) = dump.open(spool)?;
         let before = space.digests()?;
@@ -101,7 +133,7 @@ impl Store {
         Ok(Loaded { changed, removed, ..loaded })
     }
 
-    fn write_again(&self, dump: Dump, spool: &Spool) -> Result<Loaded, Error> {
+    fn write_again(&self, dump: Dump, spool: &Arc<Spool>) -> Result<Loaded, Error> {
         let space = self.space(&dump.loaded.space)?;
         let (mut loaded, patterns, mut replica) = dump.open(spool)?;
         let readable = space.digests()?.len();
@@ -130,7 +162,7 @@ impl Store {
 /// Merges all of a dump into a space of which this many patterns can be read.
 fn pull_all(
     space: &Space,
-    replica: &mut Replica<Spooled<'_>>,
+    replica: &mut Replica<Memory>,
     patterns: &[Key],
     mut readable: usize,
 ) -> Result<Digests, Error> {
@@ -192,40 +224,6 @@ impl Line {
 }
 
 impl Dump {
-    /// Reads all dumps, or only that of this space.
-    fn read_all(
-        input: &mut dyn BufRead,
-        space: Option<&str>,
-        spool: &mut Spool,
-    ) -> Result<Vec<Self>, Error> {
-        let (mut values, mut dumps) = (Values::new(input), Vec::new());
-        while let Some(header) = values.next_value()? {
-            dumps.push(Self::new(&header, &mut values, space)?.read(&mut values, spool)?);
-        }
-        if dumps.is_empty() {
-            return Err(values.error("the file is empty"));
-        }
-        if let Some(name) = space {
-            // What a feed has reported belongs to its own space.
-            let shared = dumps.iter().map(|dump| &dump.from).filter(|from| !from.starts_with('.'));
-            let shared: BTreeSet<String> = shared.cloned().collect();
-            let from = match shared.first() {
-                _ if dumps.iter().any(|dump| dump.from == name) => name.to_owned(),
-                Some(_) if shared.len() > 1 => {
-                    let all = shared.into_iter().collect::<Vec<_>>().join(", ");
-                    let what = format!("no space \"{name}\" in the dump (it has: {all})");
-                    return Err(Error::new(ErrorKind::NotFound, what));
-                }
-                only => only.unwrap_or(&dumps[0].from).clone(),
-            };
-            dumps.retain(|dump| dump.from == from);
-        } else {
-            // Versions that do not know the list of members dump it like a space of the application.
-            dumps.retain(|dump| !dump.loaded.space.is_of_members());
-        }
-        Ok(dumps)
-    }
-
     /// A dump without patterns, from its first line. `space` is where it will be loaded, if that is another one.
     fn new(header: &[u8], values: &mut Values<'_>, space: Option<&str>) -> Result<Self, Error> {
         let Ok(Header { dump, space: from }) = values.parse(header) else {
@@ -324,9 +322,9 @@ impl Dump {
     }
 
     /// The keys of the patterns, and a replica that has them.
-    fn open(self, spool: &Spool) -> Result<(Loaded, Vec<Key>, Replica<Spooled<'_>>), Error> {
+    fn open(self, spool: &Arc<Spool>) -> Result<(Loaded, Vec<Key>, Replica<Memory>), Error> {
         let keys = self.patterns.keys().copied().collect();
-        let storage = Spooled::new(spool, self.patterns);
+        let storage = Memory::of(spool.clone(), self.patterns);
         // It never writes, so it needs neither an id nor random numbers.
         let name = self.loaded.space.as_str();
         let mut replica = Replica::open(name, ReplicaId(0), storage, Box::new(|| 0))?;

@@ -4,21 +4,17 @@
 //! twice. Its values wait in a temporary file instead, in the encoding of the log, which takes a third of the space and is
 //! faster to read.
 
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::model::codec::{content_digest, encode, read};
-use crate::model::{Actor, Content, Digest, Dot, Hash4, Key, Versions};
-use crate::replica::{
-    IndexChange, Loaded, Memory, Place, Position, Record, State, Storage, Stored,
-};
+use crate::model::{Content, Digest};
+use crate::replica::{Archive, Place, Position, State, Stored};
 
 /// The values of small files stay in memory, up to this many bytes.
 const BUFFER: usize = 1024 * 1024;
@@ -26,6 +22,7 @@ const BUFFER: usize = 1024 * 1024;
 const LENGTH: usize = 4;
 
 /// Values in a temporary file. The system deletes the file when the process ends, also after a crash.
+#[derive(Debug)]
 pub struct Spool {
     /// Where the file is created.
     folder: PathBuf,
@@ -108,78 +105,12 @@ impl Spool {
     }
 }
 
-/// The patterns of a dump in a [`Spool`], as the storage of a replica that others pull from.
-pub struct Spooled<'a> {
-    spool: &'a Spool,
-    /// Where each pattern is, and its digest.
-    patterns: BTreeMap<Key, (Position, Digest)>,
-    /// All else. The replica writes only if the other one knows of a fork: then it renames events.
-    rest: Memory,
-}
-
-impl<'a> Spooled<'a> {
-    pub fn new(spool: &'a Spool, patterns: BTreeMap<Key, (Position, Digest)>) -> Self {
-        Self { spool, patterns, rest: Memory::default() }
-    }
-}
-
-impl Storage for Spooled<'_> {
-    fn append(&mut self, record: &Arc<Record>) -> io::Result<Position> {
-        self.rest.append(record)
+impl Archive for Spool {
+    fn pattern(&self, at: Position) -> io::Result<Stored> {
+        self.get(at)
     }
 
-    fn log_start(&self) -> Position {
-        self.rest.log_start()
-    }
-
-    fn log_end(&self) -> Position {
-        self.rest.log_end()
-    }
-
-    fn read(&self, at: Position) -> io::Result<(Arc<Record>, Position)> {
-        self.rest.read(at)
-    }
-
-    fn first_missing(&self, versions: &Versions) -> Position {
-        self.rest.first_missing(versions)
-    }
-
-    fn is_complete_for(&self, has: &dyn Fn(&Actor, u64) -> bool) -> bool {
-        self.rest.is_complete_for(has)
-    }
-
-    fn content(&self, place: Place) -> io::Result<Option<Content>> {
-        self.spool.get(place.record).map(Some)
-    }
-
-    fn truncate(&mut self, until: Position) -> io::Result<()> {
-        self.rest.truncate(until)
-    }
-
-    fn load(&self) -> io::Result<Loaded> {
-        let digests = self.patterns.iter().map(|(key, (_, digest))| (*key, *digest)).collect();
-        Ok(Loaded { digests, ..self.rest.load()? })
-    }
-
-    fn hash(&self, dot: &Dot) -> io::Result<Hash4> {
-        self.rest.hash(dot)
-    }
-
-    fn pattern(&self, key: &Key) -> io::Result<Option<Stored>> {
-        let Some((at, digest)) = self.patterns.get(key) else { return self.rest.pattern(key) };
-        Ok(Some(Stored { digest: *digest, ..self.spool.get(*at)? }))
-    }
-
-    fn apply(&mut self, rows: Vec<IndexChange>) -> io::Result<()> {
-        for row in &rows {
-            if let IndexChange::Pattern(key, _) = row {
-                self.patterns.remove(key);
-            }
-        }
-        self.rest.apply(rows)
-    }
-
-    fn sync_index(&mut self) -> io::Result<()> {
-        Ok(())
+    fn content(&self, at: Position) -> io::Result<Content> {
+        self.get(at)
     }
 }

@@ -14,7 +14,6 @@ mod writes;
 
 use std::fs;
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use crate::model::TIME_MAX;
@@ -30,6 +29,7 @@ pub use self::reads::{Damage, DumpEnd, Page};
 pub use self::start::IndexPlace;
 pub use self::writer::{Commit, Identity, SpaceReplica, Writer};
 pub use self::writes::{Own, Reported, Writes};
+pub use crate::storage::lock;
 
 /// The current start of the machine; empty if it is not known. Only Linux has it.
 pub fn boot() -> String {
@@ -49,9 +49,4 @@ pub fn time(milliseconds: u64) -> SystemTime {
 
 pub fn random() -> Result<u64, Error> {
     getrandom::u64().map_err(|error| io::Error::other(error.to_string()).into())
-}
-
-/// Locks, also after another thread has panicked.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -20,16 +20,14 @@ pub use files::{Files, Folder, MemoryFiles, make_durable, replace};
 #[cfg(feature = "internals")]
 pub use index::Visit;
 pub use index::{Batch, Index, MemoryIndex};
-pub use log::FILE_MAX;
-#[cfg(feature = "internals")]
-pub use log::Log;
+pub use log::{FILE_MAX, Log};
 pub use reader::Reader;
 pub use sled::SledIndex;
 pub use sorted::{SortedFile, SortedWriter};
 pub use space::SpaceStorage;
 pub use table::Table;
 
-/// Nothing panics while it holds one of these locks; if it did, the data would still be complete.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+/// Locks, also after another thread has panicked.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -266,7 +266,7 @@ impl Node {
     /// Opens a store that has only its log.
     fn open(files: &MemoryFiles, seed: u64) -> Result<Self, Error> {
         let disk = Disk::open(Arc::new(files.clone()), Arc::new(MemoryIndex::default()))?;
-        let spaces: Vec<SpaceName> = disk.spaces().cloned().collect();
+        let spaces: Vec<SpaceName> = disk.spaces().map(|(_, name)| name.clone()).collect();
         let mut node =
             Self { files: files.clone(), disk: Arc::new(Mutex::new(disk)), replicas: Vec::new() };
         node.disk.lock().unwrap().start_replay()?;

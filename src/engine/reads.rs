@@ -214,7 +214,7 @@ impl Writer {
 
     /// Reads the whole log. Returns how many records are damaged.
     pub(super) fn damaged_records(&self) -> Result<usize, Error> {
-        self.wait(TOGETHER, |writer| Ok(lock(&writer.disk).verify()?.len()))
+        self.wait(TOGETHER, |writer| Ok(lock(&writer.disk).log().verify()?.len()))
     }
 
     /// Finds damaged records, and patterns that cannot be read.

@@ -71,9 +71,9 @@ impl WriterThread {
     /// Does for the short processes before this one what they have left out.
     pub fn drop_more_files(&mut self) {
         for _ in 0..FILES_MAX {
-            let oldest = lock(&self.disk).oldest_file_end();
+            let oldest = lock(&self.disk).log().second_start();
             self.drop_old_files();
-            if lock(&self.disk).oldest_file_end() == oldest {
+            if lock(&self.disk).log().second_start() == oldest {
                 break;
             }
         }
@@ -83,7 +83,7 @@ impl WriterThread {
     pub fn drop_old_files(&mut self) {
         let (size, end, oldest) = {
             let disk = lock(&self.disk);
-            (disk.log_size(), disk.durable_end(), disk.oldest_file_end())
+            (disk.log().size(), disk.log().durable_end(), disk.log().second_start())
         };
         if let Shortening::From(limit) = self.shortening
             && size > limit
@@ -126,8 +126,9 @@ impl WriterThread {
 
     fn live_size(&self) -> Result<u64, Error> {
         let disk = lock(&self.disk);
-        let size = |(name, replica): (_, &SpaceReplica)| disk.live_size(name, replica.len());
-        Ok(self.replicas.iter().map(size).sum::<Result<u64, _>>()?)
+        let size =
+            |replica: &SpaceReplica| disk.live_size(replica.storage().number(), replica.len());
+        Ok(self.replicas.values().map(size).sum::<Result<u64, _>>()?)
     }
 
     /// Drops the records before a position, after saving what is still needed.

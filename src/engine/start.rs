@@ -90,7 +90,8 @@ fn open_table(files: &Arc<dyn Files>, place: &IndexPlace) -> Option<(Disk, Arc<T
     let table = Arc::new(Table::open(path).ok()?);
     let disk = Disk::open_older(files.clone(), table.clone()).ok();
     // Only processes that stay shorten the log.
-    let grown = |disk: &Disk| Some(disk.durable_end().saturating_sub(table.whole_until().ok()?));
+    let grown =
+        |disk: &Disk| Some(disk.log().durable_end().saturating_sub(table.whole_until().ok()?));
     let disk = disk.filter(|disk| {
         disk.lacking <= lacking_max(&table, disk)
             && grown(disk).is_some_and(|grown| grown < FILE_MAX)

@@ -123,7 +123,7 @@ impl WriterThread {
     /// Runs the jobs that are waiting, so that they are committed together. Returns a job that must
     /// be alone.
     fn run_waiting(&mut self, queue: &Receiver<Job>, answers: &mut Vec<Answer>) -> Option<Job> {
-        while answers.len() < GROUP_JOBS && lock(&self.disk).uncommitted() < GROUP_BYTES {
+        while answers.len() < GROUP_JOBS && lock(&self.disk).log().unsynced() < GROUP_BYTES {
             let job = queue.try_recv().ok()?;
             if job.kind.is_alone {
                 return Some(job);
@@ -172,7 +172,7 @@ impl WriterThread {
             let why = "the stored data is damaged, and will be rebuilt";
             return Err(Error::new(ErrorKind::Storage, why).while_doing(NOTHING));
         }
-        let is_write = lock(&self.disk).uncommitted() > 0;
+        let is_write = lock(&self.disk).log().unsynced() > 0;
         let result = lock(&self.disk).commit();
         if is_write {
             *lock(&self.shared.write_failure) = result.as_ref().err().map(ToString::to_string);
@@ -235,7 +235,7 @@ impl WriterThread {
     }
 
     pub fn open_replicas(&mut self) -> Result<(), Error> {
-        let names: Vec<SpaceName> = lock(&self.disk).spaces().cloned().collect();
+        let names: Vec<_> = lock(&self.disk).spaces().map(|(_, name)| name.clone()).collect();
         lock(&self.disk).start_replay()?;
         for name in names {
             self.open_replica(&name)?;
@@ -258,8 +258,8 @@ impl WriterThread {
     pub fn publish_numbers(&mut self) -> Result<(), Error> {
         let disk = lock(&self.disk);
         let mut spaces = lock(&self.shared.spaces);
-        for (number, name) in disk.numbers() {
-            let (lost, end) = (Arc::new(disk.lost(number)?), disk.durable_end());
+        for (number, name) in disk.spaces() {
+            let (lost, end) = (Arc::new(disk.lost(number)?), disk.log().durable_end());
             let view = View { number, lost, end, unchanged_since: end, ..View::default() };
             spaces.insert(name.clone(), view);
         }
@@ -275,7 +275,7 @@ impl WriterThread {
             }
             return;
         }
-        let end = lock(&self.disk).durable_end();
+        let end = lock(&self.disk).log().durable_end();
         for name in std::mem::take(&mut self.used) {
             let Some(replica) = self.replicas.get(&name) else { continue };
             let is_reported = self.reports.iter().any(|commit| commit.space == name);

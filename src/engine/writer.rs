@@ -322,7 +322,7 @@ impl Writer {
 
     /// How many bytes the log takes.
     pub fn log_size(&self) -> Result<u64, Error> {
-        self.wait(TOGETHER, |writer| Ok(lock(&writer.disk).log_size()))
+        self.wait(TOGETHER, |writer| Ok(lock(&writer.disk).log().size()))
     }
 }
 

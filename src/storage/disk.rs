@@ -116,8 +116,8 @@ impl Disk {
             replayed_from: None,
         };
         // A damaged row is found here or later, and ends the index.
-        let position =
-            position(&*disk.reader.index).or_else(|_| disk.reader.index.clear().map(|()| None))?;
+        let index = &disk.reader.index;
+        let position = position(&**index).or_else(|_| index.clear().map(|()| None))?;
         disk.log.cut_torn_end(position.unwrap_or(0))?;
         if let Err(error) = disk.load() {
             tracing::warn!(%error, "the index is damaged and will be rebuilt");
@@ -247,10 +247,6 @@ impl Disk {
         self.spaces.insert(number, space);
         self.save_space(number);
         Ok(number)
-    }
-
-    pub fn spaces(&self) -> impl Iterator<Item = &SpaceName> {
-        self.spaces.values().map(|space| &space.name)
     }
 
     /// Stores the name of a space, and which events its log lacks.
@@ -394,25 +390,18 @@ impl Disk {
         self.must_rebuild
     }
 
-    /// Reads the whole log, and returns the places of damaged records.
-    pub fn verify(&self) -> io::Result<Vec<Position>> {
-        self.log.verify()
-    }
-
-    /// How many bytes the log takes.
-    pub fn log_size(&self) -> u64 {
-        self.log.end() - self.log.start()
+    pub fn log(&self) -> &Log {
+        &self.log
     }
 
     /// About how many bytes a log without outdated records would take for a space with this many
     /// patterns.
-    pub fn live_size(&self, name: &SpaceName, patterns: usize) -> io::Result<u64> {
+    pub fn live_size(&self, number: u16, patterns: usize) -> io::Result<u64> {
         // The keys are hashes, so the first patterns are a random sample.
         const SAMPLE: u64 = 256;
-        let found = self.spaces.iter().find(|(_, space)| space.name == *name);
-        let Some((number, space)) = found else { return Ok(0) };
+        let Some(space) = self.spaces.get(&number) else { return Ok(0) };
         let (mut count, mut size) = (0, 0);
-        self.reader.index.scan(&rows::key(Kind::Pattern, *number, &[]), &[], &mut |_, row| {
+        self.reader.index.scan(&rows::key(Kind::Pattern, number, &[]), &[], &mut |_, row| {
             let contents = rows::decode_pattern(row)?.contents;
             size += row.len() as u64;
             size += contents.values().map(|place| u64::from(place.size)).sum::<u64>();
@@ -422,21 +411,6 @@ impl Disk {
         // The hash of each event is kept.
         let events: u64 = space.versions.iter().map(|dot| dot.counter).sum();
         Ok(size * patterns as u64 / count.max(1) + 5 * events)
-    }
-
-    /// Up to where the log is durable.
-    pub fn durable_end(&self) -> Position {
-        self.log.durable_end()
-    }
-
-    /// How many bytes wait for the next commit.
-    pub fn uncommitted(&self) -> u64 {
-        self.log.end() - self.log.durable_end()
-    }
-
-    /// Where the second file of the log starts.
-    pub fn oldest_file_end(&self) -> Option<Position> {
-        self.log.second_start()
     }
 
     /// Whether the index contains the whole log.
@@ -472,7 +446,7 @@ impl Disk {
     }
 
     /// The numbers and names of all spaces.
-    pub fn numbers(&self) -> impl Iterator<Item = (u16, &SpaceName)> {
+    pub fn spaces(&self) -> impl Iterator<Item = (u16, &SpaceName)> {
         self.spaces.iter().map(|(number, space)| (*number, &space.name))
     }
 

@@ -140,6 +140,16 @@ impl Log {
         self.synced
     }
 
+    /// How many bytes it takes.
+    pub fn size(&self) -> u64 {
+        self.end() - self.start()
+    }
+
+    /// How many bytes wait for [`Log::sync`].
+    pub fn unsynced(&self) -> u64 {
+        self.buffer.len() as u64
+    }
+
     /// Where the second file starts.
     pub fn second_start(&self) -> Option<Position> {
         self.starts.iter().nth(1).copied()

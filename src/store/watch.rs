@@ -76,16 +76,15 @@ impl Space {
         &self,
         cursor: &mut Option<Cursor>,
     ) -> Result<Option<BTreeSet<PatternId>>, Error> {
-        let (end, mut changed) = (self.cursor()?, Some(BTreeSet::new()));
+        let (end, mut changed) = (self.cursor()?, BTreeSet::new());
         while cursor.is_none_or(|cursor| !cursor.reaches(end)) {
             let Changes { patterns, cursor: next } = self.changes(*cursor, Duration::ZERO)?;
-            changed = changed.zip(patterns).map(|(mut all, new)| {
-                all.extend(new);
-                all
-            });
             *cursor = Some(next);
+            // That is the end then, also if the store has taken new ids, and no cursor reaches the old one.
+            let Some(patterns) = patterns else { return Ok(None) };
+            changed.extend(patterns);
         }
-        Ok(changed)
+        Ok(Some(changed))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::sync::Arc;
+use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
 
@@ -186,4 +187,19 @@ fn the_history_of_a_removed_pattern_is_complete() {
     space.remove("p").unwrap();
     let history = space.full_history("p").unwrap();
     assert!(history.len() == 2 && history.iter().all(|change| !change.is_partial), "{history:?}");
+}
+
+/// No cursor of the new log reaches the end that a snapshot has seen at its start.
+#[test]
+fn snapshots_end_while_the_store_takes_new_ids() {
+    let store = Store::in_memory().unwrap();
+    let (space, (done, ended)) = (store.space("default").unwrap(), mpsc::channel());
+    let separate = thread::spawn(move || (0..5000).try_for_each(|_| store.separate().map(drop)));
+    thread::spawn(move || {
+        while !separate.is_finished() {
+            space.snapshot().unwrap();
+        }
+        done.send(separate.join().unwrap())
+    });
+    assert_eq!(ended.recv_timeout(Duration::from_secs(60)), Ok(Ok(())));
 }

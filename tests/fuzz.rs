@@ -167,7 +167,8 @@ pub fn log(input: &[u8]) {
     }
     // Without the name of any space, there is nothing to repair. Of two spaces with one name, only
     // one is repaired. And a repair takes time for each event.
-    let names: BTreeSet<SpaceName> = node.disk.lock().unwrap().spaces().cloned().collect();
+    let names: BTreeSet<SpaceName> =
+        node.disk.lock().unwrap().spaces().map(|(_, name)| name.clone()).collect();
     let versions = node.replicas.iter().flat_map(|replica| replica.versions().iter());
     let is_long = versions.map(|last| last.counter).max() > Some(EVENTS_MAX);
     if names.is_empty() || names.len() < node.replicas.len() || is_long {
@@ -176,7 +177,7 @@ pub fn log(input: &[u8]) {
     let roots = node.roots();
     if node.replicas.iter_mut().try_for_each(Replica::rewrite_log).is_ok() {
         assert_eq!(node.roots(), roots);
-        assert!(node.disk.lock().unwrap().verify().unwrap().is_empty());
+        assert!(node.disk.lock().unwrap().log().verify().unwrap().is_empty());
         node.check();
     }
 }

@@ -407,9 +407,9 @@ fn a_changed_bit_in_the_log_costs_at_most_one_record() {
         std::fs::write(damaged.path().join("00000000000000000000.log"), bytes).unwrap();
 
         let mut store = Store::open(damaged.path(), index.copy(), 100 + place);
-        assert_eq!(store.disk.lock().unwrap().verify().unwrap().len(), 1, "byte {at}");
+        assert_eq!(store.disk.lock().unwrap().log().verify().unwrap().len(), 1, "byte {at}");
         store.replica.rewrite_log().unwrap();
-        assert!(store.disk.lock().unwrap().verify().unwrap().is_empty());
+        assert!(store.disk.lock().unwrap().log().verify().unwrap().is_empty());
         assert!(store.replica.lost().len() <= 1, "byte {at} cost {:?}", store.replica.lost());
         let readable = (0..200)
             .filter(|number| {

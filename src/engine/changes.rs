@@ -55,7 +55,6 @@ impl FromStr for Cursor {
 pub struct Changes {
     /// `None` if the log does not reach back to the cursor.
     pub patterns: Option<Vec<PatternId>>,
-    /// Where they end.
     pub cursor: Cursor,
 }
 

@@ -131,13 +131,11 @@ impl Writer {
         Ok((patterns.into_iter().flatten().collect(), rest))
     }
 
-    /// The ids of some patterns from this key on.
     pub fn ids(&self, space: &SpaceName, from: Key) -> Result<Page<PatternId>, Error> {
         let (ids, rest) = self.read_page(space, from, |_, stored| Ok(stored.pattern))?;
         Ok((ids.into_iter().flatten().collect(), rest))
     }
 
-    /// The states of some patterns from this key on.
     pub fn states(&self, space: &SpaceName, from: Key) -> Result<Page<State>, Error> {
         let (states, rest) = self.read_page(space, from, |reader, stored| {
             let contents = reader.contents(&stored.contents)?.into_values().collect();
@@ -243,7 +241,6 @@ impl Writer {
         Ok(damage)
     }
 
-    /// The patterns that are known to be lost.
     fn lost(&self) -> Result<Vec<(SpaceName, Option<PatternId>)>, Error> {
         let mut all = Vec::new();
         for name in self.spaces() {

@@ -83,7 +83,6 @@ impl Record {
         record
     }
 
-    /// Whether this episode was retracted.
     pub fn is_retracted(&self, episode: &EpisodeId) -> bool {
         !self.retracted.is_empty() && self.retracted.contains(&name_of(episode.as_str()))
     }

@@ -24,11 +24,8 @@ const BRIEF: Duration = Duration::from_millis(250);
 /// [`lacking_max`]. Applying one takes about 10 µs.
 const LACKING: usize = 1000;
 
-/// Where a store has its index.
 pub enum IndexPlace {
-    /// It is open already.
     Open(Arc<dyn Index>),
-    /// In a folder of the store.
     Folder {
         path: PathBuf,
         is_read_only: bool,

@@ -25,7 +25,6 @@ const MERGE_PAUSE: Duration = Duration::from_millis(200);
 /// What an error of a write begins with if the write has not happened.
 pub const NOTHING: &str = "nothing was written";
 
-/// The state of the writer thread.
 pub struct WriterThread {
     pub files: Arc<dyn Files>,
     pub place: IndexPlace,

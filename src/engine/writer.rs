@@ -85,9 +85,7 @@ pub struct Shared {
     /// Counts commits. 0 while the replicas are being opened, and `None` when the thread has ended or will end soon.
     pub commits: Mutex<Option<u64>>,
     pub committed: Condvar,
-    /// See [`Writer::is_brief`].
     pub is_brief: AtomicBool,
-    /// Why the last write to the disk has failed.
     pub write_failure: Mutex<Option<String>>,
     pub listeners: Mutex<Vec<Listener>>,
     /// Each waiting write of [`Writer::try_write`] has a copy.
@@ -104,7 +102,6 @@ pub struct Job {
     pub kind: Kind,
 }
 
-/// How the writer thread treats a job.
 #[derive(Clone, Copy)]
 pub struct Kind {
     /// The job may undo what it has done, so nothing else is committed together with it.
@@ -232,7 +229,6 @@ impl Writer {
         drop(self.jobs.send(job));
     }
 
-    /// Who the store is.
     pub fn identity(&self) -> Identity {
         *lock(&self.shared.identity)
     }
@@ -320,7 +316,6 @@ impl Writer {
         self.shared.end();
     }
 
-    /// How many bytes the log takes.
     pub fn log_size(&self) -> Result<u64, Error> {
         self.wait(TOGETHER, |writer| Ok(lock(&writer.disk).log().size()))
     }

@@ -49,7 +49,6 @@ enum Backend {
 }
 
 impl Access {
-    /// Opens a store in this process.
     pub fn open(folder: &Path, must_exist: bool, convert: Convert) -> Result<Self, Error> {
         let opened = Backend::open(folder, must_exist, convert);
         if opened.as_ref().is_err_and(|error| error.kind() == ErrorKind::Locked) {
@@ -87,7 +86,6 @@ impl Access {
         self.backend.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Whether another process has the store open.
     pub fn is_attached(&self) -> bool {
         matches!(&*self.backend(), Backend::Remote(_))
     }
@@ -205,7 +203,6 @@ impl Access {
 }
 
 impl Backend {
-    /// Opens a store in this process.
     fn open(folder: &Path, must_exist: bool, convert: Convert) -> Result<Self, Error> {
         convert(folder)?;
         let home = Home::open(folder, must_exist)?;

@@ -80,9 +80,7 @@ pub enum Call {
     Forget(SpaceName, Vec<PatternId>, String),
     /// Erase this now. The patterns have just been removed. The answer is whether there may be peers.
     EraseNow(Erasure),
-    /// The disk format of the store.
     Format,
-    /// The patterns with this metadata.
     Matching(SpaceName, Metadata),
     /// As `Search` and `Similar`, among those.
     SearchAmong(SpaceName, String, usize, Metadata),
@@ -90,7 +88,6 @@ pub enum Call {
 }
 
 impl Call {
-    /// How long the answer may take.
     pub fn timeout(&self) -> Duration {
         match self {
             Self::Verify | Self::History(..) | Self::FullHistory(..) => LONG_TIMEOUT,
@@ -161,7 +158,6 @@ fn cast<T: 'static>(value: &dyn Any) -> &T {
     value.downcast_ref().expect(ONE_TYPE)
 }
 
-/// The answer in these bytes.
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     read(bytes).map_err(|error| Error::new(ErrorKind::Format, error.to_string()))
 }

@@ -45,7 +45,6 @@ const UNKNOWN_CALL: &str = "the process that has the store open runs an older ve
 /// Answers other processes until it is dropped.
 pub struct ControlServer {
     path: PathBuf,
-    /// The inode of the socket.
     inode: u64,
     is_stopped: Arc<AtomicBool>,
     connections: Connections,

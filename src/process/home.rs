@@ -121,7 +121,6 @@ impl Home {
         if is_in_place { Ok(home) } else { saved.map(|()| home).map_err(context) }
     }
 
-    /// Who the store is.
     pub fn identity(&self) -> Identity {
         lock_state(&self.state).identity
     }
@@ -131,7 +130,6 @@ impl Home {
         lock_state(&self.state).starts.clone()
     }
 
-    /// The format of the store.
     pub fn format(&self) -> u32 {
         lock_state(&self.state).format
     }
@@ -141,12 +139,10 @@ impl Home {
         self.write(|state| state.format = format)
     }
 
-    /// The folder.
     pub fn folder(&self) -> &Path {
         &self.folder
     }
 
-    /// Whether the folder cannot be written.
     pub fn is_read_only(&self) -> bool {
         self.is_read_only
     }

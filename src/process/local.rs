@@ -87,7 +87,6 @@ pub struct Local {
 }
 
 impl Local {
-    /// Opens the store in a folder.
     pub fn open(home: Home) -> Result<Self, Error> {
         let home = Arc::new(home);
         let context = |error: io::Error| {
@@ -122,7 +121,6 @@ impl Local {
         Self { network, start_later, search, writer, home, closing }
     }
 
-    /// An empty store in memory.
     pub fn in_memory() -> Result<Self, Error> {
         Self::with_log(MemoryFiles::default())
     }

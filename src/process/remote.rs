@@ -51,7 +51,6 @@ impl Remote {
         Self { folder: folder.into(), idle: Mutex::default(), is_lost: AtomicBool::new(true) }
     }
 
-    /// The folder of the store.
     pub fn folder(&self) -> &Path {
         &self.folder
     }

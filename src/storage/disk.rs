@@ -351,7 +351,6 @@ impl Disk {
         self.reader.index.apply(&Batch::from([(POSITION.into(), row)]))
     }
 
-    /// From where a replica replays the log.
     pub(super) fn replay_position(&self) -> io::Result<Position> {
         match self.replayed_from {
             Some(position) => Ok(position),
@@ -413,7 +412,6 @@ impl Disk {
         Ok(size * patterns as u64 / count.max(1) + 5 * events)
     }
 
-    /// Whether the index contains the whole log.
     pub fn is_index_complete(&self) -> io::Result<bool> {
         let Some(mut position) = position(&*self.reader.index)? else {
             return Ok(self.spaces.is_empty());
@@ -450,7 +448,6 @@ impl Disk {
         self.spaces.iter().map(|(number, space)| (*number, &space.name))
     }
 
-    /// The lost patterns of a space.
     pub fn lost(&self, space: u16) -> io::Result<BTreeSet<Key>> {
         let mut lost = BTreeSet::new();
         self.reader.index.scan(&rows::key(Kind::Lost, space, &[]), &[], &mut |key, _| {

@@ -135,7 +135,6 @@ impl Log {
         self.synced + self.buffer.len() as u64
     }
 
-    /// The end of the durable records.
     pub fn durable_end(&self) -> Position {
         self.synced
     }
@@ -150,7 +149,6 @@ impl Log {
         self.buffer.len() as u64
     }
 
-    /// Where the second file starts.
     pub fn second_start(&self) -> Option<Position> {
         self.starts.iter().nth(1).copied()
     }
@@ -224,7 +222,6 @@ impl Log {
         self.end() - self.file_start(self.end()) > FILE_MAX
     }
 
-    /// Reads the record at this position.
     pub fn read(&self, at: Position) -> io::Result<RawRecord> {
         if at < self.synced {
             return read(&*self.files, at, FIRST_READ);
@@ -311,7 +308,6 @@ impl Log {
     }
 }
 
-/// Whether the disk could not read a sector.
 fn is_bad_sector(error: &io::Error) -> bool {
     Errno::from_io_error(error) == Some(Errno::IO)
 }

@@ -94,7 +94,6 @@ pub fn content(entry: &RawRecord, place: Place) -> io::Result<Content> {
     take(&mut all_contents(entry)?, place)
 }
 
-/// All embeddings and texts of a record.
 fn all_contents(entry: &RawRecord) -> io::Result<Vec<Option<Content>>> {
     let all = match read(entry.body()).map_err(damaged)? {
         Partial::Event(event, _) => event.5.into_iter().chain(event.6).collect(),

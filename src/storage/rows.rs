@@ -64,7 +64,6 @@ pub struct Events {
 }
 
 impl Events {
-    /// The events in a row.
     pub fn decode(row: Option<Vec<u8>>) -> io::Result<Self> {
         row.map_or(Ok(Self::default()), |row| read(&row).map_err(damaged))
     }
@@ -103,7 +102,6 @@ pub fn encode_pattern(stored: &Stored) -> Vec<u8> {
     [&stored.digest.0, encode(stored).as_slice()].concat()
 }
 
-/// The pattern in a row.
 pub fn decode_pattern(row: &[u8]) -> io::Result<Stored> {
     let digest = pattern_digest(row)?;
     Ok(Stored { digest, ..read(&row[16..]).map_err(damaged)? })
@@ -113,12 +111,10 @@ pub fn pattern_digest(row: &[u8]) -> io::Result<Digest> {
     Ok(Digest(part(row, 0)?))
 }
 
-/// The position of the log in a row, if there is one.
 pub fn position(row: Option<Vec<u8>>) -> io::Result<Option<Position>> {
     row.map(|row| part(&row, 0).map(Position::from_le_bytes)).transpose()
 }
 
-/// The number of the space in a key.
 pub fn space_of(key: &[u8]) -> io::Result<u16> {
     Ok(u16::from_be_bytes(part(key, 1)?))
 }

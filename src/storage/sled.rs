@@ -34,7 +34,6 @@ const LOCK_TRIES: u32 = 100;
 /// The first process that has used sled. After a fork, sled waits forever for threads that only the parent has.
 static PROCESS: OnceLock<u32> = OnceLock::new();
 
-/// An index in a folder of its own.
 pub struct SledIndex {
     folder: PathBuf,
     /// `None` after sled could not be opened again.

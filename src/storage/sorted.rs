@@ -26,7 +26,6 @@ const BLOCK: usize = 16 * 1024;
 const CHECKSUM: usize = 4;
 const FOOTER: usize = 8 + CHECKSUM;
 
-/// An open file.
 pub struct SortedFile {
     file: File,
     directory: Directory,
@@ -53,7 +52,6 @@ impl SortedFile {
         self.directory.len()
     }
 
-    /// Reads a row.
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let block = self.block(self.find(key))?.unwrap_or_default();
         let found = rows_of(&block).find(|(found, _)| *found == key);
@@ -78,7 +76,6 @@ impl SortedFile {
         self.directory.partition_point(|(first, _)| first.as_slice() <= key).saturating_sub(1)
     }
 
-    /// The rows of a block.
     fn block(&self, number: usize) -> io::Result<Option<Vec<u8>>> {
         let Some((_, start)) = self.directory.get(number) else { return Ok(None) };
         let end = self.directory.get(number + 1).map_or(self.end, |(_, end)| *end);
@@ -98,7 +95,6 @@ fn read_part(file: &File, start: u64, end: u64) -> io::Result<Vec<u8>> {
     if is_sound { Ok(bytes) } else { Err(damaged("a part of the sorted file is damaged")) }
 }
 
-/// The rows of a block.
 fn rows_of(mut block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     iter::from_fn(move || {
         let (key_length, rest) = block.split_first()?;

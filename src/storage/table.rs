@@ -56,7 +56,6 @@ impl Table {
         blocks.finish(&folder.join(NAME))
     }
 
-    /// Deletes the file, if there is one.
     pub fn delete(folder: &Path) -> io::Result<()> {
         match fs::remove_file(folder.join(NAME)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -69,7 +68,6 @@ impl Table {
         Ok(position(self.file.get(WHOLE_UNTIL)?)?.unwrap_or(0))
     }
 
-    /// How many blocks it has. Most have about 100 rows.
     pub fn blocks(&self) -> usize {
         self.file.blocks()
     }

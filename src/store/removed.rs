@@ -18,7 +18,6 @@ pub struct Removed {
     from: Snapshot,
     /// Ordered by id.
     all: Vec<Removal>,
-    /// Removed patterns, by their episodes.
     by_episode: BTreeMap<EpisodeId, Vec<usize>>,
     by_retracted: BTreeMap<Digest, Vec<usize>>,
     /// What engines have reported of removed patterns, to be added to the records.

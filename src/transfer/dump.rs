@@ -15,7 +15,6 @@ use crate::store::{Space, Store};
 /// The hashes of about this many events are read at once.
 const HASHES: usize = 8192;
 
-/// Writes a dump.
 struct Dumper<'a> {
     space: &'a Space,
     output: &'a mut dyn Write,

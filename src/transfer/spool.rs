@@ -66,7 +66,6 @@ impl Spool {
         Ok(())
     }
 
-    /// Reads the value at this place.
     pub fn get<T: DeserializeOwned>(&self, at: Position) -> io::Result<T> {
         let mut length = [0; LENGTH];
         self.fill(at, &mut length)?;

@@ -2,7 +2,7 @@
 //! it remembers of its peers.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::fs;
 use std::io;
 use std::io::ErrorKind::{AlreadyExists, NotFound, QuotaExceeded, StorageFull};
@@ -30,6 +30,12 @@ const PEERS: &str = "peers.json";
 /// The secret that all nodes of a cluster share.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterKey(pub [u8; 32]);
+
+impl fmt::Debug for ClusterKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(secret)")
+    }
+}
 
 impl ClusterKey {
     pub fn generate() -> Result<Self, Error> {
@@ -105,7 +111,7 @@ pub(super) fn to_text<S: Serializer>(
 
 pub(super) fn from_text<'de, T, D>(deserializer: D) -> Result<T, D::Error>
 where
-    T: FromStr<Err: std::fmt::Display>,
+    T: FromStr<Err: Display>,
     D: Deserializer<'de>,
 {
     String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
@@ -235,7 +241,7 @@ mod tests {
         let files = Files::new(Some(folder.path()), None);
         let (identity, key) = (files.identity().unwrap(), files.cluster_key().unwrap());
         assert_eq!(files.identity().unwrap().public(), identity.public());
-        assert!(files.cluster_key().unwrap() == key);
+        assert_eq!(files.cluster_key().unwrap(), key);
         #[cfg(unix)]
         for name in [NETWORK_KEY, CLUSTER_KEY] {
             use std::os::unix::fs::PermissionsExt;

@@ -94,7 +94,7 @@ impl Store {
     }
 
     fn join_cluster(&self, ticket: String, replace: bool) -> Result<Joined, Error> {
-        ticket.parse::<Ticket>().map_err(invalid)?;
+        ticket.parse::<Ticket>()?;
         // The call starts the network if `connect_when_needed` has prepared it.
         if self.local().is_some_and(|local| !local.is_prepared()) {
             self.connect(Config::default())?;
@@ -178,7 +178,7 @@ impl Node {
             }
             NetworkCall::RotateKey => self.ask(Task::rotate_key),
             NetworkCall::Join { ticket, replace } => {
-                let ticket = ticket.parse::<Ticket>().map_err(invalid)?;
+                let ticket = ticket.parse::<Ticket>()?;
                 self.wait(CONNECT, move |task, reply| task.join(ticket, replace, reply))
             }
             NetworkCall::Peers => self.ask(|task| Ok(task.peers())),

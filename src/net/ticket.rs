@@ -8,28 +8,22 @@ use libp2p::{Multiaddr, PeerId};
 use serde_bytes::{ByteArray, ByteBuf};
 
 use super::files::ClusterKey;
+use super::invalid;
+use crate::engine::Error;
 use crate::model::codec;
 
 /// The start of each ticket, with its version.
 const PREFIX: &str = "consilience1";
 /// A 32-bit checksum: misses one typing error in 4 billion.
 const CHECKSUM: usize = 4;
+const DAMAGED: &str = "the ticket is damaged or incomplete; copy the whole text again";
 
 /// An invitation to a cluster. It contains the cluster key, so it must be kept secret.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Ticket {
-    pub(super) key: ClusterKey,
-    pub(super) peer: PeerId,
-    pub(super) addresses: Vec<Multiaddr>,
-}
-
-/// The text is not a ticket.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum InvalidTicket {
-    #[error("this is not a ticket; copy the whole text that starts with \"{PREFIX}\"")]
-    Prefix,
-    #[error("the ticket is damaged or incomplete; copy the whole text again")]
-    Damaged,
+    pub key: ClusterKey,
+    pub peer: PeerId,
+    pub addresses: Vec<Multiaddr>,
 }
 
 /// The fields of a ticket.
@@ -46,24 +40,16 @@ impl fmt::Display for Ticket {
     }
 }
 
-impl fmt::Debug for Ticket {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (peer, addresses) = (&self.peer, &self.addresses);
-        f.debug_struct("Ticket")
-            .field("peer", peer)
-            .field("addresses", addresses)
-            .finish_non_exhaustive()
-    }
-}
-
 impl FromStr for Ticket {
-    type Err = InvalidTicket;
+    type Err = Error;
 
     /// Ignores spaces, line breaks and capitals.
-    fn from_str(text: &str) -> Result<Self, InvalidTicket> {
+    fn from_str(text: &str) -> Result<Self, Error> {
         let text = text.split_whitespace().collect::<String>().to_ascii_lowercase();
-        let text = text.strip_prefix(PREFIX).ok_or(InvalidTicket::Prefix)?;
-        Self::decode(text).ok_or(InvalidTicket::Damaged)
+        let why =
+            format!("this is not a ticket; copy the whole text that starts with \"{PREFIX}\"");
+        let text = text.strip_prefix(PREFIX).ok_or_else(|| invalid(why))?;
+        Self::decode(text).ok_or_else(|| invalid(DAMAGED))
     }
 }
 
@@ -108,10 +94,10 @@ mod tests {
         for at in PREFIX.len()..text.len() {
             let other = if &text[at..=at] == "b" { "c" } else { "b" };
             let changed = format!("{}{other}{}", &text[..at], &text[at + 1..]);
-            assert_eq!(changed.parse::<Ticket>(), Err(InvalidTicket::Damaged), "{changed}");
+            assert_eq!(changed.parse::<Ticket>(), Err(invalid(DAMAGED)), "{changed}");
             assert!(text[..at].parse::<Ticket>().is_err());
         }
-        assert_eq!("hello".parse::<Ticket>(), Err(InvalidTicket::Prefix));
+        assert!("hello".parse::<Ticket>().unwrap_err().to_string().contains("not a ticket"));
     }
 
     #[test]

@@ -23,6 +23,7 @@ mod spaces;
 mod store;
 mod swarm;
 mod sync;
+mod tap;
 mod task;
 mod ticket;
 mod wait;

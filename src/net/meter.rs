@@ -1,18 +1,16 @@
 //! Counts the bytes of each connection, as they are on the wire, and remembers its key.
 
-use std::io;
 use std::ops::{Add, Sub};
-use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::task::{Context, Poll};
 
-use futures::{AsyncRead, AsyncWrite};
 use libp2p::Multiaddr;
 use libp2p::core::ConnectedPoint;
 
 use super::addresses::without_peer;
 use super::files::ClusterKey;
+use super::tap::{Moved, Tap};
 use crate::engine::lock;
 use crate::process::Traffic;
 
@@ -52,6 +50,16 @@ impl Counter {
     }
 }
 
+impl Tap for Arc<Counter> {
+    fn pass(&mut self, moved: Moved, is_write: bool, _: &mut Context<'_>) -> Moved {
+        if let Poll::Ready(Ok(bytes)) = moved {
+            let counter = if is_write { &self.sent } else { &self.received };
+            counter.fetch_add(bytes as u64, Ordering::Relaxed);
+        }
+        moved
+    }
+}
+
 /// The counters of encrypted connections that libp2p has not reported yet, the oldest first. Some end
 /// before that: a node dials all addresses of a peer at the same time and keeps the first connection.
 #[derive(Clone, Default)]
@@ -84,49 +92,6 @@ impl Meter {
         let end = end(point);
         let is_it = |(of, counter): &Unreported| *of == end && counter.strong_count() > 0;
         counters.iter().position(is_it).and_then(|at| counters.remove(at).1.upgrade())
-    }
-}
-
-pub struct Metered<S> {
-    pub socket: S,
-    pub counter: Arc<Counter>,
-}
-
-fn count(counter: &AtomicU64, result: &Poll<io::Result<usize>>) {
-    if let Poll::Ready(Ok(bytes)) = result {
-        counter.fetch_add(*bytes as u64, Ordering::Relaxed);
-    }
-}
-
-impl<S: AsyncRead + Unpin> AsyncRead for Metered<S> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &mut [u8],
-    ) -> Poll<io::Result<usize>> {
-        let result = Pin::new(&mut self.socket).poll_read(context, bytes);
-        count(&self.counter.received, &result);
-        result
-    }
-}
-
-impl<S: AsyncWrite + Unpin> AsyncWrite for Metered<S> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let result = Pin::new(&mut self.socket).poll_write(context, bytes);
-        count(&self.counter.sent, &result);
-        result
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_flush(context)
-    }
-
-    fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.socket).poll_close(context)
     }
 }
 

@@ -18,6 +18,7 @@ use yamux::{Config, Connection, ConnectionError, Mode};
 
 use super::addresses::{peer_of, without_peer};
 use super::copies::{self, SamePeer, Socket};
+use super::tap::{Moved, Tap, Tapped};
 use super::task::{OwnCommands, in_task};
 
 /// Streams of one connection: a few for each protocol. Each can buffer 256 KiB.
@@ -57,51 +58,14 @@ pub struct Muxer<C> {
 type Closed = Shared<oneshot::Receiver<()>>;
 
 /// A stream that also ends when this node closes the connection. yamux would let its reader wait forever.
-pub struct Stream {
-    stream: yamux::Stream,
-    closed: Closed,
-}
+type Stream = Tapped<yamux::Stream, Closed>;
 
-impl Stream {
-    fn or_closed<T>(
-        &mut self,
-        result: Poll<io::Result<T>>,
-        context: &mut Context<'_>,
-    ) -> Poll<io::Result<T>> {
-        if result.is_pending() && self.closed.poll_unpin(context).is_ready() {
+impl Tap for Closed {
+    fn pass(&mut self, moved: Moved, _: bool, context: &mut Context<'_>) -> Moved {
+        if moved.is_pending() && self.poll_unpin(context).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        result
-    }
-}
-
-impl AsyncRead for Stream {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &mut [u8],
-    ) -> Poll<io::Result<usize>> {
-        let result = Pin::new(&mut self.stream).poll_read(context, bytes);
-        self.or_closed(result, context)
-    }
-}
-
-impl AsyncWrite for Stream {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        let result = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.or_closed(result, context)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_close(context)
+        moved
     }
 }
 
@@ -115,10 +79,6 @@ impl<C: AsyncRead + AsyncWrite + Unpin> Muxer<C> {
         let (open, closed) = (Some(open), closed.shared());
         Self { connection, opened: VecDeque::new(), closing: None, open, closed }
     }
-
-    fn stream(&self, stream: yamux::Stream) -> Stream {
-        Stream { stream, closed: self.closed.clone() }
-    }
 }
 
 type Polled<T> = Poll<Result<T, ConnectionError>>;
@@ -129,13 +89,13 @@ impl<C: AsyncRead + AsyncWrite + Unpin> StreamMuxer for Muxer<C> {
 
     /// The next stream that [`Muxer::poll`] has received. libp2p calls both, one after the other.
     fn poll_inbound(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Polled<Stream> {
-        let stream = self.opened.pop_front().map(|stream| self.stream(stream));
-        stream.map_or(Poll::Pending, |stream| Poll::Ready(Ok(stream)))
+        let stream = self.opened.pop_front();
+        stream.map_or(Poll::Pending, |stream| Poll::Ready(Ok(Tapped(stream, self.closed.clone()))))
     }
 
     fn poll_outbound(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled<Stream> {
         let stream = ready!(self.connection.poll_new_outbound(context));
-        Poll::Ready(stream.map(|stream| self.stream(stream)))
+        Poll::Ready(stream.map(|stream| Tapped(stream, self.closed.clone())))
     }
 
     fn poll_close(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled<()> {

@@ -37,8 +37,9 @@ use super::copies::Socket;
 use super::files::ClusterKey;
 use super::gate::Rules;
 use super::gossip::MESSAGE_MAX;
-use super::meter::{Counter, Meter, Metered};
+use super::meter::{Counter, Meter};
 use super::muxer::Upgrade;
+use super::tap::Tapped;
 use super::task::OwnCommands;
 use super::{SPACES_MAX, Settings, cannot_start, lock};
 use crate::engine::Error;
@@ -189,10 +190,10 @@ async fn encrypt<S: Socket>(
     key: ClusterKey,
     end: ConnectedPoint,
     meter: Meter,
-) -> io::Result<PnetOutput<Metered<S>>> {
+) -> io::Result<PnetOutput<Tapped<S, Arc<Counter>>>> {
     let encryption = PnetConfig::new(key.pre_shared_key());
     let counter = Arc::new(Counter::new(key));
-    let socket = Metered { socket, counter: counter.clone() };
+    let socket = Tapped(socket, counter.clone());
     let mut socket = encryption.handshake(socket).await.map_err(io::Error::other)?;
     for is_sender in [end.is_dialer(), end.is_listener()] {
         let mut greeting = [0; GREETING.len()];

@@ -57,8 +57,6 @@ use task::{Command, OwnCommands, Reply, Task};
 const SPACES_MAX: usize = 1024;
 /// The network task answers most calls at once, unless the machine is overloaded.
 const CALL: Duration = Duration::from_secs(10);
-/// How long the network thread waits for spaces that are being created.
-const STOP: Duration = Duration::from_secs(2);
 /// How long a copy waits after it could not take new ids, for example because the disk is full.
 const TRY_AGAIN: Duration = Duration::from_secs(10);
 /// A call that connects may take this long: it dials for at most 15 s.
@@ -110,10 +108,7 @@ impl Node {
         let own_writer = writer.clone();
         let runtime = runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(cannot_start)?;
-        let run = move || {
-            runtime.block_on(run(&store, &writer, &files, &settings, inbox, &ready));
-            runtime.shutdown_timeout(STOP);
-        };
+        let run = move || runtime.block_on(run(&store, &writer, &files, &settings, inbox, &ready));
         let thread = thread::Builder::new().name("consilience-net".into()).spawn(run);
         let thread = thread.map_err(cannot_start)?;
         started.recv().map_err(|_| ended())??;
@@ -172,12 +167,11 @@ async fn run(
     writer: &Writer,
     files: &Files,
     settings: &Settings,
-    (own_commands, mut commands): (OwnCommands, UnboundedReceiver<Command>),
+    (own, mut commands): (OwnCommands, UnboundedReceiver<Command>),
     ready: &SyncSender<Result<(), Error>>,
 ) {
     loop {
-        let inbox = (own_commands.clone(), commands);
-        let start = Task::start(writer.clone(), files.clone(), settings.clone(), inbox);
+        let start = Task::start(writer.clone(), files.clone(), settings.clone(), own.clone());
         let task = match Box::pin(start).await {
             Ok(task) => task,
             Err(error) => {
@@ -189,23 +183,17 @@ async fn run(
         };
         let _ = ready.try_send(Ok(()));
         // Calls that arrive meanwhile wait for the next task.
-        let Some((leaving, rest)) = Box::pin(task.run()).await else { return };
-        match leave(store, files, leaving) {
-            Ok(()) => {
-                tracing::warn!(
-                    "another copy of this store is in use, so this one is a node of its own now"
-                );
-            }
-            Err(error) => {
-                let what = "another copy of this store is in use, and this one cannot get new ids";
-                tracing::error!(%error, "{what}");
-                sleep(TRY_AGAIN).await;
-            }
+        let Some(leaving) = Box::pin(task.run(&mut commands)).await else { return };
+        let what = "another copy of this store is in use";
+        if let Err(error) = leave(store, files, leaving) {
+            tracing::error!(%error, "{what}, and this one cannot get new ids");
+            sleep(TRY_AGAIN).await;
+        } else {
+            tracing::warn!("{what}, so this one is a node of its own now");
         }
-        if rest.is_closed() {
+        if commands.is_closed() {
             return;
         }
-        commands = rest;
     }
 }
 

@@ -111,7 +111,6 @@ pub struct Task {
     /// Aborted when the task ends.
     _accepting: JoinSet<()>,
     meter: Meter,
-    commands: UnboundedReceiver<Command>,
     reports: mpsc::Receiver<Command>,
     ticks: u32,
     pub must_save: bool,
@@ -125,7 +124,7 @@ impl Task {
         writer: Writer,
         files: Files,
         settings: Settings,
-        (own_commands, commands): (OwnCommands, UnboundedReceiver<Command>),
+        commands: OwnCommands,
     ) -> Result<Self, Error> {
         let keys = watch::Sender::new(Keys { current: files.cluster_key()?, joining: None });
         let Saved { port, admission, peers, zone, forgotten } = files.saved()?;
@@ -133,7 +132,7 @@ impl Task {
         let rules = Rules { admission, decisions: members.decisions(), ..Rules::default() };
         let (identity, meter) = (files.identity()?, Meter::default());
         let (reporter, reports) = mpsc::channel(REPORTS_MAX);
-        let shared = Shared::new(writer, own_commands, reporter);
+        let shared = Shared::new(writer, commands, reporter);
         let (key, to_task) = (keys.subscribe(), shared.commands.clone());
         let swarm = swarm::build(&settings, identity, key, rules, meter.clone(), to_task)?;
         let peer = |SavedPeer { id, name, addresses, last_contact, replica, .. }| {
@@ -167,7 +166,6 @@ impl Task {
             erasures: Erasures::default(),
             _accepting: accepting,
             meter,
-            commands,
             reports,
             ticks: 0,
             must_save: false,
@@ -224,12 +222,12 @@ impl Task {
     }
 
     /// Runs until there can be no more commands, or until this node has to take a new id, and then disconnects.
-    pub async fn run(mut self) -> Option<(Leaving, UnboundedReceiver<Command>)> {
+    pub async fn run(mut self, commands: &mut UnboundedReceiver<Command>) -> Option<Leaving> {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while self.copies.leaving.is_none() {
             tokio::select! {
-                command = self.commands.recv() => match command {
+                command = commands.recv() => match command {
                     Some(command) => command(&mut self),
                     None => break,
                 },
@@ -255,7 +253,7 @@ impl Task {
         if timeout(STOP, closing).await.is_err() {
             tracing::debug!("some connections did not close in time");
         }
-        Some((self.copies.leaving?, self.commands))
+        self.copies.leaving
     }
 
     fn on_tick(&mut self) {

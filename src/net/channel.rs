@@ -1,13 +1,13 @@
 //! A stream to one peer, and what all streams of a node share.
 
-use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use libp2p::Stream;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 
@@ -130,10 +130,10 @@ impl Channel {
     }
 
     /// Receives a message that begins within `limit`.
-    pub async fn receive<T>(&mut self, mut limit: Duration) -> Result<T, Fault>
-    where
-        T: Serialize + for<'a> Deserialize<'a>,
-    {
+    pub async fn receive<T: Serialize + DeserializeOwned>(
+        &mut self,
+        mut limit: Duration,
+    ) -> Result<T, Fault> {
         let (mut assembler, mut long_message) = (Assembler::default(), None);
         loop {
             let frame = receive_frame(&mut self.stream, limit, STALL).await?;

@@ -21,10 +21,10 @@ use libp2p::core::upgrade::NegotiationError;
 use libp2p::identity::Keypair;
 use libp2p::swarm::{NetworkBehaviour, ToSwarm};
 use libp2p::{Multiaddr, PeerId, StreamProtocol, mdns};
-use libp2p_stream::{Control, IncomingStreams};
+use libp2p_stream::IncomingStreams;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
-use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::addresses::remember;
@@ -33,8 +33,7 @@ use super::channel::{Fault, Shared, receive_frame, send};
 use super::files::{from_text, to_text};
 use super::protocol::schedule::back_off;
 use super::task::{OwnCommands, Reply, Task, in_task, random};
-use super::{cannot_start, lock};
-use crate::engine::{Error, Identity, Own, milliseconds};
+use crate::engine::{Identity, Own, lock, milliseconds};
 use crate::model::codec::Assembler;
 use crate::model::{ReplicaId, SpaceName, Versions};
 use crate::process::{Admission, Decision, Joined};
@@ -54,29 +53,19 @@ const TRIED_MAX: usize = 64;
 
 pub struct Copies {
     host: Arc<Host>,
-    /// Aborted when the task ends.
-    pub meetings: JoinSet<()>,
     tried: BTreeMap<Multiaddr, Instant>,
     /// Set when this node has to take new ids.
     pub leaving: Option<Leaving>,
     /// Callers that have dialed a copy. Their calls are made again under the new id.
-    callers: Vec<oneshot::Sender<String>>,
+    callers: Vec<Outcome>,
 }
 
 /// A connection or a stream.
 pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Socket for S {}
 
-/// A connection that leads to the own peer id.
-pub struct SamePeer {
-    pub socket: Box<dyn Socket>,
-    /// Where the other end is, if this one has dialed.
-    pub address: Option<Multiaddr>,
-    /// The other end is an old version that does not know [`PROTOCOL`].
-    pub is_old: bool,
-    /// Receives what a caller should know that has dialed.
-    pub outcome: oneshot::Sender<String>,
-}
+/// Receives why a connection to the own peer id has ended, for a caller that has dialed.
+type Outcome = oneshot::Sender<String>;
 
 /// The first message of each end. The smaller one keeps its ids.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -117,21 +106,17 @@ pub struct Leaving {
 }
 
 impl Copies {
-    /// Accepts the streams of nodes that may be copies.
-    pub fn new(shared: Shared, mut control: Control) -> Result<Self, Error> {
+    pub fn new(shared: Shared) -> Self {
         let Identity { replica, is_moved, .. } = shared.writer.identity();
-        let started = milliseconds(SystemTime::now());
-        let own = Greeting { is_moved, started, number: 0, replica };
-        let incoming = control.accept(PROTOCOL).map_err(cannot_start)?;
-        let mut meetings = JoinSet::new();
-        meetings.spawn(accept(incoming, shared.commands.clone()));
+        let own =
+            Greeting { is_moved, started: milliseconds(SystemTime::now()), number: 0, replica };
         let host = Arc::new(Host { shared, own, numbers: Mutex::default() });
-        let (tried, callers) = Default::default();
-        Ok(Self { host, meetings, tried, leaving: None, callers })
+        Self { host, tried: BTreeMap::new(), leaving: None, callers: Vec::new() }
     }
 }
 
-async fn accept(mut incoming: IncomingStreams, commands: OwnCommands) {
+/// Accepts the streams of nodes that may be copies.
+pub async fn accept(mut incoming: IncomingStreams, commands: OwnCommands) {
     while let Some((peer, stream)) = incoming.next().await {
         in_task(&commands, move |task| {
             task.meet(stream, false, move |task, met| task.met_peer(peer, met));
@@ -178,7 +163,7 @@ impl Task {
         }
         let (host, commands) = (self.copies.host.clone(), self.shared.commands.clone());
         let mut control = self.swarm.behaviour().streams.new_control();
-        self.copies.meetings.spawn(async move {
+        self.spawn(async move {
             for failures in 1..=GREETINGS {
                 // Old versions do not know the protocol.
                 let Ok(mut stream) = control.open_stream(peer, PROTOCOL).await else { return };
@@ -198,7 +183,7 @@ impl Task {
         then: impl FnOnce(&mut Self, Met) + Send + 'static,
     ) {
         let host = self.copies.host.clone();
-        self.copies.meetings.spawn(async move {
+        self.spawn(async move {
             match host.meet(&mut socket, is_same_peer).await {
                 Ok(met) => in_task(&host.shared.commands, |task| then(task, met)),
                 Err(error) => tracing::debug!(%error, "a meeting has ended"),
@@ -220,9 +205,15 @@ impl Task {
         }
     }
 
-    /// Meets a copy with the same peer id, or this node itself.
-    pub fn meet_same_peer(&mut self, connection: SamePeer) {
-        let SamePeer { socket, address, is_old, outcome } = connection;
+    /// Meets a copy with the same peer id, or this node itself. `address` is where the other end is, if this one has
+    /// dialed. It `is_old` if it does not know [`PROTOCOL`].
+    pub fn meet_same_peer(
+        &mut self,
+        socket: impl Socket,
+        address: Option<Multiaddr>,
+        is_old: bool,
+        outcome: Outcome,
+    ) {
         if is_old {
             let leaving = Leaving::without_answer(self.shared.writer.id(), None);
             return self.met_same_peer(Met::Leaves(leaving), address, outcome);
@@ -230,12 +221,7 @@ impl Task {
         self.meet(socket, true, |task, met| task.met_same_peer(met, address, outcome));
     }
 
-    fn met_same_peer(
-        &mut self,
-        met: Met,
-        address: Option<Multiaddr>,
-        outcome: oneshot::Sender<String>,
-    ) {
+    fn met_same_peer(&mut self, met: Met, address: Option<Multiaddr>, outcome: Outcome) {
         let (own, decisions) = (self.id(), self.members.decisions());
         let (peer, decision) = match met {
             Met::Others(_) | Met::Itself | Met::Stays(None) => {
@@ -381,10 +367,7 @@ fn is_refusal(error: &io::Error) -> bool {
 }
 
 /// Receives a message of one frame.
-async fn receive<T>(socket: &mut dyn Socket) -> Result<T, Fault>
-where
-    T: Serialize + for<'a> Deserialize<'a>,
-{
+async fn receive<T: Serialize + DeserializeOwned>(socket: &mut dyn Socket) -> Result<T, Fault> {
     let frame = receive_frame(socket, ANSWER, ANSWER).await?;
     Assembler::default().push(&frame)?.ok_or_else(|| Fault::Peer("a message is too long".into()))
 }

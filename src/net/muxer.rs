@@ -17,7 +17,7 @@ use tokio::time::{Sleep, sleep};
 use yamux::{Config, Connection, ConnectionError, Mode};
 
 use super::addresses::{peer_of, without_peer};
-use super::copies::{self, SamePeer, Socket};
+use super::copies::{self, Socket};
 use super::tap::{Moved, Tap, Tapped};
 use super::task::{OwnCommands, in_task};
 
@@ -150,11 +150,11 @@ impl<C: Socket> InboundConnectionUpgrade<C> for Upgrade {
             let mut why = format!("another peer answers there: {peer}");
             if is_own {
                 let ((outcome, ended), is_old) = (oneshot::channel(), protocol == YAMUX);
-                let (socket, address) = (Box::new(socket), address.clone());
-                let connection = SamePeer { socket, address, is_old, outcome };
-                in_task(&commands, |task| task.meet_same_peer(connection));
-                let outcome = ended.await;
-                why = outcome.unwrap_or_else(|_| "a copy of this store answers there".into());
+                let address = address.clone();
+                in_task(&commands, move |task| {
+                    task.meet_same_peer(socket, address, is_old, outcome);
+                });
+                why = ended.await.unwrap_or_else(|_| "a copy of this store answers there".into());
             } else if !is_other {
                 let mode = if dialed.is_some() { Mode::Client } else { Mode::Server };
                 return Ok(Muxer::new(socket, mode));

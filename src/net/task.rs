@@ -108,8 +108,8 @@ pub struct Task {
     pub cluster: Cluster,
     pub copies: Copies,
     pub erasures: Erasures,
-    /// Aborted when the task ends.
-    _accepting: JoinSet<()>,
+    /// What runs beside this task. Aborted when it ends.
+    spawned: JoinSet<()>,
     meter: Meter,
     reports: mpsc::Receiver<Command>,
     ticks: u32,
@@ -139,17 +139,11 @@ impl Task {
             (id, Peer { name, addresses, last_contact, replica, ..Peer::default() })
         };
         let addresses = settings.peers.iter().map(|a| (a.clone(), Redial::default())).collect();
-        let mut control = swarm.behaviour().streams.new_control();
-        let mut accepting = JoinSet::new();
-        for (protocol, format) in PROTOCOLS {
-            let incoming = control.accept(protocol).map_err(cannot_start)?;
-            accepting.spawn(accept(incoming, shared.clone(), format));
-        }
-        let copies = Copies::new(shared.clone(), control)?;
         let mut task = Self {
             swarm,
             files,
             keys,
+            copies: Copies::new(shared.clone()),
             shared,
             peers: peers.into_iter().map(peer).collect(),
             stranger: Peer::default(),
@@ -162,9 +156,8 @@ impl Task {
             creating: Arc::default(),
             not_accepting: None,
             cluster: Cluster::new(zone, settings.spaces.as_deref()),
-            copies,
             erasures: Erasures::default(),
-            _accepting: accepting,
+            spawned: JoinSet::new(),
             meter,
             reports,
             ticks: 0,
@@ -180,12 +173,28 @@ impl Task {
             }
         });
         task.cluster.remember_forgotten(&forgotten);
+        task.accept_streams()?;
         task.open_members();
         task.shared.writer.restate_hidden();
         task.refresh_spaces();
         task.count_events();
         task.listen().await?;
         Ok(task)
+    }
+
+    pub fn spawn(&mut self, future: impl Future<Output = ()> + Send + 'static) {
+        self.spawned.spawn(future);
+    }
+
+    fn accept_streams(&mut self) -> Result<(), Error> {
+        let mut control = self.swarm.behaviour().streams.new_control();
+        for (protocol, format) in PROTOCOLS {
+            let incoming = control.accept(protocol).map_err(cannot_start)?;
+            self.spawn(accept(incoming, self.shared.clone(), format));
+        }
+        let incoming = control.accept(copies::PROTOCOL).map_err(cannot_start)?;
+        self.spawn(copies::accept(incoming, self.shared.commands.clone()));
+        Ok(())
     }
 
     async fn listen(&mut self) -> Result<(), Error> {
@@ -418,7 +427,7 @@ impl Task {
         // A copy that starts later asks, too.
         let mdns = swarm::mdns(PeerId::random(), &[], false, true).map_err(cannot_start)?;
         let copies = copies::discover(self.id(), mdns, self.shared.commands.clone());
-        self.copies.meetings.spawn(copies);
+        self.spawn(copies);
         self.discover(false).map_err(cannot_start)
     }
 

@@ -10,6 +10,7 @@ mod channel;
 mod cluster;
 mod copies;
 mod dial;
+mod discovery;
 mod erase;
 mod files;
 mod gate;

@@ -1,24 +1,97 @@
 //! Where a node listens, and where its peers can reach it.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, UdpSocket};
+use std::time::Duration;
 
+use futures::StreamExt;
 use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, PeerId};
+use tokio::time::timeout;
 
-use super::invalid;
+use super::dial::innermost;
+use super::task::Task;
+use super::{cannot_start, invalid};
 use crate::engine::{Error, ErrorKind};
 
-pub const DEFAULT_PORT: u16 = 4747;
+const DEFAULT_PORT: u16 = 4747;
 /// If the default port is taken, the next free one of this many is used.
 const PORTS: u16 = 100;
 /// Addresses that are kept for one peer. A node announces no more of its own.
 pub const ADDRESSES_MAX: usize = 8;
+/// Addresses of routers at which peers have seen this node: one for IPv4 and one for IPv6.
+const OBSERVED_MAX: usize = 2;
+/// Starting to listen takes a few milliseconds, if nothing is wrong.
+const START: Duration = Duration::from_secs(5);
+/// After the first address, the others are reported within microseconds.
+const FURTHER: Duration = Duration::from_millis(20);
 /// All addresses of this machine.
 const ANY: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr::UNSPECIFIED)];
 
+impl Task {
+    /// Returns when the node listens on all its addresses.
+    pub async fn listen(&mut self) -> Result<(), Error> {
+        for address in to_listen(&self.settings.listen, self.dialing.port)? {
+            let result = self.swarm.listen_on(address.clone());
+            result.map_err(|error| cannot_listen(&address, &innermost(&error)))?;
+        }
+        // There is one event for each interface. Tickets need all of them.
+        let mut limit = START;
+        while let Ok(event) = timeout(limit, self.swarm.select_next_some()).await {
+            self.on_swarm_event(event);
+            limit = FURTHER;
+        }
+        if self.swarm.listeners().next().is_none() {
+            return Err(cannot_start(format!("not listening after {START:?}")));
+        }
+        if self.settings.mdns {
+            self.start_discovery()?;
+        }
+        let port = self.swarm.listeners().next().map_or(0, port);
+        if port != self.dialing.port {
+            self.dialing.port = port;
+            self.try_to_save();
+        }
+        Ok(())
+    }
+
+    pub fn addresses(&self) -> Vec<String> {
+        let listeners: Vec<_> = self.swarm.listeners().collect();
+        let others = self.dialing.observed.iter().filter(|address| !listeners.contains(address));
+        let all = listeners.iter().copied().chain(others);
+        all.map(|address| address.clone().with(Protocol::P2p(self.id())).to_string()).collect()
+    }
+
+    /// A peer has seen this node at an address.
+    pub fn observed(&mut self, address: Multiaddr) {
+        if self.swarm.listeners().all(|own| *own != address) {
+            remember(&mut self.dialing.observed, [address]);
+            // Older ones may belong to others now.
+            self.dialing.observed.truncate(OBSERVED_MAX);
+            self.announce();
+        }
+    }
+
+    pub fn announced(&self) -> Vec<Multiaddr> {
+        let listeners: Vec<_> = self.swarm.listeners().cloned().collect();
+        announced(&self.dialing.observed, &listeners)
+    }
+
+    /// Changes the addresses that this node announces to its peers. By default, libp2p sends all of them,
+    /// but refuses a message of more than 4 KiB.
+    pub fn announce(&mut self) {
+        let new = self.announced();
+        let old: Vec<_> = self.swarm.external_addresses().cloned().collect();
+        for address in old.iter().filter(|address| !new.contains(address)) {
+            self.swarm.remove_external_address(address);
+        }
+        self.dialing.announced.clone_from(&new);
+        new.into_iter().for_each(|address| self.swarm.add_external_address(address));
+    }
+}
+
 /// The addresses to listen on: the configured ones, or all interfaces. `saved` is the port that was
 /// used last; it replaces port 0.
-pub fn to_listen(configured: &[Multiaddr], saved: u16) -> Result<Vec<Multiaddr>, Error> {
+fn to_listen(configured: &[Multiaddr], saved: u16) -> Result<Vec<Multiaddr>, Error> {
     if configured.is_empty() {
         let ports = [saved].into_iter().filter(|port| *port != 0);
         let mut ports = ports.chain(DEFAULT_PORT..DEFAULT_PORT + PORTS);
@@ -41,7 +114,7 @@ fn listen_on(address: &Multiaddr, saved: u16) -> Result<Multiaddr, Error> {
     }
 }
 
-pub fn cannot_listen(address: &Multiaddr, why: &str) -> Error {
+fn cannot_listen(address: &Multiaddr, why: &str) -> Error {
     Error::new(ErrorKind::Storage, format!("cannot listen on {address}: {why}"))
 }
 
@@ -73,7 +146,7 @@ fn ip_and_port(address: &Multiaddr) -> Option<(IpAddr, u16)> {
     }
 }
 
-pub fn port(address: &Multiaddr) -> u16 {
+fn port(address: &Multiaddr) -> u16 {
     ip_and_port(address).map_or(0, |(_, port)| port)
 }
 
@@ -106,7 +179,7 @@ pub fn without_peer(address: &Multiaddr) -> Multiaddr {
 
 /// The addresses at which others are most likely to reach this node. A machine can have hundreds, for
 /// example for containers. `observed` are those that peers have seen.
-pub fn announced(observed: &[Multiaddr], listeners: &[Multiaddr]) -> Vec<Multiaddr> {
+fn announced(observed: &[Multiaddr], listeners: &[Multiaddr]) -> Vec<Multiaddr> {
     let (others, mut chosen) = (mix(listeners), Vec::new());
     let outgoing: Vec<IpAddr> = outgoing().collect();
     let is_outgoing =

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant, SystemTime};
 
-use libp2p::multiaddr::Protocol;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::{Multiaddr, PeerId};
 
@@ -21,13 +20,6 @@ use crate::engine::{Error, ErrorKind};
 use crate::process::{Decision, Joined, PeerState, PeerStatus, Synced};
 
 impl Task {
-    pub fn addresses(&self) -> Vec<String> {
-        let listeners: Vec<_> = self.swarm.listeners().collect();
-        let others = self.dialing.observed.iter().filter(|address| !listeners.contains(address));
-        let all = listeners.iter().copied().chain(others);
-        all.map(|address| address.clone().with(Protocol::P2p(self.id())).to_string()).collect()
-    }
-
     pub fn invite(&self, given: Vec<Multiaddr>) -> Result<String, Error> {
         if let Some(address) = given.iter().find(|address| !is_specific(address)) {
             return Err(not_supported(address));

@@ -11,7 +11,6 @@
 //! one has in common with it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::poll_fn;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
@@ -19,8 +18,7 @@ use std::time::{Duration, Instant, SystemTime};
 use futures::{AsyncRead, AsyncWrite, StreamExt};
 use libp2p::core::upgrade::NegotiationError;
 use libp2p::identity::Keypair;
-use libp2p::swarm::{NetworkBehaviour, ToSwarm};
-use libp2p::{Multiaddr, PeerId, StreamProtocol, mdns};
+use libp2p::{Multiaddr, PeerId, StreamProtocol};
 use libp2p_stream::IncomingStreams;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -121,19 +119,6 @@ pub async fn accept(mut incoming: IncomingStreams, commands: OwnCommands) {
         in_task(&commands, move |task| {
             task.meet(stream, false, move |task, met| task.met_peer(peer, met));
         });
-    }
-}
-
-/// Looks for copies on the local network. libp2p leaves out nodes with the own peer id, so this takes another
-/// one, and announces nothing.
-pub async fn discover(own: PeerId, mut mdns: mdns::tokio::Behaviour, commands: OwnCommands) {
-    loop {
-        let event = poll_fn(|context| mdns.poll(context)).await;
-        if let ToSwarm::GenerateEvent(mdns::Event::Discovered(found)) = event {
-            let copies = found.into_iter().filter(|(peer, _)| *peer == own);
-            let addresses: Vec<_> = copies.map(|(_, address)| address).collect();
-            in_task(&commands, |task| task.look_for_copy(addresses));
-        }
     }
 }
 

@@ -1,21 +1,25 @@
-//! What a node knows of one peer while it runs.
+//! What a node knows of one peer while it runs, and how connections that open and close change that.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use libp2p::Multiaddr;
+use libp2p::core::ConnectedPoint;
 use libp2p::swarm::ConnectionId;
+use libp2p::{Multiaddr, PeerId, identify};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
+use super::addresses::{of_peer, remember, without_peer};
 use super::cluster::Note;
 use super::dial::Redial;
 use super::meter::Counter;
 use super::protocol::overlay::NodeKey;
 use super::protocol::progress::Progress;
+use super::protocol::schedule::back_off;
 use super::swarm::SILENCE_MAX;
-use super::sync::Hello;
+use super::sync::{self, Hello};
+use super::task::{Task, random};
 use crate::model::{ReplicaId, SpaceName};
 use crate::process::Traffic;
 
@@ -23,12 +27,22 @@ use crate::process::Traffic;
 const SAME_TIME: Duration = Duration::from_secs(5);
 /// A new connection is complete on both ends after this time, and gossip topics have been announced.
 const SETTLE: Duration = Duration::from_secs(1);
-
 /// A working connection brings a ping or an answer more often than this.
 const RECENT: Duration = Duration::from_secs(8);
 /// After two connections of this length that have not brought any event, the network may lose large packets.
 /// Everything before the first events fits in small ones.
 const STUCK: Duration = Duration::from_secs(10);
+/// Messages about other nodes that wait for a pull from the same peer.
+const NOTES_MAX: usize = 64;
+/// Peers that are remembered. When there are more, those that cannot be reached are forgotten.
+pub const PEERS_MAX: usize = 512;
+/// A connected peer announces its gossip topics within this time. libp2p does not repeat lost ones.
+const SUBSCRIBE: Duration = Duration::from_secs(4);
+/// In a large cluster, a peer that closes a connection within this time probably has enough of them.
+const SHORT: Duration = Duration::from_secs(60);
+/// How long a peer is refused after malformed data, the first time and at most.
+const COOLDOWN: Duration = Duration::from_secs(10);
+const COOLDOWN_MAX: Duration = Duration::from_secs(3600);
 
 /// One peer, connected or not.
 #[derive(Default)]
@@ -91,7 +105,7 @@ pub struct Link {
     /// Set when one of the two nodes does not need the connection.
     pub surplus_since: Option<Instant>,
     /// Aborted when the link is dropped.
-    pub _task: JoinSet<()>,
+    _task: JoinSet<()>,
     pub since: Instant,
 }
 
@@ -119,7 +133,7 @@ impl Peer {
     }
 
     /// Connections on which nothing arrives any more, not even the answer to a ping. Call it every second.
-    pub fn silent(&mut self) -> Vec<ConnectionId> {
+    fn silent(&mut self) -> Vec<ConnectionId> {
         for one in self.connections.values_mut() {
             let received = one.counter.traffic().received;
             if received > one.received {
@@ -133,7 +147,7 @@ impl Peer {
 
     /// Connections that must close. If two nodes have dialed each other at the same time, both keep the
     /// connection that the one with the smaller id has dialed.
-    pub fn redundant(&self, has_larger_id: bool) -> Vec<ConnectionId> {
+    fn redundant(&self, has_larger_id: bool) -> Vec<ConnectionId> {
         let times = self.connections.values().map(|one| one.since);
         let (Some(oldest), Some(newest)) = (times.clone().min(), times.max()) else {
             return Vec::new();
@@ -159,7 +173,7 @@ impl Peer {
         if is_stuck { Some(lost_packets.into()) } else { self.failure.clone() }
     }
 
-    pub fn disconnected(&mut self) {
+    fn disconnected(&mut self) {
         let missing = self.spaces.values().map(Progress::behind).fold(0, u64::saturating_add);
         if let Some(link) = &self.link {
             let is_stuck = missing > 0 && missing >= self.missing && link.since.elapsed() > STUCK;
@@ -171,5 +185,165 @@ impl Peer {
         self.hello = None;
         self.spaces.clear();
         self.was_in_sync = false;
+    }
+}
+
+impl Task {
+    /// A connection is encrypted and authenticated. The peer may still refuse it.
+    pub fn established(&mut self, id: PeerId, connection: ConnectionId, end: &ConnectedPoint) {
+        let counter = self.meter.take(end).filter(|one| self.keys.borrow().contain(&one.key));
+        let Some(counter) = counter else {
+            self.swarm.close_connection(connection);
+            return;
+        };
+        let (remote, is_dialed) = (without_peer(end.get_remote_address()), end.is_dialer());
+        let since = Instant::now();
+        let new = Connection { counter, remote, is_dialed, since, received: 0, last_heard: since };
+        self.make_room();
+        self.peers.entry(id).or_default().connections.insert(connection, new);
+    }
+
+    /// The peer has accepted a connection, and has reported where it listens.
+    pub fn accepted(&mut self, id: PeerId, connection: ConnectionId, info: &identify::Info) {
+        if self.rules().check(&id).is_err() {
+            return; // It was rejected before this message arrived.
+        }
+        let Some(peer) = self.peers.get_mut(&id) else { return };
+        let Some(Connection { remote, is_dialed, .. }) = peer.connections.get(&connection) else {
+            return;
+        };
+        let addresses = of_peer(remote, *is_dialed, &info.listen_addrs);
+        let is_new = remember(&mut peer.addresses, addresses) || peer.last_contact.is_none();
+        peer.last_contact = Some(SystemTime::now());
+        peer.failure = None;
+        peer.redial = Redial::default();
+        if peer.link.is_none() {
+            let ((orders, inbox), (notes, outbox)) = (mpsc::channel(1), mpsc::channel(NOTES_MAX));
+            let control = self.swarm.behaviour().streams.new_control();
+            let mut task = JoinSet::new();
+            task.spawn(sync::pull(self.shared.clone(), id, control, inbox, outbox));
+            let (has_notes, surplus_since, since) = (false, None, Instant::now());
+            peer.link = Some(Link { orders, notes, has_notes, surplus_since, _task: task, since });
+            tracing::info!(peer = %id, "connected");
+            // The first message to the peer must name all spaces, also one that is a moment old.
+            self.refresh_spaces();
+            self.greet(id);
+        }
+        if is_new {
+            // At once, so that both nodes find each other again if they are killed now.
+            self.try_to_save();
+        }
+        self.dialed(connection, Ok(id));
+    }
+
+    pub fn closed(&mut self, id: PeerId, connection: ConnectionId, why: String) {
+        let is_small = self.is_small();
+        let Some(peer) = self.peers.get_mut(&id) else { return };
+        if let Some(connection) = peer.connections.remove(&connection) {
+            peer.traffic = peer.traffic + connection.counter.traffic();
+        }
+        if !peer.connections.is_empty() {
+            return;
+        }
+        self.cluster.waits.lost_answers(&id);
+        if peer.link.is_some() {
+            tracing::info!(peer = %id, %why, "disconnected");
+        }
+        let is_short = peer.link.as_ref().is_none_or(|link| link.since.elapsed() < SHORT);
+        peer.refusals = if is_short && !is_small { peer.refusals + 1 } else { 0 };
+        if !is_small && peer.link.as_ref().is_some_and(|link| link.surplus_since.is_none()) {
+            self.dialing.to_check.insert(id);
+        }
+        peer.disconnected();
+        peer.failure.get_or_insert(why);
+        // Both ends dial again. With jitter, one of them is first.
+        let pause = back_off(1 + 2 * peer.refusals.min(4), random());
+        peer.redial.at = peer.redial.at.max(Instant::now() + pause);
+        if !peer.is_known() && self.rules().is_usual(&id) {
+            // It has refused this node, which may not even belong to its cluster.
+            self.peers.remove(&id);
+        }
+        self.schedule.set(id, &BTreeSet::new(), Instant::now());
+        self.must_save = true;
+    }
+
+    pub fn disconnect(&mut self, peer: PeerId) {
+        // An error means that it is disconnected already.
+        let _ = self.swarm.disconnect_peer_id(peer);
+    }
+
+    /// Another peer has reported where a peer can be reached.
+    pub fn found(&mut self, id: PeerId, addresses: impl IntoIterator<Item = Multiaddr>) {
+        if id == self.id() {
+            return self.look_for_copy(addresses);
+        }
+        if !self.peers.contains_key(&id) && !self.make_room() {
+            return;
+        }
+        let peer = self.peers.entry(id).or_default();
+        // What a connected peer reports itself is newer. The address that worked last stays first.
+        let first = peer.addresses.first().cloned();
+        if peer.link.is_none() && remember(&mut peer.addresses, first.into_iter().chain(addresses))
+        {
+            peer.redial.at = Instant::now();
+            self.must_save = true;
+        }
+    }
+
+    /// Forgets a peer that cannot be reached, if there are too many. Returns whether there is room.
+    fn make_room(&mut self) -> bool {
+        let rules = self.rules();
+        // The list of members has a limit of its own.
+        if self.peers.len().saturating_sub(rules.decisions.len()) < PEERS_MAX {
+            return true;
+        }
+        let unused = self.peers_with(|id, p| p.connections.is_empty() && rules.is_usual(id));
+        let oldest = unused.iter().min_by_key(|id| self.peers[id].last_contact);
+        oldest.is_some_and(|id| self.peers.remove(id).is_some())
+    }
+
+    /// Disconnects a peer that has sent malformed data. It must wait, longer each time.
+    pub fn reject(&mut self, id: PeerId, why: &str) {
+        let now = Instant::now();
+        let cooldowns = &self.rules().cooldowns;
+        if cooldowns.get(&id).is_some_and(|end| *end > now) {
+            return; // This was sent before the connection closed.
+        }
+        let peer = self.peers.entry(id).or_default();
+        let cooldown = COOLDOWN_MAX.min(COOLDOWN * (1 << peer.offences.min(16)));
+        peer.offences += 1;
+        peer.failure = Some(format!("rejected for {cooldown:?}: {why}"));
+        tracing::warn!(peer = %id, ?cooldown, "rejected a peer: {why}");
+        self.change_rules(|rules| {
+            rules.cooldowns.retain(|_, end| *end > now);
+            rules.cooldowns.insert(id, now + cooldown);
+        });
+    }
+
+    /// Keeps one working connection to each peer. Pings on a second one would double the idle traffic.
+    pub fn close_connections(&mut self) {
+        let own = self.id();
+        for (id, peer) in &mut self.peers {
+            for connection in peer.silent().into_iter().chain(peer.redundant(*id > own)) {
+                tracing::debug!(peer = %id, "closing a silent or redundant connection");
+                self.swarm.close_connection(connection);
+            }
+        }
+    }
+
+    /// libp2p announces topics only on the first connection to a peer. After a restart, that can be
+    /// an old one. Then only a new connection helps.
+    pub fn reconnect_unsubscribed(&mut self) {
+        let Some(gossip) = self.swarm.behaviour().gossip.as_ref() else { return };
+        let subscribed = gossip.all_peers().filter(|(_, topics)| !topics.is_empty());
+        let subscribed: BTreeSet<PeerId> = subscribed.map(|(id, _)| *id).collect();
+        let is_lost = |id: &PeerId, peer: &Peer| {
+            let is_old = peer.link.as_ref().is_some_and(|link| link.since.elapsed() > SUBSCRIBE);
+            is_old && !peer.has_no_gossip && !peer.spaces.is_empty() && !subscribed.contains(id)
+        };
+        for id in self.peers_with(is_lost) {
+            tracing::debug!(peer = %id, "connecting again, because the peer announces no topic");
+            self.disconnect(id);
+        }
     }
 }

@@ -18,7 +18,6 @@ use std::time::Duration;
 use futures::{AsyncReadExt, AsyncWriteExt};
 use libp2p::connection_limits::{self, ConnectionLimits};
 use libp2p::core::ConnectedPoint;
-use libp2p::core::transport::ListenerId;
 use libp2p::core::upgrade::Version;
 use libp2p::gossipsub::{
     self, IdentityTransform, MaxCountSubscriptionFilter, MessageAuthenticity, TopicHash,
@@ -27,9 +26,9 @@ use libp2p::gossipsub::{
 use libp2p::identity::Keypair;
 use libp2p::multiaddr::Protocol;
 use libp2p::pnet::{PnetConfig, PnetOutput};
+use libp2p::swarm::NetworkBehaviour;
 use libp2p::swarm::behaviour::toggle::Toggle;
-use libp2p::swarm::{FromSwarm, NetworkBehaviour, NewListenAddr};
-use libp2p::{Multiaddr, PeerId, Swarm, SwarmBuilder, Transport, identify, mdns, noise, ping, tcp};
+use libp2p::{Multiaddr, Swarm, SwarmBuilder, Transport, identify, mdns, noise, ping, tcp};
 use tokio::sync::{oneshot, watch};
 
 use super::addresses::ADDRESSES_MAX;
@@ -64,11 +63,6 @@ const PING_TIMEOUT: Duration = Duration::from_secs(5);
 /// A connection on which nothing has arrived for this long is dead: two pings have failed. On a slow one,
 /// pings fail too, because they wait behind the data.
 pub const SILENCE_MAX: Duration = Duration::from_secs(24);
-/// How often a node looks for others on the local network. The default of 5 minutes would find new ones late.
-const MDNS_INTERVAL: Duration = Duration::from_secs(30);
-/// The same for nodes that others find. All nodes answer each question, so in a large cluster, these would be most of the
-/// traffic. A node that has just started asks more often.
-const MDNS_INTERVAL_RARE: Duration = Duration::from_secs(3600);
 /// With the default of 16 KiB, links stop working at 300 messages per second.
 const CONTROL_SIZE: usize = 256 * 1024;
 /// The limit of gossipsub applies to its whole read buffer, which may contain the start of the next
@@ -99,7 +93,7 @@ pub struct Behaviour {
     pub identify: identify::Behaviour,
     pub ping: ping::Behaviour,
     pub gossip: Toggle<Gossipsub>,
-    /// Starts later: see [`mdns`].
+    /// Starts later: see `discovery.rs`.
     pub mdns: Toggle<mdns::tokio::Behaviour>,
     /// libp2p uses either IPv4 or IPv6.
     pub mdns_v6: Toggle<mdns::tokio::Behaviour>,
@@ -247,23 +241,6 @@ impl Behaviour {
             streams: libp2p_stream::Behaviour::new(),
         })
     }
-}
-
-/// Finds nodes on the local network. It announces the addresses in `listeners` there.
-pub fn mdns(
-    id: PeerId,
-    listeners: &[Multiaddr],
-    enable_ipv6: bool,
-    is_rare: bool,
-) -> io::Result<mdns::tokio::Behaviour> {
-    let query_interval = if is_rare { MDNS_INTERVAL_RARE } else { MDNS_INTERVAL };
-    let config = mdns::Config { query_interval, enable_ipv6, ..mdns::Config::default() };
-    let mut mdns = mdns::tokio::Behaviour::new(config, id)?;
-    let listener_id = ListenerId::next();
-    for addr in listeners {
-        mdns.on_swarm_event(FromSwarm::NewListenAddr(NewListenAddr { listener_id, addr }));
-    }
-    Ok(mdns)
 }
 
 fn gossip() -> Result<Gossipsub, Box<dyn std::error::Error + Send + Sync>> {

@@ -1,39 +1,33 @@
-//! What the node replicates: the exchange of spaces, gossip, and pulls.
+//! What the node replicates: the exchange of spaces, and pulls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use libp2p::gossipsub::{self, IdentTopic, MessageAcceptance, MessageId, TopicHash};
+use libp2p::gossipsub::{IdentTopic, TopicHash};
 use libp2p::{PeerId, Stream};
 use tokio::task::JoinSet;
 
 use super::SPACES_MAX;
 use super::channel::Fault;
-use super::gossip::{self, News};
 use super::peer::Peer;
 use super::protocol::progress::Comparison;
 use super::protocol::roster::SIGNS;
 use super::protocol::schedule::Ended;
 use super::sync::{self, Contact, Hello, PROTOCOLS};
 use super::task::{Task, random};
-use crate::engine::{SpaceReplica, erasures, removed};
+use crate::engine::removed;
 use crate::model::SpaceName;
-use crate::replica::{Applied, Error, Outcome};
+use crate::replica::Outcome;
 
 /// Peers that a node reports to others.
 const CONTACTS_MAX: usize = 64;
-/// Gossip that a node passes on in each second, in bytes. Gossipsub keeps it for 3.5 s. Pulls bring the rest.
-const GOSSIP_MAX: usize = 8 * 1024 * 1024;
-/// Gossip messages that one peer may send within 10 s. Gossipsub remembers them for that long, and each takes 170
-/// bytes. An honest node publishes up to 200 per second, and passes on those of others.
-const MESSAGES_MAX: u32 = 100_000;
 /// The longest name of a node, in bytes.
 pub const NAME_MAX: usize = 256;
 
 impl Task {
     /// Whether this node shares a space of the application with others.
-    fn replicates(&self, space: &SpaceName) -> bool {
+    pub fn replicates(&self, space: &SpaceName) -> bool {
         if space.is_local() && !space.is_of_removed() {
             return false;
         }
@@ -251,99 +245,4 @@ impl Task {
             }
         }
     }
-
-    /// Publishes what was written here, and notes what has changed.
-    pub fn publish(&mut self) {
-        let key = self.keys.borrow().current.clone();
-        for (space, written) in self.gossip.outbox.take() {
-            if space == self.members.space {
-                self.read_members();
-            } else if space == erasures() {
-                self.read_erasures();
-                continue;
-            } else if !self.replicates(&space) {
-                continue;
-            }
-            let topic = key.topic(&space, self.shared.writer.format());
-            let (now, events) = (Instant::now(), written.count);
-            if let Some(message) = written.message()
-                && let Some(gossip) = self.swarm.behaviour_mut().gossip.as_mut()
-            {
-                self.gossip.last_message = Some(now);
-                if let Err(error) = gossip.publish(TopicHash::from_raw(topic), message) {
-                    // Pulls bring the events.
-                    tracing::trace!(%error, "not published");
-                }
-            }
-            if !self.spaces.contains(&space) {
-                self.refresh_spaces();
-            }
-            self.schedule.changed(&space, now);
-            self.cluster.changed.insert(space.clone());
-            let progress = self.peers.values_mut().filter_map(|peer| peer.spaces.get_mut(&space));
-            progress.for_each(|progress| progress.changed(events, now));
-        }
-    }
-
-    /// Applies a gossip message, or pulls if events before it are missing.
-    pub fn on_gossip(&mut self, source: PeerId, id: &MessageId, message: &gossipsub::Message) {
-        let news = gossip::decode(&message.data);
-        self.gossip.bytes += message.data.len();
-        let acceptance = match &news {
-            Ok(News::Events(_)) if self.gossip.bytes <= GOSSIP_MAX => MessageAcceptance::Accept,
-            // Only the author surely has the newest events.
-            Ok(_) => MessageAcceptance::Ignore,
-            Err(_) => MessageAcceptance::Reject,
-        };
-        if let Some(gossip) = self.swarm.behaviour_mut().gossip.as_mut() {
-            gossip.report_message_validation_result(id, &source, acceptance);
-        }
-        if let Some(peer) = self.peers.get_mut(&source) {
-            peer.gossip_messages += 1;
-            if peer.gossip_messages > MESSAGES_MAX {
-                return self.reject(source, "it sends too many gossip messages");
-            }
-        }
-        let Some(space) = self.topics.get(&message.topic).cloned() else { return };
-        let news = match news {
-            Ok(news) => news,
-            Err(error) => return self.reject(source, &error.to_string()),
-        };
-        let Ok(permit) = self.shared.gossip.clone().try_acquire_owned() else {
-            return self.schedule.request(source, &space, Instant::now());
-        };
-        let reports = self.shared.reports.clone();
-        let name = space.clone();
-        let done = move |result: Result<bool, _>| {
-            drop(permit);
-            match result {
-                // If there is no room for the report, the sender soon pulls from this node, which shows the gap.
-                Ok(true) => drop(reports.try_send(Box::new(move |task| {
-                    task.schedule.request(source, &name, Instant::now());
-                }))),
-                Ok(false) => {}
-                Err(error) => tracing::warn!(space = %name, %error, "cannot apply events"),
-            }
-        };
-        self.shared.writer.submit(&space, move |replica| apply_news(replica, news), done);
-    }
-}
-
-/// Applies the events that come next. Returns whether others are missing.
-fn apply_news(replica: &mut SpaceReplica, news: News) -> Result<bool, Error> {
-    let events = match news {
-        News::Events(events) => events,
-        News::Newest(dot) => return Ok(!replica.has_applied(&dot)),
-    };
-    let mut has_gap = false;
-    for event in events {
-        match replica.apply(&event) {
-            Ok(Applied::New | Applied::Known) => {}
-            Ok(_) => has_gap = true,
-            // The sender may only have forwarded it.
-            Err(Error::Malformed(error)) => tracing::debug!(%error, "ignored an event"),
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(has_gap)
 }

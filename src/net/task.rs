@@ -122,6 +122,7 @@ impl Task {
             swarm,
             files,
             keys,
+            gossip: Gossip::new(&shared.writer),
             copies: Copies::new(shared.clone()),
             shared,
             peers: peers.into_iter().map(peer).collect(),
@@ -131,7 +132,6 @@ impl Task {
             spaces: BTreeSet::new(),
             topics: BTreeMap::new(),
             schedule: Schedule::default(),
-            gossip: Gossip::default(),
             creating: Arc::default(),
             not_accepting: None,
             cluster: Cluster::new(zone, settings.spaces.as_deref()),
@@ -144,13 +144,6 @@ impl Task {
             has_failed_to_save: false,
             settings,
         };
-        // The writer may live longer than the network.
-        let outbox = Arc::downgrade(&task.gossip.outbox);
-        task.shared.writer.on_commit(move |commit| {
-            if let Some(outbox) = outbox.upgrade() {
-                outbox.add(&commit);
-            }
-        });
         task.cluster.remember_forgotten(&forgotten);
         task.accept_streams()?;
         task.open_members();

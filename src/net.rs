@@ -21,6 +21,7 @@ mod muxer;
 mod peer;
 pub mod protocol;
 mod spaces;
+mod status;
 mod store;
 mod swarm;
 mod sync;
@@ -46,7 +47,7 @@ use tokio::time::sleep;
 use crate::engine::{Error, ErrorKind, Writer, lock};
 use crate::model::SpaceName;
 use crate::model::codec::encode_fields;
-use crate::process::{Local, Network};
+use crate::process::{Local, Network, NetworkCall};
 
 pub use store::Config;
 
@@ -60,8 +61,6 @@ const SPACES_MAX: usize = 1024;
 const CALL: Duration = Duration::from_secs(10);
 /// How long a copy waits after it could not take new ids, for example because the disk is full.
 const TRY_AGAIN: Duration = Duration::from_secs(10);
-/// A call that connects may take this long: it dials for at most 15 s.
-const CONNECT: Duration = Duration::from_secs(20);
 
 /// A [`Config`] that has been checked.
 #[derive(Clone, Default)]
@@ -144,6 +143,21 @@ impl Node {
                 Err(Error::new(ErrorKind::Timeout, why))
             }
             Err(RecvTimeoutError::Disconnected) => Err(ended()),
+        }
+    }
+}
+
+impl Network for Node {
+    fn end(&self) {
+        // The task ends when there can be no more commands.
+        *lock(&self.commands) = None;
+    }
+
+    fn call(&self, call: NetworkCall) -> Result<Vec<u8>, Error> {
+        match self.answer(call.clone()) {
+            // The network starts again when a copy takes a new id.
+            Err(error) if error.kind() == ErrorKind::Closed => self.answer(call),
+            answer => answer,
         }
     }
 }

@@ -89,6 +89,15 @@ impl Task {
     }
 }
 
+pub fn parse(text: &str) -> Result<Multiaddr, Error> {
+    let why = "is not an address; use one like /ip4/192.0.2.1/tcp/4747";
+    text.parse().map_err(|_| invalid(format!("\"{text}\" {why}")))
+}
+
+pub fn parse_all(addresses: &[String]) -> Result<Vec<Multiaddr>, Error> {
+    addresses.iter().map(|text| parse(text)).collect()
+}
+
 /// The addresses to listen on: the configured ones, or all interfaces. `saved` is the port that was
 /// used last; it replaces port 0.
 fn to_listen(configured: &[Multiaddr], saved: u16) -> Result<Vec<Multiaddr>, Error> {

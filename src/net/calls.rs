@@ -1,26 +1,100 @@
 //! What a store asks its network for: see the methods of [`Store`](crate::Store) with these names.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant, SystemTime};
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::{Multiaddr, PeerId};
 
-use super::addresses::{is_specific, not_supported, peer_of, remember, without_peer};
-use super::cluster::{Known, key};
+use super::addresses::{self, is_specific, not_supported, peer_of, remember, without_peer};
+use super::cluster::key;
 use super::files::ClusterKey;
-use super::gate::Refusal;
-use super::invalid;
 use super::peer::Peer;
-use super::protocol::roster::{GONE, Roster};
+use super::protocol::roster::Roster;
 use super::swarm::Keys;
 use super::task::{Reply, Task};
 use super::ticket::Ticket;
-use crate::engine::{Error, ErrorKind};
-use crate::process::{Decision, Joined, PeerState, PeerStatus, Synced};
+use super::{CALL, Node, invalid};
+use crate::engine::{Erasure, Error, ErrorKind, Own, add_erasures, share};
+use crate::model::SpaceName;
+use crate::model::codec::encode;
+use crate::process::{Decision, Joined, NetworkCall, Synced, decode};
+
+/// A call that connects may take this long: it dials for at most 15 s.
+const CONNECT: Duration = Duration::from_secs(20);
+
+impl Node {
+    pub(super) fn answer(&self, call: NetworkCall) -> Result<Vec<u8>, Error> {
+        match call {
+            NetworkCall::PeerId => self.ask(|task| Ok(task.id().to_string())),
+            NetworkCall::Separate => self.answer(NetworkCall::SeparateSince(None)),
+            NetworkCall::SeparateSince(copied) => self.ask(move |task| {
+                task.separate(copied.map(Own::Since));
+                Ok(())
+            }),
+            NetworkCall::Leave => self.ask(Task::leave),
+            NetworkCall::Erase(keys) => {
+                let request = Erasure::new(keys)?;
+                add_erasures(&self.writer, std::slice::from_ref(&request))?;
+                self.share()?;
+                Ok(encode(&request.id))
+            }
+            NetworkCall::Share => self.share().map(|()| encode(&())),
+            NetworkCall::Erased(id) => self.wait(CALL, |task, reply| task.erasure(id, reply)),
+            NetworkCall::Replicas => self.ask(|task| Ok(task.replicas())),
+            NetworkCall::Addresses => self.ask(|task| Ok(task.addresses())),
+            NetworkCall::Invite(addresses) => self.ask(move |task| task.invite(&addresses)),
+            NetworkCall::RotateKey => self.ask(Task::rotate_key),
+            NetworkCall::Join { ticket, replace } => {
+                let ticket = ticket.parse::<Ticket>()?;
+                self.wait(CONNECT, move |task, reply| task.join(ticket, replace, reply))
+            }
+            NetworkCall::Peers => self.ask(|task| Ok(task.peers())),
+            NetworkCall::FindPeer(text) => match peer(&text) {
+                Ok(id) => Ok(encode(&id.to_string())),
+                Err(_) => self.ask(move |task| task.find_peer(&text)),
+            },
+            NetworkCall::Decisions => self.ask(|task| {
+                let decisions = task.rules().decisions.iter();
+                Ok(decisions.map(|(id, one)| (id.to_string(), *one)).collect::<Vec<_>>())
+            }),
+            NetworkCall::Forget(id) => self.ask(move |task| task.forget_peer(peer(&id)?)),
+            NetworkCall::SetZone(zone) => self.ask(|task| task.set_zone(zone)),
+            NetworkCall::Admission => self.ask(|task| Ok(task.rules().admission)),
+            NetworkCall::Decide(id, new) => self.ask(move |task| task.decide(peer(&id)?, new)),
+            NetworkCall::SetAdmission(admission) => self.ask(move |task| {
+                task.change_rules(|rules| rules.admission = admission);
+                task.save()
+            }),
+            NetworkCall::Isolate(ids) => self.ask(move |task| {
+                let ids = ids.iter().map(|id| peer(id)).collect::<Result<_, _>>()?;
+                task.change_rules(|rules| rules.isolated = ids);
+                task.peers.values_mut().for_each(|peer| peer.redial.at = Instant::now());
+                Ok(())
+            }),
+            NetworkCall::Sync { address, timeout } => {
+                let (address, limit) =
+                    (addresses::parse(&address)?, timeout.saturating_add(CONNECT));
+                self.wait(limit, move |task, reply| task.sync_with(address, timeout, reply))
+            }
+            NetworkCall::WaitInSync(timeout) => {
+                let limit = timeout.saturating_add(CALL);
+                self.wait(limit, move |task, reply| task.wait_in_sync(timeout, reply))
+            }
+        }
+    }
+
+    /// Brings requests to erase to the list of members.
+    fn share(&self) -> Result<(), Error> {
+        let names = self.ask(|task| Ok((task.members.space.clone(), task.id().to_string())))?;
+        let (list, own): (SpaceName, String) = decode(&names)?;
+        share(&self.writer, &list, &own)
+    }
+}
 
 impl Task {
-    pub fn invite(&self, given: Vec<Multiaddr>) -> Result<String, Error> {
+    fn invite(&self, given: &[String]) -> Result<String, Error> {
+        let given = addresses::parse_all(given)?;
         if let Some(address) = given.iter().find(|address| !is_specific(address)) {
             return Err(not_supported(address));
         }
@@ -33,7 +107,7 @@ impl Task {
         Ok(Ticket { key, peer: self.id(), addresses }.to_string())
     }
 
-    pub fn join(&mut self, ticket: Ticket, replace: bool, reply: Reply<Joined>) {
+    fn join(&mut self, ticket: Ticket, replace: bool, reply: Reply<Joined>) {
         let Ticket { key, peer, addresses } = ticket;
         let is_same = key == self.keys.borrow().current;
         let known = self.peers.values().filter(|peer| peer.last_contact.is_some()).count();
@@ -72,13 +146,13 @@ impl Task {
         });
     }
 
-    fn connected_at(&self, peer: &PeerId) -> Option<Multiaddr> {
+    pub fn connected_at(&self, peer: &PeerId) -> Option<Multiaddr> {
         let peer = self.peers.get(peer).filter(|peer| peer.link.is_some())?;
         peer.connections.values().next().map(|connection| connection.remote.clone())
     }
 
     /// Leaves the cluster for one that has no other node.
-    pub fn leave(&mut self) -> Result<(), Error> {
+    fn leave(&mut self) -> Result<(), Error> {
         self.move_to(ClusterKey::generate()?, None, true)
     }
 
@@ -129,7 +203,7 @@ impl Task {
     }
 
     /// Forgets a peer that does not exist any more. Returns whether it was known.
-    pub fn forget_peer(&mut self, id: PeerId) -> Result<bool, Error> {
+    fn forget_peer(&mut self, id: PeerId) -> Result<bool, Error> {
         let node = key(&id);
         let is_known = self.peers.contains_key(&id) || self.cluster.roster.get(node).is_some();
         self.cluster.roster.forget(node, self.cluster.now());
@@ -141,7 +215,7 @@ impl Task {
         Ok(is_known)
     }
 
-    pub fn rotate_key(&mut self) -> Result<(), Error> {
+    fn rotate_key(&mut self) -> Result<(), Error> {
         let key = ClusterKey::generate()?;
         self.files.set_cluster_key(&key)?;
         self.replace_members(&key, |_, _| true);
@@ -150,7 +224,7 @@ impl Task {
         Ok(())
     }
 
-    pub fn decide(&mut self, peer: PeerId, decision: Decision) -> Result<(), Error> {
+    fn decide(&mut self, peer: PeerId, decision: Decision) -> Result<(), Error> {
         if peer == self.id() {
             return Err(own_peer());
         }
@@ -158,99 +232,7 @@ impl Task {
         self.save()
     }
 
-    /// All nodes that are known, except those that are gone.
-    pub fn peers(&self) -> Vec<PeerStatus> {
-        self.nodes().filter(|node| !self.is_gone(node)).map(|node| self.status(&node)).collect()
-    }
-
-    fn status(&self, node: &Known<'_>) -> PeerStatus {
-        let Known { id, peer, .. } = node;
-        // Others may reach a node to which this one has no connection.
-        let may_connect = self.refusal(id).is_none();
-        let asks_others = peer.link.is_none() && (may_connect || !self.peers.contains_key(id));
-        let reported = if asks_others { self.reported(node) } else { None };
-        let (state, through_others) = match reported {
-            Some((state, _)) if may_connect => {
-                (state, !matches!(state, PeerState::Unreachable { .. }))
-            }
-            _ => (self.state(id, peer), false),
-        };
-        let address = self.connected_at(id).or_else(|| node.addresses().first().cloned());
-        PeerStatus {
-            id: id.to_string(),
-            name: node.name().into(),
-            address: address.map(|address| address.to_string()),
-            state,
-            traffic: peer.traffic(),
-            last_contact: reported.map(|(_, seen)| seen).or(peer.last_contact),
-            failure: if through_others { None } else { peer.problem() },
-            pulls: peer.pulls,
-            comparing: peer.comparing,
-            through_others,
-            zone: node.card().map(|card| card.zone.clone()).unwrap_or_default(),
-        }
-    }
-
-    /// Whether a peer has been away for so long that it is no longer listed. Its addresses are kept.
-    fn is_gone(&self, node: &Known<'_>) -> bool {
-        let is_old = |at: SystemTime| at.elapsed().is_ok_and(|age| age.as_secs() > GONE);
-        let is_unknown = || !self.is_small() && node.row.is_none();
-        let last_contact = node.peer.last_contact;
-        self.rules().is_usual(&node.id)
-            && node.peer.link.is_none()
-            && last_contact.map_or_else(is_unknown, is_old)
-    }
-
-    fn refusal(&self, id: &PeerId) -> Option<PeerState> {
-        Some(match self.rules().check(id).err()? {
-            Refusal::Revoked => PeerState::Revoked,
-            Refusal::NotAdmitted => PeerState::NotAdmitted,
-            Refusal::Isolated | Refusal::CoolingDown => {
-                PeerState::Unreachable { since: self.peers.get(id).and_then(|p| p.last_contact) }
-            }
-        })
-    }
-
-    pub fn state(&self, id: &PeerId, peer: &Peer) -> PeerState {
-        if let Some(refusal) = self.refusal(id) {
-            return refusal;
-        }
-        if peer.needs_upgrade {
-            return PeerState::NeedsUpgrade;
-        }
-        if peer.link.is_none() {
-            let may_answer = peer.failure.is_none() && !peer.addresses.is_empty();
-            let unreachable = PeerState::Unreachable { since: peer.last_contact };
-            return if may_answer { PeerState::Connecting } else { unreachable };
-        }
-        let Some(hello) = &peer.hello else { return PeerState::Connecting };
-        let (now, mut events, mut is_in_sync) = (Instant::now(), 0, true);
-        for space in self.common_spaces(hello) {
-            let Some(progress) = peer.spaces.get(&space).filter(|p| p.is_known()) else {
-                return PeerState::Connecting;
-            };
-            is_in_sync &= progress.is_in_sync(now);
-            events = progress.behind().saturating_add(events);
-        }
-        if is_in_sync { PeerState::InSync } else { PeerState::Behind { events: events.max(1) } }
-    }
-
-    /// The names of nodes, or their ids, by the author of their opinions.
-    pub fn replicas(&self) -> BTreeMap<String, String> {
-        let own = (self.shared.writer.id(), self.id(), self.settings.name.as_str());
-        let others = self.nodes().filter_map(|node| {
-            let replica = node.peer.replica.or(node.card().map(|card| card.replica));
-            Some((replica?, node.id, node.name()))
-        });
-        let mut names = BTreeMap::new();
-        for (replica, id, name) in [own].into_iter().chain(others) {
-            let name = if name.is_empty() { id.to_string() } else { name.into() };
-            names.entry(format!("{:016x}", replica.0)).or_insert(name);
-        }
-        names
-    }
-
-    pub fn sync_with(&mut self, address: Multiaddr, limit: Duration, reply: Reply<Synced>) {
+    fn sync_with(&mut self, address: Multiaddr, limit: Duration, reply: Reply<Synced>) {
         let bare = without_peer(&address);
         let connected = self.peers.iter().find(|(id, peer)| {
             let is_it = peer_of(&address).map_or(peer.addresses.contains(&bare), |p| p == **id);
@@ -276,20 +258,12 @@ impl Task {
             let _ = reply.send(Ok(Synced { peer, traffic, is_up_to_date }));
         });
     }
+}
 
-    pub fn log_progress(&mut self) {
-        for id in self.peers_with(|_, _| true) {
-            let is_in_sync = match self.state(&id, &self.peers[&id]) {
-                PeerState::InSync => true,
-                PeerState::Behind { .. } => false,
-                _ => continue,
-            };
-            let peer = self.peers.entry(id).or_default();
-            if is_in_sync != std::mem::replace(&mut peer.was_in_sync, is_in_sync) {
-                tracing::info!(peer = %id, "{}", if is_in_sync { "in sync" } else { "behind" });
-            }
-        }
-    }
+/// The id of a peer, or the one at the end of its address.
+fn peer(text: &str) -> Result<PeerId, Error> {
+    let id = text.rsplit('/').next().unwrap_or(text);
+    id.parse().map_err(|_| invalid(format!("\"{id}\" is not a peer id like 12D3KooW…")))
 }
 
 pub fn joined(peer: PeerId, address: &Multiaddr) -> Joined {

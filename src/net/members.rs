@@ -15,9 +15,7 @@ use std::io;
 
 use libp2p::PeerId;
 
-use super::calls::own_peer;
 use super::files::{ClusterKey, SavedPeer};
-use super::invalid;
 use super::peer::Peer;
 use super::task::{Task, in_task};
 use crate::engine::{Error, MEMBERS_MAX, SpaceReplica, Writer};
@@ -27,8 +25,6 @@ use crate::replica::{self, Replica, Storage};
 
 /// Patterns that are read before other jobs of the writer thread have their turn. A hostile member can make them large.
 const STEP: usize = 16;
-/// A shorter part of an id could name a peer by chance.
-const PART_MIN: usize = 4;
 
 pub struct Members {
     pub space: SpaceName,
@@ -298,31 +294,6 @@ impl Task {
                     then(task, result);
                 }
             });
-        }
-    }
-
-    /// The id of the peer with this name, or with this start or end of its id.
-    pub fn find_peer(&self, text: &str) -> Result<String, Error> {
-        let is_it = |id: &str, name: &str| {
-            let is_part = || id.starts_with(text) || id.ends_with(text);
-            (name == text && !text.is_empty()) || (text.len() >= PART_MIN && is_part())
-        };
-        let all = self.nodes().map(|node| (node.id.to_string(), node.name()));
-        let found: Vec<(String, &str)> = all.filter(|(id, name)| is_it(id, name)).collect();
-        match &found[..] {
-            [] if is_it(&self.id().to_string(), &self.settings.name) => Err(own_peer()),
-            [] => Err(invalid(format!(
-                "no known peer has the name or id \"{text}\": use a whole peer id like 12D3KooW…"
-            ))),
-            [(id, _)] => Ok(id.clone()),
-            _ => {
-                // A name can contain anything.
-                let found = found.iter().map(|(id, name)| format!("\n  {id} {name:?}"));
-                let found: String = found.collect();
-                Err(invalid(format!(
-                    "several peers match \"{text}\", so name one by its id:{found}"
-                )))
-            }
         }
     }
 }

@@ -1,19 +1,15 @@
-//! The network of a [`Store`]: text instead of the types of libp2p.
+//! How a [`Store`] starts its network.
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Instant;
 
-use libp2p::{Multiaddr, PeerId};
-
+use super::addresses::parse_all;
 use super::files::Files;
-use super::task::Task;
 use super::ticket::Ticket;
-use super::{CALL, CONNECT, Node, Settings, invalid, lock};
-use crate::engine::{Erasure, Error, ErrorKind, Own, add_erasures, share};
+use super::{Node, Settings};
+use crate::engine::{Error, ErrorKind};
 use crate::model::SpaceName;
-use crate::model::codec::encode;
-use crate::process::{Joined, Local, NETWORK_KEY, Network, NetworkCall, StartNetwork, decode};
+use crate::process::{Joined, Local, NETWORK_KEY, NetworkCall, StartNetwork};
 use crate::store::Store;
 
 /// How a store takes part in a cluster. By default, it does not look for peers on the local network.
@@ -121,111 +117,6 @@ fn start(local: &Arc<Local>, config: Config) -> Result<StartNetwork, Error> {
     }))
 }
 
-fn address(text: &str) -> Result<Multiaddr, Error> {
-    let why = "is not an address; use one like /ip4/192.0.2.1/tcp/4747";
-    text.parse().map_err(|_| invalid(format!("\"{text}\" {why}")))
-}
-
-fn parse_all(addresses: &[String]) -> Result<Vec<Multiaddr>, Error> {
-    addresses.iter().map(|text| address(text)).collect()
-}
-
-/// The id of a peer, or the one at the end of its address.
-fn peer(text: &str) -> Result<PeerId, Error> {
-    let id = text.rsplit('/').next().unwrap_or(text);
-    id.parse().map_err(|_| invalid(format!("\"{id}\" is not a peer id like 12D3KooW…")))
-}
-
-impl Network for Node {
-    fn end(&self) {
-        // The task ends when there can be no more commands.
-        *lock(&self.commands) = None;
-    }
-
-    fn call(&self, call: NetworkCall) -> Result<Vec<u8>, Error> {
-        match self.answer(call.clone()) {
-            // The network starts again when a copy takes a new id.
-            Err(error) if error.kind() == ErrorKind::Closed => self.answer(call),
-            answer => answer,
-        }
-    }
-}
-
-impl Node {
-    fn answer(&self, call: NetworkCall) -> Result<Vec<u8>, Error> {
-        match call {
-            NetworkCall::PeerId => self.ask(|task| Ok(task.id().to_string())),
-            NetworkCall::Separate => self.answer(NetworkCall::SeparateSince(None)),
-            NetworkCall::SeparateSince(copied) => self.ask(move |task| {
-                task.separate(copied.map(Own::Since));
-                Ok(())
-            }),
-            NetworkCall::Leave => self.ask(Task::leave),
-            NetworkCall::Erase(keys) => {
-                let request = Erasure::new(keys)?;
-                add_erasures(&self.writer, std::slice::from_ref(&request))?;
-                self.share()?;
-                Ok(encode(&request.id))
-            }
-            NetworkCall::Share => self.share().map(|()| encode(&())),
-            NetworkCall::Erased(request) => {
-                self.wait(CALL, move |task, reply| task.erasure(request, reply))
-            }
-            NetworkCall::Replicas => self.ask(|task| Ok(task.replicas())),
-            NetworkCall::Addresses => self.ask(|task| Ok(task.addresses())),
-            NetworkCall::Invite(addresses) => {
-                self.ask(move |task| task.invite(parse_all(&addresses)?))
-            }
-            NetworkCall::RotateKey => self.ask(Task::rotate_key),
-            NetworkCall::Join { ticket, replace } => {
-                let ticket = ticket.parse::<Ticket>()?;
-                self.wait(CONNECT, move |task, reply| task.join(ticket, replace, reply))
-            }
-            NetworkCall::Peers => self.ask(|task| Ok(task.peers())),
-            NetworkCall::FindPeer(text) => match peer(&text) {
-                Ok(id) => Ok(encode(&id.to_string())),
-                Err(_) => self.ask(move |task| task.find_peer(&text)),
-            },
-            NetworkCall::Decisions => self.ask(|task| {
-                let decisions = task.rules().decisions.iter();
-                Ok(decisions.map(|(id, one)| (id.to_string(), *one)).collect::<Vec<_>>())
-            }),
-            NetworkCall::Forget(id) => self.ask(move |task| task.forget_peer(peer(&id)?)),
-            NetworkCall::SetZone(zone) => self.ask(|task| task.set_zone(zone)),
-            NetworkCall::Admission => self.ask(|task| Ok(task.rules().admission)),
-            NetworkCall::Decide(id, decision) => {
-                self.ask(move |task| task.decide(peer(&id)?, decision))
-            }
-            NetworkCall::SetAdmission(admission) => self.ask(move |task| {
-                task.change_rules(|rules| rules.admission = admission);
-                task.save()
-            }),
-            NetworkCall::Isolate(ids) => self.ask(move |task| {
-                let ids = ids.iter().map(|id| peer(id)).collect::<Result<_, _>>()?;
-                task.change_rules(|rules| rules.isolated = ids);
-                task.peers.values_mut().for_each(|peer| peer.redial.at = Instant::now());
-                Ok(())
-            }),
-            NetworkCall::Sync { address: text, timeout } => {
-                let address = address(&text)?;
-                let limit = timeout.saturating_add(CONNECT);
-                self.wait(limit, move |task, reply| task.sync_with(address, timeout, reply))
-            }
-            NetworkCall::WaitInSync(timeout) => {
-                let limit = timeout.saturating_add(CALL);
-                self.wait(limit, move |task, reply| task.wait_in_sync(timeout, reply))
-            }
-        }
-    }
-
-    /// Brings requests to erase to the list of members.
-    fn share(&self) -> Result<(), Error> {
-        let names = self.ask(|task| Ok((task.members.space.clone(), task.id().to_string())))?;
-        let (list, own): (SpaceName, String) = decode(&names)?;
-        share(&self.writer, &list, &own)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::{Duration, SystemTime};
@@ -233,7 +124,7 @@ mod tests {
     use serde::{Deserialize, Serialize};
 
     use super::*;
-    use crate::model::codec::read;
+    use crate::model::codec::{encode, read};
     use crate::process::{PeerState, PeerStatus, Traffic};
 
     /// The fields that peers had at first.

@@ -259,9 +259,7 @@ impl Task {
             peer.notes().is_some_and(|notes| notes.capacity() > notes.max_capacity() / 2)
         };
         let Some(peer) = self.peers.get(&id).filter(has_room) else { return };
-        let hello = peer.hello.iter().flat_map(|hello| &hello.peers);
-        let skipped: BTreeSet<_> =
-            hello.map(|contact| key(&contact.id)).chain([key(&id)]).collect();
+        let skipped: BTreeSet<_> = peer.neighbors().chain([id]).map(|id| key(&id)).collect();
         let (card, events) = (card_number(&self.own_card()), self.cluster.own_events());
         let now = self.cluster.now();
         let mut signs = self.cluster.roster.choose(count, now, |node| skipped.contains(&node));
@@ -329,7 +327,7 @@ impl Task {
                 self.ask_for_cards(from);
             }
             Note::Enough => {
-                if let Some(link) = self.peers.get_mut(&from).and_then(|peer| peer.link.as_mut()) {
+                if let Some(link) = self.link(&from) {
                     link.surplus_since = Some(Instant::now());
                 }
                 self.disconnect(from);

@@ -193,7 +193,7 @@ impl Task {
         let neighbors = neighbors.map(|(id, peer)| Neighbor {
             key: key(id),
             side: self.cluster.side(id),
-            connections: peer.hello.as_ref().map_or(0, |hello| hello.peers.len()),
+            connections: peer.neighbors().count(),
         });
         let neighbors: Vec<Neighbor> = neighbors.collect();
         let (own, sides, extra) = (key(&self.id()), self.sides(), extra(random_below));
@@ -219,8 +219,7 @@ impl Task {
         for id in plan.close.iter().filter_map(|node| ids.get(node)) {
             tracing::debug!(peer = %id, "closing a connection, because there are more than needed");
             self.send(*id, Note::Enough);
-            let link = self.peers.get_mut(id).and_then(|peer| peer.link.as_mut());
-            link.into_iter().for_each(|link| link.surplus_since = Some(now));
+            self.link(id).into_iter().for_each(|link| link.surplus_since = Some(now));
         }
     }
 

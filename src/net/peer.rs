@@ -115,6 +115,11 @@ impl Peer {
         self.link.as_ref().filter(|link| link.has_notes).map(|link| &link.notes)
     }
 
+    /// The nodes to which it is connected, as it has reported last.
+    pub fn neighbors(&self) -> impl Iterator<Item = PeerId> {
+        self.hello.iter().flat_map(|hello| &hello.peers).map(|contact| contact.id)
+    }
+
     /// Everything that was exchanged with the peer since this node started.
     pub fn traffic(&self) -> Traffic {
         let open = self.connections.values().map(|connection| connection.counter.traffic());
@@ -189,6 +194,14 @@ impl Peer {
 }
 
 impl Task {
+    pub fn is_linked(&self, id: &PeerId) -> bool {
+        self.peers.get(id).is_some_and(|peer| peer.link.is_some())
+    }
+
+    pub fn link(&mut self, id: &PeerId) -> Option<&mut Link> {
+        self.peers.get_mut(id)?.link.as_mut()
+    }
+
     /// A connection is encrypted and authenticated. The peer may still refuse it.
     pub fn established(&mut self, id: PeerId, connection: ConnectionId, end: &ConnectedPoint) {
         let counter = self.meter.take(end).filter(|one| self.keys.borrow().contain(&one.key));

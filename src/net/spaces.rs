@@ -155,8 +155,7 @@ impl Task {
     /// A peer understands notes. This is a new stream, so questions on the old one may be lost.
     pub fn knows_notes(&mut self, id: PeerId) {
         self.cluster.waits.lost_answers(&id);
-        let link = self.peers.get_mut(&id).and_then(|peer| peer.link.as_mut());
-        link.into_iter().for_each(|link| link.has_notes = true);
+        self.link(&id).into_iter().for_each(|link| link.has_notes = true);
         self.send_signs_to(id, SIGNS);
     }
 
@@ -238,9 +237,8 @@ impl Task {
         let choose = |peers: &[PeerId]| cluster.partner(peers.iter().copied());
         self.schedule.ask_someone(now, random(), choose);
         while let Some((peer, space)) = self.schedule.next(now) {
-            let link = self.peers.get(&peer).and_then(|peer| peer.link.as_ref());
             // There is room, because each peer has one pull at a time.
-            if link.is_none_or(|link| link.orders.try_send(space.clone()).is_err()) {
+            if self.link(&peer).is_none_or(|link| link.orders.try_send(space.clone()).is_err()) {
                 self.schedule.ended(peer, &space, Ended::Failed, now, random());
             }
         }

@@ -52,19 +52,37 @@ struct Wait {
     only: Option<PeerId>,
     since: Instant,
     deadline: Option<Instant>,
-    /// The same on all nodes that wait because of this caller.
-    number: u64,
     /// Whether to wait only for peers with the same spaces.
     stays: bool,
+    round: Round,
+    /// How often the peers were asked again, and when that happens next.
+    attempts: u32,
+    ask_at: Instant,
+}
+
+/// One question to the peers, and their answers.
+#[derive(Default)]
+struct Round {
+    /// The same on all nodes that wait because of this caller.
+    number: u64,
     /// The peers that wait for those behind them, and whether they have answered.
     asked: BTreeMap<PeerId, bool>,
     /// Not all answers were complete, or a connection has failed. So the peers have to be asked again.
     has_failed: bool,
-    /// How often they were asked again, and when that happens next.
-    attempts: u32,
-    ask_at: Instant,
     /// The nodes behind others that were not in sync in time.
     behind: Vec<String>,
+}
+
+impl Round {
+    /// Notes the first answer of a peer that was asked.
+    fn answer(&mut self, from: &PeerId, behind: Behind) {
+        if let Some(has_answered @ false) = self.asked.get_mut(from) {
+            *has_answered = true;
+            self.has_failed |= behind.as_ref().is_none_or(|names| !names.is_empty());
+            self.behind.extend(behind.into_iter().flatten().filter(|name| name.len() <= NAME_MAX));
+            self.behind.truncate(NAMES_MAX);
+        }
+    }
 }
 
 impl Waits {
@@ -86,11 +104,7 @@ impl Waits {
 
     /// A peer has disconnected or opened a new stream, so its answers on the old one may be lost.
     pub fn lost_answers(&mut self, from: &PeerId) {
-        for wait in &mut self.all {
-            if let Some(has_answered @ false) = wait.asked.get_mut(from) {
-                (*has_answered, wait.has_failed) = (true, true);
-            }
-        }
+        self.all.iter_mut().for_each(|wait| wait.round.answer(from, None));
     }
 }
 
@@ -115,7 +129,7 @@ impl Task {
         then: impl FnOnce(&mut Self, Behind) + Send + 'static,
     ) {
         let number = self.cluster.waits.new_number();
-        self.start_to_wait(Wait { only, ..Wait::new(number, limit, then) });
+        self.start_to_wait(Wait { only, ..Wait::new(number, limit, Box::new(then)) });
     }
 
     fn start_to_wait(&mut self, wait: Wait) {
@@ -133,9 +147,10 @@ impl Task {
             self.send(from, Note::Waited(number, None));
         } else if waits.is_new(number) {
             let limit = Duration::from_millis(ms).min(QUESTION_TIME_MAX);
-            let wait = Wait::new(number, limit, move |task, behind| {
+            let answer = move |task: &mut Self, behind| {
                 task.send(from, Note::Waited(number, behind));
-            });
+            };
+            let wait = Wait::new(number, limit, Box::new(answer));
             self.start_to_wait(Wait { from: Some(from), stays, ..wait });
         } else {
             // It waits already, for another peer.
@@ -144,133 +159,107 @@ impl Task {
     }
 
     pub fn others_waited(&mut self, from: PeerId, number: u64, behind: Behind) {
-        let wait = self.cluster.waits.all.iter_mut().find(|wait| wait.number == number);
-        if let Some(wait) = wait
-            && let Some(has_answered @ false) = wait.asked.get_mut(&from)
-        {
-            *has_answered = true;
-            wait.has_failed |= behind.as_ref().is_none_or(|names| !names.is_empty());
-            let names = behind.into_iter().flatten();
-            wait.behind.extend(names.filter(|name| name.len() <= NAME_MAX));
-            wait.behind.truncate(NAMES_MAX);
-            self.continue_waits(false);
+        let mut rounds = self.cluster.waits.all.iter_mut().map(|wait| &mut wait.round);
+        if let Some(round) = rounds.find(|round| round.number == number) {
+            round.answer(&from, behind);
         }
     }
 
     /// Answers callers whose peers are in sync, or whose time is up. With `pulls_now`, asks for new pulls for the
     /// others. Then starts all pulls that are due.
     pub fn continue_waits(&mut self, pulls_now: bool) {
-        for mut wait in std::mem::take(&mut self.cluster.waits.all) {
-            let (from, only) = (wait.from, wait.only);
-            if from.is_some_and(|from| !self.is_linked(&from)) {
-                continue;
-            }
-            // Peers that may still connect count, but not those that have failed to.
-            let may_connect = |id: &PeerId, peer: &Peer| {
-                from.is_none() && self.is_small() && self.state(id, peer) == PeerState::Connecting
-            };
-            let has_others = |id: &PeerId| matches!(self.cluster.side(id), Side::Other(_));
-            let counts = |id: &PeerId, peer: &Peer| {
-                Some(*id) != from
-                    && !(wait.stays && has_others(id))
-                    && only.is_none_or(|only| only == *id)
-                    && (peer.link.is_some() || (only.is_none() && may_connect(id, peer)))
-            };
-            let (mut has_peer, mut is_waiting) = (from.is_some(), false);
-            let (mut behind, mut spaces) = (Vec::new(), Vec::new());
-            for (id, peer) in self.peers.iter().filter(|(id, peer)| counts(id, peer)) {
-                has_peer = true;
-                let mut common = peer.hello.as_ref().map(|hello| self.common_spaces(hello));
-                let is_complete = |p: &Progress| p.is_complete_since(wait.since);
-                common.iter_mut().for_each(|common| {
-                    common.retain(|space| !peer.spaces.get(space).is_some_and(is_complete));
-                });
-                if common.as_ref().is_none_or(|common| !common.is_empty()) {
-                    let has_name = !peer.name.is_empty();
-                    behind.push(if has_name { peer.name.clone() } else { id.to_string() });
-                } else if only.is_none()
-                    && self.knows_others(peer)
-                    && wait.asked.get(id) != Some(&true)
-                {
-                    is_waiting = true;
-                    let may_ask = wait.ask_at <= Instant::now() && !wait.asked.contains_key(id);
-                    let (ms, stays) = (wait.time_for_others(), wait.stays || has_others(id));
-                    if may_ask && self.send(*id, Note::Wait(wait.number, ms, stays)) {
-                        wait.asked.insert(*id, false);
-                    }
-                }
-                spaces.extend(common.into_iter().flatten().map(|space| (*id, space)));
-            }
-            let is_late = wait.deadline.is_some_and(|deadline| deadline <= Instant::now());
-            // In a large cluster, connections that are needed open soon.
-            let may_miss = || {
-                only.is_none()
-                    && wait.since.elapsed() < SETTLE
-                    && !self.is_small()
-                    && self.misses_side()
-            };
-            let is_done = has_peer && behind.is_empty() && !is_waiting && !may_miss();
-            if is_done && !wait.has_failed {
-                (wait.then)(self, Some(Vec::new()));
-            } else if is_late || (only.is_some() && !has_peer) {
-                behind.append(&mut wait.behind);
-                if behind.is_empty() && has_peer {
-                    behind.push("nodes that only others can reach".into());
-                }
-                (wait.then)(self, Some(behind).filter(|names| !names.is_empty()));
-            } else if is_done && from.is_some() {
-                (wait.then)(self, None);
-            } else {
-                if is_done {
-                    // Each node answers a number only once.
-                    wait.number = self.cluster.waits.new_number();
-                    wait.attempts += 1;
-                    wait.ask_at = Instant::now() + back_off(wait.attempts, random());
-                    (wait.has_failed, wait.asked) = (false, BTreeMap::new());
-                    wait.behind.clear();
-                }
-                self.cluster.waits.all.push(wait);
-                for (peer, space) in spaces.iter().filter(|_| pulls_now) {
-                    self.schedule.request(*peer, space, Instant::now());
-                }
+        for wait in std::mem::take(&mut self.cluster.waits.all) {
+            if wait.from.is_none_or(|from| self.is_linked(&from)) {
+                self.continue_wait(wait, pulls_now);
             }
         }
         self.start_pulls();
     }
 
-    /// Whether a peer has neighbors to which this node is not connected.
-    fn knows_others(&self, peer: &Peer) -> bool {
-        let others = peer.hello.iter().flat_map(|hello| &hello.peers).map(|contact| contact.id);
-        let is_other = |id: PeerId| id != self.id() && !self.is_linked(&id);
-        peer.notes().is_some() && others.into_iter().any(is_other)
+    fn continue_wait(&mut self, mut wait: Wait, pulls_now: bool) {
+        let peers = self.peers_with(|id, peer| self.is_awaited(&wait, id, peer));
+        let has_peer = wait.from.is_some() || !peers.is_empty();
+        let (mut behind, mut pulls, mut is_waiting) = (Vec::new(), Vec::new(), false);
+        for id in peers {
+            let peer = &self.peers[&id];
+            let common = peer.hello.iter().flat_map(|hello| self.common_spaces(hello));
+            let is_complete = |progress: &Progress| progress.is_complete_since(wait.since);
+            let open = common.filter(|space| !peer.spaces.get(space).is_some_and(is_complete));
+            let open: Vec<_> = open.map(|space| (id, space)).collect();
+            if peer.hello.is_none() || !open.is_empty() {
+                behind.push(if peer.name.is_empty() { id.to_string() } else { peer.name.clone() });
+            } else if wait.only.is_none() && self.knows_others(peer) {
+                is_waiting |= !self.ask_to_wait(&mut wait, id);
+            }
+            pulls.extend(open);
+        }
+        let is_late = wait.deadline.is_some_and(|deadline| deadline <= Instant::now());
+        // In a large cluster, connections that are needed open soon.
+        let may_settle = wait.only.is_none() && wait.since.elapsed() < SETTLE && !self.is_small();
+        let is_done =
+            has_peer && behind.is_empty() && !is_waiting && !(may_settle && self.misses_side());
+        if is_done && !wait.round.has_failed {
+            (wait.then)(self, Some(Vec::new()));
+        } else if is_late || (wait.only.is_some() && !has_peer) {
+            behind.append(&mut wait.round.behind);
+            if behind.is_empty() && has_peer {
+                behind.push("nodes that only others can reach".into());
+            }
+            (wait.then)(self, Some(behind).filter(|names| !names.is_empty()));
+        } else if is_done && wait.from.is_some() {
+            (wait.then)(self, None);
+        } else {
+            if is_done {
+                // Each node answers a number only once.
+                wait.round = Round { number: self.cluster.waits.new_number(), ..Round::default() };
+                wait.attempts += 1;
+                wait.ask_at = Instant::now() + back_off(wait.attempts, random());
+            }
+            self.cluster.waits.all.push(wait);
+            for (peer, space) in pulls.iter().filter(|_| pulls_now) {
+                self.schedule.request(*peer, space, Instant::now());
+            }
+        }
     }
 
-    pub fn is_linked(&self, id: &PeerId) -> bool {
-        self.peers.get(id).is_some_and(|peer| peer.link.is_some())
+    fn is_awaited(&self, wait: &Wait, id: &PeerId, peer: &Peer) -> bool {
+        // Peers that may still connect count, but not those that have failed to.
+        let is_for_all = wait.from.is_none() && wait.only.is_none();
+        let may_connect = || self.is_small() && self.state(id, peer) == PeerState::Connecting;
+        Some(*id) != wait.from
+            && !(wait.stays && self.has_other_spaces(id))
+            && wait.only.is_none_or(|only| only == *id)
+            && (peer.link.is_some() || (is_for_all && may_connect()))
+    }
+
+    /// Asks a peer once to wait for those behind it. Returns whether it has answered.
+    fn ask_to_wait(&self, wait: &mut Wait, id: PeerId) -> bool {
+        if let Some(has_answered) = wait.round.asked.get(&id) {
+            return *has_answered;
+        }
+        let (ms, stays) = (wait.time_for_others(), wait.stays || self.has_other_spaces(&id));
+        if wait.ask_at <= Instant::now() && self.send(id, Note::Wait(wait.round.number, ms, stays))
+        {
+            wait.round.asked.insert(id, false);
+        }
+        false
+    }
+
+    fn has_other_spaces(&self, id: &PeerId) -> bool {
+        matches!(self.cluster.side(id), Side::Other(_))
+    }
+
+    /// Whether a peer has neighbors to which this node is not connected.
+    fn knows_others(&self, peer: &Peer) -> bool {
+        peer.notes().is_some() && peer.neighbors().any(|id| id != self.id() && !self.is_linked(&id))
     }
 }
 
 impl Wait {
-    fn new(
-        number: u64,
-        limit: Duration,
-        then: impl FnOnce(&mut Task, Behind) + Send + 'static,
-    ) -> Self {
-        let since = Instant::now();
-        Self {
-            then: Box::new(then),
-            from: None,
-            only: None,
-            since,
-            deadline: since.checked_add(limit),
-            number,
-            stays: false,
-            asked: BTreeMap::new(),
-            has_failed: false,
-            attempts: 0,
-            ask_at: since,
-            behind: Vec::new(),
-        }
+    fn new(number: u64, limit: Duration, then: Then<Behind>) -> Self {
+        let (since, round) = (Instant::now(), Round { number, ..Round::default() });
+        let (deadline, from, only) = (since.checked_add(limit), None, None);
+        Self { then, from, only, since, deadline, stays: false, round, attempts: 0, ask_at: since }
     }
 
     /// How many milliseconds others may take, so that their answers arrive in time.

@@ -24,7 +24,7 @@ use crate::model::{ReplicaId, SpaceName};
 use crate::process::PeerState;
 
 /// The longest name of a zone, in bytes.
-pub const ZONE_MAX: usize = 64;
+const ZONE_MAX: usize = 64;
 /// Addresses on a card. More would only make it longer.
 const ADDRESSES: usize = 4;
 const CARDS_MAX: usize = 64;
@@ -112,9 +112,17 @@ pub fn key(peer: &PeerId) -> NodeKey {
     number(&peer.to_bytes())
 }
 
-/// Changes when the card does.
-fn card_number(card: &Card) -> u16 {
-    (number(&encode(card)) & 0xffff) as u16
+impl Card {
+    /// Changes when the card does.
+    fn number(&self) -> u16 {
+        (number(&encode(self)) & 0xffff) as u16
+    }
+
+    fn is_valid(&self) -> bool {
+        let Self { contact: Contact { addresses, .. }, name, zone, .. } = self;
+        let is_short = name.len() <= NAME_MAX && zone.len() <= ZONE_MAX;
+        is_short && addresses.len() <= ADDRESSES && addresses.iter().all(is_specific)
+    }
 }
 
 impl Cluster {
@@ -184,11 +192,10 @@ impl Task {
     }
 
     pub fn set_zone(&mut self, zone: String) -> Result<(), Error> {
-        if zone.len() > ZONE_MAX {
-            let length = zone.len();
-            let why =
-                format!("the name of a zone can have {ZONE_MAX} bytes, and this one has {length}");
-            return Err(invalid(why));
+        let length = zone.len();
+        if length > ZONE_MAX {
+            let limit = format!("the name of a zone can have {ZONE_MAX} bytes");
+            return Err(invalid(format!("{limit}, and this one has {length}")));
         }
         self.cluster.zone = zone;
         self.try_to_save();
@@ -197,7 +204,7 @@ impl Task {
 
     pub fn sides(&self) -> Sides {
         let mut sides = Sides::new();
-        for node in self.dialable().filter(|node| self.rules().check(node).is_ok()) {
+        for node in self.dialable() {
             *sides.entry(self.cluster.side(&node)).or_default() += 1;
         }
         sides
@@ -260,7 +267,7 @@ impl Task {
         };
         let Some(peer) = self.peers.get(&id).filter(has_room) else { return };
         let skipped: BTreeSet<_> = peer.neighbors().chain([id]).map(|id| key(&id)).collect();
-        let (card, events) = (card_number(&self.own_card()), self.cluster.own_events());
+        let (card, events) = (self.own_card().number(), self.cluster.own_events());
         let now = self.cluster.now();
         let mut signs = self.cluster.roster.choose(count, now, |node| skipped.contains(&node));
         if self.has_counted() {
@@ -280,49 +287,20 @@ impl Task {
             return;
         }
         match note {
-            Note::Signs(known, signs) => {
-                if signs.len() > SIGNS_MAX + 1 {
-                    return self.reject(from, "it sends too many signs of life");
-                }
-                let (own, now) = (key(&self.id()), self.cluster.now());
-                let mut unknown = Vec::new();
-                let is_linked = |node| {
-                    self.peers.iter().any(|(id, peer)| peer.link.is_some() && key(id) == node)
-                };
-                // A node that others cannot reach may be connected to this one.
-                let is_news = |s: &Sign| s.node != own && !(s.is_lost && is_linked(s.node));
-                for sign in signs.into_iter().filter(is_news) {
-                    self.cluster.roster.receive(sign, now);
-                    unknown.extend(Some(sign.node).filter(|n| self.cluster.roster.lacks_card(*n)));
-                }
-                if let Some(peer) = self.peers.get_mut(&from) {
-                    peer.unknown = unknown;
-                }
-                self.ask_for_cards(from);
-                if self.cluster.roster.knows_more_than(known, now) {
-                    self.send_signs_to(from, SIGNS_MAX);
-                }
-            }
+            Note::Signs(known, signs) => self.on_signs(from, known, signs),
             Note::Who(nodes) => {
-                let own = self.own_card();
-                let own = (key(&self.id()), &own);
-                let card = |node| if node == own.0 { Some(own.1) } else { self.cluster.card(node) };
+                let (own, own_card) = (key(&self.id()), self.own_card());
+                let card =
+                    |node| if node == own { Some(&own_card) } else { self.cluster.card(node) };
                 let cards = nodes.into_iter().take(CARDS_MAX).filter_map(card).cloned().collect();
                 self.send(from, Note::Cards(cards));
             }
             Note::Cards(cards) => {
-                let is_long = |card: &Card| {
-                    let Card { contact, name, zone, .. } = card;
-                    let has_wrong = !contact.addresses.iter().all(is_specific);
-                    let has_many = contact.addresses.len() > ADDRESSES;
-                    name.len() > NAME_MAX || zone.len() > ZONE_MAX || has_many || has_wrong
-                };
-                if cards.len() > CARDS_MAX || cards.iter().any(is_long) {
+                if cards.len() > CARDS_MAX || !cards.iter().all(Card::is_valid) {
                     return self.reject(from, "it sends too long cards");
                 }
                 for card in cards {
-                    let number = card_number(&card);
-                    self.cluster.roster.describe(key(&card.contact.id), number, card);
+                    self.cluster.roster.describe(key(&card.contact.id), card.number(), card);
                 }
                 self.ask_for_cards(from);
             }
@@ -334,6 +312,26 @@ impl Task {
             }
             Note::Wait(number, ms, stays) => self.wait_for_others(from, number, ms, stays),
             Note::Waited(number, behind) => self.others_waited(from, number, behind),
+        }
+    }
+
+    fn on_signs(&mut self, from: PeerId, known: u64, mut signs: Vec<Sign>) {
+        if signs.len() > SIGNS_MAX + 1 {
+            return self.reject(from, "it sends too many signs of life");
+        }
+        let (own, now) = (key(&self.id()), self.cluster.now());
+        let is_linked = |node| self.peers.iter().any(|(id, p)| p.link.is_some() && key(id) == node);
+        // A node that others cannot reach may be connected to this one.
+        signs.retain(|sign| sign.node != own && !(sign.is_lost && is_linked(sign.node)));
+        let roster = &mut self.cluster.roster;
+        signs.iter().for_each(|sign| roster.receive(*sign, now));
+        if let Some(peer) = self.peers.get_mut(&from) {
+            let nodes = signs.iter().map(|sign| sign.node);
+            peer.unknown = nodes.filter(|node| roster.lacks_card(*node)).collect();
+        }
+        self.ask_for_cards(from);
+        if self.cluster.roster.knows_more_than(known, now) {
+            self.send_signs_to(from, SIGNS_MAX);
         }
     }
 
@@ -377,11 +375,10 @@ impl Task {
 
     /// All other nodes: first the peers, then those that only others have reported.
     pub fn nodes(&self) -> impl Iterator<Item = Known<'_>> {
-        let peers = self.peers.iter().map(|(id, peer)| {
-            let row = self.cluster.roster.get(key(id));
-            Known { id: *id, peer, row }
-        });
-        let strangers = self.cluster.roster.iter().filter_map(|(_, row)| {
+        let roster = &self.cluster.roster;
+        let peers =
+            self.peers.iter().map(|(id, peer)| Known { id: *id, peer, row: roster.get(key(id)) });
+        let strangers = roster.iter().filter_map(|(_, row)| {
             let id = row.card.as_ref()?.1.contact.id;
             let is_peer = self.peers.contains_key(&id);
             (!is_peer).then_some(Known { id, peer: &self.stranger, row: Some(row) })

@@ -107,21 +107,14 @@ impl Task {
         let (connection, deadline) = (options.connection_id(), Instant::now() + LIMIT);
         self.dialing.dials.insert(connection, Dial { then: Box::new(then), address, deadline });
         if let Err(error) = self.swarm.dial(options) {
-            self.dial_failed(connection, &error);
+            self.dialed(connection, |first| Err(attempts(&error, first)));
         }
     }
 
-    /// Ends a dial, if the connection was one. `why` is the reason of a failure.
-    pub fn dialed(&mut self, connection: ConnectionId, result: Result<PeerId, String>) {
+    /// Ends a dial, if the connection was one. `result` gets the first address that was dialed.
+    pub fn dialed(&mut self, connection: ConnectionId, result: impl FnOnce(Multiaddr) -> Dialed) {
         if let Some(Dial { then, address, .. }) = self.dialing.dials.remove(&connection) {
-            then(self, result.map_err(|why| vec![(address, why)]));
-        }
-    }
-
-    /// Ends a dial that has not reached any peer.
-    pub fn dial_failed(&mut self, connection: ConnectionId, error: &DialError) {
-        if let Some(Dial { then, address, .. }) = self.dialing.dials.remove(&connection) {
-            then(self, Err(attempts(error, address)));
+            then(self, result(address));
         }
     }
 
@@ -136,7 +129,8 @@ impl Task {
         let late = self.dialing.dials.iter().filter(|(_, dial)| dial.deadline <= now);
         for connection in late.map(|(connection, _)| *connection).collect::<Vec<_>>() {
             self.swarm.close_connection(connection);
-            self.dialed(connection, Err("no answer; check that the node there works".into()));
+            let why = "no answer; check that the node there works";
+            self.dialed(connection, |first| Err(vec![(first, why.into())]));
         }
     }
 
@@ -286,11 +280,7 @@ impl Task {
 
 /// The cause of an error, without the layers around it.
 pub fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut error = error;
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
+    error.source().map_or_else(|| error.to_string(), innermost)
 }
 
 /// Why an address cannot be reached, and what to do.
@@ -305,11 +295,11 @@ fn explain(error: &(dyn std::error::Error + 'static)) -> String {
     }
 }
 
-fn attempts(error: &DialError, first: Multiaddr) -> Vec<(Multiaddr, String)> {
+/// Why each address has failed. `first` stands for all if the error names none.
+pub fn attempts(error: &DialError, first: Multiaddr) -> Vec<(Multiaddr, String)> {
     let attempt = match error {
         DialError::Transport(errors) => {
-            let errors = errors.iter();
-            return errors.map(|(at, error)| (without_peer(at), explain(error))).collect();
+            return errors.iter().map(|(at, error)| (without_peer(at), explain(error))).collect();
         }
         DialError::LocalPeerId { address } => {
             let why = "this node answers there, or another one with a copy of its network.key";

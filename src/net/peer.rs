@@ -246,7 +246,7 @@ impl Task {
             // At once, so that both nodes find each other again if they are killed now.
             self.try_to_save();
         }
-        self.dialed(connection, Ok(id));
+        self.dialed(connection, |_| Ok(id));
     }
 
     pub fn closed(&mut self, id: PeerId, connection: ConnectionId, why: String) {

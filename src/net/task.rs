@@ -18,7 +18,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use super::channel::Shared;
 use super::cluster::Cluster;
 use super::copies::{self, Copies, Leaving};
-use super::dial::{Dialing, Redial, innermost};
+use super::dial::{Dialing, Redial, attempts, innermost};
 use super::erase::Erasures;
 use super::files::{Files, Saved, SavedPeer};
 use super::gate::Rules;
@@ -255,12 +255,12 @@ impl Task {
                            many connections";
                 // A peer that answers with a refusal still works.
                 self.dialing.to_check.remove(&peer_id);
-                self.dialed(connection_id, Err(why.into()));
+                self.dialed(connection_id, |first| Err(vec![(first, why.into())]));
                 let why = cause.map_or("disconnected".into(), |error| innermost(&error));
                 self.closed(peer_id, connection_id, why);
             }
             SwarmEvent::OutgoingConnectionError { connection_id, error, .. } => {
-                self.dial_failed(connection_id, &error);
+                self.dialed(connection_id, |first| Err(attempts(&error, first)));
             }
             SwarmEvent::IncomingConnectionError { send_back_addr, error, .. } => {
                 tracing::debug!(address = %send_back_addr, %error, "refused a connection");

@@ -8,7 +8,6 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Value, json};
 
-use self::metrics::{Labels, Text};
 use crate::engine::lock;
 use crate::{
     Change, Cursor, Error, ErrorKind, PeerState, PeerStatus, Space, SpaceName, SpaceStatus, Status,
@@ -89,7 +88,9 @@ impl Monitor {
     /// (`application/openmetrics-text; version=1.0.0`). Fails if they would be out of date. Answer with the HTTP status
     /// 503 then.
     pub fn metrics(&self, is_openmetrics: bool) -> Result<String, String> {
-        lock(&self.state).metrics(is_openmetrics)
+        let state = lock(&self.state);
+        state.read_problem().map_or(Ok(()), Err)?;
+        Ok(metrics::text(&state.last.status, &state.last.peers, is_openmetrics))
     }
 }
 
@@ -329,52 +330,6 @@ impl State {
             "events_per_second": per_second("events", ""),
             "changes": self.changes,
         })
-    }
-
-    fn metrics(&self, is_open: bool) -> Result<String, String> {
-        self.read_problem().map_or(Ok(()), Err)?;
-        let Reading { status, peers, .. } = &self.last;
-        let spaces = |value: fn(&SpaceStatus) -> u64| {
-            let row =
-                move |space: &SpaceStatus| (vec![("space", space.name.to_string())], value(space));
-            status.spaces.iter().map(row)
-        };
-        let labels =
-            |peer: &PeerStatus| vec![("peer", peer.id.clone()), ("name", peer.name.clone())];
-        let each_peer = |value: fn(&PeerStatus) -> Option<u64>| {
-            peers.iter().filter_map(move |peer| Some((labels(peer), value(peer)?)))
-        };
-        let states = peers.iter().map(|peer| {
-            let state = ("state", peer.state.to_string());
-            (labels(peer).into_iter().chain([state]).collect(), 1)
-        });
-        let comparing = peers.iter().map(|peer| (labels(peer), peer.comparing.as_secs_f64()));
-
-        let mut text = Text::new(is_open);
-        text.add("patterns", "Patterns in the space", spaces(|space| space.patterns as u64));
-        text.add(
-            "lost_patterns",
-            "Patterns that cannot be read",
-            spaces(|space| space.lost as u64),
-        );
-        let log_bytes = [(Labels::new(), status.log_bytes)];
-        text.add("log_bytes", "Size of the log, which contains all patterns", log_bytes);
-        text.add("peer_state", "1 for the current state", states);
-        let behind = each_peer(PeerStatus::events_behind);
-        text.add("peer_behind_events", "Events that one side lacks", behind);
-        let contact = each_peer(PeerStatus::seconds_since_contact);
-        let help = "Time since the peer last sent something";
-        text.add("peer_last_contact_age_seconds", help, contact);
-        text.add("events_total", "Changes applied, local and remote", spaces(|space| space.events));
-        let sent = each_peer(|peer| Some(peer.traffic.sent));
-        text.add("peer_sent_bytes_total", "Bytes sent to the peer", sent);
-        let received = each_peer(|peer| Some(peer.traffic.received));
-        text.add("peer_received_bytes_total", "Bytes from the peer", received);
-        let pulls = each_peer(|peer| Some(peer.pulls));
-        text.add("peer_pulls_total", "Completed pulls from the peer, of any space", pulls);
-        let help = "Time until the peer has answered what differs";
-        text.add("peer_comparing_seconds_total", help, comparing);
-        Ok(text.finish())
     }
 }
 

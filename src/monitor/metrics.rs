@@ -1,54 +1,56 @@
 //! Metrics as text, in the format of `OpenMetrics` and in the older one of Prometheus.
 
-use std::fmt::{Arguments, Display, Write};
+use crate::{PeerStatus, SpaceStatus, Status};
 
-/// The names of labels with their values.
-pub type Labels = Vec<(&'static str, String)>;
-
-/// What is written of all metrics.
-pub struct Text {
-    text: String,
-    is_open: bool,
-}
-
-impl Text {
-    /// An empty text. `is_open` chooses `OpenMetrics`.
-    pub fn new(is_open: bool) -> Self {
-        Self { text: String::new(), is_open }
-    }
-
-    /// Adds a metric. The name of one that only grows ends with `_total`.
-    pub fn add<T: Display>(
-        &mut self,
-        name: &str,
-        help: &str,
-        rows: impl IntoIterator<Item = (Labels, T)>,
-    ) {
+/// All metrics. `is_open` chooses `OpenMetrics`.
+pub fn text(status: &Status, peers: &[PeerStatus], is_open: bool) -> String {
+    let mut lines = Vec::new();
+    // The name of a metric that only grows ends with `_total`. Each row has its labels and its value.
+    let mut add = |name: &str, help: &str, rows: Vec<String>| {
         let counter = name.strip_suffix("_total");
         let kind = if counter.is_some() { "counter" } else { "gauge" };
-        let described = counter.filter(|_| self.is_open).unwrap_or(name);
-        self.line(format_args!("# HELP consilience_{described} {help}."));
-        self.line(format_args!("# TYPE consilience_{described} {kind}"));
-        for (labels, value) in rows {
-            let label = |(name, value): &(&str, String)| {
-                let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-                format!("{name}=\"{value}\"")
-            };
-            let labels = labels.iter().map(label).collect::<Vec<_>>().join(",");
-            let labels = if labels.is_empty() { labels } else { format!("{{{labels}}}") };
-            self.line(format_args!("consilience_{name}{labels} {value}"));
-        }
-    }
+        let described = counter.filter(|_| is_open).unwrap_or(name);
+        lines.push(format!("# HELP consilience_{described} {help}.\n"));
+        lines.push(format!("# TYPE consilience_{described} {kind}\n"));
+        lines.extend(rows.iter().map(|row| format!("consilience_{name}{row}\n")));
+    };
+    let spaces = |value: fn(&SpaceStatus) -> u64| {
+        let row = |space: &SpaceStatus| {
+            format!("{{space={}}} {}", quote(space.name.as_str()), value(space))
+        };
+        status.spaces.iter().map(row).collect()
+    };
+    let labels = |peer: &PeerStatus| format!("peer={},name={}", quote(&peer.id), quote(&peer.name));
+    let each_peer = |value: fn(&PeerStatus) -> Option<u64>| {
+        let row = |peer| Some(format!("{{{}}} {}", labels(peer), value(peer)?));
+        peers.iter().filter_map(row).collect()
+    };
+    let current =
+        peers.iter().map(|peer| format!("{{{},state=\"{}\"}} 1", labels(peer), peer.state));
+    let comparing =
+        |peer: &PeerStatus| format!("{{{}}} {}", labels(peer), peer.comparing.as_secs_f64());
 
-    fn line(&mut self, line: Arguments) {
-        writeln!(self.text, "{line}").expect("memory does not fail");
-    }
+    add("patterns", "Patterns in the space", spaces(|space| space.patterns as u64));
+    add("lost_patterns", "Patterns that cannot be read", spaces(|space| space.lost as u64));
+    let log_bytes = vec![format!(" {}", status.log_bytes)];
+    add("log_bytes", "Size of the log, which contains all patterns", log_bytes);
+    add("peer_state", "1 for the current state", current.collect());
+    add("peer_behind_events", "Events that one side lacks", each_peer(PeerStatus::events_behind));
+    let contact = each_peer(PeerStatus::seconds_since_contact);
+    add("peer_last_contact_age_seconds", "Time since the peer last sent something", contact);
+    add("events_total", "Changes applied, local and remote", spaces(|space| space.events));
+    let sent = each_peer(|peer| Some(peer.traffic.sent));
+    add("peer_sent_bytes_total", "Bytes sent to the peer", sent);
+    let received = each_peer(|peer| Some(peer.traffic.received));
+    add("peer_received_bytes_total", "Bytes from the peer", received);
+    let pulls = each_peer(|peer| Some(peer.pulls));
+    add("peer_pulls_total", "Completed pulls from the peer, of any space", pulls);
+    let comparing = peers.iter().map(comparing).collect();
+    add("peer_comparing_seconds_total", "Time until the peer has answered what differs", comparing);
+    lines.concat() + if is_open { "# EOF\n" } else { "" }
+}
 
-    /// The whole text.
-    pub fn finish(mut self) -> String {
-        if self.is_open {
-            self.line(format_args!("# EOF"));
-        }
-        self.text
-    }
+/// The value of a label.
+fn quote(value: &str) -> String {
+    format!("\"{}\"", value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"))
 }

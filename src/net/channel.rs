@@ -29,7 +29,7 @@ const JOBS_MAX: usize = 8;
 /// Gossip messages that wait for the writer thread. They take up to 10 MiB.
 const GOSSIP_MAX: usize = 64;
 /// Rows that version vectors of all peers may have and ours have not. They take about 23 MB.
-pub const ROWS_MAX: usize = 1 << 19;
+const ROWS_MAX: usize = 1 << 19;
 
 /// Why a stream has ended.
 #[derive(Debug, thiserror::Error)]

@@ -101,6 +101,7 @@ impl Task {
             }
         }
         if !remove.is_empty() {
+            // After an error, the requests are still there the next time.
             self.shared.writer.submit_changes(&self.members.space, |_| Ok(remove), |_| {});
         }
     }

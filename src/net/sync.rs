@@ -141,6 +141,10 @@ struct Puller {
     comparing: Duration,
 }
 
+/// The permit for whatever brings whole patterns, because that takes memory: a catch-up, missing embeddings,
+/// lost patterns. With it, when the turn of this peer ends, and whether others wait.
+type CatchUp = (OwnedSemaphorePermit, Instant, watch::Receiver<()>);
+
 impl Puller {
     /// Returns when the stream has failed. If it has worked before, that is the first of the `failures` in a row.
     async fn run(
@@ -186,12 +190,9 @@ impl Puller {
     async fn pull(&mut self, space: &SpaceName) -> Result<Outcome, Fault> {
         let shared = self.channel.shared.clone();
         let mut client = self.clients.remove(space).unwrap_or_default();
-        // The permit for whatever brings whole patterns, because that takes memory: a catch-up, missing embeddings,
-        // lost patterns. With it, when the turn of this peer ends, and whether others wait.
-        let mut catch_up: Option<(OwnedSemaphorePermit, Instant, watch::Receiver<()>)> = None;
+        let mut catch_up = None;
         let start = |replica: &mut SpaceReplica| client.pull(replica).map(|next| (client, next));
-        let mut next;
-        (client, next) = self.channel.run(space, start).await?;
+        let (mut client, mut next) = self.channel.run(space, start).await?;
         // When the peer was asked to compare the replicas. `None` after its answer.
         let mut asked = None;
         loop {
@@ -222,23 +223,28 @@ impl Puller {
                     }
                 }
             }
-            let others_wait = async {
-                let Some((_, end, busy)) = &mut catch_up else { return pending().await };
-                sleep_until((*end).into()).await;
-                let _ = busy.changed().await;
-            };
-            let response = tokio::select! {
-                response = self.channel.receive::<Response>(STALL) => response?,
-                () = others_wait => {
-                    self.turn = CATCH_UP_TURN_MAX.min(self.turn * 2);
-                    return Err(io::Error::other("others wait for a catch-up").into());
-                }
-            };
+            let response = self.receive(&mut catch_up).await?;
             self.comparing += asked.take().map(|at| at.elapsed()).unwrap_or_default();
             let receive = |replica: &mut SpaceReplica| {
                 client.receive(replica, response).map(|next| (client, next))
             };
             (client, next) = shared.run(space, receive).await?;
+        }
+    }
+
+    /// The next response. Fails if a catch-up has had its turn, and others wait.
+    async fn receive(&mut self, catch_up: &mut Option<CatchUp>) -> Result<Response, Fault> {
+        let others_wait = async {
+            let Some((_, end, busy)) = catch_up else { return pending().await };
+            sleep_until((*end).into()).await;
+            let _ = busy.changed().await;
+        };
+        tokio::select! {
+            response = self.channel.receive(STALL) => response,
+            () = others_wait => {
+                self.turn = CATCH_UP_TURN_MAX.min(self.turn * 2);
+                Err(io::Error::other("others wait for a catch-up").into())
+            }
         }
     }
 }
@@ -295,8 +301,7 @@ async fn answer(
         let response = if has_answer { server.next(replica)? } else { None };
         Ok((server, response, comparison, unknown))
     };
-    let (mut response, comparison, unknown);
-    (server, response, comparison, unknown) = channel.run(space, receive).await?;
+    let (mut server, mut response, comparison, unknown) = channel.run(space, receive).await?;
     let paid = rows.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
     if unknown > paid {
         let missing = u32::try_from(unknown - paid).unwrap_or(u32::MAX);

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crate::model::{Actor, Versions};
 
 /// Events that are younger than this may still be on their way.
-pub const GRACE: Duration = Duration::from_secs(5);
+const GRACE: Duration = Duration::from_secs(5);
 
 /// The version vector that a peer has reported, compared with ours at that moment.
 #[derive(Clone, PartialEq, Debug, Default)]

@@ -10,7 +10,7 @@
 //! [`Greeting`]. If both are the same replica, or have the same peer id, the copy that takes new ids asks what the other
 //! one has in common with it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
@@ -30,7 +30,7 @@ use super::calls::{joined, own_ticket};
 use super::channel::{Fault, Shared, receive_frame, send};
 use super::files::{from_text, to_text};
 use super::protocol::schedule::back_off;
-use super::task::{OwnCommands, Reply, Task, in_task, random};
+use super::task::{OwnCommands, Recent, Reply, Task, in_task, random};
 use crate::engine::{Identity, Own, lock, milliseconds};
 use crate::model::codec::Assembler;
 use crate::model::{ReplicaId, SpaceName, Versions};
@@ -50,7 +50,7 @@ const TRY_EVERY: Duration = Duration::from_secs(60);
 const TRIED_MAX: usize = 64;
 
 pub struct Copies {
-    host: Arc<Host>,
+    pub host: Arc<Host>,
     tried: BTreeMap<Multiaddr, Instant>,
     /// Set when this node has to take new ids.
     pub leaving: Option<Leaving>,
@@ -267,18 +267,20 @@ impl Leaving {
 }
 
 /// Who takes part in meetings.
-struct Host {
+pub struct Host {
     shared: Shared,
     /// With another number in each meeting.
     own: Greeting,
-    /// The numbers of all greetings that this node has sent.
-    numbers: Mutex<BTreeSet<u64>>,
+    /// The numbers of greetings that this node has sent to its own peer id. Only those can reach it.
+    pub numbers: Mutex<Recent>,
 }
 
 impl Host {
     async fn meet(&self, socket: &mut dyn Socket, is_same_peer: bool) -> Result<Met, Fault> {
         let number = getrandom::u64().map_err(|error| Fault::Store(error.to_string()))?;
-        lock(&self.numbers).insert(number);
+        if is_same_peer {
+            lock(&self.numbers).add(number);
+        }
         let own = Greeting { number, ..self.own };
         send(socket, own, ANSWER).await?;
         let other: Greeting = match receive(socket).await {
@@ -287,7 +289,7 @@ impl Host {
             }
             other => other?,
         };
-        if lock(&self.numbers).contains(&other.number) {
+        if lock(&self.numbers).contains(other.number) {
             Ok(Met::Itself)
         } else if !is_same_peer && own.replica != other.replica {
             Ok(Met::Others(other.replica))

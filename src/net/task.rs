@@ -1,6 +1,6 @@
 //! The task that owns all connections. It waits for nothing but the next event.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
@@ -46,6 +46,8 @@ const REPORTS_MAX: usize = 64;
 const STOP: Duration = Duration::from_secs(2);
 /// libp2p reports 10 times in each second that it cannot accept connections. The log says so once in this time.
 const NOT_ACCEPTING: Duration = Duration::from_secs(60);
+/// The length of [`Recent`]: far more than questions or connections can be open at the same time.
+const RECENT_MAX: usize = 1024;
 
 /// What another thread asks the task to do.
 pub type Command = Box<dyn FnOnce(&mut Task) + Send>;
@@ -155,6 +157,8 @@ impl Task {
     }
 
     pub fn spawn(&mut self, future: impl Future<Output = ()> + Send + 'static) {
+        // The set keeps the memory of a future that has ended until it is joined.
+        while self.spawned.try_join_next().is_some() {}
         self.spawned.spawn(future);
     }
 
@@ -362,4 +366,46 @@ pub fn random() -> u32 {
 /// A random number below `end`, for a choice only.
 pub fn random_below(end: usize) -> usize {
     random() as usize % end.max(1)
+}
+
+/// The latest random numbers that have stood for questions or greetings.
+#[derive(Default)]
+pub struct Recent(VecDeque<u64>);
+
+impl Recent {
+    pub fn contains(&self, number: u64) -> bool {
+        self.0.contains(&number)
+    }
+
+    pub fn add(&mut self, number: u64) {
+        self.0.truncate(RECENT_MAX - 1);
+        self.0.push_front(number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::io::Cursor;
+    use tokio::sync::oneshot;
+
+    use super::*;
+    use crate::engine::Identity;
+
+    #[tokio::test]
+    async fn meetings_that_have_ended_take_no_memory() {
+        let writer = Writer::in_memory(Identity::new().unwrap()).unwrap();
+        let listen = vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()];
+        let settings = Settings { listen, ..Settings::default() };
+        let commands = mpsc::unbounded_channel().0.downgrade();
+        let start = Task::start(writer, Files::new(None, None), settings, commands);
+        let mut task = Box::pin(start).await.unwrap();
+        for _ in 0..2 * RECENT_MAX {
+            // The other end sends nothing.
+            let (outcome, ended) = oneshot::channel();
+            task.meet_same_peer(Cursor::new(Vec::new()), None, false, outcome);
+            assert!(ended.await.is_err());
+        }
+        assert!(task.spawned.len() < 10, "{} tasks", task.spawned.len());
+        assert_eq!(crate::engine::lock(&task.copies.host.numbers).0.len(), RECENT_MAX);
+    }
 }

@@ -6,7 +6,7 @@
 //! A node can only pass on the events of spaces that it has. So a question that has reached a node with other spaces stays
 //! among those that have the same ones as this node.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use libp2p::PeerId;
@@ -17,7 +17,7 @@ use super::protocol::overlay::Side;
 use super::protocol::progress::Progress;
 use super::protocol::schedule::back_off;
 use super::spaces::NAME_MAX;
-use super::task::{Reply, Task, Then, random};
+use super::task::{Recent, Reply, Task, Then, random};
 use crate::engine::{Error, ErrorKind};
 use crate::process::PeerState;
 
@@ -26,8 +26,6 @@ const QUESTIONS_MAX: usize = 64;
 const QUESTIONS_OF_PEER_MAX: usize = 16;
 /// A longer question ends after this time. The peer asks again.
 const QUESTION_TIME_MAX: Duration = Duration::from_secs(60);
-/// Numbers of questions that a node remembers, to answer each one once.
-const NUMBERS: usize = 1024;
 /// After this time, a node no longer waits for a connection that it wants.
 const SETTLE: Duration = Duration::from_secs(5);
 const NAMES_MAX: usize = 16;
@@ -39,8 +37,8 @@ pub type Behind = Option<Vec<String>>;
 #[derive(Default)]
 pub struct Waits {
     all: Vec<Wait>,
-    /// The questions that this node has taken part in, the latest first.
-    numbers: VecDeque<u64>,
+    /// The questions that this node has taken part in, to answer each one once.
+    numbers: Recent,
 }
 
 /// A caller that waits until other nodes are in sync.
@@ -86,19 +84,9 @@ impl Round {
 }
 
 impl Waits {
-    /// Whether this node has not taken part in this question yet.
-    fn is_new(&mut self, number: u64) -> bool {
-        let is_new = !self.numbers.contains(&number);
-        if is_new {
-            self.numbers.push_front(number);
-            self.numbers.truncate(NUMBERS);
-        }
-        is_new
-    }
-
     fn new_number(&mut self) -> u64 {
         let number = getrandom::u64().unwrap_or_default();
-        self.is_new(number);
+        self.numbers.add(number);
         number
     }
 
@@ -145,7 +133,8 @@ impl Task {
         let of_peer = peers.iter().filter(|peer| **peer == from).count();
         if peers.len() >= QUESTIONS_MAX || of_peer >= QUESTIONS_OF_PEER_MAX {
             self.send(from, Note::Waited(number, None));
-        } else if waits.is_new(number) {
+        } else if !waits.numbers.contains(number) {
+            waits.numbers.add(number);
             let limit = Duration::from_millis(ms).min(QUESTION_TIME_MAX);
             let answer = move |task: &mut Self, behind| {
                 task.send(from, Note::Waited(number, behind));

@@ -1,13 +1,13 @@
 //! A stream to one peer, and what all streams of a node share.
 
-use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use libp2p::Stream;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::timeout;
 
@@ -29,7 +29,7 @@ const JOBS_MAX: usize = 8;
 /// Gossip messages that wait for the writer thread. They take up to 10 MiB.
 const GOSSIP_MAX: usize = 64;
 /// Rows that version vectors of all peers may have and ours have not. They take about 23 MB.
-pub const ROWS_MAX: usize = 1 << 19;
+const ROWS_MAX: usize = 1 << 19;
 
 /// Why a stream has ended.
 #[derive(Debug, thiserror::Error)]
@@ -130,10 +130,10 @@ impl Channel {
     }
 
     /// Receives a message that begins within `limit`.
-    pub async fn receive<T>(&mut self, mut limit: Duration) -> Result<T, Fault>
-    where
-        T: Serialize + for<'a> Deserialize<'a>,
-    {
+    pub async fn receive<T: Serialize + DeserializeOwned>(
+        &mut self,
+        mut limit: Duration,
+    ) -> Result<T, Fault> {
         let (mut assembler, mut long_message) = (Assembler::default(), None);
         loop {
             let frame = receive_frame(&mut self.stream, limit, STALL).await?;

@@ -10,8 +10,7 @@
 //! [`Greeting`]. If both are the same replica, or have the same peer id, the copy that takes new ids asks what the other
 //! one has in common with it.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::future::poll_fn;
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant, SystemTime};
@@ -19,12 +18,11 @@ use std::time::{Duration, Instant, SystemTime};
 use futures::{AsyncRead, AsyncWrite, StreamExt};
 use libp2p::core::upgrade::NegotiationError;
 use libp2p::identity::Keypair;
-use libp2p::swarm::{NetworkBehaviour, ToSwarm};
-use libp2p::{Multiaddr, PeerId, StreamProtocol, mdns};
-use libp2p_stream::{Control, IncomingStreams};
+use libp2p::{Multiaddr, PeerId, StreamProtocol};
+use libp2p_stream::IncomingStreams;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
-use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::addresses::remember;
@@ -32,9 +30,8 @@ use super::calls::{joined, own_ticket};
 use super::channel::{Fault, Shared, receive_frame, send};
 use super::files::{from_text, to_text};
 use super::protocol::schedule::back_off;
-use super::task::{OwnCommands, Reply, Task, in_task, random};
-use super::{cannot_start, lock};
-use crate::engine::{Error, Identity, Own, milliseconds};
+use super::task::{OwnCommands, Recent, Reply, Task, in_task, random};
+use crate::engine::{Identity, Own, lock, milliseconds};
 use crate::model::codec::Assembler;
 use crate::model::{ReplicaId, SpaceName, Versions};
 use crate::process::{Admission, Decision, Joined};
@@ -53,30 +50,20 @@ const TRY_EVERY: Duration = Duration::from_secs(60);
 const TRIED_MAX: usize = 64;
 
 pub struct Copies {
-    host: Arc<Host>,
-    /// Aborted when the task ends.
-    pub meetings: JoinSet<()>,
+    pub host: Arc<Host>,
     tried: BTreeMap<Multiaddr, Instant>,
     /// Set when this node has to take new ids.
     pub leaving: Option<Leaving>,
     /// Callers that have dialed a copy. Their calls are made again under the new id.
-    callers: Vec<oneshot::Sender<String>>,
+    callers: Vec<Outcome>,
 }
 
 /// A connection or a stream.
 pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Socket for S {}
 
-/// A connection that leads to the own peer id.
-pub struct SamePeer {
-    pub socket: Box<dyn Socket>,
-    /// Where the other end is, if this one has dialed.
-    pub address: Option<Multiaddr>,
-    /// The other end is an old version that does not know [`PROTOCOL`].
-    pub is_old: bool,
-    /// Receives what a caller should know that has dialed.
-    pub outcome: oneshot::Sender<String>,
-}
+/// Receives why a connection to the own peer id has ended, for a caller that has dialed.
+type Outcome = oneshot::Sender<String>;
 
 /// The first message of each end. The smaller one keeps its ids.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
@@ -117,38 +104,21 @@ pub struct Leaving {
 }
 
 impl Copies {
-    /// Accepts the streams of nodes that may be copies.
-    pub fn new(shared: Shared, mut control: Control) -> Result<Self, Error> {
+    pub fn new(shared: Shared) -> Self {
         let Identity { replica, is_moved, .. } = shared.writer.identity();
-        let started = milliseconds(SystemTime::now());
-        let own = Greeting { is_moved, started, number: 0, replica };
-        let incoming = control.accept(PROTOCOL).map_err(cannot_start)?;
-        let mut meetings = JoinSet::new();
-        meetings.spawn(accept(incoming, shared.commands.clone()));
+        let own =
+            Greeting { is_moved, started: milliseconds(SystemTime::now()), number: 0, replica };
         let host = Arc::new(Host { shared, own, numbers: Mutex::default() });
-        let (tried, callers) = Default::default();
-        Ok(Self { host, meetings, tried, leaving: None, callers })
+        Self { host, tried: BTreeMap::new(), leaving: None, callers: Vec::new() }
     }
 }
 
-async fn accept(mut incoming: IncomingStreams, commands: OwnCommands) {
+/// Accepts the streams of nodes that may be copies.
+pub async fn accept(mut incoming: IncomingStreams, commands: OwnCommands) {
     while let Some((peer, stream)) = incoming.next().await {
         in_task(&commands, move |task| {
             task.meet(stream, false, move |task, met| task.met_peer(peer, met));
         });
-    }
-}
-
-/// Looks for copies on the local network. libp2p leaves out nodes with the own peer id, so this takes another
-/// one, and announces nothing.
-pub async fn discover(own: PeerId, mut mdns: mdns::tokio::Behaviour, commands: OwnCommands) {
-    loop {
-        let event = poll_fn(|context| mdns.poll(context)).await;
-        if let ToSwarm::GenerateEvent(mdns::Event::Discovered(found)) = event {
-            let copies = found.into_iter().filter(|(peer, _)| *peer == own);
-            let addresses: Vec<_> = copies.map(|(_, address)| address).collect();
-            in_task(&commands, |task| task.look_for_copy(addresses));
-        }
     }
 }
 
@@ -178,7 +148,7 @@ impl Task {
         }
         let (host, commands) = (self.copies.host.clone(), self.shared.commands.clone());
         let mut control = self.swarm.behaviour().streams.new_control();
-        self.copies.meetings.spawn(async move {
+        self.spawn(async move {
             for failures in 1..=GREETINGS {
                 // Old versions do not know the protocol.
                 let Ok(mut stream) = control.open_stream(peer, PROTOCOL).await else { return };
@@ -198,7 +168,7 @@ impl Task {
         then: impl FnOnce(&mut Self, Met) + Send + 'static,
     ) {
         let host = self.copies.host.clone();
-        self.copies.meetings.spawn(async move {
+        self.spawn(async move {
             match host.meet(&mut socket, is_same_peer).await {
                 Ok(met) => in_task(&host.shared.commands, |task| then(task, met)),
                 Err(error) => tracing::debug!(%error, "a meeting has ended"),
@@ -220,9 +190,15 @@ impl Task {
         }
     }
 
-    /// Meets a copy with the same peer id, or this node itself.
-    pub fn meet_same_peer(&mut self, connection: SamePeer) {
-        let SamePeer { socket, address, is_old, outcome } = connection;
+    /// Meets a copy with the same peer id, or this node itself. `address` is where the other end is, if this one has
+    /// dialed. It `is_old` if it does not know [`PROTOCOL`].
+    pub fn meet_same_peer(
+        &mut self,
+        socket: impl Socket,
+        address: Option<Multiaddr>,
+        is_old: bool,
+        outcome: Outcome,
+    ) {
         if is_old {
             let leaving = Leaving::without_answer(self.shared.writer.id(), None);
             return self.met_same_peer(Met::Leaves(leaving), address, outcome);
@@ -230,12 +206,7 @@ impl Task {
         self.meet(socket, true, |task, met| task.met_same_peer(met, address, outcome));
     }
 
-    fn met_same_peer(
-        &mut self,
-        met: Met,
-        address: Option<Multiaddr>,
-        outcome: oneshot::Sender<String>,
-    ) {
+    fn met_same_peer(&mut self, met: Met, address: Option<Multiaddr>, outcome: Outcome) {
         let (own, decisions) = (self.id(), self.members.decisions());
         let (peer, decision) = match met {
             Met::Others(_) | Met::Itself | Met::Stays(None) => {
@@ -296,18 +267,20 @@ impl Leaving {
 }
 
 /// Who takes part in meetings.
-struct Host {
+pub struct Host {
     shared: Shared,
     /// With another number in each meeting.
     own: Greeting,
-    /// The numbers of all greetings that this node has sent.
-    numbers: Mutex<BTreeSet<u64>>,
+    /// The numbers of greetings that this node has sent to its own peer id. Only those can reach it.
+    pub numbers: Mutex<Recent>,
 }
 
 impl Host {
     async fn meet(&self, socket: &mut dyn Socket, is_same_peer: bool) -> Result<Met, Fault> {
         let number = getrandom::u64().map_err(|error| Fault::Store(error.to_string()))?;
-        lock(&self.numbers).insert(number);
+        if is_same_peer {
+            lock(&self.numbers).add(number);
+        }
         let own = Greeting { number, ..self.own };
         send(socket, own, ANSWER).await?;
         let other: Greeting = match receive(socket).await {
@@ -316,7 +289,7 @@ impl Host {
             }
             other => other?,
         };
-        if lock(&self.numbers).contains(&other.number) {
+        if lock(&self.numbers).contains(other.number) {
             Ok(Met::Itself)
         } else if !is_same_peer && own.replica != other.replica {
             Ok(Met::Others(other.replica))
@@ -381,10 +354,7 @@ fn is_refusal(error: &io::Error) -> bool {
 }
 
 /// Receives a message of one frame.
-async fn receive<T>(socket: &mut dyn Socket) -> Result<T, Fault>
-where
-    T: Serialize + for<'a> Deserialize<'a>,
-{
+async fn receive<T: Serialize + DeserializeOwned>(socket: &mut dyn Socket) -> Result<T, Fault> {
     let frame = receive_frame(socket, ANSWER, ANSWER).await?;
     Assembler::default().push(&frame)?.ok_or_else(|| Fault::Peer("a message is too long".into()))
 }

@@ -1,7 +1,7 @@
 //! The rules for the structure of the library: each room uses only those before it, and nothing in the first ones
 //! depends on time, chance, threads or the order of a hash table.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -31,6 +31,12 @@ impl File {
 
 /// All files of the library, apart from its root.
 fn files() -> Vec<File> {
+    let mut files = all_files();
+    files.retain(|file| !["cli", "python", "lib"].contains(&file.room()));
+    files
+}
+
+fn all_files() -> Vec<File> {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let (mut files, mut folders) = (Vec::new(), vec![src.clone()]);
     while let Some(folder) = folders.pop() {
@@ -39,7 +45,8 @@ fn files() -> Vec<File> {
             let place = path.strip_prefix(&src).unwrap().with_extension("");
             let module: Vec<String> =
                 place.iter().map(|part| part.to_str().unwrap().into()).collect();
-            if ["cli", "python", "lib"].contains(&&*module[0]) {
+            // Tools leave such folders, like virtual environments.
+            if module.iter().any(|part| part.starts_with('.') || part == "target") {
                 continue;
             }
             if path.is_dir() {
@@ -122,4 +129,27 @@ fn data_and_decisions_are_pure() {
         PURE.iter().any(is_in).then(|| format!("{word} is not pure"))
     });
     assert!(found.is_empty(), "{found}");
+}
+
+/// In a row of its tables, a name without a folder is in that of the name before it.
+#[test]
+fn the_map_names_every_file_and_no_others() {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut named = BTreeSet::new();
+    for row in fs::read_to_string(src.join("README.md")).unwrap().lines() {
+        let mut folder = Path::new("");
+        let names = row.split('|').nth(1).unwrap_or_default().split('`').map(Path::new);
+        for name in names.filter(|name| name.extension().is_some_and(|ending| ending == "rs")) {
+            folder = name.parent().filter(|own| *own != Path::new("")).unwrap_or(folder);
+            let path = src.join(folder).join(name.file_name().unwrap());
+            assert!(path.exists(), "{} does not exist", path.display());
+            named.insert(path);
+        }
+    }
+    for File { path, module, .. } in all_files() {
+        // The table of the rooms describes these.
+        let is_root = path.with_extension("").is_dir() || module.len() == 1;
+        let is_test = module[0] == "sim" || module.contains(&"tests".into());
+        assert!(is_root || is_test || named.contains(&path), "{} is missing", path.display());
+    }
 }

@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::search::meanings::{Meanings, are_similar, rounded};
+use crate::search::meanings::{Meanings, rounded, similarity};
 use crate::{Belief, Error, ErrorKind, Pattern, PatternId, Space, Summary};
 
 /// An episode that more patterns cite, like a whole import, does not show that two of them belong
@@ -170,5 +170,5 @@ fn same_episodes(patterns: &[Pattern]) -> impl Iterator<Item = Conflict> {
 /// Whether both have an embedding, and these are not similar.
 fn are_different(a: &Pattern, b: &Pattern) -> bool {
     let (Some(a), Some(b)) = (&a.embedding, &b.embedding) else { return false };
-    a.len() == b.len() && !are_similar(a, b, DIFFERENT)
+    a.len() == b.len() && similarity(&rounded(a), &rounded(b), DIFFERENT).is_none()
 }

@@ -70,7 +70,7 @@ impl SearchIndex {
 
     /// How many changes should not be written yet.
     fn unsaved_max(&self) -> usize {
-        UNSAVED + self.len() / 100
+        UNSAVED + self.count / 100
     }
 }
 
@@ -83,11 +83,6 @@ impl Search {
     fn path(&self, space: &SpaceName) -> Option<PathBuf> {
         let name = format!("search-{}", digest(space.as_str().as_bytes()));
         self.folder.as_ref().map(|folder| folder.join(name))
-    }
-
-    fn open(&self, space: &SpaceName) -> SearchIndex {
-        let opened = self.path(space).map(|path| SearchIndex::open(&path));
-        opened.and_then(Result::ok).unwrap_or_default()
     }
 
     fn save(&self, space: &SpaceName, index: &mut SearchIndex) {
@@ -119,10 +114,9 @@ impl Search {
         search: impl Fn(&SearchIndex) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let mut end = self.end(space)?;
-        let index = lock(&self.indexes)
-            .entry(space.clone())
-            .or_insert_with(|| Arc::new(RwLock::new(self.open(space))))
-            .clone();
+        let open = || self.path(space).and_then(|path| SearchIndex::open(&path).ok());
+        let new = || Arc::new(RwLock::new(open().unwrap_or_default()));
+        let index = lock(&self.indexes).entry(space.clone()).or_insert_with(new).clone();
         let mut attempt = || loop {
             {
                 // While nothing changes, searches run at the same time.
@@ -195,7 +189,7 @@ impl Search {
                 let id = id.filter(&accept);
                 id.map_or(Ok(None), |id| self.writer.get_readable(space, &id))
             };
-            let vectors = index.vectors(query.len());
+            let vectors = index.vectors.get(&query.len());
             vectors.map_or(Ok(Vec::new()), |vectors| vectors.similar(query, count, get))
         })
     }
@@ -220,16 +214,13 @@ impl Search {
 
     /// The patterns that cite an episode.
     pub fn citing(&self, space: &SpaceName, episode: &EpisodeId) -> Result<Vec<PatternId>, Error> {
-        self.search(space, false, |index| Ok(index.citing(episode)?))
+        let episode = digest(episode.as_str().as_bytes());
+        self.search(space, false, |index| Ok(index.named(index.with_episode(episode)?)?))
     }
 
-    /// The patterns with this metadata.
-    pub fn matching(
-        &self,
-        space: &SpaceName,
-        metadata: &Metadata,
-    ) -> Result<Vec<PatternId>, Error> {
-        self.search(space, false, |index| Ok(index.named(index.matching(metadata)?)?))
+    /// The patterns whose metadata have these fields.
+    pub fn matching(&self, space: &SpaceName, fields: &Metadata) -> Result<Vec<PatternId>, Error> {
+        self.search(space, false, |index| Ok(index.named(index.matching(fields)?)?))
     }
 
     /// How many patterns have an embedding, by its number of dimensions.

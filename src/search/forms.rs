@@ -232,7 +232,8 @@ impl Form {
         let mut known: Vec<f32> = pairs.iter().map(|(a, b)| split[*a].0 * split[*b].0).collect();
         let mut rests: Vec<f32> = split.iter().map(|(_, rest)| dot_f32(rest, rest)).collect();
         let wholes = rests.clone();
-        let (step, mut best) = (self.width.div_ceil(WIDTHS).next_multiple_of(4), None);
+        let step = self.width.div_ceil(WIDTHS).next_multiple_of(4);
+        let mut best = (usize::MAX, self.width);
         for start in (0..self.width).step_by(step) {
             let width = self.width.min(start + step);
             let next = |row: usize| &parts[row][start..width];
@@ -249,12 +250,9 @@ impl Form {
                 let highest = *known + (rests[*a] * rests[*b]).sqrt() + rounded * whole;
                 remaining += usize::from(highest > limit);
             }
-            let cost = width + EXACT * remaining / pairs.len().max(1);
-            if best.is_none_or(|(lowest, _)| cost < lowest) {
-                best = Some((cost, width));
-            }
+            best = best.min((width + EXACT * remaining / pairs.len().max(1), width));
         }
-        best.unwrap_or((0, self.width))
+        best
     }
 
     /// In how many dimensions these vectors are spread, apart from the common one.

@@ -313,7 +313,7 @@ impl Rows {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::search::meanings::are_similar;
+    use crate::search::meanings::similarity;
 
     /// Random numbers from -1 to 1.
     struct Random(u64);
@@ -363,8 +363,10 @@ mod tests {
                 }
                 (4..7, _) => {
                     groups.meet([embedding.as_slice()], |_, near| {
-                        let same =
-                            all.values().filter(|other| are_similar(&embedding, other, SAME));
+                        let like = |other: &Vec<f32>| {
+                            similarity(&rounded(&embedding), &rounded(other), SAME)
+                        };
+                        let same = all.values().filter_map(like);
                         assert_eq!(near.len(), same.count());
                         Some(new.clone())
                     });

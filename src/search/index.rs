@@ -17,7 +17,7 @@ use super::vectors::Vectors;
 use super::words::{Term, TermKind, terms};
 use crate::engine::{Cursor, Error};
 use crate::model::codec::{digest, encode, read};
-use crate::model::{Digest, EpisodeId, Metadata, Pattern, PatternId};
+use crate::model::{Digest, Metadata, Pattern, PatternId};
 use crate::storage::{Batch, Index, MemoryIndex, SortedFile, SortedWriter, Table};
 
 /// Changes with [`terms`], so that files with other words are not used.
@@ -55,11 +55,11 @@ pub struct SearchIndex {
     pub cursor: Option<Cursor>,
     rows: Arc<dyn Index>,
     /// By number: how many words a pattern has, plus 1, and at most 255. 0 if the number is out of date.
-    lengths: Vec<u8>,
+    pub lengths: Vec<u8>,
     /// How many patterns there are.
-    count: usize,
+    pub count: usize,
     /// Embeddings by their number of dimensions. Only equal numbers can be compared.
-    vectors: BTreeMap<usize, Vectors>,
+    pub vectors: BTreeMap<usize, Vectors>,
     /// Those that are in the file, and not yet in memory.
     stored_vectors: BTreeSet<usize>,
     /// How many changes are not in the file.
@@ -77,10 +77,10 @@ struct Head {
 
 /// What is known of a number.
 #[derive(Serialize, Deserialize)]
-struct Row {
+pub struct Row {
     pattern: PatternId,
     /// Some of its episodes.
-    episodes: Vec<Digest>,
+    pub episodes: Vec<Digest>,
 }
 
 /// What is added together.
@@ -92,27 +92,22 @@ struct New {
 
 impl Default for SearchIndex {
     fn default() -> Self {
-        Self::new(Arc::new(MemoryIndex::default()))
+        let rows = Arc::new(MemoryIndex::default());
+        let (vectors, stored_vectors, lengths) = Default::default();
+        Self { cursor: None, rows, lengths, count: 0, vectors, stored_vectors, unsaved: 0 }
     }
 }
 
 impl SearchIndex {
-    fn new(rows: Arc<dyn Index>) -> Self {
-        let (vectors, stored_vectors, lengths) = Default::default();
-        Self { cursor: None, rows, lengths, count: 0, vectors, stored_vectors, unsaved: 0 }
-    }
-
     /// Opens a file that [`SearchIndex::save`] has written.
     pub fn open(path: &Path) -> io::Result<Self> {
-        let mut index = Self::new(Arc::new(Table::new(SortedFile::open(path)?)));
-        let head: Option<Head> = index.rows.get(&[kind::HEAD])?.and_then(|head| read(&head).ok());
+        let rows = Arc::new(Table::new(SortedFile::open(path)?));
+        let head: Option<Head> = rows.get(&[kind::HEAD])?.and_then(|head| read(&head).ok());
         let head = head.filter(|head| head.format == FORMAT);
         let head = head.ok_or_else(|| damaged("another version has written the search index"))?;
-        index.cursor = Some(head.cursor);
-        index.lengths = head.lengths.into_vec();
-        index.count = index.lengths.iter().filter(|length| **length > 0).count();
-        index.stored_vectors = head.vectors;
-        Ok(index)
+        let (cursor, lengths) = (Some(head.cursor), head.lengths.into_vec());
+        let count = lengths.iter().filter(|length| **length > 0).count();
+        Ok(Self { cursor, rows, lengths, count, stored_vectors: head.vectors, ..Self::default() })
     }
 
     /// Writes everything to a file, and continues with that.
@@ -124,14 +119,14 @@ impl SearchIndex {
         let head = Head { format: FORMAT, cursor, lengths, vectors: vectors.copied().collect() };
         file.add(&[kind::HEAD], &encode(&head))?;
         self.rows.scan(&[kind::PATTERN], &[], &mut |key, row| file.add(key, row).map(|()| true))?;
-        for kind in [kind::NUMBER, kind::EPISODE, kind::PAIR, kind::WORD, kind::METADATA] {
+        self.rows.scan(&[kind::NUMBER], &[], &mut |key, row| {
+            if self.has(number(&key[1..])?) {
+                file.add(key, row)?;
+            }
+            Ok(true)
+        })?;
+        for kind in [kind::EPISODE, kind::PAIR, kind::WORD, kind::METADATA] {
             self.rows.scan(&[kind], &[], &mut |key, row| {
-                if kind == kind::NUMBER {
-                    if self.has(number(&key[1..])?) {
-                        file.add(key, row)?;
-                    }
-                    return Ok(true);
-                }
                 let numbers: Vec<u32> = self.numbers(row).collect();
                 if !numbers.is_empty() {
                     file.add(key, &with_numbers(None, &numbers))?;
@@ -154,11 +149,6 @@ impl SearchIndex {
         self.lengths.len() > 2 * self.count + OLD_MAX
     }
 
-    /// How many patterns there are.
-    pub fn len(&self) -> usize {
-        self.count
-    }
-
     /// Replaces what is known of these patterns. `None` if one does not exist any more.
     pub fn change(
         &mut self,
@@ -167,7 +157,7 @@ impl SearchIndex {
         let mut new = New::default();
         for page in pages {
             for (id, pattern) in page? {
-                self.change_one(&id, pattern, &mut new)?;
+                self.set(&id, pattern, &mut new)?;
                 self.unsaved += 1;
             }
         }
@@ -178,12 +168,7 @@ impl SearchIndex {
         Ok(self.rows.apply(&new.rows)?)
     }
 
-    fn change_one(
-        &mut self,
-        id: &PatternId,
-        pattern: Option<Pattern>,
-        new: &mut New,
-    ) -> io::Result<()> {
+    fn set(&mut self, id: &PatternId, pattern: Option<Pattern>, new: &mut New) -> io::Result<()> {
         let pattern_key = hashed_key(kind::PATTERN, id.as_str());
         if let Some(row) = self.rows.get(&pattern_key)?
             && let Some(length) = self.lengths.get_mut(number(&row)? as usize)
@@ -219,18 +204,23 @@ impl SearchIndex {
         Ok(())
     }
 
-    /// By number: how many words a pattern has, plus 1, and at most 255.
-    pub fn lengths(&self) -> &[u8] {
-        &self.lengths
-    }
-
     fn has(&self, number: u32) -> bool {
         is_current(&self.lengths, number)
     }
 
-    /// The numbers in a row that are not out of date.
+    /// The numbers that [`with_numbers`] has put in a row, without those that are out of date.
     fn numbers<'a>(&'a self, row: &'a [u8]) -> impl Iterator<Item = u32> + 'a {
-        numbers(row).filter(|number| self.has(*number))
+        let (mut last, mut difference, mut shift) = (0_u32, 0_u32, 0);
+        row.iter().skip(4).filter_map(move |byte| {
+            difference |= u32::from(byte & 0x7f) << (shift & 31);
+            shift += 7;
+            if byte & 0x80 > 0 {
+                return None;
+            }
+            last = last.wrapping_add(difference);
+            (difference, shift) = (0, 0);
+            self.has(last).then_some(last)
+        })
     }
 
     fn numbers_at(&self, key: &[u8]) -> io::Result<Vec<u32>> {
@@ -257,12 +247,7 @@ impl SearchIndex {
         Ok(self.row(number)?.map(|row| row.pattern))
     }
 
-    /// Some episodes of a pattern.
-    pub fn episodes(&self, number: u32) -> io::Result<Vec<Digest>> {
-        Ok(self.row(number)?.map(|row| row.episodes).unwrap_or_default())
-    }
-
-    fn row(&self, number: u32) -> io::Result<Option<Row>> {
+    pub fn row(&self, number: u32) -> io::Result<Option<Row>> {
         if !self.has(number) {
             return Ok(None);
         }
@@ -273,11 +258,6 @@ impl SearchIndex {
     /// The patterns that cite an episode.
     pub fn with_episode(&self, episode: Digest) -> io::Result<Vec<u32>> {
         self.numbers_at(&key(kind::EPISODE, &episode.0))
-    }
-
-    /// The patterns that cite an episode, by id.
-    pub fn citing(&self, episode: &EpisodeId) -> io::Result<Vec<PatternId>> {
-        self.named(self.numbers_at(&hashed_key(kind::EPISODE, episode.as_str()))?)
     }
 
     /// The patterns whose metadata have all these fields, with these values.
@@ -314,15 +294,10 @@ impl SearchIndex {
         Ok(())
     }
 
-    /// The embeddings with this number of dimensions.
-    pub fn vectors(&self, dimensions: usize) -> Option<&Vectors> {
-        self.vectors.get(&dimensions)
-    }
-
     /// How many embeddings there are, by their number of dimensions.
     pub fn dimensions(&self) -> BTreeMap<usize, usize> {
-        let counts = self.vectors.iter();
-        let counts = counts.map(|(size, all)| (*size, all.count(|number| self.has(number))));
+        let count = |all: &Vectors| all.numbers.iter().filter(|number| self.has(**number)).count();
+        let counts = self.vectors.iter().map(|(size, all)| (*size, count(all)));
         counts.filter(|(_, count)| *count > 0).collect()
     }
 }
@@ -341,14 +316,10 @@ fn text_of(pattern: &Pattern) -> String {
 
 /// Whether an id ends in a hash. It says nothing that people search for.
 fn is_hashed(id: &PatternId) -> bool {
-    let end = id.as_str().rsplit(|letter: char| !letter.is_ascii_alphanumeric()).next();
-    let is = |end: &str, what: fn(&u8) -> bool| end.as_bytes().iter().any(what);
-    end.is_some_and(|end| {
-        end.len() >= HASH_MIN
-            && !is(end, |byte| !byte.is_ascii_hexdigit())
-            && is(end, u8::is_ascii_digit)
-            && is(end, u8::is_ascii_alphabetic)
-    })
+    let end = id.as_str().rsplit(|c: char| !c.is_ascii_alphanumeric()).next().unwrap_or_default();
+    let has = |what: fn(&u8) -> bool| end.as_bytes().iter().any(what);
+    let is_hex = end.bytes().all(|byte| byte.is_ascii_hexdigit());
+    end.len() >= HASH_MIN && is_hex && has(u8::is_ascii_digit) && has(u8::is_ascii_alphabetic)
 }
 
 fn key(kind: u8, name: &[u8]) -> Vec<u8> {
@@ -384,21 +355,6 @@ fn with_numbers(row: Option<Vec<u8>>, numbers: &[u32]) -> Vec<u8> {
     }
     row[..4].copy_from_slice(&last.to_le_bytes());
     row
-}
-
-/// The numbers of a row.
-fn numbers(row: &[u8]) -> impl Iterator<Item = u32> + '_ {
-    let (mut last, mut difference, mut shift) = (0_u32, 0_u32, 0);
-    row.iter().skip(4).filter_map(move |byte| {
-        difference |= u32::from(byte & 0x7f) << (shift & 31);
-        shift += 7;
-        if byte & 0x80 > 0 {
-            return None;
-        }
-        last = last.wrapping_add(difference);
-        (difference, shift) = (0, 0);
-        Some(last)
-    })
 }
 
 fn damaged(what: impl std::fmt::Display) -> io::Error {

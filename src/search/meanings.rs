@@ -103,11 +103,8 @@ impl Meanings {
     pub fn set(&mut self, row: usize, embedding: Option<&[f32]>) {
         let (dimensions, start) = (self.dimensions, row * self.dimensions);
         self.numbers.resize(self.numbers.len().max(start + dimensions), 0);
-        let numbers = &mut self.numbers[start..][..dimensions];
-        match embedding {
-            Some(embedding) => numbers.copy_from_slice(&rounded(embedding)),
-            None => numbers.fill(0),
-        }
+        let numbers = embedding.map_or_else(|| vec![0; dimensions], rounded);
+        self.numbers[start..][..dimensions].copy_from_slice(&numbers);
         if self.len() > GROWTH * self.chosen_for {
             return self.choose_form();
         }
@@ -314,11 +311,6 @@ pub fn rounded(embedding: &[f32]) -> Vec<i16> {
 /// How similar two rounded vectors are, or `None` if their cosine is lower than this.
 pub fn similarity(a: &[i16], b: &[i16], cosine: f64) -> Option<i32> {
     Some(dot(a, b)).filter(|found| a.len() == b.len() && *found >= product(cosine))
-}
-
-/// Whether the cosine between two vectors of the same size is at least this.
-pub fn are_similar(a: &[f32], b: &[f32], cosine: f64) -> bool {
-    dot(&rounded(a), &rounded(b)) >= product(cosine)
 }
 
 /// Short forms whose product is not above this are not more similar than two vectors with this product.

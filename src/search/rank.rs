@@ -38,15 +38,13 @@ impl SearchIndex {
         let (mut all, mut connected) = (HashMap::new(), HashMap::new());
         for (at, (number, score)) in highest(own, count.max(SOURCES)).into_iter().enumerate() {
             all.insert(number, score);
-            let episodes = if at < SOURCES { self.episodes(number)? } else { Vec::new() };
-            for episode in episodes {
-                let others = self.with_episode(episode)?;
+            let row = if at < SOURCES { self.row(number)? } else { None };
+            for episode in row.into_iter().flat_map(|row| row.episodes) {
+                let mut others = self.with_episode(episode)?;
                 if others.len() <= CONNECTED_MAX {
-                    let others = others
-                        .into_iter()
-                        .filter(|other| *other != number && scores[*other as usize] > 0.0);
+                    others.retain(|other| *other != number && scores[*other as usize] > 0.0);
                     // The first one is the best.
-                    others.for_each(|other| _ = connected.entry(other).or_insert(score));
+                    others.iter().for_each(|other| _ = connected.entry(*other).or_insert(score));
                 }
             }
         }
@@ -67,7 +65,7 @@ impl SearchIndex {
 
     /// How well each number fits a question.
     fn scores(&self, question: &str) -> io::Result<Vec<f32>> {
-        let mut scores = vec![0.0; self.lengths().len()];
+        let mut scores = vec![0.0; self.lengths.len()];
         // How much each number fits one word, and those that do.
         let (mut likeness, mut found) = (vec![0.0_f32; scores.len()], Vec::new());
         for Asked { spellings, weight } in asked(question) {
@@ -82,14 +80,14 @@ impl SearchIndex {
             }
             // The logarithm of how many times more patterns there are than those with this word.
             #[allow(clippy::cast_precision_loss)] // it only has to be about right
-            let (all, with_word) = (self.len() as f32, found.len() as f32);
+            let (all, with_word) = (self.count as f32, found.len() as f32);
             let rarity = (1.0 + (all - with_word + 0.5) / (with_word + 0.5)).ln().powf(RARITY);
             for number in found.drain(..) {
                 let like = std::mem::take(&mut likeness[number as usize]);
                 scores[number as usize] += weight * rarity * like;
             }
         }
-        for (score, length) in scores.iter_mut().zip(self.lengths()) {
+        for (score, length) in scores.iter_mut().zip(&self.lengths) {
             if *score > 0.0 {
                 *score /= f32::from(*length).powf(LENGTH);
             }

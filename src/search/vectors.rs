@@ -46,17 +46,10 @@ pub struct Vectors {
     /// the embedding, with both halves and with only the upper one.
     rows: Vec<[f32; 3]>,
     /// The numbers of the patterns.
-    numbers: Vec<u32>,
+    pub numbers: Vec<u32>,
 }
 
-/// What a search may still find. The greatest is the next one to look at.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Candidate {
-    /// The highest similarity that it can have.
-    highest: i32,
-    place: Place,
-}
-
+/// What a search may still find.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Place {
     /// [`BLOCK`] rows, from this one on.
@@ -94,11 +87,6 @@ impl Vectors {
         let error = error(embedding, numbers.into_iter(), scale);
         self.rows.push([scale, error, upper_error]);
         self.numbers.push(number);
-    }
-
-    /// How many embeddings belong to patterns that `has` returns `true` for.
-    pub fn count(&self, has: impl Fn(u32) -> bool) -> usize {
-        self.numbers.iter().filter(|number| has(**number)).count()
     }
 
     /// Adds what a file has, in front of what is new.
@@ -165,34 +153,30 @@ impl Vectors {
         let all = self.compare(&short_query);
         let blocks = all.chunks(BLOCK).zip((0..).step_by(BLOCK)).map(|(block, start)| {
             let highest = block.iter().copied().max().unwrap_or(i32::MIN);
-            Candidate { highest, place: Place::Block(start) }
+            (highest, Place::Block(start))
         });
-        let mut candidates: BinaryHeap<Candidate> = blocks.collect();
+        // Each with the highest similarity that it can have. The greatest is the next one to look at.
+        let mut candidates: BinaryHeap<(i32, Place)> = blocks.collect();
         let mut best: Vec<(f64, Pattern)> = Vec::new();
-        while let Some(Candidate { highest, place }) = candidates.pop() {
+        while let Some((highest, place)) = candidates.pop() {
             if best.len() == count && f64::from(highest) < best[count - 1].0 * f64::from(UNITS) {
                 break;
             }
             let row = match place {
                 Place::Block(start) => {
                     let rows = (start..).zip(&all[start..]).take(BLOCK);
-                    candidates.extend(rows.map(|(row, highest)| Candidate {
-                        highest: *highest,
-                        place: Place::Upper(row),
-                    }));
+                    candidates.extend(rows.map(|(row, highest)| (*highest, Place::Upper(row))));
                     continue;
                 }
                 Place::Upper(row) => {
-                    let highest = self.highest(row, &exact_query);
-                    candidates.push(Candidate { highest, place: Place::Both(row) });
+                    candidates.push((self.highest(row, &exact_query), Place::Both(row)));
                     continue;
                 }
                 Place::Both(row) => row,
             };
             let Some(pattern) = get(self.numbers[row])? else { continue };
-            let Some(exact) = pattern.embedding.as_ref().and_then(|e| cosine(e, query)) else {
-                continue;
-            };
+            let exact = pattern.embedding.as_ref().and_then(|embedding| cosine(embedding, query));
+            let Some(exact) = exact else { continue };
             let place = best.partition_point(|(other, known)| {
                 other.total_cmp(&exact).then(pattern.id.cmp(&known.id)).is_gt()
             });

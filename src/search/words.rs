@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::iter;
 use std::sync::LazyLock;
 
-use unicode_normalization::UnicodeNormalization;
+use unicode_normalization::{UnicodeNormalization, char::is_combining_mark};
 
 use super::small::SMALL;
 
@@ -64,9 +64,11 @@ pub fn terms(text: &str) -> Vec<Term> {
     // The word before, if there is only one character between both that is no space.
     let mut before: Option<String> = None;
     for letter in text.chars().chain(iter::once(' ')) {
-        let is_part = is_part_of_word(letter);
+        let is_part = letter.is_alphanumeric() || is_combining_mark(letter);
         let starts_word = last.is_some_and(|last: char| {
-            !is_part || has_no_spaces(last) != has_no_spaces(letter) || is_hump(last, letter)
+            // A capital letter inside of a name, as in `maxRetries`.
+            let is_hump = last.is_lowercase() && letter.is_uppercase();
+            !is_part || has_no_spaces(last) != has_no_spaces(letter) || is_hump
         });
         if starts_word {
             let mut next = std::mem::take(&mut word);
@@ -100,11 +102,10 @@ pub fn asked(question: &str) -> Vec<Asked> {
     // The language of the question. A small word of another one can be the subject of this one.
     let language = SMALL_WORDS.iter().rev().max_by_key(count);
     let weigh = |term: Term| {
+        let is_small = language.is_some_and(|small| small.contains(&term.text));
         let weight = match term.kind {
             TermKind::Pair => PAIR,
-            TermKind::Word if language.is_some_and(|small| small.contains(&term.text)) => {
-                SMALL_WORD
-            }
+            TermKind::Word if is_small => SMALL_WORD,
             TermKind::Word => 1.0,
         };
         let other = term.without_umlauts().map(|other| (OTHER_FORM, other));
@@ -155,10 +156,7 @@ impl Term {
 
     /// The same word with "a" in place of "ae", and so on: some people write umlauts like this.
     fn without_umlauts(&self) -> Option<Self> {
-        let mut text = self.text.clone();
-        for (long, short) in [("ae", "a"), ("oe", "o"), ("ue", "u")] {
-            text = text.replace(long, short);
-        }
+        let text = self.text.replace("ae", "a").replace("oe", "o").replace("ue", "u");
         let is_other = text.len() < self.text.len() && self.text.len() > ENDING + 1;
         is_other.then_some(Self { kind: self.kind, text })
     }
@@ -200,15 +198,6 @@ fn push_folded(letter: char, word: &mut String) {
             _ => word.push(lower),
         }
     }
-}
-
-fn is_part_of_word(letter: char) -> bool {
-    letter.is_alphanumeric() || unicode_normalization::char::is_combining_mark(letter)
-}
-
-/// Whether a new word begins with a capital letter inside of a name, as in `maxRetries`.
-fn is_hump(last: char, letter: char) -> bool {
-    last.is_lowercase() && letter.is_uppercase()
 }
 
 /// Whether texts have no spaces between words with this letter, or, in Korean, nouns and particles are one word.

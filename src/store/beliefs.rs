@@ -122,11 +122,10 @@ impl Space {
                 }
             }
             overlaps.other_meaning = by_episodes.into_values().filter(|count| *count > 1).sum();
-            let combined =
-                view.patterns.values().filter(|pattern| pattern.sources.opinions.len() > 1);
-            overlaps.same_pattern = combined.count();
-            let differ = view.patterns.values().filter(|pattern| pattern.is_conflict);
-            overlaps.descriptions = differ.count();
+            for pattern in view.patterns.values() {
+                overlaps.same_pattern += usize::from(pattern.sources.opinions.len() > 1);
+                overlaps.descriptions += usize::from(pattern.is_conflict);
+            }
             overlaps
         })
     }
@@ -150,10 +149,8 @@ impl Believed {
             return;
         }
         let changed = std::mem::take(&mut self.changed);
-        let embeddings = changed
-            .iter()
-            .map(|id| (id.clone(), patterns.get(id).and_then(|pattern| pattern.meaning())));
-        let mut touched = self.groups.set(&embeddings.collect::<Vec<_>>());
+        let meaning = |id: &PatternId| (id.clone(), patterns.get(id).and_then(|new| new.meaning()));
+        let mut touched = self.groups.set(&changed.iter().map(meaning).collect::<Vec<_>>());
         touched.append(&mut self.touched);
         touched.extend(changed.iter().map(|id| self.groups.leader(id).unwrap_or(id).clone()));
         let is_first = self.beliefs.is_empty();
@@ -165,13 +162,11 @@ impl Believed {
                 members.push(id.clone()); // It has no embedding.
             }
             members.retain(|member| patterns.contains_key(member));
-            let found = members.iter().filter_map(|id| patterns.get(id));
+            let found = members.iter().filter_map(|id| patterns.get(id)).map(Arc::as_ref);
+            let with_id = |pattern| Arc::new(Pattern { id: id.clone(), ..pattern });
             let pattern = match &members[..] {
                 [only] if *only == id => patterns.get(only).cloned(),
-                _ => Pattern::read_as_one(found.map(|pattern| &**pattern)).map(|mut pattern| {
-                    pattern.id = id.clone();
-                    Arc::new(pattern)
-                }),
+                _ => Pattern::read_as_one(found).map(with_id),
             };
             let new = pattern.map(|pattern| CurrentBelief { pattern, members: members.clone() });
             let old = all.replace(&id, new);

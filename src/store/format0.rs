@@ -23,9 +23,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 
 use self::rows::Rows;
-use self::space::Space;
 use super::{Error, ErrorKind, Store};
-use crate::engine::Identity;
 use crate::model::ReplicaId;
 use crate::process::{self, Access, Home, Local, NETWORK_KEY};
 
@@ -143,7 +141,7 @@ fn convert(folder: &Path) -> Result<(), Error> {
 
     let mut identity = home.identity();
     if let Some(replica) = rows.get(b"mreplica")?.and_then(|row| row.try_into().ok()) {
-        identity = Identity { replica: ReplicaId(u64::from_le_bytes(replica)), ..identity };
+        identity.replica = ReplicaId(u64::from_le_bytes(replica));
     }
     identity.is_moved = is_moved(folder)?;
     home.write_format(identity)?;
@@ -156,11 +154,7 @@ fn convert(folder: &Path) -> Result<(), Error> {
     delete(&copy)?;
     if !is_whole {
         fs::create_dir(new.join(KEPT))?;
-        if let Err(error) = fs::copy(folder.join("FORMAT"), new.join(KEPT).join("FORMAT"))
-            && error.kind() != Io::NotFound
-        {
-            return Err(error.into());
-        }
+        if_found(fs::copy(folder.join("FORMAT"), new.join(KEPT).join("FORMAT")))?;
     }
     sync(&new)?;
     fs::rename(&new, folder.join(FINISHED))?;
@@ -174,7 +168,7 @@ fn copy_spaces(rows: &Rows, store: &Store) -> Result<bool, Error> {
         tracing::error!("some spaces of the old store cannot be read");
     }
     for number in numbers {
-        let Space { name, mut replica, damaged } = Space::read(rows, &number)?;
+        let (name, mut replica, damaged) = space::read(rows, &number)?;
         let space = store.space(&name)?;
         space.pull_from(&mut replica)?;
         if space.root()? != replica.root() {
@@ -241,9 +235,13 @@ fn clean_up(folder: &Path) -> io::Result<()> {
 /// Deletes a file or folder, if it exists.
 fn delete(path: &Path) -> io::Result<()> {
     let is_folder = fs::symlink_metadata(path).is_ok_and(|found| found.is_dir());
-    match if is_folder { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
-        Err(error) if error.kind() != Io::NotFound => Err(error),
-        _ => Ok(()),
+    if_found(if is_folder { fs::remove_dir_all(path) } else { fs::remove_file(path) }).map(drop)
+}
+
+fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == Io::NotFound => Ok(None),
+        result => result.map(Some),
     }
 }
 

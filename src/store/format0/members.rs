@@ -7,6 +7,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
+use super::if_found;
 use crate::process::{NETWORK_KEY, replace_file};
 
 /// The old files, and the one that takes the place of the first.
@@ -16,38 +17,24 @@ pub const PEERS: &str = "peers.json";
 
 /// Writes the network files of the new store, if the old one was a node. The cluster key stays where it is.
 pub fn convert(old: &Path, new: &Path) -> io::Result<()> {
-    if let Some(key) = read(&old.join(OLD_KEY))? {
+    if let Some(key) = if_found(fs::read(old.join(OLD_KEY)))? {
         replace_file(&new.join(NETWORK_KEY), true, 0o600, |_| key)?;
     }
-    if let Some(members) = read(&old.join(OLD))? {
+    if let Some(members) = if_found(fs::read(old.join(OLD)))? {
         let peers = peers(&String::from_utf8_lossy(&members)).to_string();
         replace_file(&new.join(PEERS), true, 0o600, |_| peers.into())?;
     }
     Ok(())
 }
 
-fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
-    match fs::read(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        bytes => bytes.map(Some),
-    }
-}
-
 /// The content of `peers.json`.
 fn peers(members: &str) -> Value {
-    let (mut admission, mut peers) = ("open", BTreeMap::new());
+    let mut peers = BTreeMap::new();
     for (word, value) in members.lines().filter_map(|line| line.split_once(' ')) {
-        let (address, id) = match word {
-            "admission" if value == "listed" => {
-                admission = "listed";
-                continue;
-            }
-            "admit" | "revoke" => (None, value),
+        let (address, id) = match (word, value.rsplit_once("/p2p/")) {
+            ("admit" | "revoke", _) => (None, value),
             // Without the id of the peer, an address is of no use.
-            "contact" => match value.rsplit_once("/p2p/") {
-                Some((address, id)) => (Some(address), id),
-                None => continue,
-            },
+            ("contact", Some((address, id))) => (Some(address), id),
             _ => continue,
         };
         let peer = peers.entry(id).or_insert_with(|| json!({ "id": id, "addresses": [] }));
@@ -58,5 +45,6 @@ fn peers(members: &str) -> Value {
         }
     }
     let peers: Vec<Value> = peers.into_values().collect();
-    json!({ "admission": admission, "peers": peers })
+    let is_listed = members.lines().any(|line| line == "admission listed");
+    json!({ "admission": if is_listed { "listed" } else { "open" }, "peers": peers })
 }

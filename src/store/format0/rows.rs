@@ -1,7 +1,7 @@
 //! The rows of a store of format 0: a sled 0.34 database, with a checksum in each row.
 
 use std::fs;
-use std::io;
+use std::io::{self, ErrorKind::InvalidData, ErrorKind::UnexpectedEof};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
@@ -10,15 +10,15 @@ const CHECKSUM: usize = 8;
 /// What sled keeps in memory, in bytes on disk. Each row is read only a few times.
 const CACHE: u64 = 64 * 1024 * 1024;
 
-/// The rows of a store. An error of the kind `InvalidData` means that something is damaged, and that the rest may
-/// still be read.
+/// If some rows are damaged, the rest may still be read.
 pub struct Rows(sled::Db);
 
 impl Rows {
     /// Opens the database in a folder. sled writes to the files, so this must be a copy.
     pub fn open(folder: &Path) -> io::Result<Self> {
         let config = sled::Config::new().path(folder).cache_capacity(CACHE).flush_every_ms(None);
-        let db = guard(|| config.open()).or_else(|_| {
+        let mut db = guard(|| config.open()).unwrap_or(None);
+        if db.is_none() {
             // Damage in these files keeps sled from opening. Without them, it uses its log and the default settings,
             // which are those of every store.
             for entry in fs::read_dir(folder)? {
@@ -27,21 +27,21 @@ impl Rows {
                     fs::remove_file(path)?;
                 }
             }
-            guard(|| config.open())
-        });
+            db = guard(|| config.open())?;
+        }
         let why = "its database is damaged and cannot be opened";
-        let unusable = || io::Error::new(io::ErrorKind::InvalidData, why);
-        let db = readable(db)?.ok_or_else(unusable)?;
+        let unusable = || io::Error::new(InvalidData, why);
+        let db = db.ok_or_else(unusable)?;
         // sled takes files that it cannot read for those of a new database. Every store has some rows.
         match guard(|| db.iter().next().transpose()) {
-            Ok(None) => Err(unusable()),
+            Ok(Some(None)) => Err(unusable()),
             _ => Ok(Self(db)),
         }
     }
 
     /// The value of a row; `None` if it is missing or damaged.
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        let row = readable(guard(|| self.0.get(key)))?.flatten();
+        let row = guard(|| self.0.get(key))?.flatten();
         let whole = row.as_ref().and_then(|row| row.split_last_chunk::<CHECKSUM>());
         let whole = whole.filter(|(value, sum)| checksum(key, value) == **sum);
         Ok(whole.map(|(value, _)| value.to_vec()))
@@ -68,7 +68,7 @@ impl Rows {
             let mut rows = self.0.range(place(prefix, from)..);
             let mut last = from;
             next = loop {
-                match readable(guard(|| rows.next().transpose()))? {
+                match guard(|| rows.next().transpose())? {
                     Some(Some((key, _))) if key.starts_with(prefix) => {
                         let name = key[prefix.len()..].to_vec();
                         last = number(&name);
@@ -88,20 +88,17 @@ impl Rows {
     /// From where on keys can be read again. sled reads whole pages, and only it knows where one ends. So this looks
     /// further and further away, and then for the end of the page in between.
     fn after_damage(&self, prefix: &[u8], last: u64) -> io::Result<Option<u64>> {
-        let is_readable = |at: u64| {
-            let mut rows = self.0.range(place(prefix, at)..);
-            Ok::<_, io::Error>(readable(guard(|| rows.next().transpose()))?.is_some())
-        };
-        let further = (0..u64::BITS).map_while(|bits| last.checked_add(1 << bits));
-        let (mut damaged, mut found) = (last, None);
-        for at in further {
+        let first = |at: u64| self.0.range(place(prefix, at)..).next().transpose();
+        let is_readable = |at: u64| guard(|| first(at)).map(|row| row.is_some());
+        let mut further = (0..u64::BITS).map_while(|bits| last.checked_add(1 << bits));
+        let mut damaged = last;
+        let mut sound = loop {
+            let Some(at) = further.next() else { return Ok(None) };
             if is_readable(at)? {
-                found = Some(at);
-                break;
+                break at;
             }
             damaged = at;
-        }
-        let Some(mut sound) = found else { return Ok(None) };
+        };
         while damaged + 1 < sound {
             let middle = damaged.midpoint(sound);
             if is_readable(middle)? { sound = middle } else { damaged = middle }
@@ -127,30 +124,16 @@ fn number(name: &[u8]) -> u64 {
 pub fn checksum(key: &[u8], value: &[u8]) -> [u8; CHECKSUM] {
     let mut hasher = blake3::Hasher::new_derive_key("consilience row v1");
     hasher.update(&(key.len() as u64).to_le_bytes()).update(key).update(value);
-    let mut sum = [0; CHECKSUM];
-    sum.copy_from_slice(&hasher.finalize().as_bytes()[..CHECKSUM]);
-    sum
+    *hasher.finalize().as_bytes().first_chunk().expect("8 of 32 bytes")
 }
 
-/// Separates damage, which is `None`, from errors that may not come back.
-pub fn readable<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == io::ErrorKind::InvalidData => Ok(None),
-        result => result.map(Some),
-    }
-}
-
-pub fn damaged() -> io::Error {
-    io::ErrorKind::InvalidData.into()
-}
-
-/// Damaged files make sled panic, or read after their end.
-fn guard<T>(run: impl FnOnce() -> sled::Result<T>) -> io::Result<T> {
+/// Separates damage, which is `None`, from errors that may not come back. Damaged files make sled panic, or read after
+/// their end.
+fn guard<T>(run: impl FnOnce() -> sled::Result<T>) -> io::Result<Option<T>> {
+    let is_damage = |error: &io::Error| matches!(error.kind(), InvalidData | UnexpectedEof);
     match catch_unwind(AssertUnwindSafe(run)) {
-        Ok(Ok(value)) => Ok(value),
-        Ok(Err(sled::Error::Io(error))) if error.kind() != io::ErrorKind::UnexpectedEof => {
-            Err(error)
-        }
-        _ => Err(damaged()),
+        Ok(Ok(value)) => Ok(Some(value)),
+        Ok(Err(sled::Error::Io(error))) if !is_damage(&error) => Err(error),
+        _ => Ok(None),
     }
 }

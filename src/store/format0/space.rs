@@ -10,7 +10,7 @@ use std::io;
 use crdts::CmRDT;
 
 use super::record::{Event, Pattern, read_description};
-use super::rows::{Rows, checksum, damaged, readable};
+use super::rows::{Rows, checksum};
 use crate::engine::Error;
 use crate::model::codec::{digest, encode};
 use crate::model::{
@@ -31,14 +31,6 @@ const SUM: usize = 48;
 const DESCRIPTOR: usize = 56;
 /// Where the row `s` has the name of the space.
 const NAME: usize = 6;
-
-/// A space that has been read.
-pub struct Space {
-    pub name: SpaceName,
-    pub replica: Replica<Memory>,
-    /// How many patterns cannot be read, or miss something.
-    pub damaged: usize,
-}
 
 /// What is left of one pattern.
 struct Parts {
@@ -62,36 +54,34 @@ pub fn numbers(rows: &Rows) -> io::Result<(BTreeSet<Vec<u8>>, bool)> {
     Ok((spaces.into_iter().chain(accounts).collect(), is_complete || has_all_accounts))
 }
 
-impl Space {
-    /// Reads a space.
-    pub fn read(rows: &Rows, number: &[u8]) -> Result<Self, Error> {
-        let source = Source { rows, number };
-        let name = source.name()?;
-        let (mut versions, is_known) = source.versions()?;
-        let (patterns, mut damaged) = source.patterns()?;
-        damaged = damaged.max(usize::from(!is_known));
-        if damaged > 0 {
-            // What cannot be read must not count as removed.
-            versions.clear();
-        }
-        let mut parts = Vec::new();
-        for Pattern { id, events } in patterns {
-            let mut new = Parts { pattern: id, entries: Vec::new(), contents: BTreeMap::new() };
-            let mut is_damaged = false;
-            for (dot, event) in events {
-                if !source.add(&dot, event, &mut new)? {
-                    // A peer may still have it.
-                    let known = versions.entry(dot.actor).or_default();
-                    *known = (*known).min(dot.counter.saturating_sub(1));
-                    is_damaged = true;
-                }
-            }
-            damaged += usize::from(is_damaged);
-            parts.push(new);
-        }
-        let replica = replica(&name, &versions, parts)?;
-        Ok(Self { name, replica, damaged })
+/// Reads a space. Also returns how many patterns cannot be read, or miss something.
+pub fn read(rows: &Rows, number: &[u8]) -> Result<(SpaceName, Replica<Memory>, usize), Error> {
+    let source = Source { rows, number };
+    let name = source.name()?;
+    let (mut versions, is_known) = source.versions()?;
+    let (patterns, mut damaged) = source.patterns()?;
+    damaged = damaged.max(usize::from(!is_known));
+    if damaged > 0 {
+        // What cannot be read must not count as removed.
+        versions.clear();
     }
+    let mut parts = Vec::new();
+    for Pattern { id, events } in patterns {
+        let mut new = Parts { pattern: id, entries: Vec::new(), contents: BTreeMap::new() };
+        let mut is_damaged = false;
+        for (dot, event) in events {
+            if !source.add(&dot, event, &mut new)? {
+                // A peer may still have it.
+                let known = versions.entry(dot.actor).or_default();
+                *known = (*known).min(dot.counter.saturating_sub(1));
+                is_damaged = true;
+            }
+        }
+        damaged += usize::from(is_damaged);
+        parts.push(new);
+    }
+    let replica = replica(&name, &versions, parts)?;
+    Ok((name, replica, damaged))
 }
 
 impl Source<'_> {
@@ -151,7 +141,7 @@ impl Source<'_> {
         let names: BTreeSet<Vec<u8>> = digests.into_iter().chain(records).collect();
         let (mut patterns, mut damaged) = (Vec::new(), 0);
         for name in names {
-            match readable(self.pattern(&name))? {
+            match self.pattern(&name)? {
                 Some(pattern) => patterns.push(pattern),
                 None => damaged += 1,
             }
@@ -162,27 +152,27 @@ impl Source<'_> {
         Ok((patterns, damaged.max(missing).max(usize::from(!has_digests || !has_records))))
     }
 
-    fn pattern(&self, name: &[u8]) -> io::Result<Pattern> {
-        let digest = self.rows.get(&self.key(b'd', name))?.ok_or_else(damaged)?;
+    /// `None` if it is damaged.
+    fn pattern(&self, name: &[u8]) -> io::Result<Option<Pattern>> {
+        let Some(digest) = self.rows.get(&self.key(b'd', name))? else { return Ok(None) };
         let key = self.key(b'r', name);
-        let record = self.rows.get_long(&key)?.ok_or_else(damaged)?;
+        let Some(record) = self.rows.get_long(&key)? else { return Ok(None) };
         let mut sums = checksum(&key, &record).to_vec();
-        let (has_rows, record) = record.split_first().ok_or_else(damaged)?;
-        let mut pattern = Pattern::read(record).ok_or_else(damaged)?;
+        let Some((has_rows, record)) = record.split_first() else { return Ok(None) };
+        let Some(mut pattern) = Pattern::read(record) else { return Ok(None) };
         if *has_rows == 1 {
             // The episodes of large patterns are in several values of several rows.
             let (rows, _) = self.rows.names(&self.key(b'e', name))?;
             let values: BTreeSet<&[u8]> = rows.iter().map(|row| &row[..row.len().min(2)]).collect();
             for value in values {
                 let key = self.key(b'e', &[name, value].concat());
-                let episodes = self.rows.get_long(&key)?.ok_or_else(damaged)?;
+                let Some(episodes) = self.rows.get_long(&key)? else { return Ok(None) };
                 sums.extend(checksum(&key, &episodes));
-                pattern.read_episodes(&episodes).ok_or_else(damaged)?;
+                let Some(()) = pattern.read_episodes(&episodes) else { return Ok(None) };
             }
         }
         // The rows of a pattern belong together. Some of them could be older than others.
-        let is_whole = digest.ends_with(&checksum(name, &sums));
-        is_whole.then_some(pattern).ok_or_else(damaged)
+        Ok(digest.ends_with(&checksum(name, &sums)).then_some(pattern))
     }
 
     /// Adds what is left of an event. Returns whether it has all descriptions.
@@ -207,14 +197,10 @@ impl Source<'_> {
 }
 
 /// Labels had up to 1,024 bytes, or none. What is too long for a label is the text of the pattern.
-fn describe(
-    pattern: &PatternId,
-    label: &str,
-    embedding: Embedding,
-) -> Result<NewDescription, Invalid> {
+fn describe(id: &PatternId, label: &str, embedding: Embedding) -> Result<NewDescription, Invalid> {
     let embedding = Some(embedding);
     if label.len() <= Label::MAX {
-        let label = if label.is_empty() { pattern.as_str() } else { label };
+        let label = if label.is_empty() { id.as_str() } else { label };
         let label = Some(Label::new(label)?);
         return Ok(NewDescription { label, embedding, ..NewDescription::default() });
     }
@@ -274,14 +260,10 @@ fn versions<'a>(known: impl Iterator<Item = (&'a Actor, &'a u64)>) -> Versions {
 
 /// The name of an event in format 1. In format 0, an actor can have more events than dumps accept. The others get
 /// more actors, which are the same on all nodes.
-fn rename(dot: Dot) -> Dot {
-    match dot.counter.saturating_sub(1) / EVENTS_MAX {
-        0 => dot,
-        before => Dot {
-            actor: actor(&encode(&(dot.actor, before))),
-            counter: dot.counter - before * EVENTS_MAX,
-        },
-    }
+fn rename(Dot { actor: old, counter }: Dot) -> Dot {
+    let before = counter.saturating_sub(1) / EVENTS_MAX;
+    let actor = if before == 0 { old } else { actor(&encode(&(old, before))) };
+    Dot { actor, counter: counter - before * EVENTS_MAX }
 }
 
 fn actor(bytes: &[u8]) -> Actor {

@@ -20,11 +20,11 @@ pub use self::key::adopt_key;
 use self::key::find_key;
 use self::sealed::Key;
 use crate::engine::{Erasure, Error, ErrorKind};
-use crate::model;
+use crate::model::{Digest, SpaceName, Versions};
 use crate::process::Start;
 use crate::replica::exchange::{Header, Kind, Site, exchange};
 use crate::replica::{Taken, VersionRow};
-use crate::store::{Space, Store, Versions};
+use crate::store::{self, Space, Store};
 
 /// How often the folder and the store are checked for changes.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -146,7 +146,7 @@ impl Exchanger {
         for (name, space) in self.spaces_with(&found, &mut done.problems)? {
             let (store, folder) = (&self.store, &self.folder);
             let site = SharedSpace { store, folder, space, name, problems: Vec::new() };
-            let result = site.exchange(&found, std::mem::take(&mut must_write), &mut done);
+            let result = site.run(&found, std::mem::take(&mut must_write), &mut done);
             // The others may still work.
             failure = failure.or(result.err());
         }
@@ -188,7 +188,7 @@ impl Exchanger {
             }
             // An earlier process of this store may have written it while the clock was wrong.
             let Ok(space) = self.store.existing_space(&name.space) else { continue };
-            let until = Versions(file.header.until.versions());
+            let until = store::Versions(file.header.until.versions());
             if name.removed.is_none() && until.missing_in(&space.versions()?) > 0 {
                 return Ok(Some(other.unwrap_or(first).at));
             }
@@ -231,15 +231,14 @@ impl Exchanger {
         Ok(spaces)
     }
 
-    fn is_chosen(&self, space: &model::SpaceName) -> bool {
+    fn is_chosen(&self, space: &SpaceName) -> bool {
         self.space.as_ref().is_none_or(|only| *space == **only)
     }
 
     fn state(&self) -> Result<State, Error> {
         let listing = self.folder.list().map_err(|error| self.at(error))?;
         let roots = self.spaces()?.into_iter().map(|(name, space)| Ok((name, space.root()?)));
-        let (roots, erasures) = (roots.collect::<Result<_, Error>>()?, self.erasures(Vec::new())?);
-        Ok(State { listing, roots, erasures })
+        Ok((listing, roots.collect::<Result<_, Error>>()?, self.erasures(Vec::new())?))
     }
 
     fn at(&self, error: impl Into<Error>) -> Error {
@@ -250,13 +249,8 @@ impl Exchanger {
 /// Spaces of the store, with their names in files.
 type Spaces = Vec<(Name, Space)>;
 
-/// If this has not changed, there is nothing to exchange.
-#[derive(PartialEq)]
-struct State {
-    listing: Listing,
-    roots: Vec<(Name, model::Digest)>,
-    erasures: Vec<Erasure>,
-}
+/// The files, the roots of the spaces, and the requests to erase. If none has changed, there is nothing to exchange.
+type State = (Listing, Vec<(Name, Digest)>, Vec<Erasure>);
 
 /// An exchange in the background: see [`Exchanger::start`].
 pub struct Background {
@@ -309,17 +303,13 @@ impl Site for SharedSpace<'_> {
         }
     }
 
-    fn write(
-        &mut self,
-        header: Header,
-        since: &model::Versions,
-    ) -> Result<Option<SharedFile>, Error> {
-        let (kind, until) = (header.kind.clone(), Versions(header.until.versions()));
+    fn write(&mut self, header: Header, since: &Versions) -> Result<Option<SharedFile>, Error> {
+        let (kind, until) = (header.kind.clone(), store::Versions(header.until.versions()));
         self.folder.write(&self.name, header, |mut output| match kind {
             Kind::Request(_) => Ok(true),
             Kind::Snapshot => self.space.dump(&mut output).map(|()| true),
             Kind::Changes => {
-                let mut reached = Versions(since.clone());
+                let mut reached = store::Versions(since.clone());
                 while until.missing_in(&reached) > 0 {
                     let events = match self.space.events_since(&reached) {
                         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
@@ -346,12 +336,7 @@ impl Site for SharedSpace<'_> {
 
 impl SharedSpace<'_> {
     /// Exchanges this space, and adds what that has done.
-    fn exchange(
-        mut self,
-        all: &Found,
-        must_write: bool,
-        done: &mut Exchanged,
-    ) -> Result<(), Error> {
+    fn run(mut self, all: &Found, must_write: bool, done: &mut Exchanged) -> Result<(), Error> {
         let files = all.files.iter().filter(|file| file.file.space == self.name);
         let (mut files, folder): (Vec<_>, _) = (files.cloned().collect(), self.folder);
         // What was erased may still be in older files of this node.

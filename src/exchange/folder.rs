@@ -47,13 +47,6 @@ pub struct Name {
     pub removed: Option<SpaceName>,
 }
 
-impl Name {
-    /// Whether the space is replicated. Others must neither be written nor read.
-    fn is_valid(&self) -> bool {
-        !self.space.is_local() && self.removed.as_ref().is_none_or(SpaceName::is_of_removed)
-    }
-}
-
 /// The first line of a file. Older versions ignore the fields from `hashes` on.
 #[derive(Serialize, Deserialize)]
 struct Line {
@@ -110,7 +103,9 @@ impl Line {
         };
         let (since, until) = (rows(since, &hashes[0])?, rows(until, &hashes[1])?);
         let header = Header { kind, number, since, until, forks };
-        name.is_valid().then_some((name, header, writer))
+        // Spaces that are not replicated must neither be written nor read.
+        let is_removed_valid = name.removed.as_ref().is_none_or(SpaceName::is_of_removed);
+        (!name.space.is_local() && is_removed_valid).then_some((name, header, writer))
     }
 }
 
@@ -174,14 +169,10 @@ impl Folder {
         for entry in fs::read_dir(&self.path)? {
             let entry = entry?;
             let name = entry.file_name();
-            // macOS writes such files beside others, where it cannot store all it knows of them.
-            if name.as_encoded_bytes().starts_with(b"._") {
-                continue;
-            }
-            let is_unfinished = name
-                .to_str()
-                .is_some_and(|name| name.starts_with(UNFINISHED.0) && name.ends_with(UNFINISHED.1));
-            if !is_unfinished && !name.as_encoded_bytes().ends_with(SUFFIX.as_bytes()) {
+            let (bytes, text) = (name.as_encoded_bytes(), name.to_str().unwrap_or_default());
+            let is_unfinished = text.starts_with(UNFINISHED.0) && text.ends_with(UNFINISHED.1);
+            // macOS writes files with "._" beside others, where it cannot store all it knows of them.
+            if bytes.starts_with(b"._") || !is_unfinished && !bytes.ends_with(SUFFIX.as_bytes()) {
                 continue;
             }
             // Not that of the target of a link. The file may have been deleted just now.
@@ -325,10 +316,8 @@ impl<T> Guarded<T> {
         if self.stopped.load(Ordering::Relaxed) {
             return Err(io::Error::other("stopped"));
         }
-        let rest = self.rest.checked_sub(bytes as u64);
-        self.rest = rest.ok_or_else(|| {
-            io::Error::new(io::ErrorKind::InvalidData, "a space has more than 4 GiB")
-        })?;
+        let too_long = || io::Error::new(io::ErrorKind::InvalidData, "a space has more than 4 GiB");
+        self.rest = self.rest.checked_sub(bytes as u64).ok_or_else(too_long)?;
         Ok(bytes)
     }
 }

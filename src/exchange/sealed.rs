@@ -10,7 +10,7 @@
 //! The blocks are encrypted with XChaCha20-Poly1305 in the STREAM construction, so none can be changed, moved, added or
 //! removed without being noticed. Each tag also covers the first 41 bytes.
 
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, ErrorKind::InvalidData, Read, Seek, SeekFrom, Write};
 
 use chacha20poly1305::aead::generic_array::GenericArray;
 use chacha20poly1305::aead::stream::{NewStream, StreamBE32, StreamPrimitive};
@@ -89,12 +89,9 @@ impl Blocks {
 
     fn decrypt(&self, number: u32, is_last: bool, block: &[u8]) -> io::Result<Vec<u8>> {
         let block = Payload { msg: block, aad: &self.head };
-        self.stream.decrypt(number, is_last, block).map_err(|_| damaged())
+        let damaged = |_| io::Error::new(InvalidData, "the file is damaged or incomplete");
+        self.stream.decrypt(number, is_last, block).map_err(damaged)
     }
-}
-
-fn damaged() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, "the file is damaged or incomplete")
 }
 
 /// Encrypts what is written to it. Without [`Sealer::finish`], the file cannot be read.
@@ -176,7 +173,7 @@ impl<R: Read + Seek> Opener<R> {
         input.seek(SeekFrom::Start(HEAD as u64 + last * SEALED))?;
         let mut block = Vec::new();
         input.by_ref().take(SEALED).read_to_end(&mut block)?;
-        blocks.decrypt(u32::try_from(last).map_err(|_| damaged())?, true, &block)?;
+        blocks.decrypt(u32::try_from(last).map_err(|_| Unreadable::Damaged)?, true, &block)?;
         input.seek(SeekFrom::Start(HEAD as u64))?;
         Ok(Self { input, blocks, next: 0, rest, block: io::Cursor::default() })
     }

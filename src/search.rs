@@ -33,7 +33,6 @@ const UNSAVED: usize = 200;
 /// While the process goes on, it is written after this many times as much.
 const UNSAVED_LONGER: usize = 20;
 
-/// Searches the spaces of a store.
 pub struct Search {
     writer: Writer,
     /// Where the indexes are written; `None` if they stay in memory.
@@ -75,7 +74,6 @@ impl SearchIndex {
 }
 
 impl Search {
-    /// The index of each space is built by its first search, and kept in this folder.
     pub fn new(writer: Writer, folder: Option<PathBuf>) -> Self {
         Self { writer, folder, indexes: Mutex::default() }
     }
@@ -212,7 +210,6 @@ impl Search {
         })
     }
 
-    /// The patterns that cite an episode.
     pub fn citing(&self, space: &SpaceName, episode: &EpisodeId) -> Result<Vec<PatternId>, Error> {
         let episode = digest(episode.as_str().as_bytes());
         self.search(space, false, |index| Ok(index.named(index.with_episode(episode)?)?))

@@ -109,7 +109,6 @@ impl Line {
     }
 }
 
-/// A file in the folder.
 pub type SharedFile = Shared<Place>;
 
 /// The name of a file, and the parts of its header that `replica/exchange.rs` does not need.
@@ -126,7 +125,6 @@ pub struct Place {
 /// What follows the header of a file.
 type Content = BufReader<Guarded<GzDecoder<Opener<File>>>>;
 
-/// What was found in the folder.
 #[derive(Default)]
 pub struct Found {
     pub files: Vec<Arc<SharedFile>>,

@@ -38,7 +38,6 @@ pub struct Key {
     names: [u8; 32],
 }
 
-/// Why a file cannot be read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unreadable {
     /// It was written with another cluster key.

@@ -101,7 +101,6 @@ impl Groups {
         touched
     }
 
-    /// Whether a pattern has this embedding.
     pub fn has(&self, id: &PatternId, embedding: &[f32]) -> bool {
         self.place(id).is_some_and(|(rows, row)| rows.meanings.row(row) == rounded(embedding))
     }

@@ -49,7 +49,6 @@ mod kind {
     pub const VECTORS: u8 = 7;
 }
 
-/// Finds the patterns of a space.
 pub struct SearchIndex {
     /// Up to where the index contains the changes of the space.
     pub cursor: Option<Cursor>,
@@ -99,7 +98,6 @@ impl Default for SearchIndex {
 }
 
 impl SearchIndex {
-    /// Opens a file that [`SearchIndex::save`] has written.
     pub fn open(path: &Path) -> io::Result<Self> {
         let rows = Arc::new(Table::new(SortedFile::open(path)?));
         let head: Option<Head> = rows.get(&[kind::HEAD])?.and_then(|head| read(&head).ok());
@@ -255,7 +253,6 @@ impl SearchIndex {
         row.map(|row| read(&row).map_err(damaged)).transpose()
     }
 
-    /// The patterns that cite an episode.
     pub fn with_episode(&self, episode: Digest) -> io::Result<Vec<u32>> {
         self.numbers_at(&key(kind::EPISODE, &episode.0))
     }

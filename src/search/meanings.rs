@@ -151,7 +151,6 @@ impl Meanings {
         dot(self.row(a), self.row(b))
     }
 
-    /// The numbers of a row.
     pub fn row(&self, row: usize) -> &[i16] {
         &self.numbers[row * self.dimensions..][..self.dimensions]
     }

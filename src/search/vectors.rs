@@ -76,7 +76,6 @@ struct Query {
 }
 
 impl Vectors {
-    /// Adds the embedding of a pattern.
     pub fn add(&mut self, number: u32, embedding: &[f32]) {
         let (numbers, scale) = round(embedding, ROW_MAX);
         let upper: Vec<i16> = numbers.iter().map(|number| (number + 8) >> 4).collect();
@@ -110,7 +109,6 @@ impl Vectors {
         if is_whole { Ok(()) } else { Err(cut()) }
     }
 
-    /// Writes everything that [`Vectors::load`] reads.
     pub fn save(&self, file: &mut SortedWriter, key: &[u8]) -> io::Result<()> {
         let numbers = self.numbers.iter().flat_map(|number| number.to_le_bytes());
         write_parts(file, key, 0, numbers)?;
@@ -120,7 +118,6 @@ impl Vectors {
         write_parts(file, key, 3, self.lower.iter().flat_map(|halves| halves.to_le_bytes()))
     }
 
-    /// Drops the embeddings of patterns that `has` returns `false` for.
     pub fn retain(&mut self, has: impl Fn(u32) -> bool) {
         let (width, mut kept) = (self.upper.len() / self.rows.len().max(1), 0);
         for row in 0..self.rows.len() {

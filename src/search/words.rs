@@ -57,7 +57,6 @@ pub struct Asked {
     pub weight: f32,
 }
 
-/// The terms of a text.
 pub fn terms(text: &str) -> Vec<Term> {
     let text = normalized(text);
     let (mut found, mut word, mut last) = (Vec::new(), String::new(), None);

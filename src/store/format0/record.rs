@@ -26,7 +26,6 @@ pub struct Event {
 }
 
 impl Pattern {
-    /// Reads a record.
     pub fn read(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader(bytes);
         if reader.array()? != [VERSION] {

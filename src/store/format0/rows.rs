@@ -120,7 +120,6 @@ fn number(name: &[u8]) -> u64 {
     u64::from_be_bytes(bytes)
 }
 
-/// The checksum of a row.
 pub fn checksum(key: &[u8], value: &[u8]) -> [u8; CHECKSUM] {
     let mut hasher = blake3::Hasher::new_derive_key("consilience row v1");
     hasher.update(&(key.len() as u64).to_le_bytes()).update(key).update(value);

@@ -213,7 +213,6 @@ fn describe(id: &PatternId, label: &str, embedding: Embedding) -> Result<NewDesc
     Ok(NewDescription { label, embedding, text, metadata: None })
 }
 
-/// A replica with these patterns.
 fn replica(
     name: &SpaceName,
     known: &BTreeMap<Actor, u64>,

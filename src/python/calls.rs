@@ -62,9 +62,7 @@ fn wait_for<T: Send + 'static>(
             match received {
                 Ok(result) => return result.map_err(raise),
                 Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => {
-                    return Err(invalid("the call has panicked"));
-                }
+                Err(_) => return Err(invalid("the call has panicked")),
             }
         }
     })

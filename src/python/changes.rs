@@ -29,7 +29,7 @@ pub enum Change {
 }
 
 impl Change {
-    fn new(py: Python<'_>, change: consilience::Change) -> PyResult<Self> {
+    fn new(py: Python, change: consilience::Change) -> PyResult<Self> {
         Ok(match change {
             consilience::Change::Reset => Self::Reset(),
             consilience::Change::Updated(new) => {
@@ -42,7 +42,7 @@ impl Change {
 
 #[pymethods]
 impl Change {
-    fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
+    fn __repr__(&self, py: Python) -> PyResult<String> {
         Ok(match self {
             Self::Reset() => "Change.Reset()".into(),
             Self::Updated { pattern } => format!("Change.Updated({})", pattern.bind(py).repr()?),
@@ -54,15 +54,9 @@ impl Change {
 /// The changes of a space as an iterator: see `Space.watch`.
 #[pyclass(frozen, module = "consilience")]
 pub struct Watch {
-    handle: PerProcess<Arc<Mutex<consilience::Watch>>>,
+    pub handle: PerProcess<Arc<Mutex<consilience::Watch>>>,
     /// How long to wait for a change.
-    timeout: Option<Duration>,
-}
-
-impl Watch {
-    pub fn new(watch: consilience::Watch, timeout: Option<Duration>) -> Self {
-        Self { handle: PerProcess::new(Arc::new(Mutex::new(watch))), timeout }
-    }
+    pub timeout: Option<Duration>,
 }
 
 #[pymethods]
@@ -70,7 +64,7 @@ impl Watch {
     /// Pass this to `Space.watch` to continue after the last change, also after a restart. `None` until all patterns have
     /// been returned, if this watch has started with them.
     #[getter]
-    fn cursor(&self, py: Python<'_>) -> PyResult<Option<String>> {
+    fn cursor(&self, py: Python) -> PyResult<Option<String>> {
         let watch = self.handle.get_own()?;
         Ok(py.detach(|| lock(&watch).cursor()).map(|cursor| cursor.to_string()))
     }
@@ -80,7 +74,7 @@ impl Watch {
     }
 
     /// The next change.
-    fn __next__(&self, py: Python<'_>) -> PyResult<Option<Change>> {
+    fn __next__(&self, py: Python) -> PyResult<Option<Change>> {
         let watch = self.handle.get_own()?;
         // A time that is too far away to be expressed never comes.
         let until = self.timeout.and_then(|timeout| Instant::now().checked_add(timeout));

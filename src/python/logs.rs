@@ -4,7 +4,7 @@ use std::env;
 use std::fmt::{Debug, Write};
 
 use pyo3::prelude::*;
-use tracing::field::{Field, Visit};
+use tracing::field::Field;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::{Context, SubscriberExt};
@@ -26,8 +26,14 @@ struct ToPython;
 
 impl<S: Subscriber> Layer<S> for ToPython {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        let mut message = Message::default();
-        event.record(&mut message);
+        // The text, and then the other fields.
+        let mut message = String::new();
+        event.record(&mut |field: &Field, value: &dyn Debug| {
+            let _ = match field.name() {
+                "message" => write!(message, "{value:?}"),
+                name => write!(message, " {name}={value:?}"),
+            };
+        });
         let name = event.metadata().target().replace("::", ".");
         let level = match *event.metadata().level() {
             Level::ERROR => 40,
@@ -37,20 +43,7 @@ impl<S: Subscriber> Layer<S> for ToPython {
         // Does nothing while the interpreter shuts down.
         Python::try_attach(|py| {
             let logger = py.import("logging")?.call_method1("getLogger", (name,))?;
-            logger.call_method1("log", (level, "%s", message.0)).map(drop)
+            logger.call_method1("log", (level, "%s", message)).map(drop)
         });
-    }
-}
-
-/// The text of a message, and then its other fields.
-#[derive(Default)]
-struct Message(String);
-
-impl Visit for Message {
-    fn record_debug(&mut self, field: &Field, value: &dyn Debug) {
-        let _ = match field.name() {
-            "message" => write!(self.0, "{value:?}"),
-            name => write!(self.0, " {name}={value:?}"),
-        };
     }
 }

@@ -24,7 +24,8 @@ use crate::vector;
 /// `weight`: the evidence behind the confidence. By default, the number of episodes.
 /// `at`: when it was found out. By default, now.
 /// `int8`: whether to store the embedding with 1 byte for each dimension instead of 4.
-#[pyclass(frozen, module = "consilience")]
+#[pyclass(frozen, eq, module = "consilience")]
+#[derive(PartialEq)]
 pub struct Observation {
     /// The id of the pattern.
     #[pyo3(get)]
@@ -41,15 +42,15 @@ impl Observation {
     fn new(
         pattern: &str,
         text: Option<&str>,
-        episodes: Option<&Bound<'_, PyAny>>,
+        episodes: Option<&Bound<PyAny>>,
         label: Option<&str>,
-        embedding: Option<&Bound<'_, PyAny>>,
+        embedding: Option<&Bound<PyAny>>,
         confidence: Option<f64>,
         strength: Option<f64>,
         weight: Option<u32>,
-        at: Option<&Bound<'_, PyAny>>,
+        at: Option<&Bound<PyAny>>,
         int8: bool,
-        metadata: Option<&Bound<'_, PyAny>>,
+        metadata: Option<&Bound<PyAny>>,
     ) -> PyResult<Self> {
         let says_nothing = text.is_none() && episodes.is_none() && label.is_none();
         let rates_nothing = confidence.is_none() && strength.is_none();
@@ -81,28 +82,24 @@ impl Observation {
         Ok(Self { pattern, observation: if int8 { new.int8() } else { new } })
     }
 
-    fn __eq__(&self, other: &Self) -> bool {
-        self.observation == other.observation
-    }
-
     fn __repr__(&self) -> String {
         format!("<Observation of {:?}>", self.pattern)
     }
 
     /// For `pickle`.
-    fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<(Bound<'py, PyAny>, (Vec<u8>,))> {
+    fn __reduce__(&self, py: Python) -> PyResult<Py<PyAny>> {
         pickle::<Self>(py, &(&self.pattern, &self.observation))
     }
 
     #[classmethod]
-    fn _from_bytes(_: &Bound<'_, PyType>, bytes: &[u8]) -> PyResult<Self> {
+    fn _from_bytes(_: &Bound<PyType>, bytes: &[u8]) -> PyResult<Self> {
         let (pattern, observation) = unpickle(bytes)?;
         Ok(Self { pattern, observation })
     }
 }
 
 /// Reads a `datetime`.
-fn time(value: &Bound<'_, PyAny>) -> PyResult<SystemTime> {
+fn time(value: &Bound<PyAny>) -> PyResult<SystemTime> {
     // A time without a time zone is local, as everywhere in Python.
     let seconds = value.call_method0("timestamp").and_then(|seconds| seconds.extract::<f64>());
     let seconds = seconds.map_err(|_| PyTypeError::new_err("at must be a datetime"))?;

@@ -9,19 +9,20 @@ use consilience::Metadata;
 use pyo3::conversion::FromPyObjectOwned;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyString, PyType};
-use pyo3::{Borrowed, PyTypeInfo};
+use pyo3::types::{IntoPyDict, PyString, PyType};
+use pyo3::{Borrowed, IntoPyObjectExt, PyTypeInfo};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::errors::invalid;
-use crate::vector::{self, type_name};
+use crate::vector::{self, Numbers, type_name};
 
 /// Characters of the text in `repr`.
 const START: usize = 60;
 
 /// A pattern as it was when it was read.
-#[pyclass(frozen, module = "consilience")]
+#[pyclass(frozen, eq, module = "consilience")]
+#[derive(PartialEq)]
 pub struct Pattern(Arc<consilience::Pattern>);
 
 impl From<consilience::Pattern> for Pattern {
@@ -65,7 +66,8 @@ impl Pattern {
     /// The vector that describes it, as a `memoryview` of 32-bit numbers. `numpy.asarray` takes it without a copy.
     #[getter]
     fn embedding<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
-        self.0.embedding.is_some().then(|| vector::view(py, self.0.clone())).transpose()
+        let view = || vector::view(py, Numbers::Of(self.0.clone()));
+        self.0.embedding.is_some().then(view).transpose()
     }
 
     /// The mean confidence of all nodes, from 0 to 1. A node with more episodes counts more.
@@ -106,15 +108,11 @@ impl Pattern {
         self.0.last_observed()
     }
 
-    fn __eq__(&self, other: &Self) -> bool {
-        self.0 == other.0
-    }
-
     fn __hash__(&self) -> u64 {
         BuildHasherDefault::<DefaultHasher>::new().hash_one(&self.0.id)
     }
 
-    fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
+    fn __repr__(&self, py: Python) -> PyResult<String> {
         let quoted = |text: &str| PyString::new(py, text).repr().map(|text| text.to_string());
         let mut shown = format!("<Pattern {}", quoted(self.id())?);
         if let Some(text) = self.text().or(self.label()) {
@@ -133,12 +131,12 @@ impl Pattern {
     }
 
     /// For `pickle`.
-    fn __reduce__<'py>(&self, py: Python<'py>) -> PyResult<(Bound<'py, PyAny>, (Vec<u8>,))> {
+    fn __reduce__(&self, py: Python) -> PyResult<Py<PyAny>> {
         pickle::<Self>(py, &*self.0)
     }
 
     #[classmethod]
-    fn _from_bytes(_: &Bound<'_, PyType>, bytes: &[u8]) -> PyResult<Self> {
+    fn _from_bytes(_: &Bound<PyType>, bytes: &[u8]) -> PyResult<Self> {
         unpickle::<consilience::Pattern>(bytes).map(Self::from)
     }
 }
@@ -185,28 +183,19 @@ pub fn texts<T: ToString>(all: impl IntoIterator<Item = T>) -> Vec<String> {
 }
 
 /// What `pickle` needs for an object of this class, which has a class method `_from_bytes`.
-pub fn pickle<'py, T: PyTypeInfo>(
-    py: Python<'py>,
-    value: &impl Serialize,
-) -> PyResult<(Bound<'py, PyAny>, (Vec<u8>,))> {
-    let bytes = rmp_serde::to_vec_named(value).map_err(unreadable)?;
-    Ok((py.get_type::<T>().getattr("_from_bytes")?, (bytes,)))
+pub fn pickle<T: PyTypeInfo>(py: Python, value: &impl Serialize) -> PyResult<Py<PyAny>> {
+    let bytes = rmp_serde::to_vec_named(value);
+    let bytes = bytes.map_err(|error| PyValueError::new_err(error.to_string()))?;
+    (py.get_type::<T>().getattr("_from_bytes")?, (bytes,)).into_py_any(py)
 }
 
 pub fn unpickle<T: DeserializeOwned>(bytes: &[u8]) -> PyResult<T> {
-    rmp_serde::from_slice(bytes).map_err(unreadable)
-}
-
-#[allow(clippy::needless_pass_by_value)] // for map_err
-fn unreadable(error: impl ToString) -> PyErr {
-    PyValueError::new_err(error.to_string())
+    rmp_serde::from_slice(bytes).map_err(|error| PyValueError::new_err(error.to_string()))
 }
 
 /// Reads a `dict`, or another value that `json` writes as an object.
-pub fn read_metadata(value: &Bound<'_, PyAny>) -> PyResult<Metadata> {
-    let options = PyDict::new(value.py());
-    options.set_item("ensure_ascii", false)?;
-    options.set_item("allow_nan", false)?;
+pub fn read_metadata(value: &Bound<PyAny>) -> PyResult<Metadata> {
+    let options = [("ensure_ascii", false), ("allow_nan", false)].into_py_dict(value.py())?;
     let text = value.py().import("json")?.call_method("dumps", (value,), Some(&options))?;
     Metadata::from_json(&text.extract::<String>()?).map_err(|error| invalid(error.to_string()))
 }
@@ -221,7 +210,7 @@ pub struct Belief {
 }
 
 impl Belief {
-    pub fn new(py: Python<'_>, belief: consilience::Belief) -> PyResult<Self> {
+    pub fn new(py: Python, belief: consilience::Belief) -> PyResult<Self> {
         let pattern = Py::new(py, Pattern::from(belief.pattern))?;
         Ok(Self { pattern, members: texts(belief.members) })
     }
@@ -229,7 +218,7 @@ impl Belief {
 
 #[pymethods]
 impl Belief {
-    fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
+    fn __repr__(&self, py: Python) -> PyResult<String> {
         let members = self.members.len();
         Ok(format!("<Belief of {members}: {}>", self.pattern.get().__repr__(py)?))
     }
@@ -260,7 +249,7 @@ pub struct PastChange {
 
 #[pymethods]
 impl PastChange {
-    fn __repr__(&self, py: Python<'_>) -> PyResult<String> {
+    fn __repr__(&self, py: Python) -> PyResult<String> {
         let at = self.at.into_pyobject(py)?.str()?;
         let mut shown = format!("<PastChange at {at}");
         for (what, ids) in [("adds", &self.episodes), ("removes", &self.removed)] {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use consilience::{Cursor, Error, Query};
+use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyKeyError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
@@ -21,6 +22,8 @@ use crate::vector;
 #[pyclass(frozen, mapping, module = "consilience")]
 pub struct Space {
     store: Py<Store>,
+    /// Its name.
+    #[pyo3(get)]
     name: String,
     handle: PerProcess<consilience::Space>,
 }
@@ -57,23 +60,12 @@ impl Space {
 
 #[pymethods]
 impl Space {
-    /// Its name.
-    #[getter]
-    fn name(&self) -> &str {
-        &self.name
-    }
-
     /// Adds what you have found out about a pattern. It is durable when this returns. All but the id is optional, and
     /// explained at `Observation`.
     #[pyo3(signature = (pattern, **fields),
            text_signature = "($self, pattern, *, text=None, episodes=None, label=None, embedding=None, \
                              confidence=None, strength=None, weight=None, at=None, int8=False, metadata=None)")]
-    fn observe(
-        &self,
-        py: Python<'_>,
-        pattern: Id,
-        fields: Option<&Bound<'_, PyDict>>,
-    ) -> PyResult<()> {
+    fn observe(&self, py: Python, pattern: Id, fields: Option<&Bound<PyDict>>) -> PyResult<()> {
         let new = py.get_type::<Observation>().call((pattern.0,), fields)?;
         let new = new.cast::<Observation>()?.get().observation.clone();
         self.call(|space| space.observe(new))
@@ -81,26 +73,26 @@ impl Space {
 
     /// Adds several observations. After a crash, all of them are there or none; after an error, nothing has changed.
     /// Returns how many contained something new. This is much faster than one call for each.
-    fn observe_all(&self, observations: &Bound<'_, PyAny>) -> PyResult<usize> {
+    fn observe_all(&self, observations: &Bound<PyAny>) -> PyResult<usize> {
         let (new, space) = (read(observations)?, self.get()?);
         write(move || space.observe_all(new))
     }
 
     /// Takes reports of an engine that hands over all its patterns after each run. Only what is new is stored, and what
     /// people have removed does not come back.
-    fn feed(slf: &Bound<'_, Self>, engine: String) -> PyResult<Feed> {
+    fn feed(slf: &Bound<Self>, engine: String) -> PyResult<Feed> {
         let feed = slf.get().call(|space| space.feed(&engine))?;
         Ok(Feed { handle: PerProcess::new(feed), space: slf.clone().unbind(), engine })
     }
 
     /// Adds episodes to a pattern, and changes nothing else.
-    fn cite(&self, pattern: Id, episodes: &Bound<'_, PyAny>) -> PyResult<()> {
+    fn cite(&self, pattern: Id, episodes: &Bound<PyAny>) -> PyResult<()> {
         let episodes = ids::<String>(episodes, "episodes")?;
         self.call(|space| space.cite(pattern, episodes))
     }
 
     /// Removes episodes from a pattern. Returns whether there were any.
-    fn retract(&self, pattern: Id, episodes: &Bound<'_, PyAny>) -> PyResult<bool> {
+    fn retract(&self, pattern: Id, episodes: &Bound<PyAny>) -> PyResult<bool> {
         let episodes = ids::<String>(episodes, "episodes")?;
         self.call(|space| space.retract(pattern, episodes))
     }
@@ -111,7 +103,7 @@ impl Space {
     }
 
     /// Removes several patterns at once. Returns how many there were.
-    fn remove_all(&self, patterns: &Bound<'_, PyAny>) -> PyResult<usize> {
+    fn remove_all(&self, patterns: &Bound<PyAny>) -> PyResult<usize> {
         let (all, space) = (ids::<Id>(patterns, "patterns")?, self.get()?);
         write(move || space.remove_all(all))
     }
@@ -120,7 +112,7 @@ impl Space {
     /// up to `timeout` seconds for those that are connected. Returns whether all have done it. The others do it when they
     /// return.
     #[pyo3(signature = (patterns, timeout=60.0))]
-    fn erase(&self, patterns: &Bound<'_, PyAny>, timeout: f64) -> PyResult<bool> {
+    fn erase(&self, patterns: &Bound<PyAny>, timeout: f64) -> PyResult<bool> {
         let (all, timeout) = (ids::<Id>(patterns, "patterns")?, seconds(timeout)?);
         let nodes = self.wait(move |space| space.erase(all, timeout))?;
         Ok(nodes.iter().all(|node| node.is_done))
@@ -128,7 +120,7 @@ impl Space {
 
     /// Removes patterns so that `bring_back` can undo it for 90 days. `by` says who has removed them. Returns how many there
     /// were.
-    fn forget(&self, patterns: &Bound<'_, PyAny>, by: String) -> PyResult<usize> {
+    fn forget(&self, patterns: &Bound<PyAny>, by: String) -> PyResult<usize> {
         let (all, space) = (ids::<Id>(patterns, "patterns")?, self.get()?);
         write(move || space.forget(all, &by))
     }
@@ -146,15 +138,10 @@ impl Space {
 
     /// Returns the pattern, or `default` if there is none.
     #[pyo3(name = "get", signature = (pattern, default=None))]
-    fn get_or(
-        &self,
-        py: Python<'_>,
-        pattern: Id,
-        default: Option<Py<PyAny>>,
-    ) -> PyResult<Option<Py<PyAny>>> {
+    fn get_or(&self, py: Python, pattern: Id, default: Option<Py<PyAny>>) -> PyResult<Py<PyAny>> {
         match self.call(|space| space.get(pattern))? {
-            Some(pattern) => Ok(Some(Py::new(py, Pattern::from(pattern))?.into_any())),
-            None => Ok(default),
+            Some(pattern) => Pattern::from(pattern).into_py_any(py),
+            None => default.into_py_any(py),
         }
     }
 
@@ -185,11 +172,7 @@ impl Space {
     /// The ids of all patterns with an embedding, and an array of numpy that has a row for each. It cannot be changed. If
     /// there are several numbers of dimensions, choose one.
     #[pyo3(signature = (dimensions=None))]
-    fn vectors<'py>(
-        &self,
-        py: Python<'py>,
-        dimensions: Option<usize>,
-    ) -> PyResult<(Vec<String>, Bound<'py, PyAny>)> {
+    fn vectors(&self, py: Python, dimensions: Option<usize>) -> PyResult<Py<PyAny>> {
         let (ids, values, length, others) = self.wait(move |space| {
             let (mut ids, mut values) = (Vec::new(), Vec::new());
             let (mut length, mut others) = (dimensions, BTreeSet::new());
@@ -212,11 +195,11 @@ impl Space {
             let others = texts(others.iter().chain([&length])).join(" or ");
             return Err(invalid(format!("choose the number of dimensions: {others}")));
         }
-        Ok((ids, vector::rows(py, values, length)?))
+        (ids, vector::rows(py, values, length)?).into_py_any(py)
     }
 
     /// The patterns whose metadata have all of these fields with equal values. A list has each of its values.
-    fn matching(&self, metadata: &Bound<'_, PyAny>) -> PyResult<Vec<Pattern>> {
+    fn matching(&self, metadata: &Bound<PyAny>) -> PyResult<Vec<Pattern>> {
         let metadata = read_metadata(metadata)?;
         self.wait(move |space| {
             let found = space.matching(&metadata)?.into_iter();
@@ -230,9 +213,9 @@ impl Space {
     #[pyo3(signature = (vector, count=10, *, metadata=None))]
     fn similar(
         &self,
-        vector: &Bound<'_, PyAny>,
+        vector: &Bound<PyAny>,
         count: usize,
-        metadata: Option<&Bound<'_, PyAny>>,
+        metadata: Option<&Bound<PyAny>>,
     ) -> PyResult<Vec<(Pattern, f32)>> {
         let (vector, metadata) = (vector::read(vector)?, metadata.map(read_metadata).transpose()?);
         let own = vector.len();
@@ -257,8 +240,8 @@ impl Space {
         &self,
         words: String,
         count: usize,
-        vector: Option<&Bound<'_, PyAny>>,
-        metadata: Option<&Bound<'_, PyAny>>,
+        vector: Option<&Bound<PyAny>>,
+        metadata: Option<&Bound<PyAny>>,
     ) -> PyResult<Vec<(Pattern, f32)>> {
         let vector = vector.map(vector::read).transpose()?.unwrap_or_default();
         let metadata = metadata.map(read_metadata).transpose()?;
@@ -282,7 +265,7 @@ impl Space {
     /// Combines patterns whose embeddings have at least this cosine. Most patterns are alone. The belief with the most
     /// episodes comes first.
     #[pyo3(signature = (similarity=0.9))]
-    fn beliefs(&self, py: Python<'_>, similarity: f64) -> PyResult<Vec<Belief>> {
+    fn beliefs(&self, py: Python, similarity: f64) -> PyResult<Vec<Belief>> {
         let beliefs = self.wait(move |space| space.beliefs(similarity))?;
         beliefs.into_iter().map(|belief| Belief::new(py, belief)).collect()
     }
@@ -292,7 +275,8 @@ impl Space {
     #[pyo3(signature = (cursor=None, *, timeout=None))]
     fn watch(&self, cursor: Option<&str>, timeout: Option<f64>) -> PyResult<Watch> {
         let cursor = cursor.map(str::parse::<Cursor>).transpose().map_err(raise)?;
-        Ok(Watch::new(self.get()?.watch(cursor), timeout.map(seconds).transpose()?))
+        let watch = Arc::new(Mutex::new(self.get()?.watch(cursor)));
+        Ok(Watch { timeout: timeout.map(seconds).transpose()?, handle: PerProcess::new(watch) })
     }
 
     /// The current end of the changes. A watch that starts here returns only later ones.
@@ -305,11 +289,9 @@ impl Space {
     }
 }
 
-fn read(observations: &Bound<'_, PyAny>) -> PyResult<Vec<consilience::Observation>> {
-    observations
-        .try_iter()?
-        .map(|new| Ok(new?.cast::<Observation>()?.get().observation.clone()))
-        .collect()
+fn read(observations: &Bound<PyAny>) -> PyResult<Vec<consilience::Observation>> {
+    let all = observations.try_iter()?;
+    all.map(|new| Ok(new?.cast::<Observation>()?.get().observation.clone())).collect()
 }
 
 /// Patterns that an iterator takes from the library at once.
@@ -328,7 +310,7 @@ impl Patterns {
         slf
     }
 
-    fn __next__(&self, py: Python<'_>) -> PyResult<Option<Pattern>> {
+    fn __next__(&self, py: Python) -> PyResult<Option<Pattern>> {
         if let Some(next) = lock(&self.page).next() {
             return Ok(Some(next.into()));
         }
@@ -354,7 +336,7 @@ pub struct Feed {
 #[pymethods]
 impl Feed {
     /// Adds what the engine has not reported before. Patterns that are missing from a report stay.
-    fn report(&self, observations: &Bound<'_, PyAny>) -> PyResult<Report> {
+    fn report(&self, observations: &Bound<PyAny>) -> PyResult<Report> {
         let new = read(observations)?;
         let open = || self.space.get().call(|space| space.feed(&self.engine));
         let feed = self.handle.get(open)?;

@@ -108,7 +108,7 @@ impl Store {
 #[pymethods]
 impl Store {
     /// The space with this name. It is created if it is missing.
-    fn __getitem__(slf: &Bound<'_, Self>, name: &str) -> PyResult<Space> {
+    fn __getitem__(slf: &Bound<Self>, name: &str) -> PyResult<Space> {
         let space = slf.get().call(|store| store.space(name))?;
         Ok(Space::new(slf.clone().unbind(), space))
     }
@@ -118,9 +118,8 @@ impl Store {
     }
 
     /// The names of all spaces.
-    fn __iter__(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        let names = self.spaces()?.into_pyobject(py)?;
-        Ok(names.try_iter()?.into_any().unbind())
+    fn __iter__(&self, py: Python) -> PyResult<Py<PyAny>> {
+        Ok(self.spaces()?.into_pyobject(py)?.try_iter()?.into_any().unbind())
     }
 
     /// The names of all spaces.
@@ -133,10 +132,9 @@ impl Store {
     /// that this store is in. The patterns stay.
     #[pyo3(signature = (ticket, *, leave=false))]
     fn join(&self, ticket: String, leave: bool) -> PyResult<String> {
-        let join =
-            if leave { consilience::Store::leave_and_join } else { consilience::Store::join };
         let store = self.get()?;
-        Ok(wait(move || join(&store, ticket))?.peer)
+        let join = move || if leave { store.leave_and_join(ticket) } else { store.join(ticket) };
+        Ok(wait(join)?.peer)
     }
 
     /// Creates a ticket with which another node can join this cluster. It contains the secret that protects the connection.
@@ -216,12 +214,7 @@ impl Store {
     /// here later stays removed. `restore=True` brings that back. Returns how many patterns contained something new, as a
     /// number that also says what was not stored.
     #[pyo3(signature = (file, *, restore=false))]
-    fn load<'py>(
-        &self,
-        py: Python<'py>,
-        file: PathBuf,
-        restore: bool,
-    ) -> PyResult<Bound<'py, PyAny>> {
+    fn load(&self, py: Python, file: PathBuf, restore: bool) -> PyResult<Py<PyAny>> {
         let opened = File::open(&file).or_else(|error| {
             let Some(number) = error.raw_os_error() else { return Err(error.into()) };
             let message = py.import("os")?.call_method1("strerror", (number,))?.unbind();
@@ -235,11 +228,10 @@ impl Store {
         })?;
         let sum = |count: fn(&Loaded) -> usize| loaded.iter().map(count).sum::<usize>();
         let edited = texts(loaded.iter().flat_map(|loaded| &loaded.edited));
-        let unknown: BTreeSet<&String> =
-            loaded.iter().flat_map(|loaded| &loaded.unknown_fields).collect();
+        let unknown: BTreeSet<_> = loaded.iter().flat_map(|one| &one.unknown_fields).collect();
         let (changed, patterns) = (sum(|one| one.changed), sum(|one| one.patterns));
         let class = py.import("consilience.loaded")?.getattr("Loaded")?;
-        class.call1((changed, patterns, sum(|one| one.removed), edited, texts(unknown)))
+        Ok(class.call1((changed, patterns, sum(|one| one.removed), edited, texts(unknown)))?.into())
     }
 
     /// Closes the store. Its spaces cannot be used any more.
@@ -255,19 +247,13 @@ impl Store {
         slf
     }
 
-    fn __exit__(
-        &self,
-        _type: &Bound<'_, PyAny>,
-        _error: &Bound<'_, PyAny>,
-        _trace: &Bound<'_, PyAny>,
-    ) {
+    fn __exit__(&self, _type: &Bound<PyAny>, _error: &Bound<PyAny>, _trace: &Bound<PyAny>) {
         self.close();
     }
 
     fn __repr__(&self) -> String {
-        self.folder
-            .as_ref()
-            .map_or_else(|| "<Store in memory>".into(), |f| format!("<Store {}>", f.display()))
+        let Some(folder) = &self.folder else { return "<Store in memory>".into() };
+        format!("<Store {}>", folder.display())
     }
 }
 

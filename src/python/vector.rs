@@ -11,7 +11,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyMemoryView, PyString};
 
 /// Reads a vector from anything with the buffer protocol, like an array of numpy, or from any other iterable of numbers.
-pub fn read(value: &Bound<'_, PyAny>) -> PyResult<Vec<f32>> {
+pub fn read(value: &Bound<PyAny>) -> PyResult<Vec<f32>> {
     // The store keeps 32 bits, and refuses what becomes infinite.
     #[allow(clippy::cast_possible_truncation)]
     let short = |number: f64| number as f32;
@@ -21,38 +21,32 @@ pub fn read(value: &Bound<'_, PyAny>) -> PyResult<Vec<f32>> {
     if let Some(values) = read_buffer::<f64>(value)? {
         return Ok(values.into_iter().map(short).collect());
     }
-    let wrong = || {
-        let kind = type_name(value);
-        PyTypeError::new_err(format!("an embedding is a list or an array of numbers, not {kind}"))
-    };
+    let expected = "an embedding is a list or an array of numbers";
+    let wrong = || PyTypeError::new_err(format!("{expected}, not {}", type_name(value)));
     let is_bytes = value.is_instance_of::<PyBytes>() || value.is_instance_of::<PyByteArray>();
     if is_bytes || value.is_instance_of::<PyString>() {
         return Err(wrong());
     }
-    let numbers = value.try_iter().map_err(|_| wrong())?.map(|number| {
-        number?.extract::<f64>().map(short).map_err(|error| {
-            let message = format!("an embedding is a list or an array of numbers: {error}");
-            PyTypeError::new_err(message)
-        })
-    });
-    numbers.collect()
+    let no_number = |error| PyTypeError::new_err(format!("{expected}: {error}"));
+    let numbers = value.try_iter().map_err(|_| wrong())?;
+    numbers.map(|number| number?.extract::<f64>().map(short).map_err(no_number)).collect()
 }
 
 /// The name of the type of a value, for messages.
-pub fn type_name(value: &Bound<'_, PyAny>) -> String {
+pub fn type_name(value: &Bound<PyAny>) -> String {
     value.get_type().name().map_or_else(|_| "this".into(), |name| name.to_string())
 }
 
 /// Reads a vector at once, if it has the buffer protocol and this type.
-fn read_buffer<T: Element>(value: &Bound<'_, PyAny>) -> PyResult<Option<Vec<T>>> {
+fn read_buffer<T: Element>(value: &Bound<PyAny>) -> PyResult<Option<Vec<T>>> {
     let Ok(buffer) = PyBuffer::<T>::get(value) else { return Ok(None) };
     // PyO3 would read numbers with the other byte order as they are.
     let other = if cfg!(target_endian = "little") { b">!".as_slice() } else { b"<" };
     if buffer.format().to_bytes().first().is_some_and(|order| other.contains(order)) {
         return Ok(None);
     }
-    if buffer.shape().len() != 1 {
-        let shape = buffer.shape();
+    let shape = buffer.shape();
+    if shape.len() != 1 {
         let message = format!("an embedding is one vector, not an array with the shape {shape:?}");
         return Err(PyValueError::new_err(message));
     }
@@ -63,7 +57,7 @@ fn read_buffer<T: Element>(value: &Bound<'_, PyAny>) -> PyResult<Option<Vec<T>>>
 #[pyclass(frozen)]
 struct Vector(Numbers);
 
-enum Numbers {
+pub enum Numbers {
     Of(Arc<Pattern>),
     All(Vec<f32>),
 }
@@ -73,7 +67,7 @@ impl Vector {
     /// Gives out the bytes of the numbers.
     #[allow(unsafe_code)]
     unsafe fn __getbuffer__(
-        slf: &Bound<'_, Self>,
+        slf: &Bound<Self>,
         view: *mut ffi::Py_buffer,
         flags: c_int,
     ) -> PyResult<()> {
@@ -90,16 +84,15 @@ impl Vector {
     }
 }
 
-/// The embedding of a pattern as a `memoryview` of 32-bit numbers, without a copy.
-pub fn view(py: Python<'_>, pattern: Arc<Pattern>) -> PyResult<Bound<'_, PyAny>> {
-    let vector = Bound::new(py, Vector(Numbers::Of(pattern)))?;
+/// A `memoryview` of 32-bit numbers, without a copy.
+pub fn view(py: Python<'_>, numbers: Numbers) -> PyResult<Bound<'_, PyAny>> {
+    let vector = Bound::new(py, Vector(numbers))?;
     PyMemoryView::from(&vector)?.call_method1("cast", ("f",))
 }
 
 /// Vectors of this length as an array of numpy, with a row for each, without a copy.
 pub fn rows(py: Python<'_>, values: Vec<f32>, length: usize) -> PyResult<Bound<'_, PyAny>> {
     let shape = (values.len() / length.max(1), length);
-    let all = Bound::new(py, Vector(Numbers::All(values)))?;
-    let all = PyMemoryView::from(&all)?.call_method1("cast", ("f",))?;
+    let all = view(py, Numbers::All(values))?;
     py.import("numpy")?.call_method1("asarray", (all,))?.call_method1("reshape", (shape,))
 }

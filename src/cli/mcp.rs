@@ -171,27 +171,21 @@ fn show_page(
     folder: &Path,
     ended: &Receiver<Result<()>>,
 ) -> Result<()> {
-    let mut is_first = true;
-    loop {
-        match monitoring.start(store, folder, &host_name()) {
-            Ok(page) => {
-                if let Some(page) = &page {
-                    say!("to see and change what is remembered: {}", page.memories);
-                }
-                return ended.recv().unwrap_or(Ok(()));
-            }
-            Err(Failure { message, .. }) if is_first => {
-                say!(
-                    "{message}. If another assistant shows the page, this one continues when that ends"
-                );
-            }
-            Err(_) => {}
-        }
-        is_first = false;
+    let start = || monitoring.start(store, folder, &host_name());
+    let mut started = start();
+    if let Err(Failure { message, .. }) = &started {
+        say!("{message}. If another assistant shows the page, this one continues when that ends");
+    }
+    while started.is_err() {
         if let Ok(result) = ended.recv_timeout(PAGE_CHECK) {
             return result;
         }
+        started = start();
     }
+    if let Ok(Some(page)) = &started {
+        say!("to see and change what is remembered: {}", page.memories);
+    }
+    ended.recv().unwrap_or(Ok(()))
 }
 
 struct Server {
@@ -224,6 +218,7 @@ impl Server {
 }
 
 type Page = Option<PaginatedRequestParams>;
+type Client = Peer<RoleServer>;
 type Context = RequestContext<RoleServer>;
 type Answered<T> = Result<T, ErrorData>;
 
@@ -314,12 +309,7 @@ impl ServerHandler for Server {
 }
 
 /// Notifies the client of each change, here and on other nodes, while it is subscribed.
-fn report_changes(
-    memory: &Opening,
-    client: &Peer<RoleServer>,
-    subscription: &Weak<()>,
-    runtime: &Handle,
-) {
+fn report_changes(memory: &Opening, client: &Client, subscription: &Weak<()>, runtime: &Handle) {
     let space = loop {
         match memory.open() {
             Ok((_, memory)) => break memory.space.clone(),

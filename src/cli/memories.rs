@@ -7,9 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use consilience::{
-    EpisodeId, Forgotten, PastChange, Pattern, PatternId, Snapshot, Space, Store, excerpt,
-};
+use consilience::{EpisodeId, Forgotten, PastChange, Pattern, Snapshot, Space, Store, excerpt};
 use itertools::Itertools;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -98,11 +96,8 @@ impl Memories {
             let by_name = || (a_space.name(), &a.id).cmp(&(b_space.name(), &b.id));
             b_score.total_cmp(a_score).then_with(by_time).then_with(by_name)
         });
-        let has_more = found.len() > count;
-        found.truncate(count);
-        let memories = found
-            .into_iter()
-            .map(|(space, patterns, pattern, _)| memory(space.name(), patterns, pattern, query));
+        let shown = found.iter().take(count);
+        let memories = shown.map(|(space, all, one, _)| memory(space.name(), all, one, query));
         let relations = about.map(|name| {
             limited(snapshots.iter().flat_map(|(_, all)| relations(all, name)), RELATIONS)
         });
@@ -116,7 +111,7 @@ impl Memories {
             "topics": topics,
             "spaces": spaces.len(),
             "memories": memories.collect::<Value>(),
-            "has_more": has_more,
+            "has_more": found.len() > count,
             // Earlier versions could end a search early.
             "is_late": false,
             "relations": relations,
@@ -182,8 +177,7 @@ impl Memories {
             Change::DeleteAbout { about, .. } => {
                 let patterns = memory.space.snapshot()?;
                 let named = patterns.values().filter(|pattern| label(pattern) == about);
-                let mut ids: BTreeSet<PatternId> =
-                    named.map(|pattern| pattern.id.clone()).collect();
+                let mut ids: BTreeSet<_> = named.map(|pattern| pattern.id.clone()).collect();
                 ids.extend(about_entity(&*memory.known()?, &about));
                 if memory.forget(&ids)? == 0 {
                     return Ok(None);
@@ -240,7 +234,9 @@ fn answers<'a>(
     query: &str,
     about: Option<&str>,
 ) -> Result<Vec<(&'a Arc<Pattern>, f32)>> {
-    let described = described(patterns);
+    let is_detail = |pattern: &Pattern| Kind::of(pattern).is_some_and(|kind| kind != Kind::Entity);
+    let details = patterns.values().filter(|pattern| is_detail(pattern));
+    let described: BTreeSet<&str> = details.map(|pattern| label(pattern)).collect();
     let is_wanted = |pattern: &Pattern| match about {
         // Its relations are shown in another way.
         Some(about) => label(pattern) == about && !is_relation(pattern),
@@ -276,13 +272,6 @@ fn is_relation(pattern: &Pattern) -> bool {
     Kind::of(pattern) == Some(Kind::Relation)
 }
 
-/// The names of the entities that other memories are about.
-fn described(patterns: &Snapshot) -> BTreeSet<&str> {
-    let kinds = patterns.values().map(|pattern| (Kind::of(pattern), pattern));
-    let others = kinds.filter(|(kind, _)| !matches!(kind, None | Some(Kind::Entity)));
-    others.map(|(_, pattern)| label(pattern)).collect()
-}
-
 /// What memories are about, and when something was last confirmed about it.
 fn topics(space: &str, patterns: &Snapshot) -> Vec<(Option<SystemTime>, Value)> {
     let mut topics = BTreeMap::<&str, (Option<SystemTime>, usize, bool)>::new();
@@ -295,11 +284,10 @@ fn topics(space: &str, patterns: &Snapshot) -> Vec<(Option<SystemTime>, Value)> 
     }
     // A label that only one memory has is no topic.
     topics.retain(|name, (_, count, is_entity)| !name.is_empty() && (*is_entity || *count > 1));
-    let topics = topics.into_iter();
     let row = |(name, (last, count, _))| {
         (last, json!({ "name": name, "space": space, "memories": count }))
     };
-    topics.map(row).collect()
+    topics.into_iter().map(row).collect()
 }
 
 /// What a list shows of a memory.
@@ -324,17 +312,14 @@ fn memory(space: &str, patterns: &Snapshot, pattern: &Pattern, query: &str) -> V
 }
 
 fn sources(episodes: &BTreeSet<EpisodeId>) -> Value {
-    let all: BTreeSet<&str> = episodes.iter().map(|episode| said(episode).0).collect();
-    limited(all, SOURCES)
+    limited(episodes.iter().map(|episode| said(episode).0).sorted().dedup(), SOURCES)
 }
 
 /// The relations that start or end at an entity.
 fn relations(patterns: &Snapshot, name: &str) -> Vec<Relation> {
     let all = patterns.values().filter(|pattern| is_relation(pattern));
     let all = all.filter_map(|pattern| relation(pattern));
-    let mut found: Vec<Relation> = all.filter(|r| r.from == name || r.to == name).collect();
-    found.sort();
-    found
+    all.filter(|one| one.from == name || one.to == name).sorted().collect()
 }
 
 /// Seconds since 1970.

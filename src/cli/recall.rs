@@ -32,15 +32,11 @@ pub fn recall(cli: &Cli) -> Result<()> {
     drop(io::stdin().take(PROMPT_MAX).read_to_string(&mut input));
     let hook: Value = serde_json::from_str(&input).unwrap_or_default();
     let prompt = hook["prompt"].as_str().unwrap_or(if hook.is_object() { "" } else { &input });
-    let found = fitting(prompt, cli).unwrap_or_default();
     let mut shown = String::new();
-    for pattern in &found {
+    for pattern in &fitting(prompt, cli).unwrap_or_default() {
         let text = excerpt(&statement(pattern), prompt, MEMORY_LENGTH);
-        let line = if text.starts_with(about(pattern)) {
-            text
-        } else {
-            format!("{}: {text}", about(pattern))
-        };
+        let about = about(pattern);
+        let line = if text.starts_with(about) { text } else { format!("{about}: {text}") };
         if shown.chars().count() + line.chars().count() > LENGTH - 100 {
             break;
         }

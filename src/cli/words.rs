@@ -28,8 +28,7 @@ fn memory(cli: &Cli, store: &Store) -> Result<Memory> {
 pub fn correct(old: &str, new: &str, cli: &Cli) -> Result<()> {
     let memory = memory(cli, &open(cli)?)?;
     let known = memory.known()?;
-    let has_all =
-        |pattern: &&Pattern| has_parts(&format!("{} {}", about(pattern), text(pattern)), old);
+    let has_all = |pattern: &&Pattern| has_parts(&all_words(pattern), old);
     let found = meant(old, known.observations().map(|pattern| (text(pattern), pattern)));
     let found = found.unwrap_or_else(|_| known.observations().filter(has_all).collect());
     ensure(!found.is_empty(), format!("no memory has all of these words: {old}"))?;
@@ -55,11 +54,8 @@ pub fn remove_about(name: &str, options: &Remove, cli: &Cli) -> Result<()> {
     let known = memory.known()?;
     let name = &match known.meant(name) {
         Ok((name, _)) => name.to_owned(),
-        Err(unclear) => match &unclear.known[..] {
-            [] => name.to_owned(),
-            [only] => only.clone(),
-            _ => return Err(unclear.into()),
-        },
+        Err(unclear) if unclear.known.len() > 1 => return Err(unclear.into()),
+        Err(mut unclear) => unclear.known.pop().unwrap_or_else(|| name.to_owned()),
     };
     let own = about_entity(&known, name);
     let patterns = memory.space.snapshot()?;
@@ -80,10 +76,8 @@ pub fn remove_about(name: &str, options: &Remove, cli: &Cli) -> Result<()> {
         return erase_all(&store, &memory.space, ids.collect(), ERASE_TIMEOUT, cli);
     }
     memory.forget(found.iter().map(|pattern| &pattern.id))?;
-    say!(
-        "removed {count}. For 90 days, `consilience removed {} --bring-back` undoes it",
-        quoted(name)
-    );
+    let command = format!("consilience removed {} --bring-back", quoted(name));
+    say!("removed {count}. For 90 days, `{command}` undoes it");
     Ok(())
 }
 

@@ -48,9 +48,8 @@ impl Found {
     /// Prints the entities, facts and relations.
     pub fn show(&self, cli: &Cli) -> Result<()> {
         let is_complete = self.report();
-        let is_json = cli.json;
         let row = |about: &str, text: &str| {
-            let text = if is_json { text.into() } else { start(text) };
+            let text = if cli.json { text.into() } else { start(text) };
             json!({ "about": about, "text": text })
         };
         let mut rows = Vec::new();
@@ -133,8 +132,7 @@ impl Found {
     fn add_json(&mut self, text: &str, name: &str) {
         let (mut rest, mut line) = (text, 1);
         loop {
-            let next =
-                rest.trim_start_matches(|letter: char| letter.is_whitespace() || letter == ',');
+            let next = rest.trim_start_matches(|sign: char| sign.is_whitespace() || sign == ',');
             line += lines(&rest[..rest.len() - next.len()]);
             rest = next;
             if rest.is_empty() {
@@ -147,13 +145,11 @@ impl Found {
                 values.byte_offset()
             } else {
                 let end = broken(rest);
-                let why = "not complete JSON in UTF-8";
-                self.problems.push(match line + lines(rest[..end].trim_end()) {
-                    last if last > line => {
-                        format!("{name}: lines {line} to {last} are skipped: {why}")
-                    }
-                    _ => format!("{name}: line {line} is skipped: {why}"),
-                });
+                let what = match line + lines(rest[..end].trim_end()) {
+                    last if last > line => format!("lines {line} to {last} are"),
+                    _ => format!("line {line} is"),
+                };
+                self.problems.push(format!("{name}: {what} skipped: not complete JSON in UTF-8"));
                 end
             };
             line += lines(&rest[..end]);
@@ -182,15 +178,14 @@ impl Found {
                 }
             }
             Value::Object(mut fields) => {
-                let lists = ["entities", "relations"].map(|name| (name, fields.remove(name)));
-                if lists.iter().all(|(_, list)| list.is_none()) {
+                let list = |name| Some((name, fields.remove(name)?));
+                let lists = ["entities", "relations"].into_iter().filter_map(list).collect_vec();
+                if lists.is_empty() {
                     return self.add_item(fields, place);
                 }
                 self.ignored.extend(fields.into_iter().map(|(name, _)| name));
                 for (name, list) in lists {
-                    if let Some(list) = list {
-                        self.add_value(list, &format!("{place}, {name}"));
-                    }
+                    self.add_value(list, &format!("{place}, {name}"));
                 }
             }
             _ => self.skip(place, "it is neither an entity nor a relation"),
@@ -256,13 +251,8 @@ impl Found {
         if let Err(Failure { message, .. }) = check_entity(&entity) {
             return self.skip(place, &message);
         }
-        entity.observations.retain(|text| {
-            let checked = check_text(text);
-            if let Err(Failure { message, .. }) = &checked {
-                self.skip(&format!("{place}: a fact"), message);
-            }
-            checked.is_ok()
-        });
+        let mut skip = |why: Failure| self.skip(&format!("{place}: a fact"), &why.message);
+        entity.observations.retain(|text| check_text(text).map_err(&mut skip).is_ok());
         self.entities.push(entity);
     }
 }
@@ -275,10 +265,7 @@ fn take(fields: &mut Map<String, Value>, names: &[&str]) -> Option<Value> {
 }
 
 fn take_text(fields: &mut Map<String, Value>, names: &[&str]) -> Option<String> {
-    match take(fields, names) {
-        Some(Value::String(text)) => Some(text),
-        _ => None,
-    }
+    take(fields, names)?.as_str().map(Into::into)
 }
 
 fn is_note(path: &Path) -> bool {

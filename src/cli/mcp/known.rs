@@ -153,7 +153,7 @@ impl Known {
 
     /// Everything, also relations between entities that do not exist.
     pub fn graph(&self) -> Graph {
-        let all = self.entities.iter().sorted_by_key(|(_, entity)| entity.place());
+        let all = self.entities.iter().sorted_by_key(|(_, entity)| entity.places().next());
         Graph {
             entities: all.map(|(name, entity)| entity.show(name)).collect(),
             relations: self.relations.values().cloned().collect(),
@@ -168,9 +168,9 @@ impl KnownEntity {
         self.entity.as_ref().map_or("", |(_, pattern)| text(pattern))
     }
 
-    /// When something was first said about it.
-    pub fn place(&self) -> Option<&Place> {
-        self.entity.as_ref().map(|(place, _)| place).or_else(|| self.observations.keys().next())
+    /// Its own place, which orders the entities, and then those of its observations.
+    pub fn places(&self) -> impl Iterator<Item = &Place> {
+        self.entity.iter().map(|(place, _)| place).chain(self.observations.keys())
     }
 
     /// Its observations, oldest first.
@@ -184,7 +184,7 @@ impl KnownEntity {
     }
 
     /// The observations that a text means: see [`meant`].
-    pub fn meant(&self, observation: &str) -> Result<Vec<&Pattern>, Unclear> {
+    pub fn meant(&self, observation: &str) -> Meant<&Pattern> {
         meant(observation, self.observations().map(|pattern| (text(pattern), pattern)))
     }
 
@@ -214,6 +214,9 @@ impl Kind {
     }
 }
 
+/// What somebody means: see [`meant`].
+pub type Meant<T> = Result<Vec<T>, Unclear>;
+
 /// Why it is not clear what somebody means.
 pub struct Unclear {
     wanted: String,
@@ -242,10 +245,7 @@ impl From<Unclear> for Failure {
 
 /// What people mean by a name or a text: what is written exactly like that, or else what differs from it only in letter case,
 /// accents, spaces and punctuation. Fails if there is nothing, or if it could mean several texts.
-pub fn meant<'a, T>(
-    wanted: &str,
-    all: impl Iterator<Item = (&'a str, T)>,
-) -> Result<Vec<T>, Unclear> {
+pub fn meant<'a, T>(wanted: &str, all: impl Iterator<Item = (&'a str, T)>) -> Meant<T> {
     let (mut exact, mut same, mut similar) = (Vec::new(), BTreeMap::new(), BTreeSet::new());
     let folded_wanted = folded(wanted);
     for (text, value) in all {
@@ -255,7 +255,7 @@ pub fn meant<'a, T>(
             let text_folded = folded(text);
             if text_folded == folded_wanted {
                 same.entry(text).or_insert_with(Vec::new).push(value);
-            } else if has_words(&text_folded, &folded_wanted) {
+            } else if folded_wanted.split(' ').all(|word| text_folded.split(' ').contains(word)) {
                 similar.insert(text);
             }
         }
@@ -270,11 +270,6 @@ pub fn meant<'a, T>(
     let known: BTreeSet<&str> = if is_ambiguous { same.into_keys().collect() } else { similar };
     let known = known.into_iter().map(Into::into).collect();
     Err(Unclear { wanted: wanted.into(), known, is_ambiguous })
-}
-
-/// Whether a text has all of these words. Both are [`folded`].
-fn has_words(text: &str, words: &str) -> bool {
-    words.split(' ').all(|word| text.split(' ').any(|other| other == word))
 }
 
 /// Whether all of these words, or the parts of words, are in a text.
@@ -328,9 +323,7 @@ pub fn text(pattern: &Pattern) -> &str {
 pub fn statement(pattern: &Pattern) -> Cow<'_, str> {
     let text = text(pattern);
     match Kind::of(pattern) {
-        Some(Kind::Relation) => {
-            relation(pattern).map_or(text.into(), |relation| relation.to_string().into())
-        }
+        Some(Kind::Relation) => relation(pattern).map_or(text.into(), |it| it.to_string().into()),
         Some(Kind::Entity) if text.is_empty() => about(pattern).into(),
         Some(Kind::Entity) => format!("{} ({text})", about(pattern)).into(),
         _ => text.into(),

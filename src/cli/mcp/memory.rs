@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::known::{
-    self, Entity, HASH, Kind, Known, KnownEntity, Relation, Unclear, about, all_words, folded,
+    self, Entity, HASH, Kind, Known, KnownEntity, Meant, Relation, about, all_words, folded,
     has_parts, meant, text,
 };
 use crate::{Result, ensure};
@@ -97,14 +97,13 @@ impl Memory {
 
     /// The memories as they are now, here and on other nodes.
     pub fn known(&self) -> Result<Arc<Known>> {
-        let mut known = lock(&self.known);
+        let (old, known) = &mut *lock(&self.known);
         let patterns = self.space.snapshot()?;
-        if !Arc::ptr_eq(&known.0, &patterns) {
-            let (old, known) = &mut *known;
+        if !Arc::ptr_eq(old, &patterns) {
             Arc::make_mut(known).update(old, &patterns);
             *old = patterns;
         }
-        Ok(known.1.clone())
+        Ok(known.clone())
     }
 
     /// States something. If this session has said it before, that episode counts.
@@ -268,24 +267,17 @@ impl Memory {
     /// Deletes relations. Returns why some were not deleted.
     pub fn delete_relations(&self, relations: &[Relation]) -> Result<Vec<String>> {
         let known = self.known()?;
-        let all = known.relations.iter().map(|((_, id), one)| (one.to_string(), id, one));
-        let all: Vec<(String, &PatternId, &Relation)> = all.collect();
-        self.delete(relations.iter().map(|wanted| {
-            match all.iter().find(|(_, _, one)| *one == wanted) {
-                Some((_, id, _)) => Ok(vec![PatternId::clone(id)]),
-                None => meant(
-                    &wanted.to_string(),
-                    all.iter().map(|(text, id, _)| (&**text, PatternId::clone(id))),
-                ),
-            }
+        let all = known.relations.iter().map(|((_, id), one)| (one.to_string(), id.clone(), one));
+        let all: Vec<(String, PatternId, &Relation)> = all.collect();
+        let texts = all.iter().map(|(text, id, _)| (&**text, id.clone()));
+        self.delete(relations.iter().map(|wanted| match all.iter().find(|one| one.2 == wanted) {
+            Some((_, id, _)) => Ok(vec![id.clone()]),
+            None => meant(&wanted.to_string(), texts.clone()),
         }))
     }
 
     /// Deletes what was found. Returns why the rest was not.
-    fn delete(
-        &self,
-        found: impl Iterator<Item = Result<Vec<PatternId>, Unclear>>,
-    ) -> Result<Vec<String>> {
+    fn delete(&self, found: impl Iterator<Item = Meant<PatternId>>) -> Result<Vec<String>> {
         let (ids, problems): (Vec<_>, Vec<_>) = found.partition_result();
         self.forget(ids.concat())?;
         Ok(problems.iter().map(ToString::to_string).collect())
@@ -293,7 +285,9 @@ impl Memory {
 
     /// Removes patterns so that they can be brought back. Returns how many there were.
     pub fn forget<P: AsRef<str>>(&self, ids: impl IntoIterator<Item = P>) -> Result<usize> {
-        Ok(self.space.forget(ids, &speaker(self.session()))?)
+        // For people: "claude on laptop" for `claude@laptop-1a2b`.
+        let (name, _number) = self.session().rsplit_once('-').unwrap_or_default();
+        Ok(self.space.forget(ids, &name.replacen('@', " on ", 1))?)
     }
 
     /// The entities that answer a question, best first, each with the patterns that do. After them, those that have the
@@ -308,8 +302,7 @@ impl Memory {
             }
         }
         prefer_named(question, &mut found);
-        let found = found.into_iter().map(|(name, _, patterns)| (name, patterns));
-        let mut found: Vec<Wanted> = found.collect();
+        let mut found = found.into_iter().map(|(name, _, ids)| (name, ids)).collect_vec();
         let best = found.len();
         if best < FEW {
             let question = question.to_lowercase();
@@ -351,12 +344,10 @@ fn prefer_named(question: &str, found: &mut [(&str, f32, Vec<PatternId>)]) {
     let question = folded(question);
     let names: Vec<String> = found.iter().map(|(name, ..)| folded(name)).collect();
     let mut counts = BTreeMap::<&str, f32>::new();
-    for name in &names {
-        let words: BTreeSet<&str> = name.split(' ').collect();
-        words.into_iter().for_each(|word| *counts.entry(word).or_default() += 1.0);
-    }
+    let words = names.iter().flat_map(|name| name.split(' ').sorted().dedup());
+    words.for_each(|word| *counts.entry(word).or_default() += 1.0);
     for ((_, score, _), name) in found.iter_mut().zip(&names) {
-        let asked = name.split(' ').filter(|word| question.split(' ').any(|other| other == *word));
+        let asked = name.split(' ').filter(|word| question.split(' ').contains(word));
         *score *= 1.0 + asked.map(|word| 1.0 / counts[word]).fold(0.0, f32::max);
     }
     found.sort_by(|(_, a, _), (_, b, _)| b.total_cmp(a));
@@ -364,13 +355,9 @@ fn prefer_named(question: &str, found: &mut [(&str, f32, Vec<PatternId>)]) {
 
 /// The patterns about an entity: itself, its observations, and its relations.
 pub fn about_entity(known: &Known, name: &str) -> Vec<PatternId> {
-    let entity = known.entities.get(name).into_iter();
-    let own = entity.flat_map(|one| {
-        let entity = one.entity.iter().map(|(_, pattern)| &pattern.id);
-        entity.chain(one.observations().map(|pattern| &pattern.id))
-    });
+    let own = known.entities.get(name).into_iter().flat_map(KnownEntity::places);
     let relations = known.relations.iter().filter(|(_, one)| one.from == name || one.to == name);
-    own.chain(relations.map(|((_, id), _)| id)).cloned().collect()
+    own.chain(relations.map(|(place, _)| place)).map(|(_, id)| id.clone()).collect()
 }
 
 /// The facts of other entities that mention a name, or have all words of a text.
@@ -384,13 +371,6 @@ pub fn has_name(text: &str, name: &str) -> bool {
     let (text, name) = (format!(" {} ", folded(text)), folded(name));
     // Where there are no spaces, a name can follow any letter.
     if name.is_ascii() { text.contains(&format!(" {name} ")) } else { text.contains(&name) }
-}
-
-/// Who speaks in a session, for people: "claude on laptop" for `claude@laptop-1a2b`.
-fn speaker(session: &str) -> String {
-    let is_number = |end: &str| end.len() == 4 && end.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let name = session.rsplit_once('-').filter(|(_, number)| is_number(number));
-    name.map_or(session, |(name, _)| name).replacen('@', " on ", 1)
 }
 
 fn id(kind: &str, parts: &[&str]) -> String {

@@ -44,15 +44,11 @@ pub fn read(title: &str, note: &str) -> Vec<Entity> {
                     continue;
                 }
                 let name = headings.iter().map(|(_, heading)| heading).join(": ");
-                match entities.last_mut().filter(|last| last.name == name) {
-                    Some(last) => last.observations.push(text),
-                    None => entities.push(Entity {
-                        name,
-                        kind: "note".into(),
-                        observations: vec![text],
-                        omitted: None,
-                    }),
-                }
+                let last = entities.pop_if(|last| last.name == name);
+                let new = || Entity { name, kind: "note".into(), ..Entity::default() };
+                let mut entity = last.unwrap_or_else(new);
+                entity.observations.push(text);
+                entities.push(entity);
             }
             _ => {}
         }

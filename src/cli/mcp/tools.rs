@@ -32,11 +32,10 @@ const LONG: usize = 1_000;
 
 /// A field of the arguments. Only an `Option` can be missing.
 fn field<T: DeserializeOwned>(arguments: &Value, name: &str) -> Result<T> {
-    let read = T::deserialize(&arguments[name]).map_err(|error| match arguments.get(name) {
-        None => format!("the argument \"{name}\" is missing"),
-        Some(_) => format!("the argument \"{name}\" is wrong: {error}"),
-    });
-    Ok(read?)
+    T::deserialize(&arguments[name]).map_err(|error| match arguments.get(name) {
+        None => format!("the argument \"{name}\" is missing").into(),
+        Some(_) => format!("the argument \"{name}\" is wrong: {error}").into(),
+    })
 }
 
 /// Reads lists and numbers that a client has sent as text. Returns the names of fields that the tool does not have.
@@ -135,9 +134,9 @@ fn take_room(left: &mut usize, size: usize, is_first: bool) -> bool {
 /// As many of these entities as there is room for, at most half of the rest for each.
 fn within(known: &Known, wanted: &[Wanted], limit: usize, bytes: usize, question: &str) -> Graph {
     let (mut graph, mut left) = (Graph::default(), bytes);
-    for (name, found) in wanted.iter().take(limit) {
+    for one @ (name, _) in wanted.iter().take(limit) {
         let Some(entity) = known.entities.get(*name) else { continue };
-        let shown = shortened(name, entity, found, left / 2, question);
+        let shown = shortened(entity, one, left / 2, question);
         if !take_room(&mut left, as_text(&shown).len(), graph.entities.is_empty()) {
             break;
         }
@@ -153,13 +152,8 @@ fn within(known: &Known, wanted: &[Wanted], limit: usize, bytes: usize, question
 }
 
 /// An entity that takes about `bytes`: with the observations that were found, and then the newest ones.
-fn shortened(
-    name: &str,
-    entity: &KnownEntity,
-    found: &[PatternId],
-    bytes: usize,
-    question: &str,
-) -> Entity {
+fn shortened(entity: &KnownEntity, wanted: &Wanted, bytes: usize, question: &str) -> Entity {
+    let (name, found) = wanted;
     let mut shown = entity.show(name);
     if as_text(&shown).len() <= bytes {
         return shown;
@@ -192,8 +186,7 @@ fn newest(known: &Known, limit: Option<usize>) -> Returned {
     if is_all {
         return Returned::graph(&graph, "");
     }
-    let wanted = graph.entities.iter().rev().map(|entity| (&*entity.name, Vec::new()));
-    let wanted: Vec<Wanted> = wanted.collect();
+    let wanted = graph.entities.iter().rev().map(|one| (&*one.name, Vec::new())).collect_vec();
     let bytes = if limit.is_some() { usize::MAX } else { BYTES };
     let mut newest = within(known, &wanted, limit.unwrap_or(usize::MAX), bytes, "");
     newest.entities.reverse();
@@ -227,10 +220,7 @@ pub fn call(memory: &Memory, tool: &str, arguments: &Value) -> Result<Returned> 
             Returned::deleted("Relations", relations.len(), &problems)
         }
         "read_graph" => newest(&*memory.known()?, field(arguments, "limit")?),
-        "search_nodes" => {
-            let question: String = field(arguments, "query")?;
-            search(memory, &question, field(arguments, "limit")?)?
-        }
+        "search_nodes" => search(memory, arguments)?,
         "open_nodes" => open(&field::<Vec<String>>(arguments, "names")?, &*memory.known()?),
         "explain_memories" => {
             let (names, known) = (field::<Vec<String>>(arguments, "names")?, memory.known()?);
@@ -271,17 +261,19 @@ fn create_relations(memory: &Memory, relations: Vec<Relation>) -> Result<Returne
     Ok(Returned::list("relations", &new, notes.collect()))
 }
 
-fn search(memory: &Memory, question: &str, limit: Option<usize>) -> Result<Returned> {
-    let (known, limit) = (memory.known()?, limit.unwrap_or(FOUND));
+fn search(memory: &Memory, arguments: &Value) -> Result<Returned> {
+    let question: String = field(arguments, "query")?;
+    let limit = field::<Option<usize>>(arguments, "limit")?.unwrap_or(FOUND);
+    let known = memory.known()?;
     let bytes = limit.max(FOUND).saturating_mul(FOUND_BYTES);
-    let graph = within(&known, &memory.search(&known, question)?, limit, bytes, question);
+    let graph = within(&known, &memory.search(&known, &question)?, limit, bytes, &question);
     Ok(Returned::graph(&graph, "The best ones come first"))
 }
 
 fn open(names: &[String], known: &Known) -> Returned {
     let (found, unclear): (Vec<_>, Vec<_>) =
         names.iter().map(|name| known.meant(name)).partition_result();
-    let found = found.into_iter().sorted_by_key(|(_, entity)| entity.place());
+    let found = found.into_iter().sorted_by_key(|(_, entity)| entity.places().next());
     let wanted: Vec<Wanted> = found.map(|(name, _)| (name, Vec::new())).dedup().collect();
     let graph = within(known, &wanted, usize::MAX, BYTES, "");
     let mut returned = Returned::graph(&graph, "Open them one by one");

@@ -60,7 +60,6 @@ pub enum Change {
     BringBack { space: String, patterns: Vec<String> },
 }
 
-/// Finds memories in a store.
 pub struct Memories {
     store: Store,
     /// The name of this node.
@@ -256,7 +255,6 @@ fn answers<'a>(
     Ok(answers)
 }
 
-/// The text that a change states.
 fn stated(change: &PastChange) -> Option<&str> {
     change.text.as_ref().map(AsRef::as_ref)
 }

@@ -14,7 +14,6 @@ use crate::process::lock;
 /// How often a waiting thread looks whether Ctrl-C was pressed.
 pub const CHECK: Duration = Duration::from_millis(50);
 
-/// A time to wait.
 pub fn seconds(timeout: f64) -> PyResult<Duration> {
     Duration::try_from_secs_f64(timeout).map_err(|error| invalid(error.to_string()))
 }

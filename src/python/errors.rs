@@ -4,7 +4,6 @@ use consilience::{Error, ErrorKind};
 use pyo3::prelude::*;
 use pyo3::types::PyType;
 
-/// The exception for an error.
 #[allow(clippy::needless_pass_by_value)] // for map_err
 pub fn raise(error: Error) -> PyErr {
     if error.kind() == ErrorKind::NotConnected {
@@ -14,7 +13,6 @@ pub fn raise(error: Error) -> PyErr {
     exception(&format!("{:?}Error", error.kind()), error.to_string())
 }
 
-/// The exception for a wrong value.
 pub fn invalid(message: impl Into<String>) -> PyErr {
     exception("InvalidError", message.into())
 }

@@ -66,7 +66,6 @@ pub fn import(memory: &Memory, path: &Path, found: Found, cli: &Cli) -> Result<b
     Ok(is_complete)
 }
 
-/// Writes all memories as the official server does.
 pub fn export(memory: &Memory, path: &Path) -> Result<()> {
     let Graph { entities, relations, .. } = memory.known()?.graph();
     let items = entities.into_iter().map(Item::Entity);

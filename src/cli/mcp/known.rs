@@ -146,7 +146,6 @@ impl Known {
         }
     }
 
-    /// The patterns of all observations.
     pub fn observations(&self) -> impl Iterator<Item = &Pattern> {
         self.entities.values().flat_map(KnownEntity::observations)
     }
@@ -200,7 +199,6 @@ impl Kind {
         Self::of_id(pattern.id.as_str())
     }
 
-    /// What the pattern with this id stands for.
     pub fn of_id(id: &str) -> Option<Self> {
         let (kind, hash) = id.split_once('-')?;
         let is_hash = hash.len() == HASH && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -214,7 +212,6 @@ impl Kind {
     }
 }
 
-/// What somebody means: see [`meant`].
 pub type Meant<T> = Result<Vec<T>, Unclear>;
 
 /// Why it is not clear what somebody means.

@@ -50,7 +50,6 @@ pub struct Added {
     pub added_observations: Vec<String>,
 }
 
-/// Observations that an entity should lose.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Deletion {
@@ -377,7 +376,6 @@ fn id(kind: &str, parts: &[&str]) -> String {
     format!("{kind}-{}", &blake3::hash(json!(parts).to_string().as_bytes()).to_hex()[..HASH])
 }
 
-/// The id of the pattern that stands for an entity.
 pub fn entity_id(name: &str) -> String {
     id("entity", &[name])
 }
@@ -387,12 +385,10 @@ pub fn observation_id(name: &str, text: &str) -> String {
     id("observation", &[name, text])
 }
 
-/// The id of the pattern that stands for a relation.
 pub fn relation_id(relation: &Relation) -> String {
     id("relation", &[&relation.from, &relation.kind, &relation.to])
 }
 
-/// Whether a relation can be remembered.
 pub fn check_relation(relation: &Relation) -> Result<()> {
     check_name("the start of a relation", &relation.from)?;
     check_name("the end of a relation", &relation.to)?;

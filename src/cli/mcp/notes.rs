@@ -82,7 +82,6 @@ fn comments_in(note: &str, Range { mut start, end }: Range<usize>) -> Vec<Range<
     comments
 }
 
-/// A part of a note without some smaller parts.
 fn without(note: &str, Range { mut start, end }: Range<usize>, parts: Vec<Range<usize>>) -> String {
     let mut text = String::new();
     for part in parts {

@@ -71,7 +71,6 @@ fn fit(value: &mut Value, schema: &Value, unknown: &mut BTreeSet<String>) {
     }
 }
 
-/// What a tool returns.
 pub struct Returned {
     /// The answer as data.
     pub data: Value,
@@ -193,7 +192,6 @@ fn newest(known: &Known, limit: Option<usize>) -> Returned {
     Returned::graph(&newest, "Use search_nodes to find them, or a limit to read more")
 }
 
-/// Calls a tool.
 pub fn call(memory: &Memory, tool: &str, arguments: &Value) -> Result<Returned> {
     Ok(match tool {
         "create_entities" => {
@@ -298,7 +296,6 @@ fn fact(pattern: &Pattern) -> Value {
     })
 }
 
-/// A memory that was deleted.
 fn forgotten(Forgotten { pattern, at, by, .. }: &Forgotten) -> Value {
     json!({
         "entity": about(pattern),

@@ -14,7 +14,6 @@ use crate::process::lock;
 /// How often a waiting thread looks whether Ctrl-C was pressed.
 pub const CHECK: Duration = Duration::from_millis(50);
 
-/// A time to wait.
 pub fn seconds(timeout: f64) -> PyResult<Duration> {
     Duration::try_from_secs_f64(timeout).map_err(|error| invalid(error.to_string()))
 }
@@ -62,9 +61,7 @@ fn wait_for<T: Send + 'static>(
             match received {
                 Ok(result) => return result.map_err(raise),
                 Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => {
-                    return Err(invalid("the call has panicked"));
-                }
+                Err(_) => return Err(invalid("the call has panicked")),
             }
         }
     })

@@ -44,15 +44,11 @@ pub fn read(title: &str, note: &str) -> Vec<Entity> {
                     continue;
                 }
                 let name = headings.iter().map(|(_, heading)| heading).join(": ");
-                match entities.last_mut().filter(|last| last.name == name) {
-                    Some(last) => last.observations.push(text),
-                    None => entities.push(Entity {
-                        name,
-                        kind: "note".into(),
-                        observations: vec![text],
-                        omitted: None,
-                    }),
-                }
+                let last = entities.pop_if(|last| last.name == name);
+                let new = || Entity { name, kind: "note".into(), ..Entity::default() };
+                let mut entity = last.unwrap_or_else(new);
+                entity.observations.push(text);
+                entities.push(entity);
             }
             _ => {}
         }
@@ -86,7 +82,6 @@ fn comments_in(note: &str, Range { mut start, end }: Range<usize>) -> Vec<Range<
     comments
 }
 
-/// A part of a note without some smaller parts.
 fn without(note: &str, Range { mut start, end }: Range<usize>, parts: Vec<Range<usize>>) -> String {
     let mut text = String::new();
     for part in parts {

@@ -1,6 +1,5 @@
 //! What an application changes, and the event that this becomes.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -66,9 +65,7 @@ impl Change {
     ) -> Result<Option<Planned>, Invalid> {
         let cited = entries.episodes();
         let planned = match self {
-            Self::Observe(observation) => {
-                observation.plan(entries, &cited, author, is_foreign, now).unwrap_or_default()
-            }
+            Self::Observe(found) => found.plan(entries, &cited, author, is_foreign, now),
             Self::Cite(_, episodes) => {
                 let known = if author.is_engine { &cited } else { &entries.of_people().episodes() };
                 let episodes = episodes.difference(known).cloned().collect();
@@ -77,8 +74,7 @@ impl Change {
                 Planned { writes, removes, contents: Vec::new() }
             }
             Self::Retract(_, episodes) => {
-                let own =
-                    if author.is_engine { entries.of_engines() } else { Cow::Borrowed(entries) };
+                let own = entries.written_by(|actor| !author.is_engine || actor.is_engine());
                 Planned::removing(parts_of(&own, episodes, |_, _| false, Described::NONE))
             }
             Self::Withdraw(_) => {
@@ -86,10 +82,8 @@ impl Change {
                 Planned::removing(parts_of(entries, &BTreeSet::new(), is_own, Described::NONE))
             }
             Self::Remove(_) => remove(entries, |_| true),
-            Self::Undo(_, events) if events.is_empty() => {
-                remove(entries, |dot| dot.actor.is_engine())
-            }
-            Self::Undo(_, events) => remove(entries, |dot| events.contains(dot)),
+            Self::Undo(_, dots) if dots.is_empty() => remove(entries, |dot| dot.actor.is_engine()),
+            Self::Undo(_, dots) => remove(entries, |dot| dots.contains(dot)),
         };
         let new = &planned.writes.episodes;
         let episodes = if new.is_subset(&cited) { new.len() } else { cited.union(new).count() };
@@ -142,9 +136,8 @@ pub(super) fn parts_of(
             removes.insert(dot.clone(), Parts::All);
         } else if !gone.is_empty() {
             let opinion = gone.opinion.is_some();
-            let is_whole = gone.description == entry.description;
             let description = match &gone.description {
-                Some(_) if is_whole => Described::ALL,
+                Some(_) if gone.description == entry.description => Described::ALL,
                 Some(gone) => gone.parts(),
                 None => Described::NONE,
             };

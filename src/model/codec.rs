@@ -11,6 +11,7 @@
 
 use std::marker::PhantomData;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Actor, Content, Digest, Dot, Entries, Event, Hash4, Key, PatternId};
@@ -53,6 +54,8 @@ pub enum Malformed {
     TooLong { what: &'static str, length: usize, max: usize },
 }
 
+type Result<T> = std::result::Result<T, Malformed>;
+
 impl Malformed {
     /// These bytes are no value of the type `T`.
     pub fn new<T>(why: &(impl ToString + ?Sized)) -> Self {
@@ -78,7 +81,7 @@ pub fn encode_fields<T: Serialize>(value: &T) -> Vec<u8> {
 }
 
 /// The value of these bytes, if they are exactly what [`encode`] returns for it.
-pub fn decode<'a, T: Serialize + Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Malformed> {
+pub fn decode<'a, T: Serialize + Deserialize<'a>>(bytes: &'a [u8]) -> Result<T> {
     let (value, rest) = decode_first(bytes)?;
     match rest.len() {
         0 => Ok(value),
@@ -88,15 +91,12 @@ pub fn decode<'a, T: Serialize + Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, 
 
 /// The value of bytes that this program has written itself and that a checksum protects. Saves the
 /// comparison of [`decode`].
-pub fn read<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Malformed> {
+pub fn read<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T> {
     rmp_serde::from_slice(bytes).map_err(|error| Malformed::new::<T>(&error))
 }
 
 /// The first value in these bytes, and the bytes after it.
-fn decode_first<'a, T>(bytes: &'a [u8]) -> Result<(T, &'a [u8]), Malformed>
-where
-    T: Serialize + Deserialize<'a>,
-{
+fn decode_first<'a, T: Serialize + Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a [u8])> {
     let value = T::deserialize(&mut rmp_serde::Deserializer::from_read_ref(bytes))
         .map_err(|error| Malformed::new::<T>(&error))?;
     let rest = bytes.strip_prefix(encode(&value).as_slice());
@@ -117,7 +117,7 @@ impl<'a, T> Sequence<'a, T> {
 }
 
 impl<'a, T: Serialize + Deserialize<'a>> Iterator for Sequence<'a, T> {
-    type Item = Result<T, Malformed>;
+    type Item = Result<T>;
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.rest.is_empty() {
@@ -134,7 +134,7 @@ impl<'a, T: Serialize + Deserialize<'a>> Iterator for Sequence<'a, T> {
 }
 
 /// Refuses a value with too many parts before memory is allocated for them.
-fn check_size<T>(mut bytes: &[u8]) -> Result<(), Malformed> {
+fn check_size<T>(mut bytes: &[u8]) -> Result<()> {
     let (mut missing, mut count) = (1_usize, 0);
     while missing > 0 && !bytes.is_empty() {
         let Some((length, parts)) = first_value(bytes) else {
@@ -185,9 +185,7 @@ fn name<T>() -> &'static str {
 }
 
 pub fn digest(bytes: &[u8]) -> Digest {
-    let mut digest = Digest::default();
-    digest.0.copy_from_slice(&blake3::hash(bytes).as_bytes()[..16]);
-    digest
+    Digest(blake3::hash(bytes).as_bytes().first_chunk().copied().unwrap_or_default())
 }
 
 /// The place of a pattern in the Merkle tree of its space.
@@ -232,7 +230,7 @@ pub fn size<T: Serialize>(part: &T, episodes: usize) -> usize {
 }
 
 /// Checks that other replicas will accept the length of an event.
-pub fn check_event(event: &Event) -> Result<(), Malformed> {
+pub fn check_event(event: &Event) -> Result<()> {
     let bytes = encode(event);
     within("event", bytes.len(), EVENT_MAX)?;
     check_size::<Event>(&bytes)
@@ -264,7 +262,7 @@ pub fn frames<T: Serialize>(message: &T) -> Vec<Vec<u8>> {
 
 /// The length of the body that follows this header. Refuses what is too long, so that a reader
 /// can check the length before it allocates memory.
-pub fn body_length(header: [u8; HEADER]) -> Result<usize, Malformed> {
+pub fn body_length(header: [u8; HEADER]) -> Result<usize> {
     let [a, b, c, d, version, _] = header;
     let length = usize::try_from(u32::from_le_bytes([a, b, c, d])).unwrap_or(usize::MAX);
     if version != WIRE_VERSION {
@@ -279,10 +277,7 @@ pub struct Assembler(Vec<u8>);
 
 impl Assembler {
     /// Takes the next frame. Returns the message with its last one.
-    pub fn push<T>(&mut self, frame: &[u8]) -> Result<Option<T>, Malformed>
-    where
-        T: Serialize + for<'a> Deserialize<'a>,
-    {
+    pub fn push<T: Serialize + DeserializeOwned>(&mut self, frame: &[u8]) -> Result<Option<T>> {
         let (header, body) =
             frame.split_first_chunk().ok_or_else(|| Malformed::frame("no header"))?;
         if body_length(*header)? != body.len() {
@@ -309,7 +304,7 @@ impl Assembler {
     }
 }
 
-fn unpack(body: &[u8]) -> Result<Vec<u8>, Malformed> {
+fn unpack(body: &[u8]) -> Result<Vec<u8>> {
     let (length, packed) = body.split_first_chunk().ok_or_else(|| Malformed::frame("no length"))?;
     let length = usize::try_from(u32::from_le_bytes(*length)).unwrap_or(usize::MAX);
     within("frame", length, FRAME_MAX)?;
@@ -322,6 +317,6 @@ fn unpack(body: &[u8]) -> Result<Vec<u8>, Malformed> {
     }
 }
 
-fn within(what: &'static str, length: usize, max: usize) -> Result<(), Malformed> {
+fn within(what: &'static str, length: usize, max: usize) -> Result<()> {
     if length > max { Err(Malformed::TooLong { what, length, max }) } else { Ok(()) }
 }

@@ -248,7 +248,8 @@ impl Content {
     /// About how many bytes it takes.
     pub fn size(&self) -> usize {
         match self {
-            Self::Embedding(embedding) => embedding.size(),
+            Self::Embedding(Embedding::F32(values)) => 4 * values.len(),
+            Self::Embedding(Embedding::Int8 { numbers, .. }) => numbers.len(),
             Self::Text(text) => text.as_str().len(),
             Self::Metadata(metadata) => metadata.as_str().len(),
         }

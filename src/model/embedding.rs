@@ -86,14 +86,6 @@ impl Embedding {
         }
     }
 
-    /// How many bytes its values take.
-    pub fn size(&self) -> usize {
-        match self {
-            Self::F32(values) => 4 * values.len(),
-            Self::Int8 { numbers, .. } => numbers.len(),
-        }
-    }
-
     pub fn to_f32(&self) -> Vec<f32> {
         match self {
             Self::F32(values) => values.clone(),
@@ -156,9 +148,8 @@ pub(super) fn mean(embeddings: &[(&Embedding, u32)]) -> Vec<f32> {
     for (embedding, weight) in embeddings {
         let weight = i128::from((*weight).max(1));
         weights += weight;
-        sums.iter_mut()
-            .zip(embedding.units(exponent))
-            .for_each(|(sum, unit)| *sum += weight * unit);
+        let units = embedding.units(exponent);
+        sums.iter_mut().zip(units).for_each(|(sum, unit)| *sum += weight * unit);
     }
     #[allow(clippy::cast_precision_loss, clippy::cast_possible_truncation)] // at most 2^30
     let value = |sum: i128| ((sum / weights) as f64 * exp2(exponent - UNIT_BITS)) as f32;

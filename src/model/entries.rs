@@ -99,12 +99,7 @@ impl Entries {
         self.written_by(|actor| !actor.is_engine())
     }
 
-    /// What engines have written.
-    pub(super) fn of_engines(&self) -> Cow<'_, Self> {
-        self.written_by(Actor::is_engine)
-    }
-
-    fn written_by(&self, accept: impl Fn(Actor) -> bool) -> Cow<'_, Self> {
+    pub(super) fn written_by(&self, accept: impl Fn(Actor) -> bool) -> Cow<'_, Self> {
         if self.0.keys().all(|dot| accept(dot.actor)) {
             return Cow::Borrowed(self);
         }
@@ -119,8 +114,7 @@ impl Entries {
 
     /// The newest of the opinions that `accept` returns `true` for. All must have the same author.
     pub fn newest_opinion(&self, accept: impl Fn(&Dot, &Opinion) -> bool) -> Option<&Opinion> {
-        let opinions =
-            self.0.iter().filter_map(|(dot, entry)| Some((dot, entry.opinion.as_ref()?)));
+        let opinions = self.iter().filter_map(|(dot, entry)| Some((dot, entry.opinion.as_ref()?)));
         let accepted = opinions.filter(|(dot, opinion)| accept(dot, opinion));
         accepted.map(|(_, opinion)| opinion).max_by_key(|opinion| opinion.order())
     }

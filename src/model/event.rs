@@ -14,14 +14,12 @@ pub struct Entry {
     /// What the replica thinks of the pattern.
     pub opinion: Option<Opinion>,
     /// What the pattern is about. Most entries have none, so it takes little room in them.
-    #[serde(deserialize_with = "description")]
+    #[serde(deserialize_with = "sound")]
     pub description: Option<Box<Description>>,
 }
 
 /// Refuses a description that no replica writes.
-fn description<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Option<Box<Description>>, D::Error> {
+fn sound<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<Description>>, D::Error> {
     let found = Option::<Box<Description>>::deserialize(deserializer)?;
     let is_sound = found.as_deref().is_none_or(Description::is_sound);
     if is_sound { Ok(found) } else { Err(D::Error::custom("a description without parts or time")) }
@@ -79,16 +77,14 @@ impl Entry {
 
     /// Removes these parts. Nothing may be left.
     pub(crate) fn remove(&mut self, parts: &Parts) {
-        match parts {
-            Parts::All => *self = Self::default(),
-            Parts::Some { episodes, opinion, description } => {
-                self.episodes.retain(|episode| !episodes.contains(episode));
-                self.opinion = self.opinion.filter(|_| !opinion);
-                let kept = description.others();
-                self.description =
-                    self.description.take().and_then(|own| own.only(kept)).map(Box::new);
-            }
-        }
+        let Parts::Some { episodes, opinion, description } = parts else {
+            *self = Self::default();
+            return;
+        };
+        self.episodes.retain(|episode| !episodes.contains(episode));
+        self.opinion = self.opinion.filter(|_| !opinion);
+        let kept = description.others();
+        self.description = self.description.take().and_then(|own| own.only(kept)).map(Box::new);
     }
 }
 

@@ -144,10 +144,8 @@ impl Tree {
     fn find(&self, prefix: &Prefix) -> (&Self, bool) {
         let mut node = self;
         for half in &prefix.0 {
-            match &node.content {
-                Content::Leaf(_) => return (node, false),
-                Content::Inner { children, .. } => node = &children[usize::from(*half)],
-            }
+            let Content::Inner { children, .. } = &node.content else { return (node, false) };
+            node = &children[usize::from(*half)];
         }
         (node, true)
     }

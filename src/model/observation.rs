@@ -45,7 +45,7 @@ impl Observation {
         author: Author,
         is_foreign: impl Fn(&Dot) -> bool,
         now: u64,
-    ) -> Option<Planned> {
+    ) -> Planned {
         let replica = author.id;
         let is_own = |dot: &Dot, old: &Opinion| old.replica == replica && !is_foreign(dot);
         let newest = entries.newest_opinion(is_own);
@@ -97,7 +97,7 @@ impl Observation {
             Cow::Owned(said) => episodes.is_subset(&said.episodes()),
         };
         if has_episodes && has_opinion && has_description {
-            return None;
+            return Planned::default();
         }
         let parts = description.as_ref().map(Description::parts).unwrap_or_default();
         let is_replaced = |dot: &Dot, old: &Opinion| {
@@ -105,7 +105,7 @@ impl Observation {
         };
         let removes = parts_of(entries, &episodes, is_replaced, parts);
         let writes = Entry { episodes, opinion, description: description.map(Box::new) };
-        Some(Planned { writes, removes, contents: contents.unwrap_or_default() })
+        Planned { writes, removes, contents: contents.unwrap_or_default() }
     }
 
     /// The description to write, and those of its long parts that the pattern lacks. `has_time` if format 1 can tell

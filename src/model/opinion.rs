@@ -31,10 +31,8 @@ impl Ratio {
     /// The shortest decimal number that is stored as this one: 0.8, and not 0.7999999998.
     pub fn get(self) -> f64 {
         let exact = f64::from(self.0) / f64::from(Self::ONE.0);
-        let mut short = (1..=DIGITS).map(|digits| {
-            let scale = 10_f64.powi(digits);
-            (exact * scale).round() / scale
-        });
+        let scales = (1..=DIGITS).map(|digits| 10_f64.powi(digits));
+        let mut short = scales.map(|scale| (exact * scale).round() / scale);
         short.find(|short| Self::new(*short) == Ok(self)).unwrap_or(exact)
     }
 }
@@ -149,9 +147,7 @@ pub(super) fn newest_opinions<'a>(
     let mut newest = BTreeMap::<_, Opinion>::new();
     for opinion in opinions {
         let known = newest.entry(opinion.replica).or_insert(*opinion);
-        if opinion.order() > known.order() {
-            *known = *opinion;
-        }
+        *known = std::cmp::max_by_key(*opinion, *known, Opinion::order);
     }
     newest
 }

@@ -137,9 +137,8 @@ impl Pattern {
             if pattern.label_says() > all.label_says() {
                 all.label.clone_from(&pattern.label);
             }
-            let letters =
-                |text: &Option<Text>| text.as_ref().map_or(0, |text| letters(text.as_str()));
-            if letters(&pattern.text) > letters(&all.text) {
+            let text_says = |one: &Self| letters(one.text.as_ref().map_or("", Text::as_str));
+            if text_says(pattern) > text_says(&all) {
                 all.text.clone_from(&pattern.text);
                 all.other_texts.clone_from(&pattern.other_texts);
             }
@@ -166,12 +165,9 @@ impl Pattern {
 }
 
 /// The different digests of one part, in the order of the descriptions.
-fn distinct(
-    descriptions: &[&Description],
-    part: fn(&Description) -> Option<Digest>,
-) -> Vec<Digest> {
+fn distinct(sorted: &[&Description], part: fn(&Description) -> Option<Digest>) -> Vec<Digest> {
     let mut all = Vec::new();
-    for digest in descriptions.iter().filter_map(|description| part(description)) {
+    for digest in sorted.iter().filter_map(|description| part(description)) {
         if !all.contains(&digest) {
             all.push(digest);
         }

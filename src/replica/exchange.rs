@@ -49,9 +49,8 @@ impl Rows {
     /// The rows of these versions. Without hashes, they show no fork.
     pub fn new(versions: &Versions, hashes: &[Hash4]) -> Self {
         let hashes = hashes.iter().copied().chain(repeat(Hash4::UNKNOWN));
-        let rows = versions.iter().zip(hashes);
-        rows.map(|(dot, hash)| VersionRow { actor: *dot.actor, events: dot.counter, hash })
-            .collect()
+        let rows = versions.dots.iter().zip(hashes);
+        rows.map(|((&actor, &events), hash)| VersionRow { actor, events, hash }).collect()
     }
 
     /// The versions, without hashes.
@@ -180,18 +179,19 @@ pub fn exchange<S: Site>(
     must_write: bool,
 ) -> Result<Done, S::Error> {
     let (own, mut done) = read(site, files)?;
-    let files = &mut Known::new(own, files);
+    let span = |header: &Header| (own.named(&header.since), own.named(&header.until));
+    let spans = files.iter().map(|file| span(&file.header)).collect();
+    let mut files = Known { site, own, files, spans };
     let covered = files.covered();
     done.written = files.own.rows.missing_in(&covered);
     let mut is_written = done.written == 0;
     if !is_written && !must_write && covered != Rows::default() {
-        is_written = files.write_changes(site, &covered)?;
+        is_written = files.write_changes(&covered)?;
     }
-    if !is_written || must_write || files.needs_snapshot(site.node()) {
-        let header = files.header(Kind::Snapshot, Rows::default(), files.own.rows.clone());
-        files.add(site.write(header, &Versions::new())?);
+    if !is_written || must_write || files.needs_snapshot() {
+        files.write(Kind::Snapshot, &Rows::default())?;
     }
-    files.delete_unneeded(site);
+    files.delete_unneeded();
     Ok(done)
 }
 
@@ -299,8 +299,7 @@ fn ask<S: Site>(
     let node = site.node().to_owned();
     let is_own = |file: &Arc<Shared<_>>| file.is_request() && file.node.as_ref() == Some(&node);
     let Some(first) = failed.first() else {
-        files.iter().filter(|file| is_own(file)).for_each(|file| site.delete(file));
-        files.retain(|file| !is_own(file));
+        files.extract_if(.., |file| is_own(file)).for_each(|file| site.delete(&file));
         return Ok(());
     };
     if !files.iter().any(is_own) {
@@ -319,45 +318,42 @@ fn next_number<F>(files: &[Arc<Shared<F>>]) -> u64 {
 }
 
 /// The files after everything new in them was taken.
-struct Known<'a, F> {
+struct Known<'a, S: Site> {
+    site: &'a mut S,
     own: Own,
-    files: &'a mut Vec<Arc<Shared<F>>>,
+    files: &'a mut Vec<Arc<Shared<S::File>>>,
     /// `since` and `until` of each file, under the names that this node uses.
     spans: Vec<(Rows, Rows)>,
 }
 
-impl<'a, F> Known<'a, F> {
-    fn new(own: Own, files: &'a mut Vec<Arc<Shared<F>>>) -> Self {
-        let span =
-            |file: &Arc<Shared<F>>| (own.named(&file.header.since), own.named(&file.header.until));
-        let spans = files.iter().map(span).collect();
-        Self { own, files, spans }
-    }
-
-    fn add(&mut self, new: Option<Shared<F>>) {
-        if let Some(file) = new {
-            self.spans.push((file.header.since.clone(), file.header.until.clone()));
-            self.files.push(Arc::new(file));
-        }
-    }
-
-    fn all(&self) -> impl Iterator<Item = (usize, &Shared<F>)> {
+impl<S: Site> Known<'_, S> {
+    fn all(&self) -> impl Iterator<Item = (usize, &Shared<S::File>)> {
         self.files.iter().map(|file| &**file).enumerate()
     }
 
-    fn header(&self, kind: Kind, since: Rows, until: Rows) -> Header {
+    fn is_own(&self, file: &Shared<S::File>) -> bool {
+        file.node.as_deref() == Some(self.site.node())
+    }
+
+    /// Writes a file with all events after these rows. Returns `false` if the log no longer has all of them.
+    fn write(&mut self, kind: Kind, after: &Rows) -> Result<bool, S::Error> {
+        // The other actors have no events in the file.
+        let (mut since, mut until) = (after.clone(), self.own.rows.clone());
+        until.0.retain(|actor, row| row.events > after.get(*actor));
+        since.0.retain(|actor, _| until.0.contains_key(actor));
         let forks = self.own.forks.clone();
-        Header { kind, number: next_number(self.files), since, until, forks }
+        let header = Header { kind, number: next_number(self.files), since, until, forks };
+        let Some(file) = self.site.write(header, &after.versions())? else { return Ok(false) };
+        self.spans.push((file.header.since.clone(), file.header.until.clone()));
+        self.files.push(Arc::new(file));
+        Ok(true)
     }
 
     /// What all files together bring to a node that has nothing.
     fn covered(&self) -> Rows {
         let mut covered = Rows::default();
-        let mut rest: Vec<usize> = self
-            .all()
-            .filter(|(_, file)| file.node.is_some() && !file.is_request())
-            .map(|(at, _)| at)
-            .collect();
+        let files = self.all().filter(|(_, file)| file.node.is_some() && !file.is_request());
+        let mut rest: Vec<usize> = files.map(|(at, _)| at).collect();
         loop {
             let is_usable = |at: &usize| {
                 covered.include(&self.spans[*at].0) || self.files[*at].age < ON_ITS_WAY
@@ -395,19 +391,12 @@ impl<'a, F> Known<'a, F> {
 
     /// Writes the changes that the files lack. Files that are not much larger become part of the new one, so their number
     /// stays small. Returns `false` if only a snapshot has all of these changes.
-    fn write_changes<S: Site<File = F>>(
-        &mut self,
-        site: &mut S,
-        covered: &Rows,
-    ) -> Result<bool, S::Error> {
-        let is_fork = |file: &Shared<F>| {
-            let mut actors = file.header.until.0.keys();
-            actors.any(|actor| self.own.forks.contains(actor))
-        };
+    fn write_changes(&mut self, covered: &Rows) -> Result<bool, S::Error> {
+        let is_fork = |rows: &Rows| rows.0.keys().any(|actor| self.own.forks.contains(actor));
         let mut changes: Vec<_> = self
             .all()
             .filter(|(_, file)| file.node.is_some() && file.header.kind == Kind::Changes)
-            .filter(|(at, file)| !is_fork(file) && self.is_live(*at))
+            .filter(|(at, file)| !is_fork(&file.header.until) && self.is_live(*at))
             .map(|(at, _)| (self.spans[at].1.missing_in(&self.spans[at].0), &self.spans[at]))
             .collect();
         changes.sort_by_key(|(events, _)| *events);
@@ -425,30 +414,17 @@ impl<'a, F> Known<'a, F> {
                 };
             }
         }
-        for all in [&larger, covered] {
-            // The other actors have no events in the file.
-            let mut until = self.own.rows.clone();
-            until.0.retain(|actor, row| row.events > all.get(*actor));
-            let mut since = all.clone();
-            since.0.retain(|actor, _| until.0.contains_key(actor));
-            let new = site.write(self.header(Kind::Changes, since, until), &all.versions())?;
-            if new.is_some() {
-                self.add(new);
-                return Ok(true);
-            }
-        }
-        Ok(false)
+        Ok(self.write(Kind::Changes, &larger)? || self.write(Kind::Changes, covered)?)
     }
 
     /// Whether this node should replace all files by a snapshot.
-    fn needs_snapshot(&self, node: &str) -> bool {
-        let is_own = |name: Option<&String>| name.is_some_and(|name| name == node);
+    fn needs_snapshot(&self) -> bool {
         let (requests, mut live): (Vec<_>, Vec<_>) =
             self.all().filter(|(at, _)| self.is_live(*at)).partition(|(_, file)| file.is_request());
-        let is_asked = |(at, file): &(usize, &Shared<F>)| {
+        let is_asked = |(at, file): &(usize, &Shared<S::File>)| {
             let Kind::Request(first) = &file.header.kind else { return false };
-            let is_first = first == node || file.age > ANSWER;
-            !is_own(file.node.as_ref()) && is_first && self.own.rows.include(&self.spans[*at].1)
+            let is_first = first == self.site.node() || file.age > ANSWER;
+            !self.is_own(file) && is_first && self.own.rows.include(&self.spans[*at].1)
         };
         if requests.iter().any(is_asked) {
             return true;
@@ -462,30 +438,28 @@ impl<'a, F> Known<'a, F> {
         }
         // All nodes see this, but only one should act.
         let first = live.iter().max_by_key(|(_, file)| (file.size, file.header.number));
-        first.is_some_and(|(_, file)| is_own(file.node.as_ref()) || file.age > ABSENT)
+        first.is_some_and(|(_, file)| self.is_own(file) || file.age > ABSENT)
             && live.iter().all(|(at, _)| self.own.rows.include(&self.spans[*at].1))
     }
 
     /// Deletes the files that others replace. Those of this node stay for a while.
-    fn delete_unneeded<S: Site<File = F>>(&mut self, site: &mut S) {
-        let node = site.node().to_owned();
-        let is_own = |file: &Shared<F>| file.node.as_ref() == Some(&node);
+    fn delete_unneeded(&mut self) {
         let mut replaced: Vec<_> = self.all().filter(|(at, _)| !self.is_live(*at)).collect();
         replaced.sort_by_key(|(_, file)| Reverse(file.header.number));
         let needed: u64 = self.all().map(|(_, file)| file.size).sum::<u64>()
             - replaced.iter().map(|(_, file)| file.size).sum::<u64>();
         let (mut kept, mut bytes) = (0, 0);
-        let is_unneeded = |(at, file): &(usize, &Shared<F>)| {
-            if !is_own(file) || file.age > GONE {
+        let is_unneeded = |(at, file): &(usize, &Shared<S::File>)| {
+            if !self.is_own(file) || file.age > GONE {
                 return file.node.is_some() && file.age > GONE;
             }
             if file.is_request() {
                 // Otherwise this node could ask again at once.
                 return file.age > ANSWER;
             }
-            let has = |(by, other): (usize, &Shared<F>)| {
+            let has = |(by, other): (usize, &Shared<S::File>)| {
                 other.node.is_some()
-                    && !is_own(other)
+                    && !self.is_own(other)
                     && self.spans[by].1.include(&self.spans[*at].1)
             };
             let is_unneeded = self.all().any(has) || kept == KEPT || bytes >= needed;
@@ -496,7 +470,7 @@ impl<'a, F> Known<'a, F> {
         };
         let deleted: BTreeSet<usize> =
             replaced.into_iter().filter(is_unneeded).map(|(at, _)| at).collect();
-        deleted.iter().for_each(|at| site.delete(&self.files[*at]));
+        deleted.iter().for_each(|at| self.site.delete(&self.files[*at]));
         let mut at = 0..;
         self.files.retain(|_| at.next().is_none_or(|at| !deleted.contains(&at)));
     }

@@ -32,8 +32,8 @@ use std::sync::{Arc, Weak};
 use crate::model::codec::{self, Malformed, content_digest, event_hash, key};
 use crate::model::merkle::{Prefix, Tree};
 use crate::model::{
-    Actor, Author, Change, Content, Digest, Dot, EPISODES_MAX, Entries, Event, Hash4, Invalid, Key,
-    Parts, Pattern, PatternId, Planned, Removed, ReplicaId, Versions,
+    Actor, Author, Change, Content, Digest, Dot, EPISODES_MAX, Entries, Event, Invalid, Key, Parts,
+    Pattern, PatternId, Planned, Removed, ReplicaId, Versions,
 };
 
 pub use apply::Applied;
@@ -93,6 +93,8 @@ pub enum Error {
 }
 
 type Result<T, E = Error> = std::result::Result<T, E>;
+/// Changes of the index that are stored together.
+type Batch = Vec<IndexChange>;
 
 /// A key among the lost patterns that belongs to no pattern. If it is there, records of the log could not be
 /// read when the index was built from them, so any pattern may lack something. It is the highest key, so a
@@ -194,13 +196,10 @@ impl<S: Storage + ?Sized> Replica<S> {
             return Err(Error::Lost(pattern.clone()));
         }
         let entries = self.entries(pattern)?;
-        let is_foreign = |dot: &_| self.is_foreign(dot);
         let author = if Rule::Hide.holds() { self.author } else { self.author.id.into() };
         let author = Author { is_engine, ..author };
-        match change.plan(&entries, author, is_foreign, now)? {
-            Some(planned) => self.write_planned(pattern, planned, is_engine),
-            None => Ok(Vec::new()),
-        }
+        let planned = change.plan(&entries, author, |dot| self.is_foreign(dot), now)?;
+        planned.map_or(Ok(Vec::new()), |planned| self.write_plan(pattern, planned, is_engine))
     }
 
     /// Writes what this replica lacks of a pattern in a backup, as something new: a merge would respect that it
@@ -217,40 +216,21 @@ impl<S: Storage + ?Sized> Replica<S> {
             let is_named = |one: &&Content| named.contains(&content_digest(&state.pattern, one));
             let contents = state.contents.iter().filter(is_named).cloned().collect();
             let planned = Planned { writes, contents, ..Planned::default() };
-            events.extend(self.write_planned(&state.pattern, planned, false)?);
+            events.extend(self.write_plan(&state.pattern, planned, false)?);
         }
         Ok(events)
     }
 
-    fn write_planned(
-        &mut self,
-        pattern: &PatternId,
-        planned: Planned,
-        is_engine: bool,
-    ) -> Result<Vec<Event>> {
-        let mut events = Vec::new();
-        for (event, hash) in self.build_events(pattern, planned, is_engine)? {
-            events.push(event.clone());
-            self.record(Record::Event { event, hash })?;
-        }
-        Ok(events)
-    }
-
-    /// The next events of this process for a change, with their hashes. The first one contains all that is new, so
-    /// nothing is missing if a crash prevents the others.
-    fn build_events(
-        &mut self,
-        pattern: &PatternId,
-        planned: Planned,
-        is_engine: bool,
-    ) -> Result<Vec<(Event, Hash4)>> {
+    /// Writes the next events of this process for a change. The first one contains all that is new, so nothing is
+    /// missing if a crash prevents the others.
+    fn write_plan(&mut self, id: &PatternId, plan: Planned, is_engine: bool) -> Result<Vec<Event>> {
         self.actor = self.actor.filter(|actor| self.most_events(*actor) < EVENTS_PER_ACTOR);
         let actor = *self.actor.get_or_insert_with(|| Actor::new((self.random)()));
         let actor = if is_engine { actor.of_engines() } else { actor };
         let mut newest = self.newest(actor);
         let mut previous = self.storage.hash(&newest)?;
-        let (mut writes, mut contents) = (planned.writes, planned.contents);
-        let (mut rest, mut events) = (planned.removes, Vec::new());
+        let Planned { mut writes, removes: mut rest, mut contents } = plan;
+        let mut events = Vec::new();
         while events.is_empty() || !rest.is_empty() {
             let is_short = rest.is_empty() && writes.episodes.len() < SHORT;
             let mut size = if is_short { 0 } else { codec::size(&writes, writes.episodes.len()) };
@@ -271,7 +251,7 @@ impl<S: Storage + ?Sized> Replica<S> {
             let event = Event {
                 dot: newest.clone(),
                 previous,
-                pattern: pattern.clone(),
+                pattern: id.clone(),
                 writes: std::mem::take(&mut writes),
                 removes,
                 contents: std::mem::take(&mut contents),
@@ -282,7 +262,11 @@ impl<S: Storage + ?Sized> Replica<S> {
             previous = event_hash(&event);
             events.push((event, previous));
         }
-        Ok(events)
+        // Only now, so that nothing is written if one of them is too long.
+        for (event, hash) in &events {
+            self.record(Record::Event { event: event.clone(), hash: *hash })?;
+        }
+        Ok(events.into_iter().map(|(event, _)| event).collect())
     }
 
     pub fn get(&self, pattern: &PatternId) -> Result<Option<Pattern>> {
@@ -408,14 +392,12 @@ impl<S: Storage + ?Sized> Replica<S> {
     fn actors_since(&self, position: Position) -> Result<Option<BTreeSet<Actor>>> {
         let mut actors = BTreeSet::new();
         for record in self.records(position, self.storage.log_end()) {
-            match record?.as_deref() {
-                Some(Record::Event { event, .. }) => drop(actors.insert(event.dot.actor)),
-                Some(Record::Fork(fork)) if fork.hashes.is_empty() => {
-                    actors.insert(fork.actor);
-                }
+            actors.insert(match record?.as_deref() {
+                Some(Record::Event { event, .. }) => event.dot.actor,
+                Some(Record::Fork(fork)) if fork.hashes.is_empty() => fork.actor,
                 Some(Record::CatchUp(_) | Record::Fork(_)) | None => return Ok(None),
-                _ => {}
-            }
+                _ => continue,
+            });
         }
         Ok(Some(actors))
     }
@@ -466,7 +448,7 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// Changes the index. The fields of the replica have changed already, so they are wrong if this
     /// fails.
-    fn change_index(&mut self, rows: Vec<IndexChange>) -> Result<()> {
+    fn change_index(&mut self, rows: Batch) -> Result<()> {
         let result = self.storage.apply(rows);
         self.has_failed |= result.is_err();
         Ok(result?)
@@ -504,7 +486,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     }
 
     /// Stores a pattern and its place in the tree.
-    fn set_pattern(&mut self, key: Key, stored: Option<Stored>, rows: &mut Vec<IndexChange>) {
+    fn set_pattern(&mut self, key: Key, stored: Option<Stored>, rows: &mut Batch) {
         self.saved.remove(&key);
         self.tree.set(key, stored.as_ref().map(|stored| stored.digest));
         rows.push(IndexChange::Pattern(key, stored));

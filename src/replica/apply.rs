@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use crdts::CmRDT;
 
-use super::storage::{Place, Places, places};
-use super::{IndexChange, Position, Record, Replica, Result, Rule, State, Storage, Stored, Theirs};
+use super::storage::{Place, Places, Theirs, places};
+use super::{Batch, IndexChange, Position, Record, Replica, Result, Rule, State, Storage, Stored};
 use crate::model::codec::{Malformed, content_digest, event_hash, unique_dot};
 use crate::model::{Actor, Content, Digest, Dot, Event, Hash4, Key, PatternId, Versions};
 
@@ -55,18 +55,14 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// What [`Replica::apply`] would return for an event that [`Replica::renamed`] has returned. Changes nothing.
     pub(super) fn check(&self, event: &Event, hash: Hash4) -> Result<Applied> {
-        let Event { dot, pattern, .. } = event;
-        let named: Vec<Digest> = event.writes.contents().collect();
-        let contained: Vec<Digest> =
-            event.contents.iter().map(|content| content_digest(pattern, content)).collect();
-        let fits = |(content, digest): (&Content, &Digest)| {
-            let description = event.writes.description.as_ref();
-            description.and_then(|new| new.digest_of(content)) == Some(*digest)
-        };
+        let Event { dot, pattern, writes, contents, .. } = event;
+        let named: Vec<Digest> = writes.contents().collect();
+        let contained: Vec<_> = contents.iter().map(|one| content_digest(pattern, one)).collect();
+        let expected = contents.iter().map(|one| writes.description.as_ref()?.digest_of(one));
         if dot.counter == 0 {
             return Err(Malformed::new::<Event>("its number is 0").into());
         }
-        if contained.len() > named.len() || !event.contents.iter().zip(&contained).all(fits) {
+        if contained.len() > named.len() || expected.ne(contained.iter().copied().map(Some)) {
             let why = "its embedding or text does not match the digest";
             return Err(Malformed::new::<Event>(why).into());
         }
@@ -138,8 +134,8 @@ impl<S: Storage + ?Sized> Replica<S> {
     pub(super) fn apply_record(&mut self, record: &Record, at: Range<Position>) -> Result<()> {
         let mut rows = Vec::new();
         match record {
-            Record::Event { event, hash } => self.apply_event(event, *hash, at.start, &mut rows)?,
-            Record::Fetched(state) => self.add_fetched(state, at.start, &mut rows)?,
+            Record::Event { event, hash } => rows = self.apply_event(event, *hash, at.start)?,
+            Record::Fetched(state) => rows.push(self.add_fetched(state, at.start)?),
             Record::Contents(pattern, new) => {
                 let key = self.key(pattern);
                 if let Some(fetched) = self.fetched.get_mut(&key) {
@@ -150,7 +146,7 @@ impl<S: Storage + ?Sized> Replica<S> {
                 }
             }
             Record::Hashes(_) | Record::Restored(_) => {}
-            Record::CatchUp(catch_up) => self.start_merge(catch_up, at.start, &mut rows)?,
+            Record::CatchUp(catch_up) => rows = self.start_merge(catch_up, at.start)?,
             Record::Snapshot { key, state, lost } => {
                 let stored = state.as_ref().and_then(|State { pattern, entries, contents }| {
                     let contents = places(pattern, contents, at.start);
@@ -167,7 +163,7 @@ impl<S: Storage + ?Sized> Replica<S> {
                     rows.push(IndexChange::Hashes(hashes.clone()));
                 }
             }
-            Record::Fork(events) => self.rename_events(events, at.start, &mut rows)?,
+            Record::Fork(events) => rows = self.rename_events(events, at.start)?,
         }
         rows.push(IndexChange::Position(at.end));
         self.change_index(rows)?;
@@ -178,13 +174,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         }
     }
 
-    fn apply_event(
-        &mut self,
-        event: &Event,
-        hash: Hash4,
-        position: Position,
-        rows: &mut Vec<IndexChange>,
-    ) -> Result<()> {
+    fn apply_event(&mut self, event: &Event, hash: Hash4, position: Position) -> Result<Batch> {
         let key = self.key(&event.pattern);
         let stored = self.stored(&key)?;
         let (mut entries, mut contents) =
@@ -196,20 +186,21 @@ impl<S: Storage + ?Sized> Replica<S> {
             contents.extend(digest.map(|digest| (digest, place)));
         }
         entries.apply(event);
-        self.set_pattern(key, Stored::new(&event.pattern, entries, contents), rows);
+        let mut rows = Vec::new();
+        self.set_pattern(key, Stored::new(&event.pattern, entries, contents), &mut rows);
         self.versions.apply(event.dot.clone().into());
         if let Some(lost) = self.lost.get(&key) {
             let mut versions = Versions::clone(&lost.versions);
             versions.apply(event.dot.clone().into());
             let lost = self.lost_and_changed(Some(event.pattern.clone()), versions);
-            self.set_lost(key, Some(lost), rows);
+            self.set_lost(key, Some(lost), &mut rows);
         }
         rows.push(IndexChange::Event(event.dot.clone(), hash, position));
         if has_new_name(event) {
             // Others cannot take it from the log.
             rows.push(IndexChange::Versions(crdts::Dot::from(event.dot.clone()).into()));
         }
-        Ok(())
+        Ok(rows)
     }
 
     /// The patterns that have changed since a position of the log, as they are now.

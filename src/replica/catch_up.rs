@@ -21,6 +21,9 @@ use crate::model::{Actor, Content, Digest, Dot, Event, PatternId, Versions};
 /// The most patterns that a peer may report as lost. They take about 45 MB.
 const LOST_MAX: usize = 1 << 20;
 
+/// Embeddings and texts that fetched states lack, and their patterns.
+type Needed = BTreeMap<Digest, PatternId>;
+
 #[derive(Default)]
 pub(super) struct CatchUpClient {
     /// Keeps the replica from starting another one.
@@ -38,8 +41,7 @@ pub(super) struct CatchUpClient {
     /// Patterns to fetch again: they have changed here and are too many for the last request, or
     /// the peer did not have an embedding or text any more.
     again: Vec<Key>,
-    /// Embeddings and texts that the fetched states lack.
-    needed: BTreeMap<Digest, PatternId>,
+    needed: Needed,
     /// What the last request was about, and where the log ended then.
     asked: Asked,
     asked_at: Position,
@@ -61,7 +63,7 @@ enum Asked {
     /// The states that the peer has instead of these patterns.
     Patterns(Vec<Key>),
     /// These embeddings and texts.
-    Contents(BTreeMap<Digest, PatternId>),
+    Contents(Needed),
     /// The versions of the peer, and what belongs to them.
     #[default]
     Versions,
@@ -288,7 +290,7 @@ impl CatchUpClient {
     fn contents(
         &mut self,
         replica: &mut AnyReplica,
-        mut asked: BTreeMap<Digest, PatternId>,
+        mut asked: Needed,
         found: Vec<Option<Content>>,
     ) -> Result<()> {
         if found.is_empty() || found.len() > asked.len() {
@@ -409,15 +411,8 @@ impl CatchUpClient {
 }
 
 /// The embeddings and texts that a fetched state names and this replica does not have.
-fn missing_contents(
-    replica: &AnyReplica,
-    pattern: &PatternId,
-    named: BTreeSet<Digest>,
-) -> Vec<(Digest, PatternId)> {
-    let fetched = replica.fetched.get(&replica.key(pattern));
-    let has = |digest: &Digest| {
-        fetched.is_some_and(|fetched| fetched.contents.iter().any(|(known, _)| known == digest))
-    };
-    let missing = named.into_iter().filter(|digest| !has(digest));
-    missing.map(|digest| (digest, pattern.clone())).collect()
+fn missing_contents(replica: &AnyReplica, id: &PatternId, named: BTreeSet<Digest>) -> Needed {
+    let known = replica.fetched.get(&replica.key(id)).map_or(&[][..], |fetched| &fetched.contents);
+    let missing = named.into_iter().filter(|digest| known.iter().all(|(one, _)| one != digest));
+    missing.map(|digest| (digest, id.clone())).collect()
 }

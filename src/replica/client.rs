@@ -93,9 +93,26 @@ impl Client {
             (Stage::Ignore, response) if !response.is_last() => Ok(self.wait(Stage::Ignore)),
             (Stage::Ignore, _) | (_, Response::Busy) => Ok(Next::Done(Outcome::Busy)),
             (Stage::Pull, response) => self.receive_pulled(replica, response),
-            (Stage::Contents, Response::Contents(found)) => self.pull_again(replica, found),
-            (Stage::Restore { has_all, is_other }, response) => {
-                self.receive_lost(replica, response, has_all, is_other)
+            (Stage::Contents, Response::Contents(found)) => self.retry(replica, found),
+            (Stage::Restore { has_all, mut is_other }, Response::States(pieces)) => {
+                for received in self.peer.states(&pieces) {
+                    if let (_, Some(state)) = received? {
+                        is_other |= !replica.restore_lost(state)?;
+                    }
+                }
+                Ok(self.wait(Stage::Restore { has_all, is_other }))
+            }
+            (Stage::Restore { has_all, is_other }, Response::Missing { nothing, .. }) => {
+                Ok(self.wait(Stage::Restore { has_all, is_other: is_other || !nothing.is_empty() }))
+            }
+            (Stage::Restore { has_all, is_other }, Response::Unmatched(_)) => {
+                // Only a peer that has all events of the lost pattern can tell what became of it. If it is not known
+                // what was lost, any peer can help.
+                if is_other && (has_all || replica.lost.contains_key(&DAMAGED_LOG)) {
+                    return self.catch_up(replica, false);
+                }
+                replica.forget_fetched()?;
+                Ok(Next::Done(Outcome::UpToDate { has_all }))
             }
             (Stage::CatchUp(_), response)
                 if replica.is_merging() || replica.forks.len() > self.known_forks =>
@@ -177,17 +194,12 @@ impl Client {
     }
 
     /// With the embeddings and texts that were missing, the same events can be applied.
-    fn pull_again(
-        &mut self,
-        replica: &mut AnyReplica,
-        found: Vec<Option<Content>>,
-    ) -> Result<Next> {
+    fn retry(&mut self, replica: &mut AnyReplica, found: Vec<Option<Content>>) -> Result<Next> {
         let missing = self.needed.iter_mut().filter(|(_, (_, content))| content.is_none());
         for ((digest, (pattern, needed)), found) in missing.zip(found) {
             *needed = found.filter(|content| content_digest(pattern, content) == *digest);
         }
-        let are_complete = self.needed.values().all(|(_, content)| content.is_some());
-        if are_complete {
+        if self.needed.values().all(|(_, content)| content.is_some()) {
             self.pull(replica)
         } else {
             // The peer has removed the description in the meantime, or there are too many. States do not need it.
@@ -207,42 +219,11 @@ impl Client {
             return Ok(Next::Done(Outcome::UpToDate { has_all }));
         }
         let rest = replica.lost.range(self.peer.next_lost..);
-        let all = rest.chain(replica.lost.range(..self.peer.next_lost)).map(|(key, _)| *key);
-        let mut keys: Vec<Key> = all.take(RESTORE_MAX + 1).collect();
-        self.peer.next_lost =
-            if keys.len() > RESTORE_MAX { keys.pop() } else { None }.unwrap_or_default();
+        let mut all = rest.chain(replica.lost.range(..self.peer.next_lost)).map(|(key, _)| *key);
+        let keys = all.by_ref().take(RESTORE_MAX).collect();
+        self.peer.next_lost = all.next().unwrap_or_default();
         self.stage = Stage::Restore { has_all, is_other: false };
         Ok(Next::Send(vec![Request::Get(keys)]))
-    }
-
-    fn receive_lost(
-        &mut self,
-        replica: &mut AnyReplica,
-        response: Response,
-        has_all: bool,
-        mut is_other: bool,
-    ) -> Result<Next> {
-        match response {
-            Response::States(pieces) => {
-                for received in self.peer.states(&pieces) {
-                    if let (_, Some(state)) = received? {
-                        is_other |= !replica.restore_lost(state)?;
-                    }
-                }
-            }
-            Response::Missing { nothing, .. } => is_other |= !nothing.is_empty(),
-            Response::Unmatched(_) => {
-                // Only a peer that has all events of the lost pattern can tell what became of it. If it is not known
-                // what was lost, any peer can help.
-                if is_other && (has_all || replica.lost.contains_key(&DAMAGED_LOG)) {
-                    return self.catch_up(replica, false);
-                }
-                replica.forget_fetched()?;
-                return Ok(Next::Done(Outcome::UpToDate { has_all }));
-            }
-            _ => return Err(UNEXPECTED),
-        }
-        Ok(self.wait(Stage::Restore { has_all, is_other }))
     }
 
     fn catch_up(&mut self, replica: &mut AnyReplica, is_damaged: bool) -> Result<Next> {

@@ -10,7 +10,7 @@
 
 use crdts::CmRDT;
 
-use super::{EventHashes, IndexChange, Record, Replica, Result, Storage, VersionRow};
+use super::{Batch, EventHashes, IndexChange, Record, Replica, Result, Storage, VersionRow};
 use crate::model::{
     Actor, Author, Dot, Entries, Entry, Event, Opinion, Planned, ReplicaId, TIME_MAX, Versions,
 };
@@ -34,7 +34,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     }
 
     /// Takes note of a record that [`Replica::note_foreign`] has written.
-    pub(super) fn set_foreign(&mut self, actor: Actor, own: u64, rows: &mut Vec<IndexChange>) {
+    pub(super) fn set_foreign(&mut self, actor: Actor, own: u64, rows: &mut Batch) {
         self.foreign.insert(actor, own);
         rows.push(IndexChange::Foreign(actor, own));
     }
@@ -136,7 +136,7 @@ impl<S: Storage + ?Sized> Replica<S> {
             if let Some(stored) = self.stored(&key)?
                 && let Some(planned) = plan(self, &stored.entries)
             {
-                events.extend(self.write_planned(&stored.pattern, planned, false)?);
+                events.extend(self.write_plan(&stored.pattern, planned, false)?);
             }
         }
         Ok(events)

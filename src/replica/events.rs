@@ -33,10 +33,9 @@ impl<S: Storage + ?Sized> Replica<S> {
         let mut range = self.storage.first_missing(versions)..self.storage.log_end();
         let (events, is_damaged) = self.next_events(versions, &mut range)?;
         if is_damaged && events.is_empty() {
-            Ok(None)
-        } else {
-            self.with_contents(&events).map(Some)
+            return Ok(None);
         }
+        self.with_contents(&events).map(Some)
     }
 
     /// Takes about one frame of the events that these versions lack from the start of a range of the log. Also
@@ -139,14 +138,11 @@ impl<S: Storage + ?Sized> Replica<S> {
         }
         let mut found = BTreeMap::new();
         for record in self.records(self.storage.log_start(), self.storage.log_end()) {
-            if let Some(record) = record?.filter(|record| !record.contents().is_empty()) {
-                let keys = record.names(&self.space);
-                for pattern in keys.iter().filter_map(|key| patterns.get(key)) {
-                    let contents = record.contents().iter();
-                    let all = contents.map(|content| (content_digest(pattern, content), content));
-                    let wanted = all.filter(|(digest, _)| named.contains(digest));
-                    found.extend(wanted.map(|(digest, content)| (digest, content.clone())));
-                }
+            let Some(record) = record?.filter(|one| !one.contents().is_empty()) else { continue };
+            for pattern in record.names(&self.space).iter().filter_map(|key| patterns.get(key)) {
+                let all = record.contents().iter().map(|one| (content_digest(pattern, one), one));
+                let wanted = all.filter(|(digest, _)| named.contains(digest));
+                found.extend(wanted.map(|(digest, content)| (digest, content.clone())));
             }
         }
         Ok(found)

@@ -15,7 +15,7 @@ use crdts::{CmRDT, CvRDT};
 
 use super::server::FORKS_MAX;
 use super::{
-    EventHashes, IndexChange, Position, Record, Replica, Result, Storage, Stored, VersionRow,
+    Batch, EventHashes, IndexChange, Position, Record, Replica, Result, Storage, Stored, VersionRow,
 };
 use crate::model::{Actor, Dot, Entries, Entry, Versions};
 
@@ -68,25 +68,20 @@ impl<S: Storage + ?Sized> Replica<S> {
     }
 
     /// Gives each of these events a dot of its own.
-    pub(super) fn rename_events(
-        &mut self,
-        events: &EventHashes,
-        position: Position,
-        rows: &mut Vec<IndexChange>,
-    ) -> Result<()> {
+    pub(super) fn rename_events(&mut self, events: &EventHashes, at: Position) -> Result<Batch> {
         self.merge_all()?;
         self.stop_using(events.actor);
         self.forks.insert(events.actor);
-        rows.push(IndexChange::Fork(events.actor, position));
+        let mut rows = vec![IndexChange::Fork(events.actor, at)];
         if events.hashes.is_empty() {
             // After a crash, the index may still have the old dots next to the new ones.
             self.versions.dots.remove(&events.actor);
-            return Ok(());
+            return Ok(rows);
         }
         let renamed: BTreeMap<Dot, Dot> =
             events.renamed().map(|(old, new, _)| (old, new)).collect();
         for (_, new) in renamed.iter().filter(|(old, _)| self.is_foreign(old)).collect::<Vec<_>>() {
-            self.set_foreign(new.actor, 0, rows);
+            self.set_foreign(new.actor, 0, &mut rows);
         }
         let mut remaining = Versions::new();
         for key in self.keys() {
@@ -103,7 +98,7 @@ impl<S: Storage + ?Sized> Replica<S> {
             old.iter().for_each(|(dot, _)| remaining.apply(dot.clone().into()));
             // After a crash, or because of a dump, some events can have their new dots already.
             kept.merge(&old, |dot| self.has_applied(dot), |_| false);
-            self.set_pattern(key, Stored::new(&pattern, kept, contents), rows);
+            self.set_pattern(key, Stored::new(&pattern, kept, contents), &mut rows);
         }
         for (key, mut lost) in self.lost.clone() {
             if lost.versions.get(&events.actor) > 0 {
@@ -112,7 +107,7 @@ impl<S: Storage + ?Sized> Replica<S> {
                 events.rename_in(&mut versions);
                 lost = self.lost_and_changed(lost.pattern, versions);
             }
-            self.set_lost(key, Some(lost), rows);
+            self.set_lost(key, Some(lost), &mut rows);
         }
         events.rename_in(&mut self.versions);
         // These count even if their hashes are not known.
@@ -121,6 +116,6 @@ impl<S: Storage + ?Sized> Replica<S> {
         // The log has these events only under their old dots.
         rows.push(IndexChange::Versions(self.versions.clone()));
         rows.push(self.take_fetched());
-        Ok(())
+        Ok(rows)
     }
 }

@@ -6,8 +6,8 @@ use crdts::CvRDT;
 
 use super::storage::{CatchUp, Fetched, State, Theirs, places};
 use super::{
-    DAMAGED_LOG, IndexChange, Key, Lost, Merge, Position, Record, Replica, Result, Rule, Storage,
-    Stored, includes,
+    Batch, DAMAGED_LOG, IndexChange, Key, Lost, Merge, Position, Record, Replica, Result, Rule,
+    Storage, Stored, includes,
 };
 use crate::model::codec::entries_digest;
 use crate::model::{Actor, Dot, Entries};
@@ -29,12 +29,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     }
 
     /// Takes note of a state that a catch-up has written at this position of the log.
-    pub(super) fn add_fetched(
-        &mut self,
-        state: &State,
-        position: Position,
-        rows: &mut Vec<IndexChange>,
-    ) -> Result<()> {
+    pub(super) fn add_fetched(&mut self, state: &State, position: Position) -> Result<IndexChange> {
         let key = self.key(&state.pattern);
         // A state comes without the embeddings and texts that this replica has.
         let mut contents = self.places(&key)?;
@@ -45,23 +40,17 @@ impl<S: Storage + ?Sized> Replica<S> {
         let digest = entries_digest(&state.entries);
         let fetched = Fetched { position, digest, contents: contents.into_iter().collect() };
         self.fetched.insert(key, fetched.clone());
-        rows.push(IndexChange::Fetched(key, fetched));
-        Ok(())
+        Ok(IndexChange::Fetched(key, fetched))
     }
 
     /// Starts to merge the result of a catch-up, which is at this position of the log.
-    pub(super) fn start_merge(
-        &mut self,
-        catch_up: &CatchUp,
-        position: Position,
-        rows: &mut Vec<IndexChange>,
-    ) -> Result<()> {
+    pub(super) fn start_merge(&mut self, catch_up: &CatchUp, position: Position) -> Result<Batch> {
         self.merge_all()?;
         // The peer may have events of this process that the process has forgotten.
         let is_known = |own: &Actor| catch_up.versions.get(own) <= self.versions.get(own);
         self.actor = self.actor.filter(|own| is_known(own) && is_known(&own.of_engines()));
         self.merge = Some(Merge { record: position, next: Key::default() });
-        rows.push(IndexChange::Merge(self.merge));
+        let mut rows = vec![IndexChange::Merge(self.merge)];
         // After a truncation, the hashes follow later in the log.
         let start = self.storage.log_start();
         for position in catch_up.hashes.iter().filter(|at| **at >= start) {
@@ -69,7 +58,7 @@ impl<S: Storage + ?Sized> Replica<S> {
                 rows.extend(all.iter().cloned().map(IndexChange::Hashes));
             }
         }
-        Ok(())
+        Ok(rows)
     }
 
     /// Completes the merge in progress.
@@ -81,9 +70,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// Merges the next patterns of the merge in progress, at most `count`. Returns whether there
     /// may be more to do. Needs no peer, so a merge always completes, also after a crash.
     pub fn merge_next(&mut self, count: usize) -> Result<bool> {
-        let Some(Merge { record: position, next }) = self.merge else {
-            return Ok(false);
-        };
+        let Some(Merge { record: position, next }) = self.merge else { return Ok(false) };
         let record = match self.merge_record.take() {
             None => self.read_record(position)?.0,
             record => record,
@@ -96,11 +83,11 @@ impl<S: Storage + ?Sized> Replica<S> {
             return Ok(false);
         };
         let mut rows = Vec::new();
-        let mut patterns = catch_up.patterns.range(next..);
-        for (key, theirs) in patterns.by_ref().take(count) {
-            self.merge_pattern(*key, *theirs, catch_up, &mut rows)?;
+        let mut patterns = catch_up.patterns.range(next..).map(|(key, _)| *key);
+        for key in patterns.by_ref().take(count) {
+            self.merge_pattern(key, catch_up, &mut rows)?;
         }
-        self.merge = patterns.next().map(|(next, _)| Merge { record: position, next: *next });
+        self.merge = patterns.next().map(|next| Merge { record: position, next });
         if self.merge.is_none() {
             self.adopt_versions(catch_up, &mut rows);
         }
@@ -111,7 +98,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     }
 
     /// From now on, this replica has all events of the peer.
-    fn adopt_versions(&mut self, catch_up: &CatchUp, rows: &mut Vec<IndexChange>) {
+    fn adopt_versions(&mut self, catch_up: &CatchUp, rows: &mut Batch) {
         let mut versions = self.versions.clone();
         versions.merge(catch_up.versions.clone());
         let versions = Arc::new(versions);
@@ -182,14 +169,8 @@ impl<S: Storage + ?Sized> Replica<S> {
         }
     }
 
-    fn merge_pattern(
-        &mut self,
-        key: Key,
-        theirs: Theirs,
-        catch_up: &CatchUp,
-        rows: &mut Vec<IndexChange>,
-    ) -> Result<()> {
-        let state = match theirs {
+    fn merge_pattern(&mut self, key: Key, catch_up: &CatchUp, rows: &mut Batch) -> Result<()> {
+        let state = match catch_up.patterns[&key] {
             // Both logs are damaged, so this peer cannot tell what is missing.
             Theirs::Nothing if key == DAMAGED_LOG && catch_up.has_lost_records => return Ok(()),
             Theirs::Nothing => None,
@@ -246,12 +227,7 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// The peer cannot tell what it has of this pattern. If it has events that this replica
     /// lacks, the pattern is now incomplete here too.
-    fn merge_lost(
-        &mut self,
-        key: Key,
-        catch_up: &CatchUp,
-        rows: &mut Vec<IndexChange>,
-    ) -> Result<()> {
+    fn merge_lost(&mut self, key: Key, catch_up: &CatchUp, rows: &mut Batch) -> Result<()> {
         let is_new = !includes(&self.versions, &catch_up.versions) && Rule::Report.holds();
         if is_new || self.lost.contains_key(&key) {
             let mut versions = self.versions.clone();

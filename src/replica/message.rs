@@ -168,14 +168,8 @@ pub enum Response {
 impl Response {
     /// Whether this is the last response to a request.
     pub(super) fn is_last(&self) -> bool {
-        !matches!(
-            self,
-            Self::Events(_)
-                | Self::States(_)
-                | Self::Missing { .. }
-                | Self::Versions(_)
-                | Self::Hashes(_)
-        )
+        use Response::{Events, Hashes, Missing, States, Versions};
+        !matches!(self, Events(_) | States(_) | Missing { .. } | Versions(_) | Hashes(_))
     }
 }
 

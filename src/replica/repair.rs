@@ -2,21 +2,18 @@
 
 use std::sync::Arc;
 
-use super::{DAMAGED_LOG, IndexChange, Key, Lost, Record, Replica, Result, Rule, State, Storage};
+use super::{Batch, DAMAGED_LOG, IndexChange, Lost, Record, Replica, Result, Rule, State, Storage};
 use crate::model::codec::entries_digest;
-use crate::model::{Digest, PatternId, Versions};
+use crate::model::{Digest, Key, PatternId, Versions};
 
 impl<S: Storage + ?Sized> Replica<S> {
     /// Marks a pattern as lost: its stored entries cannot be read.
     pub fn lose(&mut self, key: Key) -> Result<()> {
         self.merge_all()?;
-        let Some(digest) = self.tree.get(&key) else {
-            return Ok(());
-        };
+        let Some(digest) = self.tree.get(&key) else { return Ok(()) };
         // After damage, this process continues as a new actor.
         self.actor = None;
-        let stored = self.stored(&key).ok().flatten();
-        let pattern = stored.map(|stored| stored.pattern);
+        let pattern = self.stored(&key).ok().flatten().map(|stored| stored.pattern);
         let lost = Lost { pattern, versions: Arc::new(self.versions.clone()), digest };
         let mut rows = vec![IndexChange::Pattern(key, None)];
         self.set_lost(key, Some(lost), &mut rows);
@@ -25,13 +22,13 @@ impl<S: Storage + ?Sized> Replica<S> {
     }
 
     /// Notes that records of the log are lost. What is missing here has not been removed.
-    pub(super) fn lose_records(&mut self, rows: &mut Vec<IndexChange>) {
+    pub(super) fn lose_records(&mut self, rows: &mut Batch) {
         let lost = self.lost_and_changed(None, self.versions.clone());
         self.set_lost(DAMAGED_LOG, Some(lost), rows);
     }
 
     /// Marks a pattern as lost, or as restored.
-    pub(super) fn set_lost(&mut self, key: Key, lost: Option<Lost>, rows: &mut Vec<IndexChange>) {
+    pub(super) fn set_lost(&mut self, key: Key, lost: Option<Lost>, rows: &mut Batch) {
         self.saved.remove(&key);
         match &lost {
             Some(lost) => {
@@ -45,15 +42,11 @@ impl<S: Storage + ?Sized> Replica<S> {
     }
 
     /// Marks a lost pattern as changed. No real state matches the random digest.
-    pub(super) fn lost_and_changed(
-        &mut self,
-        pattern: Option<PatternId>,
-        versions: Versions,
-    ) -> Lost {
+    pub(super) fn lost_and_changed(&mut self, id: Option<PatternId>, versions: Versions) -> Lost {
         let mut digest = Digest::default();
         digest.0[..8].copy_from_slice(&(self.random)().to_le_bytes());
         digest.0[8..].copy_from_slice(&(self.random)().to_le_bytes());
-        Lost { pattern, versions: Arc::new(versions), digest }
+        Lost { pattern: id, versions: Arc::new(versions), digest }
     }
 
     /// Gives up what is lost, and keeps what has been written since. What is lost then counts as

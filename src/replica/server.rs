@@ -212,10 +212,7 @@ impl Server {
 
     fn fetch(&mut self, replica: &AnyReplica, listings: &[Listing]) -> Result<Response> {
         // Otherwise a short request could ask for everything many times.
-        if listings
-            .windows(2)
-            .any(|two| two[0].node >= two[1].node || two[0].node.is_above(&two[1].node))
-        {
+        if !listings.is_sorted_by(|a, b| a.node < b.node && !a.node.is_above(&b.node)) {
             return Err(Error::Unexpected("a request for overlapping nodes"));
         }
         // A client needs no warning if it has all the events that this replica may have lost.
@@ -244,21 +241,16 @@ impl Server {
     }
 
     /// Reads the states atomically if there are few of them, together with the versions.
-    fn finish(
-        &mut self,
-        replica: &AnyReplica,
-        since: Position,
-        patterns: Vec<Key>,
-    ) -> Result<Response> {
-        if since < replica.storage.log_start() || self.forks != replica.forks {
+    fn finish(&mut self, replica: &AnyReplica, from: Position, keys: Vec<Key>) -> Result<Response> {
+        if from < replica.storage.log_start() || self.forks != replica.forks {
             return Ok(Response::Busy);
         }
-        let mut keys: BTreeSet<Key> = patterns.into_iter().collect();
+        let mut keys: BTreeSet<Key> = keys.into_iter().collect();
         let end = replica.storage.log_end();
         if Rule::ChangedThere.holds() {
-            keys.extend(replica.named_between(since, end, Record::changes)?);
+            keys.extend(replica.named_between(from, end, Record::changes)?);
         }
-        let repetitions = if since == self.again.0 { self.again.1 } else { 0 };
+        let repetitions = if from == self.again.0 { self.again.1 } else { 0 };
         let mut size = 0;
         for key in &keys {
             size += self.read_state(replica, &Wanted { key: *key, with_contents: true })?;
@@ -271,11 +263,11 @@ impl Server {
         }
         let unknown = self.client.dots.keys().filter(|actor| replica.versions.get(actor) == 0);
         for actor in replica.versions.dots.keys().chain(unknown) {
-            let (from, newest) = (self.client.get(actor), replica.newest(*actor));
-            if from < newest.counter {
-                self.answer.hashes.push_back((*actor, from..newest.counter));
+            let (known, newest) = (self.client.get(actor), replica.newest(*actor));
+            if known < newest.counter {
+                self.answer.hashes.push_back((*actor, known..newest.counter));
             }
-            if from != newest.counter {
+            if known != newest.counter {
                 self.answer.versions.push(replica.row(&newest)?);
             }
         }
@@ -314,9 +306,7 @@ impl Server {
         let mut states = Vec::new();
         while states.len() < FRAME_MAX {
             let Some(piece) = self.answer.pieces.pop_front() else {
-                let Some(wanted) = self.answer.states.pop_front() else {
-                    break;
-                };
+                let Some(wanted) = self.answer.states.pop_front() else { break };
                 self.read_state(replica, &wanted)?;
                 continue;
             };
@@ -332,7 +322,8 @@ impl Server {
 
     fn next_hashes(&mut self, replica: &AnyReplica) -> Result<Vec<EventHashes>> {
         let (mut all, mut count) = (Vec::new(), 0);
-        while let Some((actor, Range { start: after, end: last })) = self.answer.hashes.pop_front()
+        while count < LIST_MAX
+            && let Some((actor, Range { start: after, end: last })) = self.answer.hashes.pop_front()
         {
             let until = last.min(after + (LIST_MAX - count) as u64);
             let events = replica.hashes(actor, after, until)?;
@@ -341,9 +332,6 @@ impl Server {
             all.push(events);
             if until < last {
                 self.answer.hashes.push_front((actor, until..last));
-            }
-            if count >= LIST_MAX {
-                break;
             }
         }
         Ok(all)

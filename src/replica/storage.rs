@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use crdts::CmRDT;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::model::codec::{content_digest, entries_digest, key, unique_dot};
 use crate::model::{Actor, Content, Digest, Dot, Entries, Event, Hash4, Key, PatternId, Versions};
@@ -116,14 +116,12 @@ impl EventHashes {
     pub fn lists(hashes: impl IntoIterator<Item = (Dot, Hash4)>) -> Vec<Self> {
         let mut lists = Vec::<Self>::new();
         for (Dot { actor, counter }, hash) in hashes {
+            let after = counter.saturating_sub(1);
             match lists.last_mut() {
                 Some(list) if list.actor == actor && list.last() + 1 == counter => {
                     list.hashes.push(hash);
                 }
-                _ => {
-                    let after = counter.saturating_sub(1);
-                    lists.push(Self { actor, after, hashes: vec![hash] });
-                }
+                _ => lists.push(Self { actor, after, hashes: vec![hash] }),
             }
         }
         lists
@@ -136,11 +134,8 @@ impl EventHashes {
 
     /// The dots of these events, those that they get after a fork, and their hashes.
     pub fn renamed(&self) -> impl Iterator<Item = (Dot, Dot, Hash4)> {
-        (self.after + 1..).zip(&self.hashes).map(|(counter, hash)| {
-            let dot = Dot { actor: self.actor, counter };
-            let unique = unique_dot(&dot, *hash);
-            (dot, unique, *hash)
-        })
+        let dots = (self.after + 1..).map(|counter| Dot { actor: self.actor, counter });
+        dots.zip(&self.hashes).map(|(dot, hash)| (dot.clone(), unique_dot(&dot, *hash), *hash))
     }
 
     /// The same hashes under the new dots.
@@ -302,25 +297,17 @@ pub struct Fetched {
     pub digest: Digest,
     /// Where the log has its embeddings and texts, as far as they have arrived. A catch-up keeps this for each pattern
     /// that differs, and [`Places`] would take three times as much memory.
-    #[serde(with = "places_in_list")]
+    #[serde(serialize_with = "to_map", deserialize_with = "from_map")]
     pub contents: Box<[(Digest, Place)]>,
 }
 
 /// In the index, the list is a map.
-mod places_in_list {
-    use serde::{Deserialize, Deserializer, Serializer};
+fn to_map<S: Serializer>(list: &[(Digest, Place)], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map(list.iter().map(|(digest, place)| (digest, place)))
+}
 
-    use super::{Digest, Place, Places};
-
-    type List = Box<[(Digest, Place)]>;
-
-    pub fn serialize<S: Serializer>(list: &List, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_map(list.iter().map(|(digest, place)| (digest, place)))
-    }
-
-    pub fn deserialize<'a, D: Deserializer<'a>>(deserializer: D) -> Result<List, D::Error> {
-        Ok(Places::deserialize(deserializer)?.into_iter().collect())
-    }
+fn from_map<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Box<[(Digest, Place)]>, D::Error> {
+    Ok(Places::deserialize(deserializer)?.into_iter().collect())
 }
 
 /// The parts of the index that a replica keeps in memory.

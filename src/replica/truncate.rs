@@ -110,9 +110,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         while position < until {
             let (record, next) = self.read_record(position)?;
             match record.as_deref() {
-                Some(Record::Event { event, hash }) => {
-                    own.insert(event.dot.clone(), *hash);
-                }
+                Some(Record::Event { event, hash }) => drop(own.insert(event.dot.clone(), *hash)),
                 Some(Record::Hashes(all) | Record::OldHashes(all)) => {
                     let mut kept = Vec::new();
                     for list in all {

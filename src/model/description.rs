@@ -62,7 +62,6 @@ pub struct NewDescription {
 }
 
 impl Description {
-    /// The parts that it has.
     pub fn parts(&self) -> Described {
         let Self { label, embedding, text, metadata, .. } = self;
         let has = [label.is_some(), embedding.is_some(), text.is_some(), metadata.is_some()];
@@ -150,13 +149,11 @@ impl Described {
     pub const ALL: Self = Self(15);
     pub const NONE: Self = Self(0);
 
-    /// The parts that are not among these.
     #[must_use]
     pub fn others(self) -> Self {
         Self(Self::ALL.0 & !self.0)
     }
 
-    /// The parts that are in either of them.
     #[must_use]
     pub fn or(self, other: Self) -> Self {
         Self(self.0 | other.0)

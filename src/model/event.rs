@@ -11,7 +11,6 @@ use super::{Content, Described, Description, Digest, Dot, EpisodeId, Hash4, Opin
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Entry {
     pub episodes: BTreeSet<EpisodeId>,
-    /// What the replica thinks of the pattern.
     pub opinion: Option<Opinion>,
     /// What the pattern is about. Most entries have none, so it takes little room in them.
     #[serde(deserialize_with = "sound")]

@@ -58,7 +58,6 @@ impl Actor {
         Self(ENGINE | self.0 & (u64::MAX >> 24))
     }
 
-    /// Whether engines write under this actor.
     pub fn is_engine(self) -> bool {
         self.of_engines() == self
     }
@@ -268,7 +267,6 @@ impl SpaceName {
         self.0.starts_with('.')
     }
 
-    /// Whether the space is a list of members.
     pub(crate) fn is_of_members(&self) -> bool {
         is_digest(self.0.strip_prefix(MEMBERS))
     }

@@ -18,9 +18,7 @@ const DAY: u64 = 24 * 3600 * 1000;
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Observation {
     pub pattern: PatternId,
-    /// The episodes that support it.
     pub episodes: BTreeSet<EpisodeId>,
-    /// What it is about.
     pub description: Option<NewDescription>,
     /// How sure the application is, if it says so, and how well the episodes agree.
     pub opinion: Option<(Option<Ratio>, Ratio)>,

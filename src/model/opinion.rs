@@ -140,7 +140,6 @@ fn divide_half_to_even(sum: u128, by: u128) -> u128 {
     whole + u128::from(is_up)
 }
 
-/// The newest opinion of each replica.
 pub(super) fn newest_opinions<'a>(
     opinions: impl Iterator<Item = &'a Opinion>,
 ) -> BTreeMap<ReplicaId, Opinion> {

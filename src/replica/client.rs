@@ -63,7 +63,6 @@ enum Stage {
 }
 
 impl Client {
-    /// Whether no pull is in progress.
     pub fn is_idle(&self) -> bool {
         matches!(self.stage, Stage::Idle)
     }

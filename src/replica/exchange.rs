@@ -53,7 +53,6 @@ impl Rows {
         rows.map(|((&actor, &events), hash)| VersionRow { actor, events, hash }).collect()
     }
 
-    /// The versions, without hashes.
     pub fn versions(&self) -> Versions {
         Versions { dots: self.0.values().map(|row| (row.actor, row.events)).collect() }
     }
@@ -100,7 +99,6 @@ pub enum Kind {
     Request(String),
 }
 
-/// What a file says about itself.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Header {
     pub kind: Kind,
@@ -122,7 +120,6 @@ pub struct Shared<F> {
     pub size: u64,
     /// The node that has written it; `None` for a copy under another name.
     pub node: Option<String>,
-    /// The time since it was written.
     pub age: Duration,
     pub file: F,
 }

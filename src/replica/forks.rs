@@ -32,7 +32,6 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.record(Record::Fork(events)).map(drop)
     }
 
-    /// Notes that two processes have used these actors.
     pub fn add_forks(&mut self, actors: impl IntoIterator<Item = Actor>) -> Result<()> {
         actors.into_iter().try_for_each(|actor| self.found_fork(actor))
     }

@@ -61,7 +61,6 @@ impl<S: Storage + ?Sized> Replica<S> {
         Ok(rows)
     }
 
-    /// Completes the merge in progress.
     pub fn merge_all(&mut self) -> Result<()> {
         while self.merge_next(BATCH)? {}
         Ok(())
@@ -146,7 +145,6 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.merge.is_none() && self.fetched.values().all(|fetched| fetched.position >= until)
     }
 
-    /// Drops all fetched states.
     pub fn drop_fetched(&mut self) -> Result<()> {
         if self.fetched.is_empty() {
             return Ok(());

@@ -9,7 +9,6 @@ use crate::model::{Actor, Content, Digest, Dot, Hash4, Key};
 /// A peer sent a response that does not belong to the last request.
 pub(super) const UNEXPECTED: Error = Error::Unexpected("a response to another request");
 
-/// One row of a version vector.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct VersionRow {
     pub actor: Actor,
@@ -26,7 +25,6 @@ impl VersionRow {
     }
 }
 
-/// What a client asks for.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Request {
     /// Rows of the client's version vector that have changed since the last request on this
@@ -89,7 +87,6 @@ pub struct Listing {
     pub digests: Vec<u8>,
 }
 
-/// What a server answers.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Response {
     /// Both have the same patterns and the same events.

@@ -148,7 +148,6 @@ impl Server {
         &self.client
     }
 
-    /// Notes what the client has.
     fn note_versions(&mut self, replica: &mut AnyReplica, rows: &[VersionRow]) -> Result<()> {
         for row in rows {
             if row.events == 0 {
@@ -399,7 +398,6 @@ pub(super) fn take_list<T>(all: &mut Vec<T>) -> Vec<T> {
     all.split_off(all.len().saturating_sub(LIST_MAX))
 }
 
-/// The first 8 bytes of a digest.
 pub(super) fn short(digest: &Digest) -> [u8; 8] {
     digest.0.first_chunk().copied().unwrap_or_default()
 }

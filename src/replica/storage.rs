@@ -32,11 +32,9 @@ pub enum Record {
     /// The whole state of a pattern, written before older records about it are dropped, or when a
     /// lost pattern is restored.
     Snapshot {
-        /// The place of the pattern in the tree.
         key: Key,
         /// The state; `None` if the pattern does not exist.
         state: Option<State>,
-        /// Set if the pattern is lost.
         lost: Option<Lost>,
     },
     /// The snapshot before this record has restored a lost pattern. Only watchers need to know.
@@ -138,7 +136,6 @@ impl EventHashes {
         dots.zip(&self.hashes).map(|(dot, hash)| (dot.clone(), unique_dot(&dot, *hash), *hash))
     }
 
-    /// The same hashes under the new dots.
     pub fn under_new_dots(&self) -> Vec<Self> {
         Self::lists(self.renamed().map(|(_, unique, hash)| (unique, hash)))
     }
@@ -189,7 +186,6 @@ pub enum Theirs {
 /// digest, and a peer can restore it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Lost {
-    /// Its id, if it is known.
     pub pattern: Option<PatternId>,
     /// The events that the lost entries contained. A peer that has all of them can restore it.
     pub versions: Arc<Versions>,
@@ -201,7 +197,6 @@ pub struct Lost {
 /// Where the log has an embedding or text.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Place {
-    /// The record that contains it.
     pub record: Position,
     /// Its number in the record, from 0.
     pub number: u32,
@@ -231,7 +226,6 @@ pub(super) fn places(pattern: &PatternId, contents: &[Content], record: Position
 pub struct Stored {
     pub pattern: PatternId,
     pub entries: Entries,
-    /// Where the log has its embeddings and texts.
     pub contents: Places,
     /// The digest of the entries. Storages keep it in front of the other fields.
     #[serde(skip)]
@@ -260,7 +254,6 @@ pub struct Merge {
     pub next: Key,
 }
 
-/// One change of the index.
 #[derive(Clone, PartialEq, Debug)]
 pub enum IndexChange {
     /// A pattern; `None` removes it.
@@ -274,7 +267,6 @@ pub enum IndexChange {
     Versions(Versions),
     /// A lost pattern; `None` if it is restored.
     Lost(Key, Option<Lost>),
-    /// The merge in progress.
     Merge(Option<Merge>),
     /// A fetched state that waits for the end of its catch-up.
     Fetched(Key, Fetched),

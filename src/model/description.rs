@@ -62,7 +62,6 @@ pub struct NewDescription {
 }
 
 impl Description {
-    /// The parts that it has.
     pub fn parts(&self) -> Described {
         let Self { label, embedding, text, metadata, .. } = self;
         let has = [label.is_some(), embedding.is_some(), text.is_some(), metadata.is_some()];
@@ -150,13 +149,11 @@ impl Described {
     pub const ALL: Self = Self(15);
     pub const NONE: Self = Self(0);
 
-    /// The parts that are not among these.
     #[must_use]
     pub fn others(self) -> Self {
         Self(Self::ALL.0 & !self.0)
     }
 
-    /// The parts that are in either of them.
     #[must_use]
     pub fn or(self, other: Self) -> Self {
         Self(self.0 | other.0)
@@ -248,7 +245,8 @@ impl Content {
     /// About how many bytes it takes.
     pub fn size(&self) -> usize {
         match self {
-            Self::Embedding(embedding) => embedding.size(),
+            Self::Embedding(Embedding::F32(values)) => 4 * values.len(),
+            Self::Embedding(Embedding::Int8 { numbers, .. }) => numbers.len(),
             Self::Text(text) => text.as_str().len(),
             Self::Metadata(metadata) => metadata.as_str().len(),
         }

@@ -18,9 +18,7 @@ const DAY: u64 = 24 * 3600 * 1000;
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Observation {
     pub pattern: PatternId,
-    /// The episodes that support it.
     pub episodes: BTreeSet<EpisodeId>,
-    /// What it is about.
     pub description: Option<NewDescription>,
     /// How sure the application is, if it says so, and how well the episodes agree.
     pub opinion: Option<(Option<Ratio>, Ratio)>,
@@ -45,7 +43,7 @@ impl Observation {
         author: Author,
         is_foreign: impl Fn(&Dot) -> bool,
         now: u64,
-    ) -> Option<Planned> {
+    ) -> Planned {
         let replica = author.id;
         let is_own = |dot: &Dot, old: &Opinion| old.replica == replica && !is_foreign(dot);
         let newest = entries.newest_opinion(is_own);
@@ -97,7 +95,7 @@ impl Observation {
             Cow::Owned(said) => episodes.is_subset(&said.episodes()),
         };
         if has_episodes && has_opinion && has_description {
-            return None;
+            return Planned::default();
         }
         let parts = description.as_ref().map(Description::parts).unwrap_or_default();
         let is_replaced = |dot: &Dot, old: &Opinion| {
@@ -105,7 +103,7 @@ impl Observation {
         };
         let removes = parts_of(entries, &episodes, is_replaced, parts);
         let writes = Entry { episodes, opinion, description: description.map(Box::new) };
-        Some(Planned { writes, removes, contents: contents.unwrap_or_default() })
+        Planned { writes, removes, contents: contents.unwrap_or_default() }
     }
 
     /// The description to write, and those of its long parts that the pattern lacks. `has_time` if format 1 can tell

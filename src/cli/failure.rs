@@ -41,6 +41,11 @@ pub fn ensure(is_true: bool, why: impl Into<String>) -> Result<()> {
     if is_true { Ok(()) } else { Err(Failure::new(Code::Negative, why)) }
 }
 
+/// The default value in place of an error of this kind.
+pub fn default_if<T: Default>(kind: ErrorKind, result: Result<T, Error>) -> Result<T, Error> {
+    result.or_else(|error| if error.kind() == kind { Ok(T::default()) } else { Err(error) })
+}
+
 pub trait Context<T> {
     /// Says what was attempted, in front of the message of an error.
     fn context(self, what: impl fmt::Display) -> Result<T>;

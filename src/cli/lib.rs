@@ -41,7 +41,7 @@ use tracing_subscriber::EnvFilter;
 
 use arguments::{Arguments, Cli, Verb};
 pub use cluster::host_name;
-use failure::{Code, Context, Failure, Result, ensure};
+use failure::{Code, Context, Failure, Result, default_if, ensure};
 pub use files::replace_with;
 use output::Stdout;
 

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use consilience::{
-    Change, Conflict, Cursor, EpisodeId, Metadata, PastChange, Pattern, Query, Space, Store,
+    Change, Conflict, Cursor, EpisodeId, ErrorKind, Metadata, PastChange, Pattern, Query, Space,
+    Store,
 };
 use itertools::Itertools;
 use jiff::Timestamp;
@@ -17,7 +18,7 @@ use super::ids::{Exact, WholeBelief};
 use super::output::{Stdout, printable, rounded, row, start};
 use super::since::Since;
 use super::source::{open_to_watch, space, space_to_read};
-use super::{Cli, Result, ensure, input, since, source};
+use super::{Cli, Result, default_if, ensure, input, since, source};
 
 /// The longest file with a vector, in bytes.
 const VECTOR_MAX: u64 = 1024 * 1024;
@@ -179,7 +180,7 @@ pub fn similar(options: Similar, cli: &Cli) -> Result<()> {
     });
     cli.rows("pattern similarity label episode_count=episodes", rows)?;
     // An older process that has the store open does not know this.
-    let mut others = space.dimensions().unwrap_or_default();
+    let mut others = default_if(ErrorKind::Locked, space.dimensions())?;
     others.remove(&dimensions);
     if !others.is_empty() {
         let count: usize = others.values().sum();
@@ -338,7 +339,10 @@ fn history_of(
 
 /// The changes of a pattern, oldest first. An older process that has the store open knows only what is in the log.
 pub fn all_changes(space: &Space, id: &str) -> Result<Vec<PastChange>> {
-    Ok(space.full_history(id).or_else(|_| space.history(id))?)
+    match space.full_history(id) {
+        Err(error) if error.kind() == ErrorKind::Locked => Ok(space.history(id)?),
+        changes => Ok(changes?),
+    }
 }
 
 /// A change in one line.

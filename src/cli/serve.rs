@@ -16,7 +16,7 @@ use super::output::Stdout;
 use super::router::open_port;
 use super::signals::on_end;
 use super::source::{OTHER_PROCESS, retry, shared_spaces};
-use super::{Cli, Result, host_name};
+use super::{Cli, Result, default_if, host_name};
 
 #[derive(clap::Args)]
 pub struct Serve {
@@ -101,9 +101,10 @@ pub fn keep_exchanging(
 /// Prints where the store is served. Programs wait for this line.
 fn print_ready(store: &Store, http: Option<&Server>, cli: &Cli) -> Result<()> {
     let folder = cli.store()?;
+    // Another process that has the store open may not connect it.
     let ready = json!({
-        "peer_id": if_connected(store.peer_id().map(Some))?,
-        "listen": if_connected(store.addresses())?,
+        "peer_id": default_if(ErrorKind::NotConnected, store.peer_id().map(Some))?,
+        "listen": default_if(ErrorKind::NotConnected, store.addresses())?,
         "store": folder,
         "control": folder.join("control.sock"),
         "http": http.map(|server| &server.url),
@@ -129,7 +130,7 @@ fn watch(store: &Store, signals: &Receiver<()>, cli: &Cli) -> Result<()> {
         // answer can be late.
         let is_watched = io::stderr().is_terminal();
         let peers = if is_watched { store.peers() } else { store.peer_id().map(|_| Vec::new()) };
-        match if_connected(peers) {
+        match default_if(ErrorKind::NotConnected, peers) {
             Err(error) if error.kind() == ErrorKind::Timeout => {}
             peers => print_changes(&peers?, &mut known),
         }
@@ -153,13 +154,5 @@ fn print_changes(peers: &[PeerStatus], known: &mut BTreeMap<String, String>) {
             say!("{peer}: {state}");
             known.insert(peer.id.clone(), state);
         }
-    }
-}
-
-/// Nothing, if the process that has the store open does not connect it.
-fn if_connected<T: Default>(result: Result<T, Error>) -> Result<T, Error> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotConnected => Ok(T::default()),
-        result => result,
     }
 }

@@ -200,3 +200,55 @@ fn a_closed_connection_does_not_prove_an_older_version() {
     others.join().unwrap();
     assert_eq!(parse(&ok(&store, &["status", "--json"]))["spaces"][0]["patterns"], 1);
 }
+
+/// A call or an answer on the control socket, with its length. `None` if the connection has ended.
+fn message(stream: &mut UnixStream) -> Option<Vec<u8>> {
+    let mut length = [0; 4];
+    stream.read_exact(&mut length).ok()?;
+    let mut body = vec![0; u32::from_le_bytes(length) as usize];
+    stream.read_exact(&mut body).ok()?;
+    Some([&length[..], &body].concat())
+}
+
+/// Opens a store whose socket answers the calls with this name with an error of this kind.
+fn open_and_refuse(store: &Path, name: &'static str, kind: &'static str) -> Store {
+    let open = Store::open(store).unwrap();
+    let (front, back) = (store.join("control.sock"), store.join("real.sock"));
+    fs::rename(&front, &back).unwrap();
+    let socket = UnixListener::bind(front).unwrap();
+    spawn(move || {
+        for mut caller in socket.incoming().map(Result::unwrap) {
+            let mut real = UnixStream::connect(&back).unwrap();
+            spawn(move || {
+                while let Some(call) = message(&mut caller) {
+                    let answer = if String::from_utf8_lossy(&call).contains(name) {
+                        let error = rmp_serde::to_vec(&Err::<(), _>((kind, "refused"))).unwrap();
+                        [&u32::try_from(error.len()).unwrap().to_le_bytes()[..], &error].concat()
+                    } else {
+                        real.write_all(&call).unwrap();
+                        message(&mut real).unwrap()
+                    };
+                    caller.write_all(&answer).unwrap();
+                }
+            });
+        }
+    });
+    open
+}
+
+/// An older process answers a call that it does not know with `Locked`. Commands then do without that call.
+#[test]
+fn a_failed_call_does_not_prove_an_older_version() {
+    for (command, call) in [("history", "FullHistory"), ("similar", "Dimensions")] {
+        let folder = tempfile::tempdir().unwrap();
+        let [older, failing] = ["older", "failing"].map(|name| folder.path().join(name));
+        for store in [&older, &failing] {
+            ok(store, &["observe", "tea", "ep-1", "--embedding", "1,2"]);
+            ok(store, &["observe", "coffee", "ep-2", "--embedding", "2,1"]);
+        }
+        let _older = open_and_refuse(&older, call, "Locked");
+        assert_ne!(ok(&older, &[command, "tea"]), "");
+        let _failing = open_and_refuse(&failing, call, "Storage");
+        assert!(fails(&failing, 3, &[command, "tea"]).contains("refused"));
+    }
+}

@@ -6,6 +6,7 @@ use std::time::SystemTime;
 
 use clap::{Command, CommandFactory, Parser, Subcommand};
 use consilience::Cursor;
+use itertools::Itertools;
 
 use super::ids::Exact;
 use super::since::{self, Since};
@@ -222,8 +223,8 @@ pub enum Verb {
         folder: PathBuf,
         /// A file with the cluster key, copied from a machine that uses the folder already. The store keeps the key if it
         /// has never been connected [default: cluster.key in the store]
-        #[arg(long, value_name = "FILE")]
-        cluster_key: Option<PathBuf>,
+        #[arg(long = "cluster-key", value_name = "FILE")]
+        key: Option<PathBuf>,
     },
     /// List the peers of a served store
     Peers,
@@ -454,22 +455,16 @@ pub fn command() -> Command {
             continue;
         }
         let (verb, example) = line.split_once(' ').expect("an example follows each command");
-        let mut examples = vec![example.trim()];
-        while let Some(line) = lines.next_if(|line| line.starts_with(' ')) {
-            examples.push(line.trim());
-        }
-        let examples = examples.join("\n  ");
+        let others = lines.peeking_take_while(|line| line.starts_with(' '));
+        let examples = [example].into_iter().chain(others).map(str::trim).join("\n  ");
         command = command.mut_subcommand(verb, |command| {
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();
             list.extend([&format!("  {verb:11} "), &about, "\n"]);
-            let more = command.get_after_help().map(|more| format!("{more}\n\n"));
-            let more = more.unwrap_or_default();
-            command.after_help(format!(
-                "{more}Examples, after `export CONSILIENCE_STORE=memories`:\n  {examples}"
-            ))
+            let more = command.get_after_help().map_or(String::new(), |more| format!("{more}\n\n"));
+            let title = "Examples, after `export CONSILIENCE_STORE=memories`:";
+            command.after_help(format!("{more}{title}\n  {examples}"))
         });
     }
-    command.help_template(format!(
-        "{{about}}\n\n{{usage-heading}} {{usage}}\n{list}\nOptions:\n{{options}}{{after-help}}"
-    ))
+    let usage = "{about}\n\n{usage-heading} {usage}";
+    command.help_template(format!("{usage}\n{list}\nOptions:\n{{options}}{{after-help}}"))
 }

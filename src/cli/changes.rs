@@ -11,7 +11,7 @@ use super::ids::WholeBelief;
 use super::input::{read_numbers, read_stdin};
 use super::source::{open, open_or_create, space, space_to_write};
 use super::words::remove_about;
-use super::{Cli, Code, Failure, Result, ensure, ids};
+use super::{Cli, Code, Result, ensure, ids, require};
 
 /// Patterns that are removed at once.
 const REMOVED: usize = 1_000;
@@ -48,10 +48,7 @@ pub fn observe(new: Observe, cli: &Cli) -> Result<()> {
     ids::check_episodes(&new.episodes)?;
     let embedding = new.embedding.map(|numbers| read_numbers("--embedding", &numbers));
     let embedding = embedding.transpose()?;
-    let text = match new.text {
-        Some(text) if text == "-" => Some(read_stdin()?),
-        text => text,
-    };
+    let text = if new.text.as_deref() == Some("-") { Some(read_stdin()?) } else { new.text };
     let space = space_to_write(cli, &open_or_create(cli)?)?;
     let id = ids::to_write(&space, &new.pattern)?;
     let mut label = new.label;
@@ -93,10 +90,8 @@ pub fn retract(pattern: &str, episodes: &[String], confidence: bool, cli: &Cli) 
     ensure(is_withdrawn, format!("this node has stated no confidence in \"{id}\""))?;
     let rest = space.get(&id)?.filter(|rest| rest.episodes.is_empty());
     if rest.is_some_and(|rest| rest.confidence.is_some()) {
-        say!(
-            "\"{id}\" has no episodes any more, but still a confidence: `retract --confidence` takes back that of \
-             this node"
-        );
+        let hint = "`retract --confidence` takes back that of this node";
+        say!("\"{id}\" has no episodes any more, but still a confidence: {hint}");
     }
     Ok(())
 }
@@ -127,10 +122,8 @@ pub fn remove(options: &Remove, cli: &Cli) -> Result<()> {
     if let Some(name) = name {
         return remove_about(name, options, cli);
     }
-    if *all && cli.space.is_none() {
-        let why = "name the space that you want to empty: use --space";
-        return Err(Failure::new(Code::Usage, why));
-    }
+    let why = "name the space that you want to empty: use --space";
+    require(!all || cli.space.is_some(), Code::Usage, why)?;
     let space = space(cli, &open(cli)?)?;
     // All of them must exist before any is removed.
     let ids = if *all {
@@ -208,9 +201,8 @@ pub fn erase_all(
     for id in ids {
         if space.get(&id)?.is_some() {
             is_complete = false;
-            say!(
-                "\"{id}\" is back, because something was added to it meanwhile: look at it, and erase it again"
-            );
+            let hint = "look at it, and erase it again";
+            say!("\"{id}\" is back, because something was added to it meanwhile: {hint}");
         }
     }
     if !store.is_attached() && !is_done {

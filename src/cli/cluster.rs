@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use consilience::exchange::{Exchanger, adopt_key};
-use consilience::{Admission, Config, ErrorKind, Store};
+use consilience::{Admission, Config, Decision, ErrorKind, Store};
 use nix::unistd::gethostname;
 use serde_json::json;
 
@@ -13,7 +13,7 @@ use super::arguments::ClusterKey;
 use super::output::bytes;
 use super::router::{address_file, is_private};
 use super::source::{OTHER_PROCESS, open, open_or_create, retry, say_what_stays};
-use super::{Cli, Code, Context, Failure, Result, ensure, input, since};
+use super::{Cli, Code, Context, Failure, Result, ensure, input, require, since};
 
 /// How long `join` waits for the patterns of the others.
 const FIRST_SYNC: Duration = Duration::from_secs(60);
@@ -71,15 +71,12 @@ pub fn invite(address: &[String], rotate: bool, key: ClusterKey, cli: &Cli) -> R
         is_local(address) || address.starts_with("/ip6/f") || ip.is_some_and(is_private)
     };
     if address.is_empty() && own.iter().all(|address| is_local(address)) {
-        say!(
-            "other machines cannot use this ticket, because this store listens only for this one: \
-             connect the machine to a network, check `serve --listen`, or name an address with \
-             --address"
-        );
+        let why = "this store listens only for this one";
+        let hint = "connect the machine to a network, check `serve --listen`, or name an address with --address";
+        say!("other machines cannot use this ticket, because {why}: {hint}");
     } else if address.is_empty() && router.is_none() && own.iter().all(is_near) {
-        say!(
-            "only machines in the same network can use this ticket. For others, run `serve --router` first"
-        );
+        let hint = "For others, run `serve --router` first";
+        say!("only machines in the same network can use this ticket. {hint}");
     }
     if !store.is_attached() {
         say!("run `consilience serve` now, so that other machines can join");
@@ -89,9 +86,8 @@ pub fn invite(address: &[String], rotate: bool, key: ClusterKey, cli: &Cli) -> R
 
 /// Whether only this machine can reach the address. Docker gives every machine the last one.
 fn is_local(address: &str) -> bool {
-    ["/ip4/127.", "/ip6/::1/", "/ip6/fe80:", "/ip4/172.17.0.1/"]
-        .iter()
-        .any(|start| address.starts_with(start))
+    let starts = ["/ip4/127.", "/ip6/::1/", "/ip6/fe80:", "/ip4/172.17.0.1/"];
+    starts.iter().any(|start| address.starts_with(start))
 }
 
 pub fn join(mut ticket: String, replace: bool, key: ClusterKey, cli: &Cli) -> Result<()> {
@@ -104,13 +100,11 @@ pub fn join(mut ticket: String, replace: bool, key: ClusterKey, cli: &Cli) -> Re
     cli.block("peer_id=connected_to address=at", &row)?;
     if !store.is_attached() {
         // Otherwise the store would be empty until the other machine is on again.
-        match store.wait_in_sync(FIRST_SYNC) {
-            Ok(()) => say!(
-                "both have the same patterns. To stay in sync, run an assistant or `consilience serve`"
-            ),
-            Err(error) => {
-                say!("not all patterns are here yet: {error}. Run `consilience serve` to go on");
-            }
+        if let Err(error) = store.wait_in_sync(FIRST_SYNC) {
+            say!("not all patterns are here yet: {error}. Run `consilience serve` to go on");
+        } else {
+            let hint = "To stay in sync, run an assistant or `consilience serve`";
+            say!("both have the same patterns. {hint}");
         }
     }
     Ok(())
@@ -127,8 +121,7 @@ pub fn wait(timeout: u64, cli: &Cli) -> Result<()> {
         _ => failure,
     })?;
     retry(limit, ErrorKind::NotConnected, || served.wait_in_sync(timeout))?;
-    say_what_stays(&served)?;
-    Ok(())
+    say_what_stays(&served)
 }
 
 pub fn sync(address: String, timeout: u64, key: ClusterKey, cli: &Cli) -> Result<()> {
@@ -191,10 +184,9 @@ pub fn revoke(peers: Vec<String>, cli: &Cli) -> Result<()> {
     if !store.is_attached() {
         say!("run `consilience serve` now, so that the other nodes refuse them too");
     }
-    say!(
-        "someone who has the cluster key can return under another id: to exclude a machine for certain, \
-         replace the key with `consilience invite --rotate`"
-    );
+    let why = "someone who has the cluster key can return under another id";
+    let hint = "replace the key with `consilience invite --rotate`";
+    say!("{why}: to exclude a machine for certain, {hint}");
     Ok(())
 }
 
@@ -207,17 +199,14 @@ pub fn forget(peers: Vec<String>, cli: &Cli) -> Result<()> {
 pub fn leave(cli: &Cli) -> Result<()> {
     let store = connect(open(cli)?, None)?;
     store.leave()?;
-    say!(
-        "this store has no peers any more, and keeps its patterns. The others still list it: run \
-         `consilience forget` there"
-    );
+    let hint = "The others still list it: run `consilience forget` there";
+    say!("this store has no peers any more, and keeps its patterns. {hint}");
     Ok(())
 }
 
 pub fn separate(since: Option<SystemTime>, starts: bool, cli: &Cli) -> Result<()> {
-    if since.is_some_and(|since| since > SystemTime::now()) {
-        return Err(Failure::new(Code::Usage, "--since is in the future"));
-    }
+    let is_past = since.is_none_or(|since| since <= SystemTime::now());
+    require(is_past, Code::Usage, "--since is in the future")?;
     let store = open(cli)?;
     if starts {
         let starts = store.starts()?.into_iter().filter_map(since::text);
@@ -233,9 +222,8 @@ pub fn separate(since: Option<SystemTime>, starts: bool, cli: &Cli) -> Result<()
 
 fn members(store: &Store, cli: &Cli) -> Result<()> {
     let decisions = store.decisions()?;
-    let rows =
-        decisions.iter().map(|(peer, decision)| json!({ "peer_id": peer, "decision": decision }));
-    cli.rows("peer_id=peer decision", rows)?;
+    let row = |(id, decision): &(String, Decision)| json!({ "peer_id": id, "decision": decision });
+    cli.rows("peer_id=peer decision", decisions.iter().map(row))?;
     if decisions.is_empty() {
         say!("no peer has been admitted or revoked by its id");
     }

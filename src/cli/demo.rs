@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use consilience::{Digest, Observation, Space, Store};
 use serde_json::{Value, json};
 
-use super::{Cli, Code, Failure, Result, ensure};
+use super::{Cli, Code, Failure, Result, ensure, require};
 
 /// How long the nodes may take to agree. They need about a second.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -25,9 +25,8 @@ const REMOVED: usize = 10;
 static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
 pub fn demo(keep: Option<&Path>, program: &[OsString], cli: &Cli) -> Result<()> {
-    if keep.as_ref().and_then(|folder| folder.read_dir().ok()?.next()).is_some() {
-        return Err(Failure::new(Code::Usage, "the folder is not empty: name a new one"));
-    }
+    let is_empty = keep.and_then(|folder| folder.read_dir().ok()?.next()).is_none();
+    require(is_empty, Code::Usage, "the folder is not empty: name a new one")?;
     // The nodes end and the folder goes in any case. Without the handler, only Ctrl-C ends the nodes.
     let _ = ctrlc::set_handler(|| IS_INTERRUPTED.store(true, Ordering::SeqCst));
     let temporary = tempfile::Builder::new().prefix("consilience-demo-").tempdir()?;
@@ -57,12 +56,9 @@ fn play(program: &[OsString], folder: &Path, cli: &Cli) -> Result<()> {
     b.store.isolate(&[&a.id])?;
     c.store.isolate(&[&a.id])?;
     say!("node a is cut off; both sides learn and remove patterns");
-    a.space.observe_all((PATTERNS..PATTERNS + NEW).filter_map(|id| observation(0, id)))?;
-    b.space
-        .observe_all((PATTERNS + NEW..PATTERNS + 2 * NEW).filter_map(|id| observation(1, id)))?;
-    for id in 0..REMOVED {
-        b.space.remove(pattern_id(id))?;
-    }
+    a.space.observe_all((PATTERNS..).take(NEW).filter_map(|id| observation(0, id)))?;
+    b.space.observe_all((PATTERNS + NEW..).take(NEW).filter_map(|id| observation(1, id)))?;
+    b.space.remove_all((0..REMOVED).map(pattern_id))?;
     // At the same time, the other side finds new evidence for one of the removed patterns.
     a.space.cite(pattern_id(0), ["new-evidence"])?;
     agree(&[&b, &c])?;
@@ -91,14 +87,11 @@ fn play(program: &[OsString], folder: &Path, cli: &Cli) -> Result<()> {
 fn agree(nodes: &[&Node]) -> Result<Digest> {
     let end = Instant::now() + TIMEOUT;
     loop {
-        let roots = nodes.iter().map(|node| node.space.root());
-        let roots = roots.collect::<Result<Vec<_>, _>>()?;
+        let roots = nodes.iter().map(|node| node.space.root()).collect::<Result<Vec<_>, _>>()?;
         if roots.iter().all(|root| *root == roots[0]) {
             return Ok(roots[0]);
         }
-        if IS_INTERRUPTED.load(Ordering::SeqCst) {
-            return Err(Failure::new(Code::Interrupted, "interrupted"));
-        }
+        require(!IS_INTERRUPTED.load(Ordering::SeqCst), Code::Interrupted, "interrupted")?;
         ensure(Instant::now() <= end, format!("the nodes did not agree within {TIMEOUT:?}"))?;
         sleep(Duration::from_millis(50));
     }
@@ -120,16 +113,12 @@ impl Node {
         command.args(&program[1..]);
         command.args(["serve", "--listen", "/ip4/127.0.0.1/tcp/0", "--no-mdns", "--name", name]);
         command.arg("--store").arg(&path).arg("--cluster-key").arg(folder.join("cluster.key"));
-        for peer in peers {
-            command.args(["--peer", &peer.address]);
-        }
+        command.args(peers.iter().flat_map(|peer| ["--peer", &peer.address]));
         // The partition is intended, so failed connections are not worth a warning.
         command.env("CONSILIENCE_LOG", "error").env_remove("CONSILIENCE_SPACE");
         let mut process = command.stdout(Stdio::piped()).spawn()?;
         let mut line = String::new();
-        if let Some(stdout) = process.stdout.take() {
-            BufReader::new(stdout).read_line(&mut line)?;
-        }
+        BufReader::new(process.stdout.take().expect("it is a pipe")).read_line(&mut line)?;
         let ready: Value = serde_json::from_str(&line)
             .map_err(|_| Failure::new(Code::Io, format!("node {name} did not start")))?;
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -157,9 +146,8 @@ fn observation(node: usize, number: usize) -> Option<Observation> {
     let seen: Vec<usize> = episodes.filter(|episode| episode % 4 != node).collect();
     #[allow(clippy::cast_precision_loss)] // small numbers
     let value = |n: usize| (n % 200) as f32 / 100.0 - 1.0;
-    let vector: Vec<f32> = (0..64)
-        .map(|at| seen.iter().map(|episode| value(episode * 31 + at * 17)).sum::<f32>())
-        .collect();
+    let sum = |at: usize| seen.iter().map(|episode| value(episode * 31 + at * 17)).sum();
+    let vector: Vec<f32> = (0..64).map(sum).collect();
     let found = Observation::new(pattern_id(number))
         .episodes(seen.iter().map(|episode| format!("episode-{episode:04}")))
         .embedding(format!("synthetic pattern {number}"), &vector)

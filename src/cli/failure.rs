@@ -38,7 +38,12 @@ impl Failure {
 
 /// Fails unless this is true. Without a reason, the output says enough.
 pub fn ensure(is_true: bool, why: impl Into<String>) -> Result<()> {
-    if is_true { Ok(()) } else { Err(Failure::new(Code::Negative, why)) }
+    require(is_true, Code::Negative, why)
+}
+
+/// As [`ensure`], with another exit code.
+pub fn require(is_true: bool, code: Code, why: impl Into<String>) -> Result<()> {
+    if is_true { Ok(()) } else { Err(Failure::new(code, why)) }
 }
 
 /// The default value in place of an error of this kind.
@@ -53,10 +58,8 @@ pub trait Context<T> {
 
 impl<T, E: Into<Failure>> Context<T> for Result<T, E> {
     fn context(self, what: impl fmt::Display) -> Result<T> {
-        self.map_err(|error| {
-            let Failure { code, message } = error.into();
-            Failure { code, message: format!("{what}: {message}") }
-        })
+        let explain = |Failure { code, message }| Failure::new(code, format!("{what}: {message}"));
+        self.map_err(|error| explain(error.into()))
     }
 }
 

@@ -64,10 +64,9 @@ pub fn replace_with<E: From<io::Error>>(
     let folder = target.parent().filter(|folder| !folder.as_os_str().is_empty());
     let folder = folder.unwrap_or(Path::new("."));
     // The system takes away what the user does not give to new files.
-    let mut new = tempfile::Builder::new()
-        .prefix(".consilience-")
-        .permissions(Permissions::from_mode(permissions))
-        .tempfile_in(folder)?;
+    let mut builder = tempfile::Builder::new();
+    builder.prefix(".consilience-").permissions(Permissions::from_mode(permissions));
+    let mut new = builder.tempfile_in(folder)?;
     if let Some(old) = old {
         new.as_file().set_permissions(old.permissions())?;
     }
@@ -129,18 +128,14 @@ pub fn load(options: &Load, cli: &Cli) -> Result<()> {
     cli.rows("file space patterns changed", rows)?;
     result?;
     if removed > 0 {
-        say!(
-            "patterns that were removed after the dump was written stay removed: {removed}. \
-             `load --restore` brings them back"
-        );
+        let what = "patterns that were removed after the dump was written stay removed";
+        say!("{what}: {removed}. `load --restore` brings them back");
     }
     ignored(&unknown).iter().for_each(|what| say!("{what}"));
     if let Some(first) = edited.first() {
-        say!(
-            "ignored what was edited in the dump: only the events of patterns are read, for example of \"{first}\" \
-             (patterns: {}). Use `observe`, or a file for `load --as-observations`",
-            edited.len()
-        );
+        let why = "ignored what was edited in the dump: only the events of patterns are read";
+        let hint = "Use `observe`, or a file for `load --as-observations`";
+        say!("{why}, for example of \"{first}\" (patterns: {}). {hint}", edited.len());
     }
     Ok(())
 }
@@ -223,13 +218,11 @@ pub fn repair(accept_loss: bool, cli: &Cli) -> Result<()> {
     let store = open(cli).or_else(|failure| {
         // Something else may be wrong, and then the first message is the right one.
         let may_be_format = matches!(failure.code, Code::Negative | Code::NoStore);
-if !may_be_format || Store::repair_folder(cli.store()?).is_err() {
+        if !may_be_format || Store::repair_folder(cli.store()?).is_err() {
             return Err(failure);
         }
-        say!(
-            "replaced the damaged file FORMAT: what this node has stated before now counts as that of another \
-             node"
-        );
+        let effect = "what this node has stated before now counts as that of another node";
+        say!("replaced the damaged file FORMAT: {effect}");
         open(cli)
     })?;
     let damage = with_progress("repairing the store", || store.repair())?;
@@ -237,16 +230,14 @@ if !may_be_format || Store::repair_folder(cli.store()?).is_err() {
     if damage.lost.is_empty() {
         return Ok(());
     }
-    if accept_loss {
-        for space in damage.lost.iter().map(|(space, _)| space).collect::<BTreeSet<_>>() {
-            store.space(space)?.accept_loss()?;
-        }
-        say!("gave up the lost patterns");
-        return Ok(());
-    }
     let hint = "a peer or a backup that has the lost patterns restores them. If there is none: \
          consilience repair --accept-loss";
-    Err(Failure::new(Code::Negative, hint))
+    ensure(accept_loss, hint)?;
+    for space in damage.lost.iter().map(|(space, _)| space).collect::<BTreeSet<_>>() {
+        store.space(space)?.accept_loss()?;
+    }
+    say!("gave up the lost patterns");
+    Ok(())
 }
 
 fn report(damage: &Damage, cli: &Cli) -> Result<()> {

@@ -30,7 +30,7 @@ use tokio::runtime::{self, Runtime};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use super::memories::{self, Memories};
+use super::memories::{self, Memories, QUERY_MAX};
 use super::{Code, Context, Failure, Result};
 
 /// The page contains its script and styles. It can only send requests to this server, and browsers
@@ -65,7 +65,7 @@ pub struct Monitoring {
     /// this node cannot read or write its store, if patterns are lost, or if a peer needs an upgrade. If
     /// another program has the store open, this process only serves HTTP
     #[arg(long, value_name = "ADDRESS")]
-    http: Option<SocketAddr>,
+    pub http: Option<SocketAddr>,
     /// Let /health also return 503 if a peer has been behind or unreachable for this many seconds
     /// [default: never, because machines sleep]
     #[arg(long, value_name = "SECONDS", requires = "http")]
@@ -85,22 +85,15 @@ pub struct Server {
 }
 
 impl Monitoring {
-    /// Whether there is an address for the server.
-    pub fn is_on(&self) -> bool {
-        self.http.is_some()
-    }
-
     /// Starts the server if there is an address for it. `node` is the name of this node.
     ///
     /// The token for changes stays the same, and is kept in the folder of the store.
     pub fn start(&self, store: &Store, folder: &Path, node: &str) -> Result<Option<Server>> {
         let Some(address) = self.http else { return Ok(None) };
         let access = Access::new(address, self.http_token.clone(), folder)?;
-        let runtime = runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .thread_name("consilience-http")
-            .enable_all()
-            .build()?;
+        let mut builder = runtime::Builder::new_multi_thread();
+        builder.worker_threads(1).thread_name("consilience-http");
+        let runtime = builder.enable_all().build()?;
         let listener = runtime.block_on(TcpListener::bind(address));
         let listener = listener.context(format!("cannot serve HTTP at {address}"))?;
         let url = format!("http://{}/", listener.local_addr()?);
@@ -132,9 +125,7 @@ impl Monitoring {
                 let monitor = monitor.clone();
                 // Fails only after a panic. Then /health reports that nothing is read any more.
                 let read = tokio::task::spawn_blocking(move || monitor.update());
-                if read.await.is_err() {
-                    return;
-                }
+                let Ok(()) = read.await else { return };
             }
         });
         Ok(Some(Server { url, memories, _runtime: runtime }))
@@ -291,8 +282,7 @@ fn json_response(status: StatusCode, text: String) -> Response {
 
 async fn metrics(State(pages): State<Pages>, headers: HeaderMap) -> Response {
     let accepted = headers.get(header::ACCEPT).and_then(|accepted| accepted.to_str().ok());
-    let is_open =
-        accepted.is_some_and(|accepted| accepted.contains("application/openmetrics-text"));
+    let is_open = accepted.is_some_and(|formats| formats.contains("application/openmetrics-text"));
     let format = if is_open {
         "application/openmetrics-text; version=1.0.0; charset=utf-8"
     } else {
@@ -314,10 +304,9 @@ fn field(uri: &Uri, name: &str) -> Option<String> {
 async fn find(State(pages): State<Pages>, uri: Uri) -> Response {
     let query = field(&uri, "query").unwrap_or_default();
     let length = query.chars().count();
-    if length > memories::QUERY_MAX {
-        let max = memories::QUERY_MAX;
-        let message = format!("the query has {length} characters; at most {max} are possible\n");
-        return (StatusCode::BAD_REQUEST, message).into_response();
+    if length > QUERY_MAX {
+        let why = format!("the query has {length} characters; at most {QUERY_MAX} are possible\n");
+        return (StatusCode::BAD_REQUEST, why).into_response();
     }
     let (about, space) = (field(&uri, "about"), field(&uri, "space"));
     let count = field(&uri, "count").and_then(|count| count.parse().ok());

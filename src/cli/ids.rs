@@ -7,7 +7,7 @@ use unicode_normalization::UnicodeNormalization;
 
 use super::mcp::known::Kind;
 use super::output::printable;
-use super::{Code, Failure, Result};
+use super::{Code, Result, require};
 
 /// The most ids that are suggested for one that does not exist.
 const SUGGESTIONS: usize = 3;
@@ -49,9 +49,8 @@ impl Exact {
             match &ids.iter().filter(starts).collect::<Vec<_>>()[..] {
                 [] => Err(missing(space, id, ids).into()),
                 [only] => {
-                    say!(
-                        "no pattern is called \"{id}\", so this is about \"{only}\" (--exact prevents that)"
-                    );
+                    let hint = "--exact prevents that";
+                    say!("no pattern is called \"{id}\", so this is about \"{only}\" ({hint})");
                     Ok((*only).clone())
                 }
                 [first, second, rest @ ..] => {
@@ -120,11 +119,8 @@ pub fn check_episodes(ids: &[String]) -> Result<()> {
 
 /// New ids have no control characters, because people neither see nor type them.
 fn check(what: &str, id: &str) -> Result<()> {
-    if id.contains(char::is_control) {
-        let why = format!("{what} id {id:?} contains a control character");
-        return Err(Failure::new(Code::Invalid, why));
-    }
-    Ok(())
+    let why = format!("{what} id {id:?} contains a control character");
+    require(!id.contains(char::is_control), Code::Invalid, why)
 }
 
 /// Letters with accents as one character each, where there is one.

@@ -9,7 +9,7 @@ use encoding_rs_io::DecodeReaderBytesBuilder;
 use flate2::bufread::MultiGzDecoder;
 
 use super::output::progress;
-use super::{Code, Context, Failure, Result};
+use super::{Code, Context, Failure, Result, require};
 
 /// The first bytes of packed files that are not read, and what writes them.
 const PACKED: [(&[u8], &str); 4] = [
@@ -29,15 +29,9 @@ pub fn name(path: &Path) -> String {
 
 /// Fails if there is no file to read. Some commands create a store first.
 pub fn check(path: &Path) -> Result<()> {
-    if path == Path::new("-") {
-        return Ok(());
-    }
     // A pipe can be opened only once.
-    if path.metadata().context(name(path))?.is_dir() {
-        let why = "this is a folder, and not a file";
-        return Err(Failure::new(Code::Io, why)).context(name(path));
-    }
-    Ok(())
+    let is_folder = path != Path::new("-") && path.metadata().context(name(path))?.is_dir();
+    require(!is_folder, Code::Io, "this is a folder, and not a file").context(name(path))
 }
 
 /// Opens a file, or stdin for `-`. Packed with gzip or in UTF-16, it is read as plain UTF-8.
@@ -78,9 +72,8 @@ pub fn read_numbers(name: &str, text: &str) -> Result<Vec<f32>> {
     let wrong = |what: String| Failure::new(Code::Invalid, format!("{name}: {what}"));
     let separators = |c: char| c.is_whitespace() || ",[]".contains(c);
     let numbers = text.split(separators).filter(|number| !number.is_empty());
-    let numbers: Vec<f32> = numbers
-        .map(|number| number.parse().map_err(|_| wrong(format!("\"{number}\" is not a number"))))
-        .collect::<Result<_>>()?;
+    let read = |word: &str| word.parse().map_err(|_| wrong(format!("\"{word}\" is not a number")));
+    let numbers: Vec<f32> = numbers.map(read).collect::<Result<_>>()?;
     if numbers.is_empty() { Err(wrong("no numbers".into())) } else { Ok(numbers) }
 }
 
@@ -96,10 +89,8 @@ fn decode(input: Box<dyn Read>) -> io::Result<Box<dyn BufRead>> {
     }
     // Without a byte order mark, the zero byte of the first character shows the order.
     let encoding: &'static Encoding = match start {
-        [0xff, 0xfe, ..] => UTF_16LE,
-        [0xfe, 0xff, ..] => UTF_16BE,
-        [first, 0, ..] if *first != 0 => UTF_16LE,
-        [0, second, ..] if *second != 0 => UTF_16BE,
+        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => UTF_16LE,
+        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => UTF_16BE,
         _ => return Ok(Box::new(input)),
     };
     let mut builder = DecodeReaderBytesBuilder::new();

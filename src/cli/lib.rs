@@ -41,7 +41,7 @@ use tracing_subscriber::EnvFilter;
 
 use arguments::{Arguments, Cli, Verb};
 pub use cluster::host_name;
-use failure::{Code, Context, Failure, Result, default_if, ensure};
+use failure::{Code, Context, Failure, Result, default_if, ensure, require};
 pub use files::replace_with;
 use output::Stdout;
 
@@ -91,20 +91,19 @@ pub fn main(program: &[OsString], arguments: impl IntoIterator<Item = OsString>)
     return_freed_buffers();
     let arguments = [OsString::from("consilience")].into_iter().chain(arguments);
     let matches = arguments::command().get_matches_from(arguments);
-    let is_one_of =
-        |names: &[&str]| matches.subcommand_name().is_some_and(|it| names.contains(&it));
+    let name = matches.subcommand_name().unwrap_or_default();
     let arguments = Arguments::from_arg_matches(&matches);
     let Arguments { mut cli, verb } = arguments.unwrap_or_else(|error| error.exit());
     cli.store = cli.store.map(expand_home);
     if cli.store.is_none() {
-        cli.store = memory_folder().filter(|folder| is_one_of(&CREATING) || folder.exists());
-        if let Some(folder) = cli.store.as_ref().filter(|_| is_one_of(&WRITING)) {
+        cli.store = memory_folder().filter(|folder| CREATING.contains(&name) || folder.exists());
+        if let Some(folder) = cli.store.as_ref().filter(|_| WRITING.contains(&name)) {
             say!("using the store {}", folder.display());
         }
     }
     log_to_stderr();
     // The others end too soon for that, and one more thread would slow them down.
-    if !is_one_of(&BRIEF) {
+    if !BRIEF.contains(&name) {
         signals::hand_over_when_suspended();
     }
     match run(verb, program, &cli).and_then(|()| Ok(Stdout.flush()?)) {
@@ -165,9 +164,7 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
         Verb::Status(source) => status::status(&source, cli),
         Verb::Wait { timeout } => cluster::wait(timeout, cli),
         Verb::Sync { address, timeout, key } => cluster::sync(address, timeout, key, cli),
-        Verb::Exchange { folder, cluster_key } => {
-            cluster::exchange(&folder, cluster_key.as_deref(), cli)
-        }
+        Verb::Exchange { folder, key } => cluster::exchange(&folder, key.as_deref(), cli),
         Verb::Peers => status::peers(cli),
         Verb::Admit { peers, admission } => cluster::admit(peers, admission, cli),
         Verb::Revoke { peers } => cluster::revoke(peers, cli),

@@ -5,15 +5,15 @@ use std::io::{self, BufWriter, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use comfy_table::{ColumnConstraint, ContentArrangement, Row, Table, presets};
+use comfy_table::ColumnConstraint::{Absolute, ContentWidth};
+use comfy_table::{ContentArrangement, Row, Table, Width::Fixed, presets};
 use consilience::{Pattern, excerpt};
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+use indicatif::{ProgressBar, ProgressStyle};
 use itertools::Itertools;
 use serde_json::{Value, json};
-use terminal_size::Width;
 
 use super::mcp::known::Kind;
-use super::{Cli, Code, Failure, Result, since};
+use super::{Cli, Code, Result, require, since};
 
 /// In files and pipes, cells after the first column are cut at this length.
 const CELL_MAX: usize = 60;
@@ -116,7 +116,7 @@ impl Cli {
 }
 
 fn table(fields: &str, rows: impl IntoIterator<Item = Value>) -> Table {
-    let width = terminal_size::terminal_size_of(io::stdout()).map(|(Width(width), _)| width);
+    let width = terminal_size::terminal_size_of(io::stdout()).map(|(width, _)| width.0);
     let (columns, mut table, mut longest) = (columns(fields), Table::new(), 0);
     table.load_preset(presets::NOTHING).set_content_arrangement(ContentArrangement::Dynamic);
     table.set_truncation_indicator("…");
@@ -132,11 +132,7 @@ fn table(fields: &str, rows: impl IntoIterator<Item = Value>) -> Table {
     if let Some(width) = width {
         // Ids must be complete, so that they can be copied. Of very long ones, the first letters are enough.
         let most = width / 3 * 2;
-        let first = if longest <= usize::from(most) {
-            ColumnConstraint::ContentWidth
-        } else {
-            ColumnConstraint::Absolute(comfy_table::Width::Fixed(most))
-        };
+        let first = if longest <= most.into() { ContentWidth } else { Absolute(Fixed(most)) };
         table.set_width(width).set_constraints([first]);
     }
     table
@@ -188,9 +184,7 @@ fn text(value: &Value) -> String {
     match value {
         Value::Null => "-".into(),
         Value::String(text) => printable(text),
-        Value::Number(number) if number.is_f64() => {
-            format!("{:.3}", number.as_f64().unwrap_or_default())
-        }
+        number if number.is_f64() => format!("{:.3}", number.as_f64().unwrap_or_default()),
         Value::Array(values) => values.iter().map(text).join(", "),
         other => other.to_string(),
     }
@@ -205,7 +199,8 @@ pub fn printable(text: &str) -> String {
 fn escaped(text: &str, allowed: &str) -> String {
     let mut escaped = String::new();
     for letter in text.chars() {
-        if is_control(letter) && !allowed.contains(letter) {
+        let changes_direction = matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        if (letter.is_control() || changes_direction) && !allowed.contains(letter) {
             escaped.extend(letter.escape_debug());
         } else {
             escaped.push(letter);
@@ -222,29 +217,17 @@ pub fn start(text: &str) -> String {
     shorten(&format!("{first}{more}"), START)
 }
 
-/// Whether a character controls the terminal, or changes the direction of the text after it.
-fn is_control(letter: char) -> bool {
-    letter.is_control() || matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
-}
-
 /// A word for the shell.
 pub fn quoted(word: &str) -> String {
     let is_plain = |letter: char| letter.is_alphanumeric() || "-_./".contains(letter);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        word.into()
-    } else {
-        format!("'{}'", word.replace('\'', "'\\''"))
-    }
+    let needs_quotes = word.is_empty() || !word.chars().all(is_plain);
+    if needs_quotes { format!("'{}'", word.replace('\'', "'\\''")) } else { word.into() }
 }
 
 /// Asks on the terminal. Without one, the command needs `--yes`.
 pub fn confirm(question: &str) -> Result<bool> {
-    if !io::stdin().is_terminal() {
-        return Err(Failure::new(Code::Usage, "there is no terminal to ask on: add --yes"));
-    }
-    let mut stderr = io::stderr();
-    write!(stderr, "{question} [y/N] ")?;
-    stderr.flush()?;
+    require(io::stdin().is_terminal(), Code::Usage, "there is no terminal to ask on: add --yes")?;
+    write!(io::stderr(), "{question} [y/N] ")?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
     Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
@@ -254,10 +237,8 @@ pub fn confirm(question: &str) -> Result<bool> {
 pub fn bytes(count: u64) -> String {
     let units = [("GB", 1_000_000_000), ("MB", 1_000_000), ("KB", 1000)];
     let unit = units.into_iter().find(|(_, size)| count >= *size);
-    unit.map_or_else(
-        || format!("{count} B"),
-        |(unit, size)| format!("{}.{} {unit}", count / size, count % size * 10 / size),
-    )
+    let Some((unit, size)) = unit else { return format!("{count} B") };
+    format!("{}.{} {unit}", count / size, count % size * 10 / size)
 }
 
 /// Shows on a terminal that a command is working. With a size in bytes, shows how much is done.
@@ -266,10 +247,8 @@ pub fn progress(what: &str, size: Option<u64>) -> ProgressBar {
         Some(size) => (ProgressBar::new(size), "{msg}: {percent} % of {decimal_total_bytes}"),
         None => (ProgressBar::new_spinner(), "{msg}: {elapsed}"),
     };
-    let bar = bar
-        .with_style(ProgressStyle::with_template(form).expect("the template is valid"))
-        .with_finish(ProgressFinish::AndClear)
-        .with_message(what.to_owned());
+    let style = ProgressStyle::with_template(form).expect("the template is valid");
+    let bar = bar.with_style(style).with_message(what.to_owned());
     bar.enable_steady_tick(Duration::from_secs(1));
     bar
 }

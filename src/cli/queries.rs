@@ -90,24 +90,20 @@ impl List {
 
     /// Why there is no pattern to show. `None` if all are wanted.
     fn why_empty(&self) -> Option<String> {
-        let (parts, part) = match self {
-            _ if self.since.is_set() => return Some("nothing was observed since then".into()),
-            Self { among: Among { metadata: Some(_) }, .. } => {
-                return Some("no pattern has this metadata".into());
-            }
-            Self { text: Some(text), .. } => ("id, label or text", text),
-            Self { filter: Some(id), .. } => ("id", id),
-            _ => return None,
-        };
-        Some(format!("no pattern has an {parts} that contains \"{part}\""))
+        let missing = |place, part| format!("no pattern has an {place} that contains \"{part}\"");
+        match self {
+            _ if self.since.is_set() => Some("nothing was observed since then".into()),
+            _ if self.among.metadata.is_some() => Some("no pattern has this metadata".into()),
+            Self { text: Some(text), .. } => Some(missing("id, label or text", text)),
+            Self { filter, .. } => filter.as_ref().map(|part| missing("id", part)),
+        }
     }
 }
 
 pub fn list(list: &List, cli: &Cli) -> Result<()> {
     let space = space_to_read(cli)?;
     let (root, mut rows) = (space.root()?, Vec::new());
-    let among =
-        list.among.metadata.as_ref().map(|metadata| space.matching(metadata)).transpose()?;
+    let among = list.among.metadata.as_ref().map(|fields| space.matching(fields)).transpose()?;
     for pattern in &space {
         let pattern = pattern?;
         let is_among = among.as_ref().is_none_or(|ids| ids.binary_search(&pattern.id).is_ok());
@@ -184,10 +180,8 @@ pub fn similar(options: Similar, cli: &Cli) -> Result<()> {
     others.remove(&dimensions);
     if !others.is_empty() {
         let count: usize = others.values().sum();
-        let others = others.keys().join(", ");
-        say!(
-            "left out patterns whose embedding has {others} dimensions, and not {dimensions}: {count}"
-        );
+        let sizes = format!("{} dimensions, and not {dimensions}", others.keys().join(", "));
+        say!("left out patterns whose embedding has {sizes}: {count}");
     }
     let why = format!("no pattern to compare with has {dimensions} dimensions");
     ensure(!found.is_empty(), why)
@@ -232,8 +226,7 @@ pub fn conflicts(cli: &Cli) -> Result<()> {
     for conflict in space.conflicts()? {
         let Conflict::Descriptions(id) = conflict else { continue };
         let pattern = space.get(&id)?.filter(|pattern| !pattern.other_texts.is_empty());
-        let texts =
-            pattern.iter().flat_map(|pattern| pattern.text.iter().chain(&pattern.other_texts));
+        let texts = pattern.iter().flat_map(|one| one.text.iter().chain(&one.other_texts));
         let texts: Vec<&str> = texts.map(AsRef::as_ref).collect();
         let problem = if texts.is_empty() {
             "nodes have stated different embeddings or metadata; observe it again with one".into()
@@ -283,17 +276,11 @@ pub fn history(options: &History, cli: &Cli) -> Result<()> {
     Ok(())
 }
 
-fn history_of(
-    pattern: &str,
-    options: &History,
-    store: &Store,
-    space: &Space,
-    cli: &Cli,
-) -> Result<()> {
-    let mut changes = all_changes(space, pattern)?;
+fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &Cli) -> Result<()> {
+    let mut changes = all_changes(space, id)?;
     if changes.is_empty() {
         // Removed patterns have a history too, so the id is only looked up now.
-        changes = all_changes(space, &options.exact.find(space, pattern)?)?;
+        changes = all_changes(space, &options.exact.find(space, id)?)?;
     }
     let (own, names) = (store.status()?.replica, store.replicas().unwrap_or_default());
     let partial = changes.iter().filter(|change| change.is_partial).count();
@@ -304,7 +291,7 @@ fn history_of(
     let rows = rows.map(|(index, change)| {
         let concurrent = change.concurrent.iter().map(|index| index + 1 - left_out);
         let mut row = json!({
-            "pattern": pattern,
+            "pattern": id,
             "number": index + 1 - left_out,
             "time": change.at.and_then(since::timestamp),
             "replica": change.replica,
@@ -373,10 +360,8 @@ pub fn watch(after: Option<Cursor>, since: Since, cli: &Cli) -> Result<()> {
     let space = space(cli, &open_to_watch(cli)?)?;
     let start = after.map_or_else(|| space.cursor(), Ok)?;
     if since.is_set() {
-        let mut earlier = Vec::new();
-        for pattern in &space {
-            earlier.extend(Some(pattern?).filter(|p| since.includes(p.last_observed())));
-        }
+        let earlier = space.iter().filter_ok(|pattern| since.includes(pattern.last_observed()));
+        let mut earlier: Vec<Pattern> = earlier.try_collect()?;
         earlier.sort_by_key(Pattern::last_observed);
         for pattern in earlier {
             print_change(cli, updated(&pattern), Some(start))?;

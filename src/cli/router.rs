@@ -69,30 +69,23 @@ fn keep_open(port: u16, file: &Path, ended: &Receiver<()>) {
         }
     }
     drop(fs::remove_file(file));
-    if let Some(gateway) = opened {
-        // If this fails, the port is closed later.
-        drop(gateway.remove_port(PortMappingProtocol::TCP, port));
-    }
+    // If this fails, the port is closed later.
+    drop(opened.map(|gateway| gateway.remove_port(PortMappingProtocol::TCP, port)));
 }
 
 /// Opens a port, and returns the address of the router.
 fn open(port: u16) -> Result<(Gateway, Ipv4Addr), Box<dyn Error>> {
     let gateway = search_gateway(SearchOptions::default())?;
-    let own = SocketAddr::new(own_address(gateway.addr)?, port);
+    // This sends nothing, and shows the address of this machine in the network of the router.
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    socket.connect(gateway.addr)?;
+    let own = SocketAddr::new(socket.local_addr()?.ip(), port);
     let external = match gateway.get_external_ip()? {
         IpAddr::V4(address) if !is_private(address) => address,
         other => return Err(format!("it is behind another one, with the address {other}").into()),
     };
     gateway.add_port(PortMappingProtocol::TCP, port, own, LEASE, "consilience")?;
     Ok((gateway, external))
-}
-
-/// The address of this machine in the network of the router.
-fn own_address(router: SocketAddr) -> std::io::Result<IpAddr> {
-    // This sends nothing.
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-    socket.connect(router)?;
-    Ok(socket.local_addr()?.ip())
 }
 
 /// Whether only machines in the same network can reach an address. Providers share some between their customers.

@@ -58,7 +58,7 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
     on_end(move || signal.send(()).unwrap_or_default())?;
     let folder = cli.store()?;
     let store = match retry(OTHER_PROCESS, ErrorKind::Locked, || Store::open(folder)) {
-        Err(failure) if options.monitoring.is_on() => {
+        Err(failure) if options.monitoring.http.is_some() => {
             let store = Store::attach(folder).map_err(|_| failure)?;
             say!("another process has the store open, so this one only serves HTTP");
             store
@@ -137,9 +137,8 @@ fn watch(store: &Store, signals: &Receiver<()>, cli: &Cli) -> Result<()> {
         let Some(only) = &cli.space else { continue };
         for space in shared_spaces(store)? {
             if space != **only && unsynced.insert(space.clone()) {
-                say!(
-                    "the space \"{space}\" stays on this node: `serve --space {only}` syncs only that one"
-                );
+                let why = format!("`serve --space {only}` syncs only that one");
+                say!("the space \"{space}\" stays on this node: {why}");
             }
         }
     }

@@ -31,16 +31,13 @@ pub fn service(options: Service, program: &[OsString], cli: &Cli) -> Result<()> 
     checked.unwrap_or_else(|error| error.exit());
     if options.launchd || (cfg!(target_os = "macos") && !options.systemd) {
         write!(Stdout, "{}", property_list(&command))?;
-        say!(
-            "save this as ~/Library/LaunchAgents/consilience.plist, and run: \
-             launchctl load ~/Library/LaunchAgents/consilience.plist"
-        );
+        let path = "~/Library/LaunchAgents/consilience.plist";
+        say!("save this as {path}, and run: launchctl load {path}");
     } else {
         write!(Stdout, "{}", unit(&command))?;
-        say!(
-            "save this as ~/.config/systemd/user/consilience.service, and run: \
-             systemctl --user enable --now consilience. To serve also before you log in: loginctl enable-linger"
-        );
+        let path = "~/.config/systemd/user/consilience.service";
+        let hint = "To serve also before you log in: loginctl enable-linger";
+        say!("save this as {path}, and run: systemctl --user enable --now consilience. {hint}");
     }
     Ok(())
 }

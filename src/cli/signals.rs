@@ -31,9 +31,7 @@ fn set_hangup(handler: libc::sighandler_t) -> libc::sighandler_t {
 pub fn explain_interruption(message: String, unfinished: Option<PathBuf>) {
     // Without the handler, Ctrl-C works too.
     let _ = on_end(move || {
-        if let Some(path) = &unfinished {
-            drop(fs::remove_file(path));
-        }
+        drop(unfinished.as_ref().map(fs::remove_file));
         say!("interrupted: {message}");
         process::exit(Code::Interrupted as i32);
     });
@@ -41,8 +39,7 @@ pub fn explain_interruption(message: String, unfinished: Option<PathBuf>) {
 
 /// Lets other processes have the stores of this one while Ctrl-Z suspends it. Call this before other threads start.
 pub fn hand_over_when_suspended() {
-    let mut suspension = SigSet::empty();
-    suspension.add(Signal::SIGTSTP);
+    let suspension = SigSet::from(Signal::SIGTSTP);
     let wait = move || {
         while suspension.wait().is_ok() {
             // This has an effect only where the signal is not blocked. If the process is continued before that, the system

@@ -27,9 +27,8 @@ impl Since {
 
 /// A time as people state it.
 pub fn time(text: &str) -> Result<SystemTime, String> {
-    read(text, &Zoned::now()).map(SystemTime::from).ok_or_else(|| {
-        "not a time like today, yesterday 15:00, 2026-12-01, 3d, 2h, or 2026-12-01T08:00:00Z".into()
-    })
+    let why = "not a time like today, yesterday 15:00, 2026-12-01, 3d, 2h, or 2026-12-01T08:00:00Z";
+    Ok(read(text, &Zoned::now()).ok_or(why)?.into())
 }
 
 fn read(text: &str, now: &Zoned) -> Option<Timestamp> {
@@ -37,11 +36,8 @@ fn read(text: &str, now: &Zoned) -> Option<Timestamp> {
     let days = [("today", today), ("yesterday", today.yesterday().ok()?)];
     let named = |(name, day)| Some(format!("{day}{}", text.strip_prefix(name)?));
     let text = &days.into_iter().find_map(named).unwrap_or_else(|| text.to_owned());
-    if let Ok(time) = text.parse::<Timestamp>() {
+    if let Ok(time) = text.parse().or_else(|_| text.parse::<Zoned>().map(Timestamp::from)) {
         return Some(time);
-    }
-    if let Ok(time) = text.parse::<Zoned>() {
-        return Some(time.timestamp());
     }
     if let Ok(parts) = Pieces::parse(text) {
         // A zone without a time, or one that does not exist, has no meaning.

@@ -14,6 +14,7 @@ use super::{Cli, Code, Context, Failure, Result, input};
 const DEFAULT: &str = "default";
 /// How long to wait for another process that is opening or closing the store.
 pub const OTHER_PROCESS: Duration = Duration::from_secs(5);
+const PAUSE: Duration = Duration::from_millis(50);
 
 /// The argument of commands that read one store or dump.
 #[derive(clap::Args)]
@@ -48,21 +49,14 @@ pub fn open_to_watch(cli: &Cli) -> Result<Store> {
 
 /// Tries again after an error of this kind, because another process may only just have opened the
 /// store, or be about to close it. One that is suspended does neither.
-pub fn retry<T>(
-    limit: Duration,
-    kind: ErrorKind,
-    attempt: impl Fn() -> Result<T, Error>,
-) -> Result<T> {
+pub fn retry<T>(limit: Duration, kind: ErrorKind, run: impl Fn() -> Result<T, Error>) -> Result<T> {
     let start = Instant::now();
+    let may_change = |error: &Error| error.kind() == kind && error.suspended_process().is_none();
     loop {
-        let result = attempt();
-        let may_change = |error: &Error| {
-            error.kind() == kind && error.suspended_process().is_none() && start.elapsed() < limit
-        };
-        if !result.as_ref().is_err_and(may_change) {
-            return Ok(result?);
+        match run() {
+            Err(error) if may_change(&error) && start.elapsed() < limit => sleep(PAUSE),
+            result => return Ok(result?),
         }
-        sleep(Duration::from_millis(50));
     }
 }
 
@@ -150,8 +144,7 @@ fn default_space(cli: &Cli, store: &Store) -> Result<String> {
 
 /// Whether a space has no patterns, and never had any.
 fn is_unused(space: &Space) -> bool {
-    space.is_empty().unwrap_or(false)
-        && space.versions().is_ok_and(|all| all == Versions::default())
+    space.is_empty() == Ok(true) && space.versions() == Ok(Versions::default())
 }
 
 /// Names the spaces that are not replicated, and so never in sync with a peer.

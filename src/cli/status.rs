@@ -55,10 +55,8 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
         _ => writeln!(Stdout, "{hint}")?,
     }
     if is_revoked {
-        say!(
-            "this node has been revoked, so its peers refuse it: run `consilience admit {}` on one of them",
-            own.0
-        );
+        let hint = format!("run `consilience admit {}` on one of them", own.0);
+        say!("this node has been revoked, so its peers refuse it: {hint}");
     }
     Ok(())
 }

@@ -90,8 +90,7 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
     if options.print {
         command.push("mcp".into());
         let entry = json!({ "mcpServers": { "memory": entry(&command) } });
-        writeln!(Stdout, "{}", serde_json::to_string_pretty(&entry).unwrap_or_default())?;
-        return Ok(());
+        return Ok(writeln!(Stdout, "{entry:#}")?);
     }
     let home = env::home_dir().ok_or_else(|| Failure::new(Code::Usage, "HOME is not set"))?;
     let mut assistants = Assistant::all(&home);

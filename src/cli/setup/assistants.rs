@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use jsonc_parser::ParseOptions;
 use jsonc_parser::cst::{CstInputValue, CstNode, CstObject, CstObjectProp, CstRootNode};
 use serde_json::{Value, json};
-use toml_edit::{Array, DocumentMut, Item, Table, value};
+use toml_edit::{Array, DocumentMut, Item, Table, TomlError, value};
 
 use crate::folder_of;
 use crate::output::quoted;
@@ -58,20 +58,17 @@ impl Assistant {
             folder_of("XDG_CONFIG_HOME").unwrap_or_else(|| home.join(".config"))
         };
         let codex = folder_of("CODEX_HOME").unwrap_or_else(|| home.join(".codex"));
-        let claude = folder_of("CLAUDE_CONFIG_DIR");
         let json = |servers, has_type| Form::Json { servers, has_type };
         let typical = json("mcpServers", false);
         let new = |name, folder: PathBuf, file: &str, form| {
             let file = folder.join(file);
             Self { name, folder, file, form }
         };
+        let claude = folder_of("CLAUDE_CONFIG_DIR");
+        let file = claude.as_deref().unwrap_or(home).join(".claude.json");
+        let folder = claude.unwrap_or_else(|| home.join(".claude"));
         vec![
-            Self {
-                name: "Claude Code",
-                folder: claude.clone().unwrap_or_else(|| home.join(".claude")),
-                file: claude.unwrap_or_else(|| home.into()).join(".claude.json"),
-                form: json("mcpServers", true),
-            },
+            Self { name: "Claude Code", folder, file, form: json("mcpServers", true) },
             new("Claude Desktop", settings.join("Claude"), "claude_desktop_config.json", typical),
             new("Cursor", home.join(".cursor"), "mcp.json", typical),
             new("VS Code", settings.join("Code/User"), "mcp.json", json("servers", true)),
@@ -96,8 +93,12 @@ impl Assistant {
     /// text is not as the assistant needs it.
     pub fn add(&self, text: &str, command: &[String]) -> Result<Option<Edited>, String> {
         let server = [command, &["mcp".into()]].concat();
+        let mut new = entry(&server);
+        if let Form::Json { has_type: true, .. } = self.form {
+            new["type"] = "stdio".into();
+        }
         match self.form {
-            Form::Json { servers, has_type } => add_to_json(text, servers, has_type, &server),
+            Form::Json { servers, .. } => add_to_json(text, servers, &new),
             Form::Toml => add_to_toml(text, &server),
             Form::Hooks => add_hooks(text, &[command, &["recall".into()]].concat()),
         }
@@ -126,9 +127,7 @@ fn is_official(entry: &Value) -> bool {
 /// Python can start the command as a module.
 fn is_ours(entry: &Value) -> bool {
     let command = entry["command"].as_str().unwrap_or_default();
-    let has = |argument: &str| {
-        entry["args"].as_array().is_some_and(|all| all.iter().any(|one| one == argument))
-    };
+    let has = |word: &str| entry["args"].as_array().is_some_and(|all| all.contains(&word.into()));
     (command.ends_with("consilience") || has("consilience")) && has("mcp")
 }
 
@@ -160,27 +159,17 @@ fn parse(text: &str) -> Result<(CstRootNode, CstObject), String> {
     Ok((root, object))
 }
 
-fn add_to_json(
-    text: &str,
-    servers: &str,
-    has_type: bool,
-    command: &[String],
-) -> Result<Option<Edited>, String> {
+fn add_to_json(text: &str, servers: &str, new: &Value) -> Result<Option<Edited>, String> {
     let (root, object) = parse(text)?;
-    let servers = object
-        .object_value_or_create(servers)
-        .ok_or_else(|| format!("\"{servers}\" is no JSON object"))?;
+    let found = object.object_value_or_create(servers);
+    let servers = found.ok_or_else(|| format!("\"{servers}\" is no JSON object"))?;
     let entries = servers.properties().into_iter().filter_map(|entry| {
         Some((entry.decoded_name()?, entry.to_serde_value().unwrap_or_default()))
     });
-    let mut new = entry(command);
-    if has_type {
-        new["type"] = "stdio".into();
-    }
-    let Some((name, official)) = place(entries.collect(), &new) else { return Ok(None) };
+    let Some((name, official)) = place(entries.collect(), new) else { return Ok(None) };
     match servers.get(&name) {
-        Some(old) => old.set_value(input(&new)),
-        None => drop(servers.append(&name, input(&new))),
+        Some(old) => old.set_value(input(new)),
+        None => drop(servers.append(&name, input(new))),
     }
     Ok(Some(Edited { text: root.to_string(), official }))
 }
@@ -277,8 +266,7 @@ fn add_to_toml(text: &str, command: &[String]) -> Result<Option<Edited>, String>
 }
 
 fn parse_toml(text: &str) -> Result<DocumentMut, String> {
-    let read: Result<DocumentMut, _> = text.parse();
-    read.map_err(|error| error.to_string().trim().replace('\n', " "))
+    text.parse().map_err(|error: TomlError| error.to_string().trim().replace('\n', " "))
 }
 
 /// An entry as it would be in JSON.
@@ -292,9 +280,8 @@ fn as_json(entry: &Item) -> Value {
 
 fn remove_from_toml(text: &str, before: &str) -> Result<String, String> {
     let (mut document, before) = (parse_toml(text)?, parse_toml(before)?);
-    let Some(servers) = document.get_mut("mcp_servers").and_then(Item::as_table_like_mut) else {
-        return Ok(text.into());
-    };
+    let servers = document.get_mut("mcp_servers").and_then(Item::as_table_like_mut);
+    let Some(servers) = servers else { return Ok(text.into()) };
     let ours = servers.iter().filter(|(_, entry)| is_ours(&as_json(entry)));
     let ours: Vec<String> = ours.map(|(name, _)| name.to_owned()).collect();
     for name in ours {

@@ -59,7 +59,6 @@ pub struct Cli {
 }
 
 impl Cli {
-    /// The folder of the store.
     pub fn store(&self) -> Result<&Path> {
         let why = "no store given: use --store DIR, or set CONSILIENCE_STORE";
         self.store.as_deref().ok_or_else(|| Failure::new(Code::Usage, why))

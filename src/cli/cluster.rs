@@ -139,7 +139,6 @@ pub fn sync(address: String, timeout: u64, key: ClusterKey, cli: &Cli) -> Result
     ensure(synced.is_up_to_date, "")
 }
 
-/// Syncs through a folder that machines share in some other way.
 pub fn exchange(folder: &Path, cluster_key: Option<&Path>, cli: &Cli) -> Result<()> {
     // Before a store is created.
     fs::read_dir(folder).context(folder.display())?;

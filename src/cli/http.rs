@@ -257,7 +257,6 @@ async fn check(State(access): State<Arc<Access>>, request: Request, next: Next) 
     (headers, response).into_response()
 }
 
-/// What requests need.
 #[derive(Clone)]
 struct Pages {
     monitor: Arc<Monitor>,

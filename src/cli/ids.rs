@@ -128,7 +128,6 @@ fn composed(text: &str) -> String {
     text.nfc().collect()
 }
 
-/// The ids of all patterns.
 pub fn all(space: &Space) -> Result<Vec<String>> {
     Ok(space.ids()?.iter().map(ToString::to_string).collect())
 }

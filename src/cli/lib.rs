@@ -55,7 +55,6 @@ const CREATING: [&str; 4] = ["mcp", "join", "exchange", "setup"];
 /// Commands that scripts call often.
 const BRIEF: [&str; 5] = ["observe", "cite", "get", "retract", "remove"];
 
-/// The folder that an environment variable names.
 fn folder_of(variable: &str) -> Option<PathBuf> {
     env::var_os(variable).map(PathBuf::from).filter(|folder| folder.is_absolute())
 }
@@ -189,7 +188,6 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
     }
 }
 
-/// See the macro of this name.
 fn say(message: fmt::Arguments<'_>) {
     // If stderr is closed, there is no reader.
     let lines = message.to_string().lines().map(output::printable).join("\n");

@@ -172,7 +172,6 @@ fn columns(fields: &str) -> Vec<(String, &str)> {
     fields.split(' ').map(column).collect()
 }
 
-/// A text, or as many of its letters as fit.
 fn shorten(text: &str, max: usize) -> String {
     if text.chars().count() <= max {
         return text.into();
@@ -209,7 +208,6 @@ fn escaped(text: &str, allowed: &str) -> String {
     escaped
 }
 
-/// The first words of a text.
 pub fn start(text: &str) -> String {
     let text = text.trim();
     let first = text.lines().next().unwrap_or_default();

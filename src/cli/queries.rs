@@ -62,7 +62,6 @@ pub struct List {
     sort: Order,
 }
 
-/// By what patterns are listed.
 #[derive(Clone, Copy, clap::ValueEnum)]
 enum Order {
     /// By id

@@ -64,7 +64,6 @@ impl Change {
         self.edited.as_ref().ok()?.as_ref()
     }
 
-    /// What it does, in words.
     fn describe(&self) -> String {
         match &self.edited {
             Err(why) => format!("cannot be changed: {why}"),

@@ -25,7 +25,6 @@ impl Since {
     }
 }
 
-/// A time as people state it.
 pub fn time(text: &str) -> Result<SystemTime, String> {
     let why = "not a time like today, yesterday 15:00, 2026-12-01, 3d, 2h, or 2026-12-01T08:00:00Z";
     Ok(read(text, &Zoned::now()).ok_or(why)?.into())

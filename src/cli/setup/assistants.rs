@@ -269,7 +269,6 @@ fn parse_toml(text: &str) -> Result<DocumentMut, String> {
     text.parse().map_err(|error: TomlError| error.to_string().trim().replace('\n', " "))
 }
 
-/// An entry as it would be in JSON.
 fn as_json(entry: &Item) -> Value {
     let text = |item: Option<&Item>| item.and_then(Item::as_str).unwrap_or_default().to_owned();
     let arguments = entry.get("args").and_then(Item::as_array).into_iter().flatten();

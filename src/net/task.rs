@@ -389,15 +389,15 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::engine::Identity;
+    use crate::process::Local;
 
     #[tokio::test]
     async fn meetings_that_have_ended_take_no_memory() {
-        let writer = Writer::in_memory(Identity::new().unwrap()).unwrap();
+        let store = Local::in_memory().unwrap();
         let listen = vec!["/ip4/127.0.0.1/tcp/0".parse().unwrap()];
         let settings = Settings { listen, ..Settings::default() };
         let commands = mpsc::unbounded_channel().0.downgrade();
-        let start = Task::start(writer, Files::new(None, None), settings, commands);
+        let start = Task::start(store.writer.clone(), Files::new(None, None), settings, commands);
         let mut task = Box::pin(start).await.unwrap();
         for _ in 0..2 * RECENT_MAX {
             // The other end sends nothing.

@@ -131,10 +131,7 @@ impl Node {
     ) -> Result<Vec<u8>, Error> {
         let (reply, answer) = mpsc::sync_channel(1);
         let command: Command = Box::new(move |task| command(task, reply));
-        let commands = lock(&self.commands).clone();
-        if commands.is_none_or(|commands| commands.send(command).is_err()) {
-            return Err(ended());
-        }
+        lock(&self.commands).as_ref().ok_or_else(ended)?.send(command).map_err(|_| ended())?;
         match answer.recv_timeout(limit) {
             // Another process may have asked.
             Ok(result) => result.map(|answer| encode_fields(&answer)),
@@ -165,13 +162,10 @@ impl Network for Node {
 impl Drop for Node {
     fn drop(&mut self) {
         self.end();
-        if let Some(thread) = self.thread.take() {
-            // The thread itself may drop the store.
-            if thread.thread().id() != thread::current().id() {
-                // After a panic, there is nothing left to do.
-                let _ = thread.join();
-            }
-        }
+        // The thread itself may drop the store.
+        let is_other = |thread: &JoinHandle<()>| thread.thread().id() != thread::current().id();
+        // After a panic, there is nothing left to do.
+        let _ = self.thread.take().filter(is_other).map(JoinHandle::join);
     }
 }
 
@@ -185,7 +179,7 @@ async fn run(
     (own, mut commands): (OwnCommands, UnboundedReceiver<Command>),
     ready: &SyncSender<Result<(), Error>>,
 ) {
-    loop {
+    while !commands.is_closed() {
         let start = Task::start(writer.clone(), files.clone(), settings.clone(), own.clone());
         let task = match Box::pin(start).await {
             Ok(task) => task,
@@ -205,9 +199,6 @@ async fn run(
             sleep(TRY_AGAIN).await;
         } else {
             tracing::warn!("{what}, so this one is a node of its own now");
-        }
-        if commands.is_closed() {
-            return;
         }
     }
 }

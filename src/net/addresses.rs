@@ -40,13 +40,11 @@ impl Task {
             self.on_swarm_event(event);
             limit = FURTHER;
         }
-        if self.swarm.listeners().next().is_none() {
-            return Err(cannot_start(format!("not listening after {START:?}")));
-        }
+        let port = self.swarm.listeners().next().map(port);
+        let port = port.ok_or_else(|| cannot_start(format!("not listening after {START:?}")))?;
         if self.settings.mdns {
             self.start_discovery()?;
         }
-        let port = self.swarm.listeners().next().map_or(0, port);
         if port != self.dialing.port {
             self.dialing.port = port;
             self.try_to_save();
@@ -80,11 +78,10 @@ impl Task {
     /// but refuses a message of more than 4 KiB.
     pub fn announce(&mut self) {
         let new = self.announced();
-        let old: Vec<_> = self.swarm.external_addresses().cloned().collect();
+        let old = std::mem::replace(&mut self.dialing.announced, new.clone());
         for address in old.iter().filter(|address| !new.contains(address)) {
             self.swarm.remove_external_address(address);
         }
-        self.dialing.announced.clone_from(&new);
         new.into_iter().for_each(|address| self.swarm.add_external_address(address));
     }
 }
@@ -128,9 +125,8 @@ fn cannot_listen(address: &Multiaddr, why: &str) -> Error {
 }
 
 pub fn not_supported(address: &Multiaddr) -> Error {
-    invalid(format!(
-        "address {address} is not supported: use an IP address like /ip4/192.0.2.1/tcp/4747"
-    ))
+    let hint = "use an IP address like /ip4/192.0.2.1/tcp/4747";
+    invalid(format!("address {address} is not supported: {hint}"))
 }
 
 /// Whether no program listens there. libp2p would share the port with another node without an error.
@@ -196,11 +192,8 @@ fn announced(observed: &[Multiaddr], listeners: &[Multiaddr]) -> Vec<Multiaddr> 
     let all = observed.iter().chain(others.iter().filter(is_outgoing)).chain(&others);
     remember(&mut chosen, all.filter(|address| !is_local(address)).cloned());
     if chosen.is_empty() {
-        let is_loopback = |(ip, _): (IpAddr, u16)| ip.is_loopback();
-        remember(
-            &mut chosen,
-            others.into_iter().filter(|a| ip_and_port(a).is_some_and(is_loopback)),
-        );
+        let is_loopback = |a: &Multiaddr| ip_and_port(a).is_some_and(|(ip, _)| ip.is_loopback());
+        remember(&mut chosen, others.into_iter().filter(is_loopback));
     }
     chosen
 }
@@ -219,17 +212,12 @@ fn outgoing() -> impl Iterator<Item = IpAddr> {
 /// `remote` is the other end of the connection, `is_dialed` if we have dialed it.
 pub fn of_peer(remote: &Multiaddr, is_dialed: bool, listens: &[Multiaddr]) -> Vec<Multiaddr> {
     let remote = without_peer(remote);
-    let is_near = is_local(&remote);
-    let mut addresses = Vec::new();
-    if is_dialed {
-        addresses.push(remote);
-    } else if let Some((ip, _)) = ip_and_port(&remote) {
-        // The port of an incoming connection is not the one that the peer listens on.
-        let ports = listens.iter().map(port).find(|port| *port != 0);
-        addresses.extend(ports.map(|port| tcp(ip, port)));
-    }
-    addresses.extend(mix(listens.iter().filter(|address| is_near || !is_local(address))));
-    addresses
+    let others = mix(listens.iter().filter(|address| is_local(&remote) || !is_local(address)));
+    // The port of an incoming connection is not the one that the peer listens on.
+    let port = listens.iter().map(port).find(|port| *port != 0);
+    let listener = ip_and_port(&remote).zip(port).map(|((ip, _), port)| tcp(ip, port));
+    let first = if is_dialed { Some(remote) } else { listener };
+    first.into_iter().chain(others).collect()
 }
 
 /// Takes IPv4 and IPv6 addresses in turn. A machine can have many of one kind, and only [`ADDRESSES_MAX`] are kept.
@@ -244,15 +232,12 @@ fn mix<'a>(addresses: impl IntoIterator<Item = &'a Multiaddr>) -> Vec<Multiaddr>
 /// Puts new addresses in front of known ones, and drops the oldest if there are too many. Returns
 /// whether anything has changed.
 pub fn remember(known: &mut Vec<Multiaddr>, new: impl IntoIterator<Item = Multiaddr>) -> bool {
-    let before = known.clone();
-    let mut all: Vec<Multiaddr> = Vec::new();
-    for address in new.into_iter().chain(known.drain(..)) {
-        let address = without_peer(&address);
-        if !all.contains(&address) && all.len() < ADDRESSES_MAX && is_specific(&address) {
-            all.push(address);
+    let before = std::mem::take(known);
+    for address in new.into_iter().chain(before.clone()).map(|address| without_peer(&address)) {
+        if !known.contains(&address) && known.len() < ADDRESSES_MAX && is_specific(&address) {
+            known.push(address);
         }
     }
-    *known = all;
     *known != before
 }
 

@@ -14,6 +14,7 @@ use super::protocol::roster::Roster;
 use super::swarm::Keys;
 use super::task::{Reply, Task};
 use super::ticket::Ticket;
+use super::wait::Behind;
 use super::{CALL, Node, invalid};
 use crate::engine::{Erasure, Error, ErrorKind, Own, add_erasures, share};
 use crate::model::SpaceName;
@@ -32,7 +33,7 @@ impl Node {
                 task.separate(copied.map(Own::Since));
                 Ok(())
             }),
-            NetworkCall::Leave => self.ask(Task::leave),
+            NetworkCall::Leave => self.ask(|task| task.enter(ClusterKey::generate()?, None, true)),
             NetworkCall::Erase(keys) => {
                 let request = Erasure::new(keys)?;
                 add_erasures(&self.writer, std::slice::from_ref(&request))?;
@@ -73,8 +74,8 @@ impl Node {
                 Ok(())
             }),
             NetworkCall::Sync { address, timeout } => {
-                let (address, limit) =
-                    (addresses::parse(&address)?, timeout.saturating_add(CONNECT));
+                let address = addresses::parse(&address)?;
+                let limit = timeout.saturating_add(CONNECT);
                 self.wait(limit, move |task, reply| task.sync_with(address, timeout, reply))
             }
             NetworkCall::WaitInSync(timeout) => {
@@ -98,11 +99,8 @@ impl Task {
         if let Some(address) = given.iter().find(|address| !is_specific(address)) {
             return Err(not_supported(address));
         }
-        let mut addresses = self.announced();
-        if !given.is_empty() {
-            addresses.clear();
-            remember(&mut addresses, given);
-        }
+        let mut addresses = if given.is_empty() { self.announced() } else { Vec::new() };
+        remember(&mut addresses, given);
         let key = self.keys.borrow().current.clone();
         Ok(Ticket { key, peer: self.id(), addresses }.to_string())
     }
@@ -138,7 +136,7 @@ impl Task {
             let result = match dialed {
                 Err(attempts) => Err(not_connected(&attempts)),
                 Ok(_) if is_same => Ok(()),
-                Ok(_) => task.move_to(key, Some(peer), replace),
+                Ok(_) => task.enter(key, Some(peer), replace),
             };
             task.change_rules(|rules| rules.joining = None);
             let address = task.connected_at(&peer).unwrap_or_else(Multiaddr::empty);
@@ -151,33 +149,23 @@ impl Task {
         peer.connections.values().next().map(|connection| connection.remote.clone())
     }
 
-    /// Leaves the cluster for one that has no other node.
-    fn leave(&mut self) -> Result<(), Error> {
-        self.move_to(ClusterKey::generate()?, None, true)
-    }
-
-    fn move_to(
-        &mut self,
-        key: ClusterKey,
-        peer: Option<PeerId>,
-        replace: bool,
-    ) -> Result<(), Error> {
+    /// Changes to the cluster with this key, which `via` belongs to. Without that peer, it has no other node.
+    fn enter(&mut self, key: ClusterKey, via: Option<PeerId>, replace: bool) -> Result<(), Error> {
+        let mut kept = self.members.decisions();
         // What was decided in a cluster stays there. But a peer may have been admitted for this call.
-        let is_kept = |id: &PeerId, decision| {
-            !replace || (Some(*id) == peer && decision == Decision::Admitted)
-        };
-        let old = self.replace_members(&key, is_kept);
+        kept.retain(|id, one| !replace || (Some(*id) == via && *one == Decision::Admitted));
+        let old = self.replace_members(&key, kept);
         // Saved first: after a crash in between, the new cluster must not get the old decisions.
         if let Err(error) = self.save().and_then(|()| self.files.set_cluster_key(&key)) {
             self.members = old;
             self.enforce_members();
             // The other cluster must not see more of this node.
-            peer.into_iter().for_each(|peer| self.forget(peer));
+            via.into_iter().for_each(|peer| self.forget(peer));
             return Err(error);
         }
         self.dialing.addresses.clear();
         self.cluster.roster = Roster::default();
-        let others = self.peers_with(|id, _| Some(*id) != peer);
+        let others = self.peers_with(|id, _| Some(*id) != via);
         others.into_iter().for_each(|id| self.forget(id));
         self.use_key(key);
         self.save()
@@ -218,7 +206,7 @@ impl Task {
     fn rotate_key(&mut self) -> Result<(), Error> {
         let key = ClusterKey::generate()?;
         self.files.set_cluster_key(&key)?;
-        self.replace_members(&key, |_, _| true);
+        self.replace_members(&key, self.members.decisions());
         self.peers_with(|_, _| true).into_iter().for_each(|id| self.disconnect(id));
         self.use_key(key);
         Ok(())
@@ -251,12 +239,12 @@ impl Task {
         let traffic =
             move |task: &Self| task.peers.get(&peer).map(Peer::traffic).unwrap_or_default();
         let before = traffic(self);
-        self.wait(Some(peer), limit, move |task, behind| {
+        let answer = move |task: &mut Self, behind: Behind| {
             let traffic = traffic(task) - before;
-            let (peer, is_up_to_date) =
-                (peer.to_string(), behind.is_some_and(|all| all.is_empty()));
-            let _ = reply.send(Ok(Synced { peer, traffic, is_up_to_date }));
-        });
+            let is_up_to_date = behind.is_some_and(|all| all.is_empty());
+            let _ = reply.send(Ok(Synced { peer: peer.to_string(), traffic, is_up_to_date }));
+        };
+        self.wait(Some(peer), limit, Box::new(answer));
     }
 }
 

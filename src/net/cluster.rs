@@ -29,6 +29,8 @@ const ZONE_MAX: usize = 64;
 const ADDRESSES: usize = 4;
 const CARDS_MAX: usize = 64;
 
+type Forgotten = (NodeKey, SystemTime);
+
 /// A message about other nodes. Older versions do not know it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Note {
@@ -76,6 +78,8 @@ pub struct Cluster {
     /// Spaces that have changed since they were counted.
     pub changed: BTreeSet<SpaceName>,
     pub waits: Waits,
+    /// Stands for all nodes that are not among the peers.
+    stranger: Peer,
 }
 
 /// Time that passes also while the machine sleeps, and never goes back.
@@ -126,10 +130,15 @@ impl Card {
 }
 
 impl Cluster {
-    /// `spaces` are those that this node replicates. `None` for all.
-    pub fn new(zone: String, spaces: Option<&[SpaceName]>) -> Self {
-        let spaces = spaces.map(|all| all.iter().collect::<BTreeSet<_>>());
-        Self { zone, spaces: spaces.map_or(0, |all| number(&encode(&all))), ..Self::default() }
+    /// `spaces` are those that this node replicates, `None` for all. `forgotten` comes from [`Cluster::forgotten`].
+    pub fn new(zone: String, spaces: Option<&[SpaceName]>, forgotten: &[Forgotten]) -> Self {
+        let spaces = spaces.map_or(0, |all| number(&encode(&all.iter().collect::<BTreeSet<_>>())));
+        let mut cluster = Self { zone, spaces, ..Self::default() };
+        for (node, at) in forgotten {
+            let age = at.elapsed().unwrap_or_default().as_secs();
+            cluster.roster.forget(*node, cluster.now().saturating_sub(age));
+        }
+        cluster
     }
 
     pub fn now(&self) -> u64 {
@@ -165,17 +174,8 @@ impl Cluster {
         self.roster.get(node)?.card.as_ref().map(|(_, card)| card)
     }
 
-    pub fn forgotten(&self) -> Vec<(NodeKey, SystemTime)> {
-        let time = |(node, last): (NodeKey, u64)| (node, self.time(last));
-        self.roster.forgotten().map(time).collect()
-    }
-
-    /// Goes on with what [`Cluster::forgotten`] has returned.
-    pub fn remember_forgotten(&mut self, forgotten: &[(NodeKey, SystemTime)]) {
-        for (node, at) in forgotten {
-            let age = at.elapsed().unwrap_or_default().as_secs();
-            self.roster.forget(*node, self.now().saturating_sub(age));
-        }
+    pub fn forgotten(&self) -> Vec<Forgotten> {
+        self.roster.forgotten().map(|(node, last)| (node, self.time(last))).collect()
     }
 }
 
@@ -283,10 +283,8 @@ impl Task {
     }
 
     pub fn on_note(&mut self, from: PeerId, note: Note) {
-        if self.connected(&from).is_none() {
-            return;
-        }
         match note {
+            _ if self.connected(&from).is_none() => {}
             Note::Signs(known, signs) => self.on_signs(from, known, signs),
             Note::Who(nodes) => {
                 let (own, own_card) = (key(&self.id()), self.own_card());
@@ -362,11 +360,10 @@ impl Task {
         if row.is_lost() || seen.elapsed().is_ok_and(|age| age.as_secs() > late_after) {
             return Some((PeerState::Unreachable { since: Some(seen) }, seen));
         }
-        // With other spaces, the numbers of events say nothing.
-        let is_comparable = card.spaces == self.cluster.spaces;
         let ahead = row.sign.events.saturating_sub(self.cluster.own_events());
         let state = match row.missing.max(ahead) {
-            _ if !is_comparable => PeerState::Connecting,
+            // With other spaces, the numbers of events say nothing.
+            _ if card.spaces != self.cluster.spaces => PeerState::Connecting,
             0 => PeerState::InSync,
             events => PeerState::Behind { events },
         };
@@ -381,7 +378,7 @@ impl Task {
         let strangers = roster.iter().filter_map(|(_, row)| {
             let id = row.card.as_ref()?.1.contact.id;
             let is_peer = self.peers.contains_key(&id);
-            (!is_peer).then_some(Known { id, peer: &self.stranger, row: Some(row) })
+            (!is_peer).then_some(Known { id, peer: &self.cluster.stranger, row: Some(row) })
         });
         peers.chain(strangers)
     }
@@ -390,7 +387,7 @@ impl Task {
 /// What this node knows of another one.
 pub struct Known<'a> {
     pub id: PeerId,
-    /// [`Task::stranger`] if only others have reported the node.
+    /// [`Cluster::stranger`] if only others have reported the node.
     pub peer: &'a Peer,
     /// What others have reported.
     pub row: Option<&'a Row<Card>>,

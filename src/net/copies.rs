@@ -182,8 +182,7 @@ impl Task {
             Met::Stays(_) => self.shared.writer.restate_hidden(),
             Met::Others(replica) => {
                 if let Some(peer) = self.peers.get_mut(&id) {
-                    self.must_save |= peer.replica != Some(replica);
-                    peer.replica = Some(replica);
+                    self.must_save |= peer.replica.replace(replica) != Some(replica);
                 }
             }
             Met::Itself => {}

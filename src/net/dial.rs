@@ -137,11 +137,9 @@ impl Task {
     /// Dials a peer, if it is not connected and due.
     fn dial_peer(&mut self, id: PeerId) {
         let is_allowed = self.rules().check(&id).is_ok();
-        let Some(peer) = self.peers.get_mut(&id).filter(|peer| peer.connections.is_empty()) else {
-            return;
-        };
+        let Some(peer) = self.peers.get_mut(&id) else { return };
         let Some(first) = peer.addresses.first().cloned() else { return };
-        if !is_allowed || !peer.redial.start() {
+        if !is_allowed || !peer.connections.is_empty() || !peer.redial.start() {
             return;
         }
         let options = DialOpts::peer_id(id).addresses(peer.addresses.clone()).build();
@@ -153,13 +151,10 @@ impl Task {
                 peer.redial.ended(&dialed, true);
                 peer.failure = dialed.err().and_then(|all| Some(all.first()?.1.clone()));
                 let age = peer.last_contact.and_then(|last| last.elapsed().ok());
-                if let Some(age) = age.map(|age| age.as_secs())
-                    && peer.failure.is_some()
-                    && has_network
-                    // A node that restarts soon has not failed.
-                    && age > SILENCE
-                    && task.dialing.to_check.remove(&id)
-                {
+                let age = age.unwrap_or_default().as_secs();
+                // A node that restarts soon has not failed.
+                let is_lost = peer.failure.is_some() && has_network && age > SILENCE;
+                if is_lost && task.dialing.to_check.remove(&id) {
                     let seen = task.cluster.now().saturating_sub(age);
                     task.cluster.roster.lose(key(&id), seen);
                 }
@@ -202,8 +197,7 @@ impl Task {
             side: self.cluster.side(id),
             is_late: self.is_late(id),
         });
-        let free: Vec<Candidate> = free.collect();
-        let plan = plan(own, &neighbors, &free, &sides, extra, random_below);
+        let plan = plan(own, &neighbors, &free.collect::<Vec<_>>(), &sides, extra, random_below);
         for node in plan.open {
             let card = self.cluster.card(node);
             let addresses = card.map(|card| card.contact.addresses.clone()).unwrap_or_default();

@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use libp2p::core::transport::ListenerId;
+use libp2p::mdns::tokio::Behaviour as Mdns;
 use libp2p::swarm::{FromSwarm, NetworkBehaviour, NewListenAddr, ToSwarm};
 use libp2p::{Multiaddr, PeerId, mdns};
 
@@ -57,25 +58,21 @@ impl Task {
         }
     }
 
-    /// libp2p remembers everything that anyone on the local network announces, and searches it each time.
-    fn stop_discovery(&mut self) {
-        tracing::error!(
-            "more than {PEERS_MAX} addresses are announced on the local network; no longer looking for nodes \
-             there"
-        );
-        self.swarm.behaviour_mut().mdns = None.into();
-        self.swarm.behaviour_mut().mdns_v6 = None.into();
-        self.dialing.addresses.retain(|address, _| self.settings.peers.contains(address));
-    }
-
     pub fn on_mdns(&mut self, event: mdns::Event) {
         match event {
             mdns::Event::Discovered(found) => {
                 for (_, address) in found {
                     self.dialing.addresses.entry(address).or_default();
                 }
+                // libp2p remembers everything that anyone on the local network announces, and searches it each time.
                 if self.dialing.addresses.len() > PEERS_MAX {
-                    self.stop_discovery();
+                    tracing::error!(
+                        "more than {PEERS_MAX} addresses are announced on the local network; no longer looking \
+                         for nodes there"
+                    );
+                    self.swarm.behaviour_mut().mdns = None.into();
+                    self.swarm.behaviour_mut().mdns_v6 = None.into();
+                    self.dialing.addresses.retain(|a, _| self.settings.peers.contains(a));
                 }
             }
             mdns::Event::Expired(expired) => {
@@ -88,15 +85,10 @@ impl Task {
 }
 
 /// Finds nodes on the local network. It announces the addresses in `listeners` there.
-fn mdns(
-    id: PeerId,
-    listeners: &[Multiaddr],
-    enable_ipv6: bool,
-    is_rare: bool,
-) -> io::Result<mdns::tokio::Behaviour> {
+fn mdns(id: PeerId, listeners: &[Multiaddr], is_v6: bool, is_rare: bool) -> io::Result<Mdns> {
     let query_interval = if is_rare { MDNS_INTERVAL_RARE } else { MDNS_INTERVAL };
-    let config = mdns::Config { query_interval, enable_ipv6, ..mdns::Config::default() };
-    let mut mdns = mdns::tokio::Behaviour::new(config, id)?;
+    let config = mdns::Config { query_interval, enable_ipv6: is_v6, ..mdns::Config::default() };
+    let mut mdns = Mdns::new(config, id)?;
     let listener_id = ListenerId::next();
     for addr in listeners {
         mdns.on_swarm_event(FromSwarm::NewListenAddr(NewListenAddr { listener_id, addr }));
@@ -106,7 +98,7 @@ fn mdns(
 
 /// Looks for copies on the local network. libp2p leaves out nodes with the own peer id, so this takes another
 /// one, and announces nothing.
-async fn find_copies(own: PeerId, mut mdns: mdns::tokio::Behaviour, commands: OwnCommands) {
+async fn find_copies(own: PeerId, mut mdns: Mdns, commands: OwnCommands) {
     loop {
         let event = poll_fn(|context| mdns.poll(context)).await;
         if let ToSwarm::GenerateEvent(mdns::Event::Discovered(found)) = event {

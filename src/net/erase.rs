@@ -36,17 +36,13 @@ type Requests = BTreeMap<PatternId, Stored>;
 
 impl Task {
     pub fn erasure(&mut self, request: String, reply: Reply<Vec<ErasedNode>>) {
-        self.read_requests(move |task, requests| {
+        self.get_requests(move |task, requests| {
             // The node that has added it removes it when all have done it.
-            let nodes = requests.map(|requests| task.erased_by(requests.get(&*request)));
-            let _ = reply.send(nodes);
+            let _ = reply.send(requests.map(|requests| task.erased_by(requests.get(&*request))));
         });
     }
 
-    fn read_requests(
-        &self,
-        then: impl FnOnce(&mut Self, Result<Requests, Error>) + Send + 'static,
-    ) {
+    fn get_requests(&self, then: impl FnOnce(&mut Self, Result<Requests, Error>) + Send + 'static) {
         let read = |replica: &mut SpaceReplica| Stored::all(replica, MEMBERS_MAX);
         self.shared.writer.submit(&self.members.space, read, self.later(then));
     }
@@ -79,7 +75,7 @@ impl Task {
         let has_changed = roots != self.erasures.seen;
         // Also if nothing has changed, the nodes that are missing may have been forgotten.
         if has_changed || self.erasures.has_own {
-            self.read_requests(Self::remove_followed);
+            self.get_requests(Self::remove_followed);
         }
         if has_changed {
             let next = Some(Instant::now());

@@ -7,10 +7,7 @@ use std::time::Instant;
 
 use libp2p::core::Endpoint;
 use libp2p::core::transport::PortUse;
-use libp2p::swarm::{
-    ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour, THandler, THandlerInEvent,
-    THandlerOutEvent, ToSwarm, dummy,
-};
+use libp2p::swarm::{ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour, ToSwarm, dummy};
 use libp2p::{Multiaddr, PeerId};
 
 use super::task::Task;
@@ -95,7 +92,7 @@ impl NetworkBehaviour for Rules {
         peer: PeerId,
         _: &Multiaddr,
         _: &Multiaddr,
-    ) -> Result<THandler<Self>, ConnectionDenied> {
+    ) -> Result<Self::ConnectionHandler, ConnectionDenied> {
         self.admit(&peer)
     }
 
@@ -106,22 +103,17 @@ impl NetworkBehaviour for Rules {
         _: &Multiaddr,
         _: Endpoint,
         _: PortUse,
-    ) -> Result<THandler<Self>, ConnectionDenied> {
+    ) -> Result<Self::ConnectionHandler, ConnectionDenied> {
         self.admit(&peer)
     }
 
     fn on_swarm_event(&mut self, _: FromSwarm) {}
 
-    fn on_connection_handler_event(
-        &mut self,
-        _: PeerId,
-        _: ConnectionId,
-        event: THandlerOutEvent<Self>,
-    ) {
+    fn on_connection_handler_event(&mut self, _: PeerId, _: ConnectionId, event: Infallible) {
         match event {}
     }
 
-    fn poll(&mut self, _: &mut Context<'_>) -> Poll<ToSwarm<Infallible, THandlerInEvent<Self>>> {
+    fn poll(&mut self, _: &mut Context<'_>) -> Poll<ToSwarm<Infallible, Infallible>> {
         Poll::Pending
     }
 }

@@ -26,10 +26,12 @@ use crate::replica::{self, Replica, Storage};
 /// Patterns that are read before other jobs of the writer thread have their turn. A hostile member can make them large.
 const STEP: usize = 16;
 
+type Decisions = BTreeMap<PeerId, Decision>;
+
 pub struct Members {
     pub space: SpaceName,
     /// What the space says.
-    listed: BTreeMap<PeerId, Decision>,
+    listed: Decisions,
     /// What was decided here and is not in the space yet. `None` if the peer was forgotten.
     pending: BTreeMap<PeerId, Option<Decision>>,
     /// `None` while the writer thread reads the space.
@@ -69,7 +71,7 @@ impl Members {
         members
     }
 
-    pub fn decisions(&self) -> BTreeMap<PeerId, Decision> {
+    pub fn decisions(&self) -> Decisions {
         let mut all = self.listed.clone();
         all.retain(|peer, _| !self.pending.contains_key(peer));
         all.extend(self.pending.iter().filter_map(|(peer, one)| Some((*peer, (*one)?))));
@@ -191,17 +193,11 @@ impl Task {
         self.read_members();
     }
 
-    /// Goes on with the list of another cluster. Takes those decisions along that `keeps` returns `true` for,
-    /// and returns the old list.
-    pub fn replace_members(
-        &mut self,
-        key: &ClusterKey,
-        keeps: impl Fn(&PeerId, Decision) -> bool,
-    ) -> Members {
-        let (own, mut members) = (self.id(), Members::new(key, &[], &self.shared.writer));
-        let mut kept = self.members.decisions();
+    /// Goes on with the list of another cluster, and takes these decisions along. Returns the old list.
+    pub fn replace_members(&mut self, key: &ClusterKey, mut kept: Decisions) -> Members {
+        let mut members = Members::new(key, &[], &self.shared.writer);
         // This node takes part in the other cluster, whatever the old one has decided.
-        kept.retain(|peer, decision| *peer != own && keeps(peer, *decision));
+        kept.remove(&self.id());
         if kept.len() > MEMBERS_MAX / 2 {
             // A hostile member may have filled the list with peers that do not exist.
             kept.retain(|peer, _| self.peers.get(peer).is_some_and(Peer::is_known));
@@ -250,12 +246,10 @@ impl Task {
             tracing::warn!(%error, "cannot read the list of members");
             Default::default()
         });
-        let read = patterns.read.values().filter_map(|(_, member)| *member);
         if patterns.is_complete {
-            self.members.listed = read.collect();
-        } else {
-            self.members.listed.extend(read);
+            self.members.listed.clear();
         }
+        self.members.listed.extend(patterns.read.values().filter_map(|(_, member)| *member));
         self.members.patterns = Some(patterns);
         self.enforce_members();
         self.read_erasures();

@@ -180,12 +180,11 @@ impl Peer {
 
     fn disconnected(&mut self) {
         let missing = self.spaces.values().map(Progress::behind).fold(0, u64::saturating_add);
-        if let Some(link) = &self.link {
+        if let Some(link) = self.link.take() {
             let is_stuck = missing > 0 && missing >= self.missing && link.since.elapsed() > STUCK;
             self.stuck = if is_stuck { self.stuck + 1 } else { 0 };
             self.missing = missing;
         }
-        self.link = None;
         self.server = JoinSet::new();
         self.hello = None;
         self.spaces.clear();
@@ -222,10 +221,8 @@ impl Task {
             return; // It was rejected before this message arrived.
         }
         let Some(peer) = self.peers.get_mut(&id) else { return };
-        let Some(Connection { remote, is_dialed, .. }) = peer.connections.get(&connection) else {
-            return;
-        };
-        let addresses = of_peer(remote, *is_dialed, &info.listen_addrs);
+        let Some(open) = peer.connections.get(&connection) else { return };
+        let addresses = of_peer(&open.remote, open.is_dialed, &info.listen_addrs);
         let is_new = remember(&mut peer.addresses, addresses) || peer.last_contact.is_none();
         peer.last_contact = Some(SystemTime::now());
         peer.failure = None;
@@ -295,9 +292,8 @@ impl Task {
         }
         let peer = self.peers.entry(id).or_default();
         // What a connected peer reports itself is newer. The address that worked last stays first.
-        let first = peer.addresses.first().cloned();
-        if peer.link.is_none() && remember(&mut peer.addresses, first.into_iter().chain(addresses))
-        {
+        let addresses = peer.addresses.first().cloned().into_iter().chain(addresses);
+        if peer.link.is_none() && remember(&mut peer.addresses, addresses) {
             peer.redial.at = Instant::now();
             self.must_save = true;
         }
@@ -318,8 +314,7 @@ impl Task {
     /// Disconnects a peer that has sent malformed data. It must wait, longer each time.
     pub fn reject(&mut self, id: PeerId, why: &str) {
         let now = Instant::now();
-        let cooldowns = &self.rules().cooldowns;
-        if cooldowns.get(&id).is_some_and(|end| *end > now) {
+        if self.rules().cooldowns.get(&id).is_some_and(|end| *end > now) {
             return; // This was sent before the connection closed.
         }
         let peer = self.peers.entry(id).or_default();

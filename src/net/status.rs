@@ -30,18 +30,14 @@ impl Task {
         let may_connect = self.refusal(id).is_none();
         let asks_others = peer.link.is_none() && (may_connect || !self.peers.contains_key(id));
         let reported = if asks_others { self.reported(node) } else { None };
-        let (state, through_others) = match reported {
-            Some((state, _)) if may_connect => {
-                (state, !matches!(state, PeerState::Unreachable { .. }))
-            }
-            _ => (self.state(id, peer), false),
-        };
+        let state = reported.filter(|_| may_connect).map(|(state, _)| state);
+        let through_others = !matches!(state, None | Some(PeerState::Unreachable { .. }));
         let address = self.connected_at(id).or_else(|| node.addresses().first().cloned());
         PeerStatus {
             id: id.to_string(),
             name: node.name().into(),
             address: address.map(|address| address.to_string()),
-            state,
+            state: state.unwrap_or_else(|| self.state(id, peer)),
             traffic: peer.traffic(),
             last_contact: reported.map(|(_, seen)| seen).or(peer.last_contact),
             failure: if through_others { None } else { peer.problem() },
@@ -128,10 +124,8 @@ impl Task {
             _ => {
                 // A name can contain anything.
                 let found = found.iter().map(|(id, name)| format!("\n  {id} {name:?}"));
-                let found: String = found.collect();
-                Err(invalid(format!(
-                    "several peers match \"{text}\", so name one by its id:{found}"
-                )))
+                let why = format!("several peers match \"{text}\", so name one by its id:");
+                Err(invalid(why + &found.collect::<String>()))
             }
         }
     }

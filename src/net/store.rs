@@ -9,7 +9,7 @@ use super::ticket::Ticket;
 use super::{Node, Settings};
 use crate::engine::{Error, ErrorKind};
 use crate::model::SpaceName;
-use crate::process::{Joined, Local, NETWORK_KEY, NetworkCall, StartNetwork};
+use crate::process::{Joined, NETWORK_KEY, NetworkCall, StartNetwork};
 use crate::store::Store;
 
 /// How a store takes part in a cluster. By default, it does not look for peers on the local network.
@@ -58,11 +58,22 @@ impl Store {
     }
 
     fn start_network(&self, config: Config, may_wait: bool) -> Result<(), Error> {
-        let local = self.local().ok_or_else(|| {
-            let why = "another process has this store open, and connects it";
-            Error::new(ErrorKind::Locked, why)
-        })?;
-        let start = start(&local, config.clone())?;
+        let why = "another process has this store open, and connects it";
+        let local = self.local().ok_or_else(|| Error::new(ErrorKind::Locked, why))?;
+        let names = |all: &[String]| all.iter().map(|name| SpaceName::new(name)).collect();
+        let settings = Settings {
+            name: config.name.clone(),
+            listen: parse_all(&config.listen)?,
+            peers: parse_all(&config.peers)?,
+            mdns: config.mdns,
+            spaces: config.spaces.as_deref().map(names).transpose()?,
+            no_gossip: config.no_gossip,
+        };
+        let (store, writer) = (Arc::downgrade(&local), local.writer.clone());
+        let key = config.cluster_key.clone();
+        let start: StartNetwork = Box::new(move |folder| {
+            Ok(Arc::new(Node::start(store, writer, Files::new(folder, key), settings)?))
+        });
         let was_connected = || local.folder().is_some_and(|path| path.join(NETWORK_KEY).exists());
         if may_wait && !was_connected() {
             local.connect_later(start);
@@ -97,24 +108,6 @@ impl Store {
         }
         self.network(&NetworkCall::Join { ticket, replace })
     }
-}
-
-/// Returns what starts the network of a store.
-fn start(local: &Arc<Local>, config: Config) -> Result<StartNetwork, Error> {
-    let spaces = config.spaces.map(|all| all.iter().map(|name| SpaceName::new(name)).collect());
-    let settings = Settings {
-        name: config.name,
-        listen: parse_all(&config.listen)?,
-        peers: parse_all(&config.peers)?,
-        mdns: config.mdns,
-        spaces: spaces.transpose()?,
-        no_gossip: config.no_gossip,
-    };
-    let (store, writer) = (Arc::downgrade(local), local.writer.clone());
-    Ok(Box::new(move |folder| {
-        let files = Files::new(folder, config.cluster_key);
-        Ok(Arc::new(Node::start(store, writer, files, settings)?))
-    }))
 }
 
 #[cfg(test)]

@@ -6,9 +6,11 @@ use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
-use libp2p::gossipsub::{self, TopicHash};
+use libp2p::gossipsub::Event::{GossipsubNotSupported, Message};
+use libp2p::gossipsub::TopicHash;
+use libp2p::identify::Event::Received;
 use libp2p::swarm::SwarmEvent;
-use libp2p::{PeerId, Swarm, identify};
+use libp2p::{PeerId, Swarm};
 use libp2p_stream::IncomingStreams;
 use tokio::sync::mpsc::{self, UnboundedReceiver, WeakUnboundedSender};
 use tokio::sync::watch;
@@ -74,8 +76,6 @@ pub struct Task {
     pub keys: watch::Sender<Keys>,
     pub shared: Shared,
     pub peers: BTreeMap<PeerId, Peer>,
-    /// Stands for all nodes that are not among the peers.
-    pub stranger: Peer,
     pub members: Members,
     pub dialing: Dialing,
     pub spaces: BTreeSet<SpaceName>,
@@ -128,7 +128,6 @@ impl Task {
             copies: Copies::new(shared.clone()),
             shared,
             peers: peers.into_iter().map(peer).collect(),
-            stranger: Peer::default(),
             members,
             dialing: Dialing { addresses, port, ..Dialing::default() },
             spaces: BTreeSet::new(),
@@ -136,7 +135,7 @@ impl Task {
             schedule: Schedule::default(),
             creating: Arc::default(),
             not_accepting: None,
-            cluster: Cluster::new(zone, settings.spaces.as_deref()),
+            cluster: Cluster::new(zone, settings.spaces.as_deref(), &forgotten),
             erasures: Erasures::default(),
             spawned: JoinSet::new(),
             meter,
@@ -146,7 +145,6 @@ impl Task {
             has_failed_to_save: false,
             settings,
         };
-        task.cluster.remember_forgotten(&forgotten);
         task.accept_streams()?;
         task.open_members();
         task.shared.writer.restate_hidden();
@@ -202,9 +200,8 @@ impl Task {
         }
         // Also the time of the last contact.
         self.try_to_save();
-        for peer in self.swarm.connected_peers().copied().collect::<Vec<_>>() {
-            self.disconnect(peer);
-        }
+        let connected: Vec<_> = self.swarm.connected_peers().copied().collect();
+        connected.into_iter().for_each(|peer| self.disconnect(peer));
         let closing = async {
             while self.swarm.connected_peers().next().is_some() {
                 self.swarm.select_next_some().await;
@@ -293,21 +290,15 @@ impl Task {
 
     fn on_protocol_event(&mut self, event: BehaviourEvent) {
         match event {
-            BehaviourEvent::Identify(identify::Event::Received {
-                connection_id: connection,
-                peer_id,
-                info,
-            }) => self.accepted(peer_id, connection, &info),
+            BehaviourEvent::Identify(Received { connection_id, peer_id, info }) => {
+                self.accepted(peer_id, connection_id, &info);
+            }
             BehaviourEvent::Mdns(event) | BehaviourEvent::MdnsV6(event) => self.on_mdns(event),
-            BehaviourEvent::Gossip(gossipsub::Event::Message {
-                propagation_source,
-                message_id,
-                message,
-            }) => self.on_gossip(propagation_source, &message_id, &message),
-            BehaviourEvent::Gossip(gossipsub::Event::GossipsubNotSupported { peer_id }) => {
-                if let Some(peer) = self.peers.get_mut(&peer_id) {
-                    peer.has_no_gossip = true;
-                }
+            BehaviourEvent::Gossip(Message { propagation_source, message_id, message }) => {
+                self.on_gossip(propagation_source, &message_id, &message);
+            }
+            BehaviourEvent::Gossip(GossipsubNotSupported { peer_id }) => {
+                self.peers.entry(peer_id).and_modify(|peer| peer.has_no_gossip = true);
             }
             _ => {}
         }
@@ -336,11 +327,9 @@ impl Task {
 
     /// As [`Task::save`], but goes on after an error, and tries again later.
     pub fn try_to_save(&mut self) {
-        let result = self.save();
-        let had_failed = std::mem::replace(&mut self.has_failed_to_save, result.is_err());
-        if let Err(error) = result
-            && !had_failed
-        {
+        let error = self.save().err();
+        let had_failed = std::mem::replace(&mut self.has_failed_to_save, error.is_some());
+        if let Some(error) = error.filter(|_| !had_failed) {
             tracing::warn!(%error, "cannot remember the peers");
         }
     }

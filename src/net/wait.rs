@@ -98,26 +98,19 @@ impl Waits {
 
 impl Task {
     pub fn wait_in_sync(&mut self, limit: Duration, reply: Reply<()>) {
-        self.wait(None, limit, move |_, behind| {
-            let _ = reply.send(match behind {
-                Some(peers) if peers.is_empty() => Ok(()),
-                peers => {
-                    let peers = peers.map_or("no peer is connected".into(), |all| all.join(", "));
-                    Err(Error::new(ErrorKind::Timeout, format!("not in sync in time: {peers}")))
-                }
-            });
-        });
+        let answer = move |_: &mut Self, behind: Behind| {
+            let is_in_sync = behind.as_ref().is_some_and(Vec::is_empty);
+            let peers = behind.map_or("no peer is connected".into(), |all| all.join(", "));
+            let late = Error::new(ErrorKind::Timeout, format!("not in sync in time: {peers}"));
+            let _ = reply.send(if is_in_sync { Ok(()) } else { Err(late) });
+        };
+        self.wait(None, limit, Box::new(answer));
     }
 
     /// Waits for one peer, or for all nodes.
-    pub fn wait(
-        &mut self,
-        only: Option<PeerId>,
-        limit: Duration,
-        then: impl FnOnce(&mut Self, Behind) + Send + 'static,
-    ) {
+    pub fn wait(&mut self, only: Option<PeerId>, limit: Duration, then: Then<Behind>) {
         let number = self.cluster.waits.new_number();
-        self.start_to_wait(Wait { only, ..Wait::new(number, limit, Box::new(then)) });
+        self.start_to_wait(Wait { only, ..Wait::new(number, limit, then) });
     }
 
     fn start_to_wait(&mut self, wait: Wait) {
@@ -226,9 +219,11 @@ impl Task {
         if let Some(has_answered) = wait.round.asked.get(&id) {
             return *has_answered;
         }
-        let (ms, stays) = (wait.time_for_others(), wait.stays || self.has_other_spaces(&id));
-        if wait.ask_at <= Instant::now() && self.send(id, Note::Wait(wait.round.number, ms, stays))
-        {
+        let left = wait.deadline.map_or(Duration::MAX, |end| end.duration_since(Instant::now()));
+        // Others get less time, so that their answers arrive before the deadline.
+        let ms = u64::try_from(left.as_millis() * 9 / 10).unwrap_or(u64::MAX);
+        let question = Note::Wait(wait.round.number, ms, wait.stays || self.has_other_spaces(&id));
+        if wait.ask_at <= Instant::now() && self.send(id, question) {
             wait.round.asked.insert(id, false);
         }
         false
@@ -249,11 +244,5 @@ impl Wait {
         let (since, round) = (Instant::now(), Round { number, ..Round::default() });
         let (deadline, from, only) = (since.checked_add(limit), None, None);
         Self { then, from, only, since, deadline, stays: false, round, attempts: 0, ask_at: since }
-    }
-
-    /// How many milliseconds others may take, so that their answers arrive in time.
-    fn time_for_others(&self) -> u64 {
-        let left = self.deadline.map(|end| end.saturating_duration_since(Instant::now()));
-        u64::try_from(left.unwrap_or(Duration::MAX).as_millis() * 9 / 10).unwrap_or(u64::MAX)
     }
 }

@@ -58,7 +58,7 @@ impl Store {
     /// it secret. It also contains `addresses` of this machine, like `/ip4/192.0.2.1/tcp/4747`; if you pass
     /// none, all that others could reach.
     pub fn invite(&self, addresses: &[&str]) -> Result<String, Error> {
-        self.network(&NetworkCall::Invite(texts(addresses)))
+        self.network(&NetworkCall::Invite(addresses.iter().map(ToString::to_string).collect()))
     }
 
     /// Replaces the cluster key and disconnects all peers. They need a new ticket.
@@ -127,7 +127,7 @@ impl Store {
     /// Refuses just these peers until the next call or a restart. For tests.
     #[doc(hidden)]
     pub fn isolate(&self, peers: &[&str]) -> Result<(), Error> {
-        self.network(&NetworkCall::Isolate(texts(peers)))
+        self.network(&NetworkCall::Isolate(peers.iter().map(ToString::to_string).collect()))
     }
 
     /// Connects to a peer, and brings both stores up to date.
@@ -159,8 +159,4 @@ impl Store {
     ) -> Result<T, Error> {
         self.ask(&Call::Network(call.clone()))
     }
-}
-
-fn texts(texts: &[&str]) -> Vec<String> {
-    texts.iter().map(ToString::to_string).collect()
 }

@@ -28,7 +28,6 @@ pub enum Refusal {
 
 #[derive(Default)]
 pub struct Rules {
-    /// Whether other than admitted peers may connect.
     pub admission: Admission,
     pub decisions: BTreeMap<PeerId, Decision>,
     /// The peer through which this node is moving to another cluster. What this one has decided about it does

@@ -138,7 +138,6 @@ fn name(decision: Decision) -> &'static str {
     }
 }
 
-/// What the entries of a peer say.
 fn decision(entries: &Entries) -> Option<Decision> {
     let has = |decision: &Decision| {
         let mut episodes = entries.iter().flat_map(|(_, entry)| &entry.episodes);

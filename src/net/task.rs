@@ -60,7 +60,6 @@ pub type Then<T> = Box<dyn FnOnce(&mut Task, T) + Send>;
 /// Where the answer goes. The caller may have stopped waiting.
 pub type Reply<T> = SyncSender<Result<T, Error>>;
 
-/// Continues in the task.
 pub fn in_task(commands: &OwnCommands, command: impl FnOnce(&mut Task) + Send + 'static) {
     // Without a sender, the node is stopping.
     if let Some(commands) = commands.upgrade() {

@@ -13,7 +13,6 @@ pub const NETWORK_KEY: &str = "network.key";
 /// The file with the secret that all nodes of the cluster share, also those that share only a folder.
 pub const CLUSTER_KEY: &str = "cluster.key";
 
-/// The network of an open store.
 pub trait Network: Send + Sync {
     /// Ends all connections and calls. Later calls fail.
     fn end(&self);
@@ -24,7 +23,6 @@ pub trait Network: Send + Sync {
 /// What the methods of [`Store`](crate::Store) in `store/network.rs` ask for.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum NetworkCall {
-    /// The id of this node.
     PeerId,
     Addresses,
     Invite(Vec<String>),
@@ -268,7 +266,6 @@ pub enum Decision {
     Revoked,
 }
 
-/// The store is not connected.
 pub fn no_network() -> Error {
     Error::new(
         ErrorKind::NotConnected,

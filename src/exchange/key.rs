@@ -44,8 +44,6 @@ fn read_key(file: &Path) -> Result<[u8; 32], Error> {
     let mut text = Vec::new();
     let read = File::open(file).and_then(|file| file.take(1024).read_to_end(&mut text));
     read.map_err(|error| at(error.into()))?;
-    let key = blake3::Hash::from_hex(text.trim_ascii()).map_err(|_| {
-        at(Error::new(ErrorKind::Invalid, "not a cluster key (64 hexadecimal digits)"))
-    })?;
-    Ok(key.into())
+    let invalid = Error::new(ErrorKind::Invalid, "not a cluster key (64 hexadecimal digits)");
+    blake3::Hash::from_hex(text.trim_ascii()).map(Into::into).map_err(|_| at(invalid))
 }

@@ -33,12 +33,10 @@ const ROWS_MAX: usize = 1 << 19;
 
 /// Why a stream has ended.
 #[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub enum Fault {
-    #[error("{0}")]
     Peer(String),
-    #[error("{0}")]
     Connection(#[from] io::Error),
-    #[error("{0}")]
     Store(String),
 }
 
@@ -109,11 +107,8 @@ impl Shared {
             drop(done.send(result));
             drop(permit);
         });
-        match result.await {
-            Ok(Ok(result)) => result,
-            Ok(Err(error)) => Err(Fault::Store(error.to_string())),
-            Err(_) => Err(Fault::Store("the writer thread has ended".into())),
-        }
+        let ended = |_| Fault::Store("the writer thread has ended".into());
+        result.await.map_err(ended)?.map_err(|error| Fault::Store(error.to_string()))?
     }
 }
 
@@ -195,9 +190,6 @@ pub async fn receive_frame(
     Ok(frame)
 }
 
-async fn in_time<T>(
-    limit: Duration,
-    operation: impl Future<Output = io::Result<T>>,
-) -> io::Result<T> {
-    timeout(limit, operation).await?
+async fn in_time<T>(limit: Duration, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    timeout(limit, step).await?
 }

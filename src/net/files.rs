@@ -3,15 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Display};
-use std::fs;
-use std::io;
 use std::io::ErrorKind::{AlreadyExists, NotFound, QuotaExceeded, StorageFull};
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
+use std::{fs, io};
 
-use data_encoding::HEXLOWER_PERMISSIVE;
+use libp2p::gossipsub::TopicHash;
 use libp2p::identity::Keypair;
 use libp2p::pnet::PreSharedKey;
 use libp2p::{Multiaddr, PeerId};
@@ -45,7 +43,7 @@ impl ClusterKey {
     }
 
     fn to_text(&self) -> String {
-        HEXLOWER_PERMISSIVE.encode(&self.0) + "\n"
+        format!("{}\n", blake3::Hash::from(self.0).to_hex())
     }
 
     /// The key that encrypts connections, before peers authenticate each other.
@@ -55,9 +53,9 @@ impl ClusterKey {
 
     /// The gossip topic of a space. It reveals nothing about the name without the key. Stores of each disk format have
     /// topics of their own, because older versions cannot read their events.
-    pub fn topic(&self, space: &SpaceName, format: u32) -> String {
+    pub fn topic(&self, space: &SpaceName, format: u32) -> TopicHash {
         let key = blake3::derive_key(&format!("consilience {} topics", format.max(1)), &self.0);
-        blake3::keyed_hash(&key, space.as_str().as_bytes()).to_hex()[..32].to_owned()
+        TopicHash::from_raw(&blake3::keyed_hash(&key, space.as_str().as_bytes()).to_hex()[..32])
     }
 
     /// The space with the list of members. Its name reveals nothing about the key.
@@ -90,30 +88,21 @@ pub struct SavedPeer {
     /// Where it can be reached, the last address that worked first.
     #[serde(default)]
     pub addresses: Vec<Multiaddr>,
-    #[serde(default)]
     pub last_contact: Option<SystemTime>,
-    #[serde(default)]
     pub decision: Option<Decision>,
     /// The space that has the decision. Older versions know none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub listed_in: Option<SpaceName>,
     /// The author of its opinions. Older versions do not say it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub replica: Option<ReplicaId>,
 }
 
-pub(super) fn to_text<S: Serializer>(
-    value: &impl ToString,
-    serializer: S,
-) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&value.to_string())
+pub fn to_text<S: Serializer>(id: &PeerId, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&id.to_string())
 }
 
-pub(super) fn from_text<'de, T, D>(deserializer: D) -> Result<T, D::Error>
-where
-    T: FromStr<Err: Display>,
-    D: Deserializer<'de>,
-{
+pub fn from_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<PeerId, D::Error> {
     String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
 }
 
@@ -171,9 +160,8 @@ impl Files {
     pub fn cluster_key(&self) -> Result<ClusterKey, Error> {
         let path = self.cluster_key.as_deref();
         let text = self.read_or_create(path, ClusterKey::generate()?.to_text().into())?;
-        let key = HEXLOWER_PERMISSIVE.decode(text.trim_ascii()).ok();
-        let key = key.and_then(|key| key.try_into().ok()).map(ClusterKey);
-        key.ok_or_else(|| damaged(path, "not 64 hexadecimal digits"))
+        let key = blake3::Hash::from_hex(text.trim_ascii()).map(|key| ClusterKey(key.into()));
+        key.map_err(|_| damaged(path, "not 64 hexadecimal digits"))
     }
 
     pub fn set_cluster_key(&self, key: &ClusterKey) -> Result<(), Error> {
@@ -218,9 +206,8 @@ fn failed(path: &Path, error: &io::Error) -> io::Error {
 fn read(path: Option<&Path>) -> io::Result<Option<Vec<u8>>> {
     let Some(path) = path else { return Ok(None) };
     match fs::read(path) {
-        Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == NotFound => Ok(None),
-        Err(error) => Err(failed(path, &error)),
+        read => read.map(Some).map_err(|error| failed(path, &error)),
     }
 }
 

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use libp2p::PeerId;
-use libp2p::gossipsub::{self, MessageAcceptance, MessageId, TopicHash};
+use libp2p::gossipsub::{self, MessageAcceptance, MessageId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
@@ -75,8 +75,7 @@ impl Gossip {
         let outbox = Arc::<Outbox>::default();
         // The writer may live longer than the network.
         let weak = Arc::downgrade(&outbox);
-        writer
-            .on_commit(move |commit| weak.upgrade().iter().for_each(|outbox| outbox.add(&commit)));
+        writer.on_commit(move |new| weak.upgrade().iter().for_each(|outbox| outbox.add(&new)));
         Self { outbox, last_message: None, bytes: 0 }
     }
 
@@ -133,17 +132,14 @@ impl Outbox {
         drop(spaces);
         self.changed.notify_one();
     }
-
-    fn take(&self) -> BTreeMap<SpaceName, Written> {
-        std::mem::take(&mut *lock(&self.spaces))
-    }
 }
 
 impl Task {
     /// Publishes what was written here, and notes what has changed.
     pub fn publish(&mut self) {
         let key = self.keys.borrow().current.clone();
-        for (space, written) in self.gossip.outbox.take() {
+        let spaces = std::mem::take(&mut *lock(&self.gossip.outbox.spaces));
+        for (space, written) in spaces {
             if space == self.members.space {
                 self.read_members();
             } else if space == erasures() {
@@ -158,7 +154,7 @@ impl Task {
                 && let Some(gossip) = self.swarm.behaviour_mut().gossip.as_mut()
             {
                 self.gossip.last_message = Some(now);
-                if let Err(error) = gossip.publish(TopicHash::from_raw(topic), message) {
+                if let Err(error) = gossip.publish(topic, message) {
                     // Pulls bring the events.
                     tracing::trace!(%error, "not published");
                 }
@@ -256,7 +252,7 @@ mod tests {
 
     /// How many events there are, and the message.
     fn take(outbox: &Outbox) -> Option<(u64, Option<Vec<u8>>)> {
-        let (_, written) = outbox.take().pop_first()?;
+        let (_, written) = lock(&outbox.spaces).pop_first()?;
         Some((written.count, written.message()))
     }
 
@@ -268,7 +264,7 @@ mod tests {
         let Some((2, Some(message))) = take(&outbox) else { panic!("not one message") };
         let events = commits.map(|mut commit| commit.events.remove(0));
         assert_eq!(decode(&message), Ok(News::Events(events.to_vec())));
-        assert!(outbox.take().is_empty());
+        assert!(lock(&outbox.spaces).is_empty());
     }
 
     #[test]

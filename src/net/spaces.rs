@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use libp2p::gossipsub::{IdentTopic, TopicHash};
+use libp2p::gossipsub::IdentTopic;
 use libp2p::{PeerId, Stream};
 use tokio::task::JoinSet;
 
@@ -62,11 +62,10 @@ impl Task {
         } else if has_members {
             spaces.push(self.members.space.clone());
         }
-        let topics = |space: &SpaceName| {
-            let topic = |format| (TopicHash::from_raw(key.topic(space, format)), space.clone());
-            PROTOCOLS.map(|(_, format)| topic(format))
-        };
-        let topics: BTreeMap<TopicHash, SpaceName> = spaces.iter().flat_map(topics).collect();
+        let mut topics = BTreeMap::new();
+        for space in &spaces {
+            topics.extend(PROTOCOLS.map(|(_, format)| (key.topic(space, format), space.clone())));
+        }
         if let Some(gossip) = self.swarm.behaviour_mut().gossip.as_mut() {
             for topic in self.topics.keys().filter(|topic| !topics.contains_key(topic)) {
                 gossip.unsubscribe(&IdentTopic::new(topic.as_str()));
@@ -93,13 +92,11 @@ impl Task {
         }
         let own = self.spaces.iter().filter(|space| self.replicates(space)).count();
         let hellos = self.peers.values().filter_map(|peer| peer.hello.as_ref());
-        let is_missing =
-            |space: &&SpaceName| self.replicates(space) && !self.spaces.contains(*space);
-        let missing = hellos.flat_map(|hello| &hello.spaces).filter(is_missing);
-        let missing: BTreeSet<SpaceName> = missing.cloned().collect();
+        let wanted = hellos.flat_map(|hello| &hello.spaces).filter(|space| self.replicates(space));
+        let missing: BTreeSet<_> = wanted.filter(|space| !self.spaces.contains(*space)).collect();
         for space in missing.into_iter().take(SPACES_MAX.saturating_sub(own)) {
             let (name, creating) = (space.clone(), self.creating.clone());
-            self.shared.writer.submit_space(space, move |result| {
+            self.shared.writer.submit_space(space.clone(), move |result| {
                 if let Err(error) = result {
                     tracing::warn!(space = %name, %error, "cannot create a space of the cluster");
                 }
@@ -123,9 +120,8 @@ impl Task {
 
     /// Sends to all peers what has changed about this node.
     pub fn update_hello(&mut self) {
-        let connected = self.peers.iter().filter(|(_, peer)| peer.link.is_some());
-        let peers =
-            connected.map(|(id, peer)| Contact { id: *id, addresses: peer.addresses.clone() });
+        let linked = self.peers.iter().filter(|(_, peer)| peer.link.is_some());
+        let peers = linked.map(|(id, peer)| Contact { id: *id, addresses: peer.addresses.clone() });
         let hello = Hello {
             name: self.settings.name.clone(),
             spaces: self.spaces.iter().cloned().collect(),
@@ -233,9 +229,7 @@ impl Task {
 
     pub fn start_pulls(&mut self) {
         let now = Instant::now();
-        let cluster = &self.cluster;
-        let choose = |peers: &[PeerId]| cluster.partner(peers.iter().copied());
-        self.schedule.ask_someone(now, random(), choose);
+        self.schedule.ask(now, random(), |peers| self.cluster.partner(peers.iter().copied()));
         while let Some((peer, space)) = self.schedule.next(now) {
             // There is room, because each peer has one pull at a time.
             if self.link(&peer).is_none_or(|link| link.orders.try_send(space.clone()).is_err()) {

@@ -117,6 +117,7 @@ pub fn build(
     commands: OwnCommands,
 ) -> Result<Swarm<Behaviour>, Error> {
     let own = identity.public().to_peer_id();
+    let gossip = if settings.no_gossip { None } else { Some(gossip().map_err(cannot_start)?) };
     let swarm = SwarmBuilder::with_existing_identity(identity)
         .with_tokio()
         .with_other_transport(|identity| {
@@ -144,7 +145,7 @@ pub fn build(
             }))
         })
         .map_err(cannot_start)?
-        .with_behaviour(|identity| Behaviour::new(settings, identity, rules))
+        .with_behaviour(|identity| Behaviour::new(identity, rules, gossip))
         .map_err(cannot_start)?
         .with_swarm_config(|swarm| swarm.with_idle_connection_timeout(IDLE_TIMEOUT))
         .with_connection_timeout(HANDSHAKE_TIMEOUT)
@@ -214,11 +215,7 @@ impl Keys {
 }
 
 impl Behaviour {
-    fn new(
-        settings: &Settings,
-        keypair: &Keypair,
-        rules: Rules,
-    ) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
+    fn new(keypair: &Keypair, rules: Rules, gossip: Option<Gossipsub>) -> Self {
         let limits = ConnectionLimits::default()
             .with_max_pending_incoming(Some(PENDING_MAX))
             .with_max_pending_outgoing(Some(PENDING_MAX))
@@ -229,8 +226,7 @@ impl Behaviour {
             .with_hide_listen_addrs(true) // see `Task::announce`
             .with_cache_size(0);
         let ping = ping::Config::new().with_interval(PING_INTERVAL).with_timeout(PING_TIMEOUT);
-        let gossip = if settings.no_gossip { None } else { Some(gossip()?) };
-        Ok(Self {
+        Self {
             limits: connection_limits::Behaviour::new(limits),
             rules,
             identify: identify::Behaviour::new(identify),
@@ -239,11 +235,11 @@ impl Behaviour {
             mdns: None.into(),
             mdns_v6: None.into(),
             streams: libp2p_stream::Behaviour::new(),
-        })
+        }
     }
 }
 
-fn gossip() -> Result<Gossipsub, Box<dyn std::error::Error + Send + Sync>> {
+fn gossip() -> Result<Gossipsub, Box<dyn std::error::Error>> {
     let config = gossipsub::ConfigBuilder::default()
         .max_transmit_size(TRANSMIT_SIZE)
         .max_control_message_size(CONTROL_SIZE)
@@ -277,7 +273,6 @@ fn gossip() -> Result<Gossipsub, Box<dyn std::error::Error + Send + Sync>> {
 }
 
 /// Refuses long topics, which would take memory.
-#[derive(Clone, Copy, Default)]
 pub struct TopicLength;
 
 impl TopicSubscriptionFilter for TopicLength {

@@ -21,9 +21,10 @@ use tokio::time::{sleep, sleep_until, timeout};
 use super::channel::{Channel, Fault, STALL, Shared};
 use super::cluster::Note;
 use super::files::{from_text, to_text};
+use super::peer::Peer;
 use super::protocol::progress::Comparison;
 use super::protocol::schedule::back_off;
-use super::task::{Task, random};
+use super::task::random;
 use crate::engine::SpaceReplica;
 use crate::model::SpaceName;
 use crate::replica::{Client, Next, Outcome, Request, Response, Server};
@@ -122,10 +123,8 @@ async fn open(shared: &Shared, peer: PeerId, control: &mut Control) -> Option<Ch
             _ => return None,
         }
     }
-    let needs_upgrade = move |task: &mut Task| {
-        task.peers.get_mut(&peer).into_iter().for_each(|peer| peer.needs_upgrade = true);
-    };
-    shared.report(needs_upgrade).await;
+    let mark = |peer: &mut Peer| peer.needs_upgrade = true;
+    shared.report(move |task| task.peers.get_mut(&peer).into_iter().for_each(mark)).await;
     None
 }
 
@@ -162,15 +161,12 @@ impl Puller {
                 Some(space) = orders.recv() => {
                     let at = Instant::now();
                     let result = self.pull(&space).await;
-                    let (shared, comparing) = (&self.channel.shared, take(&mut self.comparing));
+                    let (shared, waited) = (&self.channel.shared, take(&mut self.comparing));
                     if let Ok(Outcome::Busy) = result {
                         shared.busy.send_replace(());
                     }
                     let is_broken = result.is_err();
-                    let report = move |task: &mut Task| {
-                        task.pulled(peer, &space, at, comparing, &result);
-                    };
-                    shared.report(report).await;
+                    shared.report(move |task| task.pulled(peer, &space, at, waited, &result)).await;
                     if is_broken {
                         return Ok(());
                     }
@@ -191,8 +187,8 @@ impl Puller {
         let shared = self.channel.shared.clone();
         let mut client = self.clients.remove(space).unwrap_or_default();
         let mut catch_up = None;
-        let start = |replica: &mut SpaceReplica| client.pull(replica).map(|next| (client, next));
-        let (mut client, mut next) = self.channel.run(space, start).await?;
+        let start = |own: &mut SpaceReplica| Ok((client.pull(own)?, client));
+        let (mut next, mut client) = self.channel.run(space, start).await?;
         // When the peer was asked to compare the replicas. `None` after its answer.
         let mut asked = None;
         loop {
@@ -225,10 +221,8 @@ impl Puller {
             }
             let response = self.receive(&mut catch_up).await?;
             self.comparing += asked.take().map(|at| at.elapsed()).unwrap_or_default();
-            let receive = |replica: &mut SpaceReplica| {
-                client.receive(replica, response).map(|next| (client, next))
-            };
-            (client, next) = shared.run(space, receive).await?;
+            let receive = |own: &mut SpaceReplica| Ok((client.receive(own, response)?, client));
+            (next, client) = shared.run(space, receive).await?;
         }
     }
 
@@ -256,9 +250,7 @@ pub async fn serve(shared: Shared, peer: PeerId, stream: Stream, format: u32) {
     let answers = async {
         loop {
             match channel.receive(FOREVER).await? {
-                Message::Hello(hello) => {
-                    shared.report(move |task| task.on_hello(peer, hello)).await;
-                }
+                Message::Hello(new) => shared.report(move |task| task.on_hello(peer, new)).await,
                 Message::Note(note) => shared.report(move |task| task.on_note(peer, note)).await,
                 Message::Request(space, request) => {
                     let one = served.remove(&space).unwrap_or_default();
@@ -287,8 +279,7 @@ async fn answer(
     Served { mut server, mut rows }: Served,
     request: Request,
 ) -> Result<Served, Fault> {
-    let shared = channel.shared.clone();
-    if !shared.hello.borrow().spaces.contains(space) {
+    if !channel.shared.hello.borrow().spaces.contains(space) {
         return Err(io::Error::other("the peer asks for a space that is not replicated").into());
     }
     let (has_answer, is_pull) =
@@ -305,22 +296,19 @@ async fn answer(
     let paid = rows.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
     if unknown > paid {
         let missing = u32::try_from(unknown - paid).unwrap_or(u32::MAX);
-        let permit = shared.rows.clone().try_acquire_many_owned(missing);
+        let permit = channel.shared.rows.clone().try_acquire_many_owned(missing);
         // Others may have taken the room. This node still pulls from the peer, and then knows the rows.
-        let permit = permit.map_err(|_| io::Error::other("no room for more version rows"))?;
-        match &mut rows {
-            Some(rows) => rows.merge(permit),
-            None => rows = Some(permit),
-        }
+        let mut permit = permit.map_err(|_| io::Error::other("no room for more version rows"))?;
+        rows.into_iter().for_each(|earlier| permit.merge(earlier));
+        rows = Some(permit);
     }
     if let Some(comparison) = comparison {
         let space = space.clone();
-        shared.report(move |task| task.compared(peer, &space, at, comparison)).await;
+        channel.shared.report(move |task| task.compared(peer, &space, at, comparison)).await;
     }
     while let Some(message) = response {
         channel.send(message).await?;
-        let next = |replica: &mut SpaceReplica| server.next(replica).map(|next| (server, next));
-        (server, response) = channel.run(space, next).await?;
+        (response, server) = channel.run(space, |own| Ok((server.next(own)?, server))).await?;
     }
     Ok(Served { server, rows })
 }

@@ -32,8 +32,7 @@ type Encoded = (ByteArray<32>, ByteBuf, Vec<Multiaddr>);
 impl fmt::Display for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (key, peer) = (ByteArray::new(self.key.0), ByteBuf::from(self.peer.to_bytes()));
-        let fields: Encoded = (key, peer, self.addresses.clone());
-        let mut bytes = codec::encode(&fields);
+        let mut bytes = codec::encode::<Encoded>(&(key, peer, self.addresses.clone()));
         let checksum = codec::digest(&bytes);
         bytes.extend(&checksum.0[..CHECKSUM]);
         write!(f, "{PREFIX}{}", BASE32_NOPAD.encode(&bytes).to_ascii_lowercase())
@@ -46,24 +45,21 @@ impl FromStr for Ticket {
     /// Ignores spaces, line breaks and capitals.
     fn from_str(text: &str) -> Result<Self, Error> {
         let text = text.split_whitespace().collect::<String>().to_ascii_lowercase();
-        let why =
-            format!("this is not a ticket; copy the whole text that starts with \"{PREFIX}\"");
-        let text = text.strip_prefix(PREFIX).ok_or_else(|| invalid(why))?;
-        Self::decode(text).ok_or_else(|| invalid(DAMAGED))
+        let why = "this is not a ticket; copy the whole text that starts with";
+        let text = text.strip_prefix(PREFIX).ok_or_else(|| invalid(format!("{why} {PREFIX:?}")))?;
+        decode(text).ok_or_else(|| invalid(DAMAGED))
     }
 }
 
-impl Ticket {
-    fn decode(text: &str) -> Option<Self> {
-        let bytes = BASE32_NOPAD_NOCASE.decode(text.as_bytes()).ok()?;
-        let (bytes, checksum) = bytes.split_last_chunk::<CHECKSUM>()?;
-        if codec::digest(bytes).0[..CHECKSUM] != *checksum {
-            return None;
-        }
-        let (key, peer, addresses): Encoded = codec::decode(bytes).ok()?;
-        let (key, peer) = (ClusterKey(key.into_array()), PeerId::from_bytes(&peer).ok()?);
-        Some(Self { key, peer, addresses })
+fn decode(text: &str) -> Option<Ticket> {
+    let bytes = BASE32_NOPAD_NOCASE.decode(text.as_bytes()).ok()?;
+    let (bytes, checksum) = bytes.split_last_chunk::<CHECKSUM>()?;
+    if codec::digest(bytes).0[..CHECKSUM] != *checksum {
+        return None;
     }
+    let (key, peer, addresses): Encoded = codec::decode(bytes).ok()?;
+    let (key, peer) = (ClusterKey(key.into_array()), PeerId::from_bytes(&peer).ok()?);
+    Some(Ticket { key, peer, addresses })
 }
 
 #[cfg(test)]

@@ -152,11 +152,8 @@ pub fn plan(
 }
 
 /// Whom to ask for news: a random neighbor, mostly a near one. Each has an id, and whether it is not near.
-pub fn partner<I: Copy>(
-    neighbors: &[(I, bool)],
-    mut random: impl FnMut(usize) -> usize,
-) -> Option<I> {
-    let (far, near): (Vec<&(I, bool)>, Vec<_>) = neighbors.iter().partition(|(_, is_far)| *is_far);
+pub fn partner<I: Copy>(links: &[(I, bool)], mut random: impl FnMut(usize) -> usize) -> Option<I> {
+    let (far, near): (Vec<&(I, bool)>, Vec<_>) = links.iter().partition(|(_, is_far)| *is_far);
     let takes_far = near.is_empty() || (!far.is_empty() && random(FAR_EVERY) == 0);
     let from = if takes_far { far } else { near };
     (!from.is_empty()).then(|| from[random(from.len())].0)

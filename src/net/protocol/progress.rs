@@ -4,6 +4,7 @@
 //! reported until then.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use crate::model::{Actor, Versions};
@@ -14,31 +15,21 @@ const GRACE: Duration = Duration::from_secs(5);
 /// The version vector that a peer has reported, compared with ours at that moment.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct Comparison {
-    /// Actors of whose events the peer lacks some.
-    pub missing_there: BTreeMap<Actor, Missing>,
+    pub missing_there: Missing,
     /// How many events we lack.
     pub missing_here: u64,
 }
 
-/// A replica has only the events of one actor up to a number.
-#[derive(Clone, Copy, PartialEq, Debug)]
-pub struct Missing {
-    /// The number of the last event it has.
-    pub has: u64,
-    /// The number of the last event of the other replica.
-    pub of: u64,
-}
+/// Actors of whose events the peer lacks some, each with the numbers of its last event and of ours.
+type Missing = BTreeMap<Actor, Range<u64>>;
 
 impl Comparison {
     /// Compares two version vectors. Takes time in proportion to their length.
     pub fn new(ours: &Versions, theirs: &Versions) -> Self {
-        let row = |dot: crdts::Dot<&Actor>| {
-            let row = Missing { has: theirs.get(dot.actor), of: dot.counter };
-            (row.has < row.of).then_some((*dot.actor, row))
-        };
+        let gaps = ours.iter().map(|dot| (*dot.actor, theirs.get(dot.actor)..dot.counter));
         let lacking = |dot: crdts::Dot<&Actor>| dot.counter.saturating_sub(ours.get(dot.actor));
         Self {
-            missing_there: ours.iter().filter_map(row).collect(),
+            missing_there: gaps.filter(|(_, gap)| !gap.is_empty()).collect(),
             // A hostile peer can claim any number.
             missing_here: theirs.iter().map(lacking).fold(0, u64::saturating_add),
         }
@@ -54,7 +45,7 @@ pub struct Progress {
     changed: Option<Instant>,
     last_change: Option<Instant>,
     /// What the peer lacked, and when. Once it has that, `complete_at` advances to this time.
-    lacked: Option<(Instant, BTreeMap<Actor, Missing>)>,
+    lacked: Option<(Instant, Missing)>,
     /// What the peer lacked when it last reported what it has, and what was written here since.
     missing_there: u64,
     missing_here: u64,
@@ -77,11 +68,10 @@ impl Progress {
         let Comparison { missing_there, missing_here } = comparison;
         self.missing_here = missing_here;
         self.missing_since = (missing_here > 0).then(|| self.missing_since.unwrap_or(at));
-        self.missing_there = missing_there.values().map(|row| row.of - row.has).sum();
-        let has = |actor: &Actor, event| missing_there.get(actor).is_none_or(|m| m.has >= event);
-        if let Some((then, _)) =
-            self.lacked.take_if(|(_, rows)| rows.iter().all(|(actor, row)| has(actor, row.of)))
-        {
+        self.missing_there = missing_there.values().map(|gap| gap.end - gap.start).sum();
+        let has = |actor: &_, event| missing_there.get(actor).is_none_or(|gap| gap.start >= event);
+        let has_all = |gaps: &Missing| gaps.iter().all(|(actor, gap)| has(actor, gap.end));
+        if let Some((then, _)) = self.lacked.take_if(|(_, gaps)| has_all(gaps)) {
             self.complete(then);
         }
         if missing_there.is_empty() {

@@ -56,7 +56,7 @@ pub struct Sign {
 pub struct Row<T> {
     /// When the node itself has sent its last sign.
     pub seen: u64,
-    /// How many events it lacked then.
+    /// How many events it lacked then. 0 if the own history does not reach back so far.
     pub missing: u64,
     /// Describes the node, with the value of [`Sign::card`] for that.
     pub card: Option<(u16, T)>,
@@ -131,12 +131,6 @@ impl<T> Roster<T> {
         }
     }
 
-    /// How many events this node had at a time. 0 if that is not known any more.
-    fn events_at(&self, time: u64) -> u64 {
-        let before = self.history.iter().rev().find(|(since, _)| *since <= time);
-        before.map_or(0, |(_, events)| *events)
-    }
-
     /// Notes a sign, if it is newer than the last one of its node.
     pub fn receive(&mut self, sign: Sign, now: u64) {
         let seen = now.saturating_sub(sign.age);
@@ -157,7 +151,8 @@ impl<T> Roster<T> {
             sign.age == 0 || seen > row.seen + margin
         });
         if is_new.unwrap_or_else(|| self.make_room(seen)) {
-            let missing = self.events_at(seen.saturating_sub(GRACE)).saturating_sub(sign.events);
+            let own = self.history.iter().rfind(|(since, _)| *since <= seen.saturating_sub(GRACE));
+            let missing = own.map_or(0, |(_, events)| events.saturating_sub(sign.events));
             let card = self.rows.remove(&sign.node).and_then(|row| row.card);
             self.forgotten.remove(&sign.node);
             self.rows.insert(sign.node, Row { seen, missing, card, sign, sent });

@@ -86,20 +86,14 @@ impl Schedule {
     }
 
     /// Asks a peer for each space for which it is time. `choose` picks one of those that have it. `random` is any number.
-    pub fn ask_someone(
-        &mut self,
-        now: Instant,
-        random: u32,
-        choose: impl Fn(&[PeerId]) -> Option<PeerId>,
-    ) {
+    pub fn ask(&mut self, now: Instant, random: u32, choose: impl Fn(&[PeerId]) -> Option<PeerId>) {
         for (space, idle) in self.idle.iter_mut().filter(|(_, idle)| idle.due <= now) {
             idle.interval = INTERVAL_MAX.min(idle.interval * 2);
             idle.due = now + jitter(idle.interval, random);
             let with_space = self.pulls.keys().filter(|(_, other)| other == space);
             let peers: Vec<PeerId> = with_space.map(|(peer, _)| *peer).collect();
-            if let Some(pull) =
-                choose(&peers).and_then(|peer| self.pulls.get_mut(&(peer, space.clone())))
-            {
+            let chosen = choose(&peers).map(|peer| (peer, space.clone()));
+            if let Some(pull) = chosen.and_then(|key| self.pulls.get_mut(&key)) {
                 pull.due.get_or_insert(now);
             }
         }
@@ -115,8 +109,7 @@ impl Schedule {
                 spaces.insert(space.clone());
             }
         }
-        let is_due =
-            |pull: &Pull| pull.due.is_some_and(|due| due <= now) && pull.blocked_until <= now;
+        let is_due = |pull: &Pull| pull.due.is_some_and(|due| due.max(pull.blocked_until) <= now);
         let waiting = self.pulls.iter_mut().filter(|((peer, space), pull)| {
             is_due(pull) && !peers.contains(peer) && !spaces.contains(space)
         });
@@ -126,22 +119,13 @@ impl Schedule {
     }
 
     /// A pull has ended. `random` is any number.
-    pub fn ended(
-        &mut self,
-        peer: PeerId,
-        space: &SpaceName,
-        ended: Ended,
-        now: Instant,
-        random: u32,
-    ) {
-        let Some(pull) = self.pulls.get_mut(&(peer, space.clone())) else { return };
+    pub fn ended(&mut self, id: PeerId, space: &SpaceName, how: Ended, now: Instant, random: u32) {
+        let Some(pull) = self.pulls.get_mut(&(id, space.clone())) else { return };
         pull.started = None;
-        pull.failures = if ended == Ended::Failed { pull.failures + 1 } else { 0 };
-        match ended {
+        pull.failures = if how == Ended::Failed { pull.failures + 1 } else { 0 };
+        match how {
             Ended::Equal => {}
-            Ended::Differ => {
-                pull.due.get_or_insert(now + jitter(SOON, random));
-            }
+            Ended::Differ => pull.due = pull.due.or(Some(now + jitter(SOON, random))),
             Ended::Failed => {
                 pull.blocked_until = now + back_off(pull.failures, random);
                 pull.due.get_or_insert(now);
@@ -186,7 +170,7 @@ mod tests {
         fn next(&mut self, from: u64) -> Option<u64> {
             let at = |second| self.start + Duration::from_secs(second);
             (from..from + 200).find(|second| {
-                self.schedule.ask_someone(at(*second), 0, |peers| peers.first().copied());
+                self.schedule.ask(at(*second), 0, |peers| peers.first().copied());
                 self.schedule.next(at(*second)).is_some()
             })
         }
@@ -219,7 +203,7 @@ mod tests {
         let pulls = |test: &mut Test, second| {
             let now = test.start + Duration::from_secs(second);
             let choose = |peers: &[PeerId]| peers.first().copied();
-            test.schedule.ask_someone(now, 0, choose);
+            test.schedule.ask(now, 0, choose);
             let mut count = 0;
             while let Some((peer, space)) = test.schedule.next(now) {
                 test.schedule.ended(peer, &space, Ended::Equal, now, 0);

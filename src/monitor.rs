@@ -145,9 +145,7 @@ fn read_changes(
     let mut watch = space.watch(cursor);
     for _ in 0..CHANGES {
         let (id, label, episodes) = match watch.next_within(Duration::ZERO)? {
-            Some(Change::Updated(pattern)) => {
-                (pattern.id, pattern.label, Some(pattern.episodes.len()))
-            }
+            Some(Change::Updated(new)) => (new.id, new.label, Some(new.episodes.len())),
             Some(Change::Removed(id)) => (id, None, None),
             Some(Change::Reset) if cursor.is_none() => continue,
             Some(Change::Reset) => break,
@@ -254,23 +252,18 @@ impl State {
         }
     }
 
-    /// Why the store cannot be read or written, as a sentence.
-    fn store_problem(&self) -> Option<String> {
-        let Status { is_read_only, write_failure, .. } = &self.last.status;
-        let failed = |error| format!("The last write has failed: {error}.");
-        let read_only = || is_read_only.then(|| "The store can only be read.".into());
-        self.read_problem().or_else(|| write_failure.as_ref().map(failed)).or_else(read_only)
-    }
-
     /// What needs attention on this node, as sentences.
     fn node_problems(&self) -> impl Iterator<Item = String> {
-        let lost = self.last.status.spaces.iter().filter(|space| space.lost > 0);
+        let Status { is_read_only, write_failure, spaces, .. } = &self.last.status;
+        let failed = write_failure.as_ref().map(|why| format!("The last write has failed: {why}."));
+        let read_only = is_read_only.then(|| "The store can only be read.".into());
+        let lost = spaces.iter().filter(|space| space.lost > 0);
         let lost = lost.map(|SpaceStatus { name, lost, .. }| {
             format!("Patterns in space {name} are lost ({lost}): run `consilience verify`.")
         });
         let is_cut_off = self.was_connected && !self.last.is_connected;
         let cut_off = is_cut_off.then(|| "The store is no longer connected to its peers.".into());
-        self.store_problem().into_iter().chain(cut_off).chain(lost)
+        self.read_problem().or(failed).or(read_only).into_iter().chain(cut_off).chain(lost)
     }
 
     /// Everything that needs attention, as sentences.
@@ -284,19 +277,16 @@ impl State {
     fn peer_problem(&self, peer: &PeerStatus) -> Option<String> {
         let late = self.late_since.get(&peer.id).map(|since| since.elapsed().unwrap_or_default());
         let is_late = self.alarm_after.is_some_and(|limit| late >= Some(limit));
-        match peer.state {
-            PeerState::Behind { events } if is_late => {
-                Some(format!("Peer {peer} is behind (missing events: {events})."))
+        let problem = match peer.state {
+            PeerState::NeedsUpgrade => "needs an upgrade before it can sync".into(),
+            _ if !is_late => return None,
+            PeerState::Behind { events } => format!("is behind (missing events: {events})"),
+            PeerState::Unreachable { since: Some(_) } => {
+                format!("has been unreachable for {} s", late?.as_secs())
             }
-            PeerState::Unreachable { since: Some(_) } if is_late => {
-                let seconds = late.unwrap_or_default().as_secs();
-                Some(format!("Peer {peer} has been unreachable for {seconds} s."))
-            }
-            PeerState::NeedsUpgrade => {
-                Some(format!("Peer {peer} needs an upgrade before it can sync."))
-            }
-            _ => None,
-        }
+            _ => return None,
+        };
+        Some(format!("Peer {peer} {problem}."))
     }
 
     /// Everything that the page shows.
@@ -312,13 +302,9 @@ impl State {
             row["received_per_second"] = json!(per_second("received", &peer.id));
             row
         };
-        let space = |space: &SpaceStatus| {
-            json!({
-                "space": space.name.as_str(),
-                "patterns": space.patterns,
-                "lost": space.lost,
-                "root": space.root.to_string(),
-            })
+        let space = |SpaceStatus { name, patterns, lost, root, .. }: &SpaceStatus| {
+            let (name, root) = (name.as_str(), root.to_string());
+            json!({ "space": name, "patterns": patterns, "lost": lost, "root": root })
         };
         let Reading { status, peers, .. } = &self.last;
         json!({

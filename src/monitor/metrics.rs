@@ -14,10 +14,9 @@ pub fn text(status: &Status, peers: &[PeerStatus], is_open: bool) -> String {
         lines.push(format!("# TYPE consilience_{described} {kind}\n"));
         lines.extend(rows.iter().map(|row| format!("consilience_{name}{row}\n")));
     };
+    let label = |space: &SpaceStatus| format!("space={}", quote(space.name.as_str()));
     let spaces = |value: fn(&SpaceStatus) -> u64| {
-        let row = |space: &SpaceStatus| {
-            format!("{{space={}}} {}", quote(space.name.as_str()), value(space))
-        };
+        let row = |space| format!("{{{}}} {}", label(space), value(space));
         status.spaces.iter().map(row).collect()
     };
     let labels = |peer: &PeerStatus| format!("peer={},name={}", quote(&peer.id), quote(&peer.name));
@@ -25,8 +24,7 @@ pub fn text(status: &Status, peers: &[PeerStatus], is_open: bool) -> String {
         let row = |peer| Some(format!("{{{}}} {}", labels(peer), value(peer)?));
         peers.iter().filter_map(row).collect()
     };
-    let current =
-        peers.iter().map(|peer| format!("{{{},state=\"{}\"}} 1", labels(peer), peer.state));
+    let state = |peer: &PeerStatus| format!("{{{},state=\"{}\"}} 1", labels(peer), peer.state);
     let comparing =
         |peer: &PeerStatus| format!("{{{}}} {}", labels(peer), peer.comparing.as_secs_f64());
 
@@ -34,7 +32,7 @@ pub fn text(status: &Status, peers: &[PeerStatus], is_open: bool) -> String {
     add("lost_patterns", "Patterns that cannot be read", spaces(|space| space.lost as u64));
     let log_bytes = vec![format!(" {}", status.log_bytes)];
     add("log_bytes", "Size of the log, which contains all patterns", log_bytes);
-    add("peer_state", "1 for the current state", current.collect());
+    add("peer_state", "1 for the current state", peers.iter().map(state).collect());
     add("peer_behind_events", "Events that one side lacks", each_peer(PeerStatus::events_behind));
     let contact = each_peer(PeerStatus::seconds_since_contact);
     add("peer_last_contact_age_seconds", "Time since the peer last sent something", contact);

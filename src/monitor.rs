@@ -289,7 +289,6 @@ impl State {
         Some(format!("Peer {peer} {problem}."))
     }
 
-    /// Everything that the page shows.
     fn cluster(&self) -> Value {
         let per_second = |what, id: &str| {
             let history = self.histories.get(&(what, id.to_owned()));

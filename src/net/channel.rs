@@ -46,7 +46,6 @@ impl From<codec::Malformed> for Fault {
     }
 }
 
-/// What all streams of a node share.
 #[derive(Clone)]
 pub struct Shared {
     pub writer: Writer,

@@ -81,7 +81,6 @@ const GREETING: &[u8; 16] = b"consilience sync";
 const TOPIC_LENGTH: usize = 32;
 const MESSAGE_ID_LENGTH: usize = 16;
 
-/// Gossipsub with a limit on topics.
 pub type Gossipsub =
     gossipsub::Behaviour<IdentityTransform, MaxCountSubscriptionFilter<TopicLength>>;
 

@@ -26,7 +26,6 @@ pub struct Ticket {
     pub addresses: Vec<Multiaddr>,
 }
 
-/// The fields of a ticket.
 type Encoded = (ByteArray<32>, ByteBuf, Vec<Multiaddr>);
 
 impl fmt::Display for Ticket {

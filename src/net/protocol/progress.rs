@@ -36,7 +36,6 @@ impl Comparison {
     }
 }
 
-/// What is known about one peer and one space.
 #[derive(Default)]
 pub struct Progress {
     /// The peer has every event that we had at this time.
@@ -104,7 +103,6 @@ impl Progress {
         self.complete_at.is_some() || self.lacked.is_some()
     }
 
-    /// Whether the peer is in sync.
     pub fn is_in_sync(&self, now: Instant) -> bool {
         let is_recent = |at: Instant| at + GRACE > now;
         let has_old_events = |at| is_recent(at) || self.changed.is_none_or(is_recent);

@@ -71,7 +71,6 @@ impl<T> Row<T> {
     }
 }
 
-/// All nodes that are known.
 #[derive(Clone, Debug)]
 pub struct Roster<T> {
     rows: BTreeMap<NodeKey, Row<T>>,

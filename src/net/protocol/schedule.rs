@@ -19,7 +19,6 @@ const INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Pulls of one space take turns, so that no event arrives twice. After this time, the next peer has its turn anyway.
 const TURN: Duration = Duration::from_secs(5);
 
-/// How a pull ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Ended {
     /// Both replicas have the same events.
@@ -29,7 +28,6 @@ pub enum Ended {
     Failed,
 }
 
-/// When each space is pulled from the connected peers.
 #[derive(Default)]
 pub struct Schedule {
     pulls: BTreeMap<(PeerId, SpaceName), Pull>,

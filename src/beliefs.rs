@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use crate::engine::Result;
 use crate::search::meanings::{Meanings, rounded, similarity};
 use crate::{Belief, Error, ErrorKind, Pattern, PatternId, Space, Summary};
 
@@ -47,7 +48,7 @@ impl Space {
     /// means are weighted by episodes. More evidence can change the id: see [`Space::current_beliefs`].
     ///
     /// Reads all patterns into memory.
-    pub fn beliefs(&self, similarity: f64) -> Result<Vec<Belief>, Error> {
+    pub fn beliefs(&self, similarity: f64) -> Result<Vec<Belief>> {
         if !(0.0..=1.0).contains(&similarity) {
             let message = format!("a similarity of {similarity} is not between 0 and 1");
             return Err(Error::new(ErrorKind::Invalid, message));
@@ -68,7 +69,7 @@ impl Space {
     /// then patterns that read the same episodes differently.
     ///
     /// Reads all patterns into memory.
-    pub fn conflicts(&self) -> Result<Vec<Conflict>, Error> {
+    pub fn conflicts(&self) -> Result<Vec<Conflict>> {
         let mut patterns = self.iter().collect::<Result<Vec<_>, _>>()?;
         patterns.sort_by(by_evidence);
         let differ = patterns.iter().filter(|pattern| pattern.is_conflict);

@@ -23,7 +23,7 @@ pub use self::erasures::{
     BY, DONE, EVENTS_MAX, Erasure, MEMBERS_MAX, PATTERNS_MAX, Stored, add as add_erasures, current,
     erase_due, erase_now, parse_dot, share, space as erasures,
 };
-pub use self::error::{Error, ErrorKind};
+pub use self::error::{Error, ErrorKind, Result};
 pub use self::history::PastChange;
 pub use self::reads::{Damage, DumpEnd, Page};
 pub use self::start::IndexPlace;
@@ -47,6 +47,6 @@ pub fn time(milliseconds: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_millis(milliseconds)
 }
 
-pub fn random() -> Result<u64, Error> {
+pub fn random() -> Result<u64> {
     getrandom::u64().map_err(|error| io::Error::other(error.to_string()).into())
 }

@@ -19,7 +19,7 @@ use self::folder::{Folder, Found, Listing, Name, Place, SharedFile, Writer};
 pub use self::key::adopt_key;
 use self::key::find_key;
 use self::sealed::Key;
-use crate::engine::{Erasure, Error, ErrorKind};
+use crate::engine::{Erasure, Error, ErrorKind, Result};
 use crate::model::{Digest, SpaceName, Versions};
 use crate::process::Start;
 use crate::replica::exchange::{Header, Kind, Site, exchange};
@@ -75,7 +75,7 @@ impl Exchanger {
         folder: &Path,
         cluster_key: Option<&Path>,
         space: Option<String>,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self> {
         let status = store.status()?;
         let key = Key::new(&find_key(status.folder.as_deref(), cluster_key)?);
         let folder = Folder::new(folder.to_owned(), key);
@@ -83,7 +83,7 @@ impl Exchanger {
     }
 
     /// Exchanges in the background, until the result is dropped. New problems are reported, and tried again.
-    pub fn start(mut self, report: impl Fn(&str) + Send + 'static) -> Result<Background, Error> {
+    pub fn start(mut self, report: impl Fn(&str) + Send + 'static) -> Result<Background> {
         let stopped = self.folder.stopped.clone();
         let (wake, woken) = channel();
         let run = move || {
@@ -123,7 +123,7 @@ impl Exchanger {
     }
 
     /// Reads what others have written, and writes what the folder lacks.
-    pub fn run(&mut self) -> Result<Exchanged, Error> {
+    pub fn run(&mut self) -> Result<Exchanged> {
         self.folder.set_life(self.store.life()?);
         let found = self.folder.read().map_err(|error| self.at(error))?;
         if found.files.is_empty() && found.other_keys > 0 {
@@ -163,7 +163,7 @@ impl Exchanger {
     }
 
     /// Takes the requests of others to erase patterns, and returns all.
-    fn erasures(&self, new: Vec<Erasure>) -> Result<Vec<Erasure>, Error> {
+    fn erasures(&self, new: Vec<Erasure>) -> Result<Vec<Erasure>> {
         let add = if new.is_empty() { Ok(()) } else { self.store.add_erasures(new) };
         match add.and_then(|()| self.store.erasures()) {
             // Then it cannot erase anything.
@@ -174,7 +174,7 @@ impl Exchanger {
 
     /// Looks for files that a copy of this store has written. If this store has to take new ids, returns since when both are
     /// in use.
-    fn find_copy(&self, found: &Found) -> Result<Option<u64>, Error> {
+    fn find_copy(&self, found: &Found) -> Result<Option<u64>> {
         let own = &self.folder.own.starts;
         for file in &found.files {
             let Place { space: name, writer: Writer { written, starts, .. }, .. } = &file.file;
@@ -197,7 +197,7 @@ impl Exchanger {
     }
 
     /// The replicated spaces of the store.
-    fn spaces(&self) -> Result<Spaces, Error> {
+    fn spaces(&self) -> Result<Spaces> {
         let mut spaces = Vec::new();
         for name in self.store.spaces()? {
             if name.is_local() || !self.is_chosen(&name) {
@@ -214,7 +214,7 @@ impl Exchanger {
     }
 
     /// The same, and those that only the folder has. They are created.
-    fn spaces_with(&self, found: &Found, problems: &mut Vec<String>) -> Result<Spaces, Error> {
+    fn spaces_with(&self, found: &Found, problems: &mut Vec<String>) -> Result<Spaces> {
         let mut spaces = self.spaces()?;
         for name in found.files.iter().map(|file| &file.file.space) {
             if !self.is_chosen(&name.space) || spaces.iter().any(|(known, _)| known == name) {
@@ -235,10 +235,10 @@ impl Exchanger {
         self.space.as_ref().is_none_or(|only| *space == **only)
     }
 
-    fn state(&self) -> Result<State, Error> {
+    fn state(&self) -> Result<State> {
         let listing = self.folder.list().map_err(|error| self.at(error))?;
         let roots = self.spaces()?.into_iter().map(|(name, space)| Ok((name, space.root()?)));
-        Ok((listing, roots.collect::<Result<_, Error>>()?, self.erasures(Vec::new())?))
+        Ok((listing, roots.collect::<Result<_>>()?, self.erasures(Vec::new())?))
     }
 
     fn at(&self, error: impl Into<Error>) -> Error {
@@ -288,11 +288,11 @@ impl Site for SharedSpace<'_> {
         &self.folder.node
     }
 
-    fn compare(&mut self, theirs: Vec<VersionRow>) -> Result<Vec<VersionRow>, Error> {
+    fn compare(&mut self, theirs: Vec<VersionRow>) -> Result<Vec<VersionRow>> {
         self.space.compare(&theirs)
     }
 
-    fn take(&mut self, file: &SharedFile) -> Result<Option<Taken>, Error> {
+    fn take(&mut self, file: &SharedFile) -> Result<Option<Taken>> {
         use ErrorKind::{Damaged, Format, Invalid, NotFound};
         match self.apply(file) {
             Err(error) if matches!(error.kind(), NotFound | Invalid | Damaged | Format) => {
@@ -303,7 +303,7 @@ impl Site for SharedSpace<'_> {
         }
     }
 
-    fn write(&mut self, header: Header, since: &Versions) -> Result<Option<SharedFile>, Error> {
+    fn write(&mut self, header: Header, since: &Versions) -> Result<Option<SharedFile>> {
         let (kind, until) = (header.kind.clone(), store::Versions(header.until.versions()));
         self.folder.write(&self.name, header, |mut output| match kind {
             Kind::Request(_) => Ok(true),
@@ -336,7 +336,7 @@ impl Site for SharedSpace<'_> {
 
 impl SharedSpace<'_> {
     /// Exchanges this space, and adds what that has done.
-    fn run(mut self, all: &Found, must_write: bool, done: &mut Exchanged) -> Result<(), Error> {
+    fn run(mut self, all: &Found, must_write: bool, done: &mut Exchanged) -> Result<()> {
         let files = all.files.iter().filter(|file| file.file.space == self.name);
         let (mut files, folder): (Vec<_>, _) = (files.cloned().collect(), self.folder);
         // What was erased may still be in older files of this node.
@@ -359,7 +359,7 @@ impl SharedSpace<'_> {
         Ok(())
     }
 
-    fn apply(&self, file: &SharedFile) -> Result<Taken, Error> {
+    fn apply(&self, file: &SharedFile) -> Result<Taken> {
         let mut content = self.folder.open(file)?;
         if file.header.kind == Kind::Snapshot {
             let loaded = self.store.load(&mut content, Some(self.space.name()));

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Value, json};
 
-use crate::engine::lock;
+use crate::engine::{Result, lock};
 use crate::{
     Change, Cursor, Error, ErrorKind, PeerState, PeerStatus, Space, SpaceName, SpaceStatus, Status,
     Store,
@@ -56,7 +56,7 @@ impl Monitor {
         store: &Store,
         node: impl Into<String>,
         alarm_after: Option<Duration>,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self> {
         let mut reader = Reader { store: store.clone(), cursors: None };
         let state = State::new(node.into(), reader.read()?, alarm_after);
         Ok(Self { reader: Mutex::new(reader), state: Mutex::new(state) })
@@ -111,7 +111,7 @@ struct Reading {
 }
 
 impl Reader {
-    fn read(&mut self) -> Result<Reading, Error> {
+    fn read(&mut self) -> Result<Reading> {
         let status = self.store.status()?;
         let (mut peers, is_connected) = match self.store.peers() {
             Err(error) if error.kind() == ErrorKind::NotConnected => (Vec::new(), false),
@@ -136,11 +136,7 @@ impl Reader {
 }
 
 /// Adds the changes of a space after a cursor, and returns the next cursor.
-fn read_changes(
-    space: &Space,
-    cursor: Option<Cursor>,
-    changes: &mut Vec<Value>,
-) -> Result<Cursor, Error> {
+fn read_changes(space: &Space, cursor: Option<Cursor>, changes: &mut Vec<Value>) -> Result<Cursor> {
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     let mut watch = space.watch(cursor);
     for _ in 0..CHANGES {
@@ -203,7 +199,7 @@ impl State {
         }
     }
 
-    fn update(&mut self, reading: Result<Reading, Error>) {
+    fn update(&mut self, reading: Result<Reading>) {
         let mut reading = match reading {
             Ok(reading) => reading,
             Err(error) => return self.failure = Some(error),

@@ -44,7 +44,7 @@ use tokio::runtime;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::sleep;
 
-use crate::engine::{Error, ErrorKind, Writer, lock};
+use crate::engine::{Error, ErrorKind, Result, Writer, lock};
 use crate::model::SpaceName;
 use crate::model::codec::encode_fields;
 use crate::process::{Local, Network, NetworkCall};
@@ -96,12 +96,7 @@ struct Node {
 
 impl Node {
     /// Starts a node, and returns when it listens.
-    fn start(
-        store: Weak<Local>,
-        writer: Writer,
-        files: Files,
-        settings: Settings,
-    ) -> Result<Self, Error> {
+    fn start(store: Weak<Local>, writer: Writer, files: Files, settings: Settings) -> Result<Self> {
         let (sender, commands) = unbounded_channel();
         let inbox = (sender.downgrade(), commands);
         let (ready, started) = mpsc::sync_channel(1);
@@ -118,8 +113,8 @@ impl Node {
     /// Asks the network task for something, and encodes the answer.
     fn ask<T: Serialize + Send + 'static>(
         &self,
-        question: impl FnOnce(&mut Task) -> Result<T, Error> + Send + 'static,
-    ) -> Result<Vec<u8>, Error> {
+        question: impl FnOnce(&mut Task) -> Result<T> + Send + 'static,
+    ) -> Result<Vec<u8>> {
         self.wait(CALL, |task, reply| drop(reply.send(question(task))))
     }
 
@@ -128,7 +123,7 @@ impl Node {
         &self,
         limit: Duration,
         command: impl FnOnce(&mut Task, Reply<T>) + Send + 'static,
-    ) -> Result<Vec<u8>, Error> {
+    ) -> Result<Vec<u8>> {
         let (reply, answer) = mpsc::sync_channel(1);
         let command: Command = Box::new(move |task| command(task, reply));
         lock(&self.commands).as_ref().ok_or_else(ended)?.send(command).map_err(|_| ended())?;
@@ -150,7 +145,7 @@ impl Network for Node {
         *lock(&self.commands) = None;
     }
 
-    fn call(&self, call: NetworkCall) -> Result<Vec<u8>, Error> {
+    fn call(&self, call: NetworkCall) -> Result<Vec<u8>> {
         match self.answer(call.clone()) {
             // The network starts again when a copy takes a new id.
             Err(error) if error.kind() == ErrorKind::Closed => self.answer(call),
@@ -177,7 +172,7 @@ async fn run(
     files: &Files,
     settings: &Settings,
     (own, mut commands): (OwnCommands, UnboundedReceiver<Command>),
-    ready: &SyncSender<Result<(), Error>>,
+    ready: &SyncSender<Result<()>>,
 ) {
     while !commands.is_closed() {
         let start = Task::start(writer.clone(), files.clone(), settings.clone(), own.clone());
@@ -203,7 +198,7 @@ async fn run(
     }
 }
 
-fn leave(store: &Weak<Local>, files: &Files, leaving: Leaving) -> Result<(), Error> {
+fn leave(store: &Weak<Local>, files: &Files, leaving: Leaving) -> Result<()> {
     // Without a store, the node is stopping.
     let Some(store) = store.upgrade() else { return Ok(()) };
     store.separate(leaving.other, leaving.own)?;

@@ -23,7 +23,7 @@ use std::time::Duration;
 pub use self::excerpt::excerpt;
 use self::index::SearchIndex;
 pub use self::vectors::Similar;
-use crate::engine::{Changes, Cursor, Error, ErrorKind, Writer, lock};
+use crate::engine::{Changes, Cursor, ErrorKind, Result, Writer, lock};
 use crate::model::codec::digest;
 use crate::model::{EpisodeId, Invalid, Key, Metadata, PatternId, SpaceName};
 
@@ -42,7 +42,7 @@ pub struct Search {
 
 impl SearchIndex {
     /// Adds some of what has changed since the last call. After an error, the index has only a part of it.
-    fn update(&mut self, writer: &Writer, space: &SpaceName) -> Result<(), Error> {
+    fn update(&mut self, writer: &Writer, space: &SpaceName) -> Result<()> {
         let Changes { patterns, cursor } = writer.changes(space, self.cursor, Duration::ZERO)?;
         if let Some(ids) = patterns.filter(|_| !self.is_outdated()) {
             let read = |id: PatternId| Ok((id.clone(), writer.get_readable(space, &id)?));
@@ -109,8 +109,8 @@ impl Search {
         &self,
         space: &SpaceName,
         needs_vectors: bool,
-        search: impl Fn(&SearchIndex) -> Result<T, Error>,
-    ) -> Result<T, Error> {
+        search: impl Fn(&SearchIndex) -> Result<T>,
+    ) -> Result<T> {
         let mut end = self.end(space)?;
         let open = || self.path(space).and_then(|path| SearchIndex::open(&path).ok());
         let new = || Arc::new(RwLock::new(open().unwrap_or_default()));
@@ -138,7 +138,7 @@ impl Search {
     }
 
     /// The place after the last change of a space.
-    fn end(&self, space: &SpaceName) -> Result<Cursor, Error> {
+    fn end(&self, space: &SpaceName) -> Result<Cursor> {
         Ok(self.writer.changes(space, None, Duration::ZERO)?.cursor)
     }
 
@@ -149,7 +149,7 @@ impl Search {
         space: &SpaceName,
         index: &mut SearchIndex,
         needs_vectors: bool,
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         while !index.reaches(*end) {
             // If the store has taken new ids, no cursor reaches an older one.
             let now = self.end(space)?;
@@ -175,7 +175,7 @@ impl Search {
         count: usize,
         metadata: Option<&Metadata>,
         accept: impl Fn(&PatternId) -> bool,
-    ) -> Result<Vec<Similar>, Error> {
+    ) -> Result<Vec<Similar>> {
         if let Some(at) = query.iter().position(|value| !value.is_finite()) {
             return Err(Invalid::Value(at).into());
         }
@@ -199,7 +199,7 @@ impl Search {
         words: &str,
         count: usize,
         metadata: Option<&Metadata>,
-    ) -> Result<Vec<Similar>, Error> {
+    ) -> Result<Vec<Similar>> {
         self.search(space, false, |index| {
             let among = metadata.map(|metadata| index.matching(metadata)).transpose()?;
             let mut found = Vec::new();
@@ -210,18 +210,18 @@ impl Search {
         })
     }
 
-    pub fn citing(&self, space: &SpaceName, episode: &EpisodeId) -> Result<Vec<PatternId>, Error> {
+    pub fn citing(&self, space: &SpaceName, episode: &EpisodeId) -> Result<Vec<PatternId>> {
         let episode = digest(episode.as_str().as_bytes());
         self.search(space, false, |index| Ok(index.named(index.with_episode(episode)?)?))
     }
 
     /// The patterns whose metadata have these fields.
-    pub fn matching(&self, space: &SpaceName, fields: &Metadata) -> Result<Vec<PatternId>, Error> {
+    pub fn matching(&self, space: &SpaceName, fields: &Metadata) -> Result<Vec<PatternId>> {
         self.search(space, false, |index| Ok(index.named(index.matching(fields)?)?))
     }
 
     /// How many patterns have an embedding, by its number of dimensions.
-    pub fn dimensions(&self, space: &SpaceName) -> Result<BTreeMap<usize, usize>, Error> {
+    pub fn dimensions(&self, space: &SpaceName) -> Result<BTreeMap<usize, usize>> {
         self.search(space, true, |index| Ok(index.dimensions()))
     }
 }

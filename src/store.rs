@@ -27,7 +27,7 @@ use serde::de::DeserializeOwned;
 
 use self::snapshot::Views;
 use crate::engine::{Cursor, Damage, PastChange};
-pub(crate) use crate::engine::{Error, ErrorKind, lock};
+pub(crate) use crate::engine::{Error, ErrorKind, Result, lock};
 use crate::model::{Pattern, SpaceName};
 use crate::process::{self, Access, Call, ErasedNode, Local, Status};
 
@@ -72,12 +72,12 @@ impl Store {
     ///
     /// A moved or restored folder is the same node as before. If you copy it and use both, the copies become two
     /// nodes when they connect to each other, or when you call `Store::separate` in one of them.
-    pub fn open(folder: impl AsRef<Path>) -> Result<Self, Error> {
+    pub fn open(folder: impl AsRef<Path>) -> Result<Self> {
         Access::open(folder.as_ref(), false, format0::migrate).map(Self::new)
     }
 
     /// Opens the store in a folder, which must exist.
-    pub fn open_existing(folder: impl AsRef<Path>) -> Result<Self, Error> {
+    pub fn open_existing(folder: impl AsRef<Path>) -> Result<Self> {
         Access::open(folder.as_ref(), true, format0::migrate).map(Self::new)
     }
 
@@ -85,22 +85,22 @@ impl Store {
     /// When it ends, another one takes its place, and interrupted calls are repeated.
     ///
     /// Only the process that has the store open can connect it to its peers: see [`Store::when_opened`].
-    pub fn share(folder: impl AsRef<Path>) -> Result<Self, Error> {
+    pub fn share(folder: impl AsRef<Path>) -> Result<Self> {
         Access::share(folder.as_ref(), false, format0::migrate).map(Self::new)
     }
 
     /// As [`Store::share`], but the store must exist.
-    pub fn share_existing(folder: impl AsRef<Path>) -> Result<Self, Error> {
+    pub fn share_existing(folder: impl AsRef<Path>) -> Result<Self> {
         Access::share(folder.as_ref(), true, format0::migrate).map(Self::new)
     }
 
     /// Uses a store that another process has open.
-    pub fn attach(folder: impl AsRef<Path>) -> Result<Self, Error> {
+    pub fn attach(folder: impl AsRef<Path>) -> Result<Self> {
         Access::attach(folder.as_ref()).map(Self::new)
     }
 
     /// An empty store in memory. It is gone when it is closed.
-    pub fn in_memory() -> Result<Self, Error> {
+    pub fn in_memory() -> Result<Self> {
         Ok(Self::new(Access::private(Local::in_memory()?)))
     }
 
@@ -139,7 +139,7 @@ impl Store {
     /// Repairs a folder that cannot be opened because its file `FORMAT` is damaged or missing. Nothing happens to
     /// other ones. The patterns stay, but the store gets new ids: what it has stated before counts as that of
     /// another node.
-    pub fn repair_folder(folder: impl AsRef<Path>) -> Result<(), Error> {
+    pub fn repair_folder(folder: impl AsRef<Path>) -> Result<()> {
         // Otherwise its file would be taken for a damaged one, and replaced by that of an empty store.
         format0::migrate(folder.as_ref())?;
         process::repair(folder.as_ref())
@@ -194,14 +194,14 @@ impl Store {
 
     /// A space of this store. It is created if it is missing, and replicated from then on. If its name
     /// starts with a dot, it stays on this node.
-    pub fn space(&self, name: impl AsRef<str>) -> Result<Space, Error> {
+    pub fn space(&self, name: impl AsRef<str>) -> Result<Space> {
         let name = SpaceName::new(name.as_ref())?;
         self.ask::<()>(&Call::CreateSpace(name.clone()))?;
         Ok(Space { store: self.clone(), name, failure: Arc::default() })
     }
 
     /// A space of this store, which must exist.
-    pub fn existing_space(&self, name: impl AsRef<str>) -> Result<Space, Error> {
+    pub fn existing_space(&self, name: impl AsRef<str>) -> Result<Space> {
         let (name, known) = (SpaceName::new(name.as_ref())?, self.spaces()?);
         if !known.contains(&name) {
             return Err(Error::no_space(&name, &known));
@@ -210,34 +210,34 @@ impl Store {
     }
 
     /// The names of all spaces.
-    pub fn spaces(&self) -> Result<Vec<SpaceName>, Error> {
+    pub fn spaces(&self) -> Result<Vec<SpaceName>> {
         self.ask(&Call::Spaces)
     }
 
     /// What the store contains, and how it is doing.
-    pub fn status(&self) -> Result<Status, Error> {
+    pub fn status(&self) -> Result<Status> {
         self.ask(&Call::Status)
     }
 
     /// Reads everything, and returns what is damaged or lost. Writes wait meanwhile.
-    pub fn verify(&self) -> Result<Damage, Error> {
+    pub fn verify(&self) -> Result<Damage> {
         self.ask(&Call::Verify)
     }
 
     /// Rewrites the store without its damaged records. Returns what is lost until a peer restores
     /// it. Writes wait meanwhile.
-    pub fn repair(&self) -> Result<Damage, Error> {
+    pub fn repair(&self) -> Result<Damage> {
         self.ask(&Call::Repair)
     }
 
     /// Rewrites the store without outdated data. Afterwards, the files on this node contain nothing
     /// of removed patterns, apart from what a [`Feed`] remembers. Other calls wait meanwhile.
-    pub fn compact(&self) -> Result<(), Error> {
+    pub fn compact(&self) -> Result<()> {
         self.ask(&Call::Compact)
     }
 
     /// Asks the process that has the store open.
-    pub(crate) fn ask<T: DeserializeOwned + 'static>(&self, call: &Call) -> Result<T, Error> {
+    pub(crate) fn ask<T: DeserializeOwned + 'static>(&self, call: &Call) -> Result<T> {
         self.0.access.ask(call)
     }
 }

@@ -135,7 +135,7 @@ fn data_and_decisions_are_pure() {
 #[test]
 fn the_map_names_every_file_and_no_others() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut named = BTreeSet::new();
+    let mut listed = BTreeSet::new();
     for row in fs::read_to_string(src.join("README.md")).unwrap().lines() {
         let mut folder = Path::new("");
         let names = row.split('|').nth(1).unwrap_or_default().split('`').map(Path::new);
@@ -143,13 +143,13 @@ fn the_map_names_every_file_and_no_others() {
             folder = name.parent().filter(|own| *own != Path::new("")).unwrap_or(folder);
             let path = src.join(folder).join(name.file_name().unwrap());
             assert!(path.exists(), "{} does not exist", path.display());
-            named.insert(path);
+            listed.insert(path);
         }
     }
     for File { path, module, .. } in all_files() {
         // The table of the rooms describes these.
         let is_root = path.with_extension("").is_dir() || module.len() == 1;
         let is_test = module[0] == "sim" || module.contains(&"tests".into());
-        assert!(is_root || is_test || named.contains(&path), "{} is missing", path.display());
+        assert!(is_root || is_test || listed.contains(&path), "{} is missing", path.display());
     }
 }

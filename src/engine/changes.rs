@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 
 use super::writer::{View, Writer};
-use super::{Error, ErrorKind};
+use super::{Error, ErrorKind, Result};
 use crate::model::{PatternId, SpaceName};
 use crate::replica::{Position, Record, Theirs};
 
@@ -39,7 +39,7 @@ impl fmt::Display for Cursor {
 impl FromStr for Cursor {
     type Err = Error;
 
-    fn from_str(text: &str) -> Result<Self, Error> {
+    fn from_str(text: &str) -> Result<Self> {
         let parsed = text.split_once(':').and_then(|(log, position)| {
             let log = u64::from_str_radix(log, 16).ok()?;
             Some(Self { log, position: position.parse().ok()? })
@@ -65,7 +65,7 @@ impl Writer {
         space: &SpaceName,
         mut cursor: Option<Cursor>,
         timeout: Duration,
-    ) -> Result<Changes, Error> {
+    ) -> Result<Changes> {
         let until = Instant::now() + timeout;
         loop {
             let log = self.identity().log;

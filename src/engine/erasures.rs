@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::removed::name_of;
 use super::writer::{SpaceReplica, Writer};
-use super::{Error, lock, milliseconds, random};
+use super::{Result, lock, milliseconds, random};
 use crate::model::codec::digest;
 use crate::model::{Actor, Change, Digest, Dot, EpisodeId, Key, PatternId, SpaceName};
 use crate::replica::{self, Replica, Storage};
@@ -65,7 +65,7 @@ pub struct Erasure {
 }
 
 impl Erasure {
-    pub fn new(keys: Vec<Key>) -> Result<Self, Error> {
+    pub fn new(keys: Vec<Key>) -> Result<Self> {
         let id = PatternId::new(&format!("{REQUEST}{:016x}", random()?))?;
         Ok(Self { id, at: now(), keys, events: Vec::new() })
     }
@@ -96,7 +96,7 @@ impl Erasure {
     }
 
     /// Whether this node has received all removals.
-    fn is_removed(&self, writer: &Writer) -> Result<bool, Error> {
+    fn is_removed(&self, writer: &Writer) -> Result<bool> {
         for space in writer.spaces() {
             let name = name_of(space.as_str());
             let events = self.events.iter().filter(|(space, _)| *space == name);
@@ -187,7 +187,7 @@ fn now() -> u64 {
     milliseconds(SystemTime::now()) / 1000
 }
 
-fn read(writer: &Writer, from: &SpaceName) -> Result<BTreeMap<PatternId, Stored>, Error> {
+fn read(writer: &Writer, from: &SpaceName) -> Result<BTreeMap<PatternId, Stored>> {
     if writer.space(from).is_none() {
         return Ok(BTreeMap::new());
     }
@@ -196,11 +196,7 @@ fn read(writer: &Writer, from: &SpaceName) -> Result<BTreeMap<PatternId, Stored>
 }
 
 /// Adds episodes to requests.
-fn write(
-    writer: &Writer,
-    to: &SpaceName,
-    new: Vec<(&PatternId, Vec<String>)>,
-) -> Result<(), Error> {
+fn write(writer: &Writer, to: &SpaceName, new: Vec<(&PatternId, Vec<String>)>) -> Result<()> {
     if new.is_empty() {
         return Ok(());
     }
@@ -209,13 +205,13 @@ fn write(
         // Only opinions have a time.
         Ok((Change::Cite(id.clone(), episodes), 0))
     };
-    let changes = new.into_iter().map(cite).collect::<Result<Vec<_>, Error>>()?;
+    let changes = new.into_iter().map(cite).collect::<Result<Vec<_>>>()?;
     writer.create_space(to)?;
     writer.write(to, changes).map(drop)
 }
 
 /// Adds requests that the store lacks, unless they are too old.
-pub fn add(writer: &Writer, new: &[Erasure]) -> Result<(), Error> {
+pub fn add(writer: &Writer, new: &[Erasure]) -> Result<()> {
     let known = read(writer, &space())?;
     let is_new = |one: &&Erasure| one.is_valid() && !one.is_over() && !known.contains_key(&one.id);
     write(writer, &space(), new.iter().filter(is_new).map(|one| (&one.id, one.dated())).collect())
@@ -223,7 +219,7 @@ pub fn add(writer: &Writer, new: &[Erasure]) -> Result<(), Error> {
 
 /// Brings the requests of this store and of a list of members to each other, and reports there what this store has
 /// done. `node` is its peer id.
-pub fn share(writer: &Writer, list: &SpaceName, node: &str) -> Result<(), Error> {
+pub fn share(writer: &Writer, list: &SpaceName, node: &str) -> Result<()> {
     let (known, listed) = (read(writer, &space())?, read(writer, list)?);
     let (mut here, mut there) = (Vec::new(), Vec::new());
     let mark = || format!("{LISTED}{list}");
@@ -253,7 +249,7 @@ pub fn share(writer: &Writer, list: &SpaceName, node: &str) -> Result<(), Error>
 
 /// Erases what others have asked for, as far as this node has the removals, and forgets old requests. Returns whether
 /// something is still waiting.
-pub fn erase_due(writer: &Writer) -> Result<bool, Error> {
+pub fn erase_due(writer: &Writer) -> Result<bool> {
     let mut pause = match writer.erasing.try_lock() {
         Ok(pause) => pause,
         Err(TryLockError::Poisoned(pause)) => pause.into_inner(),
@@ -291,18 +287,14 @@ pub fn erase_due(writer: &Writer) -> Result<bool, Error> {
 }
 
 /// The requests of the last 90 days, also those of others.
-pub fn current(writer: &Writer) -> Result<Vec<Erasure>, Error> {
+pub fn current(writer: &Writer) -> Result<Vec<Erasure>> {
     let all = read(writer, &space())?.into_values().map(|request| request.erasure);
     Ok(all.filter(|erasure| !erasure.is_over()).collect())
 }
 
 /// Erases patterns that have just been removed here, and keeps the request for other nodes. `share` brings it to those
 /// that are connected.
-pub fn erase_now(
-    writer: &Writer,
-    erasure: &Erasure,
-    share: impl Fn() -> Result<(), Error>,
-) -> Result<(), Error> {
+pub fn erase_now(writer: &Writer, erasure: &Erasure, share: impl Fn() -> Result<()>) -> Result<()> {
     // The network must not do the same at the same time.
     let _erasing = lock(&writer.erasing);
     add(writer, slice::from_ref(erasure))?;

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::model::{Invalid, SpaceName};
 use crate::replica;
 
+pub type Result<T, E = Error> = std::result::Result<T, E>;
+
 /// Why a call failed. The message says what is wrong; [`Error::kind`] says what a program can do.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]

@@ -7,7 +7,7 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 
 use super::writer::{SpaceReplica, Writer};
-use super::{Error, time};
+use super::{Result, time};
 use crate::model::codec::{content_digest, key, unique_dot};
 use crate::model::{
     Actor, Content, Description, Digest, Dot, Entries, Entry, EpisodeId, Event, Hash4, Label,
@@ -56,7 +56,7 @@ impl Writer {
         space: &SpaceName,
         id: &PatternId,
         older: bool,
-    ) -> Result<Vec<PastChange>, Error> {
+    ) -> Result<Vec<PastChange>> {
         let start = |replica: &mut SpaceReplica| Ok(replica.storage().log_start());
         let (mut position, view) = (self.run(space, start)?, self.existing(space)?);
         let (mut history, reader) = (History::default(), self.reader().clone());

@@ -8,7 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::writer::{SpaceReplica, TOGETHER, View, Writer};
-use super::{Error, ErrorKind, lock};
+use super::{Error, ErrorKind, Result, lock};
 use crate::model::codec::key;
 use crate::model::{Digest, Dot, Hash4, Key, Pattern, PatternId, SpaceName, Versions};
 use crate::replica::{self, Place, Position, State, Storage, Stored};
@@ -54,19 +54,19 @@ pub struct DumpEnd {
 
 impl Writer {
     /// As [`Writer::space`], for a space that must exist.
-    pub fn existing(&self, name: &SpaceName) -> Result<View, Error> {
+    pub fn existing(&self, name: &SpaceName) -> Result<View> {
         self.space(name).ok_or_else(|| Error::no_space(name, &self.spaces()))
     }
 
     /// The root of a space, and the number of its patterns. Waits until its tree has been built.
-    pub fn totals(&self, space: &SpaceName) -> Result<(Digest, usize), Error> {
+    pub fn totals(&self, space: &SpaceName) -> Result<(Digest, usize)> {
         self.commits()?;
         let view = self.existing(space)?;
         Ok((view.root, view.patterns))
     }
 
     /// The digest of each pattern that can be read.
-    pub fn digests(&self, space: &SpaceName) -> Result<BTreeMap<Key, Digest>, Error> {
+    pub fn digests(&self, space: &SpaceName) -> Result<BTreeMap<Key, Digest>> {
         self.run(space, |replica| {
             let mut digests = replica.digests();
             digests.retain(|key, _| !replica.lost().contains_key(key));
@@ -74,7 +74,7 @@ impl Writer {
         })
     }
 
-    pub fn hashes(&self, space: &SpaceName, dots: Vec<Dot>) -> Result<Vec<Hash4>, Error> {
+    pub fn hashes(&self, space: &SpaceName, dots: Vec<Dot>) -> Result<Vec<Hash4>> {
         self.run(space, move |replica| {
             let hashes = dots.iter().map(|dot| replica.storage().hash(dot));
             Ok(hashes.collect::<io::Result<_>>()?)
@@ -82,7 +82,7 @@ impl Writer {
     }
 
     /// Reads a pattern without the writer thread.
-    pub fn get(&self, space: &SpaceName, id: &PatternId) -> Result<Option<Pattern>, Error> {
+    pub fn get(&self, space: &SpaceName, id: &PatternId) -> Result<Option<Pattern>> {
         let (view, key) = (self.existing(space)?, key(space.as_str(), id));
         if view.lost.contains(&key) {
             return Err(replica::Error::Lost(id.clone()).into());
@@ -98,11 +98,7 @@ impl Writer {
     }
 
     /// As [`Writer::get`], but leaves out a pattern that cannot be read.
-    pub fn get_readable(
-        &self,
-        space: &SpaceName,
-        id: &PatternId,
-    ) -> Result<Option<Pattern>, Error> {
+    pub fn get_readable(&self, space: &SpaceName, id: &PatternId) -> Result<Option<Pattern>> {
         match self.get(space, id) {
             Err(error) if error.kind() == ErrorKind::Damaged => Ok(None),
             result => result,
@@ -115,7 +111,7 @@ impl Writer {
         space: &SpaceName,
         read: impl Fn() -> io::Result<T>,
         check: impl FnOnce(&mut SpaceReplica) -> Result<(), replica::Error> + Send + 'static,
-    ) -> Result<T, Error> {
+    ) -> Result<T> {
         match retry(&read) {
             Err(error) if error.kind() == ErrorKind::Damaged => {
                 drop(self.run(space, check));
@@ -126,17 +122,17 @@ impl Writer {
     }
 
     /// Some patterns from this key on. Leaves out those that cannot be read.
-    pub fn page(&self, space: &SpaceName, from: Key) -> Result<Page<Pattern>, Error> {
+    pub fn page(&self, space: &SpaceName, from: Key) -> Result<Page<Pattern>> {
         let (patterns, rest) = self.read_page(space, from, read_pattern)?;
         Ok((patterns.into_iter().flatten().collect(), rest))
     }
 
-    pub fn ids(&self, space: &SpaceName, from: Key) -> Result<Page<PatternId>, Error> {
+    pub fn ids(&self, space: &SpaceName, from: Key) -> Result<Page<PatternId>> {
         let (ids, rest) = self.read_page(space, from, |_, stored| Ok(stored.pattern))?;
         Ok((ids.into_iter().flatten().collect(), rest))
     }
 
-    pub fn states(&self, space: &SpaceName, from: Key) -> Result<Page<State>, Error> {
+    pub fn states(&self, space: &SpaceName, from: Key) -> Result<Page<State>> {
         let (states, rest) = self.read_page(space, from, |reader, stored| {
             let contents = reader.contents(&stored.contents)?.into_values().collect();
             Ok(State { pattern: stored.pattern, entries: stored.entries, contents })
@@ -150,7 +146,7 @@ impl Writer {
         space: &SpaceName,
         from: Key,
         read: impl Fn(&Reader, Stored) -> io::Result<T>,
-    ) -> Result<Page<io::Result<T>>, Error> {
+    ) -> Result<Page<io::Result<T>>> {
         let view = self.existing(space)?;
         let read_all = || {
             let reader = self.reader();
@@ -180,7 +176,7 @@ impl Writer {
 
     /// Where the changes of a space end. Fails if patterns are lost: a dump without them would
     /// remove them elsewhere.
-    pub fn end(&self, space: &SpaceName) -> Result<Position, Error> {
+    pub fn end(&self, space: &SpaceName) -> Result<Position> {
         let (lost, end) = self.run(space, |replica| {
             replica.merge_all()?;
             Ok((replica.lost().len(), replica.storage().log_end()))
@@ -196,7 +192,7 @@ impl Writer {
     }
 
     /// What has changed since a position, read at one moment.
-    pub fn changes_since(&self, space: &SpaceName, since: Position) -> Result<DumpEnd, Error> {
+    pub fn changes_since(&self, space: &SpaceName, since: Position) -> Result<DumpEnd> {
         let snapshot = self.run(space, move |replica| {
             replica.merge_all()?;
             if since < replica.storage().log_start() {
@@ -211,12 +207,12 @@ impl Writer {
     }
 
     /// Reads the whole log. Returns how many records are damaged.
-    pub(super) fn damaged_records(&self) -> Result<usize, Error> {
+    pub(super) fn damaged_records(&self) -> Result<usize> {
         self.wait(TOGETHER, |writer| Ok(lock(&writer.disk).log().verify()?.len()))
     }
 
     /// Finds damaged records, and patterns that cannot be read.
-    pub fn verify(&self) -> Result<Damage, Error> {
+    pub fn verify(&self) -> Result<Damage> {
         let mut damage = Damage { records: self.damaged_records()?, lost: self.lost()? };
         // A copy, because the writer thread may have to replace the reader meanwhile.
         let reader = self.reader().clone();
@@ -241,7 +237,7 @@ impl Writer {
         Ok(damage)
     }
 
-    fn lost(&self) -> Result<Vec<(SpaceName, Option<PatternId>)>, Error> {
+    fn lost(&self) -> Result<Vec<(SpaceName, Option<PatternId>)>> {
         let mut all = Vec::new();
         for name in self.spaces() {
             let lost = self.run(&name, |replica| Ok(replica.lost().clone()))?;
@@ -251,7 +247,7 @@ impl Writer {
     }
 
     /// Removes damaged records from the log, and marks what only they contained as lost.
-    pub fn repair(&self) -> Result<Damage, Error> {
+    pub fn repair(&self) -> Result<Damage> {
         let mut damage = self.verify()?;
         if damage.records > 0 || damage.lost.len() > self.lost()?.len() {
             self.rewrite()?;
@@ -267,7 +263,7 @@ fn read_pattern(reader: &Reader, stored: Stored) -> io::Result<Pattern> {
 }
 
 /// Reads again if the log was truncated in between.
-fn retry<T>(read: impl Fn() -> io::Result<T>) -> Result<T, Error> {
+fn retry<T>(read: impl Fn() -> io::Result<T>) -> Result<T> {
     for _ in 1..READ_TRIES {
         match read() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::thread::{NOTHING, WriterThread};
 use super::writer::{ALONE, Commit, SpaceReplica, Writer};
-use super::{Error, ErrorKind, lock};
+use super::{Error, ErrorKind, Result, lock};
 use crate::replica::{Position, Replica};
 use crate::storage::FILE_MAX;
 
@@ -28,7 +28,7 @@ pub enum Shortening {
 impl Writer {
     /// Rewrites the log without outdated records. A damaged store must be repaired first, because that
     /// can lose patterns.
-    pub fn compact(&self) -> Result<(), Error> {
+    pub fn compact(&self) -> Result<()> {
         let records = self.damaged_records()?;
         if records > 0 {
             let why = format!("some records are damaged ({records}), so repair the store first");
@@ -45,7 +45,7 @@ impl Writer {
     }
 
     /// Writes everything that can be read to new files of the log, and deletes the old ones.
-    pub fn rewrite(&self) -> Result<(), Error> {
+    pub fn rewrite(&self) -> Result<()> {
         self.wait(ALONE, |writer| {
             writer.replicas.values_mut().try_for_each(Replica::merge_all)?;
             // The old files are deleted only when the new ones are complete.
@@ -124,7 +124,7 @@ impl WriterThread {
         }
     }
 
-    fn live_size(&self) -> Result<u64, Error> {
+    fn live_size(&self) -> Result<u64> {
         let disk = lock(&self.disk);
         let size =
             |replica: &SpaceReplica| disk.live_size(replica.storage().number(), replica.len());
@@ -132,7 +132,7 @@ impl WriterThread {
     }
 
     /// Drops the records before a position, after saving what is still needed.
-    fn drop_until(&mut self, until: Position, drops_fetched: bool) -> Result<(), Error> {
+    fn drop_until(&mut self, until: Position, drops_fetched: bool) -> Result<()> {
         for (name, replica) in &mut self.replicas {
             if drops_fetched {
                 replica.drop_fetched()?;

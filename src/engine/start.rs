@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use super::shorten::{LOG_SLACK, Shortening};
 use super::thread::WriterThread;
 use super::writer::{Identity, Job, Shared};
-use super::{Error, lock};
+use super::{Result, lock};
 use crate::model::Author;
 use crate::storage::{Disk, FILE_MAX, Files, Index, MemoryIndex, SledIndex, Table};
 
@@ -63,10 +63,7 @@ impl IndexPlace {
 }
 
 /// Opens the log with an index. If that fails, it is not known yet which of them is damaged.
-fn open_disk(
-    files: &Arc<dyn Files>,
-    index: Arc<dyn Index>,
-) -> Result<(Disk, Arc<dyn Index>), Error> {
+fn open_disk(files: &Arc<dyn Files>, index: Arc<dyn Index>) -> Result<(Disk, Arc<dyn Index>)> {
     if let Ok(disk) = Disk::open(files.clone(), index.clone()) {
         return Ok((disk, index));
     }
@@ -106,7 +103,7 @@ impl WriterThread {
         place: IndexPlace,
         identity: Identity,
         since: u64,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self> {
         let (disk, index, table) = if let Some((disk, table)) = open_table(&files, &place) {
             (disk, table.clone() as Arc<dyn Index>, Some(table))
         } else {
@@ -185,7 +182,7 @@ impl WriterThread {
     }
 
     /// Opens the replicas without their trees.
-    fn open_briefly(&mut self) -> Result<(), Error> {
+    fn open_briefly(&mut self) -> Result<()> {
         let note = self.files.find_note();
         self.open_replicas()?;
         self.read_note(note);
@@ -193,7 +190,7 @@ impl WriterThread {
     }
 
     /// Opens the index, and the replicas with their trees.
-    pub fn open_trees(&mut self) -> Result<(), Error> {
+    pub fn open_trees(&mut self) -> Result<()> {
         self.shared.is_brief.store(false, Ordering::Release);
         let note =
             if self.replicas.is_empty() { self.files.find_note() } else { Some(self.note()) };
@@ -216,7 +213,7 @@ impl WriterThread {
     }
 
     /// Uses the index instead of the sorted file.
-    fn leave_table(&mut self) -> Result<(), Error> {
+    fn leave_table(&mut self) -> Result<()> {
         self.replicas.clear();
         self.reports.clear();
         let (index, table) = (self.place.open(), self.table.take());

@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::shorten::Shortening;
 use super::start::IndexPlace;
 use super::writer::{Answer, Commit, Job, Shared, SpaceReplica, View, closed};
-use super::{Error, ErrorKind, boot, lock};
+use super::{Error, ErrorKind, Result, boot, lock};
 use crate::model::codec::{encode, read};
 use crate::model::{Author, Dot, SpaceName};
 use crate::replica::Replica;
@@ -132,7 +132,7 @@ impl WriterThread {
         None
     }
 
-    pub fn replica(&mut self, name: &SpaceName) -> Result<&mut SpaceReplica, Error> {
+    pub fn replica(&mut self, name: &SpaceName) -> Result<&mut SpaceReplica> {
         if let Some(error) = &self.failure {
             return Err(error.clone());
         }
@@ -144,7 +144,7 @@ impl WriterThread {
         self.replicas.get_mut(name).ok_or_else(closed)
     }
 
-    pub fn create_space(&mut self, name: &SpaceName) -> Result<(), Error> {
+    pub fn create_space(&mut self, name: &SpaceName) -> Result<()> {
         if !self.replicas.contains_key(name) {
             self.open_replica(name)?;
             self.used.insert(name.clone());
@@ -154,7 +154,7 @@ impl WriterThread {
     }
 
     /// Merges some of the states that a catch-up has fetched.
-    fn merge_next(&mut self) -> Result<(), Error> {
+    fn merge_next(&mut self) -> Result<()> {
         for (name, replica) in &mut self.replicas {
             if replica.is_merging() {
                 replica.merge_next(MERGE_STEP)?;
@@ -166,7 +166,7 @@ impl WriterThread {
 
     /// Makes all changes durable, and then visible to readers. After an error, call
     /// [`WriterThread::recover`].
-    pub fn commit(&mut self) -> Result<(), Error> {
+    pub fn commit(&mut self) -> Result<()> {
         if self.replicas.values().any(Replica::has_failed) {
             let why = "the stored data is damaged, and will be rebuilt";
             return Err(Error::new(ErrorKind::Storage, why).while_doing(NOTHING));
@@ -198,7 +198,7 @@ impl WriterThread {
         self.failure = result.err();
     }
 
-    pub fn reopen(&mut self) -> Result<(), Error> {
+    pub fn reopen(&mut self) -> Result<()> {
         if self.is_brief() {
             return self.open_trees();
         }
@@ -220,7 +220,7 @@ impl WriterThread {
     }
 
     /// Opens the replicas with an empty index, and fills it from the log.
-    fn open_with(&mut self, index: Arc<dyn Index>, reader: &mut Reader) -> Result<(), Error> {
+    fn open_with(&mut self, index: Arc<dyn Index>, reader: &mut Reader) -> Result<()> {
         self.replicas.clear();
         let mut disk = Disk::open(self.files.clone(), index)?;
         disk.is_end_marked = false;
@@ -233,7 +233,7 @@ impl WriterThread {
         Ok(())
     }
 
-    pub fn open_replicas(&mut self) -> Result<(), Error> {
+    pub fn open_replicas(&mut self) -> Result<()> {
         let names: Vec<_> = lock(&self.disk).spaces().map(|(_, name)| name.clone()).collect();
         lock(&self.disk).start_replay()?;
         for name in names {
@@ -245,7 +245,7 @@ impl WriterThread {
         Ok(())
     }
 
-    fn open_replica(&mut self, name: &SpaceName) -> Result<(), Error> {
+    fn open_replica(&mut self, name: &SpaceName) -> Result<()> {
         let storage = SpaceStorage::open(self.disk.clone(), name)?;
         let random = Box::new(|| getrandom::u64().expect("the system has random numbers"));
         let replica = Replica::open(name.as_str(), self.author, storage, random)?;
@@ -254,7 +254,7 @@ impl WriterThread {
     }
 
     /// Makes the existing spaces known to readers before their trees have been built.
-    pub fn publish_numbers(&mut self) -> Result<(), Error> {
+    pub fn publish_numbers(&mut self) -> Result<()> {
         let disk = lock(&self.disk);
         let mut spaces = lock(&self.shared.spaces);
         for (number, name) in disk.spaces() {
@@ -300,7 +300,7 @@ impl WriterThread {
     }
 
     /// Passes on the result of a commit.
-    pub fn answer(&mut self, answers: Vec<Answer>, committed: &Result<(), Error>) {
+    pub fn answer(&mut self, answers: Vec<Answer>, committed: &Result<()>) {
         if committed.is_ok() {
             // First, because the other nodes are further away than the callers.
             let listeners = lock(&self.shared.listeners);

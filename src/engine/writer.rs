@@ -13,7 +13,7 @@ use std::time::Instant;
 
 use super::start::IndexPlace;
 use super::thread::WriterThread;
-use super::{Error, ErrorKind, lock, random};
+use super::{Error, ErrorKind, Result, lock, random};
 use crate::model::{Digest, Event, Key, ReplicaId, SpaceName};
 use crate::replica::{self, Position, Replica};
 use crate::storage::{Files, Reader, SpaceStorage};
@@ -48,7 +48,7 @@ pub struct Identity {
 
 impl Identity {
     /// A store that has not existed before.
-    pub fn new() -> Result<Self, Error> {
+    pub fn new() -> Result<Self> {
         Ok(Self { replica: ReplicaId(random()?), log: random()?, is_moved: false })
     }
 }
@@ -93,7 +93,7 @@ pub struct Shared {
 }
 
 type Listener = Box<dyn Fn(Commit) + Send>;
-pub type Answer = Box<dyn FnOnce(Result<(), Error>) + Send>;
+pub type Answer = Box<dyn FnOnce(Result<()>) + Send>;
 
 /// What the writer thread does for a caller.
 pub struct Job {
@@ -117,8 +117,8 @@ impl Kind {
     /// A job that calls `done` when its result is durable.
     pub fn job<T: Send + 'static>(
         self,
-        run: impl FnOnce(&mut WriterThread) -> Result<T, Error> + Send + 'static,
-        done: impl FnOnce(Result<T, Error>) + Send + 'static,
+        run: impl FnOnce(&mut WriterThread) -> Result<T> + Send + 'static,
+        done: impl FnOnce(Result<T>) + Send + 'static,
     ) -> Job {
         let run = move |writer: &mut WriterThread| -> Answer {
             let result = run(writer);
@@ -170,7 +170,7 @@ impl Writer {
         index: IndexPlace,
         identity: Identity,
         since: u64,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self> {
         let mut writer = WriterThread::open(files, index, identity, since)?;
         let is_readable = writer.is_brief() || lock(&writer.disk).is_index_complete()?;
         if !is_readable {
@@ -198,7 +198,7 @@ impl Writer {
         &self,
         space: &SpaceName,
         run: impl FnOnce(&mut SpaceReplica) -> Result<T, replica::Error> + Send + 'static,
-        done: impl FnOnce(Result<T, Error>) + Send + 'static,
+        done: impl FnOnce(Result<T>) + Send + 'static,
     ) {
         let space = space.clone();
         self.send(TOGETHER.job(move |writer| Ok(run(writer.replica(&space)?)?), done));
@@ -209,7 +209,7 @@ impl Writer {
         &self,
         space: &SpaceName,
         run: impl FnOnce(&mut SpaceReplica) -> Result<T, replica::Error> + Send + 'static,
-    ) -> Result<T, Error> {
+    ) -> Result<T> {
         let space = space.clone();
         self.wait(TOGETHER, move |writer| Ok(run(writer.replica(&space)?)?))
     }
@@ -217,8 +217,8 @@ impl Writer {
     pub(super) fn wait<T: Send + 'static>(
         &self,
         kind: Kind,
-        run: impl FnOnce(&mut WriterThread) -> Result<T, Error> + Send + 'static,
-    ) -> Result<T, Error> {
+        run: impl FnOnce(&mut WriterThread) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
         let (sender, receiver) = sync_channel(1);
         self.send(kind.job(run, move |result| drop(sender.send(result))));
         receiver.recv().map_err(|_| closed())?
@@ -248,7 +248,7 @@ impl Writer {
     }
 
     /// Creates a space if it is missing. Waits for one `fdatasync`.
-    pub fn create_space(&self, name: &SpaceName) -> Result<(), Error> {
+    pub fn create_space(&self, name: &SpaceName) -> Result<()> {
         if self.space(name).is_some() {
             return Ok(());
         }
@@ -257,11 +257,7 @@ impl Writer {
     }
 
     /// As [`Writer::create_space`], but returns at once, and calls `done` on the writer thread.
-    pub fn submit_space(
-        &self,
-        name: SpaceName,
-        done: impl FnOnce(Result<(), Error>) + Send + 'static,
-    ) {
+    pub fn submit_space(&self, name: SpaceName, done: impl FnOnce(Result<()>) + Send + 'static) {
         self.send(TOGETHER.job(move |writer| writer.create_space(&name), done));
     }
 
@@ -282,7 +278,7 @@ impl Writer {
     }
 
     /// The number of commits until now. Waits until all replicas are open.
-    pub fn commits(&self) -> Result<u64, Error> {
+    pub fn commits(&self) -> Result<u64> {
         if *lock(&self.shared.commits) == Some(0) {
             // Otherwise the thread may wait for a first job before it opens the replicas.
             self.send(TOGETHER.job(|_| Ok(()), drop));
@@ -316,7 +312,7 @@ impl Writer {
         self.shared.end();
     }
 
-    pub fn log_size(&self) -> Result<u64, Error> {
+    pub fn log_size(&self) -> Result<u64> {
         self.wait(TOGETHER, |writer| Ok(lock(&writer.disk).log().size()))
     }
 }

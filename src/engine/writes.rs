@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use super::thread::{NOTHING, WriterThread};
 use super::writer::{ALONE, Commit, Identity, Kind, SpaceReplica, Writer, closed};
-use super::{Error, ErrorKind, lock, milliseconds, removed};
+use super::{Error, ErrorKind, Result, lock, milliseconds, removed};
 use crate::model::{Change, Dot, Event, PatternId, ReplicaId, SpaceName};
 use crate::replica::{self, Client, Next, Response, State, Taken, VersionRow};
 
@@ -20,7 +20,7 @@ pub type Writes = Arc<Vec<(Change, u64)>>;
 
 /// The event that a change of an engine has become; `None` if it contained nothing new. An error if the store does not
 /// accept the change. The others are made.
-pub type Reported = Result<Option<Dot>, Error>;
+pub type Reported = Result<Option<Dot>>;
 
 /// What only this copy of a store has stated.
 #[derive(Clone, Debug)]
@@ -34,7 +34,7 @@ pub enum Own {
 impl Writer {
     /// Makes changes. After a crash all of them are there or none. After an error nothing has changed. Returns how
     /// many of them contained something new.
-    pub fn write(&self, space: &SpaceName, changes: impl Into<Writes>) -> Result<usize, Error> {
+    pub fn write(&self, space: &SpaceName, changes: impl Into<Writes>) -> Result<usize> {
         let (space, changes) = (space.clone(), changes.into());
         let kind = Kind { is_alone: changes.len() > 1, is_brief: true };
         self.wait(kind, move |writer| writer.write(&space, &changes))
@@ -45,8 +45,8 @@ impl Writer {
         &self,
         space: SpaceName,
         changes: Writes,
-        done: impl FnOnce(Result<usize, Error>) + Send + 'static,
-    ) -> Result<(), Error> {
+        done: impl FnOnce(Result<usize>) + Send + 'static,
+    ) -> Result<()> {
         let waiting = self.shared.waiting.clone();
         // This copy and that of the writer do not count.
         if Arc::strong_count(&waiting) - 2 >= QUEUE {
@@ -69,7 +69,7 @@ impl Writer {
         choose: impl FnOnce(&SpaceReplica) -> Result<Vec<(Change, u64)>, replica::Error>
         + Send
         + 'static,
-        done: impl FnOnce(Result<usize, Error>) + Send + 'static,
+        done: impl FnOnce(Result<usize>) + Send + 'static,
     ) {
         let space = space.clone();
         let run = move |writer: &mut WriterThread| {
@@ -80,19 +80,14 @@ impl Writer {
     }
 
     /// Removes patterns, and keeps what they say until they are written again: see `removed.rs`.
-    pub fn forget(
-        &self,
-        space: SpaceName,
-        ids: Vec<PatternId>,
-        by: String,
-    ) -> Result<usize, Error> {
+    pub fn forget(&self, space: SpaceName, ids: Vec<PatternId>, by: String) -> Result<usize> {
         let (records, at) = (removed::space_of(&space), milliseconds(SystemTime::now()));
         self.wait(ALONE, move |writer| {
             writer.create_space(&records)?;
             let replica = writer.replica(&space)?;
             let patterns = ids.iter().filter_map(|id| replica.get(id).ok().flatten());
             let notes = patterns.map(|pattern| Ok((removed::kept(&pattern, at, &by)?, at)));
-            let notes = notes.collect::<Result<_, Error>>()?;
+            let notes = notes.collect::<Result<_>>()?;
             let removals: Vec<_> = ids.into_iter().map(|id| (Change::Remove(id), at)).collect();
             let count = writer.write(&space, &removals)?;
             writer.note_removed(&records, notes);
@@ -101,7 +96,7 @@ impl Writer {
     }
 
     /// Makes the changes of an engine that the store accepts. What was removed is still remembered as removed.
-    pub fn report(&self, space: SpaceName, changes: Writes) -> Result<Vec<Reported>, Error> {
+    pub fn report(&self, space: SpaceName, changes: Writes) -> Result<Vec<Reported>> {
         self.wait(ALONE, move |writer| {
             let mut all = Vec::new();
             writer.write_each(&space, &changes, |replica, (change, at)| {
@@ -123,7 +118,7 @@ impl Writer {
 
     /// Writes what the space lacks of these states: see [`SpaceReplica::bring_back`]. Returns of how many it lacked
     /// something.
-    pub fn bring_back(&self, space: SpaceName, states: Arc<Vec<State>>) -> Result<usize, Error> {
+    pub fn bring_back(&self, space: SpaceName, states: Arc<Vec<State>>) -> Result<usize> {
         self.wait(ALONE, move |writer| {
             let count = writer.write_each(&space, &states, SpaceReplica::bring_back)?;
             let records = removed::space_of(&space);
@@ -137,7 +132,7 @@ impl Writer {
     }
 
     /// Applies events of another replica.
-    pub fn apply(&self, space: &SpaceName, events: Arc<Vec<u8>>) -> Result<Taken, Error> {
+    pub fn apply(&self, space: &SpaceName, events: Arc<Vec<u8>>) -> Result<Taken> {
         self.run(space, move |replica| {
             // During a merge, events are refused.
             replica.merge_all()?;
@@ -152,7 +147,7 @@ impl Writer {
         space: &SpaceName,
         client: &mut Client,
         response: Option<Response>,
-    ) -> Result<Next, Error> {
+    ) -> Result<Next> {
         let mut pull = if response.is_some() { std::mem::take(client) } else { Client::default() };
         let next;
         (*client, next) = self.run(space, move |replica| {
@@ -171,7 +166,7 @@ impl Writer {
 
     /// Writes opinions under a new id from now on, and gives it those that were only written here: see
     /// [`SpaceReplica::separate`].
-    pub fn separate(&self, from: ReplicaId, new: Identity, own: Own) -> Result<(), Error> {
+    pub fn separate(&self, from: ReplicaId, new: Identity, own: Own) -> Result<()> {
         self.wait(ALONE, move |writer| {
             let id = new.replica;
             writer.author = id.into();
@@ -200,7 +195,7 @@ impl Writer {
 
 impl WriterThread {
     /// Makes changes, and notes in the second space of this one what they remove or restore: see `removed.rs`.
-    fn write(&mut self, space: &SpaceName, changes: &[(Change, u64)]) -> Result<usize, Error> {
+    fn write(&mut self, space: &SpaceName, changes: &[(Change, u64)]) -> Result<usize> {
         let records = removed::space_of(space);
         let mut notes = Vec::new();
         if let Some((own, known)) = self.replicas.get(space).zip(self.replicas.get(&records)) {
@@ -228,7 +223,7 @@ impl WriterThread {
         space: &SpaceName,
         changes: &[T],
         mut write: impl FnMut(&mut SpaceReplica, &T) -> Result<Vec<Event>, E>,
-    ) -> Result<usize, Error> {
+    ) -> Result<usize> {
         let replica = self.replica(space)?;
         let (mut events, mut count) = (Vec::new(), 0);
         for change in changes {
@@ -256,7 +251,7 @@ impl WriterThread {
     fn restate(
         &mut self,
         restate: impl Fn(&SpaceName, &mut SpaceReplica) -> Result<Vec<Event>, replica::Error>,
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         for (name, replica) in &mut self.replicas {
             let events = restate(name, replica)?;
             if !events.is_empty() {

@@ -19,7 +19,7 @@ use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
 
 use super::sealed::{Key, Opener, Sealer, Unreadable};
-use crate::engine::{Erasure, Error, milliseconds, random};
+use crate::engine::{Erasure, Result, milliseconds, random};
 use crate::model::{Actor, Hash4, SpaceName, Versions};
 use crate::process::{Life, Start};
 use crate::replica::exchange::{Header, Kind, Rows, Shared};
@@ -247,8 +247,8 @@ impl Folder {
         &self,
         space: &Name,
         header: Header,
-        write: impl FnOnce(&mut dyn Write) -> Result<bool, Error>,
-    ) -> Result<Option<SharedFile>, Error> {
+        write: impl FnOnce(&mut dyn Write) -> Result<bool>,
+    ) -> Result<Option<SharedFile>> {
         let mut builder = tempfile::Builder::new();
         builder.prefix(UNFINISHED.0).suffix(UNFINISHED.1);
         // Other users of a network drive need to read it.

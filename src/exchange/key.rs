@@ -4,11 +4,11 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-use crate::engine::{Error, ErrorKind};
+use crate::engine::{Error, ErrorKind, Result};
 use crate::process::{CLUSTER_KEY, NETWORK_KEY, replace_file};
 
 /// Gives a store the cluster key in this file, unless it has been connected with another one.
-pub fn adopt_key(store: &Path, file: &Path) -> Result<(), Error> {
+pub fn adopt_key(store: &Path, file: &Path) -> Result<()> {
     let key = read_key(file)?;
     let is_free = !store.join(NETWORK_KEY).exists();
     if is_free { write_key(&store.join(CLUSTER_KEY), key, false) } else { Ok(()) }
@@ -29,7 +29,7 @@ pub fn find_key(store: Option<&Path>, file: Option<&Path>) -> Result<[u8; 32], E
     read_key(&path)
 }
 
-fn write_key(path: &Path, key: [u8; 32], is_new: bool) -> Result<(), Error> {
+fn write_key(path: &Path, key: [u8; 32], is_new: bool) -> Result<()> {
     let text = format!("{}\n", blake3::Hash::from(key).to_hex());
     // Only the owner can read it.
     match replace_file(path, is_new, 0o600, |_| text.into()) {

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use super::dial::innermost;
 use super::task::Task;
 use super::{cannot_start, invalid};
-use crate::engine::{Error, ErrorKind};
+use crate::engine::{Error, ErrorKind, Result};
 
 const DEFAULT_PORT: u16 = 4747;
 /// If the default port is taken, the next free one of this many is used.
@@ -29,7 +29,7 @@ const ANY: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::UNSPECIFIED), IpAddr::V6(Ipv6Addr
 
 impl Task {
     /// Returns when the node listens on all its addresses.
-    pub async fn listen(&mut self) -> Result<(), Error> {
+    pub async fn listen(&mut self) -> Result<()> {
         for address in to_listen(&self.settings.listen, self.dialing.port)? {
             let result = self.swarm.listen_on(address.clone());
             result.map_err(|error| cannot_listen(&address, &innermost(&error)))?;
@@ -86,18 +86,18 @@ impl Task {
     }
 }
 
-pub fn parse(text: &str) -> Result<Multiaddr, Error> {
+pub fn parse(text: &str) -> Result<Multiaddr> {
     let why = "is not an address; use one like /ip4/192.0.2.1/tcp/4747";
     text.parse().map_err(|_| invalid(format!("\"{text}\" {why}")))
 }
 
-pub fn parse_all(addresses: &[String]) -> Result<Vec<Multiaddr>, Error> {
+pub fn parse_all(addresses: &[String]) -> Result<Vec<Multiaddr>> {
     addresses.iter().map(|text| parse(text)).collect()
 }
 
 /// The addresses to listen on: the configured ones, or all interfaces. `saved` is the port that was
 /// used last; it replaces port 0.
-fn to_listen(configured: &[Multiaddr], saved: u16) -> Result<Vec<Multiaddr>, Error> {
+fn to_listen(configured: &[Multiaddr], saved: u16) -> Result<Vec<Multiaddr>> {
     if configured.is_empty() {
         let ports = [saved].into_iter().filter(|port| *port != 0);
         let mut ports = ports.chain(DEFAULT_PORT..DEFAULT_PORT + PORTS);
@@ -108,7 +108,7 @@ fn to_listen(configured: &[Multiaddr], saved: u16) -> Result<Vec<Multiaddr>, Err
     configured.iter().map(|address| listen_on(address, saved)).collect()
 }
 
-fn listen_on(address: &Multiaddr, saved: u16) -> Result<Multiaddr, Error> {
+fn listen_on(address: &Multiaddr, saved: u16) -> Result<Multiaddr> {
     match ip_and_port(address) {
         None => Err(not_supported(address)),
         Some((ip, 0)) if saved != 0 && is_free(ip, saved) => Ok(tcp(ip, saved)),

@@ -16,7 +16,7 @@ use super::task::{Reply, Task};
 use super::ticket::Ticket;
 use super::wait::Behind;
 use super::{CALL, Node, invalid};
-use crate::engine::{Erasure, Error, ErrorKind, Own, add_erasures, share};
+use crate::engine::{Erasure, Error, ErrorKind, Own, Result, add_erasures, share};
 use crate::model::SpaceName;
 use crate::model::codec::encode;
 use crate::process::{Decision, Joined, NetworkCall, Synced, decode};
@@ -25,7 +25,7 @@ use crate::process::{Decision, Joined, NetworkCall, Synced, decode};
 const CONNECT: Duration = Duration::from_secs(20);
 
 impl Node {
-    pub(super) fn answer(&self, call: NetworkCall) -> Result<Vec<u8>, Error> {
+    pub(super) fn answer(&self, call: NetworkCall) -> Result<Vec<u8>> {
         match call {
             NetworkCall::PeerId => self.ask(|task| Ok(task.id().to_string())),
             NetworkCall::Separate => self.answer(NetworkCall::SeparateSince(None)),
@@ -86,7 +86,7 @@ impl Node {
     }
 
     /// Brings requests to erase to the list of members.
-    fn share(&self) -> Result<(), Error> {
+    fn share(&self) -> Result<()> {
         let names = self.ask(|task| Ok((task.members.space.clone(), task.id().to_string())))?;
         let (list, own): (SpaceName, String) = decode(&names)?;
         share(&self.writer, &list, &own)
@@ -94,7 +94,7 @@ impl Node {
 }
 
 impl Task {
-    fn invite(&self, given: &[String]) -> Result<String, Error> {
+    fn invite(&self, given: &[String]) -> Result<String> {
         let given = addresses::parse_all(given)?;
         if let Some(address) = given.iter().find(|address| !is_specific(address)) {
             return Err(not_supported(address));
@@ -150,7 +150,7 @@ impl Task {
     }
 
     /// Changes to the cluster with this key, which `via` belongs to. Without that peer, it has no other node.
-    fn enter(&mut self, key: ClusterKey, via: Option<PeerId>, replace: bool) -> Result<(), Error> {
+    fn enter(&mut self, key: ClusterKey, via: Option<PeerId>, replace: bool) -> Result<()> {
         let mut kept = self.members.decisions();
         // What was decided in a cluster stays there. But a peer may have been admitted for this call.
         kept.retain(|id, one| !replace || (Some(*id) == via && *one == Decision::Admitted));
@@ -191,7 +191,7 @@ impl Task {
     }
 
     /// Forgets a peer that does not exist any more. Returns whether it was known.
-    fn forget_peer(&mut self, id: PeerId) -> Result<bool, Error> {
+    fn forget_peer(&mut self, id: PeerId) -> Result<bool> {
         let node = key(&id);
         let is_known = self.peers.contains_key(&id) || self.cluster.roster.get(node).is_some();
         self.cluster.roster.forget(node, self.cluster.now());
@@ -203,7 +203,7 @@ impl Task {
         Ok(is_known)
     }
 
-    fn rotate_key(&mut self) -> Result<(), Error> {
+    fn rotate_key(&mut self) -> Result<()> {
         let key = ClusterKey::generate()?;
         self.files.set_cluster_key(&key)?;
         self.replace_members(&key, self.members.decisions());
@@ -212,7 +212,7 @@ impl Task {
         Ok(())
     }
 
-    fn decide(&mut self, peer: PeerId, decision: Decision) -> Result<(), Error> {
+    fn decide(&mut self, peer: PeerId, decision: Decision) -> Result<()> {
         if peer == self.id() {
             return Err(own_peer());
         }
@@ -249,7 +249,7 @@ impl Task {
 }
 
 /// The id of a peer, or the one at the end of its address.
-fn peer(text: &str) -> Result<PeerId, Error> {
+fn peer(text: &str) -> Result<PeerId> {
     let id = text.rsplit('/').next().unwrap_or(text);
     id.parse().map_err(|_| invalid(format!("\"{id}\" is not a peer id like 12D3KooW…")))
 }

@@ -18,7 +18,7 @@ use super::spaces::NAME_MAX;
 use super::sync::Contact;
 use super::task::{Task, random_below};
 use super::wait::{Behind, Waits};
-use crate::engine::{Error, SpaceReplica};
+use crate::engine::{Result, SpaceReplica};
 use crate::model::codec::{digest, encode};
 use crate::model::{ReplicaId, SpaceName};
 use crate::process::PeerState;
@@ -191,7 +191,7 @@ impl Task {
         }
     }
 
-    pub fn set_zone(&mut self, zone: String) -> Result<(), Error> {
+    pub fn set_zone(&mut self, zone: String) -> Result<()> {
         let length = zone.len();
         if length > ZONE_MAX {
             let limit = format!("the name of a zone can have {ZONE_MAX} bytes");

@@ -12,7 +12,7 @@ use libp2p::{Multiaddr, PeerId, mdns};
 use super::cannot_start;
 use super::peer::PEERS_MAX;
 use super::task::{OwnCommands, Task, in_task};
-use crate::engine::Error;
+use crate::engine::Result;
 
 /// How often a node looks for others on the local network. The default of 5 minutes would find new ones late.
 const MDNS_INTERVAL: Duration = Duration::from_secs(30);
@@ -25,7 +25,7 @@ const DISCOVERY_MAX: usize = 100;
 
 impl Task {
     /// Looks for nodes on the local network, and for copies of this one.
-    pub fn start_discovery(&mut self) -> Result<(), Error> {
+    pub fn start_discovery(&mut self) -> Result<()> {
         let count = self.swarm.listeners().count();
         if count > DISCOVERY_MAX {
             tracing::warn!(count, "too many addresses to look for nodes on the local network");

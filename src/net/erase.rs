@@ -13,7 +13,7 @@ use super::cluster::Known;
 use super::protocol::schedule::back_off;
 use super::task::{Reply, Task, in_task, random};
 use crate::engine::{
-    BY, DONE, Error, MEMBERS_MAX, SpaceReplica, Stored, erase_due, erasures, share,
+    BY, DONE, MEMBERS_MAX, Result, SpaceReplica, Stored, erase_due, erasures, share,
 };
 use crate::model::{Change, Digest, PatternId};
 use crate::process::{Decision, ErasedNode, PeerState};
@@ -42,7 +42,7 @@ impl Task {
         });
     }
 
-    fn get_requests(&self, then: impl FnOnce(&mut Self, Result<Requests, Error>) + Send + 'static) {
+    fn get_requests(&self, then: impl FnOnce(&mut Self, Result<Requests>) + Send + 'static) {
         let read = |replica: &mut SpaceReplica| Stored::all(replica, MEMBERS_MAX);
         self.shared.writer.submit(&self.members.space, read, self.later(then));
     }
@@ -85,7 +85,7 @@ impl Task {
     }
 
     /// Removes requests of this node that all nodes have followed.
-    fn remove_followed(&mut self, requests: Result<Requests, Error>) {
+    fn remove_followed(&mut self, requests: Result<Requests>) {
         let own = self.id().to_string();
         self.erasures.has_own = requests.is_err();
         let mut remove = Vec::new();
@@ -123,7 +123,7 @@ impl Task {
         }
     }
 
-    fn on_erased(&mut self, result: Result<bool, Error>) {
+    fn on_erased(&mut self, result: Result<bool>) {
         self.erasures.is_running = false;
         let is_waiting = result.unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot erase removed patterns");

@@ -17,7 +17,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::protocol::overlay::NodeKey;
 use super::{cannot_start, lock};
-use crate::engine::{Error, ErrorKind};
+use crate::engine::{Error, ErrorKind, Result};
 use crate::model::codec::digest;
 use crate::model::{ReplicaId, SpaceName};
 use crate::process::{Admission, CLUSTER_KEY, Decision, NETWORK_KEY, replace_file};
@@ -36,7 +36,7 @@ impl fmt::Debug for ClusterKey {
 }
 
 impl ClusterKey {
-    pub fn generate() -> Result<Self, Error> {
+    pub fn generate() -> Result<Self> {
         let mut key = [0; 32];
         getrandom::fill(&mut key).map_err(cannot_start)?;
         Ok(Self(key))
@@ -126,7 +126,7 @@ impl Files {
     }
 
     /// Reads a key, or stores a new one. If the disk is full, [`Files::save`] tries that again.
-    fn read_or_create(&self, path: Option<&Path>, new: Vec<u8>) -> Result<Vec<u8>, Error> {
+    fn read_or_create(&self, path: Option<&Path>, new: Vec<u8>) -> Result<Vec<u8>> {
         let Some(key) = path else { return Ok(new) };
         if let Some(old) = read(path)?.or_else(|| lock(&self.unsaved).get(key).cloned()) {
             return Ok(old);
@@ -146,36 +146,36 @@ impl Files {
         Ok(new)
     }
 
-    pub fn identity(&self) -> Result<Keypair, Error> {
+    pub fn identity(&self) -> Result<Keypair> {
         let path = self.identity.as_deref();
         let bytes = self.read_or_create(path, to_bytes(&Keypair::generate_ed25519())?)?;
         let identity = Keypair::from_protobuf_encoding(&bytes);
         identity.map_err(|_| damaged(path, "not a libp2p private key"))
     }
 
-    pub fn set_identity(&self, identity: &Keypair) -> Result<(), Error> {
+    pub fn set_identity(&self, identity: &Keypair) -> Result<()> {
         Ok(write(self.identity.as_deref(), &to_bytes(identity)?, true)?)
     }
 
-    pub fn cluster_key(&self) -> Result<ClusterKey, Error> {
+    pub fn cluster_key(&self) -> Result<ClusterKey> {
         let path = self.cluster_key.as_deref();
         let text = self.read_or_create(path, ClusterKey::generate()?.to_text().into())?;
         let key = blake3::Hash::from_hex(text.trim_ascii()).map(|key| ClusterKey(key.into()));
         key.map_err(|_| damaged(path, "not 64 hexadecimal digits"))
     }
 
-    pub fn set_cluster_key(&self, key: &ClusterKey) -> Result<(), Error> {
+    pub fn set_cluster_key(&self, key: &ClusterKey) -> Result<()> {
         Ok(write(self.cluster_key.as_deref(), key.to_text().as_bytes(), true)?)
     }
 
-    pub fn saved(&self) -> Result<Saved, Error> {
+    pub fn saved(&self) -> Result<Saved> {
         let path = self.peers.as_deref();
         let Some(bytes) = read(path)? else { return Ok(Saved::default()) };
         serde_json::from_slice(&bytes).map_err(|error| damaged(path, error))
     }
 
     /// Replaces what the node remembers. Writes new keys first that are only in memory.
-    pub fn save(&self, saved: &Saved) -> Result<(), Error> {
+    pub fn save(&self, saved: &Saved) -> Result<()> {
         let mut unsaved = lock(&self.unsaved);
         while let Some(next) = unsaved.first_entry() {
             match write(Some(next.key()), next.get(), false) {

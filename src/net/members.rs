@@ -18,7 +18,7 @@ use libp2p::PeerId;
 use super::files::{ClusterKey, SavedPeer};
 use super::peer::Peer;
 use super::task::{Task, in_task};
-use crate::engine::{Error, MEMBERS_MAX, SpaceReplica, Writer};
+use crate::engine::{MEMBERS_MAX, Result, SpaceReplica, Writer};
 use crate::model::{Change, Digest, Entries, EpisodeId, Key, PatternId, SpaceName};
 use crate::process::Decision;
 use crate::replica::{self, Replica, Storage};
@@ -240,7 +240,7 @@ impl Task {
         self.shared.writer.submit(&self.members.space, read, done);
     }
 
-    fn on_members(&mut self, result: Result<(Patterns, bool), Error>) {
+    fn on_members(&mut self, result: Result<(Patterns, bool)>) {
         let (patterns, has_more) = result.unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot read the list of members");
             Default::default()
@@ -278,8 +278,8 @@ impl Task {
     /// Continues in this task with a result of the writer thread, unless the cluster has changed meanwhile.
     pub fn later<T: Send + 'static>(
         &self,
-        then: impl FnOnce(&mut Self, Result<T, Error>) + Send + 'static,
-    ) -> impl FnOnce(Result<T, Error>) + Send + 'static {
+        then: impl FnOnce(&mut Self, Result<T>) + Send + 'static,
+    ) -> impl FnOnce(Result<T>) + Send + 'static {
         let (commands, space) = (self.shared.commands.clone(), self.members.space.clone());
         move |result| {
             in_task(&commands, move |task| {

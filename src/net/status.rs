@@ -12,7 +12,7 @@ use super::invalid;
 use super::peer::Peer;
 use super::protocol::roster::GONE;
 use super::task::Task;
-use crate::engine::Error;
+use crate::engine::Result;
 use crate::process::{PeerState, PeerStatus};
 
 /// A shorter part of an id could name a peer by chance.
@@ -108,7 +108,7 @@ impl Task {
     }
 
     /// The id of the peer with this name, or with this start or end of its id.
-    pub fn find_peer(&self, text: &str) -> Result<String, Error> {
+    pub fn find_peer(&self, text: &str) -> Result<String> {
         let is_it = |id: &str, name: &str| {
             let is_part = || id.starts_with(text) || id.ends_with(text);
             (name == text && !text.is_empty()) || (text.len() >= PART_MIN && is_part())

@@ -7,7 +7,7 @@ use super::addresses::parse_all;
 use super::files::Files;
 use super::ticket::Ticket;
 use super::{Node, Settings};
-use crate::engine::{Error, ErrorKind};
+use crate::engine::{Error, ErrorKind, Result};
 use crate::model::SpaceName;
 use crate::process::{Joined, NETWORK_KEY, NetworkCall, StartNetwork};
 use crate::store::Store;
@@ -47,17 +47,17 @@ impl Store {
     /// Connects to the cluster, and keeps the store in sync in the background until it is closed. Call
     /// this after each start. A store that has not joined a cluster starts a new one. If the store is
     /// connected already, nothing happens.
-    pub fn connect(&self, config: Config) -> Result<(), Error> {
+    pub fn connect(&self, config: Config) -> Result<()> {
         self.start_network(config, false)
     }
 
     /// As [`Store::connect`], but opens no connection before there is a cluster. A store that has never been connected
     /// waits until another process calls [`Store::invite`] or [`Store::join`].
-    pub fn connect_when_needed(&self, config: Config) -> Result<(), Error> {
+    pub fn connect_when_needed(&self, config: Config) -> Result<()> {
         self.start_network(config, true)
     }
 
-    fn start_network(&self, config: Config, may_wait: bool) -> Result<(), Error> {
+    fn start_network(&self, config: Config, may_wait: bool) -> Result<()> {
         let why = "another process has this store open, and connects it";
         let local = self.local().ok_or_else(|| Error::new(ErrorKind::Locked, why))?;
         let names = |all: &[String]| all.iter().map(|name| SpaceName::new(name)).collect();
@@ -91,16 +91,16 @@ impl Store {
 
     /// Joins the cluster of a ticket, and returns when a peer is connected. If that fails, the store stays in its old
     /// cluster. Connects the store first if necessary. Do this once; after a restart, [`Store::connect`] is enough.
-    pub fn join(&self, ticket: impl Into<String>) -> Result<Joined, Error> {
+    pub fn join(&self, ticket: impl Into<String>) -> Result<Joined> {
         self.join_cluster(ticket.into(), false)
     }
 
     /// As [`Store::join`], but first leaves the cluster that this store is in. The patterns stay.
-    pub fn leave_and_join(&self, ticket: impl Into<String>) -> Result<Joined, Error> {
+    pub fn leave_and_join(&self, ticket: impl Into<String>) -> Result<Joined> {
         self.join_cluster(ticket.into(), true)
     }
 
-    fn join_cluster(&self, ticket: String, replace: bool) -> Result<Joined, Error> {
+    fn join_cluster(&self, ticket: String, replace: bool) -> Result<Joined> {
         ticket.parse::<Ticket>()?;
         // The call starts the network if `connect_when_needed` has prepared it.
         if self.local().is_some_and(|local| !local.is_prepared()) {

@@ -41,7 +41,7 @@ use super::muxer::Upgrade;
 use super::tap::Tapped;
 use super::task::OwnCommands;
 use super::{SPACES_MAX, Settings, cannot_start, lock};
-use crate::engine::Error;
+use crate::engine::Result;
 
 /// Connections of one node. An idle one takes about 100 KB, and a busy one up to 16 MiB: see `muxer.rs`.
 pub const CONNECTIONS_MAX: u32 = 128;
@@ -114,7 +114,7 @@ pub fn build(
     rules: Rules,
     meter: Meter,
     commands: OwnCommands,
-) -> Result<Swarm<Behaviour>, Error> {
+) -> Result<Swarm<Behaviour>> {
     let own = identity.public().to_peer_id();
     let gossip = if settings.no_gossip { None } else { Some(gossip().map_err(cannot_start)?) };
     let swarm = SwarmBuilder::with_existing_identity(identity)

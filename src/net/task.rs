@@ -32,7 +32,7 @@ use super::protocol::schedule::Schedule;
 use super::swarm::{self, Behaviour, BehaviourEvent, Keys};
 use super::sync::PROTOCOLS;
 use super::{Settings, cannot_start};
-use crate::engine::{Error, Writer};
+use crate::engine::{Result, Writer};
 use crate::model::SpaceName;
 
 const TICK: Duration = Duration::from_millis(100);
@@ -58,7 +58,7 @@ pub type OwnCommands = WeakUnboundedSender<Command>;
 /// What follows when a result is known.
 pub type Then<T> = Box<dyn FnOnce(&mut Task, T) + Send>;
 /// Where the answer goes. The caller may have stopped waiting.
-pub type Reply<T> = SyncSender<Result<T, Error>>;
+pub type Reply<T> = SyncSender<Result<T>>;
 
 pub fn in_task(commands: &OwnCommands, command: impl FnOnce(&mut Task) + Send + 'static) {
     // Without a sender, the node is stopping.
@@ -105,7 +105,7 @@ impl Task {
         files: Files,
         settings: Settings,
         commands: OwnCommands,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self> {
         let keys = watch::Sender::new(Keys { current: files.cluster_key()?, joining: None });
         let Saved { port, admission, peers, zone, forgotten } = files.saved()?;
         let members = Members::new(&keys.borrow().current, &peers, &writer);
@@ -159,7 +159,7 @@ impl Task {
         self.spawned.spawn(future);
     }
 
-    fn accept_streams(&mut self) -> Result<(), Error> {
+    fn accept_streams(&mut self) -> Result<()> {
         let mut control = self.swarm.behaviour().streams.new_control();
         for (protocol, format) in PROTOCOLS {
             let incoming = control.accept(protocol).map_err(cannot_start)?;
@@ -303,7 +303,7 @@ impl Task {
         }
     }
 
-    pub fn save(&mut self) -> Result<(), Error> {
+    pub fn save(&mut self) -> Result<()> {
         self.must_save = false;
         let rules = self.rules();
         let peers = self.peers.iter().map(|(id, peer)| SavedPeer {

@@ -9,7 +9,7 @@ use serde_bytes::{ByteArray, ByteBuf};
 
 use super::files::ClusterKey;
 use super::invalid;
-use crate::engine::Error;
+use crate::engine::{Error, Result};
 use crate::model::codec;
 
 /// The start of each ticket, with its version.
@@ -42,7 +42,7 @@ impl FromStr for Ticket {
     type Err = Error;
 
     /// Ignores spaces, line breaks and capitals.
-    fn from_str(text: &str) -> Result<Self, Error> {
+    fn from_str(text: &str) -> Result<Self> {
         let text = text.split_whitespace().collect::<String>().to_ascii_lowercase();
         let why = "this is not a ticket; copy the whole text that starts with";
         let text = text.strip_prefix(PREFIX).ok_or_else(|| invalid(format!("{why} {PREFIX:?}")))?;

@@ -15,7 +15,7 @@ use super::holder;
 use super::home::{Home, no_store};
 use super::local::Local;
 use super::remote::Remote;
-use crate::engine::{Error, ErrorKind};
+use crate::engine::{Error, ErrorKind, Result};
 use crate::model::SpaceName;
 use crate::replica::{Client, Outcome, Replica, Storage, pull_with};
 use crate::storage::SledIndex;
@@ -28,7 +28,7 @@ const HAND_OVER: Duration = Duration::from_secs(2);
 const TRIES: usize = 10;
 
 /// Makes a store of today out of an older one.
-pub type Convert = fn(&Path) -> Result<(), Error>;
+pub type Convert = fn(&Path) -> Result<()>;
 
 /// A store that this process or another one has open.
 pub struct Access {
@@ -49,7 +49,7 @@ enum Backend {
 }
 
 impl Access {
-    pub fn open(folder: &Path, must_exist: bool, convert: Convert) -> Result<Self, Error> {
+    pub fn open(folder: &Path, must_exist: bool, convert: Convert) -> Result<Self> {
         let opened = Backend::open(folder, must_exist, convert);
         if opened.as_ref().is_err_and(|error| error.kind() == ErrorKind::Locked) {
             holder::check(folder)?;
@@ -58,7 +58,7 @@ impl Access {
     }
 
     /// Opens a store, or uses it through the process that has it open. When that one ends, another one takes its place.
-    pub fn share(folder: &Path, must_exist: bool, convert: Convert) -> Result<Self, Error> {
+    pub fn share(folder: &Path, must_exist: bool, convert: Convert) -> Result<Self> {
         // The process may change to another folder later.
         let folder = std::path::absolute(folder)?;
         let backend = Backend::open_or_attach(&folder, must_exist, convert)?;
@@ -66,7 +66,7 @@ impl Access {
     }
 
     /// Uses a store that another process has open.
-    pub fn attach(folder: &Path) -> Result<Self, Error> {
+    pub fn attach(folder: &Path) -> Result<Self> {
         if !folder.is_dir() {
             return Err(no_store(folder));
         }
@@ -108,25 +108,18 @@ impl Access {
     }
 
     /// Makes a call. `T` is what [`answer`] returns for it.
-    pub fn ask<T: DeserializeOwned + 'static>(&self, call: &Call) -> Result<T, Error> {
+    pub fn ask<T: DeserializeOwned + 'static>(&self, call: &Call) -> Result<T> {
         self.repeat(|session| session.ask(call))
     }
 
     /// Adds what another replica in this process has to a space.
-    pub fn load<S: Storage>(
-        &self,
-        space: &SpaceName,
-        peer: &mut Replica<S>,
-    ) -> Result<Outcome, Error> {
+    pub fn load<S: Storage>(&self, space: &SpaceName, peer: &mut Replica<S>) -> Result<Outcome> {
         self.repeat(|session| pull_with(peer, |last| session.ask(&Call::Pull(space.clone(), last))))
     }
 
     /// Makes calls, and repeats them if the process that has the store open ends meanwhile. It is safe to repeat a change
     /// that this process has already made.
-    fn repeat<T>(
-        &self,
-        mut calls: impl FnMut(&mut Session) -> Result<T, Error>,
-    ) -> Result<T, Error> {
+    fn repeat<T>(&self, mut calls: impl FnMut(&mut Session) -> Result<T>) -> Result<T> {
         let mut tries = 1;
         loop {
             let backend = self.find_backend()?;
@@ -154,7 +147,7 @@ impl Access {
 
     /// As [`Access::backend`]. If the store is shared and it is not known which process has it open, first finds out, or opens
     /// it.
-    fn find_backend(&self) -> Result<Arc<Backend>, Error> {
+    fn find_backend(&self) -> Result<Arc<Backend>> {
         let backend = self.backend();
         let Some(folder) = self.shared.get().filter(|_| backend.is_lost()) else {
             return Ok(backend);
@@ -203,7 +196,7 @@ impl Access {
 }
 
 impl Backend {
-    fn open(folder: &Path, must_exist: bool, convert: Convert) -> Result<Self, Error> {
+    fn open(folder: &Path, must_exist: bool, convert: Convert) -> Result<Self> {
         convert(folder)?;
         let home = Home::open(folder, must_exist)?;
         let folder = home.folder().to_owned();
@@ -216,7 +209,7 @@ impl Backend {
     }
 
     /// Opens a store, or uses it through the process that has it open.
-    fn open_or_attach(folder: &Path, must_exist: bool, convert: Convert) -> Result<Self, Error> {
+    fn open_or_attach(folder: &Path, must_exist: bool, convert: Convert) -> Result<Self> {
         let start = Instant::now();
         loop {
             match Remote::connect(folder) {
@@ -250,7 +243,7 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
-    fn ask<T: DeserializeOwned + 'static>(&mut self, call: &Call) -> Result<T, Error> {
+    fn ask<T: DeserializeOwned + 'static>(&mut self, call: &Call) -> Result<T> {
         match self.backend {
             Backend::Local { local, .. } => answer(local, &mut self.pull, call.clone())?.get(),
             Backend::Remote(remote) => remote.ask(&mut self.stream, call),

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::local::Local;
 use super::network::NetworkCall;
 use crate::engine::{
-    self, Cursor, Erasure, Error, ErrorKind, SpaceReplica, Writes, add_erasures, erase_due,
+    self, Cursor, Erasure, Error, ErrorKind, Result, SpaceReplica, Writes, add_erasures, erase_due,
 };
 use crate::model::codec::{encode, encode_fields, read};
 use crate::model::{Change, Dot, EpisodeId, Key, Metadata, PatternId, SpaceName, Versions};
@@ -144,7 +144,7 @@ impl Answer {
     }
 
     /// The value. Each call has one type.
-    pub fn get<T: DeserializeOwned + 'static>(self) -> Result<T, Error> {
+    pub fn get<T: DeserializeOwned + 'static>(self) -> Result<T> {
         match self {
             Self::Value { value, .. } => Ok(*value.downcast().expect(ONE_TYPE)),
             Self::Encoded(bytes) => decode(&bytes),
@@ -158,12 +158,12 @@ fn cast<T: 'static>(value: &dyn Any) -> &T {
     value.downcast_ref().expect(ONE_TYPE)
 }
 
-pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
+pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     read(bytes).map_err(|error| Error::new(ErrorKind::Format, error.to_string()))
 }
 
 /// Answers a call. `client` is the pull in progress on this connection.
-pub fn answer(local: &Local, client: &mut Client, call: Call) -> Result<Answer, Error> {
+pub fn answer(local: &Local, client: &mut Client, call: Call) -> Result<Answer> {
     if call.is_write() {
         local.check_writable()?;
     }

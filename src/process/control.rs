@@ -22,7 +22,7 @@ use serde::de::DeserializeOwned;
 
 use super::calls::{Answer, Call, TIMEOUT, answer, decode};
 use super::local::Local;
-use crate::engine::{Error, ErrorKind, lock};
+use crate::engine::{Error, ErrorKind, Result, lock};
 use crate::model::codec::encode;
 use crate::replica::Client;
 
@@ -108,7 +108,7 @@ fn accept(
         };
         if !connections.add(number, &stream) {
             let message = format!("{CONNECTIONS_MAX} processes are using this store at the moment");
-            let refused: Result<Vec<u8>, Error> = Err(Error::new(ErrorKind::Busy, message));
+            let refused: Result<Vec<u8>> = Err(Error::new(ErrorKind::Busy, message));
             drop(send(&mut stream, &refused));
             continue;
         }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::{FlockOperation, flock, major, minor};
 
-use crate::engine::Error;
+use crate::engine::{Error, Result};
 
 /// Tools that slow down a process suspend it again and again, for less than this.
 const MOMENT: Duration = Duration::from_millis(200);
@@ -18,18 +18,18 @@ const MOMENT: Duration = Duration::from_millis(200);
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// Fails if the process that has the store in this folder open is suspended.
-pub fn check(folder: &Path) -> Result<(), Error> {
+pub fn check(folder: &Path) -> Result<()> {
     let file = folder.join("LOCK");
     check_process(|| locker(&file).or_else(|| noted(&file)))
 }
 
 /// As [`check`], but never locks the store, so it can be called often. It only works where the system lists all locks.
-pub fn check_quickly(folder: &Path) -> Result<(), Error> {
+pub fn check_quickly(folder: &Path) -> Result<()> {
     let file = folder.join("LOCK");
     check_process(|| locker(&file))
 }
 
-fn check_process(find: impl Fn() -> Option<u32>) -> Result<(), Error> {
+fn check_process(find: impl Fn() -> Option<u32>) -> Result<()> {
     let start = Instant::now();
     while let Some(process) = find().filter(|process| is_suspended(*process)) {
         if start.elapsed() >= MOMENT {

@@ -24,7 +24,9 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use crate::engine::{Error, ErrorKind, Identity, boot, lock as lock_state, milliseconds, random};
+use crate::engine::{
+    Error, ErrorKind, Identity, Result, boot, lock as lock_state, milliseconds, random,
+};
 use crate::model::ReplicaId;
 use crate::model::codec::digest;
 use crate::storage::replace;
@@ -64,7 +66,7 @@ impl State {
     }
 
     /// The state after the store has been opened again. If it is not in its place, it was moved, copied or restored.
-    fn opened(mut self, is_in_place: bool) -> Result<Self, Error> {
+    fn opened(mut self, is_in_place: bool) -> Result<Self> {
         let last_boot = std::mem::replace(&mut self.boot, boot());
         // Older versions do not write the start of the machine.
         if !is_in_place || (last_boot != self.boot && !last_boot.is_empty()) {
@@ -92,7 +94,7 @@ pub struct Start {
 
 impl Home {
     /// Opens the folder. With `must_exist`, a missing store is an error; otherwise it is created.
-    pub fn open(folder: &Path, must_exist: bool) -> Result<Self, Error> {
+    pub fn open(folder: &Path, must_exist: bool) -> Result<Self> {
         let context = |error: io::Error| {
             Error::from(error).while_doing(&format!("cannot open {}", folder.display()))
         };
@@ -197,7 +199,7 @@ fn write_format(folder: &Path, state: &State) -> io::Result<()> {
 }
 
 /// Writes the file `FORMAT` again if it is damaged or missing. The store gets new ids.
-pub fn repair(folder: &Path) -> Result<(), Error> {
+pub fn repair(folder: &Path) -> Result<()> {
     match read_format(folder) {
         Ok(None) if !has_log(folder) => return Err(no_store(folder)),
         Err(error) if error.kind() != ErrorKind::Damaged => return Err(error),
@@ -292,7 +294,7 @@ fn parent(path: &Path) -> &Path {
 }
 
 /// Locks the store for this process. Returns whether it can only be read.
-pub fn lock(folder: &Path) -> Result<(File, bool), Error> {
+pub fn lock(folder: &Path) -> Result<(File, bool)> {
     let path = folder.join("LOCK");
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false);
@@ -331,7 +333,7 @@ pub fn lock(folder: &Path) -> Result<(File, bool), Error> {
 }
 
 /// What the file says, and whether the file is still where it was written.
-fn read_format(folder: &Path) -> Result<Option<(State, bool)>, Error> {
+fn read_format(folder: &Path) -> Result<Option<(State, bool)>> {
     let path = folder.join("FORMAT");
     let halves = match read_halves(&path) {
         Err(error) if matches!(error.kind(), Io::NotFound | Io::NotADirectory) => return Ok(None),

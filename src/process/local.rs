@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::home::{Home, Start, read_only};
 use super::network::{CLUSTER_KEY, NETWORK_KEY, Network, NetworkCall, no_network};
 use crate::engine::{
-    Erasure, Error, ErrorKind, Identity, IndexPlace, Own, Writer, erase_now, lock, removed,
+    Erasure, Error, ErrorKind, Identity, IndexPlace, Own, Result, Writer, erase_now, lock, removed,
 };
 use crate::model::{Change, Digest, PatternId, ReplicaId, SpaceName};
 use crate::search::Search;
@@ -24,7 +24,7 @@ const LEFT_MAX: usize = 100;
 const ROUNDING: f64 = 0.01;
 
 /// Connects a store. Gets its folder.
-pub type StartNetwork = Box<dyn FnOnce(Option<&Path>) -> Result<Arc<dyn Network>, Error> + Send>;
+pub type StartNetwork = Box<dyn FnOnce(Option<&Path>) -> Result<Arc<dyn Network>> + Send>;
 
 /// What a store contains, and how it is doing.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -87,7 +87,7 @@ pub struct Local {
 }
 
 impl Local {
-    pub fn open(home: Home) -> Result<Self, Error> {
+    pub fn open(home: Home) -> Result<Self> {
         let home = Arc::new(home);
         let context = |error: io::Error| {
             Error::from(error).while_doing(&format!("cannot open {}", home.folder().display()))
@@ -121,12 +121,12 @@ impl Local {
         Self { network, start_later, search, writer, home, closing }
     }
 
-    pub fn in_memory() -> Result<Self, Error> {
+    pub fn in_memory() -> Result<Self> {
         Self::with_log(MemoryFiles::default())
     }
 
     /// An empty store with these files as its log, and everything else in memory.
-    pub fn with_log(files: MemoryFiles) -> Result<Self, Error> {
+    pub fn with_log(files: MemoryFiles) -> Result<Self> {
         let index = IndexPlace::Open(Arc::new(MemoryIndex::default()));
         Ok(Self::new(Writer::open(Arc::new(files), index, Identity::new()?, 0)?, None, None))
     }
@@ -150,7 +150,7 @@ impl Local {
     /// move to the new one; without `own`, those since the last start on another disk, or of the machine. If the process
     /// ends meanwhile, the copies meet again if they still have the same peer id. Otherwise, what this one has stated stays
     /// with the other.
-    pub fn separate(&self, other: ReplicaId, own: Option<Own>) -> Result<(), Error> {
+    pub fn separate(&self, other: ReplicaId, own: Option<Own>) -> Result<()> {
         let last = self.life().starts.last().map_or(0, |start| start.at);
         let mut identity = self.writer.identity();
         if identity.replica == other {
@@ -163,7 +163,7 @@ impl Local {
     }
 
     /// See [`Store::separate_since`](crate::Store::separate_since).
-    pub fn separate_since(&self, copied: Option<u64>) -> Result<String, Error> {
+    pub fn separate_since(&self, copied: Option<u64>) -> Result<String> {
         if let Some(network) = self.network() {
             // It starts again with the new id.
             let peer_id = || super::calls::decode::<String>(&network.call(NetworkCall::PeerId)?);
@@ -188,7 +188,7 @@ impl Local {
 
     /// Erases removed patterns here. If other nodes may have them too, keeps the request for those. Returns whether there
     /// may be peers.
-    pub fn erase(&self, erasure: &Erasure) -> Result<bool, Error> {
+    pub fn erase(&self, erasure: &Erasure) -> Result<bool> {
         let has = |file| self.folder().is_some_and(|folder| folder.join(file).exists());
         let has_peers = self.network().is_some() || has(NETWORK_KEY);
         if has_peers || has(CLUSTER_KEY) {
@@ -202,7 +202,7 @@ impl Local {
 
     /// If engines report to a space by meaning, notes which patterns are similar to those that something is removed of, and
     /// stay as they are. Otherwise engines would take them for removed too.
-    pub fn note_left(&self, space: &SpaceName, changes: &[(Change, u64)]) -> Result<(), Error> {
+    pub fn note_left(&self, space: &SpaceName, changes: &[(Change, u64)]) -> Result<()> {
         let changes = changes.iter().map(|(change, _)| change);
         let changes = changes.filter(|one| matches!(one, Change::Remove(_) | Change::Retract(..)));
         let changes: Vec<&Change> = changes.collect();
@@ -244,18 +244,19 @@ impl Local {
         spaces
     }
 
-    pub fn check_writable(&self) -> Result<(), Error> {
+    pub fn check_writable(&self) -> Result<()> {
         let home = self.home.as_ref().filter(|home| home.is_read_only());
         home.map_or(Ok(()), |home| Err(read_only(home.folder())))
     }
 
-    pub fn status(&self) -> Result<Status, Error> {
+    pub fn status(&self) -> Result<Status> {
         self.writer.commits()?;
         let mut spaces = Vec::new();
         for name in self.spaces() {
             let view = self.writer.existing(&name)?;
             let (events, forks) = self.writer.run(&name, |replica| {
-                let events = replica.versions().iter().map(|dot| dot.counter).sum();
+                let events =
+                    replica.versions().iter().map(|dot| dot.counter).fold(0, u64::saturating_add);
                 Ok((events, replica.forks().len()))
             })?;
             let (patterns, lost, root) = (view.patterns, view.lost.len(), view.root);
@@ -271,7 +272,7 @@ impl Local {
         })
     }
 
-    pub fn create_space(&self, name: &SpaceName) -> Result<(), Error> {
+    pub fn create_space(&self, name: &SpaceName) -> Result<()> {
         let space = self.writer.space(name);
         // `repair --accept-loss` needs the space.
         let has_lost = space.as_ref().is_some_and(|space| !space.lost.is_empty());
@@ -290,8 +291,8 @@ impl Local {
     #[cfg(feature = "net")]
     pub fn connect(
         &self,
-        start: impl FnOnce(Option<&Path>) -> Result<Arc<dyn Network>, Error>,
-    ) -> Result<(), Error> {
+        start: impl FnOnce(Option<&Path>) -> Result<Arc<dyn Network>>,
+    ) -> Result<()> {
         self.check_writable()?;
         let mut network = self.network.write().unwrap_or_else(PoisonError::into_inner);
         if network.is_none() {
@@ -329,7 +330,7 @@ impl Local {
     }
 
     /// Makes a call to the network. The answer is encoded.
-    pub fn call_network(&self, call: NetworkCall) -> Result<Vec<u8>, Error> {
+    pub fn call_network(&self, call: NetworkCall) -> Result<Vec<u8>> {
         // Fails if the writer thread has ended. Then `serve` ends too.
         self.writer.commits()?;
         #[cfg(feature = "net")]

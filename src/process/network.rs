@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
-use crate::engine::{Error, ErrorKind};
+use crate::engine::{Error, ErrorKind, Result};
 use crate::model::Key;
 
 /// The file in the folder of a store with the private key of the node. It exists after the first connection.
@@ -17,7 +17,7 @@ pub trait Network: Send + Sync {
     /// Ends all connections and calls. Later calls fail.
     fn end(&self);
     /// Answers a call with an encoded value.
-    fn call(&self, call: NetworkCall) -> Result<Vec<u8>, Error>;
+    fn call(&self, call: NetworkCall) -> Result<Vec<u8>>;
 }
 
 /// What the methods of [`Store`](crate::Store) in `store/network.rs` ask for.

@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use super::calls::{Call, VERSION, decode};
 use super::control::{SOCKET, connect, is_explained, receive, send};
 use super::holder;
-use crate::engine::{Error, ErrorKind, lock};
+use crate::engine::{Error, ErrorKind, Result, lock};
 
 /// A process that says nothing for this long may be suspended.
 const SILENCE: Duration = Duration::from_millis(500);
@@ -28,11 +28,11 @@ pub struct Remote {
 }
 
 /// What the other process returns.
-type Answered = Result<Vec<u8>, Error>;
+type Answered = Result<Vec<u8>>;
 
 impl Remote {
     /// Connects to the process that has the store in this folder open.
-    pub fn connect(folder: &Path) -> Result<Self, Error> {
+    pub fn connect(folder: &Path) -> Result<Self> {
         // A process that is closing the store accepts connections, but does not answer any more.
         let greeted = reach(folder).and_then(|new| exchange(new, folder, &Call::Version(VERSION)));
         let (answer, stream) = greeted.map_err(|error| {
@@ -65,7 +65,7 @@ impl Remote {
         &self,
         stream: &mut Option<UnixStream>,
         call: &Call,
-    ) -> Result<T, Error> {
+    ) -> Result<T> {
         let answered = match stream.take() {
             Some(stream) => exchange(stream, &self.folder, call),
             None => self.ask_any(call),

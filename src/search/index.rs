@@ -15,7 +15,7 @@ use serde_bytes::ByteBuf;
 
 use super::vectors::Vectors;
 use super::words::{Term, TermKind, terms};
-use crate::engine::{Cursor, Error};
+use crate::engine::{Cursor, Result};
 use crate::model::codec::{digest, encode, read};
 use crate::model::{Digest, Metadata, Pattern, PatternId};
 use crate::storage::{Batch, Index, MemoryIndex, SortedFile, SortedWriter, Table};
@@ -150,8 +150,8 @@ impl SearchIndex {
     /// Replaces what is known of these patterns. `None` if one does not exist any more.
     pub fn change(
         &mut self,
-        pages: impl IntoIterator<Item = Result<Vec<(PatternId, Option<Pattern>)>, Error>>,
-    ) -> Result<(), Error> {
+        pages: impl IntoIterator<Item = Result<Vec<(PatternId, Option<Pattern>)>>>,
+    ) -> Result<()> {
         let mut new = New::default();
         for page in pages {
             for (id, pattern) in page? {

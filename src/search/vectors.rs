@@ -14,7 +14,7 @@ use fearless_simd::prelude::*;
 use fearless_simd::{Level, dispatch, i16x32, u16x32};
 
 use super::threads::{THREADS, in_parallel};
-use crate::engine::Error;
+use crate::engine::Result;
 use crate::model::Pattern;
 use crate::storage::{Index, SortedWriter};
 
@@ -141,8 +141,8 @@ impl Vectors {
         &self,
         query: &[f32],
         count: usize,
-        get: impl Fn(u32) -> Result<Option<Pattern>, Error>,
-    ) -> Result<Vec<Similar>, Error> {
+        get: impl Fn(u32) -> Result<Option<Pattern>>,
+    ) -> Result<Vec<Similar>> {
         if count == 0 {
             return Ok(Vec::new());
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use super::snapshot::View;
-use super::{Error, Pattern, Snapshot, Space};
+use super::{Pattern, Result, Snapshot, Space};
 use crate::model::{EpisodeId, PatternId};
 use crate::search::groups::Groups;
 
@@ -101,12 +101,12 @@ impl Space {
     /// without an embedding is a belief of its own.
     ///
     /// As with [`Space::snapshot`], the first call reads every pattern, and all callers share the result.
-    pub fn current_beliefs(&self) -> Result<Arc<Beliefs>, Error> {
+    pub fn current_beliefs(&self) -> Result<Arc<Beliefs>> {
         self.with_view(|view| view.believed().beliefs.clone())
     }
 
     /// How much of what nodes have learned overlaps.
-    pub fn overlaps(&self) -> Result<Overlaps, Error> {
+    pub fn overlaps(&self) -> Result<Overlaps> {
         self.with_view(|view| {
             let beliefs = view.believed().beliefs.clone();
             let mut overlaps = Overlaps::default();

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crdts::{CmRDT, CvRDT};
 use serde::{Deserialize, Serialize};
 
-use super::{Error, ErrorKind, Space};
+use super::{Error, ErrorKind, Result, Space};
 use crate::model::codec::Sequence;
 use crate::model::{self, Digest, Event, Key};
 use crate::process::Call;
@@ -39,7 +39,7 @@ impl Versions {
 
     /// Adds the changes that [`Space::events_since`] has returned. So they can be asked for
     /// one after the other, without a replica that applies them.
-    pub fn add(&mut self, events: &[u8]) -> Result<(), Error> {
+    pub fn add(&mut self, events: &[u8]) -> Result<()> {
         for event in Sequence::<Event>::new(events) {
             let event = event.map_err(|error| Error::new(ErrorKind::Invalid, error.to_string()))?;
             self.0.apply(event.dot.into());
@@ -50,7 +50,7 @@ impl Versions {
 
 impl Space {
     /// Adds everything that another replica in this process has.
-    pub(crate) fn pull_from<S: Storage>(&self, peer: &mut Replica<S>) -> Result<(), Error> {
+    pub(crate) fn pull_from<S: Storage>(&self, peer: &mut Replica<S>) -> Result<()> {
         let until = Instant::now() + LOAD_TIMEOUT;
         loop {
             match self.store.access().load(&self.name, peer)? {
@@ -66,12 +66,12 @@ impl Space {
     }
 
     /// The digest of each pattern that can be read.
-    pub(crate) fn digests(&self) -> Result<BTreeMap<Key, Digest>, Error> {
+    pub(crate) fn digests(&self) -> Result<BTreeMap<Key, Digest>> {
         self.ask(Call::Digests)
     }
 
     /// Which changes this replica has.
-    pub fn versions(&self) -> Result<Versions, Error> {
+    pub fn versions(&self) -> Result<Versions> {
         self.ask(Call::Versions).map(Versions)
     }
 
@@ -81,7 +81,7 @@ impl Space {
     ///
     /// If some changes are so old that they have left the log, the error is
     /// [`ErrorKind::NotFound`]. Then exchange a dump: see [`Space::dump`].
-    pub fn events_since(&self, versions: &Versions) -> Result<Vec<u8>, Error> {
+    pub fn events_since(&self, versions: &Versions) -> Result<Vec<u8>> {
         let events: Option<_> = self.ask(|space| Call::EventsSince(space, versions.0.clone()))?;
         events.ok_or_else(|| {
             let message = "some of these changes have left the log; exchange a dump instead";
@@ -90,18 +90,18 @@ impl Space {
     }
 
     /// See [`Replica::compare`].
-    pub(crate) fn compare(&self, theirs: &[VersionRow]) -> Result<Vec<VersionRow>, Error> {
+    pub(crate) fn compare(&self, theirs: &[VersionRow]) -> Result<Vec<VersionRow>> {
         self.ask(|space| Call::Compare(space, theirs.to_vec()))
     }
 
     /// As [`Space::apply`], but says what is missing.
-    pub(crate) fn take(&self, events: &[u8]) -> Result<Taken, Error> {
+    pub(crate) fn take(&self, events: &[u8]) -> Result<Taken> {
         self.ask(|space| Call::Take(space, events.to_vec().into()))
     }
 
     /// Applies what [`Space::events_since`] of another replica has returned. Changes that are known
     /// already have no effect.
-    pub fn apply(&self, events: &[u8]) -> Result<(), Error> {
+    pub fn apply(&self, events: &[u8]) -> Result<()> {
         if self.ask(|space| Call::Apply(space, events.to_vec().into()))? {
             return Ok(());
         }

@@ -5,7 +5,7 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::space::ids;
-use super::{ErasedNode, Error, ErrorKind, Space, Store, Versions};
+use super::{ErasedNode, Error, ErrorKind, Result, Space, Store, Versions};
 use crate::engine::removed::name_of;
 use crate::engine::{EVENTS_MAX, Erasure, PATTERNS_MAX};
 use crate::model::codec::key;
@@ -19,19 +19,19 @@ const POLL: Duration = Duration::from_millis(200);
 #[doc(hidden)]
 impl Store {
     /// The requests of the last 90 days, also those of others. All nodes should receive them.
-    pub fn erasures(&self) -> Result<Vec<Erasure>, Error> {
+    pub fn erasures(&self) -> Result<Vec<Erasure>> {
         self.ask(&Call::Erasures)
     }
 
     /// Adds requests of other nodes that this store lacks. Older ones than those of [`Store::erasures`] are left out.
-    pub fn add_erasures(&self, requests: Vec<Erasure>) -> Result<(), Error> {
+    pub fn add_erasures(&self, requests: Vec<Erasure>) -> Result<()> {
         self.ask(&Call::AddErasures(requests))
     }
 
     /// Erases what other nodes have asked for, as soon as this one has the removals: call this after they have been
     /// applied. Rewriting the files takes time, so it pauses ten times as long afterwards. Returns whether something is
     /// still waiting.
-    pub fn erase_due(&self) -> Result<bool, Error> {
+    pub fn erase_due(&self) -> Result<bool> {
         self.ask(&Call::EraseDue)
     }
 }
@@ -50,7 +50,7 @@ impl Space {
         &self,
         patterns: impl IntoIterator<Item = P>,
         timeout: Duration,
-    ) -> Result<Vec<ErasedNode>, Error> {
+    ) -> Result<Vec<ErasedNode>> {
         let ids: BTreeSet<PatternId> = ids(patterns)?;
         if ids.is_empty() {
             return Ok(Vec::new());
@@ -97,11 +97,7 @@ impl Space {
     }
 
     /// Removes patterns, and adds them to a request.
-    fn remove_to_erase(
-        &self,
-        ids: &BTreeSet<PatternId>,
-        erasure: &mut Erasure,
-    ) -> Result<(), Error> {
+    fn remove_to_erase(&self, ids: &BTreeSet<PatternId>, erasure: &mut Erasure) -> Result<()> {
         let before = self.versions()?;
         // Others may have removed the rest, in any of the events that this node knows.
         let are_all_new = self.remove_all(ids)? == ids.len();
@@ -114,7 +110,7 @@ impl Space {
         Ok(())
     }
 
-    fn has_any(&self, ids: &BTreeSet<PatternId>) -> Result<bool, Error> {
+    fn has_any(&self, ids: &BTreeSet<PatternId>) -> Result<bool> {
         for id in ids {
             if self.get(id)?.is_some() {
                 return Ok(true);
@@ -126,7 +122,7 @@ impl Space {
     /// Whether this node knows anything of a pattern: it exists, or it was removed and there are still traces in the log,
     /// or among what a [`Feed`](crate::Feed) has made the nodes remember, or it was erased in the last 90 days. Reads the
     /// whole log if there is no such pattern.
-    pub fn has_traces(&self, pattern: impl AsRef<str>) -> Result<bool, Error> {
+    pub fn has_traces(&self, pattern: impl AsRef<str>) -> Result<bool> {
         let id = PatternId::new(pattern.as_ref())?;
         for space in [Some(self.clone()), self.removed()?].into_iter().flatten() {
             if space.get(&id)?.is_some() {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use super::meaning::meaning;
 use super::removed::Removed;
 use super::space::now;
-use super::{Error, ErrorKind, Observation, Pattern, Space, lock, observation};
+use super::{Error, ErrorKind, Observation, Pattern, Result, Space, lock, observation};
 use crate::engine::removed::{BY_MEANING, retracted, space_of};
 use crate::engine::{Reported, parse_dot};
 use crate::model::codec::{digest, encode};
@@ -50,7 +50,7 @@ struct News {
 }
 
 impl Feed {
-    pub(super) fn new(space: &Space, engine: &str) -> Result<Self, Error> {
+    pub(super) fn new(space: &Space, engine: &str) -> Result<Self> {
         if engine.contains('/') {
             let message = format!("the name of an engine cannot contain \"/\": \"{engine}\"");
             return Err(Error::new(ErrorKind::Invalid, message));
@@ -65,7 +65,7 @@ impl Feed {
 
     /// Writes again what this feed has written in earlier versions. Those did not write under actors of engines, so it would
     /// count as written by people.
-    fn adopt(&self) -> Result<(), Error> {
+    fn adopt(&self) -> Result<()> {
         // Later versions do not name events.
         let is_old = |known: &Pattern| known.episodes.iter().any(|one| event(one).is_some());
         if !self.reported.iter().next().transpose()?.is_some_and(|first| is_old(&first)) {
@@ -102,7 +102,7 @@ impl Feed {
     ///
     /// What was removed stays removed under any id, until most of the evidence is new: see [`Space::held_back`]. The first
     /// report reads all patterns into memory.
-    pub fn by_meaning(self) -> Result<Self, Error> {
+    pub fn by_meaning(self) -> Result<Self> {
         self.removals.cite(BY_MEANING, [BY_MEANING])?;
         Ok(Self { is_by_meaning: true, ..self })
     }
@@ -118,10 +118,7 @@ impl Feed {
     ///
     /// Episodes that were retracted on any node do not come back. A pattern that cannot be stored
     /// is skipped, and tried again with the next report.
-    pub fn report(
-        &self,
-        observations: impl IntoIterator<Item = Observation>,
-    ) -> Result<Report, Error> {
+    pub fn report(&self, observations: impl IntoIterator<Item = Observation>) -> Result<Report> {
         let (mut removed, mut report) = (lock(&self.removed), Report::default());
         removed.refresh(&self.removals)?;
         if !removed.all().is_empty() {
@@ -151,7 +148,7 @@ impl Feed {
         observations: impl Iterator<Item = Observation>,
         removed: &mut Removed,
         report: &mut Report,
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         let mut batch = Vec::new();
         for (number, observation) in observations.enumerate() {
             if number > 0 && number % BATCH == 0 {
@@ -169,7 +166,7 @@ impl Feed {
     }
 
     /// What an observation adds to earlier reports.
-    fn news(&self, observation: Observation, removed: &mut Removed) -> Result<Option<News>, Error> {
+    fn news(&self, observation: Observation, removed: &mut Removed) -> Result<Option<News>> {
         let mut new = observation.check()?;
         let (id, mut cited) = (new.pattern.clone(), new.episodes.clone());
         let mut known = match self.reported.get(&id) {
@@ -220,7 +217,7 @@ impl Feed {
     }
 
     /// Leaves of the episodes of an observation what counts after removals. Returns `false` if it is held back.
-    fn weigh(&self, new: &mut model::Observation, removed: &mut Removed) -> Result<bool, Error> {
+    fn weigh(&self, new: &mut model::Observation, removed: &mut Removed) -> Result<bool> {
         let (id, meaning) = (&new.pattern, meaning(new));
         let mut found = removed.sharing(&new.episodes, meaning.as_deref().unwrap_or_default());
         let own = removed.get(id);
@@ -242,7 +239,7 @@ impl Feed {
         Ok(true)
     }
 
-    pub(super) fn write_notes(&self, removed: &mut Removed) -> Result<(), Error> {
+    pub(super) fn write_notes(&self, removed: &mut Removed) -> Result<()> {
         let notes = std::mem::take(&mut removed.notes);
         if notes.is_empty() {
             return Ok(());
@@ -260,11 +257,7 @@ impl Feed {
     }
 
     /// Makes changes of the engine, and counts them. Returns which ones the store has accepted.
-    pub(super) fn change(
-        &self,
-        changes: Vec<Change>,
-        report: &mut Report,
-    ) -> Result<Vec<bool>, Error> {
+    pub(super) fn change(&self, changes: Vec<Change>, report: &mut Report) -> Result<Vec<bool>> {
         let changes = now(changes);
         let results = self.space.report_all(changes.clone())?;
         let count = |((change, _), result): (&(Change, u64), _)| report.count(change, result);
@@ -273,7 +266,7 @@ impl Feed {
 
     /// Writes the changes first. After a crash in between, they are reported again and change
     /// nothing.
-    fn write(&self, batch: Vec<News>, report: &mut Report) -> Result<(), Error> {
+    fn write(&self, batch: Vec<News>, report: &mut Report) -> Result<()> {
         let (observed, reported): (Vec<_>, Vec<_>) =
             batch.into_iter().map(|news| (news.observed, news.reported)).unzip();
         let accepted = self.change(observed, report)?.into_iter().zip(reported);
@@ -313,7 +306,7 @@ fn event(episode: &EpisodeId) -> Option<Dot> {
 
 impl Report {
     /// Skips a pattern, unless the error concerns all of them.
-    pub(super) fn refuse(&mut self, id: String, error: Error) -> Result<(), Error> {
+    pub(super) fn refuse(&mut self, id: String, error: Error) -> Result<()> {
         if !error.is_about_one_pattern() {
             return Err(error);
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Error, Space};
+use super::{Result, Space};
 use crate::model::{EpisodeId, Metadata, Pattern, PatternId};
 use crate::process::Call;
 
@@ -26,7 +26,7 @@ impl Space {
     /// [`Space::dimensions`].
     ///
     /// The first search builds an index in memory, with about one byte for each dimension.
-    pub fn similar(&self, query: &[f32], count: usize) -> Result<Vec<(Pattern, f32)>, Error> {
+    pub fn similar(&self, query: &[f32], count: usize) -> Result<Vec<(Pattern, f32)>> {
         self.ask(|space| Call::Similar(space, query.to_vec(), count))
     }
 
@@ -35,7 +35,7 @@ impl Space {
     /// count less, and small words like "the" count little, in many languages.
     ///
     /// The first search builds an index, which the next process continues.
-    pub fn search(&self, question: &str, count: usize) -> Result<Vec<(Pattern, f32)>, Error> {
+    pub fn search(&self, question: &str, count: usize) -> Result<Vec<(Pattern, f32)>> {
         self.ask(|space| Call::Search(space, question.into(), count))
     }
 
@@ -46,7 +46,7 @@ impl Space {
         question: &str,
         embedding: &[f32],
         count: usize,
-    ) -> Result<Vec<(Pattern, f32)>, Error> {
+    ) -> Result<Vec<(Pattern, f32)>> {
         self.find(&Query { question, vector: embedding, metadata: None }, count)
     }
 
@@ -64,7 +64,7 @@ impl Space {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn find(&self, query: &Query<'_>, count: usize) -> Result<Vec<(Pattern, f32)>, Error> {
+    pub fn find(&self, query: &Query<'_>, count: usize) -> Result<Vec<(Pattern, f32)>> {
         let Query { question, vector, metadata } = query;
         let words = |count| match metadata.clone() {
             None => self.search(question, count),
@@ -99,7 +99,7 @@ impl Space {
 
     /// How many patterns have an embedding, by its number of dimensions. [`Space::similar`] compares only those
     /// with the same number, so more than one usually means that an embedding model was replaced.
-    pub fn dimensions(&self) -> Result<BTreeMap<usize, usize>, Error> {
+    pub fn dimensions(&self) -> Result<BTreeMap<usize, usize>> {
         self.ask(Call::Dimensions)
     }
 
@@ -109,7 +109,7 @@ impl Space {
         query: &[f32],
         count: usize,
         accept: impl Fn(&PatternId) -> bool,
-    ) -> Result<Vec<(Pattern, f32)>, Error> {
+    ) -> Result<Vec<(Pattern, f32)>> {
         if let Some(local) = self.store.local() {
             return local.search.similar(&self.name, query, count, None, accept);
         }
@@ -128,14 +128,14 @@ impl Space {
     }
 
     /// The patterns that cite an episode, ordered by id.
-    pub fn citing(&self, episode: impl AsRef<str>) -> Result<Vec<PatternId>, Error> {
+    pub fn citing(&self, episode: impl AsRef<str>) -> Result<Vec<PatternId>> {
         let id = EpisodeId::new(episode.as_ref())?;
         self.ask(|space| Call::Citing(space, id))
     }
 
     /// The patterns whose metadata have all of these fields with equal values, ordered by id. A list has each of its
     /// values.
-    pub fn matching(&self, metadata: &Metadata) -> Result<Vec<PatternId>, Error> {
+    pub fn matching(&self, metadata: &Metadata) -> Result<Vec<PatternId>> {
         self.ask(|space| Call::Matching(space, metadata.clone()))
     }
 }

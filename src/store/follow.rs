@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::feed::{Feed, Report, without_opinion};
 use super::removed::{Removal, Removed};
-use super::{Error, ErrorKind, Pattern};
+use super::{ErrorKind, Pattern, Result};
 use crate::engine::removed::{name_of, restored};
 use crate::model::{Change, EpisodeId};
 
@@ -15,7 +15,7 @@ type About = BTreeMap<usize, Vec<Arc<Pattern>>>;
 impl Feed {
     /// Takes back what engines have written of something that was removed or retracted, and adds what was held back where
     /// that does not count any more.
-    pub(super) fn follow(&self, removed: &mut Removed, report: &mut Report) -> Result<(), Error> {
+    pub(super) fn follow(&self, removed: &mut Removed, report: &mut Report) -> Result<()> {
         let mut compared = removed.compared;
         let about = self.about(removed, &mut compared)?;
         let (mut changes, mut notes, mut suspects) = (Vec::new(), Vec::new(), BTreeMap::new());
@@ -84,11 +84,7 @@ impl Feed {
 
     /// Compares the records with the patterns, as far as either has changed since the last time. Each record is about the
     /// pattern with its id, and in a feed by meaning also about those that mean the same.
-    fn about(
-        &self,
-        removed: &Removed,
-        compared: &mut [Option<super::Cursor>; 2],
-    ) -> Result<About, Error> {
+    fn about(&self, removed: &Removed, compared: &mut [Option<super::Cursor>; 2]) -> Result<About> {
         let [patterns, records] = compared;
         let patterns = self.space.changed_since(patterns)?;
         let changed = patterns.zip(self.removals.changed_since(records)?);
@@ -110,7 +106,7 @@ impl Feed {
         numbers.into_iter().map(about).collect()
     }
 
-    fn similar(&self, removed: &Removed) -> Result<About, Error> {
+    fn similar(&self, removed: &Removed) -> Result<About> {
         let all = removed.all();
         self.space.with_view(|view| {
             let patterns = view.patterns.clone();

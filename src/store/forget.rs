@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use super::space::{ids, now};
-use super::{Error, ErrorKind, Observation, Space};
+use super::{ErrorKind, Observation, Result, Space};
 use crate::engine::removed::{Record, without_text, words};
 use crate::engine::time;
 use crate::model::{EpisodeId, Label, Pattern, PatternId};
@@ -48,7 +48,7 @@ impl Space {
         &self,
         patterns: impl IntoIterator<Item = P>,
         by: &str,
-    ) -> Result<usize, Error> {
+    ) -> Result<usize> {
         let ids: BTreeSet<PatternId> = ids(patterns)?;
         match self.ask(|space| Call::Forget(space, ids.iter().cloned().collect(), by.into())) {
             Err(error) if error.kind() == ErrorKind::Locked => self.remove_all(ids),
@@ -58,7 +58,7 @@ impl Space {
 
     /// What [`Space::forget`] has removed on any node in the last 90 days, the latest first, without what was written again.
     /// What has become older is deleted now.
-    pub fn forgotten(&self) -> Result<Vec<Forgotten>, Error> {
+    pub fn forgotten(&self) -> Result<Vec<Forgotten>> {
         let Some(records) = self.removed()? else { return Ok(Vec::new()) };
         let (mut all, mut old) = (Vec::new(), Vec::new());
         for record in records.snapshot()?.values() {
@@ -87,12 +87,12 @@ impl Space {
 
     /// Whether a pattern was removed and has not been written again, as far as the nodes remember that: since the first
     /// [`Space::forget`] or [`Space::feed`].
-    pub fn was_removed(&self, pattern: impl AsRef<str>) -> Result<bool, Error> {
+    pub fn was_removed(&self, pattern: impl AsRef<str>) -> Result<bool> {
         Ok(self.active_record(pattern.as_ref())?.is_some() && self.get(pattern)?.is_none())
     }
 
     /// The record of a removed pattern that has not been restored.
-    fn active_record(&self, id: &str) -> Result<Option<(Record, Pattern)>, Error> {
+    fn active_record(&self, id: &str) -> Result<Option<(Record, Pattern)>> {
         let Some(records) = self.removed()? else { return Ok(None) };
         let record = records.get(id)?.map(|pattern| (Record::read(&pattern), pattern));
         Ok(record.filter(|(record, _)| record.is_active()))
@@ -100,7 +100,7 @@ impl Space {
 
     /// The removed patterns that engines still report, and that stay removed until most of the evidence is new. The one
     /// with the most new evidence comes first.
-    pub fn held_back(&self) -> Result<Vec<HeldBack>, Error> {
+    pub fn held_back(&self) -> Result<Vec<HeldBack>> {
         let Some(records) = self.removed()? else { return Ok(Vec::new()) };
         let mut all = Vec::new();
         for pattern in &records {
@@ -118,7 +118,7 @@ impl Space {
 
     /// Brings back a pattern that is held back or was forgotten, on all nodes, with its old and its new episodes. Returns
     /// whether there was one. Engines can add to it again.
-    pub fn bring_back(&self, pattern: impl AsRef<str>) -> Result<bool, Error> {
+    pub fn bring_back(&self, pattern: impl AsRef<str>) -> Result<bool> {
         let id = PatternId::new(pattern.as_ref())?;
         let Some((record, pattern)) = self.active_record(id.as_str())? else { return Ok(false) };
         // Without `forget`, the content is gone until an engine reports the pattern again.

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{FlockOperation, flock};
 
 use self::rows::Rows;
-use super::{Error, ErrorKind, Store};
+use super::{Error, ErrorKind, Result, Store};
 use crate::model::ReplicaId;
 use crate::process::{self, Access, Home, Local, NETWORK_KEY};
 
@@ -42,7 +42,7 @@ const OLD: [&str; 7] =
 const ROWS: &str = "gen-";
 
 /// Converts the store in this folder if it has format 0. Nothing happens to other folders.
-pub fn migrate(folder: &Path) -> Result<(), Error> {
+pub fn migrate(folder: &Path) -> Result<()> {
     let is_old = is_old(folder);
     if !is_old && !is_finished(folder) {
         return Ok(());
@@ -58,7 +58,7 @@ pub fn migrate(folder: &Path) -> Result<(), Error> {
     result
 }
 
-fn migrate_locked(folder: &Path) -> Result<(), Error> {
+fn migrate_locked(folder: &Path) -> Result<()> {
     // Another process may have done it meanwhile.
     if is_old(folder) {
         tracing::info!("converting {} to today's format", folder.display());
@@ -107,7 +107,7 @@ fn rows_folder(folder: &Path) -> io::Result<PathBuf> {
 }
 
 /// Keeps other processes out, also those of the old version.
-fn lock(folder: &Path) -> Result<File, Error> {
+fn lock(folder: &Path) -> Result<File> {
     let (lock, is_read_only) = process::lock(folder)?;
     if is_read_only {
         let message = format!(
@@ -121,7 +121,7 @@ fn lock(folder: &Path) -> Result<File, Error> {
 }
 
 /// Writes the new store next to the old one.
-fn convert(folder: &Path) -> Result<(), Error> {
+fn convert(folder: &Path) -> Result<()> {
     let new = folder.join(UNFINISHED);
     delete(&new)?;
     if folder.join(FINISHED).exists() {
@@ -162,7 +162,7 @@ fn convert(folder: &Path) -> Result<(), Error> {
 }
 
 /// Copies all patterns. Returns whether the new store has everything.
-fn copy_spaces(rows: &Rows, store: &Store) -> Result<bool, Error> {
+fn copy_spaces(rows: &Rows, store: &Store) -> Result<bool> {
     let (numbers, mut is_whole) = space::numbers(rows)?;
     if !is_whole {
         tracing::error!("some spaces of the old store cannot be read");

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::feed::{BATCH, Feed, Report};
 use super::removed::Removed;
-use super::{Error, Observation, Pattern, Snapshot};
+use super::{Observation, Pattern, Result, Snapshot};
 use crate::model::codec::{digest, encode};
 use crate::model::{self, Change, Embedding, NewDescription, PatternId, ReplicaId};
 use crate::search::groups::Near;
@@ -20,7 +20,7 @@ impl Feed {
         observations: impl Iterator<Item = Observation>,
         removed: &mut Removed,
         report: &mut Report,
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         let mut all = Vec::new();
         for observation in observations {
             let id = observation.pattern.clone();

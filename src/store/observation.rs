@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use super::Error;
+use super::{Error, Result};
 use crate::engine::{Writes, milliseconds, time};
 use crate::model::{
     self, Embedding, EpisodeId, Invalid, Label, Metadata, NewDescription, Pattern, PatternId,
@@ -149,7 +149,7 @@ impl Observation {
     }
 
     /// The changes that these observations are. Logs once what is not stored.
-    pub(super) fn into_changes(all: impl IntoIterator<Item = Self>) -> Result<Writes, Error> {
+    pub(super) fn into_changes(all: impl IntoIterator<Item = Self>) -> Result<Writes> {
         let mut unstored = BTreeSet::new();
         let all = all.into_iter().inspect(|one| unstored.extend(one.unstored()));
         let changes = all.map(Self::into_change).collect::<Result<_, _>>()?;
@@ -158,12 +158,12 @@ impl Observation {
     }
 
     /// The change that this observation is, and the current time.
-    pub(crate) fn into_change(self) -> Result<(model::Change, u64), Error> {
+    pub(crate) fn into_change(self) -> Result<(model::Change, u64)> {
         Ok((model::Change::Observe(self.check()?), milliseconds(SystemTime::now())))
     }
 
     /// The observation with valid values.
-    pub(super) fn check(self) -> Result<model::Observation, Error> {
+    pub(super) fn check(self) -> Result<model::Observation> {
         let id = PatternId::new(&self.pattern)?;
         let checked = self.check_values(id.clone());
         checked.map_err(|error| Error::from(error).while_doing(&format!("pattern \"{id}\"")))

@@ -3,7 +3,7 @@
 use std::panic::resume_unwind;
 use std::thread::{self, JoinHandle};
 
-use super::{Error, Space};
+use super::{Result, Space};
 use crate::engine::Page;
 use crate::model::{Key, Pattern, PatternId};
 use crate::process::Call;
@@ -15,7 +15,7 @@ pub struct Patterns {
     first: Option<Key>,
     page: std::vec::IntoIter<Pattern>,
     /// The thread that reads the next page meanwhile.
-    next: Option<JoinHandle<Result<Page<Pattern>, Error>>>,
+    next: Option<JoinHandle<Result<Page<Pattern>>>>,
 }
 
 impl Space {
@@ -28,7 +28,7 @@ impl Space {
     }
 
     /// The ids of all patterns, in the order of [`Space::iter`], without reading their embeddings.
-    pub fn ids(&self) -> Result<Vec<PatternId>, Error> {
+    pub fn ids(&self) -> Result<Vec<PatternId>> {
         let (mut all, mut next) = (Vec::new(), Some(Key::default()));
         while let Some(from) = next {
             let (ids, rest): (Vec<PatternId>, _) = self.ask(|space| Call::Ids(space, from))?;
@@ -38,13 +38,13 @@ impl Space {
         Ok(all)
     }
 
-    pub(super) fn page(&self, from: Key) -> Result<Page<Pattern>, Error> {
+    pub(super) fn page(&self, from: Key) -> Result<Page<Pattern>> {
         self.ask(|space| Call::Page(space, from))
     }
 }
 
 impl IntoIterator for &Space {
-    type Item = Result<Pattern, Error>;
+    type Item = Result<Pattern>;
     type IntoIter = Patterns;
 
     fn into_iter(self) -> Patterns {
@@ -53,7 +53,7 @@ impl IntoIterator for &Space {
 }
 
 impl Iterator for Patterns {
-    type Item = Result<Pattern, Error>;
+    type Item = Result<Pattern>;
 
     fn next(&mut self) -> Option<Self::Item> {
         while self.page.len() == 0 {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Cursor, Error, Snapshot, Space};
+use super::{Cursor, Result, Snapshot, Space};
 use crate::engine::removed::{Record, held, name_of, words};
 use crate::model::{self, Digest, Embedding, EpisodeId, Label, NewDescription, Pattern, PatternId};
 use crate::search::groups::{Near, SAME};
@@ -35,7 +35,7 @@ pub struct Removal {
 
 impl Removed {
     /// Reads what has changed in the space that remembers them.
-    pub fn refresh(&mut self, space: &Space) -> Result<(), Error> {
+    pub fn refresh(&mut self, space: &Space) -> Result<()> {
         let patterns = space.snapshot()?;
         if Arc::ptr_eq(&patterns, &self.from) {
             return Ok(());

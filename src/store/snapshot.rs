@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use super::beliefs::Believed;
-use super::{Cursor, Error, ErrorKind, Space, lock};
+use super::{Cursor, ErrorKind, Result, Space, lock};
 use crate::model::{Pattern, PatternId, SpaceName};
 
 /// The patterns of a space at one moment, by id: see [`Space::snapshot`].
@@ -28,12 +28,12 @@ impl Space {
     /// ones only what has changed since, here or on other nodes. Patterns that cannot be read are left out.
     ///
     /// They stay in memory until the store is closed. To read each pattern once, use [`Space::iter`].
-    pub fn snapshot(&self) -> Result<Snapshot, Error> {
+    pub fn snapshot(&self) -> Result<Snapshot> {
         self.with_view(|view| view.patterns.clone())
     }
 
     /// Brings what is in memory up to date, and uses it.
-    pub(super) fn with_view<T>(&self, read: impl FnOnce(&mut View) -> T) -> Result<T, Error> {
+    pub(super) fn with_view<T>(&self, read: impl FnOnce(&mut View) -> T) -> Result<T> {
         let view = lock(&self.store.0.views).entry(self.name.clone()).or_default().clone();
         let mut view = lock(&view);
         view.update(self)?;
@@ -42,14 +42,14 @@ impl Space {
 }
 
 impl View {
-    fn update(&mut self, space: &Space) -> Result<(), Error> {
+    fn update(&mut self, space: &Space) -> Result<()> {
         let mut cursor = self.cursor;
         let Some(changed) = space.changed_since(&mut cursor)? else {
             let all = space.iter().map(|pattern| {
                 let pattern = pattern?;
                 Ok((pattern.id.clone(), Arc::new(pattern)))
             });
-            self.patterns = Arc::new(all.collect::<Result<_, Error>>()?);
+            self.patterns = Arc::new(all.collect::<Result<_>>()?);
             self.believed = None;
             self.cursor = cursor;
             return Ok(());

@@ -6,7 +6,7 @@ use std::time::SystemTime;
 
 use serde::de::DeserializeOwned;
 
-use super::{Error, ErrorKind, Feed, Observation, PastChange, Store, lock};
+use super::{Error, ErrorKind, Feed, Observation, PastChange, Result, Store, lock};
 use crate::engine::removed::space_of;
 use crate::engine::{Reported, Writes, milliseconds};
 use crate::model::{Change, Digest, Invalid, Pattern, PatternId, SpaceName};
@@ -30,7 +30,7 @@ impl Space {
     /// Adds what a consolidation run has found out about a pattern.
     ///
     /// It is durable when this returns. If it contains nothing new, nothing is written.
-    pub fn observe(&self, observation: Observation) -> Result<(), Error> {
+    pub fn observe(&self, observation: Observation) -> Result<()> {
         self.observe_all([observation]).map(drop)
     }
 
@@ -39,7 +39,7 @@ impl Space {
     pub fn observe_all(
         &self,
         observations: impl IntoIterator<Item = Observation>,
-    ) -> Result<usize, Error> {
+    ) -> Result<usize> {
         self.change_all(Observation::into_changes(observations)?)
     }
 
@@ -60,13 +60,13 @@ impl Space {
     /// # Ok(())
     /// # }
     /// ```
-    pub fn feed(&self, engine: impl AsRef<str>) -> Result<Feed, Error> {
+    pub fn feed(&self, engine: impl AsRef<str>) -> Result<Feed> {
         Feed::new(self, engine.as_ref())
     }
 
     /// As [`Space::observe`], but does not wait for the disk, unless another process has the store open.
     /// If too many writes wait already, nothing happens, and the error is [`ErrorKind::Busy`].
-    pub fn queue(&self, observation: Observation) -> Result<(), Error> {
+    pub fn queue(&self, observation: Observation) -> Result<()> {
         let changes = Observation::into_changes([observation])?;
         let Some(local) = self.store.local() else {
             return self.change_all(changes).map(drop);
@@ -82,7 +82,7 @@ impl Space {
 
     /// Waits until everything that was queued before is durable. If a write that was queued with this
     /// `Space` or a clone of it has failed since the last call, returns the first such error.
-    pub fn flush(&self) -> Result<(), Error> {
+    pub fn flush(&self) -> Result<()> {
         // Writes are committed in order.
         let written =
             self.store.local().map_or(Ok(()), |local| local.writer.run(&self.name, |_| Ok(())));
@@ -94,7 +94,7 @@ impl Space {
         &self,
         pattern: impl AsRef<str>,
         episodes: impl IntoIterator<Item = E>,
-    ) -> Result<(), Error> {
+    ) -> Result<()> {
         let pattern = PatternId::new(pattern.as_ref())?;
         self.change(Change::Cite(pattern, ids(episodes)?)).map(drop)
     }
@@ -105,20 +105,20 @@ impl Space {
         &self,
         pattern: impl AsRef<str>,
         episodes: impl IntoIterator<Item = E>,
-    ) -> Result<bool, Error> {
+    ) -> Result<bool> {
         let pattern = PatternId::new(pattern.as_ref())?;
         self.change(Change::Retract(pattern, ids(episodes)?))
     }
 
     /// Takes back the confidence and strength that this replica has stated of a pattern. Returns whether there
     /// was one.
-    pub fn withdraw(&self, pattern: impl AsRef<str>) -> Result<bool, Error> {
+    pub fn withdraw(&self, pattern: impl AsRef<str>) -> Result<bool> {
         self.change(Change::Withdraw(PatternId::new(pattern.as_ref())?))
     }
 
     /// Removes a pattern. What another replica writes to it at the same time stays. Returns whether
     /// there was one.
-    pub fn remove(&self, pattern: impl AsRef<str>) -> Result<bool, Error> {
+    pub fn remove(&self, pattern: impl AsRef<str>) -> Result<bool> {
         Ok(self.remove_all([pattern])? > 0)
     }
 
@@ -127,7 +127,7 @@ impl Space {
     pub fn remove_all<P: AsRef<str>>(
         &self,
         patterns: impl IntoIterator<Item = P>,
-    ) -> Result<usize, Error> {
+    ) -> Result<usize> {
         self.change_all(now(ids(patterns)?.into_iter().map(Change::Remove)))
     }
 
@@ -135,21 +135,21 @@ impl Space {
     pub(crate) fn ask<T: DeserializeOwned + 'static>(
         &self,
         call: impl FnOnce(SpaceName) -> Call,
-    ) -> Result<T, Error> {
+    ) -> Result<T> {
         self.store.ask(&call(self.name.clone()))
     }
 
-    pub(super) fn change(&self, change: Change) -> Result<bool, Error> {
+    pub(super) fn change(&self, change: Change) -> Result<bool> {
         Ok(self.change_all(now([change]))? > 0)
     }
 
-    pub(crate) fn change_all(&self, changes: impl Into<Writes>) -> Result<usize, Error> {
+    pub(crate) fn change_all(&self, changes: impl Into<Writes>) -> Result<usize> {
         self.ask(|space| Call::Write(space, changes.into()))
     }
 
     /// The space that remembers what was removed from this one, so that engines do not bring it back. There is none
     /// before the first [`Feed`]. An application that carries changes itself carries those of this space too.
-    pub fn removed(&self) -> Result<Option<Self>, Error> {
+    pub fn removed(&self) -> Result<Option<Self>> {
         let space = Self { name: space_of(&self.name), ..self.clone() };
         match space.view() {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -158,7 +158,7 @@ impl Space {
     }
 
     /// Makes the changes of an engine, apart from those that the store does not accept.
-    pub(super) fn report_all(&self, changes: Writes) -> Result<Vec<Reported>, Error> {
+    pub(super) fn report_all(&self, changes: Writes) -> Result<Vec<Reported>> {
         if changes.is_empty() {
             return Ok(Vec::new());
         }
@@ -166,53 +166,53 @@ impl Space {
     }
 
     /// Reads a pattern. Does not wait for writes: what has been queued appears when it is durable.
-    pub fn get(&self, pattern: impl AsRef<str>) -> Result<Option<Pattern>, Error> {
+    pub fn get(&self, pattern: impl AsRef<str>) -> Result<Option<Pattern>> {
         let id = PatternId::new(pattern.as_ref())?;
         self.ask(|space| Call::Get(space, id))
     }
 
     /// The changes of a pattern that are still in the log, oldest first. Changes that a peer has sent
     /// as part of a whole pattern are missing: see [`Space::full_history`]. Reads the whole log.
-    pub fn history(&self, pattern: impl AsRef<str>) -> Result<Vec<PastChange>, Error> {
+    pub fn history(&self, pattern: impl AsRef<str>) -> Result<Vec<PastChange>> {
         let id = PatternId::new(pattern.as_ref())?;
         self.ask(|space| Call::History(space, id))
     }
 
     /// As [`Space::history`], and before that what is left of changes that are not in the log: see
     /// [`PastChange::is_partial`].
-    pub fn full_history(&self, pattern: impl AsRef<str>) -> Result<Vec<PastChange>, Error> {
+    pub fn full_history(&self, pattern: impl AsRef<str>) -> Result<Vec<PastChange>> {
         let id = PatternId::new(pattern.as_ref())?;
         self.ask(|space| Call::FullHistory(space, id))
     }
 
     /// The number of patterns.
-    pub fn len(&self) -> Result<usize, Error> {
+    pub fn len(&self) -> Result<usize> {
         Ok(self.view()?.1)
     }
 
     /// Whether there is no pattern.
-    pub fn is_empty(&self) -> Result<bool, Error> {
+    pub fn is_empty(&self) -> Result<bool> {
         Ok(self.len()? == 0)
     }
 
     /// A hash of all patterns. Replicas with equal roots have the same patterns.
-    pub fn root(&self) -> Result<Digest, Error> {
+    pub fn root(&self) -> Result<Digest> {
         Ok(self.view()?.0)
     }
 
-    fn view(&self) -> Result<(Digest, usize), Error> {
+    fn view(&self) -> Result<(Digest, usize)> {
         self.ask(Call::View)
     }
 
     /// Gives up the lost patterns, and keeps what has been written to them since. If a peer or a backup
     /// may have them, sync with that peer or load the backup first: afterwards, that may be impossible.
-    pub fn accept_loss(&self) -> Result<(), Error> {
+    pub fn accept_loss(&self) -> Result<()> {
         self.ask(Call::AcceptLoss)
     }
 }
 
 /// The ids of patterns or episodes.
-pub(super) fn ids<I, T>(texts: impl IntoIterator<Item = T>) -> Result<BTreeSet<I>, Error>
+pub(super) fn ids<I, T>(texts: impl IntoIterator<Item = T>) -> Result<BTreeSet<I>>
 where
     I: Ord + for<'a> TryFrom<&'a str, Error = Invalid>,
     T: AsRef<str>,

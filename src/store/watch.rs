@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-use super::{Cursor, Error, ErrorKind, Pattern, Space};
+use super::{Cursor, ErrorKind, Pattern, Result, Space};
 use crate::engine::Changes;
 use crate::model::{Key, PatternId};
 use crate::process::Call;
@@ -61,11 +61,11 @@ impl Space {
     }
 
     /// The current end of the changes. A watcher that starts here sees only later ones.
-    pub fn cursor(&self) -> Result<Cursor, Error> {
+    pub fn cursor(&self) -> Result<Cursor> {
         Ok(self.changes(None, Duration::ZERO)?.cursor)
     }
 
-    fn changes(&self, cursor: Option<Cursor>, timeout: Duration) -> Result<Changes, Error> {
+    fn changes(&self, cursor: Option<Cursor>, timeout: Duration) -> Result<Changes> {
         // Rounded up. Otherwise the caller would ask again and again within the last millisecond.
         let wait = u64::try_from(timeout.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
         self.ask(|space| Call::Changes(space, cursor, wait))
@@ -75,7 +75,7 @@ impl Space {
     pub(super) fn changed_since(
         &self,
         cursor: &mut Option<Cursor>,
-    ) -> Result<Option<BTreeSet<PatternId>>, Error> {
+    ) -> Result<Option<BTreeSet<PatternId>>> {
         let (end, mut changed) = (self.cursor()?, BTreeSet::new());
         while cursor.is_none_or(|cursor| !cursor.reaches(end)) {
             let Changes { patterns, cursor: next } = self.changes(*cursor, Duration::ZERO)?;
@@ -97,7 +97,7 @@ impl Watch {
     }
 
     /// The next change; `None` if there is none within this time.
-    pub fn next_within(&mut self, timeout: Duration) -> Result<Option<Change>, Error> {
+    pub fn next_within(&mut self, timeout: Duration) -> Result<Option<Change>> {
         let start = Instant::now();
         loop {
             if let Some(change) = self.ready.pop_front() {
@@ -137,7 +137,7 @@ impl Watch {
 
 /// Waits for changes. Ends only if the store has failed: to stop earlier, use [`Watch::next_within`].
 impl Iterator for Watch {
-    type Item = Result<Change, Error>;
+    type Item = Result<Change>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {

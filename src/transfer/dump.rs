@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use serde::Serialize;
 
 use super::lines::{End, FORMATS, HashesLine, Header, Names, PatternLine};
-use crate::engine::{DumpEnd, Error, ErrorKind};
+use crate::engine::{DumpEnd, ErrorKind, Result};
 use crate::model::{Actor, Dot, Entries, Hash4, Key, Versions};
 use crate::process::Call;
 use crate::replica::{Position, State};
@@ -25,7 +25,7 @@ struct Dumper<'a> {
 
 impl Space {
     /// Writes the patterns of this space as text: see [`Store::load`]. Equal replicas write equal bytes.
-    pub fn dump(&self, output: &mut dyn Write) -> Result<(), Error> {
+    pub fn dump(&self, output: &mut dyn Write) -> Result<()> {
         // A fork that is found during the dump is missing here. The next dump has it.
         let rows = or_if_older(self.compare(&[]), Vec::new())?;
         let start: Position = self.ask(Call::End)?;
@@ -61,7 +61,7 @@ impl Space {
 
 impl Store {
     /// Writes a backup of all spaces: the dumps of [`Space::dump`], one after the other.
-    pub fn dump(&self, output: &mut dyn Write) -> Result<(), Error> {
+    pub fn dump(&self, output: &mut dyn Write) -> Result<()> {
         for name in self.spaces()? {
             let space = self.space(name)?;
             space.dump(output)?;
@@ -74,19 +74,19 @@ impl Store {
 }
 
 impl Dumper<'_> {
-    fn write_line(&mut self, line: &impl Serialize) -> Result<(), Error> {
+    fn write_line(&mut self, line: &impl Serialize) -> Result<()> {
         let mut text = serde_json::to_vec(line).map_err(io::Error::from)?;
         text.push(b'\n');
         Ok(self.output.write_all(&text)?)
     }
 
     /// These events with their hashes.
-    fn hashes(&self, dots: Vec<Dot>) -> Result<Vec<(Dot, Hash4)>, Error> {
+    fn hashes(&self, dots: Vec<Dot>) -> Result<Vec<(Dot, Hash4)>> {
         let hashes: Vec<Hash4> = self.space.ask(|space| Call::Hashes(space, dots.clone()))?;
         Ok(dots.into_iter().zip(hashes).collect())
     }
 
-    fn write_states(&mut self, states: Vec<State>) -> Result<(), Error> {
+    fn write_states(&mut self, states: Vec<State>) -> Result<()> {
         let dots = states.iter().flat_map(|state| state.entries.iter());
         let hashes = self.hashes(dots.map(|(dot, _)| dot.clone()).collect())?;
         let hashes: BTreeMap<Dot, Hash4> = hashes.into_iter().collect();
@@ -100,7 +100,7 @@ impl Dumper<'_> {
     }
 
     /// Writes the hashes of actors some of whose events are not in the lines before.
-    fn write_hashes(&mut self, versions: &Versions) -> Result<(), Error> {
+    fn write_hashes(&mut self, versions: &Versions) -> Result<()> {
         let (mut rest, mut dots) = (versions.iter().peekable(), Vec::new());
         while let Some(newest) = rest.next() {
             let events = (1..=newest.counter).map(|counter| Dot { actor: *newest.actor, counter });
@@ -123,7 +123,7 @@ impl Dumper<'_> {
         Ok(())
     }
 
-    fn write_hashes_of(&mut self, actor: Actor, events: &[(Dot, Hash4)]) -> Result<(), Error> {
+    fn write_hashes_of(&mut self, actor: Actor, events: &[(Dot, Hash4)]) -> Result<()> {
         let hashes = Hash4::to_digits(events.iter().map(|(_, hash)| *hash));
         let line = HashesLine { actor: actor.to_string(), hashes };
         self.names.add_hashes(&line);
@@ -132,7 +132,7 @@ impl Dumper<'_> {
 }
 
 /// The answer of the store, or this one if the process that has it open is too old to know the call.
-fn or_if_older<T>(answer: Result<T, Error>, otherwise: T) -> Result<T, Error> {
+fn or_if_older<T>(answer: Result<T>, otherwise: T) -> Result<T> {
     match answer {
         Err(error) if error.kind() == ErrorKind::Locked => Ok(otherwise),
         answer => answer,

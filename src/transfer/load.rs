@@ -12,7 +12,7 @@ use super::lines::{EVENTS_MAX, End, FORMATS, HashesLine, Header, Names, PatternL
 use super::spool::Spool;
 use super::values::Values;
 use super::{Digests, Loaded, count_changed, plain};
-use crate::engine::{Error, ErrorKind};
+use crate::engine::{Error, ErrorKind, Result};
 use crate::model::codec::{encode, entries_digest, key};
 use crate::model::merkle::Tree;
 use crate::model::{Actor, Digest, Dot, Hash4, Key, ReplicaId, SpaceName, Versions};
@@ -29,7 +29,7 @@ const BATCH: usize = 256;
 impl Store {
     /// Opens dumps to read them. The store is gone when it is closed. Embeddings and texts are in temporary files, which
     /// the system deletes, and all else is in memory.
-    pub fn from_dump(input: &mut dyn BufRead) -> Result<Self, Error> {
+    pub fn from_dump(input: &mut dyn BufRead) -> Result<Self> {
         let local = Local::with_log(MemoryFiles::temporary())?;
         let (writer, store) = (local.writer.clone(), Self::new(Access::private(local)));
         let (dumps, spool) = store.read_dumps(input, None)?;
@@ -61,7 +61,7 @@ impl Store {
     /// take in the store, and the system deletes it, also after a crash. If the disk is full, they stay in memory.
     ///
     /// What was removed after the dump stays removed: see [`Store::restore`].
-    pub fn load(&self, input: &mut dyn BufRead, space: Option<&str>) -> Result<Vec<Loaded>, Error> {
+    pub fn load(&self, input: &mut dyn BufRead, space: Option<&str>) -> Result<Vec<Loaded>> {
         let (dumps, spool) = self.read_dumps(input, space)?;
         let loaded = dumps.into_iter().map(|dump| self.merge(dump, &spool));
         let mut loaded = loaded.collect::<Result<Vec<_>, _>>()?;
@@ -72,11 +72,7 @@ impl Store {
     /// Brings back what was removed after these dumps were written: patterns, episodes, and what is known of
     /// them. Nothing that exists is replaced, and opinions keep their author and time. Other nodes receive it
     /// like something new. Choose the space as for [`Store::load`].
-    pub fn restore(
-        &self,
-        input: &mut dyn BufRead,
-        space: Option<&str>,
-    ) -> Result<Vec<Loaded>, Error> {
+    pub fn restore(&self, input: &mut dyn BufRead, space: Option<&str>) -> Result<Vec<Loaded>> {
         let (mut dumps, spool) = self.read_dumps(input, space)?;
         // What was removed comes back, so it is not remembered as removed.
         dumps.retain(|dump| !dump.loaded.space.is_hidden());
@@ -94,7 +90,7 @@ impl Store {
         &self,
         input: &mut dyn BufRead,
         space: Option<&str>,
-    ) -> Result<(Vec<Dump>, Arc<Spool>), Error> {
+    ) -> Result<(Vec<Dump>, Arc<Spool>)> {
         let (mut values, mut spool, mut dumps) = (Values::new(input), self.spool(), Vec::new());
         while let Some(header) = values.next_value()? {
             dumps.push(Dump::new(&header, &mut values, space)?.read(&mut values, &mut spool)?);
@@ -123,7 +119,7 @@ impl Store {
         Ok((dumps, Arc::new(spool)))
     }
 
-    fn merge(&self, dump: Dump, spool: &Arc<Spool>) -> Result<Loaded, Error> {
+    fn merge(&self, dump: Dump, spool: &Arc<Spool>) -> Result<Loaded> {
         let space = self.space(&dump.loaded.space)?;
         let (loaded, patterns, mut replica) = dump.open(spool)?;
         let before = space.digests()?;
@@ -133,7 +129,7 @@ impl Store {
         Ok(Loaded { changed, removed, ..loaded })
     }
 
-    fn write_again(&self, dump: Dump, spool: &Arc<Spool>) -> Result<Loaded, Error> {
+    fn write_again(&self, dump: Dump, spool: &Arc<Spool>) -> Result<Loaded> {
         let space = self.space(&dump.loaded.space)?;
         let (mut loaded, patterns, mut replica) = dump.open(spool)?;
         let readable = space.digests()?.len();
@@ -165,7 +161,7 @@ fn pull_all(
     replica: &mut Replica<Memory>,
     patterns: &[Key],
     mut readable: usize,
-) -> Result<Digests, Error> {
+) -> Result<Digests> {
     loop {
         space.pull_from(replica)?;
         let after = space.digests()?;
@@ -200,7 +196,7 @@ enum Line {
 }
 
 impl Line {
-    fn read(values: &mut Values<'_>) -> Result<Self, Error> {
+    fn read(values: &mut Values<'_>) -> Result<Self> {
         let cut = "the dump is incomplete: its last line is missing";
         let text = &values.next_value()?.ok_or_else(|| values.error(cut))?;
         let error = match values.parse(text) {
@@ -225,7 +221,7 @@ impl Line {
 
 impl Dump {
     /// A dump without patterns, from its first line. `space` is where it will be loaded, if that is another one.
-    fn new(header: &[u8], values: &mut Values<'_>, space: Option<&str>) -> Result<Self, Error> {
+    fn new(header: &[u8], values: &mut Values<'_>, space: Option<&str>) -> Result<Self> {
         let Ok(Header { dump, space: from }) = values.parse(header) else {
             return Err(values.error(if plain::is_observation(header) {
                 "this is an observation, and not the start of a dump (see --as-observations)"
@@ -244,7 +240,7 @@ impl Dump {
     }
 
     /// Reads the lines after the header, and checks them with the last one.
-    fn read(mut self, values: &mut Values<'_>, spool: &mut Spool) -> Result<Self, Error> {
+    fn read(mut self, values: &mut Values<'_>, spool: &mut Spool) -> Result<Self> {
         let (mut tree, mut names) = (Tree::default(), Names::default());
         let end = loop {
             match Line::read(values)? {
@@ -300,7 +296,7 @@ impl Dump {
     }
 
     /// Takes the versions of the last line, which must include the events of all patterns.
-    fn set_versions(&mut self, end: &End, values: &Values<'_>, spool: &Spool) -> Result<(), Error> {
+    fn set_versions(&mut self, end: &End, values: &Values<'_>, spool: &Spool) -> Result<()> {
         for (actor, events) in &end.versions {
             let actor = number(actor).map(Actor).filter(|_| *events <= EVENTS_MAX);
             let actor = actor.ok_or_else(|| values.error("invalid versions"))?;
@@ -322,7 +318,7 @@ impl Dump {
     }
 
     /// The keys of the patterns, and a replica that has them.
-    fn open(self, spool: &Arc<Spool>) -> Result<(Loaded, Vec<Key>, Replica<Memory>), Error> {
+    fn open(self, spool: &Arc<Spool>) -> Result<(Loaded, Vec<Key>, Replica<Memory>)> {
         let keys = self.patterns.keys().copied().collect();
         let storage = Memory::of(spool.clone(), self.patterns);
         // It never writes, so it needs neither an id nor random numbers.

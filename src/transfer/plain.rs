@@ -11,7 +11,7 @@ use super::lines::Header;
 use super::spool::Spool;
 use super::values::Values;
 use super::{Loaded, count_changed};
-use crate::engine::Error;
+use crate::engine::Result;
 use crate::model::codec::key;
 use crate::model::{Key, Metadata, Pattern, SpaceName};
 use crate::replica::Position;
@@ -90,7 +90,7 @@ impl Store {
         &self,
         input: &mut dyn BufRead,
         space: Option<&str>,
-    ) -> Result<Vec<Loaded>, Error> {
+    ) -> Result<Vec<Loaded>> {
         let (mut values, mut spool) = (Values::new(input), self.spool());
         let mut spaces = BTreeMap::<SpaceName, Waiting>::new();
         while let Some(text) = values.next_value()? {
@@ -142,7 +142,7 @@ impl Store {
 }
 
 impl Waiting {
-    fn store(self, space: &Space, spool: &Spool) -> Result<Loaded, Error> {
+    fn store(self, space: &Space, spool: &Spool) -> Result<Loaded> {
         let Self { places, mut patterns } = self;
         patterns.sort_unstable();
         patterns.dedup();

@@ -6,7 +6,7 @@ use std::io::BufRead;
 
 use serde::de::DeserializeOwned;
 
-use crate::engine::{Error, ErrorKind};
+use crate::engine::{Error, ErrorKind, Result};
 
 /// The longest value, in bytes. The largest pattern that a store accepts takes about half of it.
 const VALUE_MAX: usize = 128 * 1024 * 1024;
@@ -95,7 +95,7 @@ impl<'a> Values<'a> {
     }
 
     /// The next value; `None` at the end.
-    pub fn next_value(&mut self) -> Result<Option<Vec<u8>>, Error> {
+    pub fn next_value(&mut self) -> Result<Option<Vec<u8>>> {
         let (mut text, mut reading) = (Vec::new(), Reading::default());
         loop {
             let buffer = match self.input.fill_buf() {
@@ -147,7 +147,7 @@ impl<'a> Values<'a> {
     }
 
     /// Reads the last value, and says where it is not right.
-    pub fn parse<T: DeserializeOwned>(&mut self, value: &[u8]) -> Result<T, Error> {
+    pub fn parse<T: DeserializeOwned>(&mut self, value: &[u8]) -> Result<T> {
         let text = std::str::from_utf8(value)
             .map_err(|_| self.error("not valid UTF-8: save the file in that encoding"))?;
         // In a list, the comma after a word or a number belongs to nothing.

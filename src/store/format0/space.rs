@@ -11,7 +11,7 @@ use crdts::CmRDT;
 
 use super::record::{Event, Pattern, read_description};
 use super::rows::{Rows, checksum};
-use crate::engine::Error;
+use crate::engine::Result;
 use crate::model::codec::{digest, encode};
 use crate::model::{
     Actor, Content, Digest, Dot, Embedding, Entries, Entry, Invalid, Label, NewDescription,
@@ -55,7 +55,7 @@ pub fn numbers(rows: &Rows) -> io::Result<(BTreeSet<Vec<u8>>, bool)> {
 }
 
 /// Reads a space. Also returns how many patterns cannot be read, or miss something.
-pub fn read(rows: &Rows, number: &[u8]) -> Result<(SpaceName, Replica<Memory>, usize), Error> {
+pub fn read(rows: &Rows, number: &[u8]) -> Result<(SpaceName, Replica<Memory>, usize)> {
     let source = Source { rows, number };
     let name = source.name()?;
     let (mut versions, is_known) = source.versions()?;
@@ -89,7 +89,7 @@ impl Source<'_> {
         [&[letter], self.number, name].concat()
     }
 
-    fn name(&self) -> Result<SpaceName, Error> {
+    fn name(&self) -> Result<SpaceName> {
         for (letter, at) in [(b's', NAME), (b'a', DESCRIPTOR + NAME)] {
             let row = self.rows.get(&self.key(letter, &[]))?.unwrap_or_default();
             let name = row.get(at..).and_then(|name| str::from_utf8(name).ok());
@@ -176,7 +176,7 @@ impl Source<'_> {
     }
 
     /// Adds what is left of an event. Returns whether it has all descriptions.
-    fn add(&self, dot: &Dot, event: Event, parts: &mut Parts) -> Result<bool, Error> {
+    fn add(&self, dot: &Dot, event: Event, parts: &mut Parts) -> Result<bool> {
         let (mut descriptions, mut is_complete) = (Vec::new(), true);
         for name in &event.descriptions {
             let row = self.rows.get_long(&self.key(b'b', name))?;
@@ -217,7 +217,7 @@ fn replica(
     name: &SpaceName,
     known: &BTreeMap<Actor, u64>,
     patterns: Vec<Parts>,
-) -> Result<Replica<Memory>, Error> {
+) -> Result<Replica<Memory>> {
     let is_known = |dot: &Dot| known.get(&dot.actor).is_some_and(|known| *known >= dot.counter);
     // The same new events must get the same names if this is repeated, also in a copy of the store.
     let mut content = blake3::Hasher::new();

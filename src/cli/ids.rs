@@ -5,7 +5,7 @@ use itertools::Itertools;
 use strsim::levenshtein;
 use unicode_normalization::UnicodeNormalization;
 
-use super::mcp::known::Kind;
+use super::memory::known::Kind;
 use super::output::printable;
 use super::{Code, Result, require};
 

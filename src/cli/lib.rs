@@ -16,6 +16,7 @@ mod ids;
 mod input;
 mod mcp;
 mod memories;
+mod memory;
 mod output;
 mod queries;
 mod recall;
@@ -33,6 +34,7 @@ use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::{env, fmt};
 
 use clap::FromArgMatches;
@@ -192,6 +194,10 @@ fn say(message: fmt::Arguments<'_>) {
     // If stderr is closed, there is no reader.
     let lines = message.to_string().lines().map(output::printable).join("\n");
     let _ = writeln!(io::stderr(), "consilience: {lines}");
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Names the fields of some input that are not stored.

@@ -2,8 +2,6 @@
 
 pub mod files;
 pub mod import;
-pub mod known;
-pub mod memory;
 mod notes;
 mod tools;
 
@@ -29,14 +27,14 @@ use rmcp::{ErrorData, RoleServer, ServerHandler, ServiceExt, transport};
 use serde_json::{Value, json};
 use tokio::runtime::{self, Handle, Runtime};
 
-use self::memory::{Memory, lock};
 use self::tools::{Returned, call, prepare};
 use super::cluster::host_name;
 use super::http::Monitoring;
+use super::memory::Memory;
 use super::serve::keep_exchanging;
 use super::signals::on_end;
 use super::source::{open_or_create, space_of_assistant};
-use super::{Cli, Code, Failure, Result, ensure, ignored};
+use super::{Cli, Code, Failure, Result, ensure, ignored, lock};
 
 const RESOURCE: &str = "memory://knowledge-graph";
 const INSTRUCTIONS: &str = "This memory is shared by all assistants of the user, on all of their machines. Look \

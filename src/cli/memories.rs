@@ -14,10 +14,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::Result;
-use super::mcp::known::{
+use super::memory::known::{
     Kind, Relation, first_said, is_memory, label, relation, said, statement, text,
 };
-use super::mcp::memory::{Memory, about_entity, entity_id};
+use super::memory::{Memory, about_entity, entity_id};
 use super::queries::all_changes;
 use super::source::shared_spaces;
 

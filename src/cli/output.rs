@@ -12,7 +12,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use itertools::Itertools;
 use serde_json::{Value, json};
 
-use super::mcp::known::Kind;
+use super::memory::known::Kind;
 use super::{Cli, Code, Result, require, since};
 
 /// In files and pipes, cells after the first column are cut at this length.

@@ -8,7 +8,7 @@ use consilience::{Pattern, excerpt};
 use itertools::Itertools;
 use serde_json::Value;
 
-use super::mcp::known::{Kind, about, is_memory, statement};
+use super::memory::known::{Kind, about, is_memory, statement};
 use super::output::Stdout;
 use super::source::space_to_read;
 use super::{Cli, Result};

@@ -14,7 +14,7 @@ use self::assistants::{Assistant, Edited, entry};
 use super::arguments::ClusterKey;
 use super::files::replace;
 use super::mcp::import;
-use super::mcp::memory::Memory;
+use super::memory::Memory;
 use super::output::{Stdout, confirm};
 use super::source::{open_or_create, space_of_assistant};
 use super::{Cli, Code, Context, Failure, Result, cluster, ensure, mcp};

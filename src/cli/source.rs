@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use consilience::{Error, ErrorKind, Space, SpaceName, SpaceStatus, Store, Versions};
 use itertools::Itertools;
 
-use super::mcp::known::Kind;
+use super::memory::known::Kind;
 use super::{Cli, Code, Context, Failure, Result, input};
 
 /// The space of those who name none.

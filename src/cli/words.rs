@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::changes::{Remove, erase_all};
 use super::cluster::host_name;
-use super::mcp::known::{NAMED, about, all_words, has_parts, meant, statement, text};
-use super::mcp::memory::{Memory, about_entity, has_name, mentions};
+use super::memory::known::{NAMED, about, all_words, has_parts, meant, statement, text};
+use super::memory::{Memory, about_entity, has_name, mentions};
 use super::output::{confirm, quoted, start};
 use super::source::{open, space};
 use super::{Cli, Code, Failure, Result, ensure, since};

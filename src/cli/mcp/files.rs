@@ -9,9 +9,9 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::import::Found;
-use super::known::{Entity, Graph, Relation};
-use super::memory::{Memory, entity_id, observation_id, relation_id};
 use crate::files::replace;
+use crate::memory::known::{Entity, Graph, Relation};
+use crate::memory::{Memory, entity_id, observation_id, relation_id};
 use crate::{Cli, Context, Result};
 
 #[derive(Serialize)]

@@ -9,9 +9,9 @@ use std::path::Path;
 use itertools::Itertools;
 use serde_json::{Deserializer, Map, Value, json};
 
-use super::known::{Entity, Relation};
-use super::memory::{check_entity, check_relation, check_text};
 use super::notes;
+use crate::memory::known::{Entity, Relation};
+use crate::memory::{check_entity, check_relation, check_text};
 use crate::output::{bytes, start};
 use crate::{Cli, Code, Context, Failure, Result, ensure, ignored, input};
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 use itertools::Itertools;
 use pulldown_cmark::{Event, HeadingLevel, Parser, Tag, TagEnd};
 
-use super::known::Entity;
+use crate::memory::known::Entity;
 
 /// The entities of a note, in the order of their headings. What has no heading of the first level is about `title`.
 pub fn read(title: &str, note: &str) -> Vec<Entity> {

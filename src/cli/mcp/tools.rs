@@ -11,10 +11,10 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::known::{
+use crate::memory::known::{
     Entity, Graph, Known, KnownEntity, Relation, about, first_said, said, statement, text,
 };
-use super::memory::{Deletion, Memory, Wanted};
+use crate::memory::{Deletion, Memory, Wanted};
 use crate::{Result, ensure, since};
 
 /// The tools, as clients receive them.

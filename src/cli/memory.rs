@@ -10,8 +10,10 @@
 //! it, and when. The earliest time of a pattern gives its place, which is the same on all nodes. An observation that was
 //! corrected keeps its id, so that its history has both texts.
 
+pub mod known;
+
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use consilience::{Forgotten, Label, Observation, Pattern, PatternId, Snapshot, Space, Text};
@@ -20,11 +22,11 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::known::{
-    self, Entity, HASH, Kind, Known, KnownEntity, Meant, Relation, about, all_words, folded,
-    has_parts, meant, text,
+use self::known::{
+    Entity, HASH, Kind, Known, KnownEntity, Meant, Relation, about, all_words, folded, has_parts,
+    meant, text,
 };
-use crate::{Result, ensure};
+use crate::{Result, ensure, lock};
 
 /// The best answers to a question. Several can be about one entity.
 const ANSWERS: usize = 200;
@@ -200,7 +202,7 @@ impl Memory {
                 gone.extend(same.map(|_| &old.id));
                 let known = same.unwrap_or(old);
                 let id = known.id.to_string();
-                let why = format!("\"{}\" is replaced twice", known::text(old));
+                let why = format!("\"{}\" is replaced twice", self::text(old));
                 ensure(!new.contains_key(&id), why)?;
                 new.insert(id, self.state(known.id.as_str(), name, text, Some(known)));
             }
@@ -232,9 +234,9 @@ impl Memory {
             let id = known.map_or_else(|| observation_id(name, text), |known| known.id.to_string());
             if known.is_none() && !new.contains_key(&id) {
                 // Another assistant may just have said the same.
-                let corrected = self.space.get(&id)?.filter(|one| known::text(one) != text);
+                let corrected = self.space.get(&id)?.filter(|one| self::text(one) != text);
                 if let Some(corrected) = corrected {
-                    let now = known::text(&corrected);
+                    let now = self::text(&corrected);
                     refused.push(format!("\"{text}\" was corrected to \"{now}\", which stays. To change that, replace it"));
                     continue;
                 }
@@ -416,8 +418,4 @@ fn check_length(what: &str, text: &str, max: usize) -> Result<()> {
     ensure(!text.contains('\0'), format!("{what} contains a NUL character"))?;
     let length = text.len();
     ensure(length <= max, format!("{what} has {length} bytes; at most {max} are possible"))
-}
-
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

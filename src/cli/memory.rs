@@ -73,8 +73,15 @@ pub struct Memory {
     known: Mutex<(Snapshot, Arc<Known>)>,
 }
 
-/// What is written together, by id.
-type New = BTreeMap<String, Observation>;
+/// What one call writes together, by id.
+#[derive(Default)]
+struct Batch {
+    new: BTreeMap<String, Observation>,
+    /// Facts that are deleted afterwards.
+    obsolete: Vec<PatternId>,
+    /// Why some facts are left out.
+    refused: Vec<String>,
+}
 
 impl Memory {
     pub fn new(space: Space) -> Self {
@@ -143,23 +150,23 @@ impl Memory {
     pub fn create_entities(&self, mut entities: Vec<Entity>) -> Result<(Vec<Entity>, Vec<String>)> {
         let (known, nothing) = (self.known()?, KnownEntity::default());
         known.adopt_names(entities.iter_mut().map(|entity| &mut entity.name));
-        let (mut new, mut added, mut refused) = (New::new(), Vec::new(), Vec::new());
+        let (mut batch, mut added) = (Batch::default(), Vec::new());
         for mut entity in entities {
             check_entity(&entity)?;
             let Entity { name, kind, observations, .. } = &mut entity;
             let existing = known.entities.get(name).unwrap_or(&nothing);
             let id = entity_id(name);
-            let is_new = existing.entity.is_none() && !new.contains_key(&id);
+            let is_new = existing.entity.is_none() && !batch.new.contains_key(&id);
             if is_new {
-                new.insert(id.clone(), self.state(&id, name, kind, None));
+                batch.new.insert(id.clone(), self.state(&id, name, kind, None));
             }
-            *observations = self.add(existing, name, observations, &mut new, &mut refused)?;
+            *observations = self.add(&mut batch, existing, name, observations)?;
             if is_new || !observations.is_empty() {
                 added.push(entity);
             }
         }
-        self.space.observe_all(new.into_values())?;
-        Ok((added, refused))
+        self.space.observe_all(batch.new.into_values())?;
+        Ok((added, batch.refused))
     }
 
     /// Adds relations, apart from those that exist. Returns the new ones.
@@ -168,7 +175,7 @@ impl Memory {
         known.adopt_names(relations.iter_mut().flat_map(|one| [&mut one.from, &mut one.to]));
         let existing: BTreeSet<&Relation> = known.relations.values().collect();
         relations.retain(|relation| !existing.contains(relation));
-        let mut new = New::new();
+        let mut new = BTreeMap::new();
         for relation in &relations {
             check_relation(relation)?;
             let (from, text) = (&relation.from, json!([relation.kind, relation.to]).to_string());
@@ -183,8 +190,7 @@ impl Memory {
     /// was added, and what was not.
     pub fn add_observations(&self, additions: Vec<Addition>) -> Result<(Vec<Added>, Vec<String>)> {
         let known = self.known()?;
-        let (mut new, mut added, mut refused) = (New::new(), Vec::new(), Vec::new());
-        let mut gone = Vec::new();
+        let (mut batch, mut added) = (Batch::default(), Vec::new());
         for Addition { entity_name, contents, replaces } in additions {
             let (name, entity) = known.meant(&entity_name).map_err(|why| match &why.known[..] {
                 // As the official server says it.
@@ -193,56 +199,57 @@ impl Memory {
             })?;
             let why = "there are more facts to replace than new ones: use delete_observations";
             ensure(replaces.len() <= contents.len(), why)?;
-            let (corrections, contents) = contents.split_at(replaces.len());
-            for (old, text) in replaces.iter().zip(corrections) {
-                check_text(text)?;
-                let old = entity.meant(old)?[0];
-                // If the new fact is known already, only the old one goes.
-                let same = entity.find(text).filter(|same| same.id != old.id);
-                gone.extend(same.map(|_| &old.id));
-                let known = same.unwrap_or(old);
-                let id = known.id.to_string();
-                let why = format!("\"{}\" is replaced twice", self::text(old));
-                ensure(!new.contains_key(&id), why)?;
-                new.insert(id, self.state(known.id.as_str(), name, text, Some(known)));
+            let (corrections, facts) = contents.split_at(replaces.len());
+            for (old, new) in replaces.iter().zip(corrections) {
+                self.replace(&mut batch, entity, old, new)?;
             }
-            let mut all = corrections.to_vec();
-            all.extend(self.add(entity, name, contents, &mut new, &mut refused)?);
-            let old = entity.entity.as_ref().map(|(_, old)| &**old);
-            let entry = new.entry(entity_id(name));
-            entry.or_insert_with_key(|id| self.state(id, name, entity.kind(), old));
+            let all = [corrections, &self.add(&mut batch, entity, name, facts)?].concat();
             added.push(Added { entity_name: name.into(), added_observations: all });
+            // This confirms the entity too.
+            let (id, old) = (entity_id(name), entity.entity.as_ref().map(|(_, old)| &**old));
+            batch.new.entry(id).or_insert_with_key(|id| self.state(id, name, entity.kind(), old));
         }
-        self.space.observe_all(new.into_values())?;
-        self.forget(gone)?;
-        Ok((added, refused))
+        self.space.observe_all(batch.new.into_values())?;
+        self.forget(batch.obsolete)?;
+        Ok((added, batch.refused))
+    }
+
+    /// Gives a fact another text. If another fact has that text already, confirms that one and deletes the old one.
+    fn replace(&self, batch: &mut Batch, entity: &KnownEntity, old: &str, new: &str) -> Result<()> {
+        check_text(new)?;
+        let old = entity.meant(old)?[0];
+        let kept = entity.find(new).unwrap_or(old);
+        let id = kept.id.as_str();
+        ensure(!batch.new.contains_key(id), format!("\"{}\" is replaced twice", text(old)))?;
+        batch.new.insert(id.into(), self.state(id, about(kept), new, Some(kept)));
+        batch.obsolete.extend((kept.id != old.id).then(|| old.id.clone()));
+        Ok(())
     }
 
     /// Adds facts about an entity, and returns the new ones. What was corrected before is not added again.
     fn add(
         &self,
+        batch: &mut Batch,
         entity: &KnownEntity,
         name: &str,
         texts: &[String],
-        new: &mut New,
-        refused: &mut Vec<String>,
     ) -> Result<Vec<String>> {
         let mut added = Vec::new();
         for text in texts {
             check_text(text)?;
             let known = entity.find(text);
             let id = known.map_or_else(|| observation_id(name, text), |known| known.id.to_string());
-            if known.is_none() && !new.contains_key(&id) {
+            if known.is_none() && !batch.new.contains_key(&id) {
                 // Another assistant may just have said the same.
                 let corrected = self.space.get(&id)?.filter(|one| self::text(one) != text);
                 if let Some(corrected) = corrected {
                     let now = self::text(&corrected);
-                    refused.push(format!("\"{text}\" was corrected to \"{now}\", which stays. To change that, replace it"));
+                    batch.refused.push(format!("\"{text}\" was corrected to \"{now}\", which stays. To change that, replace it"));
                     continue;
                 }
                 added.push(text.clone());
             }
-            new.entry(id).or_insert_with_key(|id| self.state(id, name, text, known));
+            batch.new.entry(id).or_insert_with_key(|id| self.state(id, name, text, known));
         }
         Ok(added)
     }

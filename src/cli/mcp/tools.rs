@@ -226,27 +226,12 @@ pub fn call(memory: &Memory, tool: &str, arguments: &Value) -> Result<Returned> 
             let facts = entities.flat_map(|(_, entity)| entity.observations());
             Returned::facts(facts.map(fact).collect())
         }
-        "recent_memories" => {
-            let since = since::time(&field::<String>(arguments, "since")?)?;
-            let limit = field::<Option<usize>>(arguments, "limit")?.unwrap_or(RECENT);
-            let known = memory.known()?;
-            let mut new: Vec<&Pattern> = known.observations().collect();
-            new.retain(|pattern| pattern.last_observed() >= Some(since));
-            new.sort_by_key(|pattern| Reverse(pattern.last_observed()));
-            Returned::facts(new.into_iter().take(limit).map(fact).collect())
-        }
+        "recent_memories" => recent(memory, arguments)?,
         "deleted_memories" => {
             let words = arguments["query"].as_str().unwrap_or_default();
             Returned::facts(memory.forgotten(words)?.iter().map(forgotten).collect())
         }
-        "restore_memories" => {
-            let words: String = field(arguments, "query")?;
-            let found = memory.forgotten(&words)?;
-            let why = format!("nothing with these words was deleted in the last 90 days: {words}");
-            ensure(!found.is_empty(), why)?;
-            memory.bring_back(found.iter().map(|one| &one.pattern.id))?;
-            Returned::facts(found.iter().map(forgotten).collect())
-        }
+        "restore_memories" => restore(memory, &field::<String>(arguments, "query")?)?,
         _ => return Err(format!("MCP error -32602: Tool {tool} not found").into()),
     })
 }
@@ -277,6 +262,24 @@ fn open(names: &[String], known: &Known) -> Returned {
     let mut returned = Returned::graph(&graph, "Open them one by one");
     returned.notes.extend(unclear.iter().map(ToString::to_string));
     returned
+}
+
+fn recent(memory: &Memory, arguments: &Value) -> Result<Returned> {
+    let since = since::time(&field::<String>(arguments, "since")?)?;
+    let limit = field::<Option<usize>>(arguments, "limit")?.unwrap_or(RECENT);
+    let known = memory.known()?;
+    let mut new: Vec<&Pattern> = known.observations().collect();
+    new.retain(|pattern| pattern.last_observed() >= Some(since));
+    new.sort_by_key(|pattern| Reverse(pattern.last_observed()));
+    Ok(Returned::facts(new.into_iter().take(limit).map(fact).collect()))
+}
+
+fn restore(memory: &Memory, words: &str) -> Result<Returned> {
+    let found = memory.forgotten(words)?;
+    let why = format!("nothing with these words was deleted in the last 90 days: {words}");
+    ensure(!found.is_empty(), why)?;
+    memory.bring_back(found.iter().map(|one| &one.pattern.id))?;
+    Ok(Returned::facts(found.iter().map(forgotten).collect()))
 }
 
 fn time(time: SystemTime) -> String {

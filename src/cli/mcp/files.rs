@@ -30,27 +30,23 @@ pub fn import(memory: &Memory, path: &Path, found: Found, cli: &Cli) -> Result<b
     let names = entities.iter_mut().map(|entity| &mut entity.name);
     let ends = relations.iter_mut().flat_map(|relation| [&mut relation.from, &mut relation.to]);
     known.adopt_names(names.chain(ends));
-    // A mistake here would bring back what people have deleted, so a failure ends the import.
-    let (mut deleted, mut failure) = (Vec::new(), None);
-    let mut stays_deleted = |id: String, what: String| {
-        let was_removed = memory.space.was_removed(id).unwrap_or_else(|error| {
-            failure = Some(error);
-            true
-        });
+    let mut deleted = Vec::new();
+    // A guess here could bring back what people have deleted, so a failure ends the import.
+    let mut stays_deleted = |id: String, what: String| -> Result<bool> {
+        let was_removed = memory.space.was_removed(id)?;
         deleted.extend(was_removed.then_some(what));
-        was_removed
+        Ok(was_removed)
     };
-    entities.retain_mut(|Entity { name, observations, .. }| {
+    try_retain(&mut entities, |Entity { name, observations, .. }| {
         let existing = known.entities.get(name);
-        observations.retain(|text| {
+        try_retain(observations, |text| {
             let is_known = existing.is_some_and(|existing| existing.find(text).is_some());
-            !is_known && !stays_deleted(observation_id(name, text), format!("{name}: {text}"))
-        });
-        let is_entity = existing.is_some_and(|existing| existing.entity.is_some());
-        !observations.is_empty() || !is_entity && !stays_deleted(entity_id(name), name.clone())
-    });
-    relations.retain(|relation| !stays_deleted(relation_id(relation), relation.to_string()));
-    failure.map_or(Ok(()), Err)?;
+            Ok(!is_known && !stays_deleted(observation_id(name, text), format!("{name}: {text}"))?)
+        })?;
+        let is_known = existing.is_some_and(|existing| existing.entity.is_some());
+        Ok(!observations.is_empty() || !is_known && !stays_deleted(entity_id(name), name.clone())?)
+    })?;
+    try_retain(&mut relations, |one| Ok(!stays_deleted(relation_id(one), one.to_string())?))?;
     let (entities, refused) = memory.create_entities(entities)?;
     let relations = memory.create_relations(relations)?;
     let deleted = deleted.into_iter().map(|what| format!("stays deleted: {what}"));
@@ -64,6 +60,16 @@ pub fn import(memory: &Memory, path: &Path, found: Found, cli: &Cli) -> Result<b
     });
     cli.rows("entities=new_entities observations relations", [row])?;
     Ok(is_complete)
+}
+
+/// As [`Vec::retain_mut`], but ends at the first failure.
+fn try_retain<T>(all: &mut Vec<T>, mut keep: impl FnMut(&mut T) -> Result<bool>) -> Result<()> {
+    for mut one in std::mem::take(all) {
+        if keep(&mut one)? {
+            all.push(one);
+        }
+    }
+    Ok(())
 }
 
 pub fn export(memory: &Memory, path: &Path) -> Result<()> {

@@ -60,6 +60,26 @@ pub enum Change {
     BringBack { space: String, patterns: Vec<String> },
 }
 
+/// A memory that [`Memories::find`] has found.
+struct Answer<'a> {
+    space: &'a str,
+    patterns: &'a Snapshot,
+    pattern: &'a Arc<Pattern>,
+    score: f32,
+}
+
+/// What memories of one space are about.
+#[derive(Default, Serialize)]
+struct Topic<'a> {
+    name: &'a str,
+    space: &'a str,
+    memories: usize,
+    #[serde(skip)]
+    last_confirmed: Option<SystemTime>,
+    #[serde(skip)]
+    is_entity: bool,
+}
+
 pub struct Memories {
     store: Store,
     /// The name of this node.
@@ -87,23 +107,21 @@ impl Memories {
         }
         let mut found = Vec::new();
         for (space, patterns) in &snapshots {
-            let answers = answers(space, patterns, query, about)?.into_iter();
-            found.extend(answers.map(|(pattern, score)| (*space, patterns, pattern, score)));
+            found.extend(answers(space, patterns, query, about)?);
         }
-        found.sort_by(|(a_space, _, a, a_score), (b_space, _, b, b_score)| {
-            let by_time = || b.last_observed().cmp(&a.last_observed());
-            let by_name = || (a_space.name(), &a.id).cmp(&(b_space.name(), &b.id));
-            b_score.total_cmp(a_score).then_with(by_time).then_with(by_name)
+        found.sort_by(|a, b| {
+            let by_time = || b.pattern.last_observed().cmp(&a.pattern.last_observed());
+            let by_name = || (a.space, &a.pattern.id).cmp(&(b.space, &b.pattern.id));
+            b.score.total_cmp(&a.score).then_with(by_time).then_with(by_name)
         });
-        let shown = found.iter().take(count);
-        let memories = shown.map(|(space, all, one, _)| memory(space.name(), all, one, query));
+        let memories = found.iter().take(count).map(|answer| memory(answer, query));
         let relations = about.map(|name| {
             limited(snapshots.iter().flat_map(|(_, all)| relations(all, name)), RELATIONS)
         });
         let is_start = query.is_empty() && about.is_none();
         let topics = is_start.then(|| {
             let topics = snapshots.iter().flat_map(|(space, all)| topics(space.name(), all));
-            limited(topics.sorted_by(|a, b| b.0.cmp(&a.0)).map(|(_, topic)| topic), TOPICS)
+            limited(topics.sorted_by_key(|topic| Reverse(topic.last_confirmed)), TOPICS)
         });
         Ok(json!({
             "node": self.node,
@@ -226,13 +244,13 @@ impl Memories {
     }
 }
 
-/// The memories of one space for [`Memories::find`], with their scores.
+/// The memories of one space for [`Memories::find`].
 fn answers<'a>(
-    space: &Space,
+    space: &'a Space,
     patterns: &'a Snapshot,
     query: &str,
     about: Option<&str>,
-) -> Result<Vec<(&'a Arc<Pattern>, f32)>> {
+) -> Result<Vec<Answer<'a>>> {
     let is_detail = |pattern: &Pattern| Kind::of(pattern).is_some_and(|kind| kind != Kind::Entity);
     let details = patterns.values().filter(|pattern| is_detail(pattern));
     let described: BTreeSet<&str> = details.map(|pattern| label(pattern)).collect();
@@ -245,13 +263,14 @@ fn answers<'a>(
         }
         None => true,
     };
-    let mut answers: Vec<_> = if query.is_empty() {
-        patterns.values().map(|pattern| (pattern, 0.0)).collect()
+    let answer = |pattern, score| Answer { space: space.name(), patterns, pattern, score };
+    let mut answers: Vec<Answer> = if query.is_empty() {
+        patterns.values().map(|pattern| answer(pattern, 0.0)).collect()
     } else {
-        let answers = space.search(query, FOUND)?.into_iter();
-        answers.filter_map(|(one, score)| Some((patterns.get(&one.id)?, score))).collect()
+        let found = space.search(query, FOUND)?.into_iter();
+        found.filter_map(|(one, score)| Some(answer(patterns.get(&one.id)?, score))).collect()
     };
-    answers.retain(|(pattern, _)| is_memory(pattern) && is_wanted(pattern));
+    answers.retain(|answer| is_memory(answer.pattern) && is_wanted(answer.pattern));
     Ok(answers)
 }
 
@@ -270,26 +289,22 @@ fn is_relation(pattern: &Pattern) -> bool {
     Kind::of(pattern) == Some(Kind::Relation)
 }
 
-/// What memories are about, and when something was last confirmed about it.
-fn topics(space: &str, patterns: &Snapshot) -> Vec<(Option<SystemTime>, Value)> {
-    let mut topics = BTreeMap::<&str, (Option<SystemTime>, usize, bool)>::new();
+/// The topics of one space, by name.
+fn topics<'a>(space: &'a str, patterns: &'a Snapshot) -> impl Iterator<Item = Topic<'a>> {
+    let mut topics = BTreeMap::new();
     for pattern in patterns.values().filter(|pattern| !is_relation(pattern)) {
-        let is_entity = Kind::of(pattern) == Some(Kind::Entity);
-        let topic = topics.entry(label(pattern)).or_default();
-        topic.0 = topic.0.max(pattern.last_observed());
-        topic.1 += usize::from(!is_entity);
-        topic.2 |= is_entity;
+        let (name, is_entity) = (label(pattern), Kind::of(pattern) == Some(Kind::Entity));
+        let topic = topics.entry(name).or_insert(Topic { name, space, ..Topic::default() });
+        topic.last_confirmed = topic.last_confirmed.max(pattern.last_observed());
+        topic.memories += usize::from(!is_entity);
+        topic.is_entity |= is_entity;
     }
     // A label that only one memory has is no topic.
-    topics.retain(|name, (_, count, is_entity)| !name.is_empty() && (*is_entity || *count > 1));
-    let row = |(name, (last, count, _))| {
-        (last, json!({ "name": name, "space": space, "memories": count }))
-    };
-    topics.into_iter().map(row).collect()
+    topics.into_values().filter(|one| !one.name.is_empty() && (one.is_entity || one.memories > 1))
 }
 
 /// What a list shows of a memory.
-fn memory(space: &str, patterns: &Snapshot, pattern: &Pattern, query: &str) -> Value {
+fn memory(&Answer { space, patterns, pattern, .. }: &Answer, query: &str) -> Value {
     let about = label(pattern);
     let text = statement(pattern);
     let entity = patterns.get(entity_id(about).as_str());

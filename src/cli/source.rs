@@ -88,19 +88,27 @@ pub fn space_to_write(cli: &Cli, store: &Store) -> Result<Space> {
 /// The space that an assistant writes to. Without a name, it is "default", so that a separate memory for a project stays
 /// separate. In stores of earlier versions and in a cluster, it can be the only one that there is.
 pub fn space_of_assistant(cli: &Cli, store: &Store) -> Result<Space> {
-    let shared = shared_spaces(store)?;
-    let has_default = shared.iter().any(|space| *space == DEFAULT);
-    let mut is_elsewhere =
-        !has_default && !shared.is_empty() && cli.store()?.join("network.key").exists();
-    for space in shared.iter().filter(|_| !has_default) {
-        let ids = store.existing_space(space)?.ids()?;
-        is_elsewhere |= ids.iter().any(|id| Kind::of_id(id.as_str()).is_some());
-    }
-    if is_elsewhere {
+    if is_memory_elsewhere(cli, store)? {
         return space_to_write(cli, store);
     }
+    // Also created if a space is named. Otherwise the next assistant without a name would take that space for the memory.
     let default = store.space(DEFAULT)?;
     named_space(cli).map_or(Ok(default), |name| Ok(store.space(name)?))
+}
+
+/// Whether the store has no space "default", and others that an assistant has written to or that come from a cluster.
+fn is_memory_elsewhere(cli: &Cli, store: &Store) -> Result<bool> {
+    let shared = shared_spaces(store)?;
+    if shared.is_empty() || shared.iter().any(|space| *space == DEFAULT) {
+        return Ok(false);
+    }
+    for space in shared {
+        let ids = store.existing_space(space)?.ids()?;
+        if ids.iter().any(|id| Kind::of_id(id.as_str()).is_some()) {
+            return Ok(true);
+        }
+    }
+    Ok(cli.store()?.join("network.key").exists())
 }
 
 /// The names of the spaces that are replicated.
@@ -122,18 +130,22 @@ fn default_space(cli: &Cli, store: &Store) -> Result<String> {
         return Ok(name);
     }
     let mut shared = shared_spaces(store)?;
-    if shared.len() == 2 && store.existing_space(DEFAULT).is_ok_and(|space| is_unused(&space)) {
+    if shared.iter().any(|space| *space == DEFAULT) {
+        // An assistant with a space of its own leaves an unused "default" beside it.
         shared.retain(|space| *space != DEFAULT);
+        return Ok(match &shared[..] {
+            [other] if is_unused(&store.existing_space(DEFAULT)?) => other.to_string(),
+            _ => DEFAULT.into(),
+        });
     }
-    let has_default = shared.iter().any(|space| *space == DEFAULT);
-    if shared.len() > 1 && !has_default {
+    if shared.len() > 1 {
         // This is slow for large stores.
         let status = store.status()?.spaces;
         shared.retain(|name| !status.iter().any(|space| space.name == *name && is_emptied(space)));
     }
     match &shared[..] {
+        [] => Ok(DEFAULT.into()),
         [only] => Ok(only.to_string()),
-        all if all.is_empty() || has_default => Ok(DEFAULT.into()),
         all => {
             let names = all.iter().join(", ");
             let why = format!("the store has several spaces ({names}): use --space");
@@ -142,7 +154,7 @@ fn default_space(cli: &Cli, store: &Store) -> Result<String> {
     }
 }
 
-/// Whether a space has no patterns, and never had any.
+/// Whether a space has no patterns, and never had any. One that cannot be read counts as used.
 fn is_unused(space: &Space) -> bool {
     space.is_empty() == Ok(true) && space.versions() == Ok(Versions::default())
 }

@@ -1,7 +1,7 @@
 //! Commands that show patterns, and where they come from.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,7 +11,6 @@ use consilience::{
     Store,
 };
 use itertools::Itertools;
-use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::ids::{Exact, WholeBelief};
@@ -74,6 +73,19 @@ enum Order {
     Confidence,
 }
 
+impl Order {
+    /// Patterns with a higher rank come first, those with the same one by id.
+    fn rank(self, pattern: &Pattern) -> Option<i128> {
+        match self {
+            Self::Pattern => None,
+            Self::Observed => Some(since::timestamp(pattern.last_observed()?)?.as_nanosecond()),
+            Self::Episodes => Some(pattern.episodes.len() as i128),
+            // As it is shown. Numbers that are not negative have the order of their bits.
+            Self::Confidence => Some(rounded(pattern.confidence?.mean).to_bits().into()),
+        }
+    }
+}
+
 impl List {
     fn includes(&self, pattern: &Pattern) -> bool {
         let has_text = |part: &String| {
@@ -101,28 +113,18 @@ impl List {
 
 pub fn list(list: &List, cli: &Cli) -> Result<()> {
     let space = space_to_read(cli)?;
-    let (root, mut rows) = (space.root()?, Vec::new());
+    let (root, mut rows) = (space.root()?, BTreeMap::new());
     let among = list.among.metadata.as_ref().map(|fields| space.matching(fields)).transpose()?;
     for pattern in &space {
         let pattern = pattern?;
         let is_among = among.as_ref().is_none_or(|ids| ids.binary_search(&pattern.id).is_ok());
         if is_among && list.includes(&pattern) {
-            rows.push(cli.row(&pattern, None));
+            let row = cli.row(&pattern, None);
+            rows.insert((Reverse(list.sort.rank(&pattern)), pattern.id), row);
         }
     }
-    rows.sort_by(|a, b| a["pattern"].as_str().cmp(&b["pattern"].as_str()));
-    let number = |row: &Value, field| row[field].as_f64().unwrap_or(-1.0);
-    let mut sort_by = |field| rows.sort_by(|a, b| number(b, field).total_cmp(&number(a, field)));
-    match list.sort {
-        Order::Pattern => {}
-        Order::Observed => rows.sort_by_cached_key(|row| {
-            Reverse(row["last_observed"].as_str().and_then(|at| at.parse::<Timestamp>().ok()))
-        }),
-        Order::Episodes => sort_by("episode_count"),
-        Order::Confidence => sort_by("confidence"),
-    }
     let count = rows.len();
-    cli.rows("pattern label episode_count=episodes confidence observed", rows)?;
+    cli.rows("pattern label episode_count=episodes confidence observed", rows.into_values())?;
     if let Some(why) = list.why_empty() {
         return ensure(count > 0, why);
     }

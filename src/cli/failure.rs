@@ -51,6 +51,13 @@ pub fn default_if<T: Default>(kind: ErrorKind, result: Result<T, Error>) -> Resu
     result.or_else(|error| if error.kind() == kind { Ok(T::default()) } else { Err(error) })
 }
 
+/// The default value in place of an answer of the network: the store is not connected, its network thread is overloaded or has
+/// crashed, or the process that has it open is too old for the call.
+pub fn default_if_offline<T: Default>(result: Result<T, Error>) -> Result<T, Error> {
+    let kinds = [ErrorKind::NotConnected, ErrorKind::Timeout, ErrorKind::Closed, ErrorKind::Locked];
+    kinds.into_iter().fold(result, |result, kind| default_if(kind, result))
+}
+
 pub trait Context<T> {
     /// Says what was attempted, in front of the message of an error.
     fn context(self, what: impl fmt::Display) -> Result<T>;

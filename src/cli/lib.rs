@@ -43,7 +43,7 @@ use tracing_subscriber::EnvFilter;
 
 use arguments::{Arguments, Cli, Verb};
 pub use cluster::host_name;
-use failure::{Code, Context, Failure, Result, default_if, ensure, require};
+use failure::{Code, Context, Failure, Result, default_if, default_if_offline, ensure, require};
 pub use files::replace_with;
 use output::Stdout;
 

@@ -13,13 +13,13 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::Result;
 use super::memory::known::{
     Kind, Relation, first_said, is_memory, label, relation, said, statement, text,
 };
 use super::memory::{Memory, about_entity, entity_id};
 use super::queries::all_changes;
 use super::source::shared_spaces;
+use super::{Result, default_if_offline};
 
 /// A page that searches and shows memories. It contains its script and styles.
 pub const PAGE: &str = include_str!("memories.html");
@@ -222,7 +222,7 @@ impl Memories {
     fn history(&self, space: &Space, id: &str) -> Result<Value> {
         let changes = all_changes(space, id)?;
         let (own, names) =
-            (self.store.status()?.replica, self.store.replicas().unwrap_or_default());
+            (self.store.status()?.replica, default_if_offline(self.store.replicas())?);
         // Most memories always had the same text, which is shown already.
         let texts: BTreeSet<&str> = changes.iter().filter_map(stated).collect();
         let rows = changes.iter().rev().map(|change| {

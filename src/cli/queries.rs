@@ -17,7 +17,7 @@ use super::ids::{Exact, WholeBelief};
 use super::output::{Stdout, printable, rounded, row, start};
 use super::since::Since;
 use super::source::{open_to_watch, space, space_to_read};
-use super::{Cli, Result, default_if, ensure, input, since, source};
+use super::{Cli, Result, default_if, default_if_offline, ensure, input, since, source};
 
 /// The longest file with a vector, in bytes.
 const VECTOR_MAX: u64 = 1024 * 1024;
@@ -283,7 +283,7 @@ fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &C
         // Removed patterns have a history too, so the id is only looked up now.
         changes = all_changes(space, &options.exact.find(space, id)?)?;
     }
-    let (own, names) = (store.status()?.replica, store.replicas().unwrap_or_default());
+    let (own, names) = (store.status()?.replica, default_if_offline(store.replicas())?);
     let partial = changes.iter().filter(|change| change.is_partial).count();
     let is_all = options.all || partial == changes.len();
     let left_out = if is_all { 0 } else { partial };

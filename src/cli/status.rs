@@ -2,19 +2,22 @@
 
 use std::io::Write;
 
-use consilience::{Decision, PeerState, PeerStatus, SpaceStatus};
+use consilience::{Decision, ErrorKind, PeerState, PeerStatus, SpaceStatus, Store};
 use serde_json::{Value, json};
 
 use super::output::{Stdout, bytes};
 use super::source::{Source, is_emptied, open, say_what_stays};
-use super::{Cli, Result};
+use super::{Cli, Result, default_if, default_if_offline};
 
 pub fn status(source: &Source, cli: &Cli) -> Result<()> {
     let store = source.open(cli)?;
-    let (mut status, peers) = (store.status()?, store.peers().ok());
-    // As far as this node knows.
-    let own = (store.peer_id().unwrap_or_default(), Decision::Revoked);
-    let is_revoked = store.decisions().is_ok_and(|all| all.contains(&own));
+    let mut status = store.status()?;
+    let answer = default_if(ErrorKind::NotConnected, store.peers().map(Some));
+    let peers = default_if_offline(answer.clone())?;
+    if let Err(error) = &answer {
+        say!("cannot show the peers: {error}");
+    }
+    let revoked_id = if peers.is_some() { own_id_if_revoked(&store)? } else { None };
     if cli.json {
         let status = json!({
             "store": status.folder,
@@ -23,7 +26,7 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
             "log_bytes": status.log_bytes,
             "write_failure": status.write_failure,
             "connected": peers.is_some(),
-            "revoked": is_revoked,
+            "revoked": revoked_id.is_some(),
             "spaces": status.spaces.iter().map(space_row).collect::<Value>(),
             "peers": peers.iter().flatten().map(peer_row).collect::<Value>(),
         });
@@ -43,22 +46,31 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
         writeln!(Stdout, "no patterns yet: `consilience observe` adds one")?;
     }
     writeln!(Stdout)?;
-    let hint = match (peers.is_some(), store.is_attached()) {
-        (true, _) => "no peers yet: `consilience invite` prints a ticket for another machine",
-        (_, true) => "not connected: the process that has the store open does not sync it",
-        _ => "not connected: `consilience serve` keeps the store in sync with its peers",
-    };
     match peers {
         Some(peers) if !peers.is_empty() => show_peers(peers, cli)?,
         // A dump has no folder, and cannot be served.
-        _ if status.folder.is_none() => {}
-        _ => writeln!(Stdout, "{hint}")?,
+        _ if status.folder.is_none() || answer.is_err() => {}
+        _ => writeln!(Stdout, "{}", why_no_peers(peers.is_some(), &store))?,
     }
-    if is_revoked {
-        let hint = format!("run `consilience admit {}` on one of them", own.0);
+    if let Some(id) = revoked_id {
+        let hint = format!("run `consilience admit {id}` on one of them");
         say!("this node has been revoked, so its peers refuse it: {hint}");
     }
     Ok(())
+}
+
+/// As far as this node knows.
+fn own_id_if_revoked(store: &Store) -> Result<Option<String>> {
+    let own = (default_if_offline(store.peer_id())?, Decision::Revoked);
+    Ok(default_if_offline(store.decisions())?.contains(&own).then_some(own.0))
+}
+
+fn why_no_peers(is_connected: bool, store: &Store) -> &'static str {
+    match (is_connected, store.is_attached()) {
+        (true, _) => "no peers yet: `consilience invite` prints a ticket for another machine",
+        (_, true) => "not connected: the process that has the store open does not sync it",
+        _ => "not connected: `consilience serve` keeps the store in sync with its peers",
+    }
 }
 
 fn space_row(space: &SpaceStatus) -> Value {

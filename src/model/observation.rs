@@ -29,6 +29,17 @@ pub struct Observation {
     pub at: Option<u64>,
 }
 
+/// The pattern that an observation is about, and who writes to it.
+struct Context<'a> {
+    entries: &'a Entries,
+    author: Author,
+    /// Whether this store has stated an opinion. A copy of it has the same id: see `replica/copies.rs`.
+    is_own: &'a dyn Fn(&Dot, &Opinion) -> bool,
+    /// The newest of those.
+    newest: Option<&'a Opinion>,
+    now: u64,
+}
+
 impl Observation {
     /// An observation that contains nothing new changes nothing. Otherwise all of it is written
     /// again and replaces the same parts of older entries. So if another replica removes those at
@@ -44,33 +55,13 @@ impl Observation {
         is_foreign: impl Fn(&Dot) -> bool,
         now: u64,
     ) -> Planned {
-        let replica = author.id;
-        let is_own = |dot: &Dot, old: &Opinion| old.replica == replica && !is_foreign(dot);
+        let is_own = &|dot: &Dot, old: &Opinion| old.replica == author.id && !is_foreign(dot);
         let newest = entries.newest_opinion(is_own);
-        // Stated by a copy of this store: see `replica/copies.rs`.
-        let foreign = entries.newest_opinion(|dot, old| old.replica == replica && is_foreign(dot));
-        // It stays, and must not hide the new one, whatever the clock says.
-        let stays = entries.newest_opinion(|dot, old| {
-            old.replica == replica && (is_foreign(dot) || !author.replaces(old, now))
-        });
+        let context = Context { entries, author, is_own, newest, now };
         let weight = self.weight.unwrap_or_else(|| self.evidence(cited, newest));
-        // Where a person has stated a confidence, that of an engine on the same node does not count.
-        let is_stated = author.is_engine && entries.of_people().newest_opinion(is_own).is_some();
-        let opinion = self.opinion.filter(|_| !is_stated).map(|(confidence, strength)| Opinion {
-            replica,
-            // A strength alone changes only that.
-            confidence: confidence.or_else(|| newest?.confidence),
-            strength,
-            weight,
-            at: self.at.unwrap_or(stays.map_or(now, |old| now.max(old.at + 1).min(TIME_MAX))),
-        });
-        let is_late = self
-            .at
-            .zip(newest)
-            .is_some_and(|(at, old)| opinion.map_or(at < old.at, |new| new.order() < old.order()));
-        let has_time = opinion.is_some() || self.at.is_none();
-        let (description, contents) =
-            self.describe(entries, author, weight, has_time, is_late, now).unzip();
+        let opinion = self.new_opinion(&context, weight);
+        let (description, contents) = self.describe(&context, weight, opinion).unzip();
+        let is_late = self.is_late(opinion, newest);
         let opinion = opinion.filter(|_| !is_late);
         let episodes = if is_late || author.is_engine {
             self.episodes.difference(cited).cloned().collect()
@@ -78,23 +69,14 @@ impl Observation {
             self.episodes.clone()
         };
         let said = if author.is_engine { Cow::Borrowed(entries) } else { entries.of_people() };
-        // A newer time matters only if the application keeps track of times.
-        let has_time = |old: &Opinion, new: &Opinion| self.at.is_none() || new.at <= old.at;
-        let is_hidden =
-            self.at.is_none() && foreign.map(Opinion::order) > newest.map(Opinion::order);
-        let has_opinion = opinion.is_none_or(|new| {
-            let is_same =
-                |old: &Opinion| Opinion { at: new.at, ..*old } == new && has_time(old, &new);
-            newest.is_some_and(is_same)
-                && said.newest_opinion(is_own).is_some_and(is_same)
-                && !is_hidden
-        });
-        let has_description = description.as_ref().is_none_or(|new| self.is_known(new, &said));
         let has_episodes = match &said {
             Cow::Borrowed(_) => episodes.is_subset(cited),
             Cow::Owned(said) => episodes.is_subset(&said.episodes()),
         };
-        if has_episodes && has_opinion && has_description {
+        if has_episodes
+            && opinion.is_none_or(|new| self.has_opinion(&context, new, &said))
+            && description.as_ref().is_none_or(|new| self.has_description(new, &said))
+        {
             return Planned::default();
         }
         let parts = description.as_ref().map(Description::parts).unwrap_or_default();
@@ -106,17 +88,39 @@ impl Observation {
         Planned { writes, removes, contents: contents.unwrap_or_default() }
     }
 
-    /// The description to write, and those of its long parts that the pattern lacks. `has_time` if format 1 can tell
-    /// when it was written; `is_late` if this replica has stated a later opinion.
+    /// The opinion that it states. Where a person has stated one, that of an engine on the same node does not count.
+    fn new_opinion(&self, context: &Context, weight: u32) -> Option<Opinion> {
+        let Context { entries, author, is_own, newest, now } = *context;
+        let (confidence, strength) = self.opinion?;
+        if author.is_engine && entries.of_people().newest_opinion(is_own).is_some() {
+            return None;
+        }
+        // A strength alone changes only that.
+        let confidence = confidence.or_else(|| newest?.confidence);
+        // It stays, and must not hide the new one, whatever the clock says.
+        let stays = entries.newest_opinion(|dot, old| {
+            old.replica == author.id && !(is_own(dot, old) && author.replaces(old, now))
+        });
+        let at = self.at.unwrap_or(stays.map_or(now, |old| now.max(old.at + 1).min(TIME_MAX)));
+        Some(Opinion { replica: author.id, confidence, strength, weight, at })
+    }
+
+    /// Whether this replica has stated a later opinion.
+    fn is_late(&self, new: Option<Opinion>, newest: Option<&Opinion>) -> bool {
+        let (Some(at), Some(old)) = (self.at, newest) else { return false };
+        new.map_or(at < old.at, |new| new.order() < old.order())
+    }
+
+    /// The description to write, and those of its long parts that the pattern lacks.
     fn describe(
         &self,
-        entries: &Entries,
-        author: Author,
+        context: &Context,
         weight: u32,
-        has_time: bool,
-        is_late: bool,
-        now: u64,
+        opinion: Option<Opinion>,
     ) -> Option<(Description, Vec<Content>)> {
+        let Context { entries, author, newest, now, .. } = *context;
+        // Whether format 1 can tell when it was written.
+        let has_time = opinion.is_some() || self.at.is_none();
         let stated = Stated { at: self.at.unwrap_or(now), by: author.id };
         // Words of people come first.
         let weight = if author.is_engine { 0 } else { weight.max(1) };
@@ -125,7 +129,7 @@ impl Observation {
         if author.is_engine {
             new = new.only(entries.of_people().described().others())?;
         }
-        if self.is_outdated(&new, entries, is_late, now) {
+        if self.is_outdated(&new, entries, self.is_late(opinion, newest), now) {
             return None;
         }
         let known = entries.contents();
@@ -158,8 +162,21 @@ impl Observation {
         count(self.episodes.len()).max(known)
     }
 
+    /// Whether writing this opinion would change nothing that matters. `said` are the entries that count as known.
+    fn has_opinion(&self, context: &Context, new: Opinion, said: &Entries) -> bool {
+        let Context { entries, author, is_own, newest, .. } = *context;
+        // A newer time matters only if the application keeps track of times.
+        let has_time = |old: &Opinion| self.at.is_none() || new.at <= old.at;
+        let is_same = |old: &Opinion| Opinion { at: new.at, ..*old } == new && has_time(old);
+        let copy = entries.newest_opinion(|dot, old| old.replica == author.id && !is_own(dot, old));
+        let is_hidden = self.at.is_none() && copy.map(Opinion::order) > newest.map(Opinion::order);
+        newest.is_some_and(is_same)
+            && said.newest_opinion(is_own).is_some_and(is_same)
+            && !is_hidden
+    }
+
     /// Whether writing this description would change nothing that matters.
-    fn is_known(&self, new: &Description, entries: &Entries) -> bool {
+    fn has_description(&self, new: &Description, entries: &Entries) -> bool {
         let old: Vec<Description> =
             entries.descriptions().filter_map(|old| old.only(new.parts())).collect();
         let is_only_one = old.iter().all(|old| old.says_same(new));

@@ -175,21 +175,15 @@ pub fn exchange<S: Site>(
     files: &mut Vec<Arc<Shared<S::File>>>,
     must_write: bool,
 ) -> Result<Done, S::Error> {
-    let (own, mut done) = read(site, files)?;
-    let span = |header: &Header| (own.named(&header.since), own.named(&header.until));
-    let spans = files.iter().map(|file| span(&file.header)).collect();
-    let mut files = Known { site, own, files, spans };
-    let covered = files.covered();
-    done.written = files.own.rows.missing_in(&covered);
-    let mut is_written = done.written == 0;
-    if !is_written && !must_write && covered != Rows::default() {
-        is_written = files.write_changes(&covered)?;
-    }
-    if !is_written || must_write || files.needs_snapshot() {
-        files.write(Kind::Snapshot, &Rows::default())?;
-    }
-    files.delete_unneeded();
-    Ok(done)
+    let (own, done) = read(site, files)?;
+    let listed = files.iter().cloned().enumerate().map(|(place, file)| {
+        let (since, until) = (own.named(&file.header.since), own.named(&file.header.until));
+        Listed { file, place, since, until }
+    });
+    let mut known = Known { site, files: listed.collect(), own };
+    let written = known.update(must_write);
+    *files = known.files.into_iter().map(|one| one.file).collect();
+    Ok(Done { written: written?, ..done })
 }
 
 /// What this node has, to compare it with files.
@@ -224,6 +218,10 @@ impl Own {
         let mut named = rows.0.values().map(|row| self.named_row(row));
         named.all(|row| self.rows.get(row.actor) >= row.events)
     }
+
+    fn lacks<F>(&self, file: &Shared<F>) -> bool {
+        !file.is_request() && !self.has(&file.header.until)
+    }
 }
 
 /// Takes everything new from the files, and asks for others instead of those that cannot be used.
@@ -249,18 +247,7 @@ fn read<S: Site>(
     let (mut own, _) = compare(site, &Own::new(Vec::new()))?;
     let before = own.rows.clone();
     let (mut tried, mut failed, mut taken) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-    let is_new =
-        |own: &Own, at: usize| !files[at].is_request() && !own.has(&files[at].header.until);
-    loop {
-        let rest = (0..files.len()).filter(|at| !tried.contains(at) && is_new(&own, *at));
-        let (snapshots, changes): (Vec<usize>, Vec<usize>) =
-            rest.partition(|at| files[*at].is_snapshot());
-        let number = |at: &&usize| files[**at].header.number;
-        let is_next = |at: &&usize| own.has(&files[**at].header.since);
-        let brings = |at: &&usize| own.named(&files[**at].header.until).missing_in(&own.rows);
-        let next = changes.iter().filter(is_next).min_by_key(number);
-        let next = next.or_else(|| snapshots.iter().max_by_key(brings));
-        let Some(at) = next.or_else(|| changes.iter().min_by_key(number)).copied() else { break };
+    while let Some(at) = next_to_read(files, &own, &tried) {
         match site.take(&files[at])? {
             Some(Taken::All) => taken.insert(at),
             Some(Taken::NeedsOthers) => failed.remove(&at),
@@ -274,7 +261,7 @@ fn read<S: Site>(
             tried = BTreeSet::from([at]);
         }
     }
-    let is_missing = |at: &usize| is_new(&own, *at) && !taken.contains(at);
+    let is_missing = |at: &usize| own.lacks(&files[*at]) && !taken.contains(at);
     failed.retain(is_missing);
     let waiting = (0..files.len()).filter(is_missing).count() - failed.len();
     let received = own.rows.missing_in(&before);
@@ -284,6 +271,18 @@ fn read<S: Site>(
     let failed: Vec<_> = failed.into_iter().map(|at| files[at].clone()).collect();
     ask(site, &failed, files)?;
     Ok((own, done))
+}
+
+/// The place of the oldest changes that come next for this node. Otherwise that of the snapshot that brings most, and at
+/// last that of the oldest other changes, of which a part may fit.
+fn next_to_read<F>(files: &[Arc<Shared<F>>], own: &Own, tried: &BTreeSet<usize>) -> Option<usize> {
+    let rest = files.iter().enumerate().filter(|(at, file)| !tried.contains(at) && own.lacks(file));
+    let (snapshots, mut changes): (Vec<_>, Vec<_>) = rest.partition(|(_, file)| file.is_snapshot());
+    changes.sort_by_key(|(_, file)| file.header.number);
+    let brings = |file: &Shared<F>| own.named(&file.header.until).missing_in(&own.rows);
+    let next = changes.iter().find(|(_, file)| own.has(&file.header.since));
+    let next = next.or_else(|| snapshots.iter().max_by_key(|(_, file)| brings(file)));
+    next.or(changes.first()).map(|(at, _)| *at)
 }
 
 /// Asks for a snapshot if a file cannot be used: its content is not valid, or names an embedding that this node has removed,
@@ -303,29 +302,66 @@ fn ask<S: Site>(
         let mut until = Rows::default();
         failed.iter().for_each(|file| until.merge(&file.header.until));
         let kind = Kind::Request(first.node.clone().unwrap_or_default());
-        let (number, since, forks) = (next_number(files), Rows::default(), BTreeSet::new());
+        let (number, since, forks) = (next_number(files.iter()), Rows::default(), BTreeSet::new());
         let header = Header { kind, number, since, until, forks };
         files.extend(site.write(header, &Versions::new())?.map(Arc::new));
     }
     Ok(())
 }
 
-fn next_number<F>(files: &[Arc<Shared<F>>]) -> u64 {
-    files.iter().map(|file| file.header.number).max().unwrap_or(0).saturating_add(1)
+fn next_number<'a, F: 'a>(files: impl Iterator<Item = &'a Arc<Shared<F>>>) -> u64 {
+    files.map(|file| file.header.number).max().unwrap_or(0).saturating_add(1)
+}
+
+/// A file, with the rows of its header under the names that this node uses.
+struct Listed<F> {
+    file: Arc<Shared<F>>,
+    /// Its place in the list of files. It decides between files with equal numbers.
+    place: usize,
+    since: Rows,
+    until: Rows,
+}
+
+impl<F> Listed<F> {
+    /// Whether readers do not need this file because of the other one. Among files that replace each other, the last one
+    /// stays, so all nodes together never delete too much.
+    fn is_replaced_by(&self, other: &Self) -> bool {
+        let (old, new) = (&self.file, &other.file);
+        let can_replace = self.place != other.place && new.node.is_some() && !new.is_request();
+        if !can_replace || !other.until.include(&self.until) {
+            return false;
+        }
+        if old.is_request() {
+            return new.is_snapshot() && new.header.number > old.header.number;
+        }
+        let is_later = (new.header.number, other.place) > (old.header.number, self.place);
+        // Files of older versions have no hashes.
+        let is_equal = other.since.include(&self.since) && self.until.include(&other.until);
+        self.since.include(&other.since) && (!is_equal || is_later)
+    }
 }
 
 /// The files after everything new in them was taken.
 struct Known<'a, S: Site> {
     site: &'a mut S,
     own: Own,
-    files: &'a mut Vec<Arc<Shared<S::File>>>,
-    /// `since` and `until` of each file, under the names that this node uses.
-    spans: Vec<(Rows, Rows)>,
+    files: Vec<Listed<S::File>>,
 }
 
 impl<S: Site> Known<'_, S> {
-    fn all(&self) -> impl Iterator<Item = (usize, &Shared<S::File>)> {
-        self.files.iter().map(|file| &**file).enumerate()
+    /// Writes what the files lack, and deletes those that are not needed. Returns how many changes they lacked.
+    fn update(&mut self, must_write: bool) -> Result<u64, S::Error> {
+        let covered = self.covered();
+        let lacking = self.own.rows.missing_in(&covered);
+        let mut is_written = lacking == 0;
+        if !is_written && !must_write && covered != Rows::default() {
+            is_written = self.write_changes(&covered)?;
+        }
+        if !is_written || must_write || self.needs_snapshot() {
+            self.write(Kind::Snapshot, &Rows::default())?;
+        }
+        self.delete_unneeded();
+        Ok(lacking)
     }
 
     fn is_own(&self, file: &Shared<S::File>) -> bool {
@@ -339,66 +375,47 @@ impl<S: Site> Known<'_, S> {
         until.0.retain(|actor, row| row.events > after.get(*actor));
         since.0.retain(|actor, _| until.0.contains_key(actor));
         let forks = self.own.forks.clone();
-        let header = Header { kind, number: next_number(self.files), since, until, forks };
+        let number = next_number(self.files.iter().map(|one| &one.file));
+        let header = Header { kind, number, since, until, forks };
         let Some(file) = self.site.write(header, &after.versions())? else { return Ok(false) };
-        self.spans.push((file.header.since.clone(), file.header.until.clone()));
-        self.files.push(Arc::new(file));
+        let (since, until) = (file.header.since.clone(), file.header.until.clone());
+        self.files.push(Listed { file: Arc::new(file), place: self.files.len(), since, until });
         Ok(true)
     }
 
     /// What all files together bring to a node that has nothing.
     fn covered(&self) -> Rows {
         let mut covered = Rows::default();
-        let files = self.all().filter(|(_, file)| file.node.is_some() && !file.is_request());
-        let mut rest: Vec<usize> = files.map(|(at, _)| at).collect();
+        let mut rest: Vec<_> = self.files.iter().collect();
+        rest.retain(|one| one.file.node.is_some() && !one.file.is_request());
         loop {
-            let is_usable = |at: &usize| {
-                covered.include(&self.spans[*at].0) || self.files[*at].age < ON_ITS_WAY
-            };
-            let (usable, later): (Vec<usize>, Vec<usize>) = rest.into_iter().partition(is_usable);
+            let (usable, later): (Vec<_>, Vec<_>) = rest
+                .into_iter()
+                .partition(|one| covered.include(&one.since) || one.file.age < ON_ITS_WAY);
             if usable.is_empty() {
                 return covered;
             }
-            usable.iter().for_each(|at| covered.merge(&self.spans[*at].1));
+            usable.iter().for_each(|one| covered.merge(&one.until));
             rest = later;
         }
     }
 
-    /// Whether readers do not need a file because of the other one. Among files that replace each other, the last one stays,
-    /// so all nodes together never delete too much.
-    fn is_replaced(&self, at: usize, by: usize) -> bool {
-        let (old, new) = (&self.files[at], &self.files[by]);
-        let ((since, until), (new_since, new_until)) = (&self.spans[at], &self.spans[by]);
-        if at == by || new.node.is_none() || new.is_request() || !new_until.include(until) {
-            return false;
-        }
-        let is_later = (new.header.number, by) > (old.header.number, at);
-        if old.is_request() {
-            return new.is_snapshot() && new.header.number > old.header.number;
-        }
-        // Files of older versions have no hashes.
-        let is_equal = new_since.include(since) && until.include(new_until);
-        since.include(new_since) && (!is_equal || is_later)
-    }
-
     /// Whether no other file replaces this one.
-    fn is_live(&self, at: usize) -> bool {
-        !(0..self.files.len()).any(|by| self.is_replaced(at, by))
+    fn is_live(&self, one: &Listed<S::File>) -> bool {
+        !self.files.iter().any(|other| one.is_replaced_by(other))
     }
 
     /// Writes the changes that the files lack. Files that are not much larger become part of the new one, so their number
     /// stays small. Returns `false` if only a snapshot has all of these changes.
     fn write_changes(&mut self, covered: &Rows) -> Result<bool, S::Error> {
         let is_fork = |rows: &Rows| rows.0.keys().any(|actor| self.own.forks.contains(actor));
-        let mut changes: Vec<_> = self
-            .all()
-            .filter(|(_, file)| file.node.is_some() && file.header.kind == Kind::Changes)
-            .filter(|(at, file)| !is_fork(&file.header.until) && self.is_live(*at))
-            .map(|(at, _)| (self.spans[at].1.missing_in(&self.spans[at].0), &self.spans[at]))
-            .collect();
-        changes.sort_by_key(|(events, _)| *events);
+        let mut changes: Vec<_> = self.files.iter().collect();
+        changes.retain(|one| one.file.node.is_some() && one.file.header.kind == Kind::Changes);
+        changes.retain(|one| !is_fork(&one.file.header.until) && self.is_live(one));
+        changes.sort_by_cached_key(|one| one.until.missing_in(&one.since));
         let (mut larger, mut count) = (covered.clone(), self.own.rows.missing_in(covered));
-        for (events, (since, until)) in changes {
+        for Listed { since, until, .. } in changes {
+            let events = until.missing_in(since);
             if events > 2 * count {
                 break;
             }
@@ -416,37 +433,40 @@ impl<S: Site> Known<'_, S> {
 
     /// Whether this node should replace all files by a snapshot.
     fn needs_snapshot(&self) -> bool {
-        let (requests, mut live): (Vec<_>, Vec<_>) =
-            self.all().filter(|(at, _)| self.is_live(*at)).partition(|(_, file)| file.is_request());
-        let is_asked = |(at, file): &(usize, &Shared<S::File>)| {
+        let (requests, mut live): (Vec<_>, Vec<_>) = self
+            .files
+            .iter()
+            .filter(|one| self.is_live(one))
+            .partition(|one| one.file.is_request());
+        let is_asked = |Listed { file, until, .. }: &Listed<S::File>| {
             let Kind::Request(first) = &file.header.kind else { return false };
             let is_first = first == self.site.node() || file.age > ANSWER;
-            !self.is_own(file) && is_first && self.own.rows.include(&self.spans[*at].1)
+            !self.is_own(file) && is_first && self.own.rows.include(until)
         };
-        if requests.iter().any(is_asked) {
+        if requests.into_iter().any(is_asked) {
             return true;
         }
-        live.retain(|(_, file)| file.node.is_some());
-        live.sort_by_key(|(_, file)| (file.is_snapshot(), file.size, file.header.number));
-        let last = live.pop_if(|(_, file)| file.is_snapshot()).map_or(0, |(_, file)| file.size);
-        let size: u64 = live.iter().map(|(_, file)| file.size).sum();
+        live.retain(|one| one.file.node.is_some());
+        live.sort_by_key(|one| (one.file.is_snapshot(), one.file.size, one.file.header.number));
+        let last = live.pop_if(|one| one.file.is_snapshot()).map_or(0, |one| one.file.size);
+        let size: u64 = live.iter().map(|one| one.file.size).sum();
         if size <= CHANGES_MAX.max(last / 2) && live.len() <= FILES_MAX {
             return false;
         }
         // All nodes see this, but only one should act.
-        let first = live.iter().max_by_key(|(_, file)| (file.size, file.header.number));
-        first.is_some_and(|(_, file)| self.is_own(file) || file.age > ABSENT)
-            && live.iter().all(|(at, _)| self.own.rows.include(&self.spans[*at].1))
+        let largest = live.iter().max_by_key(|one| (one.file.size, one.file.header.number));
+        largest.is_some_and(|one| self.is_own(&one.file) || one.file.age > ABSENT)
+            && live.iter().all(|one| self.own.rows.include(&one.until))
     }
 
     /// Deletes the files that others replace. Those of this node stay for a while.
     fn delete_unneeded(&mut self) {
-        let mut replaced: Vec<_> = self.all().filter(|(at, _)| !self.is_live(*at)).collect();
-        replaced.sort_by_key(|(_, file)| Reverse(file.header.number));
-        let needed: u64 = self.all().map(|(_, file)| file.size).sum::<u64>()
-            - replaced.iter().map(|(_, file)| file.size).sum::<u64>();
+        let (live, mut replaced): (Vec<_>, Vec<_>) =
+            self.files.iter().partition(|one| self.is_live(one));
+        replaced.sort_by_key(|one| Reverse(one.file.header.number));
+        let needed: u64 = live.iter().map(|one| one.file.size).sum();
         let (mut kept, mut bytes) = (0, 0);
-        let is_unneeded = |(at, file): &(usize, &Shared<S::File>)| {
+        let is_unneeded = |Listed { file, until, .. }: &&Listed<S::File>| {
             if !self.is_own(file) || file.age > GONE {
                 return file.node.is_some() && file.age > GONE;
             }
@@ -454,21 +474,18 @@ impl<S: Site> Known<'_, S> {
                 // Otherwise this node could ask again at once.
                 return file.age > ANSWER;
             }
-            let has = |(by, other): (usize, &Shared<S::File>)| {
-                other.node.is_some()
-                    && !self.is_own(other)
-                    && self.spans[by].1.include(&self.spans[*at].1)
-            };
-            let is_unneeded = self.all().any(has) || kept == KEPT || bytes >= needed;
+            let mut others = self.files.iter().filter(|one| one.file.node.is_some());
+            let has_arrived = others.any(|one| !self.is_own(&one.file) && one.until.include(until));
+            let is_unneeded = has_arrived || kept == KEPT || bytes >= needed;
             if !is_unneeded {
                 (kept, bytes) = (kept + 1, bytes + file.size);
             }
             is_unneeded
         };
-        let deleted: BTreeSet<usize> =
-            replaced.into_iter().filter(is_unneeded).map(|(at, _)| at).collect();
-        deleted.iter().for_each(|at| self.site.delete(&self.files[*at]));
-        let mut at = 0..;
-        self.files.retain(|_| at.next().is_none_or(|at| !deleted.contains(&at)));
+        let unneeded: BTreeSet<usize> =
+            replaced.into_iter().filter(is_unneeded).map(|one| one.place).collect();
+        for one in self.files.extract_if(.., |one| unneeded.contains(&one.place)) {
+            self.site.delete(&one.file);
+        }
     }
 }

@@ -110,28 +110,8 @@ impl CatchUpClient {
     ) -> Result<Next> {
         let is_last = response.is_last();
         match (&mut self.asked, response) {
-            (_, Response::States(pieces)) => {
-                for received in peer.states(&pieces) {
-                    match received? {
-                        (_, Some(state)) => self.keep(replica, state)?,
-                        (pattern, None) => {
-                            self.result.patterns.insert(replica.key(&pattern), Theirs::Lost);
-                        }
-                    }
-                }
-            }
-            (_, Response::Missing { nothing, lost }) => {
-                self.lost += lost.len();
-                if self.lost > LOST_MAX {
-                    return Err(Error::Unexpected("too many lost patterns"));
-                }
-                for key in nothing {
-                    if replica.tree.get(&key).is_some() || self.result.patterns.contains_key(&key) {
-                        self.result.patterns.insert(key, Theirs::Nothing);
-                    }
-                }
-                self.result.patterns.extend(lost.into_iter().map(|key| (key, Theirs::Lost)));
-            }
+            (_, Response::States(pieces)) => self.states(replica, &pieces, peer)?,
+            (_, Response::Missing { nothing, lost }) => self.missing(replica, nothing, lost)?,
             (Asked::Versions, Response::Versions(rows)) => self.versions(replica, &rows)?,
             (Asked::Versions, Response::Hashes(hashes)) => {
                 self.check_hashes(&hashes)?;
@@ -264,6 +244,31 @@ impl CatchUpClient {
                 *theirs = Theirs::Nothing;
             }
         }
+        Ok(())
+    }
+
+    fn states(&mut self, replica: &mut AnyReplica, pieces: &[u8], peer: &mut Peer) -> Result<()> {
+        for received in peer.states(pieces) {
+            match received? {
+                (_, Some(state)) => self.keep(replica, state)?,
+                (id, None) => _ = self.result.patterns.insert(replica.key(&id), Theirs::Lost),
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes patterns of which the peer has nothing, and those that it has lost.
+    fn missing(&mut self, replica: &AnyReplica, nothing: Vec<Key>, lost: Vec<Key>) -> Result<()> {
+        self.lost += lost.len();
+        if self.lost > LOST_MAX {
+            return Err(Error::Unexpected("too many lost patterns"));
+        }
+        for key in nothing {
+            if replica.tree.get(&key).is_some() || self.result.patterns.contains_key(&key) {
+                self.result.patterns.insert(key, Theirs::Nothing);
+            }
+        }
+        self.result.patterns.extend(lost.into_iter().map(|key| (key, Theirs::Lost)));
         Ok(())
     }
 

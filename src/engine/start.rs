@@ -198,7 +198,7 @@ impl WriterThread {
             self.leave_table()?;
         }
         let opened = self.open_replicas();
-        let table = lock(&self.disk).table.take();
+        let table = lock(&self.disk).replace_table(None);
         if opened.is_ok() {
             self.read_note(note);
         } else {
@@ -221,7 +221,7 @@ impl WriterThread {
         let table = table.filter(|table| table.complete(&*index).unwrap_or(false));
         let (mut disk, index) = open_disk(&self.files, index)?;
         if disk.is_index_complete()? {
-            disk.table = table.map(|table| table as Arc<dyn Index>);
+            disk.replace_table(table.map(|table| table as Arc<dyn Index>));
         }
         *lock(&self.disk) = disk;
         self.index = index;

@@ -223,7 +223,7 @@ impl WriterThread {
     fn open_with(&mut self, index: Arc<dyn Index>, reader: &mut Reader) -> Result<()> {
         self.replicas.clear();
         let mut disk = Disk::open(self.files.clone(), index)?;
-        disk.is_end_marked = false;
+        disk.unmark_end();
         *reader = disk.reader();
         *lock(&self.disk) = disk;
         self.open_replicas()?;

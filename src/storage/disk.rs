@@ -33,10 +33,9 @@ pub struct Disk {
     highest: Option<u16>,
     /// The records that the index lacked when it was opened: see [`weight`].
     pub lacking: usize,
-    /// Has the same patterns as the index, and is faster to read as a whole.
-    pub table: Option<Arc<dyn Index>>,
+    pub(super) table: Option<Arc<dyn Index>>,
     /// Nothing was written since the end of the log was marked: see [`Disk::mark_end`].
-    pub is_end_marked: bool,
+    is_end_marked: bool,
     /// Changes of the index whose records are not durable yet.
     staged: Batch,
     /// The index is damaged, or has failed. The store must be opened again.
@@ -269,6 +268,11 @@ impl Disk {
         self.commit()
     }
 
+    /// Lets the next [`Disk::mark_end`] write, also if nothing was appended since the log was opened.
+    pub fn unmark_end(&mut self) {
+        self.is_end_marked = false;
+    }
+
     /// Adds a record to the log, and returns its position.
     pub(super) fn append(&mut self, space: u16, record: &[u8]) -> io::Result<Position> {
         self.check()?;
@@ -428,6 +432,12 @@ impl Disk {
     /// Whether replicas are opened without their trees.
     pub fn is_brief(&self) -> bool {
         self.reader.index.is_brief()
+    }
+
+    /// Replicas build their trees from a table with the same patterns as the index, which is faster to read as a whole. It
+    /// does not follow changes, so take it away when they are open. Returns the previous one.
+    pub fn replace_table(&mut self, table: Option<Arc<dyn Index>>) -> Option<Arc<dyn Index>> {
+        std::mem::replace(&mut self.table, table)
     }
 
     /// Whether an older index lacks no more than this number of records: see [`weight`].

@@ -463,9 +463,7 @@ impl<S: Storage + ?Sized> Replica<S> {
                 self.merge_all()?;
             }
             let (record, next) = self.read_record(position)?;
-            let is_write =
-                matches!(record.as_deref(), Some(Record::Event { .. } | Record::OldHashes(_)));
-            if self.is_brief && !is_write {
+            if self.is_brief && record.as_deref().is_none_or(Record::needs_tree) {
                 return Err(io::Error::other("this needs the whole tree").into());
             }
             if let Some(record) = record {

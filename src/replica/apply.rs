@@ -145,7 +145,7 @@ impl<S: Storage + ?Sized> Replica<S> {
                     rows.push(IndexChange::Fetched(key, fetched.clone()));
                 }
             }
-            Record::Hashes(_) | Record::Restored(_) => {}
+            Record::Hashes(_) | Record::Restored(_) | Record::Unrelated => {}
             Record::CatchUp(catch_up) => rows = self.start_merge(catch_up, at.start)?,
             Record::Snapshot { key, state, lost } => {
                 let stored = state.as_ref().and_then(|State { pattern, entries, contents }| {

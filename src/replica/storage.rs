@@ -45,6 +45,9 @@ pub enum Record {
     /// Hashes of events that have left the log. Without them, a fork could stay unnoticed. If a list is
     /// empty, the events after it are foreign: see `copies.rs`.
     OldHashes(Vec<EventHashes>),
+    /// Read in place of a record of another space, or of the storage itself. It has no effect, and is never written.
+    #[serde(skip)]
+    Unrelated,
 }
 
 impl Record {
@@ -65,6 +68,10 @@ impl Record {
             Self::Contents(_, contents) => contents,
             _ => &[],
         }
+    }
+
+    pub(super) fn needs_tree(&self) -> bool {
+        !matches!(self, Self::Event { .. } | Self::OldHashes(_) | Self::Unrelated)
     }
 
     /// The first disk format that can express the record.

@@ -120,7 +120,6 @@ impl<S: Storage + ?Sized> Replica<S> {
                             && list.hashes.last() == Some(&self.storage.hash(&last)?);
                         kept.extend(is_own.then(|| list.clone()));
                     }
-                    // Each record of another space is read as an empty list too.
                     if !kept.is_empty() {
                         self.record(Record::OldHashes(kept))?;
                     }

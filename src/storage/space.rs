@@ -166,8 +166,7 @@ impl Storage for SpaceStorage {
 
     fn read(&self, at: Position) -> io::Result<(Arc<Record>, Position)> {
         let entry = lock(&self.disk).log.read(at)?;
-        // Records of other spaces have no effect here.
-        let record = record(&entry, self.number)?.unwrap_or(Record::OldHashes(Vec::new()));
+        let record = record(&entry, self.number)?.unwrap_or(Record::Unrelated);
         Ok((Arc::new(record), entry.next))
     }
 

@@ -32,7 +32,12 @@ const UNITS: f32 = 16_777_216.0;
 /// The bytes that one thread reads at least. For fewer, starting another one takes longer than it saves.
 const BYTES_MIN: usize = 4 << 20;
 /// The bytes in one row of a file.
-const PART: usize = 256 * 1024;
+const ROW_BYTES: usize = 256 * 1024;
+/// The parts of a file, one for each field of [`Vectors`].
+const NUMBERS: u8 = 0;
+const ROWS: u8 = 1;
+const UPPER: u8 = 2;
+const LOWER: u8 = 3;
 
 /// A found pattern, and the cosine of the angle between its embedding and the query.
 pub type Similar = (Pattern, f32);
@@ -91,12 +96,12 @@ impl Vectors {
     /// Adds what a file has, in front of what is new.
     pub fn load(&mut self, rows: &dyn Index, key: &[u8]) -> io::Result<()> {
         let new = std::mem::take(self);
-        read_parts(rows, key, 0, &mut self.numbers, u32::from_le_bytes)?;
+        read_parts(rows, key, NUMBERS, &mut self.numbers, u32::from_le_bytes)?;
         let mut values = Vec::new();
-        read_parts(rows, key, 1, &mut values, f32::from_le_bytes)?;
+        read_parts(rows, key, ROWS, &mut values, f32::from_le_bytes)?;
         self.rows.extend(values.as_chunks().0);
-        read_parts(rows, key, 2, &mut self.upper, u16::from_le_bytes)?;
-        read_parts(rows, key, 3, &mut self.lower, u16::from_le_bytes)?;
+        read_parts(rows, key, UPPER, &mut self.upper, u16::from_le_bytes)?;
+        read_parts(rows, key, LOWER, &mut self.lower, u16::from_le_bytes)?;
         self.numbers.extend(new.numbers);
         self.rows.extend(new.rows);
         self.upper.extend(new.upper);
@@ -111,11 +116,11 @@ impl Vectors {
 
     pub fn save(&self, file: &mut SortedWriter, key: &[u8]) -> io::Result<()> {
         let numbers = self.numbers.iter().flat_map(|number| number.to_le_bytes());
-        write_parts(file, key, 0, numbers)?;
+        write_parts(file, key, NUMBERS, numbers)?;
         let values = self.rows.iter().flatten().flat_map(|value| value.to_le_bytes());
-        write_parts(file, key, 1, values)?;
-        write_parts(file, key, 2, self.upper.iter().flat_map(|halves| halves.to_le_bytes()))?;
-        write_parts(file, key, 3, self.lower.iter().flat_map(|halves| halves.to_le_bytes()))
+        write_parts(file, key, ROWS, values)?;
+        write_parts(file, key, UPPER, self.upper.iter().flat_map(|halves| halves.to_le_bytes()))?;
+        write_parts(file, key, LOWER, self.lower.iter().flat_map(|halves| halves.to_le_bytes()))
     }
 
     pub fn retain(&mut self, has: impl Fn(u32) -> bool) {
@@ -234,7 +239,7 @@ fn write_parts(
 ) -> io::Result<()> {
     let (mut bytes, mut number) = (bytes.peekable(), 0_u32);
     while bytes.peek().is_some() {
-        let some: Vec<u8> = bytes.by_ref().take(PART).collect();
+        let some: Vec<u8> = bytes.by_ref().take(ROW_BYTES).collect();
         file.add(&[key, &[part], number.to_be_bytes().as_slice()].concat(), &some)?;
         number += 1;
     }

@@ -1,5 +1,7 @@
 //! The part of a long text that shows why it was found.
 
+use std::ops::Range;
+
 use super::words::{Asked, asked, has_no_spaces, terms};
 
 /// Where a word begins, in bytes and in letters.
@@ -7,6 +9,14 @@ use super::words::{Asked, asked, has_no_spaces, terms};
 struct Start {
     byte: usize,
     letter: usize,
+}
+
+/// A word of the text that was asked for.
+struct Match {
+    /// Up to the next word.
+    letters: Range<usize>,
+    /// How much it counts for each word of the question.
+    scores: Vec<f32>,
 }
 
 /// The part of a text with most words of a question, in one line of at most this many letters. "…" stands for what is left
@@ -18,25 +28,14 @@ pub fn excerpt(text: &str, question: &str, length: usize) -> String {
     if words[count].letter <= length {
         return text;
     }
-    // The words of the text that were asked for.
-    let found = (0..count).map(|word| (word, found(&asked, word_at(&text, &words, word))));
-    let found: Vec<(usize, Vec<f32>)> =
-        found.filter(|(_, all)| all.iter().any(|like| *like > 0.0)).collect();
-    let score = |part: &[(usize, Vec<f32>)]| -> f32 {
-        let best = |asked: usize| part.iter().map(|(_, all)| all[asked]).fold(0.0, f32::max);
-        (0..asked.len()).map(best).sum()
-    };
-    let parts = (0..found.len()).map(|first| {
-        let end = words[found[first].0].letter + length;
-        let last = found.partition_point(|(word, _)| words[word + 1].letter <= end).max(first + 1);
-        (score(&found[first..last]), first, last)
+    let all = (0..count).map(|word| Match {
+        letters: words[word].letter..words[word + 1].letter,
+        scores: scores(&asked, word_at(&text, &words, word)),
     });
-    let best = parts.reduce(|best, part| if part.0 > best.0 { part } else { best });
+    let matches: Vec<_> = all.filter(|word| word.scores.iter().any(|score| *score > 0.0)).collect();
     // What is before and after these words explains them.
-    let from = best.map_or(0, |(_, first, last)| {
-        let (start, end) = (words[found[first].0].letter, words[found[last - 1].0 + 1].letter);
-        start.saturating_sub(length.saturating_sub(end - start) / 2)
-    });
+    let from = best_letters(&matches, length)
+        .map_or(0, |best| best.start.saturating_sub(length.saturating_sub(best.len()) / 2));
     let first = words[words.partition_point(|start| start.letter < from).min(count - 1)];
     let last = words[words.partition_point(|start| start.letter <= first.letter + length) - 1];
     let rest = &text[first.byte..];
@@ -48,6 +47,19 @@ pub fn excerpt(text: &str, question: &str, length: usize) -> String {
     };
     let (before, after) = (first.byte > 0, part.len() < rest.len());
     [if before { "…" } else { "" }, part, if after { "…" } else { "" }].concat()
+}
+
+/// The first run of matches with the highest score that fits in this length. Each word of the question counts once.
+fn best_letters(matches: &[Match], length: usize) -> Option<Range<usize>> {
+    let runs = matches.iter().enumerate().map(|(at, Match { letters, scores })| {
+        let count =
+            matches[at..].partition_point(|word| word.letters.end <= letters.start + length);
+        let run = &matches[at..][..count.max(1)];
+        let best = |asked: usize| run.iter().map(|word| word.scores[asked]).fold(0.0, f32::max);
+        let score: f32 = (0..scores.len()).map(best).sum();
+        (score, letters.start..run[run.len() - 1].letters.end)
+    });
+    runs.reduce(|best, run| if run.0 > best.0 { run } else { best }).map(|(_, letters)| letters)
 }
 
 /// Where the words of a text begin, and its end. Where there are no spaces, each letter is a word.
@@ -72,14 +84,14 @@ fn word_at<'a>(text: &'a str, words: &[Start], word: usize) -> &'a str {
 }
 
 /// How much a word of a text counts for each word of a question.
-fn found(asked: &[Asked], word: &str) -> Vec<f32> {
+fn scores(asked: &[Asked], word: &str) -> Vec<f32> {
     let here = terms(word);
-    let found = asked.iter().map(|word| {
+    let scores = asked.iter().map(|word| {
         let likeness = word.spellings.iter().flat_map(|(factor, term)| {
             let same = here.iter().filter(|other| other.kind == term.kind);
             same.map(move |other| factor * term.likeness(&other.text))
         });
         word.weight * likeness.fold(0.0, f32::max)
     });
-    found.collect()
+    scores.collect()
 }

@@ -1,4 +1,4 @@
-//! Short forms of vectors, which rule out most pairs that are not similar.
+//! Short forms of vectors, which rule out most pairs that are not similar. A poor form costs only time.
 
 // Only what is inlined uses the vector instructions that `dispatch!` has chosen.
 #![allow(clippy::inline_always)]
@@ -10,7 +10,8 @@ use super::threads::in_parallel;
 
 /// The most dimensions of a short form. With many more, the product of two would not fit in 16 bits.
 const WIDTH_MAX: usize = 2048;
-/// A subspace for the short forms has at most 1 in 4 of the dimensions, or [`WIDTH_MIN`].
+/// A subspace for the short forms has at most 1 in 4 of the dimensions, or [`WIDTH_MIN`], because the time to find it
+/// grows with the square of its width.
 const SHARE: usize = 4;
 const WIDTH_MIN: usize = 64;
 /// The length of the short form of a vector in integers. After rounding, a product still fits in 16 bits.
@@ -18,12 +19,14 @@ const SHORT_LENGTH: f32 = 150.0;
 /// The largest number of a short form. Those of leaders are stored with this added. The sum of two products then
 /// fits in 16 bits.
 pub const OFFSET: i8 = 90;
-/// How often the subspace for the short forms is improved, and from how many vectors for each dimension.
+/// How often the subspace is improved: rough axes are enough. And from how many vectors for each dimension: with few, it
+/// fits them and not the others.
 const ROUNDS: usize = 4;
 const SAMPLES: usize = 16;
-/// The time for an exact comparison, in dimensions of a short form.
+/// The time for an exact comparison, in dimensions of a short form. It reads two whole vectors for a single pair.
 const EXACT: usize = 10_000;
-/// The vectors that show how many dimensions pay, and how many numbers of dimensions are tried.
+/// The vectors that show how many dimensions pay: one of their 8,128 pairs costs about one dimension if it is not ruled
+/// out. And how many numbers of dimensions are tried, each with a pass over these pairs.
 const OTHERS: usize = 128;
 const WIDTHS: usize = 48;
 /// Rows that are compared with one instruction.

@@ -14,13 +14,13 @@ use super::threads::{THREADS, in_parallel};
 
 /// The length of a vector after rounding. A product of two vectors then fits in 32 bits.
 const LENGTH: f64 = 32_767.0;
-/// Groups of rows that are compared with all earlier leaders at once, and those of them that one thread
-/// takes: as many as fit in the fastest cache.
+/// Groups of rows that are compared with all earlier leaders at once: each block starts threads, but one thread finds the
+/// leaders within it. And those of them that one thread takes: as many as fit in the fastest cache.
 const BLOCK: usize = 32;
 const PART: usize = 4;
-/// With more rows than this many times those that the short forms were chosen for, they are chosen again.
+/// Short forms are chosen again when the rows have grown by this factor, so all earlier choices cost less than the last.
 const GROWTH: usize = 4;
-/// Comparisons for which other threads are started.
+/// For fewer comparisons, starting other threads takes longer than it saves.
 const MANY: usize = 1 << 22;
 
 /// Embeddings with the same number of dimensions, in rows.
@@ -51,7 +51,7 @@ struct Best {
     leaders: [Option<usize>; LANES],
 }
 
-/// Several leaders, to compare them with a group at once.
+/// Several leaders, to compare them with a group at once. Copies from their [`Group`]s, so the inner loop looks nothing up.
 struct Leaders {
     rows: [usize; TOGETHER],
     /// With [`OFFSET`], so that no byte is below 0.

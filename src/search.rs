@@ -15,10 +15,10 @@ mod vectors;
 mod words;
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockWriteGuard};
 use std::time::Duration;
+use std::{fs, io};
 
 pub use self::excerpt::excerpt;
 use self::index::SearchIndex;
@@ -93,13 +93,17 @@ impl Search {
         }
     }
 
-    /// Forgets all indexes, and deletes their files: they can have words of patterns that were erased.
+    /// Forgets all indexes, and deletes their files: they can have words of patterns that were erased. Rewriting the log
+    /// usually deletes their whole folder, but a search may have written one again since.
     pub fn clear(&self) {
         for (space, index) in lock(&self.indexes).iter() {
             let mut index = write(index);
             *index = SearchIndex::default();
-            // The folder may have gone already.
-            self.path(space).map(fs::remove_file);
+            if let Some(Err(error)) = self.path(space).map(fs::remove_file)
+                && error.kind() != io::ErrorKind::NotFound
+            {
+                tracing::error!(%error, %space, "cannot delete a search index: erased words may remain");
+            }
         }
     }
 

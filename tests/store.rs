@@ -378,3 +378,24 @@ fn removed_patterns_are_erased_without_a_network() {
     stores[1].add_erasures(vec![old]).unwrap();
     assert_eq!(stores[1].erasures().unwrap(), requests);
 }
+
+/// As in a forked process, which cannot use sled.
+#[test]
+fn compacting_deletes_an_index_that_could_not_be_opened() {
+    let folder = tempfile::tempdir().unwrap();
+    let (store, index) = (Store::open(folder.path()).unwrap(), folder.path().join("index"));
+    store.space("default").unwrap().cite("the-secret", ["e"]).unwrap();
+    drop(store);
+    let has_secret = || {
+        let files = fs::read_dir(&index).into_iter().flatten();
+        let mut files = files.filter_map(|file| fs::read(file.unwrap().path()).ok());
+        files.any(|bytes| bytes.windows(10).any(|part| part == b"the-secret"))
+    };
+    let _locked = consilience::storage::SledIndex::open(&index).unwrap();
+    assert!(has_secret());
+    let store = Store::open(folder.path()).unwrap();
+    assert!(store.space("default").unwrap().remove("the-secret").unwrap());
+    store.compact().unwrap();
+    drop(store);
+    assert!(!has_secret());
+}

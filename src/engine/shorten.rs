@@ -1,8 +1,10 @@
 //! Keeps the log short: drops its oldest files when most of it is out of date, or writes it again on request.
 
+use std::fs;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use super::start::IndexPlace;
 use super::thread::{NOTHING, WriterThread};
 use super::writer::{ALONE, Commit, SpaceReplica, Writer};
 use super::{Error, ErrorKind, Result, lock};
@@ -62,6 +64,13 @@ impl Writer {
             writer.commit()?;
             // The files of the index still contain removed patterns. The next commit creates new ones.
             lock(&writer.disk).give_up_index();
+            if let IndexPlace::Folder { path, .. } = &writer.place
+                && writer.index.is_in_memory()
+                && path.exists()
+            {
+                // This process could not use them, for example after a fork.
+                fs::remove_dir_all(path)?;
+            }
             Ok(())
         })
     }

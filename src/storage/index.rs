@@ -26,6 +26,10 @@ pub trait Index: Send + Sync {
     fn is_brief(&self) -> bool {
         false
     }
+    /// Whether it has no files, so that [`Index::clear`] deletes none.
+    fn is_in_memory(&self) -> bool {
+        false
+    }
 }
 
 /// Takes the key and the value of a row, and returns whether to continue.
@@ -77,5 +81,9 @@ impl Index for MemoryIndex {
     fn clear(&self) -> io::Result<()> {
         lock(&self.0).clear();
         Ok(())
+    }
+
+    fn is_in_memory(&self) -> bool {
+        true
     }
 }

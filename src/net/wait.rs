@@ -19,6 +19,7 @@ use super::protocol::schedule::back_off;
 use super::spaces::NAME_MAX;
 use super::task::{Recent, Reply, Task, Then, random};
 use crate::engine::{Error, ErrorKind};
+use crate::model::SpaceName;
 use crate::process::PeerState;
 
 /// Questions that a node answers at the same time: of all peers, and of each.
@@ -69,6 +70,16 @@ struct Round {
     has_failed: bool,
     /// The nodes behind others that were not in sync in time.
     behind: Vec<String>,
+}
+
+/// How far the peers of a [`Wait`] are.
+enum Standing {
+    NoPeer,
+    /// The named peers need these pulls. Without a name, only an answer or a connection is missing.
+    Pending(Vec<String>, Vec<(PeerId, SpaceName)>),
+    /// The peers are in sync, but not all nodes behind them: see [`Round::has_failed`].
+    RoundFailed,
+    InSync,
 }
 
 impl Round {
@@ -159,9 +170,38 @@ impl Task {
     }
 
     fn continue_wait(&mut self, mut wait: Wait, pulls_now: bool) {
-        let peers = self.peers_with(|id, peer| self.is_awaited(&wait, id, peer));
-        let has_peer = wait.from.is_some() || !peers.is_empty();
-        let (mut behind, mut pulls, mut is_waiting) = (Vec::new(), Vec::new(), false);
+        let is_late = wait.deadline.is_some_and(|deadline| deadline <= Instant::now());
+        match self.check_peers(&mut wait) {
+            Standing::InSync => return (wait.then)(self, Some(Vec::new())),
+            Standing::NoPeer if is_late || wait.only.is_some() => {
+                return (wait.then)(self, Some(wait.round.behind).filter(|all| !all.is_empty()));
+            }
+            Standing::Pending(names, _) if is_late => return wait.time_out(self, names),
+            Standing::RoundFailed if is_late => return wait.time_out(self, Vec::new()),
+            Standing::RoundFailed if wait.from.is_some() => return (wait.then)(self, None),
+            Standing::RoundFailed => {
+                // Each node answers a number only once.
+                wait.round = Round { number: self.cluster.waits.new_number(), ..Round::default() };
+                wait.attempts += 1;
+                wait.ask_at = Instant::now() + back_off(wait.attempts, random());
+            }
+            Standing::Pending(_, pulls) if pulls_now => {
+                for (peer, space) in pulls {
+                    self.schedule.request(peer, &space, Instant::now());
+                }
+            }
+            _ => {}
+        }
+        self.cluster.waits.all.push(wait);
+    }
+
+    /// Also asks the peers that are in sync to wait for those behind them.
+    fn check_peers(&self, wait: &mut Wait) -> Standing {
+        let peers = self.peers_with(|id, peer| self.is_awaited(wait, id, peer));
+        if peers.is_empty() && wait.from.is_none() {
+            return Standing::NoPeer;
+        }
+        let (mut names, mut pulls, mut lacks_answer) = (Vec::new(), Vec::new(), false);
         for id in peers {
             let peer = &self.peers[&id];
             let common = peer.hello.iter().flat_map(|hello| self.common_spaces(hello));
@@ -169,39 +209,18 @@ impl Task {
             let open = common.filter(|space| !peer.spaces.get(space).is_some_and(is_complete));
             let open: Vec<_> = open.map(|space| (id, space)).collect();
             if peer.hello.is_none() || !open.is_empty() {
-                behind.push(if peer.name.is_empty() { id.to_string() } else { peer.name.clone() });
+                names.push(if peer.name.is_empty() { id.to_string() } else { peer.name.clone() });
             } else if wait.only.is_none() && self.knows_others(peer) {
-                is_waiting |= !self.ask_to_wait(&mut wait, id);
+                lacks_answer |= !self.ask_to_wait(wait, id);
             }
             pulls.extend(open);
         }
-        let is_late = wait.deadline.is_some_and(|deadline| deadline <= Instant::now());
         // In a large cluster, connections that are needed open soon.
         let may_settle = wait.only.is_none() && wait.since.elapsed() < SETTLE && !self.is_small();
-        let is_done =
-            has_peer && behind.is_empty() && !is_waiting && !(may_settle && self.misses_side());
-        if is_done && !wait.round.has_failed {
-            (wait.then)(self, Some(Vec::new()));
-        } else if is_late || (wait.only.is_some() && !has_peer) {
-            behind.append(&mut wait.round.behind);
-            if behind.is_empty() && has_peer {
-                behind.push("nodes that only others can reach".into());
-            }
-            (wait.then)(self, Some(behind).filter(|names| !names.is_empty()));
-        } else if is_done && wait.from.is_some() {
-            (wait.then)(self, None);
-        } else {
-            if is_done {
-                // Each node answers a number only once.
-                wait.round = Round { number: self.cluster.waits.new_number(), ..Round::default() };
-                wait.attempts += 1;
-                wait.ask_at = Instant::now() + back_off(wait.attempts, random());
-            }
-            self.cluster.waits.all.push(wait);
-            for (peer, space) in pulls.iter().filter(|_| pulls_now) {
-                self.schedule.request(*peer, space, Instant::now());
-            }
+        if !names.is_empty() || lacks_answer || (may_settle && self.misses_side()) {
+            return Standing::Pending(names, pulls);
         }
+        if wait.round.has_failed { Standing::RoundFailed } else { Standing::InSync }
     }
 
     fn is_awaited(&self, wait: &Wait, id: &PeerId, peer: &Peer) -> bool {
@@ -244,5 +263,14 @@ impl Wait {
         let (since, round) = (Instant::now(), Round { number, ..Round::default() });
         let (deadline, from, only) = (since.checked_add(limit), None, None);
         Self { then, from, only, since, deadline, stays: false, round, attempts: 0, ask_at: since }
+    }
+
+    /// Answers with these peers, and the late nodes behind others.
+    fn time_out(self, task: &mut Task, mut names: Vec<String>) {
+        names.extend(self.round.behind);
+        if names.is_empty() {
+            names.push("nodes that only others can reach".into());
+        }
+        (self.then)(task, Some(names));
     }
 }

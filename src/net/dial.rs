@@ -175,29 +175,15 @@ impl Task {
         let peers = &self.peers;
         self.dialing.to_check.retain(|id| peers.get(id).is_some_and(|peer| peer.link.is_none()));
         self.dialing.to_check.clone().into_iter().for_each(|id| self.dial_peer(id));
-        // Older versions connect to all others, and come back at once.
-        let is_needed = |link: &Link| link.has_notes && link.surplus_since.is_none();
-        let counts = |peer: &Peer| peer.link.as_ref().map_or(peer.redial.is_dialing, is_needed);
-        let neighbors = self.peers.iter().filter(|(_, peer)| counts(peer));
-        let neighbors = neighbors.map(|(id, peer)| Neighbor {
-            key: key(id),
-            side: self.cluster.side(id),
-            connections: peer.neighbors().count(),
-        });
-        let neighbors: Vec<Neighbor> = neighbors.collect();
+        let neighbors: Vec<_> =
+            self.peers.iter().filter_map(|(id, peer)| self.as_neighbor(id, peer)).collect();
         let (own, sides, extra) = (key(&self.id()), self.sides(), extra(random_below));
         if extra.is_none() && !needs_plan(own, &neighbors, &sides) {
             return;
         }
         let ids: BTreeMap<_, _> = self.dialable().map(|id| (key(&id), id)).collect();
-        let is_due = |peer: &Peer| peer.connections.is_empty() && peer.redial.is_due(now);
-        let free = ids.iter().filter(|(_, id)| self.peers.get(id).is_none_or(is_due));
-        let free = free.map(|(key, id)| Candidate {
-            key: *key,
-            side: self.cluster.side(id),
-            is_late: self.is_late(id),
-        });
-        let plan = plan(own, &neighbors, &free.collect::<Vec<_>>(), &sides, extra, random_below);
+        let candidates: Vec<_> = ids.values().filter_map(|id| self.as_candidate(id, now)).collect();
+        let plan = plan(own, &neighbors, &candidates, &sides, extra, random_below);
         for node in plan.open {
             let card = self.cluster.card(node);
             let addresses = card.map(|card| card.contact.addresses.clone()).unwrap_or_default();
@@ -209,6 +195,24 @@ impl Task {
             self.send(*id, Note::Enough);
             self.link(id).into_iter().for_each(|link| link.surplus_since = Some(now));
         }
+    }
+
+    /// `None` unless the peer is being dialed, or has a connection that stays.
+    fn as_neighbor(&self, id: &PeerId, peer: &Peer) -> Option<Neighbor> {
+        let counts = match &peer.link {
+            // Older versions connect to all others, and come back at once.
+            Some(link) => link.has_notes && link.surplus_since.is_none(),
+            None => peer.redial.is_dialing,
+        };
+        let connections = peer.neighbors().count();
+        counts.then(|| Neighbor { key: key(id), side: self.cluster.side(id), connections })
+    }
+
+    /// `None` if the node is connected or not due.
+    fn as_candidate(&self, id: &PeerId, now: Instant) -> Option<Candidate> {
+        let is_due = |peer: &Peer| peer.connections.is_empty() && peer.redial.is_due(now);
+        let is_late = self.peers.get(id).is_none_or(is_due).then(|| self.is_late(id))?;
+        Some(Candidate { key: key(id), side: self.cluster.side(id), is_late })
     }
 
     /// Whether a node has failed to answer, or others report that it seems to be away.
@@ -247,20 +251,21 @@ impl Task {
         if !self.dialing.addresses.values().any(|redial| redial.is_due(now)) {
             return;
         }
-        let connected = || self.peers.iter().filter(|(_, peer)| !peer.connections.is_empty());
-        let peers: BTreeSet<PeerId> = connected().map(|(id, _)| *id).collect();
-        let known: BTreeSet<_> = connected().flat_map(|(_, peer)| peer.addresses.clone()).collect();
-        let (is_small, has_few) = (self.is_small(), peers.len() < WANTED);
-        let configured = &self.settings.peers;
-        let due = self.dialing.addresses.iter_mut().filter_map(|(address, redial)| {
+        let connected = self.peers.iter().filter(|(_, peer)| !peer.connections.is_empty());
+        let peers: BTreeSet<PeerId> = connected.clone().map(|(id, _)| *id).collect();
+        let known: BTreeSet<_> = connected.flat_map(|(_, peer)| &peer.addresses).collect();
+        let (needs_all, mut due) = (self.is_small() || peers.is_empty(), Vec::new());
+        for (address, redial) in &mut self.dialing.addresses {
             let is_connected = known.contains(&without_peer(address))
                 || peer_of(address).is_some_and(|peer| peers.contains(&peer));
             // In a large cluster, an address is only a way in. Others may be found on the local network than are needed.
-            let is_new = !redial.has_worked && (has_few || configured.contains(address));
-            let is_needed = is_small || is_new || peers.is_empty();
-            (!is_connected && is_needed && redial.start()).then(|| address.clone())
-        });
-        for address in due.take(MOST).collect::<Vec<_>>() {
+            let is_wanted = peers.len() < WANTED || self.settings.peers.contains(address);
+            let is_needed = needs_all || (is_wanted && !redial.has_worked);
+            if due.len() < MOST && !is_connected && is_needed && redial.start() {
+                due.push(address.clone());
+            }
+        }
+        for address in due {
             self.dial(address.clone().into(), address.clone(), move |task, dialed| {
                 // Others that were found on the local network may belong to another cluster.
                 let warns = task.settings.peers.contains(&address);

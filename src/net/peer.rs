@@ -6,13 +6,14 @@ use std::time::{Duration, Instant, SystemTime};
 
 use libp2p::core::ConnectedPoint;
 use libp2p::swarm::ConnectionId;
-use libp2p::{Multiaddr, PeerId, identify};
+use libp2p::{Multiaddr, PeerId, Stream, identify};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::addresses::{of_peer, remember, without_peer};
 use super::cluster::Note;
 use super::dial::Redial;
+use super::files::SavedPeer;
 use super::meter::Counter;
 use super::protocol::overlay::NodeKey;
 use super::protocol::progress::Progress;
@@ -47,69 +48,78 @@ const COOLDOWN_MAX: Duration = Duration::from_secs(3600);
 /// One peer, connected or not.
 #[derive(Default)]
 pub struct Peer {
+    // Saved in `peers.json`.
     pub name: String,
     /// The last one that worked comes first.
     pub addresses: Vec<Multiaddr>,
+    pub last_contact: Option<SystemTime>,
+    pub replica: Option<ReplicaId>,
+
+    // Empty again when the last connection ends.
     pub connections: BTreeMap<ConnectionId, Connection>,
-    /// The traffic of closed connections.
-    pub traffic: Traffic,
+    /// Set while the peer is connected and lets us in.
+    pub link: Option<Link>,
+    /// Answers the pulls of the peer.
+    server: JoinSet<()>,
+    /// The last message of the peer about itself.
+    pub hello: Option<Hello>,
+    pub spaces: BTreeMap<SpaceName, Progress>,
+    /// Whether the last message about the peer says that it is in sync.
+    pub was_in_sync: bool,
+
+    // Kept from one connection to the next.
+    /// Why the last connection failed or ended.
+    pub failure: Option<String>,
+    pub redial: Redial,
     /// Completed pulls from the peer.
     pub pulls: u64,
     /// How long these have waited for the peer to answer what differs.
     pub comparing: Duration,
-    /// Set while the peer is connected and lets us in.
-    pub link: Option<Link>,
-    /// Answers the pulls of the peer.
-    pub server: JoinSet<()>,
-    /// The last message of the peer about itself.
-    pub hello: Option<Hello>,
     /// Nodes that it knows and this one does not. It was not asked for them yet.
     pub unknown: Vec<NodeKey>,
-    pub spaces: BTreeMap<SpaceName, Progress>,
-    pub last_contact: Option<SystemTime>,
-    pub replica: Option<ReplicaId>,
-    /// Why the last connection failed or ended.
-    pub failure: Option<String>,
-    pub redial: Redial,
-    pub offences: u32,
     /// How many gossip messages it has sent in these 10 s.
     pub gossip_messages: u32,
-    pub needs_upgrade: bool,
-    /// How many connections in a row have ended soon, probably because one side had enough.
-    pub refusals: u32,
     pub has_no_gossip: bool,
-    /// Whether the last message about the peer says that it is in sync.
-    pub was_in_sync: bool,
+    pub needs_upgrade: bool,
+    /// The traffic of closed connections.
+    traffic: Traffic,
+    offences: u32,
+    /// How many connections in a row have ended soon, probably because one side had enough.
+    refusals: u32,
     /// How many events were missing when the last connection ended.
-    pub missing: u64,
+    missing: u64,
     /// How many connections in a row have ended although events were missing, and have brought none.
-    pub stuck: u32,
+    stuck: u32,
 }
 
 pub struct Connection {
-    pub counter: Arc<Counter>,
     pub remote: Multiaddr,
-    pub is_dialed: bool,
-    pub since: Instant,
+    counter: Arc<Counter>,
+    is_dialed: bool,
+    since: Instant,
     /// What has arrived, in bytes, and when that was last seen to grow.
-    pub received: u64,
-    pub last_heard: Instant,
+    received: u64,
+    last_heard: Instant,
 }
 
 /// The task that pulls from a peer.
 pub struct Link {
     pub orders: mpsc::Sender<SpaceName>,
-    pub notes: mpsc::Sender<Note>,
+    notes: mpsc::Sender<Note>,
     /// Whether the peer understands those.
     pub has_notes: bool,
     /// Set when one of the two nodes does not need the connection.
     pub surplus_since: Option<Instant>,
     /// Aborted when the link is dropped.
     _task: JoinSet<()>,
-    pub since: Instant,
+    since: Instant,
 }
 
 impl Peer {
+    pub fn restore(SavedPeer { name, addresses, last_contact, replica, .. }: SavedPeer) -> Self {
+        Self { name, addresses, last_contact, replica, ..Self::default() }
+    }
+
     /// Where to send a [`Note`]. `None` if it is not connected, or does not understand them.
     pub fn notes(&self) -> Option<&mpsc::Sender<Note>> {
         self.link.as_ref().filter(|link| link.has_notes).map(|link| &link.notes)
@@ -244,6 +254,16 @@ impl Task {
             self.try_to_save();
         }
         self.dialed(connection, |_| Ok(id));
+    }
+
+    /// A peer has opened a stream, which replaces the old one. It knows disk formats up to this one.
+    pub fn opened(&mut self, id: PeerId, stream: Stream, format: u32) {
+        self.cluster.waits.lost_answers(&id);
+        let server = sync::serve(self.shared.clone(), id, stream, format);
+        if let Some(peer) = self.connected(&id) {
+            peer.server = JoinSet::new();
+            peer.server.spawn(server);
+        }
     }
 
     pub fn closed(&mut self, id: PeerId, connection: ConnectionId, why: String) {

@@ -4,9 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use libp2p::PeerId;
 use libp2p::gossipsub::IdentTopic;
-use libp2p::{PeerId, Stream};
-use tokio::task::JoinSet;
 
 use super::SPACES_MAX;
 use super::channel::Fault;
@@ -14,7 +13,7 @@ use super::peer::Peer;
 use super::protocol::progress::Comparison;
 use super::protocol::roster::SIGNS;
 use super::protocol::schedule::Ended;
-use super::sync::{self, Contact, Hello, PROTOCOLS};
+use super::sync::{Contact, Hello, PROTOCOLS};
 use super::task::{Task, random};
 use crate::engine::removed;
 use crate::model::SpaceName;
@@ -136,16 +135,6 @@ impl Task {
     /// A peer that is connected with the current key. What it has sent may arrive later.
     pub fn connected(&mut self, id: &PeerId) -> Option<&mut Peer> {
         self.peers.get_mut(id).filter(|peer| !peer.connections.is_empty())
-    }
-
-    /// A peer has opened a stream, which replaces the old one. It knows disk formats up to this one.
-    pub fn opened(&mut self, id: PeerId, stream: Stream, format: u32) {
-        self.cluster.waits.lost_answers(&id);
-        let server = sync::serve(self.shared.clone(), id, stream, format);
-        if let Some(peer) = self.connected(&id) {
-            peer.server = JoinSet::new();
-            peer.server.spawn(server);
-        }
     }
 
     /// A peer understands notes. This is a new stream, so questions on the old one may be lost.

@@ -67,7 +67,11 @@ pub fn in_task(commands: &OwnCommands, command: impl FnOnce(&mut Task) + Send + 
     }
 }
 
-/// The state of the node. Most other files add methods.
+/// The state of the node. It is one value, because one event concerns several subjects: a closed connection changes the
+/// peer, the dials, the schedule and the waits. With `&mut Task`, they need no locks and no messages to each other.
+///
+/// Each subject has a file that adds its methods, and most have one field of a type from that file (`dialing`, `gossip`,
+/// `members`, `cluster`, `copies`, `erasures`). Rules that need no connection are in `protocol/`, and do not know this type.
 pub struct Task {
     pub settings: Settings,
     pub swarm: Swarm<Behaviour>,
@@ -115,9 +119,6 @@ impl Task {
         let shared = Shared::new(writer, commands, reporter);
         let (key, to_task) = (keys.subscribe(), shared.commands.clone());
         let swarm = swarm::build(&settings, identity, key, rules, meter.clone(), to_task)?;
-        let peer = |SavedPeer { id, name, addresses, last_contact, replica, .. }| {
-            (id, Peer { name, addresses, last_contact, replica, ..Peer::default() })
-        };
         let addresses = settings.peers.iter().map(|a| (a.clone(), Redial::default())).collect();
         let mut task = Self {
             swarm,
@@ -126,7 +127,7 @@ impl Task {
             gossip: Gossip::new(&shared.writer),
             copies: Copies::new(shared.clone()),
             shared,
-            peers: peers.into_iter().map(peer).collect(),
+            peers: peers.into_iter().map(|saved| (saved.id, Peer::restore(saved))).collect(),
             members,
             dialing: Dialing { addresses, port, ..Dialing::default() },
             spaces: BTreeSet::new(),

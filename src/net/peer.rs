@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use super::addresses::{of_peer, remember, without_peer};
+use super::channel::Channel;
 use super::cluster::Note;
 use super::dial::Redial;
 use super::files::SavedPeer;
@@ -19,7 +20,7 @@ use super::protocol::overlay::NodeKey;
 use super::protocol::progress::Progress;
 use super::protocol::schedule::back_off;
 use super::swarm::SILENCE_MAX;
-use super::sync::{self, Hello};
+use super::sync::{self, Hello, Inbox};
 use super::task::{Task, random};
 use crate::model::{ReplicaId, SpaceName};
 use crate::process::Traffic;
@@ -238,10 +239,11 @@ impl Task {
         peer.failure = None;
         peer.redial = Redial::default();
         if peer.link.is_none() {
-            let ((orders, inbox), (notes, outbox)) = (mpsc::channel(1), mpsc::channel(NOTES_MAX));
+            let ((orders, spaces), (notes, outbox)) = (mpsc::channel(1), mpsc::channel(NOTES_MAX));
+            let inbox = Inbox { orders: spaces, notes: outbox };
             let control = self.swarm.behaviour().streams.new_control();
             let mut task = JoinSet::new();
-            task.spawn(sync::pull(self.shared.clone(), id, control, inbox, outbox));
+            task.spawn(sync::pull(self.shared.clone(), id, control, inbox));
             let (has_notes, surplus_since, since) = (false, None, Instant::now());
             peer.link = Some(Link { orders, notes, has_notes, surplus_since, _task: task, since });
             tracing::info!(peer = %id, "connected");
@@ -259,7 +261,7 @@ impl Task {
     /// A peer has opened a stream, which replaces the old one. It knows disk formats up to this one.
     pub fn opened(&mut self, id: PeerId, stream: Stream, format: u32) {
         self.cluster.waits.lost_answers(&id);
-        let server = sync::serve(self.shared.clone(), id, stream, format);
+        let server = sync::serve(id, Channel { stream, shared: self.shared.clone(), format });
         if let Some(peer) = self.connected(&id) {
             peer.server = JoinSet::new();
             peer.server.spawn(server);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use libp2p::PeerId;
 use libp2p::gossipsub::IdentTopic;
@@ -13,7 +13,7 @@ use super::peer::Peer;
 use super::protocol::progress::Comparison;
 use super::protocol::roster::SIGNS;
 use super::protocol::schedule::Ended;
-use super::sync::{Contact, Hello, PROTOCOLS};
+use super::sync::{Contact, Hello, PROTOCOLS, Pulled};
 use super::task::{Task, random};
 use crate::engine::removed;
 use crate::model::SpaceName;
@@ -154,24 +154,16 @@ impl Task {
         }
     }
 
-    /// A pull from a peer has ended. It began at this time, and took so long to compare the replicas.
-    pub fn pulled(
-        &mut self,
-        id: PeerId,
-        space: &SpaceName,
-        at: Instant,
-        comparing: Duration,
-        result: &Result<Outcome, Fault>,
-    ) {
+    pub fn pulled(&mut self, id: PeerId, Pulled { space, began, comparing, result }: &Pulled) {
         if let Some(peer) = self.connected(&id)
             && let Ok(Outcome::UpToDate { .. } | Outcome::Merging { .. }) = result
         {
             peer.pulls += 1;
-            peer.comparing += comparing;
+            peer.comparing += *comparing;
             if let Ok(Outcome::UpToDate { has_all }) = result {
                 peer.needs_upgrade = false;
                 let progress = peer.spaces.get_mut(space);
-                progress.into_iter().for_each(|progress| progress.pulled(at, *has_all));
+                progress.into_iter().for_each(|progress| progress.pulled(*began, *has_all));
             }
         }
         let ended = match result {

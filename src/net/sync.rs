@@ -12,7 +12,7 @@ use std::mem::take;
 use std::time::{Duration, Instant};
 
 use futures::AsyncReadExt;
-use libp2p::{Multiaddr, PeerId, Stream, StreamProtocol};
+use libp2p::{Multiaddr, PeerId, StreamProtocol};
 use libp2p_stream::{Control, OpenStreamError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
@@ -82,14 +82,22 @@ pub struct Contact {
     pub addresses: Vec<Multiaddr>,
 }
 
+/// What the network task has for the stream to one peer.
+pub struct Inbox {
+    pub orders: mpsc::Receiver<SpaceName>,
+    pub notes: mpsc::Receiver<Note>,
+}
+
+/// A pull that has ended.
+pub struct Pulled {
+    pub space: SpaceName,
+    pub began: Instant,
+    pub comparing: Duration,
+    pub result: Result<Outcome, Fault>,
+}
+
 /// Pulls the ordered spaces from one peer, until the task is aborted.
-pub async fn pull(
-    shared: Shared,
-    peer: PeerId,
-    mut control: Control,
-    mut orders: mpsc::Receiver<SpaceName>,
-    mut notes: mpsc::Receiver<Note>,
-) {
+pub async fn pull(shared: Shared, peer: PeerId, mut control: Control, mut inbox: Inbox) {
     let (mut failures, mut turn) = (0, CATCH_UP_TURN);
     loop {
         failures += 1;
@@ -97,10 +105,10 @@ pub async fn pull(
             let mut hello = shared.hello.subscribe();
             hello.mark_changed();
             let (clients, comparing) = Default::default();
-            let mut puller = Puller { channel, clients, hello, turn, comparing };
+            let mut puller = Puller { peer, channel, clients, hello, failures, turn, comparing };
             // The stream has failed. An error of a pull is reported.
-            let _ = puller.run(peer, &mut orders, &mut notes, &mut failures).await;
-            turn = puller.turn;
+            let _ = puller.run(&mut inbox).await;
+            (failures, turn) = (puller.failures, puller.turn);
         }
         sleep(back_off(failures, random())).await;
     }
@@ -130,10 +138,13 @@ async fn open(shared: &Shared, peer: PeerId, control: &mut Control) -> Option<Ch
 
 /// The stream on which this node pulls.
 struct Puller {
+    peer: PeerId,
     channel: Channel,
     /// What the peer knows of each space does not have to be sent again.
     clients: BTreeMap<SpaceName, Client>,
     hello: watch::Receiver<Hello>,
+    /// Streams in a row that have failed, including this one. A pull that works starts the count again.
+    failures: u32,
     /// How long a catch-up may keep others waiting.
     turn: Duration,
     /// How long the peer has taken to answer what differs, during the current pull.
@@ -141,36 +152,35 @@ struct Puller {
 }
 
 /// The permit for whatever brings whole patterns, because that takes memory: a catch-up, missing embeddings,
-/// lost patterns. With it, when the turn of this peer ends, and whether others wait.
-type CatchUp = (OwnedSemaphorePermit, Instant, watch::Receiver<()>);
+/// lost patterns.
+struct CatchUp {
+    _permit: OwnedSemaphorePermit,
+    /// When the turn of this peer ends, and whether others wait.
+    end: Instant,
+    busy: watch::Receiver<()>,
+}
 
 impl Puller {
-    /// Returns when the stream has failed. If it has worked before, that is the first of the `failures` in a row.
-    async fn run(
-        &mut self,
-        peer: PeerId,
-        orders: &mut mpsc::Receiver<SpaceName>,
-        notes: &mut mpsc::Receiver<Note>,
-        failures: &mut u32,
-    ) -> Result<(), Fault> {
-        let mut unexpected = [0];
+    /// Returns when the stream has failed.
+    async fn run(&mut self, inbox: &mut Inbox) -> Result<(), Fault> {
+        let (peer, mut unexpected) = (self.peer, [0]);
         loop {
             tokio::select! {
                 _ = self.hello.changed() => self.send_hello().await?,
-                Some(note) = notes.recv() => self.channel.send(Message::Note(note)).await?,
-                Some(space) = orders.recv() => {
-                    let at = Instant::now();
+                Some(note) = inbox.notes.recv() => self.channel.send(Message::Note(note)).await?,
+                Some(space) = inbox.orders.recv() => {
+                    let began = Instant::now();
                     let result = self.pull(&space).await;
-                    let (shared, waited) = (&self.channel.shared, take(&mut self.comparing));
                     if let Ok(Outcome::Busy) = result {
-                        shared.busy.send_replace(());
+                        self.channel.shared.busy.send_replace(());
                     }
-                    let is_broken = result.is_err();
-                    shared.report(move |task| task.pulled(peer, &space, at, waited, &result)).await;
+                    let (is_broken, comparing) = (result.is_err(), take(&mut self.comparing));
+                    let pulled = Pulled { space, began, comparing, result };
+                    self.channel.shared.report(move |task| task.pulled(peer, &pulled)).await;
                     if is_broken {
                         return Ok(());
                     }
-                    *failures = 1;
+                    self.failures = 1;
                 }
                 // The peer sends nothing without a request, so the stream has ended.
                 _ = self.channel.stream.read(&mut unexpected) => return Ok(()),
@@ -205,8 +215,8 @@ impl Puller {
                             // The next pull starts with a new client.
                             return Ok(Outcome::Busy);
                         };
-                        let busy = shared.busy.subscribe();
-                        catch_up = Some((permit, Instant::now() + self.turn, busy));
+                        let (end, busy) = (Instant::now() + self.turn, shared.busy.subscribe());
+                        catch_up = Some(CatchUp { _permit: permit, end, busy });
                     }
                     if self.hello.has_changed().unwrap_or(false) {
                         self.send_hello().await?;
@@ -229,7 +239,7 @@ impl Puller {
     /// The next response. Fails if a catch-up has had its turn, and others wait.
     async fn receive(&mut self, catch_up: &mut Option<CatchUp>) -> Result<Response, Fault> {
         let others_wait = async {
-            let Some((_, end, busy)) = catch_up else { return pending().await };
+            let Some(CatchUp { end, busy, .. }) = catch_up else { return pending().await };
             sleep_until((*end).into()).await;
             let _ = busy.changed().await;
         };
@@ -243,25 +253,18 @@ impl Puller {
     }
 }
 
-/// Answers the requests of a peer, which knows disk formats up to this one, until its stream ends.
-pub async fn serve(shared: Shared, peer: PeerId, stream: Stream, format: u32) {
-    let mut channel = Channel { stream, shared: shared.clone(), format };
-    let mut served = BTreeMap::new();
-    let answers = async {
-        loop {
-            match channel.receive(FOREVER).await? {
-                Message::Hello(new) => shared.report(move |task| task.on_hello(peer, new)).await,
-                Message::Note(note) => shared.report(move |task| task.on_note(peer, note)).await,
-                Message::Request(space, request) => {
-                    let one = served.remove(&space).unwrap_or_default();
-                    let one = answer(&mut channel, peer, &space, one, request).await?;
-                    served.insert(space, one);
-                }
-            }
-        }
-    };
-    let Err::<Infallible, Fault>(fault) = answers.await;
-    shared.report(move |task| task.on_fault(peer, &fault)).await;
+/// Answers the requests of a peer until its stream ends.
+pub async fn serve(peer: PeerId, channel: Channel) {
+    let mut responder = Responder { peer, channel, spaces: BTreeMap::new() };
+    let Err(fault) = responder.run().await;
+    responder.channel.shared.report(move |task| task.on_fault(peer, &fault)).await;
+}
+
+/// The stream on which a peer pulls.
+struct Responder {
+    peer: PeerId,
+    channel: Channel,
+    spaces: BTreeMap<SpaceName, Served>,
 }
 
 /// One space that a peer pulls.
@@ -272,45 +275,64 @@ struct Served {
     rows: Option<OwnedSemaphorePermit>,
 }
 
-async fn answer(
-    channel: &mut Channel,
-    peer: PeerId,
-    space: &SpaceName,
-    Served { mut server, mut rows }: Served,
-    request: Request,
-) -> Result<Served, Fault> {
-    if !channel.shared.hello.borrow().spaces.contains(space) {
-        return Err(io::Error::other("the peer asks for a space that is not replicated").into());
+/// What the writer thread makes of a request. The server moves there with the job, and comes back in this.
+struct Received {
+    server: Server,
+    response: Option<Response>,
+    comparison: Option<Comparison>,
+    unknown_rows: usize,
+}
+
+impl Responder {
+    async fn run(&mut self) -> Result<Infallible, Fault> {
+        loop {
+            let message = self.channel.receive(FOREVER).await?;
+            let (peer, shared) = (self.peer, &self.channel.shared);
+            match message {
+                Message::Hello(new) => shared.report(move |task| task.on_hello(peer, new)).await,
+                Message::Note(note) => shared.report(move |task| task.on_note(peer, note)).await,
+                Message::Request(space, request) => self.answer(space, request).await?,
+            }
+        }
     }
-    let (has_answer, is_pull) =
-        (!matches!(request, Request::Versions(_)), matches!(request, Request::Pull { .. }));
-    let at = Instant::now();
-    let receive = move |replica: &mut SpaceReplica| {
-        server.receive(replica, request)?;
-        let comparison = is_pull.then(|| Comparison::new(replica.versions(), server.client()));
-        let unknown = server.client().dots.len().saturating_sub(replica.versions().dots.len());
-        let response = if has_answer { server.next(replica)? } else { None };
-        Ok((server, response, comparison, unknown))
-    };
-    let (mut server, mut response, comparison, unknown) = channel.run(space, receive).await?;
-    let paid = rows.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-    if unknown > paid {
-        let missing = u32::try_from(unknown - paid).unwrap_or(u32::MAX);
-        let permit = channel.shared.rows.clone().try_acquire_many_owned(missing);
-        // Others may have taken the room. This node still pulls from the peer, and then knows the rows.
-        let mut permit = permit.map_err(|_| io::Error::other("no room for more version rows"))?;
-        rows.into_iter().for_each(|earlier| permit.merge(earlier));
-        rows = Some(permit);
+
+    async fn answer(&mut self, space: SpaceName, request: Request) -> Result<(), Fault> {
+        let Served { mut server, mut rows } = self.spaces.remove(&space).unwrap_or_default();
+        let (peer, channel, at) = (self.peer, &mut self.channel, Instant::now());
+        if !channel.shared.hello.borrow().spaces.contains(&space) {
+            return Err(io::Error::other("the peer asks for a space that is not replicated").into());
+        }
+        let has_answer = !matches!(request, Request::Versions(_));
+        let is_pull = matches!(request, Request::Pull { .. });
+        let receive = move |own: &mut SpaceReplica| {
+            server.receive(own, request)?;
+            let comparison = is_pull.then(|| Comparison::new(own.versions(), server.client()));
+            let unknown_rows = server.client().dots.len().saturating_sub(own.versions().dots.len());
+            let response = if has_answer { server.next(own)? } else { None };
+            Ok(Received { server, response, comparison, unknown_rows })
+        };
+        let Received { mut server, mut response, comparison, unknown_rows } =
+            channel.run(&space, receive).await?;
+        let paid = rows.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
+        if unknown_rows > paid {
+            let missing = u32::try_from(unknown_rows - paid).unwrap_or(u32::MAX);
+            let permit = channel.shared.rows.clone().try_acquire_many_owned(missing);
+            // Others may have taken the room. This node still pulls from the peer, and then knows the rows.
+            let mut more = permit.map_err(|_| io::Error::other("no room for more version rows"))?;
+            rows.into_iter().for_each(|earlier| more.merge(earlier));
+            rows = Some(more);
+        }
+        if let Some(comparison) = comparison {
+            let space = space.clone();
+            channel.shared.report(move |task| task.compared(peer, &space, at, comparison)).await;
+        }
+        while let Some(message) = response {
+            channel.send(message).await?;
+            (response, server) = channel.run(&space, |own| Ok((server.next(own)?, server))).await?;
+        }
+        self.spaces.insert(space, Served { server, rows });
+        Ok(())
     }
-    if let Some(comparison) = comparison {
-        let space = space.clone();
-        channel.shared.report(move |task| task.compared(peer, &space, at, comparison)).await;
-    }
-    while let Some(message) = response {
-        channel.send(message).await?;
-        (response, server) = channel.run(space, |own| Ok((server.next(own)?, server))).await?;
-    }
-    Ok(Served { server, rows })
 }
 
 #[cfg(test)]

@@ -109,37 +109,36 @@ pub fn from_text<'de, D: Deserializer<'de>>(deserializer: D) -> Result<PeerId, D
 /// Where the files are. Without a folder, nothing is stored.
 #[derive(Clone)]
 pub struct Files {
-    identity: Option<PathBuf>,
-    cluster_key: Option<PathBuf>,
-    peers: Option<PathBuf>,
+    identity: File,
+    cluster_key: File,
+    peers: File,
     /// New keys that the disk has no space for. A node can still send what it has.
-    unsaved: Arc<Mutex<BTreeMap<PathBuf, Vec<u8>>>>,
+    unsaved: Arc<Mutex<BTreeMap<File, Vec<u8>>>>,
 }
 
 impl Files {
     /// `cluster_key` is the path of a key file outside the folder.
     pub fn new(folder: Option<&Path>, cluster_key: Option<PathBuf>) -> Self {
-        let path = |name: &str| folder.map(|folder| folder.join(name));
-        let cluster_key = cluster_key.or_else(|| path(CLUSTER_KEY));
-        let (identity, peers) = (path(NETWORK_KEY), path(PEERS));
+        let file = |name: &str| File(folder.map(|folder| folder.join(name)));
+        let cluster_key = File(cluster_key.or_else(|| file(CLUSTER_KEY).0));
+        let (identity, peers) = (file(NETWORK_KEY), file(PEERS));
         Self { identity, cluster_key, peers, unsaved: Arc::default() }
     }
 
     /// Reads a key, or stores a new one. If the disk is full, [`Files::save`] tries that again.
-    fn read_or_create(&self, path: Option<&Path>, new: Vec<u8>) -> Result<Vec<u8>> {
-        let Some(key) = path else { return Ok(new) };
-        if let Some(old) = read(path)?.or_else(|| lock(&self.unsaved).get(key).cloned()) {
+    fn read_or_create(&self, file: &File, new: Vec<u8>) -> Result<Vec<u8>> {
+        if let Some(old) = file.read()?.or_else(|| lock(&self.unsaved).get(file).cloned()) {
             return Ok(old);
         }
-        match write(path, &new, false) {
+        match file.write(&new, false) {
             // Another node has created the file at the same time.
-            Err(error) if error.kind() == AlreadyExists => return read(path)?.ok_or(error.into()),
+            Err(error) if error.kind() == AlreadyExists => return file.read()?.ok_or(error.into()),
             Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
                 tracing::warn!(
                     "{error}. This key is only in memory until there is space. If the process ends before, peers need a \
                      new ticket"
                 );
-                lock(&self.unsaved).insert(key.to_path_buf(), new.clone());
+                lock(&self.unsaved).insert(file.clone(), new.clone());
             }
             result => result?,
         }
@@ -147,38 +146,36 @@ impl Files {
     }
 
     pub fn identity(&self) -> Result<Keypair> {
-        let path = self.identity.as_deref();
-        let bytes = self.read_or_create(path, to_bytes(&Keypair::generate_ed25519())?)?;
+        let bytes = self.read_or_create(&self.identity, to_bytes(&Keypair::generate_ed25519())?)?;
         let identity = Keypair::from_protobuf_encoding(&bytes);
-        identity.map_err(|_| damaged(path, "not a libp2p private key"))
+        identity.map_err(|_| self.identity.damaged("not a libp2p private key"))
     }
 
     pub fn set_identity(&self, identity: &Keypair) -> Result<()> {
-        Ok(write(self.identity.as_deref(), &to_bytes(identity)?, true)?)
+        Ok(self.identity.write(&to_bytes(identity)?, true)?)
     }
 
     pub fn cluster_key(&self) -> Result<ClusterKey> {
-        let path = self.cluster_key.as_deref();
-        let text = self.read_or_create(path, ClusterKey::generate()?.to_text().into())?;
+        let new = ClusterKey::generate()?.to_text();
+        let text = self.read_or_create(&self.cluster_key, new.into())?;
         let key = blake3::Hash::from_hex(text.trim_ascii()).map(|key| ClusterKey(key.into()));
-        key.map_err(|_| damaged(path, "not 64 hexadecimal digits"))
+        key.map_err(|_| self.cluster_key.damaged("not 64 hexadecimal digits"))
     }
 
     pub fn set_cluster_key(&self, key: &ClusterKey) -> Result<()> {
-        Ok(write(self.cluster_key.as_deref(), key.to_text().as_bytes(), true)?)
+        Ok(self.cluster_key.write(key.to_text().as_bytes(), true)?)
     }
 
     pub fn saved(&self) -> Result<Saved> {
-        let path = self.peers.as_deref();
-        let Some(bytes) = read(path)? else { return Ok(Saved::default()) };
-        serde_json::from_slice(&bytes).map_err(|error| damaged(path, error))
+        let Some(bytes) = self.peers.read()? else { return Ok(Saved::default()) };
+        serde_json::from_slice(&bytes).map_err(|error| self.peers.damaged(error))
     }
 
     /// Replaces what the node remembers. Writes new keys first that are only in memory.
     pub fn save(&self, saved: &Saved) -> Result<()> {
         let mut unsaved = lock(&self.unsaved);
         while let Some(next) = unsaved.first_entry() {
-            match write(Some(next.key()), next.get(), false) {
+            match next.key().write(next.get(), false) {
                 // It was replaced meanwhile.
                 Err(error) if error.kind() == AlreadyExists => {}
                 result => result?,
@@ -186,7 +183,33 @@ impl Files {
             next.remove();
         }
         let text = serde_json::to_vec_pretty(saved).map_err(cannot_start)?;
-        Ok(write(self.peers.as_deref(), &text, true)?)
+        Ok(self.peers.write(&text, true)?)
+    }
+}
+
+/// A store in memory has files without a path. They are always missing, and writing does nothing.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct File(Option<PathBuf>);
+
+impl File {
+    fn read(&self) -> io::Result<Option<Vec<u8>>> {
+        let Some(path) = &self.0 else { return Ok(None) };
+        match fs::read(path) {
+            Err(error) if error.kind() == NotFound => Ok(None),
+            read => read.map(Some).map_err(|error| failed(path, &error)),
+        }
+    }
+
+    /// Creates a file that only its owner can read, and replaces an existing one if `replaces` is set.
+    fn write(&self, bytes: &[u8], replaces: bool) -> io::Result<()> {
+        let Some(path) = &self.0 else { return Ok(()) };
+        let written = replace_file(path, !replaces, 0o600, |_| bytes.to_vec());
+        written.map_err(|error| failed(path, &error))
+    }
+
+    fn damaged(&self, why: impl Display) -> Error {
+        let path = self.0.as_deref().unwrap_or(Path::new(""));
+        Error::new(ErrorKind::Damaged, format!("{} is damaged: {why}", path.display()))
     }
 }
 
@@ -194,28 +217,8 @@ fn to_bytes(identity: &Keypair) -> io::Result<Vec<u8>> {
     identity.to_protobuf_encoding().map_err(io::Error::other)
 }
 
-fn damaged(path: Option<&Path>, why: impl Display) -> Error {
-    let path = path.unwrap_or(Path::new("")).display();
-    Error::new(ErrorKind::Damaged, format!("{path} is damaged: {why}"))
-}
-
 fn failed(path: &Path, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {error}", path.display()))
-}
-
-fn read(path: Option<&Path>) -> io::Result<Option<Vec<u8>>> {
-    let Some(path) = path else { return Ok(None) };
-    match fs::read(path) {
-        Err(error) if error.kind() == NotFound => Ok(None),
-        read => read.map(Some).map_err(|error| failed(path, &error)),
-    }
-}
-
-/// Creates a file that only its owner can read, and replaces an existing one if `replaces` is set.
-fn write(path: Option<&Path>, bytes: &[u8], replaces: bool) -> io::Result<()> {
-    let Some(path) = path else { return Ok(()) };
-    let written = replace_file(path, !replaces, 0o600, |_| bytes.to_vec());
-    written.map_err(|error| failed(path, &error))
 }
 
 #[cfg(test)]

@@ -123,6 +123,33 @@ impl<C: AsyncRead + AsyncWrite + Unpin> StreamMuxer for Muxer<C> {
 
 type Upgraded<C> = Pin<Box<dyn Future<Output = io::Result<Muxer<C>>> + Send>>;
 
+impl Upgrade {
+    /// Fails unless the connection leads to another node, and to the one that was dialed.
+    async fn run<C: Socket>(self, socket: C, protocol: StreamProtocol) -> io::Result<Muxer<C>> {
+        let wrong = self.dialed.as_ref().filter(|at| peer_of(at).is_some_and(|id| id != self.peer));
+        let why = if self.is_own {
+            self.meet_copy(socket, protocol == YAMUX).await
+        } else if wrong.is_some() {
+            format!("another peer answers there: {}", self.peer)
+        } else {
+            let mode = if self.dialed.is_some() { Mode::Client } else { Mode::Server };
+            return Ok(Muxer::new(socket, mode));
+        };
+        if let Some(address) = wrong.map(without_peer) {
+            in_task(&self.commands, move |task| task.has_new_owner(address, self.peer));
+        }
+        // libp2p would end the whole dial if it saw another peer at one of the addresses.
+        Err(io::Error::other(why))
+    }
+
+    /// Leaves the connection to `copies.rs`, and returns why it has ended.
+    async fn meet_copy(&self, socket: impl Socket, is_old: bool) -> String {
+        let (at, (outcome, ended)) = (self.dialed.as_ref().map(without_peer), oneshot::channel());
+        in_task(&self.commands, move |task| task.meet_same_peer(socket, at, is_old, outcome));
+        ended.await.unwrap_or_else(|_| "a copy of this store answers there".into())
+    }
+}
+
 impl UpgradeInfo for Upgrade {
     type Info = StreamProtocol;
     type InfoIter = Vec<StreamProtocol>;
@@ -143,28 +170,7 @@ impl<C: Socket> InboundConnectionUpgrade<C> for Upgrade {
     type Future = Upgraded<C>;
 
     fn upgrade_inbound(self, socket: C, protocol: StreamProtocol) -> Self::Future {
-        let Self { commands, peer, is_own, dialed } = self;
-        Box::pin(async move {
-            let address = dialed.as_ref().map(without_peer);
-            let is_other = dialed.as_ref().and_then(peer_of).is_some_and(|dialed| dialed != peer);
-            let mut why = format!("another peer answers there: {peer}");
-            if is_own {
-                let ((outcome, ended), is_old) = (oneshot::channel(), protocol == YAMUX);
-                let address = address.clone();
-                in_task(&commands, move |task| {
-                    task.meet_same_peer(socket, address, is_old, outcome);
-                });
-                why = ended.await.unwrap_or_else(|_| "a copy of this store answers there".into());
-            } else if !is_other {
-                let mode = if dialed.is_some() { Mode::Client } else { Mode::Server };
-                return Ok(Muxer::new(socket, mode));
-            }
-            if is_other && let Some(address) = address {
-                in_task(&commands, move |task| task.has_new_owner(address, peer));
-            }
-            // libp2p would end the whole dial if it saw another peer at one of the addresses.
-            Err(io::Error::other(why))
-        })
+        Box::pin(self.run(socket, protocol))
     }
 }
 
@@ -174,7 +180,7 @@ impl<C: Socket> OutboundConnectionUpgrade<C> for Upgrade {
     type Future = Upgraded<C>;
 
     fn upgrade_outbound(self, socket: C, protocol: StreamProtocol) -> Self::Future {
-        self.upgrade_inbound(socket, protocol)
+        Box::pin(self.run(socket, protocol))
     }
 }
 

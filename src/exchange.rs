@@ -15,13 +15,12 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
-use self::folder::{Folder, Found, Listing, Name, Place, SharedFile, Writer};
+use self::folder::{Folder, Found, Listing, Name, Place, SharedFile};
 pub use self::key::adopt_key;
 use self::key::find_key;
 use self::sealed::Key;
 use crate::engine::{Erasure, Error, ErrorKind, Result};
 use crate::model::{Digest, SpaceName, Versions};
-use crate::process::Start;
 use crate::replica::exchange::{Header, Kind, Site, exchange};
 use crate::replica::{Taken, VersionRow};
 use crate::store::{self, Space, Store};
@@ -138,9 +137,9 @@ impl Exchanger {
             let what = "a copy of this store is in use too. This one is a node of its own now";
             done.problems.push(format!("{}: {what}", self.folder.path.display()));
         }
-        let requests = found.files.iter().flat_map(|file| file.file.writer.erasures.clone());
+        let requests = found.files.iter().flat_map(|shared| shared.file.writer.erasures.clone());
         self.folder.own.erasures = self.erasures(requests.collect())?;
-        let is_carried = |one| found.files.iter().any(|file| file.file.writer.lists(one));
+        let is_carried = |one| found.files.iter().any(|shared| shared.file.writer.lists(one));
         let mut must_write = !self.folder.own.erasures.iter().all(is_carried);
         let mut failure = None;
         for (name, space) in self.spaces_with(&found, &mut done.problems)? {
@@ -175,25 +174,22 @@ impl Exchanger {
     /// Looks for files that a copy of this store has written. If this store has to take new ids, returns since when both are
     /// in use.
     fn find_copy(&self, found: &Found) -> Result<Option<u64>> {
-        let own = &self.folder.own.starts;
-        for file in &found.files {
-            let Place { space: name, writer: Writer { written, starts, .. }, .. } = &file.file;
-            let Some(first) = own.iter().find(|start| !starts.contains(start)) else { continue };
-            // Only the last ones are known.
-            let is_other = |start: &&Start| !own.contains(start) && Some(*start) > own.first();
-            let other = starts.iter().find(is_other);
-            let is_own = self.folder.is_own(file) && !starts.is_empty();
-            if !is_own || other > Some(first) || *written < first.at {
-                continue;
-            }
-            // An earlier process of this store may have written it while the clock was wrong.
-            let Ok(space) = self.store.existing_space(&name.space) else { continue };
-            let until = store::Versions(file.header.until.versions());
-            if name.removed.is_none() && until.missing_in(&space.versions()?) > 0 {
-                return Ok(Some(other.unwrap_or(first).at));
+        for shared in found.files.iter().filter(|shared| self.folder.is_own(shared)) {
+            // An earlier process of this store may have written it while the clock was wrong. Then it has no new events.
+            if let Some(since) = shared.file.writer.in_use_beside(&self.folder.own.starts)
+                && self.lacks_events_of(shared)?
+            {
+                return Ok(Some(since));
             }
         }
         Ok(None)
+    }
+
+    /// Whether the writer of a file had events that this store lacks. Only spaces of the application that both have count.
+    fn lacks_events_of(&self, SharedFile { header, file, .. }: &SharedFile) -> Result<bool> {
+        let Name { space, removed: None } = &file.space else { return Ok(false) };
+        let Ok(space) = self.store.existing_space(space) else { return Ok(false) };
+        Ok(store::Versions(header.until.versions()).missing_in(&space.versions()?) > 0)
     }
 
     /// The replicated spaces of the store.
@@ -216,7 +212,7 @@ impl Exchanger {
     /// The same, and those that only the folder has. They are created.
     fn spaces_with(&self, found: &Found, problems: &mut Vec<String>) -> Result<Spaces> {
         let mut spaces = self.spaces()?;
-        for name in found.files.iter().map(|file| &file.file.space) {
+        for name in found.files.iter().map(|shared| &shared.file.space) {
             if !self.is_chosen(&name.space) || spaces.iter().any(|(known, _)| known == name) {
                 continue;
             }
@@ -337,12 +333,12 @@ impl Site for SharedSpace<'_> {
 impl SharedSpace<'_> {
     /// Exchanges this space, and adds what that has done.
     fn run(mut self, all: &Found, must_write: bool, done: &mut Exchanged) -> Result<()> {
-        let files = all.files.iter().filter(|file| file.file.space == self.name);
+        let files = all.files.iter().filter(|shared| shared.file.space == self.name);
         let (mut files, folder): (Vec<_>, _) = (files.cloned().collect(), self.folder);
         // What was erased may still be in older files of this node.
-        let is_outdated = |file: &&Arc<SharedFile>| {
-            folder.is_own(file)
-                && !folder.own.erasures.iter().all(|one| file.file.writer.lists(one))
+        let is_outdated = |shared: &&Arc<SharedFile>| {
+            folder.is_own(shared)
+                && !folder.own.erasures.iter().all(|one| shared.file.writer.lists(one))
         };
         let outdated: Vec<_> = files.iter().filter(is_outdated).cloned().collect();
         let new = exchange(&mut self, &mut files, must_write || !outdated.is_empty())?;

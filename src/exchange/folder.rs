@@ -84,6 +84,22 @@ impl Writer {
     pub fn lists(&self, erasure: &Erasure) -> bool {
         self.erasures.iter().any(|listed| listed.id == erasure.id)
     }
+
+    /// Compares it with a store that has the same replica id and the `own` starts. If they seem to be copies, and that
+    /// store is the one to take new ids, returns since when both are in use.
+    pub fn in_use_beside(&self, own: &[Start]) -> Option<u64> {
+        let only_own = own.iter().find(|start| !self.starts.contains(start))?;
+        // Without starts, there is nothing to compare. A file from before that start may be from the past of that store.
+        if self.starts.is_empty() || self.written < only_own.at {
+            return None;
+        }
+        // Only the last starts are kept, so one before `own[0]` may be common to both.
+        match self.starts.iter().find(|start| !own.contains(start) && **start > own[0]) {
+            // The copy that has started later takes new ids.
+            Some(only_other) => (only_other < only_own).then_some(only_other.at),
+            None => Some(only_own.at),
+        }
+    }
 }
 
 impl Line {
@@ -202,10 +218,10 @@ impl Folder {
                 None => self.describe(&name, size, modified),
             };
             match file {
-                Ok(file) => {
-                    described += file.file.described;
+                Ok(shared) => {
+                    described += shared.file.described;
                     let age = modified.elapsed().unwrap_or_default();
-                    let file = Arc::new(Shared { age, ..file });
+                    let file = Arc::new(Shared { age, ..shared });
                     self.known.insert(name, file.clone());
                     found.files.push(file);
                 }
@@ -235,9 +251,9 @@ impl Folder {
     }
 
     /// The content of a file.
-    pub fn open(&self, file: &SharedFile) -> io::Result<impl BufRead + use<>> {
-        let opened = self.open_file(&file.file.name).ok().and_then(|(line, _, content)| {
-            line.read().filter(|(_, header, _)| *header == file.header).map(|_| content)
+    pub fn open(&self, shared: &SharedFile) -> io::Result<impl BufRead + use<>> {
+        let opened = self.open_file(&shared.file.name).ok().and_then(|(line, _, content)| {
+            line.read().filter(|(_, header, _)| *header == shared.header).map(|_| content)
         });
         opened.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "the file has changed"))
     }
@@ -283,9 +299,9 @@ impl Folder {
         file.node.as_ref() == Some(&self.node)
     }
 
-    pub fn delete(&self, file: &SharedFile) {
+    pub fn delete(&self, shared: &SharedFile) {
         // If this fails, the next exchange tries again.
-        let _ = fs::remove_file(self.path.join(&file.file.name));
+        let _ = fs::remove_file(self.path.join(&shared.file.name));
     }
 
     fn guard<T>(&self, inner: T) -> Guarded<T> {

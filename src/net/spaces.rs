@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
+use libp2p::PeerId;
 use libp2p::gossipsub::IdentTopic;
-use libp2p::{PeerId, Stream};
-use tokio::task::JoinSet;
 
 use super::SPACES_MAX;
 use super::channel::Fault;
@@ -14,7 +13,7 @@ use super::peer::Peer;
 use super::protocol::progress::Comparison;
 use super::protocol::roster::SIGNS;
 use super::protocol::schedule::Ended;
-use super::sync::{self, Contact, Hello, PROTOCOLS};
+use super::sync::{Contact, Hello, PROTOCOLS, Pulled};
 use super::task::{Task, random};
 use crate::engine::removed;
 use crate::model::SpaceName;
@@ -138,16 +137,6 @@ impl Task {
         self.peers.get_mut(id).filter(|peer| !peer.connections.is_empty())
     }
 
-    /// A peer has opened a stream, which replaces the old one. It knows disk formats up to this one.
-    pub fn opened(&mut self, id: PeerId, stream: Stream, format: u32) {
-        self.cluster.waits.lost_answers(&id);
-        let server = sync::serve(self.shared.clone(), id, stream, format);
-        if let Some(peer) = self.connected(&id) {
-            peer.server = JoinSet::new();
-            peer.server.spawn(server);
-        }
-    }
-
     /// A peer understands notes. This is a new stream, so questions on the old one may be lost.
     pub fn knows_notes(&mut self, id: PeerId) {
         self.cluster.waits.lost_answers(&id);
@@ -165,24 +154,16 @@ impl Task {
         }
     }
 
-    /// A pull from a peer has ended. It began at this time, and took so long to compare the replicas.
-    pub fn pulled(
-        &mut self,
-        id: PeerId,
-        space: &SpaceName,
-        at: Instant,
-        comparing: Duration,
-        result: &Result<Outcome, Fault>,
-    ) {
+    pub fn pulled(&mut self, id: PeerId, Pulled { space, began, comparing, result }: &Pulled) {
         if let Some(peer) = self.connected(&id)
             && let Ok(Outcome::UpToDate { .. } | Outcome::Merging { .. }) = result
         {
             peer.pulls += 1;
-            peer.comparing += comparing;
+            peer.comparing += *comparing;
             if let Ok(Outcome::UpToDate { has_all }) = result {
                 peer.needs_upgrade = false;
                 let progress = peer.spaces.get_mut(space);
-                progress.into_iter().for_each(|progress| progress.pulled(at, *has_all));
+                progress.into_iter().for_each(|progress| progress.pulled(*began, *has_all));
             }
         }
         let ended = match result {

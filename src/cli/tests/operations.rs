@@ -19,7 +19,8 @@ use super::{LIMIT, SERVE, Served, fails, json, ok, until};
 
 const PAGE: &str = include_str!("../../../docs/operations.md");
 /// The source of the reasons that `/health` gives, and of the names of metrics.
-const REPORTS: &str = include_str!("../../monitor.rs");
+const REPORTS: &str =
+    concat!(include_str!("../../monitor.rs"), include_str!("../../monitor/metrics.rs"));
 /// Code on the page that starts with one of these is a command. Other code is what a command prints.
 const PROGRAMS: [&str; 7] = ["consilience", "cp", "curl", "df", "mkdir", "mv", "systemctl"];
 /// If no node runs, these listen on all interfaces themselves.

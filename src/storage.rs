@@ -20,7 +20,9 @@ pub use files::{Files, Folder, MemoryFiles, make_durable, replace};
 #[cfg(feature = "internals")]
 pub use index::Visit;
 pub use index::{Batch, Index, MemoryIndex};
-pub use log::{FILE_MAX, Log};
+pub use log::FILE_MAX;
+#[cfg(feature = "internals")]
+pub use log::Log;
 pub use reader::Reader;
 pub use sled::SledIndex;
 pub use sorted::{SortedFile, SortedWriter};

@@ -316,12 +316,13 @@ fn what_was_forgotten_can_be_brought_back() {
     let [here, there] = stores.each_ref().map(|store| store.space("s").unwrap());
     let tea = Observation::new("tea").episodes(["1"]).label("Anna").text("Likes tea.");
     let tea = tea.confidence(0.5);
-    here.observe_all([tea, rain("rain", &["2"]), Observation::new("plain").episodes(["3"])])
+    let walk = Observation::new("walk").vector(&[0.1, 0.7, -0.2]);
+    here.observe_all([tea, walk, rain("rain", &["2"]), Observation::new("plain").episodes(["3"])])
         .unwrap();
     let before: Vec<_> = here.iter().map(|pattern| pattern.unwrap()).collect();
     here.remove("plain").unwrap();
     assert!(here.forgotten().unwrap().is_empty() && !here.was_removed("plain").unwrap());
-    assert_eq!(here.forget(["tea", "rain", "unknown"], "Ben on laptop").unwrap(), 2);
+    assert_eq!(here.forget(["tea", "rain", "walk", "unknown"], "Ben on laptop").unwrap(), 3);
     assert_eq!(here.forget(["tea"], "again").unwrap(), 0);
 
     sync(&stores[0], &stores[1]);
@@ -330,16 +331,16 @@ fn what_was_forgotten_can_be_brought_back() {
         .iter()
         .map(|one| (one.pattern.id.as_str(), one.pattern.text.as_ref().map(AsRef::as_ref)));
     let texts: Vec<_> = texts.collect();
-    assert_eq!(texts, [("rain", None), ("tea", Some("Likes tea."))]);
+    assert_eq!(texts, [("rain", None), ("tea", Some("Likes tea.")), ("walk", None)]);
     assert!(found.iter().all(|one| one.by == "Ben on laptop" && one.at.elapsed().is_ok()));
     assert!(there.was_removed("tea").unwrap() && !there.was_removed("unknown").unwrap());
-    assert!(there.bring_back("tea").unwrap() && there.bring_back("rain").unwrap());
+    assert!(["tea", "rain", "walk"].iter().all(|id| there.bring_back(id).unwrap()));
     assert!(!there.bring_back("tea").unwrap());
     sync(&stores[1], &stores[0]);
     for old in before.iter().filter(|old| old.id != "plain") {
         let new = here.get(&old.id).unwrap().unwrap();
         assert_eq!((&new.label, &new.text, &new.episodes), (&old.label, &old.text, &old.episodes));
-        assert_eq!(new.confidence, old.confidence);
+        assert_eq!((new.confidence, &new.embedding), (old.confidence, &old.embedding));
     }
     // `remove` keeps no text, also if it was kept before.
     here.remove("tea").unwrap();

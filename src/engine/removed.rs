@@ -198,6 +198,10 @@ pub fn kept(pattern: &Pattern, at: u64, by: &str) -> Result<Change, Invalid> {
         description.text.clone_from(&pattern.text);
         description.metadata.clone_from(&pattern.metadata);
     }
+    if let Some((description, values)) = note.description.as_mut().zip(pattern.meaning()) {
+        // It comes back as it was. Other records have it in a quarter of the bytes.
+        description.embedding = Some(Embedding::f32(values)?);
+    }
     let mean = |summary: Option<Summary>| Ratio::new(summary?.mean).ok();
     note.opinion = mean(pattern.strength).map(|strength| (mean(pattern.confidence), strength));
     Ok(Change::Observe(note))

@@ -117,7 +117,7 @@ impl Space {
     }
 
     /// Brings back a pattern that is held back or was forgotten, on all nodes, with its old and its new episodes. Returns
-    /// whether there was one. Engines can add to it again.
+    /// whether there was one. It counts as observed now and on this node, and engines can add to it again.
     pub fn bring_back(&self, pattern: impl AsRef<str>) -> Result<bool> {
         let id = PatternId::new(pattern.as_ref())?;
         let Some((record, pattern)) = self.active_record(id.as_str())? else { return Ok(false) };
@@ -130,13 +130,15 @@ impl Space {
         let mut found = Observation::new(&id).episodes(episodes);
         // What somebody has written at the same time is newer.
         if self.get(&id)?.is_none() {
-            let name = pattern.embedding.as_ref().map(|_| id.as_str().into());
+            // Without `forget`, the record has only a rounded embedding, which needs a label in format 1.
+            found.is_int8 = record.kept.is_none();
+            let name = (found.is_int8 && pattern.embedding.is_some()).then(|| id.as_str().into());
             found.label = words(&pattern).map(|label| label.as_str().into()).or(name);
             found.text = pattern.text.map(|text| text.as_str().into());
             found.confidence = pattern.confidence.map(|summary| summary.mean);
             found.strength = pattern.strength.map(|summary| summary.mean);
             found.embedding = pattern.embedding;
-            found = pattern.metadata.iter().fold(found.int8(), Observation::metadata);
+            found = pattern.metadata.iter().fold(found, Observation::metadata);
         }
         self.observe(found).map(|()| true)
     }

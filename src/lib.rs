@@ -100,3 +100,7 @@ pub use store::{
     Patterns, Query, Report, Snapshot, Space, Store, Versions, Watch,
 };
 pub use transfer::Loaded;
+
+#[cfg(doctest)]
+#[doc = include_str!("../docs/library.md")]
+struct ExampleOfTheManual;

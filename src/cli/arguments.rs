@@ -287,6 +287,9 @@ pub enum Verb {
     /// Print a hash of all patterns. Nodes in sync have the same one
     Root(Source),
     /// List the patterns that differ between two stores or dumps
+    #[command(
+        after_help = "\"who wrote it\" means equal content from other writes, as after a restore."
+    )]
     Diff {
         /// A store, a dump, or - for a dump on stdin. If both are equal, nothing is printed, and the exit
         /// code is 0

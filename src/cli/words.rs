@@ -105,8 +105,8 @@ pub fn removed(words: &[String], bring_back: bool, cli: &Cli) -> Result<()> {
     if held.is_empty() && forgotten.is_empty() {
         let what = if words.is_empty() { "" } else { " with these words" };
         say!(
-            "nothing{what} was removed by its name in the last 90 days, or is reported by engines. \
-              `load --restore` brings back other patterns from a backup"
+            "nothing{what} was deleted by an assistant or `remove --about` in the last 90 days, or is reported by \
+             engines. `load --restore` brings back other patterns from a backup"
         );
         return ensure(words.is_empty(), "");
     }

@@ -245,7 +245,7 @@ impl Runbook {
                         steps.back_mut().unwrap().shows.push(code);
                     } else {
                         let name = code.trim_start_matches("consilience_");
-                        let is_reported = name.split('…').all(|part| REPORTS.contains(part));
+                        let is_reported = name.split(" … ").all(|part| REPORTS.contains(part));
                         assert!(is_reported, "no node reports \"{code}\"");
                     }
                 }

@@ -114,7 +114,11 @@ impl Access {
 
     /// Adds what another replica in this process has to a space.
     pub fn load<S: Storage>(&self, space: &SpaceName, peer: &mut Replica<S>) -> Result<Outcome> {
-        self.repeat(|session| pull_with(peer, |last| session.ask(&Call::Pull(space.clone(), last))))
+        self.repeat(|session| {
+            let outcome = pull_with(peer, |last| session.ask(&Call::Pull(space.clone(), last)));
+            // Otherwise the other process would keep the broken pull, and refuse to catch up with peers.
+            outcome.inspect_err(|_| session.stream = None)
+        })
     }
 
     /// Makes calls, and repeats them if the process that has the store open ends meanwhile. It is safe to repeat a change

@@ -16,8 +16,9 @@ use crate::storage::Reader;
 
 /// Patterns and states are read in pages of about this size, in bytes.
 const PAGE: usize = 1024 * 1024;
-/// About what a pattern takes without its embeddings and texts, in bytes.
+/// About what a pattern takes without its embeddings and texts, and its id alone, in bytes.
 const ROW: usize = 1000;
+const ID: usize = 100;
 /// A pattern is read again if the log has been truncated meanwhile. That happens rarely.
 const READ_TRIES: usize = 5;
 
@@ -123,17 +124,17 @@ impl Writer {
 
     /// Some patterns from this key on. Leaves out those that cannot be read.
     pub fn page(&self, space: &SpaceName, from: Key) -> Result<Page<Pattern>> {
-        let (patterns, rest) = self.read_page(space, from, read_pattern)?;
+        let (patterns, rest) = self.read_page(space, from, whole_size, read_pattern)?;
         Ok((patterns.into_iter().flatten().collect(), rest))
     }
 
     pub fn ids(&self, space: &SpaceName, from: Key) -> Result<Page<PatternId>> {
-        let (ids, rest) = self.read_page(space, from, |_, stored| Ok(stored.pattern))?;
+        let (ids, rest) = self.read_page(space, from, |_| ID, |_, stored| Ok(stored.pattern))?;
         Ok((ids.into_iter().flatten().collect(), rest))
     }
 
     pub fn states(&self, space: &SpaceName, from: Key) -> Result<Page<State>> {
-        let (states, rest) = self.read_page(space, from, |reader, stored| {
+        let (states, rest) = self.read_page(space, from, whole_size, |reader, stored| {
             let contents = reader.contents(&stored.contents)?.into_values().collect();
             Ok(State { pattern: stored.pattern, entries: stored.entries, contents })
         })?;
@@ -145,6 +146,7 @@ impl Writer {
         &self,
         space: &SpaceName,
         from: Key,
+        size_of: fn(&Stored) -> usize,
         read: impl Fn(&Reader, Stored) -> io::Result<T>,
     ) -> Result<Page<io::Result<T>>> {
         let view = self.existing(space)?;
@@ -156,7 +158,7 @@ impl Writer {
                     rest = Some(key);
                     return Ok(false);
                 }
-                size += ROW + stored.contents.values().map(|at| at.size as usize).sum::<usize>();
+                size += size_of(&stored);
                 found.push(stored);
                 Ok(true)
             })?;
@@ -255,6 +257,10 @@ impl Writer {
         }
         Ok(damage)
     }
+}
+
+fn whole_size(stored: &Stored) -> usize {
+    ROW + stored.contents.values().map(|place| place.size as usize).sum::<usize>()
 }
 
 fn read_pattern(reader: &Reader, stored: Stored) -> io::Result<Pattern> {

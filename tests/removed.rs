@@ -365,3 +365,15 @@ fn bringing_back_overwrites_no_correction() {
         assert_eq!(space.get("dentist").unwrap().unwrap().text.unwrap(), "Is Dr. Maier.");
     }
 }
+
+#[test]
+fn a_report_does_not_change_what_was_forgotten() {
+    let space = Store::in_memory().unwrap().space("s").unwrap();
+    let walk = || Observation::new("walk").episodes(["1"]).vector(&[0.1, 0.7, -0.2]);
+    space.observe(walk()).unwrap();
+    space.forget(["walk"], "Ben").unwrap();
+    assert_eq!(space.feed("engine").unwrap().report([walk().label("walks")]).unwrap().changed, 0);
+    assert!(space.bring_back("walk").unwrap());
+    let back = space.get("walk").unwrap().unwrap();
+    assert_eq!((back.label, back.embedding), (None, Some(vec![0.1, 0.7, -0.2])));
+}

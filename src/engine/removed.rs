@@ -177,7 +177,9 @@ pub fn held<'a>(
     // The few ids that are too long for this do not count.
     let mark = |episode: &EpisodeId| EpisodeId::new(&format!("{HELD}{episode}")).ok();
     let marks = episodes.into_iter().filter_map(mark).collect();
-    match label.filter(|_| words(record).is_none() && record.embedding.is_some()) {
+    // What was forgotten comes back as it was.
+    let lacks_words = || words(record).is_none() && Record::read(record).kept.is_none();
+    match label.filter(|_| record.embedding.is_some() && lacks_words()) {
         Some(label) => Change::Observe(note(record, marks, Some(label))),
         None => Change::Cite(record.id.clone(), marks),
     }

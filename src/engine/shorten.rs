@@ -69,7 +69,7 @@ impl Writer {
                 && path.exists()
             {
                 // This process could not use them, for example after a fork.
-                fs::remove_dir_all(path)?;
+                fs::remove_dir_all(path).and_then(|()| fs::create_dir(path))?;
             }
             Ok(())
         })

@@ -16,7 +16,7 @@ mod table;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use disk::Disk;
-pub use files::{Files, Folder, MemoryFiles, make_durable, replace};
+pub use files::{Files, Folder, TemporaryFiles, make_durable, replace};
 #[cfg(feature = "internals")]
 pub use index::Visit;
 pub use index::{Batch, Index, MemoryIndex};

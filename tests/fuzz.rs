@@ -13,7 +13,7 @@ use consilience::model::{
 };
 use consilience::replica::{Client, Error, Next, Replica, Request, Response, Server, Storage};
 use consilience::sim::Random;
-use consilience::storage::{Disk, Files, Log, MemoryFiles, MemoryIndex, SpaceStorage};
+use consilience::storage::{Disk, Files, Log, MemoryIndex, SpaceStorage, TemporaryFiles};
 use consilience::{Loaded, Store};
 use serde::{Deserialize, Serialize};
 
@@ -183,9 +183,9 @@ pub fn log(input: &[u8]) {
 }
 
 /// A log with these records, and the bodies of those before the first damage.
-fn log_files(mut input: &[u8]) -> std::io::Result<(MemoryFiles, Vec<&[u8]>)> {
+fn log_files(mut input: &[u8]) -> std::io::Result<(TemporaryFiles, Vec<&[u8]>)> {
     const RECORD_HEADER: usize = 12;
-    let files = MemoryFiles::default();
+    let files = TemporaryFiles::default();
     let mut log = Log::open(Arc::new(files.clone()))?;
     let (mut damaged, mut bodies, mut sound) = (Vec::new(), Vec::new(), 0);
     while let Some((header, rest)) = input.split_first_chunk::<RECORD_HEADER>() {
@@ -258,14 +258,14 @@ fn dump(store: &Store) -> String {
 
 /// A store in memory, with the replicas of all its spaces.
 struct Node {
-    files: MemoryFiles,
+    files: TemporaryFiles,
     disk: Arc<Mutex<Disk>>,
     replicas: Vec<Replica<SpaceStorage>>,
 }
 
 impl Node {
     /// Opens a store that has only its log.
-    fn open(files: &MemoryFiles, seed: u64) -> Result<Self, Error> {
+    fn open(files: &TemporaryFiles, seed: u64) -> Result<Self, Error> {
         let disk = Disk::open(Arc::new(files.clone()), Arc::new(MemoryIndex::default()))?;
         let spaces: Vec<SpaceName> = disk.spaces().map(|(_, name)| name.clone()).collect();
         let mut node =
@@ -286,7 +286,7 @@ impl Node {
 
     /// A store with one space and a few patterns.
     fn with_patterns(seed: u64) -> Self {
-        let mut node = Self::open(&MemoryFiles::default(), seed).unwrap();
+        let mut node = Self::open(&TemporaryFiles::default(), seed).unwrap();
         node.add(&SpaceName::new("space").unwrap(), seed).unwrap();
         let observe = |id: &str, episode: &str| {
             Change::Observe(Observation {

@@ -323,7 +323,7 @@ mod tests {
 
     use super::*;
     use crate::model::{Change, PatternId};
-    use crate::storage::{Batch, Index, MemoryFiles, MemoryIndex, Visit};
+    use crate::storage::{Batch, Index, MemoryIndex, TemporaryFiles, Visit};
 
     /// An index on a disk that can fail.
     #[derive(Default)]
@@ -359,7 +359,7 @@ mod tests {
 
     #[test]
     fn a_store_goes_on_without_its_index() {
-        let (files, index) = (Arc::new(MemoryFiles::default()), Arc::new(Failing::default()));
+        let (files, index) = (Arc::new(TemporaryFiles::default()), Arc::new(Failing::default()));
         let (identity, place) = (Identity::new().unwrap(), || IndexPlace::Open(index.clone()));
         let open = || Writer::open(files.clone(), place(), identity, 0).unwrap();
         let space = SpaceName::new("default").unwrap();

@@ -16,7 +16,7 @@ use crate::engine::{
 use crate::model::{Change, Digest, PatternId, ReplicaId, SpaceName};
 use crate::search::Search;
 use crate::search::groups::SAME;
-use crate::storage::{Files, Folder, MemoryFiles, MemoryIndex};
+use crate::storage::{Files, Folder, MemoryIndex, TemporaryFiles};
 
 /// The most patterns that are removed one by one, and the most similar ones that are noted for each.
 const LEFT_MAX: usize = 100;
@@ -122,11 +122,11 @@ impl Local {
     }
 
     pub fn in_memory() -> Result<Self> {
-        Self::with_log(MemoryFiles::default())
+        Self::with_log(TemporaryFiles::default())
     }
 
     /// An empty store with these files as its log, and everything else in memory.
-    pub fn with_log(files: MemoryFiles) -> Result<Self> {
+    pub fn with_log(files: TemporaryFiles) -> Result<Self> {
         let index = IndexPlace::Open(Arc::new(MemoryIndex::default()));
         Ok(Self::new(Writer::open(Arc::new(files), index, Identity::new()?, 0)?, None, None))
     }

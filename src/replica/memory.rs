@@ -138,6 +138,7 @@ impl Storage for Memory {
     }
 
     fn content(&self, place: Place) -> io::Result<Option<Content>> {
+        // Such a replica writes no embeddings and texts of its own.
         if let Some(archive) = &self.archive {
             return archive.content(place.record).map(Some);
         }

@@ -9,21 +9,21 @@ use crate::model::{Actor, Content, Dot, Hash4, Key, SpaceName, Versions};
 use crate::replica::{
     IndexChange, Loaded, Place, Position, Record, Storage, Stored as StoredPattern,
 };
-use crate::storage::{Disk, MemoryFiles, SpaceStorage};
+use crate::storage::{Disk, SpaceStorage, TemporaryFiles};
 
 /// About how many rows a batch changes.
 const ROWS: usize = 4;
 
 /// What [`crate::storage`] makes of a disk.
 pub struct Stored {
-    files: MemoryFiles,
+    files: TemporaryFiles,
     index: CrashingIndex,
     disk: Arc<Mutex<Disk>>,
     space: SpaceStorage,
 }
 
 impl Stored {
-    fn open(files: MemoryFiles, index: CrashingIndex) -> Self {
+    fn open(files: TemporaryFiles, index: CrashingIndex) -> Self {
         let disk = Disk::open(Arc::new(files.clone()), Arc::new(index.clone()));
         let disk = Arc::new(Mutex::new(disk.expect("these files can be opened")));
         let name = SpaceName::new("space").expect("a short name");
@@ -34,7 +34,7 @@ impl Stored {
 
 impl Default for Stored {
     fn default() -> Self {
-        Self::open(MemoryFiles::default(), CrashingIndex::default())
+        Self::open(TemporaryFiles::default(), CrashingIndex::default())
     }
 }
 

@@ -374,7 +374,7 @@ fn use_best(calls: &[&dyn Fn() -> io::Result<()>]) -> io::Result<()> {
 
 /// The log of a store that is gone when it is closed. By default, it is in memory. All clones are handles of the same files.
 #[derive(Clone, Debug, Default)]
-pub struct MemoryFiles(pub(super) Arc<Mutex<Memory>>);
+pub struct TemporaryFiles(pub(super) Arc<Mutex<Memory>>);
 
 #[derive(Debug, Default)]
 pub(super) struct Memory {
@@ -386,9 +386,9 @@ pub(super) struct Memory {
     pub file_max: Option<usize>,
 }
 
-impl MemoryFiles {
+impl TemporaryFiles {
     /// Files that leave the memory when they grow, unless the system has no place for temporary files.
-    pub fn temporary() -> Self {
+    pub fn on_disk() -> Self {
         let file_max = tempfile::tempfile().is_ok().then_some(1024 * 1024);
         Self(Arc::new(Mutex::new(Memory { file_max, ..Memory::default() })))
     }
@@ -404,7 +404,7 @@ impl Memory {
     }
 }
 
-impl Files for MemoryFiles {
+impl Files for TemporaryFiles {
     fn list(&self) -> io::Result<BTreeMap<Position, u64>> {
         let files = &mut lock(&self.0).files;
         files.iter_mut().map(|(start, file)| Ok((*start, file.seek(SeekFrom::End(0))?))).collect()

@@ -2,7 +2,7 @@
 
 use std::io::{Seek, SeekFrom, Write};
 
-use super::{Disk, Files, MemoryFiles, lock};
+use super::{Disk, Files, TemporaryFiles, lock};
 
 const IN_MEMORY: &str = "the files of a simulation are in memory";
 
@@ -13,7 +13,7 @@ impl Disk {
     }
 }
 
-impl MemoryFiles {
+impl TemporaryFiles {
     /// Copies the files.
     #[must_use]
     pub fn copy(&self) -> Self {

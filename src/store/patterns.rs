@@ -21,7 +21,7 @@ pub struct Patterns {
 impl Space {
     /// All patterns, in an order that is the same on all replicas. They are read in pages, so later
     /// changes may be missing, and a page can fail. Patterns that cannot be read are left out: see
-    /// [`Store::verify`].
+    /// [`Store::verify`](crate::Store::verify).
     pub fn iter(&self) -> Patterns {
         let (first, page) = (Some(Key::default()), Vec::new().into_iter());
         Patterns { space: self.clone(), first, page, next: None }

@@ -148,7 +148,7 @@ impl Space {
     }
 
     /// The space that remembers what was removed from this one, so that engines do not bring it back. There is none
-    /// before the first [`Feed`]. An application that carries changes itself carries those of this space too.
+    /// before the first [`Feed`] or [`Space::forget`]. An application that carries changes itself carries those of this space too.
     pub fn removed(&self) -> Result<Option<Self>> {
         let space = Self { name: space_of(&self.name), ..self.clone() };
         match space.view() {

@@ -18,7 +18,7 @@ use crate::model::merkle::Tree;
 use crate::model::{Actor, Digest, Dot, Hash4, Key, ReplicaId, SpaceName, Versions};
 use crate::process::{Access, Call, Local};
 use crate::replica::{Memory, Position, Replica, Stored};
-use crate::storage::MemoryFiles;
+use crate::storage::TemporaryFiles;
 use crate::store::{Space, Store};
 
 /// States are restored in batches of about this many bytes.
@@ -30,7 +30,7 @@ impl Store {
     /// Opens dumps to read them. The store is gone when it is closed. Embeddings and texts are in temporary files, which
     /// the system deletes, and all else is in memory.
     pub fn from_dump(input: &mut dyn BufRead) -> Result<Self> {
-        let local = Local::with_log(MemoryFiles::temporary())?;
+        let local = Local::with_log(TemporaryFiles::on_disk())?;
         let (writer, store) = (local.writer.clone(), Self::new(Access::private(local)));
         let (dumps, spool) = store.read_dumps(input, None)?;
         for dump in dumps {

@@ -7,14 +7,14 @@ use consilience::engine::{SpaceReplica, Writer};
 use consilience::model::{self, EpisodeId, PatternId, SpaceName};
 use consilience::replica::Storage;
 use consilience::sim::{CrashingIndex, Random};
-use consilience::storage::{MemoryFiles, MemoryIndex};
+use consilience::storage::{MemoryIndex, TemporaryFiles};
 
 use crate::support::{self};
 
 /// A full disk refuses writes. Everything else goes on, and writes resume when there is space.
 #[test]
 fn a_full_disk_only_refuses_writes() {
-    let files = MemoryFiles::default();
+    let files = TemporaryFiles::default();
     let writer = support::writer(files.clone(), MemoryIndex::default());
     let name = SpaceName::new("s").unwrap();
     writer.create_space(&name).unwrap();
@@ -53,7 +53,7 @@ fn all_spaces_survive_crashes() {
     let names = ["a", "b", "c"].map(|name| SpaceName::new(name).unwrap());
     for seed in 0..support::budget("CONSILIENCE_CASES", 1_000).div_ceil(20) {
         let mut random = Random::new(seed);
-        let (files, mut index) = (MemoryFiles::default(), CrashingIndex::default());
+        let (files, mut index) = (TemporaryFiles::default(), CrashingIndex::default());
         let open = |index: &CrashingIndex| support::writer(files.clone(), index.clone());
         let mut peer = support::replica(1_000 + seed);
         let mut writer = open(&index);
@@ -111,7 +111,7 @@ fn all_spaces_survive_crashes() {
 #[test]
 fn received_events_are_commits_without_events() {
     let [from, to] =
-        [(); 2].map(|()| support::writer(MemoryFiles::default(), MemoryIndex::default()));
+        [(); 2].map(|()| support::writer(TemporaryFiles::default(), MemoryIndex::default()));
     let space = SpaceName::new("s").unwrap();
     for writer in [&from, &to] {
         writer.create_space(&space).unwrap();
@@ -129,7 +129,7 @@ fn received_events_are_commits_without_events() {
 /// `serve` asks once a second, and ends with an error then.
 #[test]
 fn a_store_whose_writer_thread_has_ended_says_so() {
-    let writer = support::writer(MemoryFiles::default(), MemoryIndex::default());
+    let writer = support::writer(TemporaryFiles::default(), MemoryIndex::default());
     let space = SpaceName::new("s").unwrap();
     writer.create_space(&space).unwrap();
     assert!(writer.commits().is_ok());

@@ -26,7 +26,7 @@ pub struct Loaded {
     /// How many of them contained something new.
     pub changed: usize,
     /// How many patterns of a dump were removed after it was written, and stay removed: see
-    /// [`Store::restore`].
+    /// [`Store::restore`](crate::Store::restore).
     pub removed: usize,
     /// Fields that have no meaning here, or not without another one.
     pub unknown_fields: BTreeSet<String>,

@@ -6,11 +6,15 @@
 //! module performs that I/O for every replicated space in a store, either once or from a background
 //! thread. Local spaces are never exchanged. A space that was dropped or is being dropped is
 //! skipped, and its files are left as they are.
+//!
+//! A shared store uses a subdirectory, so that one folder can serve a personal store and several
+//! shared ones.
 
 mod folder;
 mod key;
 mod sealed;
 
+use std::fs;
 use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
@@ -20,9 +24,8 @@ use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
 use self::folder::{FileInfo, Folder, Listing, Name, Scan, SharedFile};
+use self::key::KeyFile;
 pub use self::key::adopt_key;
-use self::key::find_key;
-use self::sealed::Key;
 use crate::model::{Digest, SpaceName, Versions};
 use crate::replica::exchange::{ExchangeIo, Header, Kind, exchange};
 use crate::replica::{self, BatchOutcome, VersionRow};
@@ -68,13 +71,17 @@ pub struct Exchanger {
     store: Store,
     folder: Folder,
     space: Option<String>,
+    /// Whether the store is a shared one, which has a subdirectory of its own.
+    is_shared: bool,
 }
 
 impl Exchanger {
     /// Creates an exchanger for `store` and the shared folder at `folder`.
     ///
     /// `cluster_key` is the path of a key file. If it is `None`, the store's own key is used, and
-    /// generated if necessary. `space` restricts the exchange to a single space.
+    /// generated if necessary. The exchanger follows rotations of the key. `space` restricts the
+    /// exchange to a single space. A [shared store](crate::SharedKey) uses the subdirectory
+    /// `shared-ID` of `folder`.
     ///
     /// Fails if the key cannot be read or created, if an in-memory store is given no key file, or
     /// if the store was opened as read-only.
@@ -86,12 +93,17 @@ impl Exchanger {
     ) -> Result<Self> {
         store.check_mode()?;
         let status = store.status()?;
-        let key = Key::new(&find_key(status.folder.as_deref(), cluster_key)?);
-        let folder = Folder::new(folder.to_owned(), key);
+        let key_file = KeyFile::find(status.folder.as_deref(), cluster_key)?;
+        let shared_key = store.cluster().shared_key()?;
+        let path = match &shared_key {
+            Some(key) => folder.join(format!("shared-{}", key.id())),
+            None => folder.to_owned(),
+        };
         Ok(Self {
             store: store.clone(),
-            folder,
+            folder: Folder::new(path, key_file),
             space,
+            is_shared: shared_key.is_some(),
         })
     }
 
@@ -108,7 +120,12 @@ impl Exchanger {
             while !is_stopping {
                 // Dropping the handle triggers a final exchange, which flushes recent writes.
                 is_stopping = woken.recv_timeout(delay) != Err(RecvTimeoutError::Timeout);
-                let state = self.state();
+                let state = self.prepare().and_then(|is_rotated| {
+                    if is_rotated {
+                        last_success = None;
+                    }
+                    self.state()
+                });
                 let is_unchanged = |(old, at): &(State, Instant)| {
                     state.as_ref().is_ok_and(|new| new == old) && at.elapsed() < IDLE_INTERVAL
                 };
@@ -158,9 +175,11 @@ impl Exchanger {
     /// Fails if the directory is unreadable or only holds files for another cluster key. If one
     /// space fails, the other spaces are still exchanged and the first error is returned.
     pub fn run(&mut self) -> Result<Exchanged> {
+        self.prepare()?;
         self.folder.set_identity(self.store.incarnations()?);
         let scan = self.folder.read().map_err(|error| self.with_path(error))?;
-        if scan.files.is_empty() && scan.other_keys > 0 {
+        // In the subdirectory of a shared store, other keys are earlier or later rotations.
+        if scan.files.is_empty() && scan.other_keys > 0 && !self.is_shared {
             let message = "the files were encrypted with another cluster key. Copy cluster.key \
                         from the store of a machine that uses this shared folder, and pass it with \
                         --cluster-key. If you have replaced the key, use an empty directory";
@@ -230,6 +249,19 @@ impl Exchanger {
         failure.map_or(Ok(outcome), |error| Err(self.with_path(error)))
     }
 
+    /// Creates the subdirectory of a shared store, and reloads the key. Returns whether the key has
+    /// been rotated.
+    fn prepare(&mut self) -> Result<bool> {
+        // The shared folder itself is never created, because it may be a drive that is not mounted.
+        if self.is_shared
+            && let Err(error) = fs::create_dir(&self.folder.path)
+            && !self.folder.path.is_dir()
+        {
+            return Err(self.with_path(error));
+        }
+        self.folder.reload_key()
+    }
+
     /// Records erasure requests from other nodes, and returns all known requests.
     fn erasures(&self, new: Vec<Erasure>) -> Result<Vec<Erasure>> {
         let add = if new.is_empty() {
@@ -282,7 +314,7 @@ impl Exchanger {
         Ok(store::Versions(header.until.versions()).missing_in(&versions) > 0)
     }
 
-    /// Returns the store's selected replicated spaces and their tombstone spaces.
+    /// Returns the store's selected replicated spaces, their tombstone spaces, and the settings.
     fn spaces(&self) -> Result<Spaces> {
         let mut spaces = Vec::new();
         for name in self.store.spaces()? {
@@ -306,6 +338,18 @@ impl Exchanger {
                 },
                 space,
             ));
+        }
+
+        if self.space.is_none()
+            && let Some(settings) = self.store.cluster().existing_settings()?
+        {
+            // Headers name a hidden space as the tombstones of another one, which readers create.
+            let owner = spaces.first().map(|(name, _)| name.space.clone());
+            let name = Name {
+                space: owner.map_or_else(|| SpaceName::new("default"), Ok)?,
+                removed: Some(settings.name.clone()),
+            };
+            spaces.push((name, settings));
         }
         Ok(spaces)
     }

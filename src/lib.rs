@@ -206,8 +206,8 @@ pub use monitor::Monitor;
 #[cfg(feature = "net")]
 pub use net::Config;
 pub use process::{
-    Admission, Decision, ErasedNode, Joined, PeerState, PeerStatus, PlacementState, SpacePlacement,
-    SpaceStatus, Status, Synced, Traffic,
+    Admission, Decision, ErasedNode, Joined, PeerState, PeerStatus, PlacementState, SharedKey,
+    SpacePlacement, SpaceStatus, Status, Synced, Traffic,
 };
 pub use search::{Filter, Keywords, excerpt};
 // Earlier versions exported this name.

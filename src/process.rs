@@ -15,6 +15,7 @@ mod network;
 mod remote;
 mod reply;
 mod response;
+mod shared_key;
 mod store_dir;
 
 pub use self::access::Access;
@@ -22,8 +23,9 @@ pub use self::calls::Call;
 pub use self::conflicted::warn_about_conflicted_copies;
 pub use self::local::{Incarnations, Local, SpaceStatus, StartNetwork, Status};
 pub use self::network::{
-    Admission, CLUSTER_KEY, Decision, ErasedNode, Joined, NETWORK_KEY, Network, NetworkCall,
-    PeerState, PeerStatus, PlacementState, SpacePlacement, Synced, Traffic,
+    Admission, Decision, ErasedNode, Joined, NETWORK_KEY, Network, NetworkCall, PeerState,
+    PeerStatus, PlacementState, SpacePlacement, Synced, Traffic,
 };
 pub use self::reply::{Decoded, FromReply, decode};
+pub use self::shared_key::{CLUSTER_KEY, SharedKey};
 pub use self::store_dir::{Incarnation, StoreDir, lock, repair, replace_file};

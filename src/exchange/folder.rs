@@ -20,6 +20,7 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
 
+use super::key::KeyFile;
 use super::sealed::{Key, Opener, Sealer, Unreadable};
 use crate::model::{Actor, Hash4, SpaceName, Versions};
 use crate::platform::{self, Visibility};
@@ -202,6 +203,7 @@ pub type Listing = Vec<(OsString, u64, SystemTime)>;
 /// A shared folder, as accessed by one node.
 pub struct Folder {
     pub path: PathBuf,
+    key_file: KeyFile,
     key: Key,
     /// This node's pseudonym in file names.
     pub node: String,
@@ -214,15 +216,27 @@ pub struct Folder {
 }
 
 impl Folder {
-    pub fn new(path: PathBuf, key: Key) -> Self {
+    pub fn new(path: PathBuf, key_file: KeyFile) -> Self {
         Self {
             path,
-            key,
+            key: Key::new(key_file.key()),
+            key_file,
             node: String::new(),
             own: Writer::default(),
             stopped: Arc::default(),
             verified: BTreeMap::new(),
         }
+    }
+
+    /// Switches to the new key after a rotation. Returns whether there was one.
+    pub fn reload_key(&mut self) -> Result<bool> {
+        let Some(key_file) = self.key_file.rotated()? else {
+            return Ok(false);
+        };
+        self.key = Key::new(key_file.key());
+        self.key_file = key_file;
+        self.verified.clear();
+        Ok(true)
     }
 
     /// Sets the replica id and incarnations that identify this store in new files.
@@ -380,7 +394,8 @@ impl Folder {
             ..self.own.clone()
         };
         {
-            let sealer = Sealer::new(&self.key, io::BufWriter::new(file.as_file()))?;
+            let output = io::BufWriter::new(self.key_file.guard(file.as_file()));
+            let sealer = Sealer::new(&self.key, output)?;
             let mut output = self.guard(GzEncoder::new(sealer, Compression::fast()));
             let line = HeaderLine::new(space, &header, &writer);
             output.write_all(&serde_json::to_vec(&line).map_err(io::Error::from)?)?;

@@ -1,11 +1,12 @@
-//! Reads and creates the cluster key file, which holds a 32-byte key as 64 hex digits.
+//! Reads and creates the cluster key file, which holds a 32-byte key as 64 hex digits, or the key
+//! of a shared store.
 
 use std::fs::File;
-use std::io::{self, Read};
-use std::path::Path;
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
 
 use crate::platform::Visibility;
-use crate::process::{CLUSTER_KEY, NETWORK_KEY, replace_file};
+use crate::process::{CLUSTER_KEY, NETWORK_KEY, SharedKey, replace_file};
 use crate::writer::{Error, ErrorKind, Result};
 
 /// Installs the cluster key from `file` in the store directory `store`. Does nothing if the store
@@ -13,32 +14,114 @@ use crate::writer::{Error, ErrorKind, Result};
 /// written.
 pub fn adopt_key(store: &Path, file: &Path) -> Result<()> {
     let key = read_key(file)?;
+    if SharedKey::read(store)?.is_some() {
+        return Err(other_key_for_shared_store());
+    }
     if store.join(NETWORK_KEY).exists() {
         return Ok(());
     }
     write_key(&store.join(CLUSTER_KEY), key, false)
 }
 
-/// Reads the cluster key from `file`, or else from the store directory, generating a key there if
-/// none exists.
-pub fn find_key(store: Option<&Path>, file: Option<&Path>) -> Result<[u8; 32], Error> {
-    let missing = || {
-        Error::new(
-            ErrorKind::Invalid,
-            "an in-memory store needs a cluster key file",
-        )
-    };
-    let path = match file {
-        Some(file) => return read_key(file),
-        None => store.ok_or_else(missing)?.join(CLUSTER_KEY),
-    };
+/// A cluster key, and where to look for a newer one.
+#[derive(Clone)]
+pub struct KeyFile {
+    source: Source,
+    key: [u8; 32],
+}
 
-    if !path.exists() {
-        let mut key = [0; 32];
-        getrandom::fill(&mut key).map_err(io::Error::other)?;
-        write_key(&path, key, true)?;
+#[derive(Clone)]
+enum Source {
+    /// A file with an ordinary key.
+    File(PathBuf),
+    /// The directory of a shared store.
+    SharedStore(PathBuf),
+}
+
+impl KeyFile {
+    /// Reads the cluster key from `file`, or else from the store directory, generating a key there
+    /// if none exists.
+    pub fn find(store: Option<&Path>, file: Option<&Path>) -> Result<Self> {
+        if let Some(store) = store
+            && let Some(shared) = SharedKey::read(store)?
+        {
+            if file.is_some() {
+                return Err(other_key_for_shared_store());
+            }
+            return Ok(Self {
+                source: Source::SharedStore(store.into()),
+                key: shared.cluster_key(),
+            });
+        }
+
+        let path = file
+            .map(Into::into)
+            .or_else(|| Some(store?.join(CLUSTER_KEY)));
+        let path: PathBuf = path.ok_or_else(|| {
+            let message = "an in-memory store needs a cluster key file";
+            Error::new(ErrorKind::Invalid, message)
+        })?;
+        if file.is_none() && !path.exists() {
+            let mut key = [0; 32];
+            getrandom::fill(&mut key).map_err(io::Error::other)?;
+            write_key(&path, key, true)?;
+        }
+        Ok(Self {
+            key: read_key(&path)?,
+            source: Source::File(path),
+        })
     }
-    read_key(&path)
+
+    pub fn key(&self) -> &[u8; 32] {
+        &self.key
+    }
+
+    /// Returns the new key if it has been rotated since it was read.
+    pub fn rotated(&self) -> Result<Option<Self>> {
+        let key = match &self.source {
+            // The user may have deleted a file that was only needed to pass the key.
+            Source::File(path) => read_key(path).unwrap_or(self.key),
+            Source::SharedStore(directory) => {
+                let missing = || Error::new(ErrorKind::NotFound, "the store's key is missing");
+                SharedKey::read(directory)?
+                    .ok_or_else(missing)?
+                    .cluster_key()
+            }
+        };
+        Ok((key != self.key).then(|| Self {
+            source: self.source.clone(),
+            key,
+        }))
+    }
+
+    /// Wraps a file that is being encrypted with this key, so that writing fails after a rotation.
+    /// Whoever has only the old key then never sees data that was stored after it.
+    pub fn guard<W: Write>(&self, output: W) -> impl Write {
+        UntilRotated { key: self, output }
+    }
+}
+
+struct UntilRotated<'a, W> {
+    key: &'a KeyFile,
+    output: W,
+}
+
+impl<W: Write> Write for UntilRotated<'_, W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.key.rotated().map_err(io::Error::other)?.is_some() {
+            return Err(io::Error::other("the key was rotated during the exchange"));
+        }
+        self.output.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.output.flush()
+    }
+}
+
+fn other_key_for_shared_store() -> Error {
+    let message = "a shared store cannot use another cluster key";
+    Error::new(ErrorKind::Invalid, message)
 }
 
 fn write_key(path: &Path, key: [u8; 32], is_new: bool) -> Result<()> {

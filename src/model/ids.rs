@@ -289,6 +289,12 @@ impl SpaceName {
         Self(format!("{dot}{REMOVED}{digest}").into())
     }
 
+    /// Returns the name of a space that every version replicates and hides, because it looks like a
+    /// tombstone space.
+    pub(crate) fn hidden(digest: Digest) -> Self {
+        Self(format!("{REMOVED}{digest}").into())
+    }
+
     /// Returns whether the name starts with a dot, which marks local-only and internal spaces.
     pub fn is_local(&self) -> bool {
         self.0.starts_with('.')

@@ -11,7 +11,7 @@ use super::proto;
 use super::proto::wire::NAME_MAX;
 use super::settings::{Settings, parse_addresses};
 use crate::model::SpaceName;
-use crate::process::{Joined, NETWORK_KEY, NetworkCall, StartNetwork};
+use crate::process::{Joined, NETWORK_KEY, NetworkCall, SharedKey, StartNetwork};
 use crate::store::{Cluster, Ticket};
 use crate::writer::{Error, ErrorReason, Result};
 
@@ -54,7 +54,39 @@ impl FromStr for Ticket {
     /// Fails with [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) unless `text` is a complete
     /// ticket.
     fn from_str(text: &str) -> Result<Self> {
+        if proto::SharedTicket::has_prefix(text) {
+            return Ok(Self(text.parse::<proto::SharedTicket>()?.to_string()));
+        }
         Ok(Self(text.parse::<proto::Ticket>()?.to_string()))
+    }
+}
+
+impl Ticket {
+    /// Returns the key in a ticket of a shared store, or `None` for an ordinary ticket.
+    pub fn shared_key(&self) -> Option<SharedKey> {
+        Some(self.0.parse::<proto::SharedTicket>().ok()?.key)
+    }
+
+    /// Returns the ticket of a shared store without its key rotations. That is shorter, and still
+    /// enough for a member to find the node. Returns an ordinary ticket unchanged.
+    #[must_use]
+    pub fn without_rotations(&self) -> Self {
+        let Ok(mut ticket) = self.0.parse::<proto::SharedTicket>() else {
+            return self.clone();
+        };
+        ticket.key = ticket.key.original();
+        Self(ticket.to_string())
+    }
+
+    /// Returns the peer id of the node that created the ticket.
+    pub fn issuer(&self) -> Option<String> {
+        let ordinary = self.0.parse().map(|ticket: proto::Ticket| ticket.peer);
+        let peer = ordinary.or_else(|_| {
+            self.0
+                .parse()
+                .map(|ticket: proto::SharedTicket| ticket.peer)
+        });
+        peer.ok().map(|peer| peer.to_string())
     }
 }
 
@@ -87,6 +119,10 @@ impl Cluster<'_> {
             return Err(invalid(format!(
                 "node name has {length} bytes, but the limit is {NAME_MAX}"
             )));
+        }
+
+        if config.cluster_key.is_some() && local.shared_key()?.is_some() {
+            return Err(invalid("a shared store cannot use another cluster key"));
         }
 
         let names = |names: &[String]| names.iter().map(|name| SpaceName::new(name)).collect();
@@ -150,20 +186,43 @@ impl Cluster<'_> {
     /// Call [`Cluster::connect`] first to choose the addresses or spaces. Otherwise the store
     /// connects with the default [`Config`], which shares all spaces, and a later `connect` has no
     /// effect.
+    ///
+    /// Fails with [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) if only one of the ticket and
+    /// the store is a [shared](SharedKey) one. A shared store keeps the key rotations in the ticket
+    /// even if no peer can be reached.
     pub fn join(&self, ticket: &Ticket) -> Result<Joined> {
-        self.join_cluster(ticket.to_string(), false)
+        self.join_cluster(ticket, false)
     }
 
     /// Like [`Cluster::join`], but first leaves the current cluster. The patterns are kept.
     pub fn leave_and_join(&self, ticket: &Ticket) -> Result<Joined> {
-        self.join_cluster(ticket.to_string(), true)
+        self.join_cluster(ticket, true)
     }
 
-    fn join_cluster(&self, ticket: String, replace: bool) -> Result<Joined> {
+    fn join_cluster(&self, ticket: &Ticket, replace: bool) -> Result<Joined> {
+        match (ticket.shared_key(), self.shared_key()?) {
+            (Some(key), Some(_)) => self.merge_shared_key(&key)?,
+            (Some(key), None) => {
+                return Err(invalid(format!(
+                    "the ticket is for the shared store \"{}\", and joining would upload this \
+                     store to other people: attach it with `consilience join`",
+                    key.name()
+                )));
+            }
+            (None, Some(key)) => {
+                return Err(invalid(format!(
+                    "the shared store \"{}\" cannot join another cluster",
+                    key.name()
+                )));
+            }
+            (None, None) => {}
+        }
+
         // The call starts the network if `connect_when_needed` has prepared it.
         if self.store.local().is_some_and(|local| !local.is_prepared()) {
             self.connect(Config::default())?;
         }
+        let ticket = ticket.to_string();
         self.store.network(&NetworkCall::Join { ticket, replace })
     }
 }

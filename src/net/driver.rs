@@ -18,11 +18,12 @@ use super::jobs::Jobs;
 use super::persist::Files;
 use super::proto::address::{is_dialable, remember};
 use super::proto::{
-    CallId, Input, Now, Output, Response, Setup, State, StoredSpaces, TICK, Ticket,
+    CallId, Command, Input, Now, Output, Response, Setup, SharedTicket, State, StoredSpaces, TICK,
+    Ticket,
 };
 use super::request::{Query, Reply, Request};
 use super::settings::Settings;
-use super::transport::{Separation, Transport, unsupported_address};
+use super::transport::{DEFAULT_PORT, Ports, Separation, Transport, unsupported_address};
 use crate::model::codec::encode_fields;
 use crate::process::Local;
 use crate::writer::{Own, Result, Writer};
@@ -113,7 +114,12 @@ impl Driver {
         } = resources;
         let key = files.cluster_key()?;
         let saved = files.saved()?;
-        let saved_port = saved.port;
+        let ports = Ports {
+            saved: saved.port,
+            first: files
+                .shared_key()?
+                .map_or(DEFAULT_PORT, |key| key.default_port()),
+        };
         let identity = files.identity()?;
         let id = identity.public().to_peer_id();
 
@@ -147,7 +153,7 @@ impl Driver {
         };
         driver.perform_all(outputs);
 
-        let inputs = driver.transport.listen(settings, saved_port).await?;
+        let inputs = driver.transport.listen(settings, ports).await?;
         driver.handle_all(inputs);
         Ok(driver)
     }
@@ -240,11 +246,20 @@ impl Driver {
             Request::Query(query) => {
                 let _ = reply.send(self.answer(query));
             }
-            Request::Command(command) => {
-                let call = CallId(self.next_call);
-                self.next_call += 1;
-                self.replies.insert(call, reply);
-                self.handle_all([Input::Command(call, command)]);
+            Request::Command(command) => self.execute(command, reply),
+            Request::ReloadKey => match self.files.cluster_key() {
+                Ok(key) if key != *self.state.cluster_key() => {
+                    self.execute(Command::RotateKey(key), reply);
+                }
+                unchanged => drop(reply.send(unchanged.and_then(|_| encoded(&())))),
+            },
+            Request::Dial(peer, addresses) => {
+                let ticket = Ticket {
+                    key: self.state.cluster_key().clone(),
+                    peer,
+                    addresses,
+                };
+                self.execute(Command::Join(ticket), reply);
             }
             Request::Separate(cloned_at) => {
                 let own = cloned_at.map(Own::Since);
@@ -252,6 +267,13 @@ impl Driver {
                 let _ = reply.send(encoded(&()));
             }
         }
+    }
+
+    fn execute(&mut self, command: Command, reply: Reply) {
+        let call = CallId(self.next_call);
+        self.next_call += 1;
+        self.replies.insert(call, reply);
+        self.handle_all([Input::Command(call, command)]);
     }
 
     fn answer(&self, query: Query) -> Result<Vec<u8>> {
@@ -263,7 +285,7 @@ impl Driver {
             Query::SpaceFilter => encoded(&state.space_filter()),
             Query::Placement => encoded(&state.placement(now())),
             Query::Addresses => encoded(&self.transport.addresses()),
-            Query::Invite(addresses) => encoded(&self.ticket(addresses)?.to_string()),
+            Query::Invite(addresses) => encoded(&self.ticket(addresses)?),
             Query::Peers => encoded(&state.peers(now())),
             Query::FindPeer(text) => encoded(&state.find_peer(&text)?),
             Query::Admission => encoded(&state.rules().admission),
@@ -275,7 +297,7 @@ impl Driver {
         }
     }
 
-    fn ticket(&self, chosen: Vec<Multiaddr>) -> Result<Ticket> {
+    fn ticket(&self, chosen: Vec<Multiaddr>) -> Result<String> {
         if let Some(address) = chosen.iter().find(|address| !is_dialable(address)) {
             return Err(unsupported_address(address));
         }
@@ -286,11 +308,23 @@ impl Driver {
         } else {
             remember(&mut addresses, chosen);
         }
+
+        let peer = self.state.id();
+        if let Some(key) = self.files.shared_key()? {
+            return Ok(SharedTicket {
+                key,
+                peer,
+                addresses,
+            }
+            .to_string());
+        }
+        let key = self.state.cluster_key().clone();
         Ok(Ticket {
-            key: self.state.cluster_key().clone(),
-            peer: self.state.id(),
+            key,
+            peer,
             addresses,
-        })
+        }
+        .to_string())
     }
 }
 

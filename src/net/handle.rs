@@ -13,7 +13,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use super::driver::{self, Resources};
 use super::error::{cannot_start, invalid};
 use super::persist::{Files, generate_cluster_key};
-use super::proto::Command;
+use super::proto::{Command, SharedTicket};
 use super::request::{Query, Reply, Request};
 use super::settings::{Settings, parse_address, parse_addresses};
 use crate::model::SpaceName;
@@ -34,6 +34,7 @@ pub struct Handle {
     requests: Mutex<Option<UnboundedSender<(Request, Reply)>>>,
     thread: Option<JoinHandle<()>>,
     writer: Writer,
+    files: Files,
 }
 
 impl Handle {
@@ -49,7 +50,7 @@ impl Handle {
         let resources = Resources {
             store,
             writer: writer.clone(),
-            files,
+            files: files.clone(),
             settings,
         };
 
@@ -67,6 +68,7 @@ impl Handle {
             requests: Mutex::new(Some(sender)),
             thread: Some(thread),
             writer,
+            files,
         })
     }
 
@@ -89,6 +91,10 @@ impl Handle {
                 Err(_) => query(Query::FindPeer(text)),
             },
 
+            NetworkCall::MergeSharedKey(_) => self.request(Request::ReloadKey, CALL_TIMEOUT),
+            NetworkCall::Leave if self.files.shared_key()?.is_some() => Err(invalid(
+                "a shared store cannot leave its cluster: delete the store instead",
+            )),
             NetworkCall::Leave => command(Command::Leave(generate_cluster_key()?)),
             NetworkCall::RotateKey => command(Command::RotateKey(generate_cluster_key()?)),
             NetworkCall::Forget(id) => command(Command::Forget(parse_peer(&id)?)),
@@ -103,6 +109,13 @@ impl Handle {
                 command(Command::Isolate(ids.collect::<Result<_>>()?))
             }
 
+            // `Cluster::join` has checked the ticket, and merged its key.
+            NetworkCall::Join { ticket, .. } if self.files.shared_key()?.is_some() => {
+                let SharedTicket {
+                    peer, addresses, ..
+                } = ticket.parse()?;
+                self.request(Request::Dial(peer, addresses), CONNECT_TIMEOUT)
+            }
             NetworkCall::Join { ticket, replace } => {
                 let join = if replace {
                     Command::LeaveAndJoin(ticket.parse()?)

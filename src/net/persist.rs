@@ -15,10 +15,10 @@ use std::{fs, io};
 use libp2p::identity::Keypair;
 use serde::de::DeserializeOwned;
 
-use super::error::cannot_start;
+use super::error::{cannot_start, invalid};
 use super::proto::{ClusterKey, Saved};
 use crate::platform::Visibility;
-use crate::process::{CLUSTER_KEY, NETWORK_KEY, replace_file};
+use crate::process::{CLUSTER_KEY, NETWORK_KEY, SharedKey, replace_file};
 use crate::writer::{Error, ErrorKind, Result, lock};
 
 /// The file that holds [`Saved`].
@@ -43,6 +43,7 @@ fn encode_cluster_key(key: &ClusterKey) -> String {
 /// there.
 #[derive(Clone)]
 pub struct Files {
+    directory: Option<PathBuf>,
     identity: File,
     cluster_key: File,
     peers: File,
@@ -56,6 +57,7 @@ impl Files {
     pub fn new(directory: Option<&Path>, cluster_key: Option<PathBuf>) -> Self {
         let file = |name: &str| File(directory.map(|directory| directory.join(name)));
         Self {
+            directory: directory.map(Into::into),
             identity: file(NETWORK_KEY),
             cluster_key: File(cluster_key.or_else(|| file(CLUSTER_KEY).0)),
             peers: file(PEERS),
@@ -105,15 +107,32 @@ impl Files {
             .write(&encode_identity(identity)?, IfExists::Replace)?)
     }
 
+    /// Returns the key of the store, if it is a shared one.
+    pub fn shared_key(&self) -> Result<Option<SharedKey>> {
+        self.directory.as_deref().map_or(Ok(None), SharedKey::read)
+    }
+
     /// Returns the cluster key, which is generated on first use.
     pub fn cluster_key(&self) -> Result<ClusterKey> {
+        if let Some(key) = self.shared_key()? {
+            return Ok(ClusterKey(key.cluster_key()));
+        }
+
         let new = encode_cluster_key(&generate_cluster_key()?);
         let text = self.read_or_create(&self.cluster_key, new.into())?;
         let key = blake3::Hash::from_hex(text.trim_ascii()).map(|key| ClusterKey(key.into()));
         key.map_err(|_| self.cluster_key.damaged("not 64 hexadecimal digits"))
     }
 
+    /// Replaces the cluster key. The key of a shared store is only ever changed by a merge, so for
+    /// such a store, this fails unless `key` is already in the file.
     pub fn set_cluster_key(&self, key: &ClusterKey) -> Result<()> {
+        match self.shared_key()? {
+            Some(shared) if shared.cluster_key() == key.0 => return Ok(()),
+            Some(_) => return Err(invalid("the key of a shared store cannot be replaced")),
+            None => {}
+        }
+
         Ok(self
             .cluster_key
             .write(encode_cluster_key(key).as_bytes(), IfExists::Replace)?)

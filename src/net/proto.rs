@@ -65,5 +65,5 @@ pub use self::saved::Saved;
 #[cfg(feature = "internals")]
 pub use self::saved::SavedPeer;
 pub use self::state::{State, TICK};
-pub use self::ticket::Ticket;
+pub use self::ticket::{SharedTicket, Ticket};
 pub use self::time::Now;

@@ -2,7 +2,7 @@
 
 use std::sync::mpsc::SyncSender;
 
-use libp2p::Multiaddr;
+use libp2p::{Multiaddr, PeerId};
 
 use super::proto::Command;
 use crate::writer::Result;
@@ -16,6 +16,10 @@ pub enum Request {
     /// Restarts the network with new ids, as a clone that was made at this time, in milliseconds
     /// since the Unix epoch.
     Separate(Option<u64>),
+    /// Switches to the key in the store's key file, if that has changed.
+    ReloadKey,
+    /// Connects to a node of this cluster, with the key that is current at that moment.
+    Dial(PeerId, Vec<Multiaddr>),
 }
 
 /// A request that changes nothing, and is answered at once.

@@ -44,7 +44,7 @@ pub use self::event::Separation;
 use self::gossip::Gossip;
 use self::links::Links;
 use self::listen::LocalAddresses;
-pub use self::listen::unsupported_address;
+pub use self::listen::{DEFAULT_PORT, Ports, unsupported_address};
 use self::meter::Meter;
 use self::swarm::{Behaviour, BehaviourEvent};
 use self::tasks::Tasks;
@@ -136,8 +136,8 @@ impl Transport {
     }
 
     /// Starts listening and discovery. `saved_port` is the port of the previous run, or 0.
-    pub async fn listen(&mut self, settings: &Settings, saved_port: u16) -> Result<Vec<Input>> {
-        listen::start(&mut self.swarm, &settings.listen, saved_port)?;
+    pub async fn listen(&mut self, settings: &Settings, ports: Ports) -> Result<Vec<Input>> {
+        listen::start(&mut self.swarm, &settings.listen, ports)?;
 
         // There is one event for each interface, and tickets need all of them. Other events do not
         // extend the deadline, so that peers which connect at once cannot prolong the start.

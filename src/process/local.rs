@@ -13,7 +13,8 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use serde::{Deserialize, Serialize};
 
 use super::covering::ActiveTombstones;
-use super::network::{CLUSTER_KEY, NETWORK_KEY, Network, NetworkCall, no_network};
+use super::network::{NETWORK_KEY, Network, NetworkCall, no_network};
+use super::shared_key::{CLUSTER_KEY, SharedKey};
 use super::store_dir::{Incarnation, StoreDir, read_only};
 use crate::model::{Change, Digest, PatternId, ReplicaId, SpaceName};
 use crate::search::Search;
@@ -93,6 +94,8 @@ pub struct Local {
     network: RwLock<Option<Arc<dyn Network>>>,
     /// Starts the network when another process needs it.
     prepared_network: Mutex<Option<PreparedNetwork>>,
+    /// Held while the key of a shared store is being changed.
+    key_update: Mutex<()>,
     pub search: Search,
     pub writer: Writer,
     /// Holds the directory lock. `None` for an in-memory store.
@@ -151,6 +154,7 @@ impl Local {
         Self {
             network: RwLock::default(),
             prepared_network: Mutex::default(),
+            key_update: Mutex::default(),
             search: Search::new(writer.clone(), search),
             writer,
             store_dir,
@@ -462,6 +466,16 @@ impl Local {
     pub fn call_network(&self, call: NetworkCall) -> Result<Vec<u8>> {
         // Fail if the writer thread has exited, so that `serve` exits too.
         self.writer.commits()?;
+        match &call {
+            NetworkCall::MergeSharedKey(key) => return self.merge_shared_key(key),
+            NetworkCall::RotateKey => {
+                if let Some(key) = self.shared_key()? {
+                    return self.merge_shared_key(&key.rotated("")?);
+                }
+            }
+            _ => {}
+        }
+
         #[cfg(feature = "net")]
         if self.network().is_none()
             && let Some(prepared) = &*lock(&self.prepared_network)
@@ -478,6 +492,25 @@ impl Local {
             }
         }
         self.network().ok_or_else(no_network)?.call(call)
+    }
+
+    /// The key of this store, if it is a shared one.
+    pub fn shared_key(&self) -> Result<Option<SharedKey>> {
+        self.folder().map_or(Ok(None), SharedKey::read)
+    }
+
+    /// Saves the merged key, and returns once a running network has switched to it.
+    fn merge_shared_key(&self, key: &SharedKey) -> Result<Vec<u8>> {
+        let directory = self
+            .folder()
+            .ok_or_else(|| Error::new(ErrorKind::Invalid, "an in-memory store cannot be shared"))?;
+
+        let _guard = lock(&self.key_update);
+        key.merge_into(directory)?;
+        match self.network() {
+            Some(network) => network.call(NetworkCall::MergeSharedKey(key.clone())),
+            None => Ok(crate::model::codec::encode(&())),
+        }
     }
 }
 

@@ -9,13 +9,12 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
+use super::shared_key::SharedKey;
 use crate::model::{Key, SpaceName};
 use crate::writer::{Error, ErrorKind, Result};
 
 /// The file in the store's directory that holds the node's private key. Created on first connect.
 pub const NETWORK_KEY: &str = "network.key";
-/// The file that holds the cluster secret, which nodes that sync through a shared folder have too.
-pub const CLUSTER_KEY: &str = "cluster.key";
 
 pub trait Network: Send + Sync {
     /// Closes all connections and cancels running calls. Later calls fail.
@@ -68,6 +67,8 @@ pub enum NetworkCall {
         space: SpaceName,
         timeout: Duration,
     },
+    /// Merges a key into that of a shared store. Also works while the network is not running.
+    MergeSharedKey(SharedKey),
 }
 
 impl NetworkCall {

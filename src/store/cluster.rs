@@ -4,11 +4,15 @@
 //! handles it. The methods that start the network are in `net/api.rs`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{ErrorKind, PeerId, Result, Store, Ticket};
+use super::{ErrorKind, PeerId, Result, Space, Store, Ticket};
 use crate::model::SpaceName;
-use crate::process::{Admission, Decision, NetworkCall, PeerStatus, SpacePlacement, Synced};
+use crate::model::codec::digest;
+use crate::process::{
+    Admission, Decision, NetworkCall, PeerStatus, SharedKey, SpacePlacement, Synced,
+};
 
 /// The longest that a single call waits for peers. Longer waits are split into several calls.
 const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -145,9 +149,48 @@ impl Cluster<'_> {
             .map(Ticket)
     }
 
-    /// Replaces the cluster key and disconnects all peers. They need a new ticket.
+    /// Replaces the cluster key and disconnects all peers. They need a new ticket. A
+    /// [shared store](SharedKey) need not be connected for this.
     pub fn rotate_key(&self) -> Result<()> {
         self.store.network(&NetworkCall::RotateKey)
+    }
+
+    /// Returns the key of this store if it is a shared one. The store need not be connected.
+    pub fn shared_key(&self) -> Result<Option<SharedKey>> {
+        let directory = self.store.access().folder();
+        directory.as_deref().map_or(Ok(None), SharedKey::read)
+    }
+
+    /// Makes a store that has no cluster key yet a shared one, or adds the rotations in `key` to
+    /// the key of a shared store. The store need not be connected. Whatever is written after this
+    /// returns reaches only nodes that have the merged key.
+    ///
+    /// Fails if the store is in memory, has an ordinary cluster key, or is another shared store.
+    pub fn merge_shared_key(&self, key: &SharedKey) -> Result<()> {
+        self.store
+            .network(&NetworkCall::MergeSharedKey(key.clone()))
+    }
+
+    /// Returns a hidden space for the application's own settings, and creates it if necessary. The
+    /// store need not be connected.
+    ///
+    /// Nodes of all versions replicate this space, unless they are limited to some spaces. It is
+    /// not listed by [`Store::spaces`] or [`Store::status`], and [`Store::dump`] leaves it out.
+    pub fn settings(&self) -> Result<Space> {
+        self.store.space(settings_space())
+    }
+
+    /// Like [`Cluster::settings`], but returns `None` if no node has created the space yet.
+    pub fn existing_settings(&self) -> Result<Option<Space>> {
+        let space = Space {
+            store: self.store.clone(),
+            name: settings_space(),
+            queued_error: Arc::default(),
+        };
+        match space.len() {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            result => result.map(|_| Some(space)),
+        }
     }
 
     /// Returns the status of every known peer.
@@ -238,4 +281,8 @@ impl Cluster<'_> {
             }
         }
     }
+}
+
+fn settings_space() -> SpaceName {
+    SpaceName::hidden(digest(b"\0consilience 2 settings"))
 }

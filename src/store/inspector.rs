@@ -93,6 +93,12 @@ impl Inspector<'_> {
         self.space.call(Call::Dimensions)
     }
 
+    /// Returns whether the space belongs to a [shared store](crate::SharedKey), whose content other
+    /// people can read and write. Fails if the store's key file is unreadable.
+    pub fn is_shared(&self) -> Result<bool> {
+        Ok(self.space.store.cluster().shared_key()?.is_some())
+    }
+
     /// Returns the directory in which an application can cache data that it derives from this
     /// space, or `None` if the store is in memory or closed. Create it, but not its parent, when
     /// you need it.

@@ -249,4 +249,11 @@ impl Pattern {
     pub fn last_observed(&self) -> Option<SystemTime> {
         self.observed_at.map(time)
     }
+
+    /// Returns the id of each replica that has written a confidence or strength, and when it last
+    /// did so. See [`Status::replica`](crate::Status::replica). Any member can forge these values.
+    pub fn observers(&self) -> impl Iterator<Item = (String, SystemTime)> {
+        let opinions = self.sources.opinions.iter();
+        opinions.map(|opinion| (opinion.replica.to_string(), time(opinion.at)))
+    }
 }

@@ -8,15 +8,20 @@ use std::str::FromStr;
 
 use data_encoding::{BASE32_NOPAD, BASE32_NOPAD_NOCASE};
 use libp2p::{Multiaddr, PeerId};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_bytes::{ByteArray, ByteBuf};
 
 use super::key::ClusterKey;
 use crate::model::codec;
 use crate::net::error::invalid;
+use crate::process::SharedKey;
 use crate::writer::{Error, Result};
 
-/// The prefix of every ticket, which ends in the format version.
+/// The prefix of an ordinary ticket.
 const PREFIX: &str = "consilience1";
+/// The prefix of a [`SharedTicket`]. Versions that do not know it refuse the ticket.
+const SHARED_PREFIX: &str = "consilience2";
 /// In bytes. A 32-bit checksum misses one typo in 4 billion.
 const CHECKSUM_LENGTH: usize = 4;
 const DAMAGED: &str = "the ticket is damaged or incomplete; copy the whole text again";
@@ -39,12 +44,8 @@ impl fmt::Display for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let key = ByteArray::new(self.key.0);
         let peer = ByteBuf::from(self.peer.to_bytes());
-        let mut bytes = codec::encode::<Encoded>(&(key, peer, self.addresses.clone()));
-        let checksum = codec::digest(&bytes);
-        bytes.extend(&checksum.0[..CHECKSUM_LENGTH]);
-
-        let text = BASE32_NOPAD.encode(&bytes).to_ascii_lowercase();
-        write!(f, "{PREFIX}{text}")
+        let payload = encode::<Encoded>(&(key, peer, self.addresses.clone()));
+        write!(f, "{PREFIX}{payload}")
     }
 }
 
@@ -53,32 +54,100 @@ impl FromStr for Ticket {
 
     /// Parses a ticket, ignoring case and whitespace.
     fn from_str(text: &str) -> Result<Self> {
-        let text = text
-            .split_whitespace()
-            .collect::<String>()
-            .to_ascii_lowercase();
-        let Some(payload) = text.strip_prefix(PREFIX) else {
-            return Err(invalid(format!(
-                "this is not a ticket; copy the whole text that starts with {PREFIX:?}"
-            )));
-        };
-        decode(payload).ok_or_else(|| invalid(DAMAGED))
+        let (key, peer, addresses): Encoded = decode(text, PREFIX)?;
+        Ok(Self {
+            key: ClusterKey(key.into_array()),
+            peer: PeerId::from_bytes(&peer).map_err(|_| invalid(DAMAGED))?,
+            addresses,
+        })
     }
 }
 
-fn decode(text: &str) -> Option<Ticket> {
-    let bytes = BASE32_NOPAD_NOCASE.decode(text.as_bytes()).ok()?;
-    let (bytes, checksum) = bytes.split_last_chunk::<CHECKSUM_LENGTH>()?;
-    if codec::digest(bytes).0[..CHECKSUM_LENGTH] != *checksum {
-        return None;
-    }
+/// An invitation to a shared store. It contains the key, so it must be kept secret.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct SharedTicket {
+    /// The key, with all rotations that the issuer knows.
+    pub key: SharedKey,
+    /// The node that issued the ticket.
+    pub peer: PeerId,
+    /// Where that node can be dialed.
+    pub addresses: Vec<Multiaddr>,
+}
 
-    let (key, peer, addresses): Encoded = codec::decode(bytes).ok()?;
-    Some(Ticket {
-        key: ClusterKey(key.into_array()),
-        peer: PeerId::from_bytes(&peer).ok()?,
-        addresses,
-    })
+/// The name of the store, the secrets and labels of its rotations, and the fields of an ordinary ticket with
+/// the first secret as the key.
+type EncodedShared = (String, Vec<(ByteArray<16>, String)>, Encoded);
+
+impl SharedTicket {
+    /// Returns whether `text` starts like the ticket of a shared store.
+    pub fn has_prefix(text: &str) -> bool {
+        normalize(text).starts_with(SHARED_PREFIX)
+    }
+}
+
+impl fmt::Display for SharedTicket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (secret, rotations) = self.key.secrets();
+        let rotations = rotations
+            .iter()
+            .map(|(secret, label)| (secret.to_le_bytes().into(), label.clone()));
+        let peer = ByteBuf::from(self.peer.to_bytes());
+        let payload = encode::<EncodedShared>(&(
+            self.key.name().into(),
+            rotations.collect(),
+            (secret.into(), peer, self.addresses.clone()),
+        ));
+        write!(f, "{SHARED_PREFIX}{payload}")
+    }
+}
+
+impl FromStr for SharedTicket {
+    type Err = Error;
+
+    /// Parses a ticket, ignoring case and whitespace.
+    fn from_str(text: &str) -> Result<Self> {
+        let (name, rotations, (secret, peer, addresses)): EncodedShared =
+            decode(text, SHARED_PREFIX)?;
+        let rotations = rotations
+            .into_iter()
+            .map(|(secret, label)| (u128::from_le_bytes(*secret), label));
+        Ok(Self {
+            key: SharedKey::from_parts(name, *secret, rotations.collect())?,
+            peer: PeerId::from_bytes(&peer).map_err(|_| invalid(DAMAGED))?,
+            addresses,
+        })
+    }
+}
+
+/// Encodes the part of a ticket that follows the prefix.
+fn encode<T: Serialize>(fields: &T) -> String {
+    let mut bytes = codec::encode(fields);
+    let checksum = codec::digest(&bytes);
+    bytes.extend(&checksum.0[..CHECKSUM_LENGTH]);
+    BASE32_NOPAD.encode(&bytes).to_ascii_lowercase()
+}
+
+fn decode<T: Serialize + DeserializeOwned>(text: &str, prefix: &str) -> Result<T> {
+    let text = normalize(text);
+    let payload = text.strip_prefix(prefix).ok_or_else(|| {
+        invalid(format!(
+            "this is not a ticket; copy the whole text that starts with {PREFIX:?} or \
+             {SHARED_PREFIX:?}"
+        ))
+    })?;
+
+    let fields = || {
+        let bytes = BASE32_NOPAD_NOCASE.decode(payload.as_bytes()).ok()?;
+        let (bytes, checksum) = bytes.split_last_chunk::<CHECKSUM_LENGTH>()?;
+        let is_intact = codec::digest(bytes).0[..CHECKSUM_LENGTH] == *checksum;
+        is_intact.then(|| codec::decode(bytes).ok())?
+    };
+    fields().ok_or_else(|| invalid(DAMAGED))
+}
+
+fn normalize(text: &str) -> String {
+    let text: String = text.split_whitespace().collect();
+    text.to_ascii_lowercase()
 }
 
 #[cfg(test)]
@@ -126,6 +195,28 @@ mod tests {
                 .to_string()
                 .contains("not a ticket")
         );
+    }
+
+    #[test]
+    fn a_shared_ticket_does_not_become_an_ordinary_one_with_another_prefix() {
+        let Ticket {
+            peer, addresses, ..
+        } = ticket();
+        let key = SharedKey::generate("team")
+            .unwrap()
+            .rotated("dave")
+            .unwrap();
+        let shared = SharedTicket {
+            key,
+            peer,
+            addresses,
+        };
+        let text = shared.to_string();
+        assert_eq!(text.to_uppercase().parse(), Ok(shared));
+
+        assert!(text.parse::<Ticket>().is_err());
+        let relabeled = text.replace(SHARED_PREFIX, PREFIX);
+        assert_eq!(relabeled.parse::<Ticket>(), Err(invalid(DAMAGED)));
     }
 
     #[test]

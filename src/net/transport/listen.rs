@@ -11,7 +11,8 @@ use crate::net::proto::Input;
 use crate::net::proto::address::{alternate_families, ip_and_port, is_local, remember, tcp};
 use crate::writer::{Error, ErrorKind, Result};
 
-const DEFAULT_PORT: u16 = 4747;
+/// The port that an ordinary store tries first.
+pub const DEFAULT_PORT: u16 = 4747;
 /// How many ports are tried, starting with the default one.
 const PORT_ATTEMPTS: u16 = 100;
 /// The most observed addresses that are kept: enough for one of IPv4 and one of IPv6.
@@ -20,6 +21,15 @@ const WILDCARDS: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::UNSPECIFIED),
     IpAddr::V6(Ipv6Addr::UNSPECIFIED),
 ];
+
+/// The ports that a node prefers where its configuration leaves the choice open.
+#[derive(Clone, Copy)]
+pub struct Ports {
+    /// The port of the previous run, or 0.
+    pub saved: u16,
+    /// The start of the range to try next.
+    pub first: u16,
+}
 
 /// The addresses of this node that the swarm's listeners do not provide.
 #[derive(Default)]
@@ -84,14 +94,8 @@ impl LocalAddresses {
 }
 
 /// Listens on the configured addresses, or on all interfaces if there are none.
-///
-/// `saved_port` is the port of the previous run. It is preferred wherever the port is left open.
-pub fn start(
-    swarm: &mut Swarm<Behaviour>,
-    configured: &[Multiaddr],
-    saved_port: u16,
-) -> Result<()> {
-    for address in listen_addresses(configured, saved_port)? {
+pub fn start(swarm: &mut Swarm<Behaviour>, configured: &[Multiaddr], ports: Ports) -> Result<()> {
+    for address in listen_addresses(configured, ports)? {
         swarm
             .listen_on(address.clone())
             .map_err(|error| match error {
@@ -102,15 +106,15 @@ pub fn start(
     Ok(())
 }
 
-fn listen_addresses(configured: &[Multiaddr], saved_port: u16) -> Result<Vec<Multiaddr>> {
+fn listen_addresses(configured: &[Multiaddr], ports: Ports) -> Result<Vec<Multiaddr>> {
     if !configured.is_empty() {
-        let resolve = |address| resolve_port(address, saved_port);
+        let resolve = |address| resolve_port(address, ports.saved);
         return configured.iter().map(resolve).collect();
     }
 
-    let port = [saved_port]
+    let port = [ports.saved]
         .into_iter()
-        .chain(DEFAULT_PORT..DEFAULT_PORT + PORT_ATTEMPTS)
+        .chain(ports.first..ports.first + PORT_ATTEMPTS)
         .find(|port| *port != 0 && is_free(WILDCARDS[0], *port))
         .unwrap_or(0);
     let is_usable = |ip: &IpAddr| ip.is_ipv4() || (port != 0 && is_free(*ip, port));
@@ -196,6 +200,11 @@ fn default_route_ips() -> Vec<IpAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn choose(configured: &[Multiaddr], saved: u16) -> Result<Vec<Multiaddr>> {
+        let first = DEFAULT_PORT;
+        listen_addresses(configured, Ports { saved, first })
+    }
     use crate::ErrorReason;
     use crate::net::proto::address::{ADDRESSES_MAX, port};
 
@@ -209,23 +218,22 @@ mod tests {
         let port = taken.local_addr().unwrap().port();
         let fixed = addresses([&format!("/ip4/127.0.0.1/tcp/{port}")]);
         assert!(
-            listen_addresses(&fixed, 0)
+            choose(&fixed, 0)
                 .unwrap_err()
                 .to_string()
                 .contains("the port is in use")
         );
         let any = addresses(["/ip4/127.0.0.1/tcp/0"]);
-        assert_eq!(listen_addresses(&any, port).unwrap(), any);
+        assert_eq!(choose(&any, port).unwrap(), any);
         drop(taken);
-        assert_eq!(listen_addresses(&any, port).unwrap(), fixed);
+        assert_eq!(choose(&any, port).unwrap(), fixed);
     }
 
     #[test]
     fn a_taken_port_and_a_foreign_address_have_different_reasons() {
         let taken = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = taken.local_addr().unwrap().port();
-        let error =
-            |ip| listen_addresses(&addresses([&format!("/ip4/{ip}/tcp/{port}")]), 0).unwrap_err();
+        let error = |ip| choose(&addresses([&format!("/ip4/{ip}/tcp/{port}")]), 0).unwrap_err();
 
         assert_eq!(error("127.0.0.1").reason(), Some(ErrorReason::AddressInUse));
         assert_eq!(
@@ -237,9 +245,9 @@ mod tests {
 
     #[test]
     fn the_default_is_one_port_on_all_interfaces() {
-        let first = listen_addresses(&[], 0).unwrap();
+        let first = choose(&[], 0).unwrap();
         let _taken = TcpListener::bind(("0.0.0.0", port(&first[0]))).unwrap();
-        let second = listen_addresses(&[], port(&first[0])).unwrap();
+        let second = choose(&[], port(&first[0])).unwrap();
         assert_ne!(port(&first[0]), port(&second[0]));
         assert!(port(&second[0]) >= DEFAULT_PORT && first[0].to_string().contains("0.0.0.0"));
     }

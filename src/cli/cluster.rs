@@ -587,6 +587,8 @@ mod tests {
             space: None,
             json: false,
             is_default_store: false,
+            memory: None,
+            personal_store: None,
         };
         assert_eq!(
             cli.hint("--space team serve"),

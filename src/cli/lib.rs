@@ -29,6 +29,7 @@ mod scope;
 mod serve;
 mod service;
 mod setup;
+mod shared;
 mod signals;
 mod source;
 mod status;
@@ -107,7 +108,8 @@ pub fn main(program: &[OsString], arguments: impl IntoIterator<Item = OsString>)
         platform::hand_over_when_suspended();
     }
 
-    match run(verb, program, &cli).and_then(|()| Ok(Stdout.flush()?)) {
+    let result = shared::select_memory(&mut cli).and_then(|()| run(verb, program, &cli));
+    match result.and_then(|()| Ok(Stdout.flush()?)) {
         Err(Failure { code, message }) if !Stdout::is_closed() => {
             if !message.is_empty() {
                 say!("{message}");

@@ -33,12 +33,21 @@ pub struct Cli {
     /// use all spaces.
     #[arg(long, global = true, value_name = "NAME", help_heading = GLOBAL)]
     pub space: Option<String>,
+    /// Use only this shared memory, or "personal"
+    ///
+    /// Without this option, `search`, `recall`, `mcp`, `open`, `serve`, `exchange`, `wait` and
+    /// `status` cover all memories, and other commands use the personal one. See `share`.
+    #[arg(long, global = true, value_name = "NAME", help_heading = GLOBAL)]
+    pub memory: Option<String>,
     /// Print one JSON object per line instead of a table
     #[arg(long, global = true, help_heading = GLOBAL)]
     pub json: bool,
     /// Whether the user gave no store, so that `store` was filled in with the default.
     #[arg(skip)]
     pub is_default_store: bool,
+    /// The store that the user gave, if `--memory` has replaced `store` with a shared one.
+    #[arg(skip)]
+    pub personal_store: Option<PathBuf>,
 }
 
 impl Cli {
@@ -54,7 +63,24 @@ impl Cli {
     /// It includes `--store` if the user gave a store. That covers `CONSILIENCE_STORE` too, because
     /// the variable may have been set for this command only.
     pub fn hint(&self, arguments: &str) -> String {
-        match self.store.as_ref().filter(|_| !self.is_default_store) {
+        match &self.memory {
+            Some(name) => self.hint_for_memory(name, arguments),
+            None => self.hint_for_store(arguments),
+        }
+    }
+
+    /// Like [`Cli::hint`], for the memory with this name.
+    pub fn hint_for_memory(&self, name: &str, arguments: &str) -> String {
+        self.hint_for_store(&format!("--memory {} {arguments}", quoted(name)))
+    }
+
+    /// Like [`Cli::hint`], without `--memory`.
+    pub fn hint_for_store(&self, arguments: &str) -> String {
+        match self
+            .personal_store()
+            .ok()
+            .filter(|_| !self.is_default_store)
+        {
             Some(store) => {
                 let store = store.to_string_lossy();
                 format!("consilience --store {} {arguments}", quoted(&store))
@@ -63,17 +89,29 @@ impl Cli {
         }
     }
 
-    /// Returns the command line that runs this program on the same store and space from any working
-    /// directory.
+    /// Returns the store that the user gave, whatever `--memory` has selected.
+    pub fn personal_store(&self) -> Result<&Path> {
+        self.personal_store
+            .as_deref()
+            .map_or_else(|| self.store(), Ok)
+    }
+
+    /// Returns the command line that runs this program on the same store, memory and space from any
+    /// working directory.
     pub fn command(&self, program: &[OsString]) -> Result<Vec<String>> {
-        let store = absolute(self.store()?)?.display().to_string();
+        let store = absolute(self.personal_store()?)?.display().to_string();
         let program = program.iter().map(|part| part.display().to_string());
         let space = self
             .space
             .iter()
             .flat_map(|space| ["--space".into(), space.clone()]);
+        let memory = self
+            .memory
+            .iter()
+            .flat_map(|name| ["--memory".into(), name.clone()]);
         Ok(program
             .chain(["--store".into(), store])
+            .chain(memory)
             .chain(space)
             .collect())
     }

@@ -31,6 +31,7 @@
 //! | answer an assistant's hook | [`Hook`] |
 //! | recognize API keys and tokens | [`find_secret`] |
 //! | read Markdown notes and the files of other memory servers | [`Import`] |
+//! | share memories with other people | [`sharing`] |
 //! | serve an assistant over the Model Context Protocol | [`mcp`] |
 //! | serve the web UI | [`web`] |
 //! | add the server and the hooks to the assistants on this machine | [`setup`] |
@@ -54,6 +55,7 @@ mod secrets;
 mod select;
 pub mod semantic;
 pub mod setup;
+pub mod sharing;
 #[doc(hidden)]
 pub mod support;
 mod tokens;

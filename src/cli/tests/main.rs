@@ -38,6 +38,7 @@ mod samples;
 mod scale;
 mod setup;
 mod similar_names;
+mod team;
 mod texts;
 mod web_ui;
 #[cfg(target_os = "linux")]

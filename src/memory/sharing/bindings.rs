@@ -1,0 +1,61 @@
+//! The project directories whose writes go to a shared memory by default.
+//!
+//! Bindings are kept in the personal store's directory, and never in the project, so that a cloned
+//! repository cannot redirect the user's memories. They do not replicate, because paths differ
+//! between machines.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::registry::{read_json, write_json};
+use crate::error::Result;
+
+const FILE: &str = "bindings.json";
+
+/// The id of a memory for each canonical path.
+#[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct Bindings(BTreeMap<PathBuf, String>);
+
+impl Bindings {
+    pub fn read(directory: &Path) -> Result<Self> {
+        read_json(&directory.join(FILE))
+    }
+
+    /// Changes the file in `directory`, whose lock the caller must hold.
+    pub fn update<T>(directory: &Path, change: impl FnOnce(&mut Self) -> T) -> Result<T> {
+        let before = Self::read(directory)?;
+        let mut after = before.clone();
+        let result = change(&mut after);
+        if after != before {
+            write_json(&directory.join(FILE), &after)?;
+        }
+        Ok(result)
+    }
+
+    pub fn bind(&mut self, path: &Path, id: &str) {
+        self.0.insert(path.into(), id.into());
+    }
+
+    /// Returns whether `path` was bound to the memory `id`.
+    pub fn unbind(&mut self, path: &Path, id: &str) -> bool {
+        let is_bound = self.0.get(path).is_some_and(|bound| bound == id);
+        is_bound && self.0.remove(path).is_some()
+    }
+
+    pub fn unbind_all(&mut self, id: &str) {
+        self.0.retain(|_, bound| bound != id);
+    }
+
+    pub fn directories(&self, id: &str) -> Vec<PathBuf> {
+        let bound = self.0.iter().filter(|(_, bound)| *bound == id);
+        bound.map(|(path, _)| path.clone()).collect()
+    }
+
+    /// Returns the id of the memory that `path`, or its nearest ancestor, is bound to.
+    pub fn memory_of(&self, path: &Path) -> Option<&str> {
+        let id = path.ancestors().find_map(|ancestor| self.0.get(ancestor));
+        id.map(String::as_str)
+    }
+}

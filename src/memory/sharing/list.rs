@@ -1,0 +1,133 @@
+//! The encrypted copy of the list that replicates through the personal store.
+//!
+//! Each version of an entry is one pattern in the store's hidden settings space. Its text is the
+//! entry as JSON, encrypted with XChaCha20-Poly1305 and encoded in base64. Its id is the nonce: a
+//! keyed hash of the plaintext, so machines that publish the same version write the same pattern.
+//!
+//! The keys are derived from the personal cluster key. Patterns that were written under another
+//! cluster key are ignored, and each machine publishes its local copy again under the new one.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+
+use chacha20poly1305::aead::Aead;
+use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
+use consilience::{Observation, Pattern, PatternId, Store};
+use data_encoding::{BASE64_NOPAD, HEXLOWER};
+
+use super::attachment::{Attachment, Attachments};
+use crate::error::{Context, Result};
+use crate::view::text;
+
+const NONCE_LEN: usize = 24;
+
+/// The entries that were in the settings space when it was read.
+pub struct ReplicatedList {
+    store: Store,
+    cipher: XChaCha20Poly1305,
+    nonce_key: [u8; 32],
+    versions: Vec<Version>,
+}
+
+struct Version {
+    pattern: PatternId,
+    id: String,
+    entry: Attachment,
+}
+
+impl ReplicatedList {
+    /// Reads the list of the personal store in `directory`. Returns `None` if the store has no
+    /// ordinary cluster key, and therefore no other machines.
+    pub fn read(store: &Store, directory: &Path) -> Result<Option<Self>> {
+        let path = directory.join("cluster.key");
+        let digits = match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            digits => digits.context(path.display())?,
+        };
+        let Ok(cluster_key) = blake3::Hash::from_hex(digits.trim_ascii()) else {
+            return Ok(None);
+        };
+
+        let derive = |context| blake3::derive_key(context, cluster_key.as_bytes());
+        let mut list = Self {
+            store: store.clone(),
+            cipher: XChaCha20Poly1305::new(&derive("consilience 2 attached: entries").into()),
+            nonce_key: derive("consilience 2 attached: nonces"),
+            versions: Vec::new(),
+        };
+        if let Some(space) = store.cluster().existing_settings()? {
+            let patterns = space.snapshot()?;
+            let versions = patterns
+                .values()
+                .filter_map(|pattern| list.decrypt(pattern));
+            list.versions = versions.collect();
+        }
+        Ok(Some(list))
+    }
+
+    pub fn merge_into(&self, attachments: &mut Attachments) {
+        for version in &self.versions {
+            attachments.merge(&version.id, version.entry.clone());
+        }
+    }
+
+    /// Returns whether the list has every entry of `attachments` in its current version.
+    pub fn contains(&self, attachments: &Attachments) -> bool {
+        attachments.iter().all(|(id, entry)| self.has(id, entry))
+    }
+
+    fn has(&self, id: &str, entry: &Attachment) -> bool {
+        let mut versions = self.versions.iter();
+        versions.any(|version| version.id == id && version.entry == *entry)
+    }
+
+    /// Writes the entries that are missing, and then removes the versions that they supersede.
+    /// The list must have been merged into `attachments`.
+    pub fn publish(&self, attachments: &Attachments) -> Result<()> {
+        if self.contains(attachments) {
+            return Ok(());
+        }
+
+        let mut writes = Vec::new();
+        for (id, entry) in attachments.iter() {
+            if !self.has(id, entry) {
+                writes.push(self.encrypt(id, entry)?);
+            }
+        }
+        let space = self.store.cluster().settings()?;
+        space.observe_all(writes)?;
+
+        let superseded = self.versions.iter().filter(|version| {
+            let current = attachments.get(&version.id);
+            current.is_some_and(|entry| *entry != version.entry)
+        });
+        space.remove_all(superseded.map(|version| &version.pattern))?;
+        Ok(())
+    }
+
+    fn encrypt(&self, id: &str, entry: &Attachment) -> Result<Observation> {
+        let plaintext = serde_json::to_vec(&(id, entry)).map_err(io::Error::from)?;
+        let hash = blake3::keyed_hash(&self.nonce_key, &plaintext);
+        let nonce = &hash.as_bytes()[..NONCE_LEN];
+        let ciphertext = self
+            .cipher
+            .encrypt(XNonce::from_slice(nonce), plaintext.as_slice())
+            .map_err(|_| io::Error::other("cannot encrypt the list of shared memories"))?;
+        Ok(Observation::new(HEXLOWER.encode(nonce)).text(BASE64_NOPAD.encode(&ciphertext)))
+    }
+
+    fn decrypt(&self, pattern: &Pattern) -> Option<Version> {
+        let nonce = HEXLOWER.decode(pattern.id.as_str().as_bytes()).ok()?;
+        let nonce: [u8; NONCE_LEN] = nonce.try_into().ok()?;
+        let ciphertext = BASE64_NOPAD.decode(text(pattern).as_bytes()).ok()?;
+        let plaintext = self.cipher.decrypt(&nonce.into(), ciphertext.as_slice());
+
+        let (id, entry) = serde_json::from_slice(&plaintext.ok()?).ok()?;
+        Some(Version {
+            pattern: pattern.id.clone(),
+            id,
+            entry,
+        })
+    }
+}

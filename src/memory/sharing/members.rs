@@ -1,0 +1,206 @@
+//! The members of a shared memory, and which of them wrote a fact.
+//!
+//! The roster is kept in the memory's hidden settings space. Each machine writes a pattern
+//! `machine/REPLICA` that names its owner, and a removal writes `removed/MEMBER`. The roster only
+//! informs: any member can forge it, and access depends on the key alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::time::{Duration, SystemTime};
+
+use consilience::{Observation, Pattern, Store};
+use itertools::Itertools;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::attachment::Identity;
+use super::names::{self, disambiguate, sanitize};
+use crate::error::Result;
+use crate::provenance::current_episodes;
+use crate::support::system::host_name;
+use crate::view::{parse_episode_id, text};
+
+const MACHINE: &str = "machine/";
+const REMOVED: &str = "removed/";
+/// The most records that are read. A hostile member can write any number.
+const RECORDS_MAX: usize = 1024;
+/// The most names in [`Roster::author`].
+const AUTHORS_MAX: usize = 3;
+/// Opinions have times in milliseconds, and episodes in microseconds.
+const ROUNDING: Duration = Duration::from_millis(1);
+
+/// The members of a shared memory, as far as this machine knows them.
+#[derive(Default)]
+pub struct Roster {
+    members: Vec<Member>,
+    /// The name of the owner of each machine, by replica id.
+    owners: BTreeMap<String, String>,
+}
+
+/// A person, with all their machines.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Member {
+    /// The name that the person chose. If two people chose the same, the start of the id follows.
+    pub name: String,
+    /// Identifies the person within this memory.
+    pub id: String,
+    /// The host names of the person's machines.
+    pub machines: Vec<String>,
+    /// The peer ids of those machines that have been online.
+    pub peers: Vec<String>,
+    /// Whether this is the user.
+    pub is_user: bool,
+    /// Whether the person has been removed.
+    pub is_removed: bool,
+}
+
+/// The text of a `machine/` pattern.
+#[derive(PartialEq, Serialize, Deserialize)]
+struct Machine {
+    member: Identity,
+    host: String,
+    peer: Option<String>,
+}
+
+impl Roster {
+    /// Reads the roster of a shared store. `user` is the user's member id, if it is known.
+    pub(crate) fn read(store: &Store, user: Option<&str>) -> Result<Self> {
+        let Some(space) = store.cluster().existing_settings()? else {
+            return Ok(Self::default());
+        };
+
+        let mut roster = Self::default();
+        let mut members = BTreeMap::new();
+        let mut removed = BTreeSet::new();
+        let patterns = space.snapshot()?;
+        // Oldest first, so that a person's latest name wins.
+        let records = patterns.values().take(RECORDS_MAX);
+        for pattern in records.sorted_by_key(|pattern| pattern.last_observed()) {
+            let key = pattern.id.as_str();
+            removed.extend(key.strip_prefix(REMOVED));
+            if let Some(replica) = key.strip_prefix(MACHINE)
+                && let Ok(machine) = serde_json::from_str::<Machine>(text(pattern))
+            {
+                let id = sanitize(&machine.member.id);
+                roster.owners.insert(replica.into(), id.clone());
+                let member = members.entry(id).or_insert_with_key(|id| Member::new(id));
+                member.add(machine);
+            }
+        }
+
+        let names = members.values().map(|member| member.name.clone());
+        let names = names.collect_vec();
+        for member in members.values_mut() {
+            member.name = disambiguate(&member.name, &member.id, names.iter().map(AsRef::as_ref));
+            member.is_user = Some(member.id.as_str()) == user;
+            member.is_removed = removed.contains(member.id.as_str());
+        }
+        for owner in roster.owners.values_mut() {
+            *owner = members[owner.as_str()].name.clone();
+        }
+        roster.members = members.into_values().collect();
+        roster.members.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(roster)
+    }
+
+    /// Returns all members by name, including removed ones.
+    pub fn members(&self) -> &[Member] {
+        &self.members
+    }
+
+    /// Finds a member by id or by name, ignoring letter case. Fails unless exactly one matches.
+    pub fn find(&self, name: &str) -> Result<&Member> {
+        let is_match = |member: &&Member| member.id == name || names::equal(&member.name, name);
+        self.members
+            .iter()
+            .filter(is_match)
+            .exactly_one()
+            .map_err(|_| {
+                let current = self.members.iter().filter(|member| !member.is_removed);
+                let names = current.map(|member| &member.name).join(", ");
+                format!("no single member is named \"{name}\" (there are: {names})").into()
+            })
+    }
+
+    /// Returns the names of up to three members who wrote or confirmed the current text of a fact,
+    /// separated by commas, or "unknown". The result is safe to show on one line.
+    pub fn author(&self, pattern: &Pattern) -> String {
+        let times = current_episodes(pattern).filter_map(|episode| parse_episode_id(episode).1);
+        let written = times.min().and_then(|time| time.parse::<Timestamp>().ok());
+        let written = written.map(SystemTime::from);
+
+        let mut observers = pattern.observers().collect_vec();
+        observers.sort_by_key(|(_, time)| *time);
+        let latest = observers.last().map(|(_, time)| *time);
+        // Those who wrote before the last correction are not the authors of this text.
+        let since = written.min(latest);
+        observers.retain(|(_, time)| Some(*time + ROUNDING) >= since);
+
+        let mut names = Vec::new();
+        for (replica, _) in &observers {
+            let name = self.owners.get(replica).map_or("unknown", String::as_str);
+            if !names.contains(&name) && names.len() < AUTHORS_MAX {
+                names.push(name);
+            }
+        }
+        if names.is_empty() {
+            return "unknown".into();
+        }
+        names.join(", ")
+    }
+}
+
+impl Member {
+    fn new(id: &str) -> Self {
+        Self {
+            name: String::new(),
+            id: id.into(),
+            machines: Vec::new(),
+            peers: Vec::new(),
+            is_user: false,
+            is_removed: false,
+        }
+    }
+
+    fn add(&mut self, machine: Machine) {
+        self.name = sanitize(&machine.member.name);
+        self.machines.push(sanitize(&machine.host));
+        self.machines.sort();
+        self.peers.extend(machine.peer);
+    }
+}
+
+/// Adds this machine to the roster, unless it is already there.
+pub fn register(store: &Store, member: &Identity) -> Result<()> {
+    let space = store.cluster().settings()?;
+    let id = format!("{MACHINE}{}", store.status()?.replica);
+    let stored = space.get(&id)?;
+    let stored: Option<Machine> =
+        stored.and_then(|stored| serde_json::from_str(text(&stored)).ok());
+
+    let peer = store.cluster().peer_id().ok().map(String::from);
+    let machine = Machine {
+        member: member.clone(),
+        host: host_name(),
+        peer: peer.or_else(|| stored.as_ref()?.peer.clone()),
+    };
+    if stored.as_ref() != Some(&machine) {
+        let text = serde_json::to_string(&machine).map_err(io::Error::from)?;
+        space.observe(Observation::new(id).text(text))?;
+    }
+
+    // A removal is recorded under the new key. Whoever can see their own has been invited again.
+    let removal = format!("{REMOVED}{}", member.id);
+    if space.get(&removal)?.is_some() {
+        space.remove(&removal)?;
+    }
+    Ok(())
+}
+
+/// Records a removal. The key must have been rotated first.
+pub fn mark_removed(store: &Store, member: &Member) -> Result<()> {
+    let episode = Timestamp::now().to_string();
+    let space = store.cluster().settings()?;
+    Ok(space.cite(format!("{REMOVED}{}", member.id), [episode])?)
+}

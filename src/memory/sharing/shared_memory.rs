@@ -1,0 +1,135 @@
+//! One open shared memory.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use consilience::{SharedKey, Space, Store};
+
+use super::attachment::{Attachment, Identity};
+use super::members::{self, Member, Roster};
+use super::names::sanitize;
+use crate::error::Result;
+use crate::memory::Memory;
+
+/// The space of a shared store that holds its memories.
+const SPACE: &str = "default";
+
+/// A shared memory whose store is open. Everything in it may have been written by a colleague.
+pub struct SharedMemory {
+    id: String,
+    name: String,
+    directory: PathBuf,
+    store: Store,
+    memory: Memory,
+    /// `None` if the store was opened without its personal store.
+    user: Option<Identity>,
+}
+
+impl SharedMemory {
+    pub(super) fn new(
+        store: Store,
+        directory: &Path,
+        name: &str,
+        attachment: &Attachment,
+    ) -> Result<Self> {
+        let key = attachment.key();
+        // A new store must be a shared one before anything is written to it.
+        store.cluster().merge_shared_key(key)?;
+        Ok(Self {
+            id: key.id(),
+            name: name.into(),
+            directory: directory.into(),
+            memory: Memory::new(store.space(SPACE)?),
+            store,
+            user: Some(attachment.member().clone()),
+        })
+    }
+
+    /// Wraps a store that was opened by its own directory. Returns `None` if it is not shared.
+    pub fn from_store(store: &Store, directory: &Path) -> Result<Option<Self>> {
+        let Some(key) = store.cluster().shared_key()? else {
+            return Ok(None);
+        };
+        Ok(Some(Self {
+            id: key.id(),
+            name: sanitize(key.name()),
+            directory: directory.into(),
+            memory: Memory::new(store.space(SPACE)?),
+            store: store.clone(),
+            user: None,
+        }))
+    }
+
+    /// Returns the id, which is the same for all members.
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Returns the name on this user's machines: one word that is safe to show anywhere.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the directory of the store.
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// Returns the store.
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// Returns the space that holds the memories.
+    pub fn space(&self) -> &Space {
+        self.memory.space()
+    }
+
+    /// Returns the memories. All users of this handle share one session.
+    pub fn memory(&self) -> &Memory {
+        &self.memory
+    }
+
+    /// Reads the list of members, which also tells who wrote a fact.
+    pub fn roster(&self) -> Result<Roster> {
+        let user = self.user.as_ref().map(|user| user.id.as_str());
+        Roster::read(&self.store, user)
+    }
+
+    /// Returns the current key.
+    pub fn key(&self) -> Result<SharedKey> {
+        let key = self.store.cluster().shared_key()?;
+        Ok(key.ok_or_else(|| "the store is closed, or its key is missing".to_owned())?)
+    }
+
+    /// Returns the names of the people whom the current key excludes. A ticket would let them back
+    /// in. Unlike the roster, this is known as soon as a ticket has been attached.
+    pub fn excluded(&self) -> Result<BTreeSet<String>> {
+        let key = self.key()?;
+        let labels = key.rotation_labels().filter(|label| !label.is_empty());
+        Ok(labels.map(sanitize).collect())
+    }
+
+    /// Adds this machine to the list of members, or updates its entry. Call this before syncing.
+    pub fn register(&self) -> Result<()> {
+        match &self.user {
+            Some(user) => members::register(&self.store, user),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn mark_removed(&self, member: &Member) -> Result<()> {
+        members::mark_removed(&self.store, member)
+    }
+
+    /// Merges `key` into that of the store, and returns the result.
+    pub(super) fn merge_key(&self, key: &SharedKey) -> Result<SharedKey> {
+        self.store.cluster().merge_shared_key(key)?;
+        self.key()
+    }
+
+    /// Returns whether the names in this handle are still current.
+    pub(super) fn is_described_by(&self, name: &str, attachment: &Attachment) -> bool {
+        self.name == name && self.user.as_ref() == Some(attachment.member())
+    }
+}

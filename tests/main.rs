@@ -22,6 +22,7 @@ mod full_text;
 mod fuzz;
 mod kill;
 mod layers;
+mod member_removal;
 mod mixed_files;
 #[cfg(feature = "net")]
 mod networks;

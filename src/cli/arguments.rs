@@ -18,7 +18,7 @@ use crate::scope::Selection;
 use crate::source::Source;
 use crate::{
     changes, cluster, files, mcp, model, open, placement, queries, recall, remember, serve,
-    service, setup,
+    service, setup, team,
 };
 
 /// A replicated store for the patterns that AI memory systems learn.
@@ -207,11 +207,13 @@ pub enum Verb {
         #[command(flatten)]
         key: ClusterKey,
     },
-    /// Join a cluster using a ticket
+    /// Join a cluster or a shared memory using a ticket
     ///
     /// Joining uploads the patterns of this store to every node of the cluster. The command lists
     /// them first, and asks for confirmation if run in a terminal. --space, --replicate and
     /// --no-spaces limit the initial sync.
+    ///
+    /// A ticket from `share` attaches that shared memory instead, and uploads nothing.
     Join(cluster::Join),
     /// Show the store's spaces and whether its peers are in sync
     Status(Source),
@@ -270,7 +272,20 @@ pub enum Verb {
         peers: Vec<String>,
     },
     /// Leave the cluster and keep the local patterns
-    Leave,
+    ///
+    /// With --memory, leaves that shared memory on all your machines instead, and deletes its local
+    /// copy.
+    Leave {
+        /// Do not ask for confirmation before deleting a shared memory's local copy
+        #[arg(long)]
+        yes: bool,
+    },
+    /// Create a memory to share with other people, or print its ticket
+    ///
+    /// A shared memory is a separate store with its own key, so its members never see your personal
+    /// memories. They join with `consilience join TICKET`. All machines of your personal cluster
+    /// attach it by themselves.
+    Share(team::share::Share),
     /// Turn a copied store into an independent node
     ///
     /// Run this before the copy syncs with the original.
@@ -409,6 +424,9 @@ mcp         consilience mcp  # add this to an assistant's configuration
             consilience mcp --import memory.jsonl
 remember    consilience remember Prefers metric units
             consilience remember --about printer "It is on the second floor."
+share       consilience share team  # creates it, and prints a ticket
+            consilience share team --bind .  # new memories in this directory go there
+            consilience share team --unbind .
 open        consilience open
             consilience open --no-browser
 recall      echo "Which tests run first?" | consilience recall
@@ -454,6 +472,7 @@ revoke      consilience revoke laptop
             consilience revoke PEER_ID --json
 forget      consilience forget PEER_ID
 leave       consilience leave
+            consilience --memory team leave --yes
 separate    consilience separate
             consilience separate --json
 Backup and maintenance:

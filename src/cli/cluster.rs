@@ -1,11 +1,11 @@
 //! Commands that form a cluster, sync with it and manage its membership.
 
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use consilience::exchange::{Exchanger, adopt_key};
+use consilience::exchange::{Exchanged, Exchanger, adopt_key};
 use consilience::{Admission, Config, Decision, ErrorKind, PeerId, PlacementState, Store, Ticket};
 use consilience_memory::support::system::host_name;
 use consilience_memory::support::text::{bytes, quoted};
@@ -15,11 +15,11 @@ use serde_json::json;
 
 use crate::failure::{Code, Context, Failure, Result, ensure, require};
 use crate::options::{Cli, ClusterKey};
-use crate::router::{is_private, public_address};
+use crate::output::Stdout;
 use crate::scope::{self, Filter, Overrides, Scope, Selection};
 use crate::source::{OTHER_PROCESS_TIMEOUT, open, open_or_create, report_local_spaces, retry};
 use crate::terminal::{Streams, confirm_if_interactive, say};
-use crate::{ignored_options, input};
+use crate::{ignored_options, input, shared, team, ticket};
 
 /// How long `join` waits for the initial sync.
 const FIRST_SYNC: Duration = Duration::from_mins(1);
@@ -30,14 +30,17 @@ const KEY_FILE_MAX: u64 = 1024;
 
 #[derive(clap::Args)]
 pub struct Join {
-    /// The ticket printed by `consilience invite`, or - to read it from stdin
+    /// The ticket printed by `consilience invite` or `share`, or - to read it from stdin
     ticket: String,
     /// Leave the store's current cluster. Its patterns are kept
     #[arg(long)]
     replace: bool,
-    /// Do not ask for confirmation before uploading this store's patterns
+    /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
+    /// Your name in a shared memory, as its other members see it [default: your login name]
+    #[arg(long = "as", value_name = "PERSON")]
+    member: Option<String>,
     #[command(flatten)]
     selection: Selection,
     #[command(flatten)]
@@ -93,6 +96,11 @@ pub fn invite(
     key: ClusterKey,
     cli: &Cli,
 ) -> Result<()> {
+    if let Some(name) = cli.shared_memory() {
+        refuse_for_shared_memory(selection, &key, cli)?;
+        return team::share::invite(name, address, rotate, cli);
+    }
+
     let requested = selection.filter(cli)?;
     let store = open(cli)?;
     let running = Filter::of_running_node(&store)?;
@@ -103,26 +111,12 @@ pub fn invite(
     }
 
     let store = connect_without_spaces(store, key.cluster_key)?;
-    let router = public_address(&store, cli.store()?);
-    let mut advertised = address.to_vec();
-    if let Some(router) = router.clone().filter(|_| address.is_empty()) {
-        advertised.push(router);
-        advertised.extend(
-            store
-                .cluster()
-                .addresses()?
-                .into_iter()
-                .filter(|address| !is_local(address)),
-        );
-    }
-
-    let addresses: Vec<&str> = advertised.iter().map(String::as_str).collect();
+    let mut ticket = ticket::create(&store, cli.store()?, address)?;
+    // The first ticket has validated the addresses.
     if rotate {
-        // Validate the addresses before rotating the key.
-        store.cluster().invite(&addresses)?;
         store.cluster().rotate_key()?;
+        ticket = ticket::create(&store, cli.store()?, address)?;
     }
-    let ticket = store.cluster().invite(&addresses)?;
     cli.line(&json!({ "ticket": ticket.as_str() }), &ticket)?;
 
     say!("the ticket contains the cluster key: treat it like a password");
@@ -135,25 +129,16 @@ pub fn invite(
     }
     if rotate {
         say!("all other nodes must rejoin with `join --replace`");
+        for name in &scope.memories {
+            let rotate = cli.hint_for_memory(name, "invite --rotate");
+            say!(
+                "a machine that you are locking out still has the key of \"{name}\": run `{rotate}`"
+            );
+        }
     }
 
-    // Read the addresses only now: an assistant starts its network when the first ticket is
-    // created.
-    let own_addresses = store.cluster().addresses()?;
-    let is_on_local_network = |address: &String| {
-        let ip = address.split('/').nth(2).and_then(|ip| ip.parse().ok());
-        is_local(address) || address.starts_with("/ip6/f") || ip.is_some_and(is_private)
-    };
-    if address.is_empty() && own_addresses.iter().all(|address| is_local(address)) {
-        let why = "this node listens only on local addresses";
-        let hint = "connect the machine to a network, check `serve --listen`, or pass --address";
-        say!("other machines cannot use this ticket, because {why}: {hint}");
-    } else if address.is_empty()
-        && router.is_none()
-        && own_addresses.iter().all(is_on_local_network)
-    {
-        let hint = "To invite others, run `serve --router` first";
-        say!("only machines on the same network can use this ticket. {hint}");
+    if address.is_empty() {
+        ticket::warn_about_reach(&store, cli.store()?)?;
     }
     if !store.is_attached() {
         say!(
@@ -162,6 +147,19 @@ pub fn invite(
         );
     }
     Ok(())
+}
+
+/// Fails if an option was given that only applies to a personal cluster.
+fn refuse_for_shared_memory(selection: &Selection, key: &ClusterKey, cli: &Cli) -> Result<()> {
+    let option = selection.option_id(cli);
+    let Some(option) = option.or(key.cluster_key.as_ref().map(|_| "cluster_key")) else {
+        return Ok(());
+    };
+    let why = format!(
+        "--{} cannot be used with a shared memory",
+        option.replace('_', "-")
+    );
+    Err(Failure::new(Code::Usage, why))
 }
 
 /// Fails if the running node shares more than the user asked to share.
@@ -234,6 +232,13 @@ fn describe_ticket(store: &Store, filter: &Filter, scope: &Scope) -> Result<()> 
         }
         _ => say!("the ticket grants access to the whole store, including future spaces: {spaces}"),
     }
+    if !scope.memories.is_empty() {
+        say!(
+            "it also gives the new machine your shared memories: {}. It is meant for your own \
+             machines: for a colleague, use `consilience share NAME`",
+            scope.memories.join(", ")
+        );
+    }
     scope.warn_about_withheld();
 
     if matches!(filter, Filter::Only(_)) && !store.cluster().peers()?.is_empty() {
@@ -242,13 +247,6 @@ fn describe_ticket(store: &Store, filter: &Filter, scope: &Scope) -> Result<()> 
         );
     }
     Ok(())
-}
-
-/// Returns whether only this machine can reach the address. The last prefix is Docker's bridge
-/// address, which is the same on every machine.
-fn is_local(address: &str) -> bool {
-    let prefixes = ["/ip4/127.", "/ip6/::1/", "/ip6/fe80:", "/ip4/172.17.0.1/"];
-    prefixes.iter().any(|prefix| address.starts_with(prefix))
 }
 
 /// Describes, in one sentence, what this store uploads once it has joined a cluster and replicates
@@ -261,6 +259,14 @@ pub fn describe_upload(store: &Store, cli: &Cli) -> Result<Option<String>, Failu
 /// Runs `consilience join`: lists what the store will upload, asks for confirmation, and joins.
 pub fn confirm_and_join(options: Join, cli: &Cli) -> Result<()> {
     let ticket = read_ticket(options.ticket)?;
+    if ticket.shared_key().is_some() {
+        refuse_for_shared_memory(&options.selection, &options.key, cli)?;
+        return team::join::confirm_and_join(&ticket, options.member.as_deref(), options.yes, cli);
+    }
+    let is_personal = cli.shared_memory().is_none() && options.member.is_none();
+    let why = "the ticket is for a personal cluster, not a shared memory: ask for one from `share`";
+    require(is_personal, Code::Invalid, why)?;
+
     let requested = options.selection.filter(cli)?;
     let store = open_or_create(cli)?;
 
@@ -448,8 +454,38 @@ pub fn exchange(options: &Exchange, cli: &Cli) -> Result<()> {
         adopt_key(cli.store()?, key)?;
     }
 
-    let report = Exchanger::new(&store, folder, cluster_key, cli.space.clone())?.run()?;
-    let row = json!({
+    // The personal store goes first, because it can bring new memories and keys.
+    let personal = Exchanger::new(&store, folder, cluster_key, cli.space.clone());
+    let personal = personal.and_then(|mut exchanger| exchanger.run());
+    let personal = personal.map_err(Failure::from);
+    let personal = personal.and_then(|report| print_exchange(&report, None, cli));
+    let shared = exchange_shared(&store, folder, cli);
+    personal.and(shared)
+}
+
+/// Exchanges each shared memory. A failure does not stop the others.
+fn exchange_shared(store: &Store, folder: &Path, cli: &Cli) -> Result<()> {
+    let Some(memories) = shared::covered(store, cli)?.filter(|_| cli.space.is_none()) else {
+        return Ok(());
+    };
+
+    let mut opened = memories.open_all();
+    for memory in &opened.memories {
+        let attempt = || -> Result<_> {
+            memory.register()?;
+            Ok(Exchanger::new(memory.store(), folder, None, None)?.run()?)
+        };
+        match attempt().context(format!("shared memory \"{}\"", memory.name())) {
+            Ok(report) => print_exchange(&report, Some(memory.name()), cli)?,
+            Err(failure) => opened.problems.push(failure.message),
+        }
+    }
+    ensure(opened.problems.is_empty(), opened.problems.join("\n"))
+}
+
+/// Prints the outcome for the selected store, or for the shared memory with this name.
+fn print_exchange(report: &Exchanged, memory: Option<&str>, cli: &Cli) -> Result<()> {
+    let mut row = json!({
         "received_changes": report.received,
         "written_changes": report.written,
         "files": report.files,
@@ -458,7 +494,15 @@ pub fn exchange(options: &Exchange, cli: &Cli) -> Result<()> {
         "problems": report.problems,
     });
     let fields = "received_changes=changes_received written_changes=changes_written files=files_in_the_folder size";
-    cli.block(fields, &row)?;
+    let mut fields = fields.to_owned();
+    if let Some(name) = memory {
+        row["memory"] = name.into();
+        fields.insert_str(0, "memory=shared_memory ");
+        if !cli.json {
+            writeln!(Stdout)?;
+        }
+    }
+    cli.block(&fields, &row)?;
     for problem in &report.problems {
         say!("{problem}");
     }
@@ -525,11 +569,19 @@ pub fn forget(peers: Vec<String>, cli: &Cli) -> Result<()> {
     Ok(())
 }
 
-pub fn leave(cli: &Cli) -> Result<()> {
+pub fn leave(is_confirmed: bool, cli: &Cli) -> Result<()> {
+    if let Some(name) = cli.shared_memory() {
+        return team::leave::leave(name, is_confirmed, cli);
+    }
+
     let store = connect_without_spaces(open(cli)?, None)?;
     store.cluster().leave()?;
     let hint = "The other nodes still list it: run `consilience forget` on them";
     say!("left the cluster and kept the local patterns. {hint}");
+    for name in shared::attached_names(&store, cli.store()?) {
+        let leave = cli.hint_for_memory(&name, "leave");
+        say!("the shared memory \"{name}\" is still attached. To leave it too, run `{leave}`");
+    }
     Ok(())
 }
 

@@ -50,6 +50,12 @@ const RULES: &[Rule] = &[
         reason: "cluster membership applies to the whole store",
     },
     Rule {
+        commands: &["share"],
+        options: &["space"],
+        when: When::Always,
+        reason: "a shared memory is a new, separate store",
+    },
+    Rule {
         commands: &["placement"],
         options: &["space"],
         when: When::Always,
@@ -64,19 +70,19 @@ const RULES: &[Rule] = &[
     },
     Rule {
         commands: &["status", "dump", "root"],
-        options: &["store"],
+        options: &["store", "memory"],
         when: When::With(&["source"]),
         reason: "the argument names the store or dump to read",
     },
     Rule {
         commands: &["diff"],
-        options: &["store"],
+        options: &["store", "memory"],
         when: When::Always,
         reason: "the arguments name the stores or dumps to compare",
     },
     Rule {
         commands: &["demo", "completions", "man"],
-        options: &["store", "space"],
+        options: &["store", "space", "memory"],
         when: When::Always,
         reason: "this command does not use your store",
     },

@@ -33,7 +33,9 @@ mod shared;
 mod signals;
 mod source;
 mod status;
+mod team;
 mod terminal;
+mod ticket;
 mod words;
 
 use std::ffi::OsString;
@@ -53,7 +55,8 @@ use output::Stdout;
 use terminal::say;
 
 /// Commands that can change a store.
-const WRITING: [&str; 18] = [
+const WRITING: [&str; 19] = [
+    "share",
     "remember",
     "correct",
     "observe",
@@ -74,7 +77,9 @@ const WRITING: [&str; 18] = [
     "placement",
 ];
 /// Commands that create the default memory store if it is missing.
-const CREATING: [&str; 6] = ["mcp", "join", "exchange", "setup", "remember", "open"];
+const CREATING: [&str; 7] = [
+    "share", "mcp", "join", "exchange", "setup", "remember", "open",
+];
 /// Short-lived commands that scripts call often, so their startup time matters.
 const SHORT_LIVED: [&str; 5] = ["observe", "cite", "get", "retract", "remove"];
 
@@ -108,7 +113,7 @@ pub fn main(program: &[OsString], arguments: impl IntoIterator<Item = OsString>)
         platform::hand_over_when_suspended();
     }
 
-    let result = shared::select_memory(&mut cli).and_then(|()| run(verb, program, &cli));
+    let result = shared::select_memory(name, &mut cli).and_then(|()| run(verb, program, &cli));
     match result.and_then(|()| Ok(Stdout.flush()?)) {
         Err(Failure { code, message }) if !Stdout::is_closed() => {
             if !message.is_empty() {
@@ -203,7 +208,8 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
         Verb::Admit { peers, admission } => cluster::admit(peers, admission, cli),
         Verb::Revoke { peers } => cluster::revoke(peers, cli),
         Verb::Forget { peers } => cluster::forget(peers, cli),
-        Verb::Leave => cluster::leave(cli),
+        Verb::Leave { yes } => cluster::leave(yes, cli),
+        Verb::Share(options) => team::share::share(&options, cli),
         Verb::Separate { since, starts } => cluster::separate(since, starts, cli),
         Verb::Isolate { peers } => cluster::isolate(&peers, cli),
         Verb::Dump { source, file, all } => files::dump(&source, file.as_deref(), all, cli),

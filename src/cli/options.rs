@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf, absolute};
 use std::time::{Duration, SystemTime};
 
 use consilience::Store;
+use consilience_memory::sharing::is_personal;
 use consilience_memory::support::text::quoted;
 use consilience_memory::support::time;
 use consilience_memory::web::{self, Server};
@@ -35,8 +36,8 @@ pub struct Cli {
     pub space: Option<String>,
     /// Use only this shared memory, or "personal"
     ///
-    /// Without this option, `search`, `recall`, `mcp`, `open`, `serve`, `exchange`, `wait` and
-    /// `status` cover all memories, and other commands use the personal one. See `share`.
+    /// Without this option, `search`, `recall`, `mcp`, `open`, `serve`, `exchange` and `status`
+    /// cover all memories, and other commands use the personal one. See `share`.
     #[arg(long, global = true, value_name = "NAME", help_heading = GLOBAL)]
     pub memory: Option<String>,
     /// Print one JSON object per line instead of a table
@@ -87,6 +88,11 @@ impl Cli {
             }
             None => format!("consilience {arguments}"),
         }
+    }
+
+    /// Returns the name in `--memory`, unless it selects the personal memory.
+    pub fn shared_memory(&self) -> Option<&str> {
+        self.memory.as_deref().filter(|name| !is_personal(name))
     }
 
     /// Returns the store that the user gave, whatever `--memory` has selected.

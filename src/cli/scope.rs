@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::failure::{Code, Result, require};
 use crate::options::Cli;
+use crate::shared::attached_names;
 use crate::terminal::say;
 
 // The options that limit a node to some spaces, as alternatives to `--space`. This is not a doc
@@ -188,11 +189,15 @@ pub struct Scope {
     pub withheld: Vec<SpaceStatus>,
     /// The spaces that stay on this node until they are added again.
     pub paused: Vec<SpaceStatus>,
+    /// The names of the shared memories, whose keys peers receive.
+    pub memories: Vec<String>,
 }
 
 impl Scope {
     pub fn new(store: &Store, filter: &Filter, overrides: &Overrides) -> Result<Self> {
-        let mut spaces = store.status()?.spaces;
+        let status = store.status()?;
+        let memories = status.folder.map(|folder| attached_names(store, &folder));
+        let mut spaces = status.spaces;
         spaces.retain(|space| !space.name.is_local() && space.events > 0);
 
         let (paused, active): (_, Vec<_>) = spaces
@@ -205,18 +210,24 @@ impl Scope {
             shared,
             withheld,
             paused,
+            memories: memories.unwrap_or_default(),
         })
     }
 
     /// Describes what the other nodes of a cluster receive. Returns `None` if that is nothing.
     pub fn describe_upload(&self) -> Option<String> {
-        if self.shared.is_empty() {
-            return None;
+        let mut parts = Vec::new();
+        if !self.shared.is_empty() {
+            parts.push(list(&self.shared));
         }
-        Some(format!(
-            "joining uploads to every node of the cluster: {}",
-            list(&self.shared)
-        ))
+        if !self.memories.is_empty() {
+            let names = self.memories.join(", ");
+            parts.push(format!("the keys of your shared memories ({names})"));
+        }
+
+        let upload = parts.join(", and ");
+        (!parts.is_empty())
+            .then(|| format!("joining uploads to every node of the cluster: {upload}"))
     }
 
     /// Lists the spaces that are not shared, and warns that the filter is not permanent.

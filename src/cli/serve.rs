@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
@@ -21,14 +22,15 @@ use itertools::Itertools;
 use serde_json::json;
 
 use crate::failure::Result;
-use crate::ignored_options;
 use crate::options::{Cli, ClusterKey, Monitoring};
 use crate::output::Stdout;
 use crate::router::open_port;
 use crate::scope::{Filter, Overrides, Selection};
 use crate::signals::on_termination;
 use crate::source::{OTHER_PROCESS_TIMEOUT, retry};
+use crate::team::nodes;
 use crate::terminal::say;
+use crate::{ignored_options, shared};
 
 #[derive(clap::Args)]
 pub struct Serve {
@@ -118,6 +120,13 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
 
     let name = options.name.unwrap_or_else(host_name);
     let key = options.key.cluster_key;
+    let shared_settings = nodes::Settings {
+        name: name.clone(),
+        listen: options.listen.clone(),
+        mdns: !options.no_mdns,
+        router: options.router,
+        exchange: options.exchange.clone().filter(|_| cli.space.is_none()),
+    };
     if !store.is_attached() {
         store.cluster().connect(Config {
             name: name.clone(),
@@ -135,6 +144,8 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
     }
 
     // Declared after the store, so these services stop before it is closed.
+    let memories = shared::covered(&store, cli)?.map(Arc::new);
+    let _nodes = nodes::start(&store, memories, shared_settings)?;
     let http = options.monitoring.start(&store, folder, &name)?;
     let _port = options
         .router

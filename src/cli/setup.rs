@@ -12,16 +12,17 @@ use std::path::{Path, PathBuf};
 
 use consilience::{SpaceName, Ticket};
 use consilience_memory::setup::{Assistant, Plan, Planner, Target, Undo, server_entry};
+use consilience_memory::sharing::check_member_name;
 use consilience_memory::{Import, Memory};
 use serde_json::json;
 
-use crate::failure::{Code, Context, Failure, Result, ensure};
+use crate::failure::{Code, Context, Failure, Result, ensure, require};
 use crate::input::open_decoded;
 use crate::options::{Cli, ClusterKey};
 use crate::output::{Stdout, printable};
 use crate::source::{open, open_or_create, space_of_assistant};
 use crate::terminal::{Streams, confirm, confirm_if_interactive, is_interactive, say};
-use crate::{cluster, mcp};
+use crate::{cluster, mcp, team};
 
 #[derive(clap::Args)]
 #[allow(clippy::struct_excessive_bools)] // Each is a command-line flag.
@@ -40,9 +41,12 @@ pub struct Setup {
     /// prompt, in Claude Code, Codex, Gemini CLI and VS Code
     #[arg(long)]
     hooks: bool,
-    /// Also join a cluster, using a ticket from `invite` on another machine
+    /// Also join a cluster or a shared memory, using a ticket from `invite` or `share`
     #[arg(long, value_name = "TICKET", conflicts_with = "print")]
     join: Option<String>,
+    /// Your name in the shared memory, as its other members see it [default: your login name]
+    #[arg(long = "as", value_name = "PERSON", requires = "join")]
+    member: Option<String>,
     /// Also replace entries whose memories would be left behind: an official memory server that
     /// cannot be imported, or an entry for another store
     #[arg(long, conflicts_with_all = ["print", "undo"])]
@@ -68,6 +72,15 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
     }
 
     let ticket = options.join.clone().map(cluster::read_ticket).transpose()?;
+    let joins_cluster = ticket
+        .as_ref()
+        .is_some_and(|ticket| ticket.shared_key().is_none());
+    if let Some(name) = &options.member {
+        let why =
+            "the ticket is for a personal cluster, not a shared memory: ask for one from `share`";
+        require(!joins_cluster, Code::Invalid, why)?;
+        check_member_name(name)?;
+    }
     if let Some(space) = &cli.space {
         SpaceName::new(space.as_str()).map_err(consilience::Error::from)?;
     }
@@ -96,17 +109,17 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
             "CONSILIENCE_SPACE applies to imports, but is not written to the entries: use --space"
         );
     }
-    if ticket.is_some() && cli.space.is_some() {
+    if joins_cluster && cli.space.is_some() {
         say!("warning: --space does not limit --join, which shares every space of the store");
     }
-    if ticket.is_some() && !imports.is_empty() {
+    if joins_cluster && !imports.is_empty() {
         say!("joining uploads the imported memories to the other machines of the cluster");
     }
     let has_changes = plans.iter().flatten().any(Plan::has_changes);
-    let upload = if ticket.is_some() {
-        describe_upload(cli)?
-    } else {
-        None
+    let upload = match &ticket {
+        Some(_) if joins_cluster => describe_upload(cli)?,
+        Some(_) => team::join::describe_machines(cli)?,
+        None => None,
     };
     if let Some(upload) = &upload {
         say!("{upload}");
@@ -221,8 +234,13 @@ fn prepare_store(
         let message = format!("{} was only partly imported", file.display());
         ensure(is_complete || options.replace, message)?;
     }
-    if let Some(ticket) = ticket {
-        cluster::join(&ticket, false, ClusterKey { cluster_key: None }, cli)?;
+    match ticket {
+        Some(ticket) if ticket.shared_key().is_some() => {
+            let member = options.member.as_deref();
+            team::join::join(&open_or_create(cli)?, &ticket, member, cli)?;
+        }
+        Some(ticket) => cluster::join(&ticket, false, ClusterKey { cluster_key: None }, cli)?,
+        None => {}
     }
 
     // This comes after joining, because the cluster may keep its memories in another space.

@@ -1,28 +1,66 @@
 //! Access to the shared memories for commands that cover them, and the `--memory` option.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use consilience::Store;
-use consilience_memory::sharing::{SharedMemories, SharedMemory, is_personal};
+use consilience_memory::sharing::{SharedMemories, SharedMemory};
 
 use crate::failure::{Code, Result, require};
 use crate::options::Cli;
 use crate::source::open;
 use crate::terminal::say;
 
-/// Points `cli.store` at the store of the shared memory in `--memory`, so that the command works on
+/// Commands that handle `--memory` themselves, because they change the list of memories.
+const ON_THE_LIST: [&str; 3] = ["invite", "join", "leave"];
+/// Commands that do not accept a shared memory in `--memory`.
+const PERSONAL_ONLY: [&str; 2] = ["setup", "share"];
+/// Commands that also work on a memory that is damaged or detached.
+const ON_THE_FILES: [&str; 3] = ["dump", "verify", "repair"];
+/// Commands that can send the roster to other members.
+const SYNCING: [&str; 5] = ["serve", "mcp", "open", "sync", "exchange"];
+
+/// Points `cli.store` at the store of the shared memory in `--memory`, so that `command` works on
 /// it like on any other store.
-pub fn select_memory(cli: &mut Cli) -> Result<()> {
-    let Some(name) = cli.memory.as_deref().filter(|name| !is_personal(name)) else {
+pub fn select_memory(command: &str, cli: &mut Cli) -> Result<()> {
+    let Some(name) = cli
+        .shared_memory()
+        .filter(|_| !ON_THE_LIST.contains(&command))
+    else {
         return Ok(());
     };
+    let why = format!("`{command}` works on the personal store: omit --memory");
+    require(!PERSONAL_ONLY.contains(&command), Code::Usage, why)?;
     let why = "--memory needs a store, not a dump";
     require(!cli.store()?.is_file(), Code::Usage, why)?;
 
     let memories = SharedMemories::new(&open(cli)?, cli.store()?);
-    let directory = memories.open(name)?.directory().to_owned();
+    let directory = match memories.find(name)? {
+        Some(listed) if ON_THE_FILES.contains(&command) && listed.directory.exists() => {
+            listed.directory
+        }
+        // Opening also applies a new key from the user's other machines.
+        _ => {
+            let memory = memories.open(name)?;
+            if SYNCING.contains(&command) {
+                memory.register()?;
+            }
+            memory.directory().to_owned()
+        }
+    };
     cli.personal_store = cli.store.replace(directory);
     Ok(())
+}
+
+/// Returns the names of the attached memories, for messages. Prints a warning if that fails.
+pub fn attached_names(store: &Store, directory: &Path) -> Vec<String> {
+    let listed = SharedMemories::new(store, directory).list();
+    let listed = listed.inspect_err(|error| say!("cannot list the shared memories: {error}"));
+    let attached = listed
+        .into_iter()
+        .flatten()
+        .filter(|memory| memory.is_attached);
+    attached.map(|memory| memory.name).collect()
 }
 
 /// Returns the shared memories that a command covers besides `store`, which is the one in

@@ -15,6 +15,7 @@ use crate::failure::Result;
 use crate::options::Cli;
 use crate::output::Stdout;
 use crate::source::{Source, is_emptied, open, report_local_spaces};
+use crate::team;
 use crate::terminal::say;
 
 pub fn status(source: &Source, cli: &Cli) -> Result<()> {
@@ -41,6 +42,7 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
         .map(|placement| (&placement.space, placement))
         .collect();
     let row = |space: &SpaceStatus| space_row(space, placements.get(&space.name).copied(), cli);
+    let shared = team::status::read(&store, status.folder.as_deref(), cli);
 
     if cli.json {
         let status = json!({
@@ -53,6 +55,7 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
             "revoked": revoked_id.is_some(),
             "spaces": status.spaces.iter().map(row).collect::<Value>(),
             "peers": peers.iter().flatten().map(peer_row).collect::<Value>(),
+            "shared_memories": shared.iter().map(team::status::Report::to_json).collect::<Value>(),
         });
         return cli.line(&status, "");
     }
@@ -98,7 +101,7 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
         let hint = format!("run `consilience admit {id}` on one of them");
         say!("this node has been revoked, so its peers refuse it: {hint}");
     }
-    Ok(())
+    team::status::print(&shared, cli)
 }
 
 /// Returns this node's peer id if it knows that it has been revoked.

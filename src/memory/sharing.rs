@@ -25,7 +25,7 @@ use itertools::Itertools;
 use self::attachment::{Attachment, Attachments};
 use self::bindings::Bindings;
 pub use self::members::{Member, Roster};
-pub use self::names::{PERSONAL, check_name, is_personal};
+pub use self::names::{PERSONAL, check_member_name, check_name, is_personal};
 use self::registry::Registry;
 pub use self::shared_memory::SharedMemory;
 use crate::error::{Context, Error, ErrorKind, Result, ensure, require};
@@ -222,7 +222,7 @@ impl SharedMemories {
         member: Option<&str>,
         contact: Option<&Ticket>,
     ) -> Result<Arc<SharedMemory>> {
-        member.map_or(Ok(()), names::check_member_name)?;
+        member.map_or(Ok(()), check_member_name)?;
         self.registry.update(|attachments| {
             attachments.attach(key, member)?;
             let message = format!("at most {ATTACHED_MAX} shared memories can be attached");
@@ -235,17 +235,35 @@ impl SharedMemories {
         Ok(memory)
     }
 
-    /// Removes a member, with all their machines, by rotating the key. The other members are cut
-    /// off too, until they attach a ticket that was created afterwards.
+    /// Changes the name under which the other members see the user. Fails if it is invalid.
+    pub fn rename_user(&self, memory: &SharedMemory, name: &str) -> Result<()> {
+        self.add(&memory.key()?, Some(name), None).map(drop)
+    }
+
+    /// Replaces the key, on all of the user's machines. The other members are cut off until they
+    /// attach a ticket that was created afterwards.
+    pub fn rotate_key(&self, memory: &SharedMemory) -> Result<()> {
+        self.rotate_with_label(memory, "")
+    }
+
+    fn rotate_with_label(&self, memory: &SharedMemory, label: &str) -> Result<()> {
+        let key = memory.key()?.rotated(label)?;
+        // The list comes first. If the process exits in between, the store follows when it is next
+        // opened, and the user's other machines need not wait for that.
+        self.registry
+            .update(|attachments| attachments.merge_key(&key))?;
+        memory.merge_key(&key).map(drop)
+    }
+
+    /// Removes a member, with all their machines, through [`SharedMemories::rotate_key`].
     ///
     /// Fails if `member` is the user.
     pub fn remove_member(&self, memory: &SharedMemory, member: &Member) -> Result<()> {
         let message = "you cannot remove yourself: leave the memory instead";
         require(!member.is_user, ErrorKind::Usage, message)?;
 
-        memory.merge_key(&memory.key()?.rotated(&member.name)?)?;
-        // Opening passes the new key on to the user's other machines.
-        self.open(memory.id())?.mark_removed(member)
+        self.rotate_with_label(memory, &member.name)?;
+        memory.mark_removed(member)
     }
 
     /// Returns tickets of nodes that this machine can connect to, newest first.

@@ -109,6 +109,12 @@ impl Roster {
         &self.members
     }
 
+    /// Returns the peer ids of the machines of removed members.
+    pub fn removed_peers(&self) -> BTreeSet<String> {
+        let removed = self.members.iter().filter(|member| member.is_removed);
+        removed.flat_map(|member| member.peers.clone()).collect()
+    }
+
     /// Finds a member by id or by name, ignoring letter case. Fails unless exactly one matches.
     pub fn find(&self, name: &str) -> Result<&Member> {
         let is_match = |member: &&Member| member.id == name || names::equal(&member.name, name);

@@ -31,6 +31,7 @@ pub fn check_name(name: &str) -> Result<()> {
     check_member_name(name)
 }
 
+/// Validates the name of a member, which has the same form as that of a memory.
 pub fn check_member_name(name: &str) -> Result<()> {
     let message = format!(
         "invalid name \"{name}\": use up to {NAME_MAX} letters, digits and the characters - _ . \

@@ -1,0 +1,211 @@
+//! The part of `status` that lists the shared memories and their members.
+
+use std::io::Write;
+use std::path::Path;
+
+use consilience::{PeerState, Store};
+use consilience_memory::sharing::{Listed, Member, SharedMemories};
+use consilience_memory::support::store::default_if_offline;
+use itertools::Itertools;
+use serde_json::{Value, json};
+
+use crate::failure::Result;
+use crate::options::Cli;
+use crate::output::Stdout;
+use crate::terminal::say;
+
+/// The state of one shared memory.
+pub struct Report {
+    listed: Listed,
+    state: State,
+    patterns: Option<usize>,
+    root: Option<String>,
+    members: Vec<Member>,
+    addresses: Vec<String>,
+    bound: Vec<String>,
+}
+
+enum State {
+    Detached,
+    Failed(String),
+    /// No process runs its node.
+    NotServed,
+    NoPeers,
+    Unreachable,
+    Behind,
+    InSync,
+}
+
+impl State {
+    fn label(&self) -> &'static str {
+        match self {
+            Self::Detached => "detached",
+            Self::Failed(_) => "failed",
+            Self::NotServed => "not connected",
+            Self::NoPeers => "no peers yet",
+            Self::Unreachable => "no peer reachable",
+            Self::Behind => "syncing",
+            Self::InSync => "in sync",
+        }
+    }
+}
+
+/// Reads the state of the shared memories of `store`, or of the one that `--memory` has selected.
+/// Failures are reported, but never fail the command.
+pub fn read(store: &Store, directory: Option<&Path>, cli: &Cli) -> Vec<Report> {
+    let attempt = || -> Result<_> {
+        let (memories, listed) = match (&cli.memory, &cli.personal_store, directory) {
+            (Some(name), Some(path), _) => {
+                let personal = Store::options().shared().create(false).open(path)?;
+                let memories = SharedMemories::new(&personal, path);
+                let listed = memories.find(name)?;
+                (memories, Vec::from_iter(listed))
+            }
+            (None, _, Some(directory)) => {
+                let memories = SharedMemories::new(store, directory);
+                let listed = memories.list()?;
+                (memories, listed)
+            }
+            _ => return Ok(Vec::new()),
+        };
+        let reports = listed
+            .into_iter()
+            .map(|listed| Report::read(&memories, listed));
+        Ok(reports.collect())
+    };
+    attempt().unwrap_or_else(|failure| {
+        say!("cannot list the shared memories: {failure}");
+        Vec::new()
+    })
+}
+
+impl Report {
+    fn read(memories: &SharedMemories, listed: Listed) -> Self {
+        let mut report = Self {
+            listed,
+            state: State::Detached,
+            patterns: None,
+            root: None,
+            members: Vec::new(),
+            addresses: Vec::new(),
+            bound: Vec::new(),
+        };
+        if report.listed.is_attached {
+            let state = report.fill(memories);
+            report.state = state.unwrap_or_else(|failure| State::Failed(failure.message));
+        }
+        report
+    }
+
+    fn fill(&mut self, memories: &SharedMemories) -> Result<State> {
+        let memory = memories.open(&self.listed.id)?;
+        self.patterns = Some(memory.space().len()?);
+        self.root = Some(memory.space().replication().root()?.to_string());
+        self.members = memory.roster()?.members().to_vec();
+        let bound = memories.bound_directories(memory.id())?;
+        self.bound = bound
+            .iter()
+            .map(|path| path.display().to_string())
+            .collect();
+
+        let cluster = memory.store().cluster();
+        self.addresses = default_if_offline(cluster.addresses())?;
+        let Some(peers) = default_if_offline(cluster.peers().map(Some))? else {
+            return Ok(State::NotServed);
+        };
+        let has = |is_wanted: fn(PeerState) -> bool| peers.iter().any(|peer| is_wanted(peer.state));
+        Ok(if has(|state| matches!(state, PeerState::Behind { .. })) {
+            State::Behind
+        } else if has(|state| state == PeerState::InSync) {
+            State::InSync
+        } else if peers.is_empty() {
+            State::NoPeers
+        } else {
+            State::Unreachable
+        })
+    }
+
+    pub fn to_json(&self) -> Value {
+        let member = |member: &Member| {
+            json!({
+                "name": member.name,
+                "id": member.id,
+                "machines": member.machines,
+                "you": member.is_user,
+                "removed": member.is_removed,
+            })
+        };
+        let failure = match &self.state {
+            State::Failed(message) => Some(message),
+            _ => None,
+        };
+        json!({
+            "memory": self.listed.name,
+            "id": self.listed.id,
+            "store": self.listed.directory.to_string_lossy(),
+            "state": self.state.label(),
+            "failure": failure,
+            "patterns": self.patterns,
+            "root": self.root,
+            "listen": self.addresses,
+            "members": self.members.iter().map(member).collect::<Value>(),
+            "bound_directories": self.bound,
+        })
+    }
+
+    /// Lists the current members, for example `anna (you; desk, laptop), bob (lab)`.
+    fn describe_members(&self) -> String {
+        let describe = |member: &Member| {
+            let you = if member.is_user { "you; " } else { "" };
+            format!("{} ({you}{})", member.name, member.machines.join(", "))
+        };
+        let current = self.members.iter().filter(|member| !member.is_removed);
+        current.map(describe).join(", ")
+    }
+
+    /// Says what the user can do about the state.
+    fn advise(&self, cli: &Cli) {
+        let name = &self.listed.name;
+        match &self.state {
+            State::Detached => {
+                let leave = cli.hint_for_memory(name, "leave");
+                say!("you left \"{name}\" on another machine. To delete its files, run `{leave}`");
+            }
+            State::Failed(message) => {
+                let repair = cli.hint_for_memory(name, "repair");
+                say!("{message}. If its files are damaged, run `{repair}`");
+            }
+            State::Unreachable => say!(
+                "no other machine of \"{name}\" is reachable. If a member has replaced the key, ask \
+                 for a new ticket"
+            ),
+            _ => {}
+        }
+    }
+}
+
+/// Prints the reports as a table, after a blank line. Prints nothing if there are none.
+pub fn print(reports: &[Report], cli: &Cli) -> Result<()> {
+    if reports.is_empty() {
+        return Ok(());
+    }
+
+    writeln!(Stdout)?;
+    let rows = reports.iter().map(|report| {
+        let mut row = report.to_json();
+        row["members"] = report.describe_members().into();
+        row
+    });
+    cli.rows("memory=shared_memory patterns state members", rows)?;
+
+    for report in reports {
+        for directory in &report.bound {
+            say!(
+                "new memories in {directory} go to \"{}\"",
+                report.listed.name
+            );
+        }
+        report.advise(cli);
+    }
+    Ok(())
+}

@@ -15,6 +15,7 @@ mod ids;
 mod ignored_options;
 mod input;
 mod mcp;
+mod mcp_http;
 mod model;
 mod open;
 mod options;

@@ -21,6 +21,7 @@ use serde_json::json;
 
 use crate::failure::{Code, Failure, Result, ensure};
 use crate::input::open_decoded;
+use crate::mcp_http;
 use crate::options::{Cli, Monitoring};
 use crate::serve::start_folder_sync;
 use crate::signals::on_termination;
@@ -112,7 +113,7 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
     if is_interactive(Streams::Stdin) {
         say!("waiting for an assistant: add this command to its configuration");
     }
-    let result = serve_web_ui(&options.monitoring, &store, cli.store()?, &exit_receiver);
+    let result = serve_web_ui(&options.monitoring, &store, cli, &exit_receiver);
 
     // Dropping the background sync runs one final exchange.
     drop(lock(&exchange).take());
@@ -175,10 +176,18 @@ fn connect(store: &Store, folder: Option<PathBuf>, cli: Cli) -> ExchangeHandle {
 fn serve_web_ui(
     monitoring: &Monitoring,
     store: &Store,
-    store_path: &Path,
+    cli: &Cli,
     exit_receiver: &Receiver<Result<()>>,
 ) -> Result<()> {
-    let start = || monitoring.start(store, store_path, &host_name());
+    let store_path = cli.store()?;
+    let start = || {
+        monitoring.start(
+            store,
+            store_path,
+            &host_name(),
+            mcp_http::opener(store, cli),
+        )
+    };
     let mut started = start();
     if let Err(Failure { message, .. }) = &started {
         say!(
@@ -195,6 +204,9 @@ fn serve_web_ui(
 
     if let Ok(Some(server)) = &started {
         say!("to view and edit memories: {}", server.memories_url());
+        if let Some(instructions) = mcp_http::instructions(server) {
+            say!("{instructions}");
+        }
     }
     exit_receiver.recv().unwrap_or(Ok(()))
 }

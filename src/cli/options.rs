@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf, absolute};
 use std::time::{Duration, SystemTime};
 
 use consilience::Store;
+use consilience_memory::mcp::Opener;
 use consilience_memory::support::text::quoted;
 use consilience_memory::support::time;
 use consilience_memory::web::{self, Server};
@@ -109,19 +110,20 @@ impl Since {
 #[derive(clap::Args)]
 pub struct Monitoring {
     /// Serve the web UI at this address: a port on 127.0.0.1 such as 9747, localhost:9747, or an IP
-    /// address and a port. /memories searches and edits memories. /metrics is for Prometheus.
-    /// /health returns 503 if this node cannot read or write its store, if patterns are lost, or if
-    /// a peer needs an upgrade. If another process has the store open, this process only serves
-    /// HTTP
+    /// address and a port. /memories searches and edits memories. /mcp serves assistants, which
+    /// must send the token of --http-token, or else the one in the store's file http.token.
+    /// /metrics is for Prometheus. /health returns 503 if this node cannot read or write its store,
+    /// if patterns are lost, or if a peer needs an upgrade. If another process has the store open,
+    /// this process only serves HTTP
     #[arg(long, value_name = "ADDRESS", value_parser = http_address)]
     pub http: Option<SocketAddr>,
     /// Make /health also return 503 if a peer has been behind or unreachable for this many seconds
     /// [default: never, because machines sleep]
     #[arg(long, value_name = "SECONDS", requires = "http")]
     alarm_after: Option<u64>,
-    /// Require this token on all HTTP requests, as a bearer token or as ?token=TOKEN. Mandatory for
-    /// non-loopback addresses. Prefer the environment variable, because other users can see the
-    /// arguments of a process
+    /// Require this token on all HTTP requests, as a bearer token or, except for /mcp, as
+    /// ?token=TOKEN. Mandatory for non-loopback addresses. Prefer the environment variable, because
+    /// other users can see the arguments of a process
     #[arg(
         long,
         value_name = "TOKEN",
@@ -132,14 +134,22 @@ pub struct Monitoring {
 }
 
 impl Monitoring {
-    /// Starts the HTTP server if `--http` was given. `node` is the name of this node.
-    pub fn start(&self, store: &Store, folder: &Path, node: &str) -> Result<Option<Server>> {
+    /// Starts the HTTP server if `--http` was given. `node` is the name of this node, and `mcp`
+    /// opens the memory of each MCP client.
+    pub fn start(
+        &self,
+        store: &Store,
+        folder: &Path,
+        node: &str,
+        mcp: Opener,
+    ) -> Result<Option<Server>> {
         let Some(address) = self.http else {
             return Ok(None);
         };
         let mut options = web::Options::new(address);
         options.token.clone_from(&self.http_token);
         options.alarm_after = self.alarm_after.map(Duration::from_secs);
+        options.mcp = Some(mcp);
         Ok(Some(Server::start(store, folder, node, options)?))
     }
 }

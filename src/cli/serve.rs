@@ -22,6 +22,7 @@ use serde_json::json;
 
 use crate::failure::Result;
 use crate::ignored_options;
+use crate::mcp_http;
 use crate::options::{Cli, ClusterKey, Monitoring};
 use crate::output::Stdout;
 use crate::router::open_port;
@@ -135,7 +136,8 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
     }
 
     // Declared after the store, so these services stop before it is closed.
-    let http = options.monitoring.start(&store, folder, &name)?;
+    let mcp = mcp_http::opener(&store, cli);
+    let http = options.monitoring.start(&store, folder, &name, mcp)?;
     let _port = options
         .router
         .then(|| open_port(&store, folder))
@@ -214,6 +216,9 @@ fn print_ready(store: &Store, http: Option<&Server>, cli: &Cli) -> Result<()> {
     if let Some(server) = http {
         writeln!(Stdout, "cluster status: {}", server.url())?;
         writeln!(Stdout, "view and edit memories: {}", server.memories_url())?;
+        if let Some(instructions) = mcp_http::instructions(server) {
+            writeln!(Stdout, "{instructions}")?;
+        }
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! An HTTP server with the web UI for the cluster and the memories, a health check, and metrics.
+//! An HTTP server with the web UI for the cluster and the memories, a health check, metrics,
+//! and optionally MCP.
 //!
 //! Cluster endpoints serve the state that [`Monitor`] last polled, so they are cheap and never
 //! block on the disk. Memory endpoints access the store on blocking threads, with limited
@@ -6,13 +7,16 @@
 
 mod access;
 mod api;
+mod connections;
 mod edit;
 mod erase;
 mod filter;
 mod list;
+mod mcp;
+mod write_timeout;
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,21 +29,20 @@ use axum::middleware::from_fn_with_state;
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{get, post};
 use consilience::{Monitor, Store};
-use hyper::server::conn::http1;
-use hyper_util::rt::TokioIo;
-use hyper_util::service::TowerToHyperService;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::net::TcpListener;
 use tokio::runtime::{self, Runtime};
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 pub use self::access::random_token;
-use self::access::{Access, check};
+use self::access::{Access, MCP_PATH, check};
 use self::api::Memories;
+use self::connections::accept;
 use self::list::ListRequest;
 use crate::error::{Context, Result};
+use crate::mcp::Opener;
 
 /// A link to the memories page, inserted into the cluster page. It is not part of that page because
 /// applications that serve it themselves have no memories page.
@@ -48,12 +51,6 @@ const MEMORIES_LINK: &str = "<p><a id=\"memories\" href=\"memories\">Search the 
 
 /// How often the monitor polls the store.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of concurrent connections. Further clients wait.
-const MAX_CONNECTIONS: usize = 64;
-/// Each connection serves one request and is closed after this time at the latest.
-const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum size of a request head, in bytes.
-const MAX_HEAD_BYTES: usize = 16 * 1024;
 /// Maximum size of a request body, in bytes: one text plus its JSON overhead.
 const MAX_BODY_BYTES: usize = 512 * 1024;
 /// Maximum number of concurrent memory requests.
@@ -71,16 +68,20 @@ pub struct Options {
     /// The space that the web UI proposes for new memories. Without it, or if the store has no such
     /// replicated space, the web UI proposes "default" or else the first space.
     pub space: Option<String>,
+    /// Serves MCP at `/mcp`. The opener is called when a client first uses the memories, and must
+    /// return a new [`Memory`](crate::Memory) each time, because a memory has one session name.
+    pub mcp: Option<Opener>,
 }
 
 impl Options {
-    /// Creates the settings for `address`, with no token and no alarm.
+    /// Creates the settings for `address`, with no token, no alarm and no MCP.
     pub fn new(address: SocketAddr) -> Self {
         Self {
             address,
             token: None,
             alarm_after: None,
             space: None,
+            mcp: None,
         }
     }
 }
@@ -89,14 +90,16 @@ impl Options {
 pub struct Server {
     url: String,
     memories_url: String,
+    mcp_url: Option<String>,
+    token_file: Option<PathBuf>,
     _runtime: Runtime,
 }
 
 impl Server {
     /// Starts the server. `folder` is the directory of `store`, and `node` names this node.
     ///
-    /// Without a token in `options`, reads are open and changes need a token that is kept in the
-    /// store directory, so that it survives restarts.
+    /// Without a token in `options`, reads are open. Changes and MCP need a token that is kept in
+    /// the store directory, so that it survives restarts.
     ///
     /// Fails if the address cannot be bound, or if the token is invalid or is required but missing.
     pub fn start(store: &Store, folder: &Path, node: &str, options: Options) -> Result<Self> {
@@ -108,7 +111,10 @@ impl Server {
         let runtime = builder.enable_all().build()?;
         let listener = runtime.block_on(TcpListener::bind(address));
         let listener = listener.context(format!("cannot serve HTTP at {address}"))?;
-        let url = format!("http://{}/", listener.local_addr()?);
+        let origin = format!("http://{}", listener.local_addr()?);
+        let url = format!("{origin}/");
+        let mcp_url = options.mcp.is_some().then(|| format!("{origin}{MCP_PATH}"));
+        let token_file = access.token_file().map(Path::to_owned);
         let memories_url = format!("{url}memories?token={}", access.token());
 
         let monitor = Arc::new(Monitor::new(store, node, options.alarm_after)?);
@@ -135,6 +141,7 @@ impl Server {
             .route("/change.json", post(change))
             .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
             .with_state(pages)
+            .merge(options.mcp.map(mcp::routes).unwrap_or_default())
             .layer(from_fn_with_state(Arc::new(access), check));
 
         runtime.spawn(accept(listener, routes));
@@ -150,6 +157,8 @@ impl Server {
         Ok(Self {
             url,
             memories_url,
+            mcp_url,
+            token_file,
             _runtime: runtime,
         })
     }
@@ -163,6 +172,17 @@ impl Server {
     pub fn memories_url(&self) -> &str {
         &self.memories_url
     }
+
+    /// Returns the URL of the MCP endpoint, if it is served.
+    pub fn mcp_url(&self) -> Option<&str> {
+        self.mcp_url.as_deref()
+    }
+
+    /// Returns the file that holds the token. `None` if the caller supplied the token, or if it
+    /// could not be saved.
+    pub fn token_file(&self) -> Option<&Path> {
+        self.token_file.as_deref()
+    }
 }
 
 /// Returns the memories page, with its styles and scripts inline.
@@ -175,26 +195,6 @@ fn memories_page() -> String {
     include_str!("web/page/memories.html")
         .replacen("/* styles */", include_str!("web/page/memories.css"), 1)
         .replacen("/* scripts */", scripts, 1)
-}
-
-async fn accept(listener: TcpListener, routes: Router) {
-    let slots = Arc::new(Semaphore::new(MAX_CONNECTIONS));
-    let mut http = http1::Builder::new();
-    http.keep_alive(false).max_buf_size(MAX_HEAD_BYTES);
-    while let Ok(slot) = slots.clone().acquire_owned().await {
-        let Ok((stream, _)) = listener.accept().await else {
-            // Too many open files, for example.
-            sleep(Duration::from_millis(100)).await;
-            continue;
-        };
-        let service = TowerToHyperService::new(routes.clone());
-        let connection = http.serve_connection(TokioIo::new(stream), service);
-        tokio::spawn(async move {
-            // An error means that the client disconnected or did not speak HTTP.
-            drop(timeout(CONNECTION_TIMEOUT, connection).await);
-            drop(slot);
-        });
-    }
 }
 
 /// The state shared by all request handlers.

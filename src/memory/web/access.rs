@@ -4,11 +4,11 @@
 use std::fs;
 use std::io::{self, Write};
 use std::net::{IpAddr, SocketAddr};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
-use axum::http::header::{self, HeaderName};
+use axum::http::header::{self, HeaderMap, HeaderName};
 use axum::http::{Method, StatusCode, Version, uri::Authority};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
@@ -23,6 +23,9 @@ const PAGE_POLICY: &str = "default-src 'none'; script-src 'unsafe-inline'; style
      img-src data:; connect-src 'self'; base-uri 'none'; form-action 'none'; \
      frame-ancestors 'none'; require-trusted-types-for 'script'";
 
+/// The path of the MCP endpoint, which has a stricter policy than the other paths.
+pub const MCP_PATH: &str = "/mcp";
+
 /// Minimum token length. Shorter tokens could be guessed.
 const MIN_TOKEN_LEN: usize = 16;
 
@@ -32,6 +35,8 @@ pub struct Access {
     local: Option<IpAddr>,
     /// The token that all other requests must present.
     token: String,
+    /// The file from which the token was read.
+    token_file: Option<PathBuf>,
 }
 
 impl Access {
@@ -39,11 +44,19 @@ impl Access {
     /// invalid, or if there is none and `address` is not a loopback address.
     pub fn new(address: SocketAddr, user_token: Option<String>, folder: &Path) -> Result<Self> {
         let message = match user_token {
-            Some(token) if is_valid_token(&token) => return Ok(Self { local: None, token }),
+            Some(token) if is_valid_token(&token) => {
+                return Ok(Self {
+                    local: None,
+                    token,
+                    token_file: None,
+                });
+            }
             None if address.ip().is_loopback() => {
+                let (token, token_file) = load_or_create_token(folder)?;
                 return Ok(Self {
                     local: Some(address.ip()),
-                    token: load_or_create_token(folder)?,
+                    token,
+                    token_file,
                 });
             }
             Some(_) => format!(
@@ -62,8 +75,17 @@ impl Access {
         &self.token
     }
 
+    /// Returns the file that holds the token, if there is one.
+    pub fn token_file(&self) -> Option<&Path> {
+        self.token_file.as_deref()
+    }
+
     /// Returns the error response for a request that is not allowed, or `None` if it is allowed.
     fn refuse(&self, request: &Request) -> Option<Response> {
+        if request.uri().path() == MCP_PATH {
+            return self.refuse_mcp(request.headers());
+        }
+
         let header = |name| {
             request
                 .headers()
@@ -94,23 +116,58 @@ impl Access {
             return Some(refusal.into_response());
         }
 
-        let bearer = header(header::AUTHORIZATION).and_then(|header| {
-            let (scheme, token) = header.split_once(' ')?;
-            scheme
-                .eq_ignore_ascii_case("bearer")
-                .then_some(token.trim())
-        });
+        let bearer = bearer_token(request.headers());
         let mut query = request.uri().query().unwrap_or_default().split('&');
         let given = bearer.or_else(|| query.find_map(|part| part.strip_prefix("token=")));
+        self.require_token(given, "missing or invalid token\n")
+    }
+
+    /// Applies the policy of the MCP endpoint: no foreign origin, and the token in the
+    /// `Authorization` header of every request. A page that uses DNS rebinding passes neither
+    /// check, so clients may use any host name.
+    fn refuse_mcp(&self, headers: &HeaderMap) -> Option<Response> {
+        if has_foreign_origin(headers) {
+            let message = "requests from other origins are not allowed\n";
+            return Some((StatusCode::FORBIDDEN, message).into_response());
+        }
+
+        let message = "missing or invalid token: send the header `Authorization: Bearer TOKEN`, \
+            with the value of --http-token, or else of the file http.token in the store directory\n";
+        self.require_token(bearer_token(headers), message)
+    }
+
+    /// Returns a 401 response with `message`, unless `given` is the token.
+    fn require_token(&self, given: Option<&str>, message: &'static str) -> Option<Response> {
         let is_authorized = constant_time_eq(given.unwrap_or("").as_bytes(), self.token.as_bytes());
         let scheme = [(header::WWW_AUTHENTICATE, "Bearer")];
-        let refusal = (
-            StatusCode::UNAUTHORIZED,
-            scheme,
-            "missing or invalid token\n",
-        );
-        (!is_authorized).then(|| refusal.into_response())
+        (!is_authorized).then(|| (StatusCode::UNAUTHORIZED, scheme, message).into_response())
     }
+}
+
+fn bearer_token(headers: &HeaderMap) -> Option<&str> {
+    let header = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, token) = header.split_once(' ')?;
+    scheme
+        .eq_ignore_ascii_case("bearer")
+        .then_some(token.trim())
+}
+
+/// Returns whether a request names an origin other than this server's.
+///
+/// The server's own origin is the `Host` of the request, provided that this is an IP address or
+/// `localhost`. Any other name could have been pointed at this server by DNS rebinding.
+fn has_foreign_origin(headers: &HeaderMap) -> bool {
+    let own_origin = headers
+        .get(header::HOST)
+        .and_then(|host| Authority::try_from(host.as_bytes()).ok())
+        .filter(|authority| {
+            let host = authority.host().trim_matches(['[', ']']);
+            host.eq_ignore_ascii_case("localhost") || host.parse::<IpAddr>().is_ok()
+        })
+        .map(|authority| format!("http://{authority}"));
+
+    let mut origins = headers.get_all(header::ORIGIN).iter();
+    origins.any(|origin| own_origin.as_ref().is_none_or(|own| origin != own))
 }
 
 /// Middleware that enforces the access policy and adds security headers to every response.
@@ -136,17 +193,18 @@ pub fn random_token() -> io::Result<String> {
     Ok(format!("{:032x}", u128::from_ne_bytes(bytes)))
 }
 
-/// Reads the token that authorizes changes from the store directory, creating it if needed. If the
-/// directory is not writable, each call returns a new token.
-fn load_or_create_token(folder: &Path) -> io::Result<String> {
+/// Reads the token that authorizes changes from the store directory, creating it if needed, and
+/// returns it with its file. If the directory is not writable, each call returns a new token.
+fn load_or_create_token(folder: &Path) -> io::Result<(String, Option<PathBuf>)> {
     let path = folder.join("http.token");
     let read = || {
         fs::read_to_string(&path)
             .ok()
             .filter(|token| is_valid_token(token))
+            .map(|token| (token, Some(path.clone())))
     };
-    if let Some(token) = read() {
-        return Ok(token);
+    if let Some(saved) = read() {
+        return Ok(saved);
     }
 
     let token = random_token()?;
@@ -157,7 +215,7 @@ fn load_or_create_token(folder: &Path) -> io::Result<String> {
         // Keep the existing file if another process has just created it.
         drop(platform::persist_new(file, &path));
     }
-    Ok(read().unwrap_or(token))
+    Ok(read().unwrap_or((token, None)))
 }
 
 /// Returns whether a token is long enough and URL-safe.

@@ -23,6 +23,7 @@ mod ids;
 mod import;
 mod machines;
 mod mcp;
+mod mcp_http;
 mod model;
 mod monitoring;
 mod operations;

@@ -30,7 +30,7 @@ use crate::signals::on_termination;
 use crate::source::{OTHER_PROCESS_TIMEOUT, retry};
 use crate::team::nodes;
 use crate::terminal::say;
-use crate::{ignored_options, shared};
+use crate::{ignored_options, mcp_http, shared};
 
 #[derive(clap::Args)]
 pub struct Serve {
@@ -146,7 +146,8 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
     // Declared after the store, so these services stop before it is closed.
     let memories = shared::covered(&store, cli)?.map(Arc::new);
     let _nodes = nodes::start(&store, memories, shared_settings)?;
-    let http = options.monitoring.start(&store, folder, &name)?;
+    let mcp = mcp_http::opener(&store, cli);
+    let http = options.monitoring.start(&store, folder, &name, mcp)?;
     let _port = options
         .router
         .then(|| open_port(&store, folder))
@@ -225,6 +226,9 @@ fn print_ready(store: &Store, http: Option<&Server>, cli: &Cli) -> Result<()> {
     if let Some(server) = http {
         writeln!(Stdout, "cluster status: {}", server.url())?;
         writeln!(Stdout, "view and edit memories: {}", server.memories_url())?;
+        if let Some(instructions) = mcp_http::instructions(server) {
+            writeln!(Stdout, "{instructions}")?;
+        }
     }
     Ok(())
 }

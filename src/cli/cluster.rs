@@ -353,6 +353,7 @@ fn join_and_sync(
     } else {
         store.cluster().join(ticket)?
     };
+    shared::publish_list(store, cli.store()?);
     let row = json!({ "peer_id": joined.peer, "address": joined.address });
     cli.block("peer_id=connected_to address=at", &row)?;
     if store.is_attached() {
@@ -424,6 +425,7 @@ fn warn_about_unreachable_replicas(store: &Store) {
 
 pub fn sync(address: String, timeout: u64, key: ClusterKey, cli: &Cli) -> Result<()> {
     let store = connect(open_or_create(cli)?, key.cluster_key, None)?;
+    shared::publish_list(&store, cli.store()?);
     let synced = store
         .cluster()
         .sync_with(address, Duration::from_secs(timeout))?;
@@ -456,6 +458,7 @@ pub fn exchange(options: &Exchange, cli: &Cli) -> Result<()> {
 
     // The personal store goes first, because it can bring new memories and keys.
     let personal = Exchanger::new(&store, folder, cluster_key, cli.space.clone());
+    shared::publish_list(&store, cli.store()?);
     let personal = personal.and_then(|mut exchanger| exchanger.run());
     let personal = personal.map_err(Failure::from);
     let personal = personal.and_then(|report| print_exchange(&report, None, cli));

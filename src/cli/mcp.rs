@@ -24,8 +24,10 @@ use crate::input::open_decoded;
 use crate::mcp_http;
 use crate::options::{Cli, Monitoring};
 use crate::serve::start_folder_sync;
+use crate::shared;
 use crate::signals::on_termination;
 use crate::source::{open_or_create, space_of_assistant, space_variable};
+use crate::team::nodes;
 use crate::terminal::{Streams, is_interactive, say};
 
 /// The interval between attempts to open the store.
@@ -108,7 +110,13 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
         }
     };
 
+    let shared_settings = nodes::Settings {
+        exchange: options.exchange.clone().filter(|_| cli.space.is_none()),
+        ..nodes::Settings::default()
+    };
     let exchange = connect(&store, options.exchange, cli.clone());
+    let memories = shared::covered(&store, cli)?.map(Arc::new);
+    let nodes = nodes::start(&store, memories, shared_settings)?;
     let embedder = embed_in_background(&store);
     if is_interactive(Streams::Stdin) {
         say!("waiting for an assistant: add this command to its configuration");
@@ -117,6 +125,7 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
 
     // Dropping the background sync runs one final exchange.
     drop(lock(&exchange).take());
+    drop(nodes);
     drop(embedder);
     // Close explicitly, because other threads still hold handles to the store.
     store.close();

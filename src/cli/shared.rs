@@ -63,6 +63,13 @@ pub fn attached_names(store: &Store, directory: &Path) -> Vec<String> {
     attached.map(|memory| memory.name).collect()
 }
 
+/// Makes sure that the replicated list is encrypted with the store's current cluster key. A command
+/// that may have just created or replaced that key calls this before it syncs.
+pub fn publish_list(store: &Store, directory: &Path) {
+    // Reading the list updates a copy that is behind.
+    attached_names(store, directory);
+}
+
 /// Returns the shared memories that a command covers besides `store`, which is the one in
 /// `cli.store`. There are none if `--memory` has selected a single memory.
 pub fn covered(store: &Store, cli: &Cli) -> Result<Option<SharedMemories>> {

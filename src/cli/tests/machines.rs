@@ -22,6 +22,7 @@ mod assistants;
 mod hosts;
 mod router;
 mod soak;
+mod team;
 
 const SERVE: &str = "consilience --store memories serve";
 const SERVE_WITHOUT_MDNS: &str = "consilience --store memories serve --no-mdns";

@@ -38,6 +38,7 @@ mod samples;
 #[cfg(target_os = "linux")]
 mod scale;
 mod setup;
+mod sharing;
 mod similar_names;
 mod team;
 mod texts;

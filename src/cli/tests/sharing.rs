@@ -1,0 +1,372 @@
+//! Tests of `share`, and of `join`, `leave`, `status`, `serve` and `exchange` with shared memories.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use consilience::{ErrorKind, Store, Ticket};
+use serde_json::Value;
+
+use crate::team::Team;
+use crate::{Served, consilience, fails, json, ok, run, until};
+
+fn memories(store: &Path) -> Vec<Value> {
+    let mut status = json(&ok(store, &["status", "--json"]));
+    serde_json::from_value(status["shared_memories"].take()).unwrap()
+}
+
+fn names(store: &Path) -> Vec<String> {
+    let name = |memory: &Value| memory["memory"].as_str().unwrap().to_owned();
+    memories(store).iter().map(name).collect()
+}
+
+/// The directory of the first shared memory.
+fn directory(store: &Path) -> PathBuf {
+    memories(store)[0]["store"].as_str().unwrap().into()
+}
+
+fn key(store: &Path) -> String {
+    fs::read_to_string(directory(store).join("cluster.key")).unwrap()
+}
+
+/// Runs a command that must succeed, and returns its messages.
+fn messages(store: &Path, args: &[&str]) -> String {
+    fails(store, 0, args)
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().unwrap()
+}
+
+#[test]
+fn every_ticket_of_a_shared_memory_has_the_new_prefix() {
+    let team = Team::new();
+    let own_directory = directory(&team.anna);
+    for (store, args) in [
+        (&team.anna, "share team"),
+        (&team.anna, "--memory team invite"),
+        (&team.anna, "--memory team invite --rotate"),
+        (&team.anna, "share team --remove bob --yes"),
+        (&own_directory, "invite"),
+        (&own_directory, "invite --rotate"),
+    ] {
+        let args: Vec<&str> = args.split(' ').collect();
+        assert!(ok(store, &args).starts_with("consilience2"), "{args:?}");
+    }
+    assert!(ok(&team.anna, &["invite"]).starts_with("consilience1"));
+}
+
+#[test]
+fn a_personal_store_cannot_join_or_use_the_key_of_a_shared_one() {
+    let team = Team::new();
+    let ticket = ok(&team.anna, &["share", "team"]);
+    let path = team.directory.path().join("private");
+
+    let store = Store::open(&path).unwrap();
+    let errors = [
+        store.cluster().join(&ticket.parse::<Ticket>().unwrap()),
+        store.cluster().leave_and_join(&ticket.parse().unwrap()),
+        store.join(&ticket),
+    ];
+    assert_eq!(
+        errors.map(|error| error.unwrap_err().kind()),
+        [ErrorKind::Invalid; 3]
+    );
+    drop(store);
+    assert!(!path.join("cluster.key").exists());
+
+    let key = directory(&team.anna).join("cluster.key");
+    let folder = text(team.directory.path());
+    fails(
+        &path,
+        14,
+        &["exchange", folder, "--cluster-key", text(&key)],
+    );
+}
+
+#[test]
+fn a_shared_store_cannot_move_to_another_cluster() {
+    let team = Team::new();
+    let ticket = ok(&team.bob, &["invite"]);
+    let before = key(&team.anna);
+    let other_key = team.bob.join("cluster.key");
+
+    fails(&team.anna, 14, &["--memory", "team", "join", ticket.trim()]);
+    let store = directory(&team.anna);
+    fails(&store, 14, &["join", ticket.trim(), "--replace"]);
+    fails(&store, 14, &["leave"]);
+    let folder = text(team.directory.path());
+    fails(
+        &store,
+        14,
+        &["exchange", folder, "--cluster-key", text(&other_key)],
+    );
+    fails(&store, 2, &["share", "nested"]);
+    assert_eq!(key(&team.anna), before);
+}
+
+#[test]
+fn memories_with_the_same_name_are_kept_apart() {
+    let team = Team::new();
+    let other = team.directory.path().join("other");
+    let ticket = ok(&other, &["share", "Team"]);
+    let joined = json(&ok(&team.bob, &["join", ticket.trim(), "--json"]));
+    assert_eq!(joined["memory"], "Team-2");
+
+    ok(&team.bob, &["join", ticket.trim()]);
+    assert_eq!(names(&team.bob), ["Team-2", "team"]);
+    let error = fails(&team.bob, 1, &["--memory", "tea", "ls"]);
+    assert!(error.contains("personal, Team-2, team"), "{error}");
+}
+
+#[test]
+fn an_invalid_name_creates_nothing() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("store");
+    for name in ["personal", "../up", "two words", ""] {
+        fails(&store, 2, &["share", name]);
+    }
+    fails(&store, 2, &["share", "team", "--as", "a\nb"]);
+    assert!(!store.exists());
+}
+
+#[test]
+fn the_list_follows_the_user_through_a_shared_folder_and_is_in_no_dump() {
+    let team = Team::new();
+    let laptop = team.directory.path().join("laptop");
+    let folder = team.directory.path().join("folder");
+    ok(
+        &team.anna,
+        &["--memory", "team", "remember", "Ships on Fridays"],
+    );
+    ok(&team.anna, &["exchange", text(&folder)]);
+
+    let key_file = team.anna.join("cluster.key");
+    ok(
+        &laptop,
+        &["exchange", text(&folder), "--cluster-key", text(&key_file)],
+    );
+    assert!(ok(&laptop, &["--memory", "team", "ls"]).contains("Ships on Fridays"));
+    let status = json(&ok(&laptop, &["status", "--json"]));
+    assert!(
+        status["spaces"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|space| space["events"] == 0)
+    );
+    assert!(!ok(&laptop, &["dump", "--all"]).contains("pattern\":"));
+
+    // The log holds the list, but only encrypted.
+    let secret = json(&key(&laptop))["secret"].as_str().unwrap().to_owned();
+    for file in fs::read_dir(laptop.join("log")).unwrap() {
+        let bytes = fs::read(file.unwrap().path()).unwrap();
+        assert!(!String::from_utf8_lossy(&bytes).contains(&secret));
+    }
+
+    let copy = directory(&laptop);
+    ok(&team.anna, &["--memory", "team", "leave", "--yes"]);
+    for store in [&team.anna, &laptop] {
+        ok(store, &["exchange", text(&folder)]);
+    }
+    assert_eq!(memories(&laptop)[0]["state"], "detached");
+    assert!(ok(&laptop, &["--memory", "team", "dump"]).contains("Ships on Fridays"));
+    ok(&laptop, &["--memory", "team", "leave", "--yes"]);
+    assert!(!copy.exists());
+}
+
+#[test]
+fn the_list_survives_a_rotation_of_the_personal_key() {
+    let team = Team::new();
+    let laptop = team.directory.path().join("laptop");
+    let served = Served::start(&team.anna, &["--name", "desk"]);
+    let rotate = ["invite", "--rotate", "--address", served.address()];
+    let output = run(&team.anna, &rotate);
+    let warnings = String::from_utf8(output.stderr).unwrap();
+    assert!(
+        warnings.contains("your shared memories: team"),
+        "{warnings}"
+    );
+    assert!(
+        warnings.contains("--memory team invite --rotate"),
+        "{warnings}"
+    );
+
+    let ticket = String::from_utf8(output.stdout).unwrap();
+    ok(&laptop, &["join", ticket.trim()]);
+    let _laptop = Served::start(&laptop, &[]);
+    until("the memory is attached", || names(&laptop) == ["team"]);
+
+    let listed = messages(&laptop, &["share", "second"]);
+    assert!(
+        listed.contains("gets the key of this memory: desk"),
+        "{listed}"
+    );
+}
+
+#[test]
+fn joining_a_personal_cluster_names_the_keys_that_it_uploads() {
+    let team = Team::new();
+    let desk = team.directory.path().join("desk");
+    let served = Served::start(&desk, &[]);
+    let ticket = ok(&desk, &["invite", "--address", served.address()]);
+
+    let listed = messages(&team.bob, &["join", ticket.trim()]);
+    assert!(
+        listed.contains("the keys of your shared memories (team)"),
+        "{listed}"
+    );
+}
+
+#[test]
+fn leaving_and_removing_need_a_confirmation() {
+    let team = Team::new();
+    let before = key(&team.anna);
+    fails(&team.anna, 2, &["--memory", "team", "leave"]);
+    fails(&team.anna, 2, &["share", "team", "--remove", "bob"]);
+    fails(
+        &team.anna,
+        2,
+        &["share", "team", "--remove", "anna", "--yes"],
+    );
+    fails(&team.anna, 1, &["share", "team", "--remove", "bo", "--yes"]);
+
+    let left = messages(&team.anna, &["leave"]);
+    assert!(left.contains("\"team\" is still attached"), "{left}");
+    assert_eq!(key(&team.anna), before);
+}
+
+#[test]
+fn concurrent_removals_merge_into_a_key_that_excludes_both() {
+    let team = Team::new();
+    let folder = team.directory.path().join("folder");
+    let exchange = |store: &Path| ok(store, &["--memory", "team", "exchange", text(&folder)]);
+    let ticket = ok(&team.anna, &["share", "team"]);
+    let [carol, dave] = ["carol", "dave"].map(|name| {
+        let store = team.directory.path().join(name);
+        ok(&store, &["join", ticket.trim(), "--as", name]);
+        exchange(&store);
+        store
+    });
+    team.sync();
+
+    // Each sends the ticket to everyone whom they have not removed.
+    let from_anna = ok(&team.anna, &["share", "team", "--remove", "carol", "--yes"]);
+    let from_bob = ok(&team.bob, &["share", "team", "--remove", "dave", "--yes"]);
+    ok(&dave, &["join", from_anna.trim()]);
+    ok(&carol, &["join", from_bob.trim()]);
+    ok(&team.bob, &["join", from_anna.trim()]);
+    let joined = messages(&team.anna, &["join", from_bob.trim()]);
+    assert!(joined.contains("carol, dave"), "{joined}");
+
+    ok(
+        &team.anna,
+        &["--memory", "team", "remember", "Only for two"],
+    );
+    team.sync();
+    for (store, is_member) in [(&team.bob, true), (&carol, false), (&dave, false)] {
+        exchange(store);
+        let dump = ok(store, &["--memory", "team", "dump"]);
+        assert_eq!(dump.contains("Only for two"), is_member, "{store:?}");
+    }
+}
+
+#[test]
+fn a_removed_member_who_is_invited_again_is_listed_again() {
+    let team = Team::new();
+    let is_removed = || memories(&team.anna)[0]["members"][1]["removed"] == true;
+    let ticket = ok(&team.anna, &["share", "team", "--remove", "bob", "--yes"]);
+    team.sync();
+    assert!(is_removed());
+
+    ok(&team.bob, &["join", ticket.trim()]);
+    team.sync();
+    team.sync();
+    assert!(!is_removed());
+}
+
+#[test]
+fn a_damaged_memory_does_not_affect_the_others() {
+    let team = Team::new();
+    ok(&team.anna, &["share", "broken"]);
+    fs::write(directory(&team.anna).join("FORMAT"), "damaged").unwrap();
+    let folder = team.directory.path().join("folder");
+    let _served = Served::start(&team.anna, &["--exchange", text(&folder)]);
+
+    ok(&team.anna, &["--memory", "team", "remember", "Still syncs"]);
+    until("the fact arrives", || {
+        ok(&team.bob, &["--memory", "team", "exchange", text(&folder)]);
+        ok(&team.bob, &["--memory", "team", "ls"]).contains("Still syncs")
+    });
+    assert_eq!(memories(&team.anna)[0]["state"], "failed");
+
+    until("the memory is repaired", || {
+        run(&team.anna, &["--memory", "broken", "repair"]);
+        memories(&team.anna)[0]["state"] == "no peers yet"
+    });
+}
+
+#[test]
+fn a_running_server_starts_and_releases_memories() {
+    let folder = tempfile::tempdir().unwrap();
+    let [anna, bob] = ["anna", "bob"].map(|name| folder.path().join(name));
+    let _servers = [&anna, &bob].map(|store| Served::start(store, &[]));
+
+    let ticket = ok(&anna, &["share", "team"]);
+    let listen = memories(&anna)[0]["listen"].take();
+    assert!(listen[0].as_str().unwrap().starts_with("/ip4/127.0.0.1/"));
+    ok(&anna, &["--memory", "team", "remember", "Ships on Fridays"]);
+    ok(&bob, &["join", ticket.trim()]);
+    assert!(ok(&bob, &["--memory", "team", "ls"]).contains("Ships on Fridays"));
+
+    let copy = directory(&bob);
+    ok(&bob, &["--memory", "team", "leave", "--yes"]);
+    assert!(!copy.exists() && names(&bob).is_empty());
+    ok(&bob, &["join", ticket.trim()]);
+    assert!(ok(&bob, &["--memory", "team", "ls"]).contains("Ships on Fridays"));
+}
+
+#[test]
+fn setup_attaches_a_shared_memory_without_joining_its_cluster() {
+    let team = Team::new();
+    let home = team.directory.path().join("home");
+    fs::create_dir_all(home.join(".cursor")).unwrap();
+    let store = home.join("store");
+    let ticket = ok(&team.anna, &["share", "team"]);
+
+    let mut setup = consilience(&store);
+    setup.args(["setup", "--yes", "--as", "carol", "--join", ticket.trim()]);
+    setup
+        .env_clear()
+        .env("HOME", &home)
+        .env("CONSILIENCE_STORE", &store);
+    let output = setup.output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(memories(&store)[0]["members"][0]["name"], "carol");
+    assert!(!store.join("cluster.key").exists());
+}
+
+#[test]
+fn a_running_exchange_stops_using_a_rotated_personal_key() {
+    let directory = tempfile::tempdir().unwrap();
+    let [desk, lost, folder] = ["desk", "lost", "folder"].map(|name| directory.path().join(name));
+    fs::create_dir(&folder).unwrap();
+    let _served = Served::start(&desk, &["--exchange", text(&folder)]);
+    let key = desk.join("cluster.key");
+    ok(&desk, &["cite", "before", "episode"]);
+    until("the folder is in use", || {
+        ok(
+            &lost,
+            &["exchange", text(&folder), "--cluster-key", text(&key)],
+        );
+        run(&lost, &["get", "before"]).status.success()
+    });
+
+    ok(&desk, &["invite", "--rotate"]);
+    ok(&desk, &["cite", "after", "episode"]);
+    until("the exchange notices the new key", || {
+        ok(&lost, &["exchange", text(&folder)]);
+        assert!(!run(&lost, &["get", "after"]).status.success());
+        let log = fs::read_to_string(desk.with_extension("log")).unwrap();
+        log.contains("encrypted with another cluster key")
+    });
+}

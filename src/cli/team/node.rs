@@ -21,7 +21,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// that process runs the node, so that its settings apply and the node outlives this command.
 pub fn connect(memories: &SharedMemories, personal: &Store, id: &str) -> Result<Arc<SharedMemory>> {
     let memory = memories.open(id)?;
-    if Filter::of_running_node(personal)?.is_some() || memory.store().is_attached() {
+    // A process that is too old to report its filter does not know shared memories either.
+    let running = Filter::of_running_node(personal)?;
+    if matches!(running, Some(Filter::All | Filter::Only(_))) || memory.store().is_attached() {
         memories.close();
         let is_running = || {
             let store = Store::options().attached().open(memory.directory());

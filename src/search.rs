@@ -11,6 +11,7 @@ pub mod groups;
 mod index;
 mod keywords;
 pub mod matrix;
+mod postings;
 mod rank;
 mod selection;
 mod sketches;
@@ -222,7 +223,8 @@ impl Search {
         metadata: Option<&Metadata>,
         accept: impl Fn(&PatternId) -> bool,
     ) -> Result<Vec<SearchHit>> {
-        self.similar_by(space, query, count, metadata, |id| {
+        let among = |index: &SearchIndex| metadata.map(|fields| index.matching(fields)).transpose();
+        self.similar_by(space, query, count, among, |id| {
             if accept(id) {
                 self.writer.get_readable(space, id)
             } else {
@@ -231,14 +233,14 @@ impl Search {
         })
     }
 
-    /// Like [`Search::similar`], but reads each candidate with `read`, which returns `None` to skip
-    /// it.
+    /// Like [`Search::similar`], but scores only the documents from `among`, unless that returns
+    /// `None`. Reads each candidate with `read`, which returns `None` to skip it.
     fn similar_by(
         &self,
         space: &SpaceName,
         query: &[f32],
         count: usize,
-        metadata: Option<&Metadata>,
+        among: impl Fn(&SearchIndex) -> io::Result<Option<Vec<u32>>>,
         read: impl Fn(&PatternId) -> Result<Option<Pattern>>,
     ) -> Result<Vec<SearchHit>> {
         if let Some(position) = query.iter().position(|value| !value.is_finite()) {
@@ -246,27 +248,11 @@ impl Search {
         }
 
         self.search(space, true, |index| {
-            let allowed = metadata
-                .map(|metadata| index.matching(metadata))
-                .transpose()?;
-            let is_allowed = |number| {
-                allowed
-                    .as_ref()
-                    .is_none_or(|allowed| allowed.contains(&number))
+            let Some(vectors) = index.vectors.get(&query.len()) else {
+                return Ok(Vec::new());
             };
-            let get = |number| {
-                let id = if is_allowed(number) {
-                    index.pattern(number)?
-                } else {
-                    None
-                };
-                id.as_ref().map_or(Ok(None), &read)
-            };
-
-            match index.vectors.get(&query.len()) {
-                Some(vectors) => vectors.similar(query, count, get),
-                None => Ok(Vec::new()),
-            }
+            let get = |number| index.pattern(number)?.as_ref().map_or(Ok(None), &read);
+            vectors.similar(query, count, among(index)?.as_deref(), get)
         })
     }
 
@@ -284,7 +270,7 @@ impl Search {
                 .map(|metadata| index.matching(metadata))
                 .transpose()?;
             let mut results = Vec::new();
-            for (id, score) in index.top_matches(words, count, allowed.as_ref())? {
+            for (id, score) in index.top_matches(words, count, allowed.as_deref())? {
                 if let Some(pattern) = self.writer.get_readable(space, &id)? {
                     results.push((pattern, score));
                 }

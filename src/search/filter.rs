@@ -4,6 +4,7 @@
 //! oversized or malformed tree returns an invalid filter instead, which holds only the reason.
 //! Evaluating, serializing and dropping a filter therefore recurse to a bounded depth.
 
+mod candidates;
 mod json;
 mod unique_keys;
 

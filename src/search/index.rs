@@ -7,7 +7,7 @@
 //!
 //! The file is derived data, like the pattern index, and is deleted with it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -15,6 +15,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use super::postings::intersect;
 use super::vectors::Vectors;
 use super::words::{Term, TermKind, terms};
 use crate::model::codec::{digest, encode, read};
@@ -24,8 +25,9 @@ use crate::storage::{
 };
 use crate::writer::{Cursor, Result};
 
-/// Version of the index file. Increment it when [`terms`] changes, so that old files are rebuilt.
-const FORMAT: u32 = 2;
+/// Version of the index file. Increment it when [`terms`] or the encoding of [`Vectors`] changes,
+/// so that old files are rebuilt.
+const FORMAT: u32 = 3;
 /// The most episodes per pattern that are used for ranking. A pattern can cite thousands.
 const EPISODES_MAX: usize = 64;
 /// The shortest id suffix that is recognized as a hash: the length of a UUID's last group.
@@ -125,6 +127,12 @@ impl SearchIndex {
             return Err(damaged("built from a different log"));
         }
 
+        let mut vectors = BTreeMap::new();
+        for &dimensions in &head.vectors {
+            let key = vectors_key(dimensions);
+            vectors.insert(dimensions, Vectors::open(&*rows, &key, dimensions)?);
+        }
+
         let cursor = Some(head.cursor);
         let lengths = head.lengths.into_vec();
         let count = lengths.iter().filter(|length| **length > 0).count();
@@ -133,8 +141,9 @@ impl SearchIndex {
             rows,
             lengths,
             count,
+            vectors,
             stored_vectors: head.vectors,
-            ..Self::default()
+            unsaved: 0,
         })
     }
 
@@ -179,7 +188,7 @@ impl SearchIndex {
 
         for (dimensions, vectors) in &mut self.vectors {
             vectors.retain(|number| is_current(&self.lengths, number));
-            vectors.save(&mut file, &key(kind::VECTORS, &dimensions.to_be_bytes()))?;
+            vectors.save(&mut file, &vectors_key(*dimensions))?;
         }
 
         file.finish(path)?;
@@ -351,17 +360,20 @@ impl SearchIndex {
         self.postings_at(&key(kind::EPISODE, &episode.0))
     }
 
-    /// Returns the documents whose metadata contains all fields of `metadata` with equal values.
-    pub fn matching(&self, metadata: &Metadata) -> io::Result<HashSet<u32>> {
-        let mut intersection: Option<HashSet<u32>> = None;
-        for field in metadata.terms() {
-            let mut numbers = self.postings_at(&hashed_key(kind::METADATA, &field))?;
-            numbers.retain(|number| {
-                intersection
-                    .as_ref()
-                    .is_none_or(|intersection| intersection.contains(number))
-            });
-            intersection = Some(numbers.into_iter().collect());
+    /// Returns the documents that have one of the terms from [`Metadata::terms`].
+    pub fn with_metadata_term(&self, term: &str) -> io::Result<Vec<u32>> {
+        self.postings_at(&hashed_key(kind::METADATA, term))
+    }
+
+    /// Returns the documents whose metadata contains all fields of `metadata` with equal values, in
+    /// ascending order.
+    pub fn matching(&self, metadata: &Metadata) -> io::Result<Vec<u32>> {
+        let mut matching = None;
+        for term in metadata.terms() {
+            let lists = matching
+                .into_iter()
+                .chain([self.with_metadata_term(&term)?]);
+            matching = intersect(lists.collect());
         }
         let all_documents = || {
             (0..)
@@ -369,7 +381,7 @@ impl SearchIndex {
                 .filter(|number| self.is_live(*number))
                 .collect()
         };
-        Ok(intersection.unwrap_or_else(all_documents))
+        Ok(matching.unwrap_or_else(all_documents))
     }
 
     /// Resolves document numbers to pattern ids, in sorted order.
@@ -391,7 +403,7 @@ impl SearchIndex {
     pub fn load_vectors(&mut self) -> io::Result<()> {
         while let Some(dimensions) = self.stored_vectors.pop_first() {
             let vectors = self.vectors.entry(dimensions).or_default();
-            vectors.load(&*self.rows, &key(kind::VECTORS, &dimensions.to_be_bytes()))?;
+            vectors.load(&*self.rows, &vectors_key(dimensions), dimensions)?;
         }
         Ok(())
     }
@@ -458,6 +470,10 @@ fn key(kind: u8, name: &[u8]) -> Vec<u8> {
 /// Builds a key from the digest of `name`, since ids and fields can exceed the key size limit.
 fn hashed_key(kind: u8, name: &str) -> Vec<u8> {
     key(kind, &digest(name.as_bytes()).0)
+}
+
+fn vectors_key(dimensions: usize) -> Vec<u8> {
+    key(kind::VECTORS, &dimensions.to_be_bytes())
 }
 
 fn term_key(term: &Term) -> Vec<u8> {

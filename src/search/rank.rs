@@ -8,7 +8,7 @@
 //! Stop words affect the order, but are not enough for a match: such a pattern is only returned if
 //! it receives that share, or if the query has no other words.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::io;
 
 use super::index::SearchIndex;
@@ -35,20 +35,21 @@ struct Scores {
 
 impl SearchIndex {
     /// Returns the top `count` matches for `question`, ordered by descending score and then by id.
-    /// `among` restricts the search to the given document numbers.
+    /// `among` restricts the search to the given document numbers, in ascending order.
     pub fn top_matches(
         &self,
         question: &str,
         count: usize,
-        among: Option<&HashSet<u32>>,
+        among: Option<&[u32]>,
     ) -> io::Result<Vec<(PatternId, f32)>> {
         let Scores {
             mut scores,
             has_keyword,
         } = self.scores(question)?;
         if let Some(among) = among {
+            let mut among = among.iter().peekable();
             for (number, score) in (0..).zip(&mut scores) {
-                if !among.contains(&number) {
+                if among.next_if_eq(&&number).is_none() {
                     *score = 0.0;
                 }
             }

@@ -1,6 +1,6 @@
 //! Searches that are restricted by a filter or by cited episodes.
 //!
-//! The index narrows the candidates by episode and by required field values. The rest of the filter
+//! The index narrows the candidates by episode and by field values. The rest of the filter
 //! is evaluated on each candidate, in order of rank, until there are enough results.
 
 use std::collections::BTreeSet;
@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::filter::Filter;
 use super::index::SearchIndex;
+use super::postings::intersect;
 use super::{Search, SearchHit};
 use crate::model::codec::digest;
 use crate::model::{EpisodeId, Pattern, PatternId, SpaceName};
@@ -31,17 +32,17 @@ impl Selection {
         self.episodes.is_subset(&pattern.episodes) && self.filter.matches(pattern)
     }
 
-    /// Returns a predicate that rules out patterns by id, without reading them.
-    fn prefilter(&self, index: &SearchIndex) -> io::Result<impl Fn(&PatternId) -> bool + use<>> {
-        let citing = self.episodes.first().map(|episode| {
-            index.sorted_ids(index.with_episode(digest(episode.as_str().as_bytes()))?)
-        });
-        let citing = citing.transpose()?;
-        Ok(move |id: &PatternId| {
-            citing
-                .as_ref()
-                .is_none_or(|ids| ids.binary_search(id).is_ok())
-        })
+    /// Returns a superset of the selected documents, or `None` if the index cannot rule out any.
+    fn candidates(&self, index: &SearchIndex) -> io::Result<Option<Vec<u32>>> {
+        let by_filter = self
+            .filter
+            .candidates(&|term| index.with_metadata_term(term))?;
+        let by_episode = self
+            .episodes
+            .first()
+            .map(|episode| index.with_episode(digest(episode.as_str().as_bytes())));
+        let lists = by_filter.into_iter().chain(by_episode.transpose()?);
+        Ok(intersect(lists.collect()))
     }
 }
 
@@ -54,10 +55,9 @@ impl Search {
         count: usize,
         selection: &Selection,
     ) -> Result<Vec<SearchHit>> {
-        let prefilter = self.search(space, true, |index| Ok(selection.prefilter(index)?))?;
-        let fields = selection.filter.indexed_part().fields;
-        self.similar_by(space, query, count, fields.as_ref(), |id| {
-            self.read_selected(space, id, &prefilter, selection)
+        let among = |index: &SearchIndex| selection.candidates(index);
+        self.similar_by(space, query, count, among, |id| {
+            self.read_selected(space, id, selection)
         })
     }
 
@@ -71,14 +71,26 @@ impl Search {
     ) -> Result<Vec<SearchHit>> {
         let fields = selection.filter.indexed_part().fields;
         self.search(space, false, |index| {
-            let prefilter = selection.prefilter(index)?;
-            let allowed = fields.as_ref().map(|fields| index.matching(fields));
-            let allowed = allowed.transpose()?;
+            // Only the required fields restrict the ranking itself. A pattern that the rest of the
+            // selection rules out can still boost another one.
+            let ranked = fields.as_ref().map(|fields| index.matching(fields));
+            let ranked = ranked.transpose()?;
+            let citing = selection.episodes.first().map(|episode| {
+                index.sorted_ids(index.with_episode(digest(episode.as_str().as_bytes()))?)
+            });
+            let citing = citing.transpose()?;
+
             over_fetch(
                 count,
-                |limit| Ok(index.top_matches(words, limit, allowed.as_ref())?),
+                |limit| Ok(index.top_matches(words, limit, ranked.as_deref())?),
                 |(id, score)| {
-                    let pattern = self.read_selected(space, &id, &prefilter, selection)?;
+                    if citing
+                        .as_ref()
+                        .is_some_and(|ids| ids.binary_search(&id).is_err())
+                    {
+                        return Ok(None);
+                    }
+                    let pattern = self.read_selected(space, &id, selection)?;
                     Ok(pattern.map(|pattern| (pattern, score)))
                 },
             )
@@ -89,12 +101,8 @@ impl Search {
         &self,
         space: &SpaceName,
         id: &PatternId,
-        prefilter: impl Fn(&PatternId) -> bool,
         selection: &Selection,
     ) -> Result<Option<Pattern>> {
-        if !prefilter(id) {
-            return Ok(None);
-        }
         let pattern = self.writer.get_readable(space, id)?;
         Ok(pattern.filter(|pattern| selection.includes(pattern)))
     }

@@ -58,6 +58,7 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
     let mut settings = web::Options::new((Ipv4Addr::LOCALHOST, port).into());
     settings.token = Some(web::random_token()?);
     settings.space = space;
+    settings.shared = crate::shared::covered(&store, cli)?.map(Into::into);
     let server = Server::start(&store, cli.store()?, &host_name(), settings)?;
     sync_when_opened(&store, options, cli)?;
     let embedder = embed_in_background(&store);

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf, absolute};
 use std::time::{Duration, SystemTime};
 
 use consilience::Store;
+use consilience_memory::sharing::SharedMemories;
 use consilience_memory::support::text::quoted;
 use consilience_memory::support::time;
 use consilience_memory::web::{self, Server};
@@ -178,6 +179,7 @@ impl Monitoring {
         let mut options = web::Options::new(address);
         options.token.clone_from(&self.http_token);
         options.alarm_after = self.alarm_after.map(Duration::from_secs);
+        options.shared = Some(SharedMemories::new(store, folder).into());
         Ok(Some(Server::start(store, folder, node, options)?))
     }
 }

@@ -6,10 +6,12 @@
 
 mod access;
 mod api;
+mod copies;
 mod edit;
 mod erase;
 mod filter;
 mod list;
+mod scope;
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -39,7 +41,9 @@ pub use self::access::random_token;
 use self::access::{Access, check};
 use self::api::Memories;
 use self::list::ListRequest;
+use self::scope::Stores;
 use crate::error::{Context, Result};
+use crate::sharing::SharedMemories;
 
 /// A link to the memories page, inserted into the cluster page. It is not part of that page because
 /// applications that serve it themselves have no memories page.
@@ -71,6 +75,8 @@ pub struct Options {
     /// The space that the web UI proposes for new memories. Without it, or if the store has no such
     /// replicated space, the web UI proposes "default" or else the first space.
     pub space: Option<String>,
+    /// The shared memories that the web UI covers in addition to the store.
+    pub shared: Option<Arc<SharedMemories>>,
 }
 
 impl Options {
@@ -81,6 +87,7 @@ impl Options {
             token: None,
             alarm_after: None,
             space: None,
+            shared: None,
         }
     }
 }
@@ -112,9 +119,10 @@ impl Server {
         let memories_url = format!("{url}memories?token={}", access.token());
 
         let monitor = Arc::new(Monitor::new(store, node, options.alarm_after)?);
+        let stores = Stores::new(store, folder, options.shared.clone());
         let pages = Pages {
             monitor: monitor.clone(),
-            memories: Arc::new(Memories::new(store, node, options.space)),
+            memories: Arc::new(Memories::new(stores, node, options.space)),
             memory_slots: Arc::new(Semaphore::new(MAX_MEMORY_REQUESTS)),
         };
 
@@ -169,6 +177,7 @@ impl Server {
 fn memories_page() -> String {
     let scripts = concat!(
         include_str!("web/page/common.js"),
+        include_str!("web/page/shared.js"),
         include_str!("web/page/edit.js"),
         include_str!("web/page/list.js"),
     );
@@ -264,7 +273,8 @@ async fn sources(State(pages): State<Pages>) -> Response {
 
 async fn deleted(State(pages): State<Pages>, uri: Uri) -> Response {
     let query = query_param(&uri, "query").unwrap_or_default();
-    let find = move |memories: &Memories| memories.deleted(&query).map(Some);
+    let memory = query_param(&uri, "memory");
+    let find = move |memories: &Memories| memories.deleted(memory.as_deref(), &query).map(Some);
     pages
         .run_blocking(StatusCode::SERVICE_UNAVAILABLE, find)
         .await
@@ -290,7 +300,8 @@ fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
 async fn details(State(pages): State<Pages>, uri: Uri) -> Response {
     let [space, pattern] =
         ["space", "pattern"].map(|name| query_param(&uri, name).unwrap_or_default());
-    let read = move |memories: &Memories| memories.details(&space, &pattern);
+    let memory = query_param(&uri, "memory");
+    let read = move |memories: &Memories| memories.details(memory.as_deref(), &space, &pattern);
     pages
         .run_blocking(StatusCode::SERVICE_UNAVAILABLE, read)
         .await

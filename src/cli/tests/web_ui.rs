@@ -4,6 +4,7 @@
 mod browser;
 mod editing;
 mod opening;
+mod shared;
 
 use std::fs;
 use std::path::Path;

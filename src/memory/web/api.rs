@@ -10,14 +10,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use consilience::{EpisodeId, Forgotten, PastChange, Pattern, Snapshot, Space, Store, excerpt};
+use consilience::{EpisodeId, Forgotten, PastChange, Pattern, Snapshot, Space, excerpt};
 use itertools::Itertools;
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use super::scope::{Scope, Scopes, Stores};
 use crate::error::Result;
 use crate::memory::Memory;
-use crate::support::store::{all_changes, default_if_offline, shared_spaces};
+use crate::support::store::{all_changes, default_if_offline};
 use crate::view::{Kind, Relation, is_memory, label, parse_episode_id, relation, statement, text};
 
 /// The space that assistants use unless they are given another one.
@@ -35,10 +36,12 @@ const MAX_CHANGES: usize = 50;
 /// Maximum number of concurrently written texts shown for a memory. Each node contributes at most
 /// one, and the user needs to see all of them to resolve the conflict.
 const MAX_OTHER_TEXTS: usize = 64;
+/// Maximum number of members named for a shared memory.
+const MAX_MEMBERS: usize = 20;
 
-/// The memories in all replicated spaces of a store.
+/// The memories in all replicated spaces of a store, and in its shared memories.
 pub struct Memories {
-    pub store: Store,
+    pub stores: Stores,
     /// The name of this node.
     pub node: String,
     /// The space to propose for new memories, if the user has named one.
@@ -46,55 +49,74 @@ pub struct Memories {
 }
 
 impl Memories {
-    pub fn new(store: &Store, node: &str, preferred_space: Option<String>) -> Self {
+    pub fn new(stores: Stores, node: &str, preferred_space: Option<String>) -> Self {
         Self {
-            store: store.clone(),
+            stores,
             node: node.into(),
             preferred_space,
         }
     }
 
     /// The full text, the relations and the history of one memory. `None` if it does not exist.
-    pub fn details(&self, space: &str, id: &str) -> Result<Option<Value>> {
-        let Some(space) = self.space(space)? else {
+    pub fn details(&self, memory: Option<&str>, space: &str, id: &str) -> Result<Option<Value>> {
+        let Some(scope) = self.stores.open(memory)? else {
+            return Ok(None);
+        };
+        let Some(space) = scope.space(space)? else {
             return Ok(None);
         };
         let patterns = space.snapshot()?;
         let Some(pattern) = patterns.get(id).filter(|pattern| is_memory(pattern)) else {
             return Ok(None);
         };
-        Ok(Some(json!({
+
+        let relations = relations(&patterns, label(pattern)).map(|(relation, _)| relation);
+        let body = json!({
             "text": statement(pattern),
             "other_texts": limited(&pattern.other_texts, MAX_OTHER_TEXTS),
-            "revision": revision([&**pattern]),
-            "relations": limited(relations(&patterns, label(pattern)), MAX_RELATIONS),
-            "history": self.history(&space, id)?,
-        })))
+            "revision": revision(&scope, [&**pattern]),
+            "relations": limited(relations, MAX_RELATIONS),
+            "history": self.history(&scope, &space, id)?,
+        });
+        Ok(Some(match scope.shared {
+            Some(_) => scope.label(body, Some(pattern)),
+            None => body,
+        }))
     }
 
     /// Returns the memories deleted in the last 90 days that contain all of `words`, latest first.
-    pub fn deleted(&self, words: &str) -> Result<Value> {
-        let mut deletions = Vec::new();
-        for space in self.spaces()? {
-            let name = space.name().to_owned();
-            let deleted = Memory::new(space).forgotten(words)?;
-            deletions.extend(deleted.into_iter().map(|deletion| (name.clone(), deletion)));
-        }
-        deletions.sort_by_key(|(_, deletion)| Reverse(deletion.at));
-        let rows = deletions.iter().map(|(space, deletion)| {
+    /// `memory` restricts the list to the personal memory or to a shared one.
+    pub fn deleted(&self, memory: Option<&str>, words: &str) -> Result<Value> {
+        let scopes = self.stores.open_all()?;
+        let mut deletions = scopes.read(&scopes.select(memory), |scope| {
+            let mut deletions = Vec::new();
+            for space in scope.spaces()? {
+                let name = space.name().to_owned();
+                for deletion in Memory::new(space).forgotten(words)? {
+                    deletions.push((scope, name.clone(), deletion));
+                }
+            }
+            Ok(deletions)
+        })?;
+
+        deletions.sort_by_key(|(_, _, deletion)| Reverse(deletion.at));
+        let rows = deletions.iter().map(|(scope, space, deletion)| {
             let Forgotten {
                 pattern, at, by, ..
             } = deletion;
-            json!({
+            let row = json!({
                 "space": space,
                 "pattern": pattern.id,
                 "about": label(pattern),
                 "text": excerpt(&statement(pattern), "", EXCERPT_CHARS),
                 "deleted": seconds(*at),
                 "by": by,
-            })
+            });
+            // The trash does not record which machines wrote a memory, so there is no author.
+            scopes.label(scope, row, None)
         });
-        Ok(json!({ "node": self.node, "deleted": limited(rows, MAX_DELETED) }))
+        let body = json!({ "node": self.node, "deleted": limited(rows, MAX_DELETED) });
+        Ok(with_shared_memories(body, &scopes))
     }
 
     /// Returns the name of the space to propose for new memories, given all replicated spaces.
@@ -105,26 +127,11 @@ impl Memories {
         space.map_or(DEFAULT_SPACE, |space| space.name())
     }
 
-    pub fn spaces(&self) -> Result<Vec<Space>> {
-        let names = shared_spaces(&self.store)?;
-        names
-            .iter()
-            .map(|name| Ok(self.store.existing_space(name)?))
-            .collect()
-    }
-
-    pub fn space(&self, name: &str) -> Result<Option<Space>> {
-        Ok(self
-            .spaces()?
-            .into_iter()
-            .find(|space| space.name() == name))
-    }
-
     /// The changes of a memory, latest first.
-    fn history(&self, space: &Space, id: &str) -> Result<Value> {
+    fn history(&self, scope: &Scope, space: &Space, id: &str) -> Result<Value> {
         let changes = all_changes(space, id)?;
-        let own_replica = self.store.status()?.replica;
-        let names = default_if_offline(self.store.cluster().replicas())?;
+        let own_replica = scope.store.status()?.replica;
+        let names = default_if_offline(scope.store.cluster().replicas())?;
 
         // Most memories have only ever had one text. The page already shows it, so omit it here.
         let texts: BTreeSet<&str> = changes.iter().filter_map(written_text).collect();
@@ -151,10 +158,35 @@ impl Memories {
     }
 }
 
+/// Adds the shared memories and the notices to a response, if the user has a shared memory.
+pub fn with_shared_memories(mut body: Value, scopes: &Scopes) -> Value {
+    if scopes.has_shared() {
+        body["shared"] = scopes.iter().filter_map(describe).collect();
+        body["notices"] = scopes.notices().into();
+    }
+    body
+}
+
+/// Describes a shared memory and its current members. Returns `None` for the personal memory.
+fn describe(scope: &Scope) -> Option<Value> {
+    let members = scope.shared.as_ref()?.roster.members().iter();
+    let members = members.filter(|member| !member.is_removed);
+    Some(json!({
+        "id": scope.id(),
+        "name": scope.name(),
+        "is_served": scope.is_served,
+        "members": limited(members.map(|member| &member.name), MAX_MEMBERS),
+    }))
+}
+
 /// Returns a hash of the ids, labels and texts of patterns. The page sends it back with an edit, so
-/// that the edit fails if it would destroy a text that the user has not seen.
-pub fn revision<'a>(patterns: impl IntoIterator<Item = &'a Pattern>) -> String {
+/// that the edit fails if it would destroy a text that the user has not seen. Equal patterns have
+/// different revisions in different scopes.
+pub fn revision<'a>(scope: &Scope, patterns: impl IntoIterator<Item = &'a Pattern>) -> String {
     let mut hasher = blake3::Hasher::new();
+    if scope.shared.is_some() {
+        hasher.update(scope.id().as_bytes());
+    }
     for pattern in patterns {
         let content = json!([
             pattern.id,
@@ -198,15 +230,17 @@ pub fn sources<'a>(episodes: impl IntoIterator<Item = &'a EpisodeId>) -> Value {
     )
 }
 
-/// The relations that start or end at an entity.
-pub fn relations(patterns: &Snapshot, name: &str) -> Vec<Relation> {
+/// The relations that start or end at an entity, each with its pattern.
+pub fn relations<'a>(
+    patterns: &'a Snapshot,
+    name: &str,
+) -> impl Iterator<Item = (Relation, &'a Pattern)> {
     patterns
         .values()
         .filter(|pattern| is_relation(pattern))
-        .filter_map(|pattern| relation(pattern))
-        .filter(|relation| relation.from == name || relation.to == name)
-        .sorted()
-        .collect()
+        .filter_map(|pattern| Some((relation(pattern)?, &**pattern)))
+        .filter(|(relation, _)| relation.from == name || relation.to == name)
+        .sorted_by(|(a, _), (b, _)| a.cmp(b))
 }
 
 /// Converts a time to Unix seconds.

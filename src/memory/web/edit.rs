@@ -1,18 +1,38 @@
 //! The edits that the memories page makes: adding, correcting, deleting, restoring and erasing.
+//!
+//! Each edit applies to one space of one memory. Every text is written through [`Memory`].
 
+use consilience::Pattern;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::api::{DEFAULT_SPACE, Memories, revision};
+use super::copies::Removal;
 use super::erase::ids_about;
+use super::scope::Scope;
 use crate::error::{Result, ensure};
 use crate::memory::Memory;
 use crate::remember::NewFact;
+use crate::secrets::{correction_warning, find_secret};
+use crate::view::entity_name;
+
+/// Replaces the usual warning in a shared memory, whose command would erase in the personal one.
+const SECRET_IN_SHARED_HISTORY: &str = "the old text appears to contain a secret, which all members \
+    can still read in the history. Erase this memory, and then add the new text again";
+
+/// An edit, and the memory that it applies to.
+#[derive(Deserialize)]
+pub struct ChangeRequest {
+    /// The name or id of a shared memory. Defaults to the served store.
+    memory: Option<String>,
+    #[serde(flatten)]
+    change: Change,
+}
 
 /// An edit that the web UI requests in one space.
 #[derive(Deserialize)]
 #[serde(tag = "action", rename_all = "kebab-case", deny_unknown_fields)]
-pub enum Change {
+enum Change {
     /// Stores a fact, by default about the user.
     Add {
         space: String,
@@ -48,9 +68,13 @@ pub enum Change {
 }
 
 impl Memories {
-    /// Applies an edit on all nodes and returns the affected pattern ids, or `None` if the space or
-    /// the memory does not exist.
-    pub fn change(&self, change: Change) -> Result<Option<Value>> {
+    /// Applies an edit on all nodes and returns the affected pattern ids, or `None` if the shared
+    /// memory, the space or the pattern does not exist.
+    pub fn change(&self, request: ChangeRequest) -> Result<Option<Value>> {
+        let Some(scope) = self.stores.open(request.memory.as_deref())? else {
+            return Ok(None);
+        };
+        let change = request.change;
         let (Change::Add { space, .. }
         | Change::Correct { space, .. }
         | Change::Delete { space, .. }
@@ -58,19 +82,17 @@ impl Memories {
         | Change::BringBack { space, .. }
         | Change::Erase { space, .. }) = &change;
         let is_addition = matches!(change, Change::Add { .. });
-        let space = match self.space(space)? {
+        let space = match scope.space(space)? {
             Some(space) => space,
             // A new store has no space until its first memory is added.
-            None if is_addition && space == DEFAULT_SPACE => self.store.space(DEFAULT_SPACE)?,
+            None if is_addition && space == DEFAULT_SPACE => scope.store.space(DEFAULT_SPACE)?,
             None => return Ok(None),
         };
 
         let memory = Memory::new(space);
         memory.start_session(&format!("browser@{}", self.node));
-        let patterns: Vec<String> = match change {
-            Change::Add { about, text, .. } => {
-                return add(&memory, about.as_deref(), &text).map(Some);
-            }
+        let body = match change {
+            Change::Add { about, text, .. } => add(&scope, &memory, about.as_deref(), &text)?,
             Change::Correct {
                 pattern,
                 text,
@@ -81,40 +103,90 @@ impl Memories {
                     return Ok(None);
                 };
                 ensure(
-                    seen.is_none_or(|seen| seen == revision([&old])),
+                    seen.is_none_or(|seen| seen == revision(&scope, [&old])),
                     "the memory was changed concurrently: reload the page and review it",
                 )?;
-                memory.correct(&old, &text)?;
-                vec![pattern]
+                correct(&scope, &memory, &old, &text)?
             }
             Change::Delete { patterns, .. } => {
+                let body = self.describe_deletion(&scope, &memory, &patterns, None)?;
                 memory.forget(&patterns)?;
-                patterns
+                body
             }
             Change::DeleteAbout { about, .. } => {
-                let ids = ids_about(&memory, &about)?;
+                let ids = Vec::from_iter(ids_about(&memory, &about)?);
+                let body = self.describe_deletion(&scope, &memory, &ids, Some(&about))?;
                 if memory.forget(&ids)? == 0 {
                     return Ok(None);
                 }
-                ids.into_iter().collect()
+                body
             }
             Change::BringBack { patterns, .. } => {
                 memory.bring_back(&patterns)?;
-                patterns
+                json!({ "patterns": patterns })
             }
             Change::Erase {
                 patterns, revision, ..
-            } => {
-                return self.erase(memory.space(), patterns, &revision).map(Some);
-            }
+            } => self.erase(&scope, memory.space(), patterns, &revision)?,
         };
-        Ok(Some(json!({ "patterns": patterns })))
+        Ok(Some(body))
+    }
+
+    /// Builds the response to a deletion. Call this first, because it reads the patterns.
+    fn describe_deletion(
+        &self,
+        scope: &Scope,
+        memory: &Memory,
+        ids: &[String],
+        about: Option<&str>,
+    ) -> Result<Value> {
+        let snapshot = memory.space().snapshot()?;
+        let patterns = ids.iter().filter_map(|id| snapshot.get(id.as_str()));
+        let removal = Removal {
+            patterns: patterns.map(AsRef::as_ref).collect(),
+            about,
+            is_erasure: false,
+        };
+        let mut body = json!({ "patterns": ids });
+        self.report_copies(scope, &removal, &mut body)?;
+        Ok(body)
     }
 }
 
+/// Fails if `scope` is shared and a fact appears to contain a secret. The error does not repeat it.
+fn refuse_secret(scope: &Scope, about: &str, text: &str) -> Result<()> {
+    let secret = || find_secret(text).or_else(|| find_secret(&format!("{about} {text}")));
+    match scope.shared.as_ref().and_then(|_| secret()) {
+        Some(kind) => Err(format!(
+            "nothing was stored, because the text appears to contain {kind} and all members of \
+             \"{}\" could read it",
+            scope.name()
+        )
+        .into()),
+        None => Ok(()),
+    }
+}
+
+/// Replaces the text of a memory. The response has `messages` if either text has a secret.
+fn correct(scope: &Scope, memory: &Memory, old: &Pattern, text: &str) -> Result<Value> {
+    refuse_secret(scope, entity_name(old), text)?;
+    memory.correct(old, text)?;
+
+    let mut body = json!({ "patterns": [old.id] });
+    if let Some(warning) = correction_warning(memory.space(), old, text) {
+        body["messages"] = match scope.shared {
+            Some(_) => json!([SECRET_IN_SHARED_HISTORY]),
+            None => json!([warning]),
+        };
+    }
+    Ok(body)
+}
+
 /// Stores a fact. In the response, `patterns` is empty if the fact was rejected.
-fn add(memory: &Memory, about: Option<&str>, text: &str) -> Result<Value> {
-    let remembered = memory.remember(&NewFact::new(about, text)?)?;
+fn add(scope: &Scope, memory: &Memory, about: Option<&str>, text: &str) -> Result<Value> {
+    let fact = NewFact::new(about, text)?;
+    refuse_secret(scope, about.unwrap_or_default(), text)?;
+    let remembered = memory.remember(&fact)?;
     Ok(json!({
         "patterns": remembered.pattern.as_slice(),
         "about": remembered.about,

@@ -13,6 +13,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::api::{Memories, limited, revision};
+use super::copies::Removal;
+use super::scope::Scope;
 use crate::error::{Result, ensure};
 use crate::memory::{Memory, belongs_to, entity_pattern_ids};
 use crate::support::store::{default_if_offline, default_if_too_old};
@@ -32,6 +34,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(4);
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Selection {
+    /// The name or id of a shared memory. Defaults to the served store.
+    memory: Option<String>,
     space: String,
     #[serde(default)]
     patterns: Vec<String>,
@@ -47,9 +51,12 @@ struct Target {
 
 impl Memories {
     /// Lists what erasing a selection would remove, and the other nodes that this node knows.
-    /// Returns `None` if no selected memory exists.
+    /// Also counts the matches that shared memories would keep. Returns `None` if no selected memory exists.
     pub fn preview_erasure(&self, selection: Selection) -> Result<Option<Value>> {
-        let Some(space) = self.space(&selection.space)? else {
+        let Some(scope) = self.stores.open(selection.memory.as_deref())? else {
+            return Ok(None);
+        };
+        let Some(space) = scope.space(&selection.space)? else {
             return Ok(None);
         };
         let deleted = deleted_memories(&space)?;
@@ -63,7 +70,7 @@ impl Memories {
             }
         }
 
-        let targets = targets(&space, &ids, deleted)?;
+        let targets = targets(&scope, &space, &ids, deleted)?;
         if targets.is_empty() {
             return Ok(None);
         }
@@ -88,22 +95,35 @@ impl Memories {
             },
         );
 
-        let peers = default_if_offline(self.store.cluster().peers())?;
+        let peers = default_if_offline(scope.store.cluster().peers())?;
         let peers = peers.iter().map(|peer| node_name(&peer.name, &peer.id));
-        Ok(Some(json!({
+        let mut body = json!({
             "node": self.node,
             "peers": limited(peers, MAX_NODES),
             "memories": rows.collect::<Value>(),
-            "revision": revision(patterns()),
-        })))
+            "revision": revision(&scope, patterns()),
+        });
+        let removal = Removal {
+            patterns: patterns().collect(),
+            about: selection.about.as_deref(),
+            is_erasure: true,
+        };
+        self.report_copies(&scope, &removal, &mut body)?;
+        Ok(Some(body))
     }
 
     /// Erases the memories of a preview, and returns the progress of each node. `remaining` lists
     /// the memories that a concurrent write has recreated.
-    pub fn erase(&self, space: &Space, ids: Vec<String>, seen: &str) -> Result<Value> {
+    pub fn erase(
+        &self,
+        scope: &Scope,
+        space: &Space,
+        ids: Vec<String>,
+        seen: &str,
+    ) -> Result<Value> {
         let ids = BTreeSet::from_iter(ids);
-        let targets = targets(space, &ids, deleted_memories(space)?)?;
-        let current = revision(targets.iter().map(|target| &target.pattern));
+        let targets = targets(scope, space, &ids, deleted_memories(space)?)?;
+        let current = revision(scope, targets.iter().map(|target| &target.pattern));
         ensure(
             targets.len() == ids.len() && current == seen,
             "nothing was erased, because the memories have changed since they were shown",
@@ -150,16 +170,21 @@ fn deleted_memories(space: &Space) -> Result<BTreeMap<String, Pattern>> {
 
 /// Looks up current or deleted memories, and skips unknown ids. Fails if there are too many ids.
 fn targets(
+    scope: &Scope,
     space: &Space,
     ids: &BTreeSet<String>,
     mut deleted: BTreeMap<String, Pattern>,
 ) -> Result<Vec<Target>> {
     let count = ids.len();
+    let option = match scope.shared {
+        Some(_) => format!(" --memory {}", scope.name()),
+        None => String::new(),
+    };
     ensure(
         count <= MAX_MEMORIES,
         format!(
             "cannot erase {count} memories at once (the limit is {MAX_MEMORIES}): \
-             use `consilience remove --about NAME --erase`"
+             use `consilience remove --about NAME --erase{option}`"
         ),
     )?;
 

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use consilience::{Pattern, Snapshot, Space, excerpt};
 use itertools::Itertools;
@@ -12,9 +12,10 @@ use serde_json::{Value, json};
 
 use super::api::{
     EXCERPT_CHARS, MAX_RELATIONS, Memories, is_fact, is_relation, limited, relations, seconds,
-    sources,
+    sources, with_shared_memories,
 };
 use super::filter::{Filter, first_recorded_at, has_versions, source_names};
+use super::scope::{Scope, Scopes};
 use crate::error::{Result, ensure};
 use crate::memory::entity_id;
 use crate::provenance::current_episodes;
@@ -43,7 +44,9 @@ pub struct ListRequest {
     query: String,
     /// Restricts the list to this exact label.
     about: Option<String>,
-    /// Restricts the list to this space.
+    /// Restricts the list to the personal memory or to a shared one, by name or id.
+    memory: Option<String>,
+    /// Restricts the list to this space of `memory`, or else of the served store.
     space: Option<String>,
     /// The maximum number of memories.
     count: usize,
@@ -63,6 +66,7 @@ impl ListRequest {
         Ok(Self {
             query: query.trim().into(),
             about: parameter("about"),
+            memory: parameter("memory"),
             space: parameter("space"),
             count: count.unwrap_or(MEMORIES).clamp(1, MEMORIES_MAX),
             filter: Filter::parse(parameter)?,
@@ -70,10 +74,18 @@ impl ListRequest {
     }
 }
 
+/// One space that a request covers.
+struct Listing<'a> {
+    scope: &'a Scope,
+    space: Space,
+    patterns: Snapshot,
+    /// The memories that match the request, with their scores.
+    matches: Vec<(Arc<Pattern>, f32)>,
+}
+
 /// A search result of [`Memories::find`].
 struct Hit<'a> {
-    space: &'a str,
-    patterns: &'a Snapshot,
+    listing: &'a Listing<'a>,
     pattern: &'a Arc<Pattern>,
     score: f32,
 }
@@ -96,57 +108,44 @@ impl Memories {
     pub fn find(&self, request: &ListRequest) -> Result<Value> {
         let query = request.query.as_str();
         let about = request.about.as_deref();
-        let space = request.space.as_deref();
         let count = request.count;
 
-        let spaces = self.spaces()?;
-        let mut snapshots = Vec::new();
-        for candidate in spaces
-            .iter()
-            .filter(|candidate| space.is_none_or(|name| candidate.name() == name))
-        {
-            snapshots.push((candidate, candidate.snapshot()?));
-        }
+        let scopes = self.stores.open_all()?;
+        let spaces = scopes.served.spaces()?;
+        let listings = listings(&scopes, request)?;
 
         let mut results = Vec::new();
-        for (space, patterns) in &snapshots {
-            results.extend(hits(space, patterns, request)?);
+        for listing in &listings {
+            results.extend(listing.matches.iter().map(|(pattern, score)| Hit {
+                listing,
+                pattern,
+                score: *score,
+            }));
         }
         results.sort_by(|a, b| {
             let by_time = || b.pattern.last_observed().cmp(&a.pattern.last_observed());
-            let by_name = || (a.space, &a.pattern.id).cmp(&(b.space, &b.pattern.id));
+            let by_space = || a.listing.space.name().cmp(b.listing.space.name());
             b.score
                 .total_cmp(&a.score)
                 .then_with(by_time)
-                .then_with(by_name)
+                .then_with(by_space)
+                .then_with(|| a.pattern.id.cmp(&b.pattern.id))
         });
 
-        let memories = results.iter().take(count).map(|hit| list_entry(hit, query));
-        let relations = about.map(|name| {
-            limited(
-                snapshots
-                    .iter()
-                    .flat_map(|(_, patterns)| relations(patterns, name)),
-                MAX_RELATIONS,
-            )
-        });
-        let is_start_page = query.is_empty() && about.is_none() && !request.filter.is_set();
-        let topics = is_start_page.then(|| {
-            let topics = snapshots
-                .iter()
-                .flat_map(|(space, patterns)| topics(space.name(), patterns));
-            limited(
-                topics.sorted_by_key(|topic| Reverse(topic.last_confirmed)),
-                MAX_TOPICS,
-            )
-        });
-
-        let conflicts = snapshots
+        let memories = results
             .iter()
-            .flat_map(|(_, patterns)| patterns.values())
+            .take(count)
+            .map(|hit| scopes.label(hit.listing.scope, list_entry(hit, query), Some(hit.pattern)));
+        let relations = about.map(|name| list_relations(&scopes, &listings, name));
+        let is_start_page = query.is_empty() && about.is_none() && !request.filter.is_set();
+        let topics = is_start_page.then(|| list_topics(&scopes, &listings));
+
+        let conflicts = listings
+            .iter()
+            .flat_map(|listing| listing.patterns.values())
             .filter(|pattern| has_versions(pattern));
 
-        Ok(json!({
+        let body = json!({
             "node": self.node,
             "topics": topics,
             "spaces": spaces.len(),
@@ -158,14 +157,20 @@ impl Memories {
             // Always false. Earlier versions could end a search early.
             "is_late": false,
             "relations": relations,
-        }))
+        });
+        Ok(with_shared_memories(body, &scopes))
     }
 
     /// Returns the names that the source filter accepts, those with the most memories first.
     pub fn sources(&self) -> Result<Value> {
+        let scopes = self.stores.open_all()?;
+        let snapshots = scopes.read(&scopes.select(None), |scope| {
+            let spaces = scope.spaces()?;
+            spaces.iter().map(|space| Ok(space.snapshot()?)).collect()
+        })?;
+
         let mut counts = BTreeMap::<String, usize>::new();
-        for space in self.spaces()? {
-            let patterns = space.snapshot()?;
+        for patterns in &snapshots {
             for pattern in patterns.values().filter(|pattern| is_memory(pattern)) {
                 for name in source_names(pattern).sorted().dedup() {
                     *counts.entry(name.into()).or_default() += 1;
@@ -181,20 +186,57 @@ impl Memories {
     }
 }
 
-/// Returns up to `limit` patterns that match `query` with their scores, best first.
-fn search(space: &Space, query: &str, limit: usize) -> Result<Vec<(Arc<Pattern>, f32)>> {
+/// Reads and searches the spaces that a request covers.
+fn listings<'a>(scopes: &'a Scopes, request: &ListRequest) -> Result<Vec<Listing<'a>>> {
+    let selected = match (request.memory.as_deref(), &request.space) {
+        (None, Some(_)) => vec![&scopes.served],
+        (memory, _) => scopes.select(memory),
+    };
+    // All spaces share the time for embedding, so that the request does not time out.
+    let deadline = Instant::now() + CATCH_UP_TIME;
+
+    scopes.read(&selected, |scope| {
+        let mut listings = Vec::new();
+        for space in scope.spaces()? {
+            if request
+                .space
+                .as_ref()
+                .is_none_or(|name| name == space.name())
+            {
+                let patterns = space.snapshot()?;
+                listings.push(Listing {
+                    scope,
+                    matches: matches(&space, &patterns, request, deadline)?,
+                    space,
+                    patterns,
+                });
+            }
+        }
+        Ok(listings)
+    })
+}
+
+/// Returns up to `limit` patterns that match `query` with their scores, best first. New memories
+/// are embedded until `deadline`.
+fn search(
+    space: &Space,
+    query: &str,
+    limit: usize,
+    deadline: Instant,
+) -> Result<Vec<(Arc<Pattern>, f32)>> {
     let searcher = Searcher::new(space.clone());
-    searcher.catch_up(CATCH_UP_TIME);
+    searcher.catch_up(deadline.saturating_duration_since(Instant::now()));
     let results = searcher.search(query, limit, None)?.into_iter();
     Ok(results.map(|hit| (hit.pattern, hit.score)).collect())
 }
 
 /// Searches one space for [`Memories::find`].
-fn hits<'a>(
-    space: &'a Space,
-    patterns: &'a Snapshot,
+fn matches(
+    space: &Space,
+    patterns: &Snapshot,
     request: &ListRequest,
-) -> Result<Vec<Hit<'a>>> {
+    deadline: Instant,
+) -> Result<Vec<(Arc<Pattern>, f32)>> {
     let ListRequest {
         query,
         about,
@@ -214,29 +256,45 @@ fn hits<'a>(
         None => true,
     };
 
-    let hit = |pattern, score| Hit {
-        space: space.name(),
-        patterns,
-        pattern,
-        score,
-    };
-    let mut hits: Vec<Hit> = if query.is_empty() {
-        patterns.values().map(|pattern| hit(pattern, 0.0)).collect()
+    let mut matches: Vec<_> = if query.is_empty() {
+        patterns
+            .values()
+            .map(|pattern| (pattern.clone(), 0.0))
+            .collect()
     } else {
         let limit = if filter.is_set() {
             MAX_FILTERED_SEARCH_RESULTS
         } else {
             MAX_SEARCH_RESULTS
         };
-        search(space, query, limit)?
+        search(space, query, limit, deadline)?
             .into_iter()
-            .filter_map(|(pattern, score)| Some(hit(patterns.get(&pattern.id)?, score)))
+            .filter_map(|(pattern, score)| Some((patterns.get(&pattern.id)?.clone(), score)))
             .collect()
     };
-    hits.retain(|hit| {
-        is_memory(hit.pattern) && is_wanted(hit.pattern) && filter.matches(hit.pattern)
+    matches
+        .retain(|(pattern, _)| is_memory(pattern) && is_wanted(pattern) && filter.matches(pattern));
+    Ok(matches)
+}
+
+/// Renders the relations of the entity `name` in all listed spaces.
+fn list_relations(scopes: &Scopes, listings: &[Listing], name: &str) -> Value {
+    let rows = listings.iter().flat_map(|listing| {
+        relations(&listing.patterns, name)
+            .map(|(relation, pattern)| scopes.label(listing.scope, json!(relation), Some(pattern)))
     });
-    Ok(hits)
+    limited(rows, MAX_RELATIONS)
+}
+
+/// Renders the topics of all listed spaces, most recently confirmed first.
+fn list_topics(scopes: &Scopes, listings: &[Listing]) -> Value {
+    let topics = listings.iter().flat_map(|listing| {
+        topics(listing.space.name(), &listing.patterns).map(|topic| (listing.scope, topic))
+    });
+    let rows = topics
+        .sorted_by_key(|(_, topic)| Reverse(topic.last_confirmed))
+        .map(|(scope, topic)| scopes.label(scope, json!(topic), None));
+    limited(rows, MAX_TOPICS)
 }
 
 /// The topics of one space, by name.
@@ -264,16 +322,13 @@ fn topics<'a>(space: &'a str, patterns: &'a Snapshot) -> impl Iterator<Item = To
 /// Renders a search result as a list entry.
 fn list_entry(hit: &Hit, query: &str) -> Value {
     let Hit {
-        space,
-        patterns,
-        pattern,
-        ..
+        listing, pattern, ..
     } = *hit;
     let about = label(pattern);
     let text = statement(pattern);
-    let entity = patterns.get(entity_id(about).as_str());
+    let entity = listing.patterns.get(entity_id(about).as_str());
     json!({
-        "space": space,
+        "space": listing.space.name(),
         "pattern": pattern.id,
         "text": excerpt(&text, query, EXCERPT_CHARS),
         "about": (!about.is_empty() && about != text).then_some(about),

@@ -10,12 +10,12 @@ use super::{details, find, import, texts};
 use crate::monitoring::{ANY_PORT, get, post};
 use crate::{Served, json as parse, ok, run, until};
 
-fn token(store: &Path) -> String {
+pub fn token(store: &Path) -> String {
     fs::read_to_string(store.join("http.token")).unwrap()
 }
 
 /// Opens the memories page with the token and these additional parameters.
-fn browse(served: &Served, store: &Path, parameters: &str) -> Option<Browser> {
+pub fn browse(served: &Served, store: &Path, parameters: &str) -> Option<Browser> {
     let url = served.ready["http"].as_str().unwrap();
     Browser::open(&format!("{url}memories?token={}{parameters}", token(store)))
 }
@@ -96,6 +96,29 @@ fn a_memory_is_added_in_the_browser_and_messages_are_shown_as_text() {
     assert_eq!(
         texts(&find(&served, &[("about", "Anna")])),
         ["Anna", "Likes <b>tea</b>"]
+    );
+}
+
+#[test]
+fn a_correction_in_the_browser_warns_about_a_secret() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("store");
+    ok(&store, &["remember", "Uses a database"]);
+    let served = Served::start(&store, &ANY_PORT);
+    let Some(mut browser) = browse(&served, &store, "") else {
+        return;
+    };
+
+    browser.click("button", "Correct");
+    browser.fill(
+        "#memories textarea",
+        "Uses postgres://shop:zq7xw41k@db/shop",
+    );
+    browser.click("button", "Save");
+    let message = browser.wait_for("#done", "Corrected on all machines");
+    assert!(
+        message.contains("appears to contain a password"),
+        "{message}"
     );
 }
 

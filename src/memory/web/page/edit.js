@@ -3,7 +3,7 @@
 // Edits apply on all machines. They require the token, which is only in the URL that the CLI prints.
 const canEdit = () => urlParams().has('token');
 const post = (path, body) => fetchJson(buildUrl(path), { method: 'POST', body: JSON.stringify(body) });
-const postChange = body => post('change.json', body);
+const postChange = (place, body) => post('change.json', { ...placeParams(place), ...body });
 
 // Runs a button's action, and shows the error if it fails. Further clicks are ignored until it ends.
 async function runAction(button, action) {
@@ -25,22 +25,29 @@ function addButton(parent, text, action, className = '') {
   button.addEventListener('click', () => runAction(button, action));
 }
 
-const restoreAction = (space, patterns) => async () => {
-  await postChange({ action: 'bring-back', space, patterns });
+function addMessages(messages = []) {
+  for (const message of messages) add($('done'), 'p', message, { className: 'message', dir: 'auto' });
+}
+
+const restoreAction = (place, patterns) => async () => {
+  await postChange(place, { action: 'bring-back', patterns });
   await refresh();
 };
 
-// Reports a deletion, with a button to undo it.
-function addUndo(what, space, patterns) {
-  add($('done'), 'bdi', `Deleted on all machines: ${what} `);
-  addButton($('done'), 'Restore', restoreAction(space, patterns));
+// Deletes memories, and reports it with a button to undo it.
+async function deleteMemories(what, place, change) {
+  const result = await postChange(place, change);
+  await refresh();
+  add($('done'), 'bdi', `Deleted ${reach(place)}: ${what} `);
+  addButton($('done'), 'Restore', restoreAction(place, result.patterns));
+  addSharedMatches($('done'), result);
 }
 
 // Stores the fact in the form. Warnings are shown whether or not it was stored.
 async function addMemory() {
-  const { patterns, about, is_new, messages } = await postChange({
+  const place = addPlace();
+  const { patterns, about, is_new, messages } = await postChange(place, {
     action: 'add',
-    space: $('add-space').value,
     about: $('add-about').value.trim() || null,
     text: $('add-text').value,
   });
@@ -48,28 +55,31 @@ async function addMemory() {
     $('add-text').value = '';
     await refresh();
     $('done').append(is_new ? 'Added a memory about ' : 'Confirmed an existing memory about ');
-    addLink($('done'), about, $('add-space').value);
+    addLink($('done'), about, place);
+    if (isShared(place)) $('done').append(` ${reach(place)}`);
   } else {
     add($('done'), 'p', 'The memory was not added.', { className: 'bad' });
   }
-  for (const message of messages) add($('done'), 'p', message, { className: 'message', dir: 'auto' });
+  addMessages(messages);
 }
 
 // Shows the form that adds a memory. The user's choice of space is kept.
 function showAddForm({ space_names, space_for_additions }) {
   const select = $('add-space');
   const names = space_names.length ? space_names : [space_for_additions];
-  const space = [select.value, urlParams().get('space')].find(name => names.includes(name)) ?? space_for_additions;
+  const listed = !isAttached({ memory_id: filteredMemory() }) && urlParams().get('space');
+  const space = [select.value, listed].find(name => names.includes(name)) ?? space_for_additions;
   setOptions(select, names, space);
-  select.parentElement.hidden = names.length === 1;
+  showAddMemories();
   $('add').hidden = !canEdit();
 }
 
 // Replaces all versions of a memory. Fails if they are no longer the ones in `details`.
-async function correct({ space, pattern }, details, text) {
-  await postChange({ action: 'correct', space, pattern, text, revision: details.revision });
+async function correct(memory, details, text) {
+  const { messages } = await postChange(memory, { action: 'correct', pattern: memory.pattern, text, revision: details.revision });
   await refresh();
-  $('done').textContent = details.other_texts.shown.length ? 'Resolved the conflict on all machines' : 'Corrected on all machines';
+  $('done').textContent = `${details.other_texts.shown.length ? 'Resolved the conflict' : 'Corrected'} ${reach(memory)}`;
+  addMessages(messages);
 }
 
 // Lists the conflicting versions of a fact, each with a button to keep it.
@@ -82,18 +92,19 @@ function addVersions(section, memory, details) {
   for (const text of [details.text, ...shown]) {
     const item = add(list, 'li');
     add(item, 'p', text, { className: 'full', dir: 'auto', tabIndex: 0 });
-    addButton(item, 'Keep this version', () => correct(memory, details, text));
+    addButton(item, actionLabel('Keep this version', memory), () => correct(memory, details, text));
   }
   if (omitted) add(section, 'p', `and ${count(omitted, 'other version')} (not shown)`, { className: 'quiet' });
 }
 
 // Adds the buttons that correct, delete and erase a memory.
 function addEditButtons(row, memory, details) {
-  const { space, pattern, is_fact } = memory;
+  const { pattern, is_fact } = memory;
   const buttons = row.querySelector('.buttons');
   buttons.replaceChildren();
   if (!canEdit()) return;
   buttons.hidden = false;
+  if (isShared(memory)) add(buttons, 'p', `Changes affect all members of ${memory.memory}.`, { className: 'quiet small' });
   if (is_fact) {
     addButton(buttons, details.other_texts.shown.length ? 'Write another version' : 'Correct', () => {
       const field = document.createElement('textarea');
@@ -101,24 +112,23 @@ function addEditButtons(row, memory, details) {
       const cancel = () => addEditButtons(row, memory, details);
       field.addEventListener('keydown', ({ key }) => key === 'Escape' && cancel());
       buttons.replaceChildren(field);
-      addButton(buttons, 'Save', () => correct(memory, details, field.value));
+      addButton(buttons, actionLabel('Save', memory), () => correct(memory, details, field.value));
       addButton(buttons, 'Cancel', cancel);
       field.focus();
     });
   }
-  addButton(buttons, 'Delete', async () => {
-    await postChange({ action: 'delete', space, patterns: [pattern] });
-    await refresh();
-    addUndo(details.text, space, [pattern]);
-  });
-  addButton(buttons, 'Erase', () => erase({ space, patterns: [pattern] }), 'bad');
+  const patterns = [pattern];
+  addButton(buttons, actionLabel('Delete', memory), () => deleteMemories(details.text, memory, { action: 'delete', patterns }));
+  addButton(buttons, actionLabel('Erase', memory), () => erase(memory, { patterns }), 'bad');
 }
 
 // Shows what an erasure would remove, and resolves to whether the user confirms it.
-function confirmErasure({ node, peers, memories }) {
+function confirmErasure(place, preview) {
+  const { node, peers, memories } = preview;
   const dialog = $('erasure');
   const list = dialog.querySelector('ul');
-  $('erasure-title').textContent = `Erase ${count(memories.length, 'memory', 'memories')} from all machines?`;
+  const machines = isShared(place) ? `the machines of all members of ${place.memory}` : place.memory_id ? 'all your machines' : 'all machines';
+  $('erasure-title').textContent = `Erase ${count(memories.length, 'memory', 'memories')} from ${machines}?`;
   list.replaceChildren();
   for (const { about, text, other_texts, is_deleted } of memories) {
     const item = add(list, 'li');
@@ -127,6 +137,8 @@ function confirmErasure({ node, peers, memories }) {
   }
   $('erasure-nodes').replaceChildren('Known machines: ');
   join($('erasure-nodes'), [`${node} (this one)`, ...peers.shown, peers.omitted && count(peers.omitted, 'other')], ', ');
+  $('erasure-shared').replaceChildren();
+  addSharedMatches($('erasure-shared'), preview);
 
   // Escape closes the dialog without setting its value.
   dialog.returnValue = '';
@@ -149,15 +161,15 @@ function showErased({ patterns, nodes, remaining }) {
 }
 
 // Erases the memories of a selection, if the user confirms the preview.
-async function erase(selection) {
-  const preview = await post('erasure.json', selection);
-  if (!await confirmErasure(preview)) return;
+async function erase(place, selection) {
+  const preview = await post('erasure.json', { ...placeParams(place), ...selection });
+  if (!await confirmErasure(place, preview)) return;
 
   const patterns = preview.memories.map(memory => memory.pattern);
   $('done').textContent = 'Erasing';
   let result;
   try {
-    result = await postChange({ action: 'erase', space: selection.space, patterns, revision: preview.revision });
+    result = await postChange(place, { action: 'erase', patterns, revision: preview.revision });
   } catch (error) {
     // Rewriting a large store can take longer than a request may.
     throw isConnectionError(error) ? new Error('this node did not answer in time, and may still be erasing') : error;
@@ -166,20 +178,32 @@ async function erase(selection) {
   }
   $('done').replaceChildren();
   showErased(result);
+  addSharedMatches($('done'), preview);
 }
 
-function bindEditButtons() {
-  const topic = () => ({ space: urlParams().get('space'), about: urlParams().get('about') });
-  $('add-about').value = topic().about ?? '';
+// Shows the buttons that delete and erase a topic. They act on one place, so they are not offered if
+// the listed memories come from several.
+function showTopicButtons(about, memories) {
+  const [first] = memories;
+  const place = first?.memory_id ? first : { space: urlParams().get('space') };
+  const isMixed = !!place.memory_id && memories.some(({ memory_id, space }) => memory_id !== first.memory_id || space !== first.space);
+  const isOffered = !!about && !!first && canEdit();
+  $('forget').hidden = $('erase-topic').hidden = !isOffered || isMixed;
+  $('topic-note').hidden = !isOffered || !place.memory_id;
+  $('topic-note').textContent = isMixed ? 'These memories are stored in several places. To delete or erase them, open the topic from one of them.'
+    : isShared(place) ? `This affects all members of ${place.memory}.` : 'This affects only your personal memory.';
+
+  $('forget').textContent = actionLabel('Delete all memories about this topic', place);
+  $('erase-topic').textContent = actionLabel('Erase all memories about this topic', place);
+  $('forget').onclick = ({ target }) => runAction(target, () => deleteMemories(`everything about ${about}`, place, { action: 'delete-about', about }));
+  $('erase-topic').onclick = ({ target }) => runAction(target, () => erase(place, { about }));
+}
+
+function bindAddForm() {
+  $('add-about').value = urlParams().get('about') ?? '';
+  $('add-memory').addEventListener('change', showAudience);
   $('add').querySelector('form').addEventListener('submit', event => {
     event.preventDefault();
     runAction(event.target.querySelector('button'), addMemory);
   });
-  $('forget').addEventListener('click', ({ target }) => runAction(target, async () => {
-    const { about, space } = topic();
-    const { patterns } = await postChange({ action: 'delete-about', about, space });
-    await refresh();
-    addUndo(`everything about ${about}`, space, patterns);
-  }));
-  $('erase-topic').addEventListener('click', ({ target }) => runAction(target, () => erase(topic())));
 }

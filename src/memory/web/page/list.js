@@ -20,19 +20,21 @@ function addSources(parent, { shown, omitted }) {
   if (omitted) parent.append(` and ${count(omitted, 'other')}`);
 }
 
-function addLink(parent, name, space) {
-  add(add(parent, 'bdi'), 'a', name, { href: buildUrl('memories', { about: name, space }) });
+function addLink(parent, name, place) {
+  add(add(parent, 'bdi'), 'a', name, { href: buildUrl('memories', { about: name, ...placeParams(place) }) });
 }
 
 // Lists the relations of an entity, with a link to the entity at the other end of each.
-function addRelations(list, { shown, omitted }, name, space) {
-  for (const { from, relationType, to } of shown) {
+function addRelations(list, { shown, omitted }, name, place) {
+  for (const relation of shown) {
+    const { from, relationType, to, memory_id = place.memory_id } = relation;
     const row = add(list, 'li');
     [from, relationType, to].forEach((text, index) => {
       if (index) row.append(' ');
       if (index === 1 || text === name) add(row, 'bdi', text);
-      else addLink(row, text, space);
+      else addLink(row, text, { space: place.space, memory_id });
     });
+    addBadge(row, relation);
   }
   if (omitted) add(list, 'li', `and ${count(omitted, 'other')} (not shown)`, { className: 'quiet' });
 }
@@ -57,15 +59,17 @@ function addHistory(list, { shown, omitted }) {
 // Loads and shows the details of a memory when it is expanded.
 async function showDetails(item, memory) {
   const list = item.querySelector('dl');
-  const { space, pattern, about, type } = memory;
+  const { pattern, about, type } = memory;
   const row = name => { add(list, 'dt', name); return add(list, 'dd'); };
   list.replaceChildren();
   item.querySelector('.versions').hidden = true;
   if (about !== null) {
     const subject = row('About');
-    addLink(subject, about, space);
+    addLink(subject, about, memory);
     if (type) { subject.append(', '); add(subject, 'bdi', type); }
   }
+  if (memory.memory) join(row('Memory'), [memory.memory, isShared(memory) && 'shared']);
+  if (memory.author) join(row('Author'), [memory.author]);
   if (memory.sources.shown.length) addSources(row('Sources'), memory.sources);
   if (memory.first_said !== null) row('First recorded').append(time(memory.first_said));
   if (memory.last_confirmed !== null) row('Last confirmed').append(time(memory.last_confirmed));
@@ -73,7 +77,7 @@ async function showDetails(item, memory) {
   const placeholder = row('History');
   placeholder.textContent = 'Loading';
   try {
-    const details = await fetchJson(buildUrl('memory.json', { space, pattern }));
+    const details = await fetchJson(buildUrl('memory.json', { ...placeParams(memory), pattern }));
     const { text, other_texts, relations, history } = details;
     placeholder.previousSibling.remove();
     placeholder.remove();
@@ -89,7 +93,7 @@ async function showDetails(item, memory) {
       for (const other of other_texts.shown) add(others, 'p', other, { className: 'full', dir: 'auto' });
       if (other_texts.omitted) add(others, 'p', `and ${count(other_texts.omitted, 'other version')} (not shown)`, { className: 'quiet' });
     }
-    if (relations.shown.length) addRelations(add(row('Relations'), 'ul', '', { role: 'list' }), relations, about, space);
+    if (relations.shown.length) addRelations(add(row('Relations'), 'ul', '', { role: 'list' }), relations, about, memory);
     addHistory(add(row('History'), 'ol', '', { role: 'list' }), history);
     addEditButtons(item, memory, details);
   } catch (error) {
@@ -102,10 +106,12 @@ function showTopics(topics, spaces) {
   const list = $('topics').querySelector('ul');
   $('topics').hidden = !topics?.shown.length;
   list.replaceChildren();
-  for (const { name, space, memories } of topics?.shown ?? []) {
+  for (const topic of topics?.shown ?? []) {
+    const { name, space, memories } = topic;
     const item = add(list, 'li');
-    addLink(item, name, space);
-    add(item, 'span', ` ${number(memories)}${spaces > 1 ? ` in ${space}` : ''}`, { className: 'quiet small' });
+    addLink(item, name, topic);
+    add(item, 'span', ` ${number(memories)}${spaces > 1 && !isAttached(topic) ? ` in ${space}` : ''}`, { className: 'quiet small' });
+    if (isShared(topic)) addBadge(item, topic);
   }
   if (topics?.omitted) add(list, 'li', `and ${count(topics.omitted, 'other')} (use search to find them)`, { className: 'quiet' });
 }
@@ -115,26 +121,31 @@ function showDeleted({ node, deleted }) {
   $('node').textContent = node ? ` – ${node}` : '';
   $('title').textContent = 'Deleted in the last 90 days';
   $('all').hidden = false;
-  for (const id of ['add', 'filters', 'conflicts', 'topics', 'relations', 'more', 'forget', 'erase-topic']) $(id).hidden = true;
+  for (const id of ['add', 'conflicts', 'topics', 'relations', 'more', 'forget', 'erase-topic', 'topic-note']) $(id).hidden = true;
+  for (const id of FILTERS) $(id).parentElement.hidden = true;
+  $('filters').hidden = $('in').parentElement.hidden;
   const total = deleted.shown.length + deleted.omitted;
   $('summary').textContent = total ? `${count(total, 'memory', 'memories')}, most recently deleted first` : 'No deleted memories';
   $('memories').replaceChildren();
   // Memories that were deleted together are restored together.
-  const groups = Object.groupBy(deleted.shown, ({ space, deleted: at, by }) => `${at} ${space} ${by}`);
+  const groups = Object.groupBy(deleted.shown, ({ memory_id, space, deleted: at, by }) => `${at} ${memory_id} ${space} ${by}`);
   for (const group of Object.values(groups)) {
-    const { space, deleted: at, by } = group[0];
+    const [place] = group;
+    const { deleted: at, by } = place;
     const row = add($('memories'), 'li');
     for (const { about, text } of group) {
       const line = add(row, 'p', '', { dir: 'auto' });
       if (!text.startsWith(about)) add(line, 'span', `${about}: `, { className: 'quiet' });
       line.append(text);
     }
-    join(add(row, 'p', '', { className: 'quiet small' }), [`deleted ${time(at)}`, formatSession(by)]);
+    const origin = add(row, 'p', '', { className: 'quiet small' });
+    addBadge(origin, place);
+    join(origin, [`deleted ${time(at)}`, formatSession(by)]);
     if (!canEdit()) continue;
     const patterns = group.map(memory => memory.pattern);
     const scope = group.length > 1 ? ` all ${group.length}` : '';
-    addButton(row, `Restore${scope}`, restoreAction(space, patterns));
-    addButton(row, `Erase${scope}`, () => erase({ space, patterns }), 'bad');
+    addButton(row, actionLabel(`Restore${scope}`, place), restoreAction(place, patterns));
+    addButton(row, actionLabel(`Erase${scope}`, place), () => erase(place, { patterns }), 'bad');
   }
 }
 
@@ -160,19 +171,20 @@ function show(response) {
   document.title = `${about || query || 'Memories'} – ${node || 'consilience'}`;
   $('type').textContent = memories.find(({ type }) => type)?.type ?? '';
   $('type').hidden = !about || !$('type').textContent;
-  $('all').hidden = !about && !query && !isFiltered;
+  $('all').hidden = !about && !query && !isFiltered && !urlParams().get('memory');
   $('deleted').hidden = false;
   $('more').hidden = !has_more || !!query.trim();
   // These buttons ignore the filters, so they would affect memories that are not listed.
-  $('forget').hidden = $('erase-topic').hidden = !about || !memories.length || !canEdit() || isFiltered;
+  showTopicButtons(about, isFiltered ? [] : memories);
   showAddForm(response);
   showConflictsLink(conflicts);
   showTopics(topics, spaces);
   $('relations').replaceChildren();
   $('relations').hidden = !relations?.shown.length;
-  if (relations) addRelations($('relations'), relations, about, space);
+  if (relations) addRelations($('relations'), relations, about, { space });
 
-  const scope = query.trim() || isFiltered ? 'found' : about ? 'about this topic' : 'in this store';
+  const everything = !sharedMemories.length ? 'in this store' : filteredMemory() ? `in ${memoryName(filteredMemory())}` : 'in total';
+  const scope = query.trim() || isFiltered ? 'found' : about ? 'about this topic' : everything;
   const total = memories.length ? `${count(memories.length, 'memory', 'memories')} ${scope}` : `No memories ${scope}`;
   const order = query.trim() ? 'best match' : 'most recently confirmed';
   $('summary').textContent = has_more ? `The ${number(memories.length)} ${query.trim() ? 'best matches' : 'most recently confirmed memories'}`
@@ -183,13 +195,14 @@ function show(response) {
     const row = $('memory').content.firstElementChild.cloneNode(true);
     const [text, line] = row.querySelector('summary').children;
     addHighlighted(text, memory.text);
+    addBadge(line, memory);
     join(line, [
       about || memory.text.startsWith(memory.about) ? '' : memory.about,
       ...formatDates(memory),
       memory.sources.shown.length ? formatSession(memory.sources.shown.at(-1)) : '',
       formatConfidence(memory.confidence),
       memory.is_conflict ? 'has conflicting versions' : '',
-      spaces > 1 ? `in ${memory.space}` : '',
+      spaces > 1 && !isAttached(memory) ? `in ${memory.space}` : '',
     ]);
     row.firstElementChild.addEventListener('toggle', ({ target }) => target.open && showDetails(row, memory));
     row.firstElementChild.open = memories.length === 1;
@@ -210,10 +223,11 @@ function startOfDay(date, days = 0) {
 async function search() {
   const request = ++latestRequest;
   try {
-    const { deleted, query = '', about = '', space = '', from = '', to = '', source = '', conflicts = '' } = Object.fromEntries(urlParams());
+    const { deleted, query = '', about = '', memory = '', space = '', from = '', to = '', source = '', conflicts = '' } = Object.fromEntries(urlParams());
     const filters = { since: startOfDay(from), before: startOfDay(to, 1), source, conflicts };
-    const response = await fetchJson(deleted ? buildUrl('deleted.json', { query }) : buildUrl('memories.json', { query, about, space, count: limit, ...filters }));
+    const response = await fetchJson(deleted ? buildUrl('deleted.json', { query, memory }) : buildUrl('memories.json', { query, about, memory, space, count: limit, ...filters }));
     if (request !== latestRequest) return;
+    showSharedMemories(response);
     (deleted ? showDeleted : show)(response);
   } catch (error) {
     if (request !== latestRequest) return;
@@ -261,14 +275,16 @@ function submit(scope, method = 'replaceState') {
 }
 
 function submitQuery() {
-  const { about, deleted } = Object.fromEntries(urlParams());
+  const { about, deleted, memory } = Object.fromEntries(urlParams());
   // On a topic page, add a history entry so that the Back button returns to the topic.
-  submit({ deleted }, about ? 'pushState' : 'replaceState');
+  submit({ deleted, memory: about ? '' : memory }, about ? 'pushState' : 'replaceState');
 }
 
-function submitFilters() {
-  const { about, space, conflicts } = Object.fromEntries(urlParams());
-  submit({ about, space, conflicts });
+function submitFilters({ target }) {
+  const { about, deleted, conflicts, memory, space } = Object.fromEntries(urlParams());
+  // A space belongs to one memory, so it does not carry over to another.
+  const place = target === $('in') ? { memory: target.value } : { memory, space };
+  submit({ about, ...place, deleted, conflicts });
 }
 
 // Fills the search form from the URL, and loads the page's content.
@@ -287,7 +303,7 @@ $('search').addEventListener('submit', event => { event.preventDefault(); submit
 $('filters').addEventListener('change', submitFilters);
 $('more').addEventListener('click', showMore);
 addEventListener('popstate', load);
-bindEditButtons();
+bindAddForm();
 $('cluster').href = buildUrl('./');
 $('deleted').href = buildUrl('memories', { deleted: 'yes' });
 $('all').href = buildUrl('memories');

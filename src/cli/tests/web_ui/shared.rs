@@ -66,6 +66,8 @@ fn results_of_all_memories_are_labelled_and_can_be_filtered() {
             episode,
             "--text",
             "CI is slow",
+            "--confidence",
+            "1",
         ],
     );
     team.sync();

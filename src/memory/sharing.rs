@@ -102,8 +102,7 @@ impl SharedMemories {
 
     /// Finds an entry of [`SharedMemories::list`] by its id or its name, ignoring letter case.
     pub fn find(&self, name: &str) -> Result<Option<Listed>> {
-        let mut listed = self.list()?.into_iter();
-        Ok(listed.find(|memory| memory.id == name || names::equal(&memory.name, name)))
+        Ok(select(&self.list()?, name).cloned())
     }
 
     /// Opens an attached memory by its name or id. The error lists the names that exist.
@@ -112,8 +111,7 @@ impl SharedMemories {
         let mut attached = self.listed(&attachments);
         attached.retain(|memory| memory.is_attached);
 
-        let is_match = |memory: &&Listed| memory.id == name || names::equal(&memory.name, name);
-        let Some(listed) = attached.iter().find(is_match) else {
+        let Some(listed) = select(&attached, name) else {
             let names = attached.iter().map(|memory| memory.name.as_str());
             let names = [PERSONAL].into_iter().chain(names).join(", ");
             return Err(format!("no memory named \"{name}\" (there are: {names})").into());
@@ -354,6 +352,12 @@ impl SharedMemories {
             memory.store().close();
         }
     }
+}
+
+/// Finds a memory by id or name. Ids come first, because a colleague can choose any name.
+fn select<'a>(listed: &'a [Listed], name: &str) -> Option<&'a Listed> {
+    let by_id = listed.iter().find(|memory| memory.id == name);
+    by_id.or_else(|| listed.iter().find(|memory| names::equal(&memory.name, name)))
 }
 
 /// Waits until no process has the store in `directory` open.

@@ -119,6 +119,18 @@ fn memories_with_the_same_name_are_kept_apart() {
 }
 
 #[test]
+fn a_memory_that_is_named_after_the_id_of_another_does_not_receive_its_writes() {
+    let team = Team::new();
+    let id = memories(&team.bob)[0]["id"].as_str().unwrap().to_owned();
+    let other = team.directory.path().join("other");
+    let ticket = ok(&other, &["share", &id]);
+    ok(&team.bob, &["join", ticket.trim()]);
+
+    ok(&team.bob, &["--memory", &id, "remember", "For the team"]);
+    assert!(ok(&team.bob, &["--memory", "team", "ls"]).contains("For the team"));
+}
+
+#[test]
 fn an_invalid_name_creates_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");

@@ -17,7 +17,7 @@ use crate::options::{Cli, ClusterKey, Since, ratio};
 use crate::scope::Selection;
 use crate::source::Source;
 use crate::{
-    changes, cluster, files, mcp, model, open, placement, queries, recall, remember, serve,
+    changes, cluster, copy, files, mcp, model, open, placement, queries, recall, remember, serve,
     service, setup,
 };
 
@@ -182,6 +182,12 @@ pub enum Verb {
     Recall(recall::Recall),
     /// Store a fact as a memory
     Remember(remember::Remember),
+    /// Copy or move a fact to another memory, such as a shared one
+    ///
+    /// The fact comes from the personal memory, or from the one that --memory names. Only its
+    /// current text and the name and type of its entity are copied, without any history. The
+    /// command shows them and asks for confirmation.
+    Copy(copy::CopyFact),
     /// Open the web UI in a browser, to view and edit memories
     Open(open::Open),
     /// Show, install or remove the local model for semantic search

@@ -6,7 +6,9 @@
 
 mod arguments;
 mod changes;
+mod client_memories;
 mod cluster;
+mod copy;
 mod demo;
 mod failure;
 mod files;
@@ -180,6 +182,7 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
         Verb::Setup(options) => setup::setup(&options, program, cli),
         Verb::Recall(options) => recall::recall(&options, cli),
         Verb::Remember(options) => remember::remember(&options, cli),
+        Verb::Copy(options) => copy::copy(&options, cli),
         Verb::Open(options) => open::open(&options, cli),
         Verb::Model(options) => model::model(&options, cli),
         Verb::Service(options) => service::service(options, program, arguments::command(), cli),

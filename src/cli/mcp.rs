@@ -12,6 +12,7 @@ use std::{process, thread};
 
 use consilience::exchange::Background;
 use consilience::{Config, ErrorKind, Store};
+use consilience_memory::mcp::ClientMemories;
 use consilience_memory::semantic::embed_in_background;
 use consilience_memory::support::sync::lock;
 use consilience_memory::support::system::host_name;
@@ -19,10 +20,12 @@ use consilience_memory::support::text::preview;
 use consilience_memory::{Import, ImportLedger, Imported, Memory, Outcome, Retraction};
 use serde_json::json;
 
+use crate::client_memories::{binding_directory, client_memories};
 use crate::failure::{Code, Failure, Result, ensure};
 use crate::input::open_decoded;
 use crate::options::{Cli, Monitoring};
 use crate::serve::start_folder_sync;
+use crate::shared::covered;
 use crate::signals::on_termination;
 use crate::source::{open_or_create, space_of_assistant, space_variable};
 use crate::terminal::{Streams, is_interactive, say};
@@ -66,10 +69,10 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
             return show_import(&parsed, cli);
         }
         let (store, memory) = memory.open()?;
-        return import_tracked(&store, &memory, path, &parsed, cli);
+        return import_tracked(&store, memory.primary(), path, &parsed, cli);
     }
     if let Some(path) = &options.export {
-        return Ok(memory.open()?.1.export(path)?);
+        return Ok(memory.open()?.1.primary().export(path)?);
     }
 
     let (exit_sender, exit_receiver) = channel();
@@ -118,6 +121,9 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
     drop(lock(&exchange).take());
     drop(embedder);
     // Close explicitly, because other threads still hold handles to the store.
+    if let Some(shared) = memory.open()?.1.shared() {
+        shared.close();
+    }
     store.close();
     result
 }
@@ -125,18 +131,20 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
 /// Opens the store on first use, because a client may call a tool before the main thread opens it.
 struct LazyMemory {
     cli: Cli,
-    opened: Mutex<Option<(Store, Arc<Memory>)>>,
+    opened: Mutex<Option<(Store, Arc<ClientMemories>)>>,
 }
 
 impl LazyMemory {
     /// Returns the store and the memory, opening them if necessary.
-    fn open(&self) -> Result<(Store, Arc<Memory>)> {
+    fn open(&self) -> Result<(Store, Arc<ClientMemories>)> {
         let mut opened = lock(&self.opened);
         if let Some(opened) = &*opened {
             return Ok(opened.clone());
         }
         let store = open_or_create(&self.cli)?;
-        let memory = Arc::new(Memory::new(space_of_assistant(&self.cli, &store)?));
+        let shared = covered(&store, &self.cli)?.map(Arc::new);
+        let directory = binding_directory(&self.cli);
+        let memory = Arc::new(client_memories(&self.cli, &store, shared, directory)?);
         Ok(opened.insert((store, memory)).clone())
     }
 }

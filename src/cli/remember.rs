@@ -1,14 +1,20 @@
 //! The `remember` command, which stores one fact where assistants will find it.
 
+use std::sync::Arc;
+
+use consilience::Store;
+use consilience_memory::sharing::SharedMemory;
 use consilience_memory::support::system::host_name;
 use consilience_memory::support::text::preview;
 use consilience_memory::{COMMAND_LINE, Memory, NewFact};
 use serde_json::json;
 
-use crate::failure::Result;
+use crate::client_memories::{binding_directory, selected_memory};
+use crate::failure::{Context, Result};
 use crate::input::read_stdin;
 use crate::options::Cli;
 use crate::output::printable;
+use crate::shared::covered;
 use crate::source::{open_or_create, space_of_assistant};
 use crate::terminal::say;
 
@@ -37,7 +43,26 @@ pub fn remember(options: &Remember, cli: &Cli) -> Result<()> {
     }
 
     let store = open_or_create(cli)?;
-    let memory = Memory::new(space_of_assistant(cli, &store)?);
+    let bound = bound_memory(&store, cli).context("cannot use the memory of this directory")?;
+    let (space, shared_name) = match &bound {
+        Some(bound) => (bound.space().clone(), Some(bound.name().to_owned())),
+        None => {
+            let selected = selected_memory(&store, cli)?;
+            (
+                space_of_assistant(cli, &store)?,
+                selected.map(|(name, _)| name),
+            )
+        }
+    };
+    if let Some(bound) = &bound {
+        say!(
+            "this directory is bound to the shared memory \"{}\". For private facts, use --memory \
+             personal",
+            bound.name()
+        );
+    }
+
+    let memory = Memory::new(space);
     memory.start_session(&format!("{COMMAND_LINE}@{}", host_name()));
     let remembered = memory.remember(&fact)?;
 
@@ -45,11 +70,14 @@ pub fn remember(options: &Remember, cli: &Cli) -> Result<()> {
         say!("{message}");
     }
     let Some(pattern) = &remembered.pattern else {
-        let correct = cli.hint("correct OLD NEW");
+        let correct = match &bound {
+            Some(bound) => cli.hint_for_memory(bound.name(), "correct OLD NEW"),
+            None => cli.hint("correct OLD NEW"),
+        };
         return Err(format!("nothing was stored. To change a memory, run `{correct}`").into());
     };
 
-    let row = json!({
+    let mut row = json!({
         "space": memory.space().name(),
         "pattern": pattern,
         "about": remembered.about,
@@ -57,6 +85,11 @@ pub fn remember(options: &Remember, cli: &Cli) -> Result<()> {
         "is_new": remembered.is_new,
         "messages": remembered.messages,
     });
+    let mut destination = String::new();
+    if let Some(name) = shared_name {
+        destination = format!(" in the shared memory {name}");
+        row["memory"] = name.into();
+    }
     let outcome = if remembered.is_new {
         "remembered"
     } else {
@@ -69,6 +102,22 @@ pub fn remember(options: &Remember, cli: &Cli) -> Result<()> {
         .as_ref()
         .map(|name| format!(" in the space {name}"));
     let space = space.unwrap_or_default();
-    let line = format!("{outcome}{space} about {}: {summary}", remembered.about);
+    let line = format!(
+        "{outcome}{destination}{space} about {}: {summary}",
+        remembered.about
+    );
     cli.line(&row, printable(&line))
+}
+
+/// Opens the shared memory that the working directory is bound to, unless `--memory` or `--space`
+/// names the destination.
+fn bound_memory(store: &Store, cli: &Cli) -> Result<Option<Arc<SharedMemory>>> {
+    let directory = binding_directory(cli).filter(|_| cli.space.is_none());
+    let Some((memories, directory)) = covered(store, cli)?.zip(directory) else {
+        return Ok(None);
+    };
+    match memories.bound_to(&directory)? {
+        Some(bound) => Ok(Some(memories.open(&bound.id)?)),
+        None => Ok(None),
+    }
 }

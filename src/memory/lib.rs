@@ -39,6 +39,7 @@
 //! Operations that delete, overwrite or restore by name or text come in two steps. The first, such
 //! as [`Memory::select_about`], changes nothing, so that the caller can show its result and ask.
 
+mod copy;
 mod error;
 mod import;
 mod matcher;
@@ -63,6 +64,7 @@ mod transfer;
 mod view;
 pub mod web;
 
+pub use copy::{Copied, CopyMode, FactCopy};
 pub use error::{Error, ErrorKind, Result};
 pub use import::{Import, Opener};
 pub use memory::{COMMAND_LINE, Memory, check_text};

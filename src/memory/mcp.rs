@@ -3,8 +3,14 @@
 //! It offers the tools, the knowledge graph as a resource, and notifications when the graph
 //! changes. The protocol layer is rmcp.
 
+mod arguments;
+mod graph;
 mod matches;
+mod output;
+mod reads;
+mod routing;
 mod tools;
+mod writes;
 
 use std::fmt::Display;
 use std::io;
@@ -29,9 +35,9 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::runtime::{self, Handle, Runtime};
 use tokio::sync::watch;
 
+pub use self::routing::ClientMemories;
 use self::tools::{call, prepare};
 use crate::error::{Error, ErrorKind, Result};
-use crate::memory::Memory;
 use crate::support::sync::lock;
 use crate::support::system::host_name;
 use crate::support::text::unknown_fields_warning;
@@ -48,7 +54,7 @@ const DROPPED_HINT: &str = "The memories are still on other machines. To use the
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the memory, opening the store if necessary, or the error message for the client.
-type OpenMemory = dyn Fn() -> Result<Arc<Memory>, String> + Send + Sync;
+type OpenMemory = dyn Fn() -> Result<Arc<ClientMemories>, String> + Send + Sync;
 
 /// Starts serving the client on background threads, and calls `on_exit` when it disconnects.
 ///
@@ -58,7 +64,7 @@ type OpenMemory = dyn Fn() -> Result<Arc<Memory>, String> + Send + Sync;
 /// Call this at most once per process. The threads never stop, because a read from stdin cannot be
 /// interrupted. Fails if they cannot be started.
 pub fn start<E: Display>(
-    open: impl Fn() -> Result<Arc<Memory>, E> + Send + Sync + 'static,
+    open: impl Fn() -> Result<Arc<ClientMemories>, E> + Send + Sync + 'static,
     on_exit: impl FnOnce(Result<()>) + Send + 'static,
 ) -> Result<()> {
     let runtime = runtime::Builder::new_multi_thread()
@@ -128,7 +134,7 @@ impl Server {
     /// Runs an operation on the memory on a blocking thread, opening the store if necessary.
     async fn with_memory<T: Send + 'static>(
         &self,
-        operation: impl FnOnce(&Memory) -> Result<T> + Send + 'static,
+        operation: impl FnOnce(&ClientMemories) -> Result<T> + Send + 'static,
     ) -> McpResult<Result<T>> {
         let open = self.open.clone();
         let result = tokio::task::spawn_blocking(move || operation(&*open()?)).await;
@@ -231,7 +237,7 @@ impl ServerHandler for Server {
             return Err(ErrorData::invalid_params(message, None));
         }
         let read = self
-            .with_memory(|memory| Ok(tools::as_text(&memory.view()?.graph())))
+            .with_memory(|memory| Ok(output::as_text(&memory.primary().view()?.graph())))
             .await?;
         let text = read.map_err(|error| ErrorData::internal_error(error.to_string(), None))?;
         let text = ResourceContents::text(text, RESOURCE_URI);
@@ -295,7 +301,7 @@ impl ServerHandler for Server {
 fn report_changes(open: &OpenMemory, subscription: &Weak<()>, notify: impl Fn()) {
     let space = loop {
         match open() {
-            Ok(memory) => break memory.space().clone(),
+            Ok(memory) => break memory.primary().space().clone(),
             Err(_) if subscription.strong_count() == 0 => return,
             Err(_) => thread::sleep(POLL_INTERVAL),
         }

@@ -28,11 +28,15 @@ use crate::error::{Context, Result, ensure};
 use crate::matcher::{Phrase, Unresolved, contains_fragments};
 use crate::provenance::current_episodes;
 use crate::search::Searcher;
-use crate::secrets::{correction_warning, secret_warning};
+use crate::secrets::{
+    correction_warning, refuse_entity_secrets, refuse_relation_secrets, refuse_secrets,
+    secret_warning,
+};
+use crate::support::store::default_if_too_old;
 use crate::support::sync::lock;
 use crate::view::{
     CORRECTION, Entity, EntityView, GraphView, ID_HASH_LEN, Kind, Relation, entity_name,
-    parse_episode_id, relation, searchable_text, text,
+    parse_episode_id, relation, searchable_text, statement, text,
 };
 
 /// The session name prefix of CLI commands. The author recorded for their deletions also starts
@@ -44,7 +48,7 @@ const HOW_TO_CORRECT: &str =
     "To change the text, use add_observations with \"replaces\", or `consilience correct`";
 
 /// A request to add observations to one entity.
-#[derive(Deserialize)]
+#[derive(Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Addition {
     pub entity_name: String,
@@ -75,6 +79,9 @@ pub struct Deletion {
 }
 
 /// The memories in one space.
+///
+/// In a shared store, a write that appears to contain a [secret](crate::find_secret) fails without
+/// changing anything.
 pub struct Memory {
     space: Space,
     searcher: Searcher,
@@ -226,6 +233,7 @@ impl Memory {
     /// the new text, `old` is deleted instead.
     pub fn correct(&self, old: &Pattern, text: &str) -> Result<()> {
         check_text(text)?;
+        refuse_secrets(&self.space, entity_name(old), [text])?;
         let view = self.view()?;
         let duplicate = view
             .entities
@@ -253,6 +261,7 @@ impl Memory {
         let mut added = Vec::new();
         for mut entity in entities {
             check_entity(&entity)?;
+            refuse_entity_secrets(&self.space, &entity)?;
             let Entity {
                 name,
                 kind,
@@ -296,6 +305,7 @@ impl Memory {
         let mut writes = BTreeMap::new();
         for relation in &relations {
             check_relation(relation)?;
+            refuse_relation_secrets(&self.space, relation)?;
             let from = &relation.from;
             let text = json!([relation.kind, relation.to]).to_string();
             writes
@@ -323,6 +333,8 @@ impl Memory {
             replaces,
         } in additions
         {
+            // Checked before the lookup, whose errors repeat the name.
+            refuse_secrets(&self.space, &entity_name, &contents)?;
             let entity = if replaces.is_empty() {
                 view.resolve_leniently(&entity_name)
             } else {
@@ -333,6 +345,10 @@ impl Memory {
                 [] => format!("Entity with name {entity_name} not found"),
                 _ => error.to_string(),
             })?;
+
+            if name != entity_name {
+                refuse_secrets(&self.space, name, &contents)?;
+            }
 
             let message = "\"replaces\" has more items than \"contents\": use delete_observations \
                        to delete facts";
@@ -525,6 +541,9 @@ impl Memory {
     /// Restores deleted memories on all nodes, along with the entities that restored facts belong
     /// to.
     pub fn bring_back<P: AsRef<str>>(&self, ids: impl IntoIterator<Item = P>) -> Result<()> {
+        let ids: Vec<P> = ids.into_iter().collect();
+        self.refuse_deleted_secrets(&ids.iter().map(AsRef::as_ref).collect())?;
+
         for id in ids {
             self.space.trash().restore(&id)?;
             let pattern = self.space.get(&id)?;
@@ -532,6 +551,26 @@ impl Memory {
                 pattern.filter(|pattern| Kind::of(pattern) == Some(Kind::Observation))
             {
                 self.space.trash().restore(entity_id(entity_name(&fact)))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if restoring `ids` would return a secret to a shared memory. Other programs can write
+    /// one there, and deleting it must stay in effect.
+    fn refuse_deleted_secrets(&self, ids: &BTreeSet<&str>) -> Result<()> {
+        let deleted = default_if_too_old(self.space.trash().list())?;
+        let patterns = || deleted.iter().map(|deletion| &deletion.pattern);
+        let is_named = |pattern: &Pattern| ids.contains(pattern.id.as_str());
+        let entities: BTreeSet<String> = patterns()
+            .filter(|pattern| is_named(pattern) && Kind::of(pattern) == Some(Kind::Observation))
+            .map(|fact| entity_id(entity_name(fact)))
+            .collect();
+
+        for pattern in patterns() {
+            if is_named(pattern) || entities.contains(pattern.id.as_str()) {
+                let texts = [text(pattern), &statement(pattern)];
+                refuse_secrets(&self.space, entity_name(pattern), texts)?;
             }
         }
         Ok(())

@@ -30,6 +30,7 @@ use crate::error::{Context, Result};
 use crate::import::Import;
 use crate::import::source::IMPORT_PREFIX;
 use crate::memory::{Memory, relation_id};
+use crate::secrets::{refuse_entity_secrets, refuse_relation_secrets};
 use crate::support::files::replace;
 use crate::view::{Entity, Graph, Relation};
 
@@ -63,6 +64,7 @@ impl Memory {
     /// Nothing is retracted, by this call or by a later [`Memory::import_tracked`] of another file.
     #[expect(clippy::needless_pass_by_value, reason = "part of the public API")]
     pub fn import(&self, path: &Path, parsed: Import) -> Result<Imported> {
+        self.refuse_imported_secrets(&parsed)?;
         self.start_import(path);
         let view = self.view()?;
         let claims = Claims::new(&view, &parsed);
@@ -82,6 +84,7 @@ impl Memory {
         parsed: &Import,
         ledger: &ImportLedger,
     ) -> Result<Imported> {
+        self.refuse_imported_secrets(parsed)?;
         self.start_import(path);
         let view = self.view()?;
         let claims = Claims::new(&view, parsed);
@@ -106,6 +109,23 @@ impl Memory {
         let view = self.view()?;
         let claims = Claims::new(&view, parsed);
         Ok(Changes::plan(self.space(), &claims, ledger)?.retractions)
+    }
+
+    /// Checks the whole input first, because an import takes several writes.
+    fn refuse_imported_secrets(&self, parsed: &Import) -> Result<()> {
+        for file in &parsed.files {
+            for entity in &parsed.entities[file.entities.clone()] {
+                let result = refuse_entity_secrets(self.space(), entity);
+                match &file.path {
+                    Some(path) => result.context(path.display())?,
+                    None => result?,
+                }
+            }
+        }
+        for relation in &parsed.relations {
+            refuse_relation_secrets(self.space(), relation)?;
+        }
+        Ok(())
     }
 
     fn start_import(&self, path: &Path) {

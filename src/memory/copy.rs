@@ -1,0 +1,181 @@
+//! Copies and moves facts between memories.
+//!
+//! A copy is a new fact in the destination, built from three strings: the current text, and the
+//! name and type of the entity. Its id is derived from them, and its only episode is the session
+//! that copies it. Earlier texts, sources, times and metadata therefore cannot travel with it.
+
+use std::collections::BTreeSet;
+
+use consilience::{Pattern, PatternId};
+
+use crate::error::{Context, Result, ensure};
+use crate::memory::{Memory, check_entity, check_text};
+use crate::secrets::refuse_entity_secrets;
+use crate::view::{Entity, EntityView, Kind, entity_name, text};
+
+/// Everything that [`Memory::copy_to`] writes for one fact, so that it can be shown first.
+#[derive(Clone, Debug)]
+pub struct FactCopy {
+    original: PatternId,
+    /// Has exactly one observation.
+    entity: Entity,
+}
+
+/// Whether [`Memory::copy_to`] keeps the originals.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CopyMode {
+    /// Keeps them.
+    Copy,
+    /// Deletes them so that they can be restored, once the copies are durable.
+    Move,
+}
+
+/// The result of [`Memory::copy_to`].
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Copied {
+    /// The ids of the originals whose text the destination now has.
+    pub stored: BTreeSet<PatternId>,
+    /// The ids of the originals that were deleted.
+    pub deleted: BTreeSet<PatternId>,
+    /// Warnings for the user, which also explain each fact that was not stored or not deleted.
+    pub messages: Vec<String>,
+}
+
+impl FactCopy {
+    /// Returns the id of the fact in its own memory. It is not copied.
+    pub fn original(&self) -> &PatternId {
+        &self.original
+    }
+
+    /// Returns the name of the entity.
+    pub fn name(&self) -> &str {
+        &self.entity.name
+    }
+
+    /// Returns the type of the entity, which may be empty. An entity that already exists in the
+    /// destination keeps its own type.
+    pub fn kind(&self) -> &str {
+        &self.entity.kind
+    }
+
+    /// Returns the text of the fact.
+    pub fn text(&self) -> &str {
+        &self.entity.observations[0]
+    }
+
+    /// Fails if `destination` would refuse this copy because of a secret.
+    pub fn check_for(&self, destination: &Memory) -> Result<()> {
+        refuse_entity_secrets(destination.space(), &self.entity)
+    }
+
+    /// Returns the original in `source`, unless it has been deleted or has another text by now.
+    fn unchanged_original(&self, source: &Memory) -> Result<Option<Pattern>> {
+        let current = source.space().get(&self.original)?;
+        Ok(current.filter(|fact| entity_name(fact) == self.name() && text(fact) == self.text()))
+    }
+}
+
+impl Memory {
+    /// Returns what a copy of `fact`, which is in this memory, would consist of. Changes nothing.
+    ///
+    /// Fails if the pattern is an entity or a relation, or has no text.
+    pub fn prepare_copy(&self, fact: &Pattern) -> Result<FactCopy> {
+        let is_fact = matches!(Kind::of(fact), None | Some(Kind::Observation));
+        ensure(is_fact, "only facts can be copied")?;
+
+        let name = entity_name(fact);
+        let view = self.view()?;
+        let kind = view.entities.get(name).map_or("", EntityView::kind);
+        let entity = Entity::new(name.into(), kind.into(), vec![text(fact).into()]);
+        check_entity(&entity)?;
+        check_text(text(fact))?;
+        Ok(FactCopy {
+            original: fact.id.clone(),
+            entity,
+        })
+    }
+
+    /// Stores copies of facts of this memory in `destination`, under the destination's session. A
+    /// fact that the destination has already corrected is not stored, and its original is kept.
+    ///
+    /// Fails without writing if an original has changed since [`Memory::prepare_copy`], if a shared
+    /// destination refuses a secret, or if a move would discard conflicting versions.
+    pub fn copy_to(
+        &self,
+        destination: &Memory,
+        copies: &[FactCopy],
+        mode: CopyMode,
+    ) -> Result<Copied> {
+        for copy in copies {
+            let original = copy.unchanged_original(self)?;
+            let original = original.ok_or_else(|| {
+                "a fact was changed concurrently, and nothing was copied: try again".to_owned()
+            })?;
+            ensure(
+                mode == CopyMode::Copy || original.other_texts.is_empty(),
+                "a fact has conflicting versions, and nothing was moved: correct it first",
+            )?;
+        }
+
+        let entities = copies.iter().map(|copy| copy.entity.clone()).collect();
+        let (_, messages) = destination.create_entities(entities)?;
+        let mut copied = Copied {
+            stored: destination.originals_present(copies)?,
+            deleted: BTreeSet::new(),
+            messages,
+        };
+        if mode == CopyMode::Move {
+            self.delete_originals(destination, copies, &mut copied)
+                .context("copied, but cannot delete the original")?;
+        }
+        Ok(copied)
+    }
+
+    fn delete_originals(
+        &self,
+        destination: &Memory,
+        copies: &[FactCopy],
+        copied: &mut Copied,
+    ) -> Result<()> {
+        for copy in copies {
+            if !copied.stored.contains(&copy.original) {
+                continue;
+            }
+            let original = copy.unchanged_original(self)?;
+            if original.is_some_and(|original| original.other_texts.is_empty()) {
+                copied.deleted.insert(copy.original.clone());
+            } else {
+                let message = "an original was changed concurrently, and was not deleted";
+                copied.messages.push(message.into());
+            }
+        }
+        self.forget(&copied.deleted)?;
+
+        // If both handles are for the same space, the deletion has removed the copies too.
+        if !destination
+            .originals_present(copies)?
+            .is_superset(&copied.deleted)
+        {
+            self.bring_back(&copied.deleted)?;
+            return Err("the destination no longer has the copy".to_owned().into());
+        }
+        Ok(())
+    }
+
+    /// Returns the ids of the originals whose copies are in this memory.
+    fn originals_present(&self, copies: &[FactCopy]) -> Result<BTreeSet<PatternId>> {
+        let view = self.view()?;
+        let mut names: Vec<String> = copies.iter().map(|copy| copy.name().into()).collect();
+        view.canonicalize_names(names.iter_mut());
+
+        let mut present = BTreeSet::new();
+        for (copy, name) in copies.iter().zip(&names) {
+            let entity = view.entities.get(name);
+            if entity.is_some_and(|entity| entity.find(copy.text()).is_some()) {
+                present.insert(copy.original.clone());
+            }
+        }
+        Ok(present)
+    }
+}

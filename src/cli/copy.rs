@@ -68,14 +68,14 @@ pub fn copy(options: &CopyFact, cli: &Cli) -> Result<()> {
     ensure(is_confirmed, "nothing was copied")?;
 
     let copies = [copy];
-    let copied = source.memory.copy_to(&target.memory, &copies, mode)?;
+    let report = source.memory.copy_to(&target.memory, &copies, mode)?;
     let [copy] = copies;
-    for message in &copied.messages {
+    for message in &report.messages {
         say!("{message}");
     }
-    ensure(!copied.stored.is_empty(), "nothing was copied")?;
+    ensure(!report.stored.is_empty(), "nothing was copied")?;
 
-    let is_moved = !copied.deleted.is_empty();
+    let is_moved = !report.deleted.is_empty();
     if is_moved {
         let id = quoted(copy.original().as_str());
         let space = cli.space.as_ref().filter(|_| is_personal(&source.name));

@@ -44,23 +44,17 @@ pub fn remember(options: &Remember, cli: &Cli) -> Result<()> {
 
     let store = open_or_create(cli)?;
     let bound = bound_memory(&store, cli).context("cannot use the memory of this directory")?;
-    let (space, shared_name) = match &bound {
-        Some(bound) => (bound.space().clone(), Some(bound.name().to_owned())),
-        None => {
-            let selected = selected_memory(&store, cli)?;
-            (
-                space_of_assistant(cli, &store)?,
-                selected.map(|(name, _)| name),
-            )
-        }
-    };
-    if let Some(bound) = &bound {
+    let (space, shared_name) = if let Some(bound) = &bound {
+        let name = bound.name();
         say!(
-            "this directory is bound to the shared memory \"{}\". For private facts, use --memory \
-             personal",
-            bound.name()
+            "this directory is bound to the shared memory \"{name}\". For private facts, use \
+             --memory personal"
         );
-    }
+        (bound.space().clone(), Some(name.to_owned()))
+    } else {
+        let name = selected_memory(&store, cli)?.map(|(name, _)| name);
+        (space_of_assistant(cli, &store)?, name)
+    };
 
     let memory = Memory::new(space);
     memory.start_session(&format!("{COMMAND_LINE}@{}", host_name()));

@@ -120,44 +120,44 @@ impl Memory {
 
         let entities = copies.iter().map(|copy| copy.entity.clone()).collect();
         let (_, messages) = destination.create_entities(entities)?;
-        let mut copied = Copied {
+        let mut report = Copied {
             stored: destination.originals_present(copies)?,
             deleted: BTreeSet::new(),
             messages,
         };
         if mode == CopyMode::Move {
-            self.delete_originals(destination, copies, &mut copied)
+            self.delete_originals(destination, copies, &mut report)
                 .context("copied, but cannot delete the original")?;
         }
-        Ok(copied)
+        Ok(report)
     }
 
     fn delete_originals(
         &self,
         destination: &Memory,
         copies: &[FactCopy],
-        copied: &mut Copied,
+        report: &mut Copied,
     ) -> Result<()> {
         for copy in copies {
-            if !copied.stored.contains(&copy.original) {
+            if !report.stored.contains(&copy.original) {
                 continue;
             }
             let original = copy.unchanged_original(self)?;
             if original.is_some_and(|original| original.other_texts.is_empty()) {
-                copied.deleted.insert(copy.original.clone());
+                report.deleted.insert(copy.original.clone());
             } else {
                 let message = "an original was changed concurrently, and was not deleted";
-                copied.messages.push(message.into());
+                report.messages.push(message.into());
             }
         }
-        self.forget(&copied.deleted)?;
+        self.forget(&report.deleted)?;
 
         // If both handles are for the same space, the deletion has removed the copies too.
         if !destination
             .originals_present(copies)?
-            .is_superset(&copied.deleted)
+            .is_superset(&report.deleted)
         {
-            self.bring_back(&copied.deleted)?;
+            self.bring_back(&report.deleted)?;
             return Err("the destination no longer has the copy".to_owned().into());
         }
         Ok(())

@@ -119,9 +119,12 @@ pub fn merge_rankings<'a>(mut results: Vec<Matches<'a>>, query: &str) -> Vec<Ent
         }
     }
     let to_float = |count: usize| f32::from(u16::try_from(count).unwrap_or(u16::MAX));
-    let frequencies = hits.iter().flat_map(|(_, _, words)| words).counts();
+    let mut frequencies = BTreeMap::<&str, usize>::new();
+    for word in hits.iter().flat_map(|(_, _, words)| words) {
+        *frequencies.entry(word).or_default() += 1;
+    }
     let idf = |frequency: usize| (to_float(hits.len()) / to_float(frequency)).ln_1p();
-    let total: f32 = frequencies.values().copied().sorted().map(idf).sum();
+    let total: f32 = frequencies.values().copied().map(idf).sum();
 
     let mut scores = BTreeMap::new();
     for (index, hit, words) in &hits {

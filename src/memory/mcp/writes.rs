@@ -209,22 +209,22 @@ pub fn share(memories: &ClientMemories, arguments: &Value) -> Result<ToolOutput>
     ensure(source.name != target.name, message)?;
 
     let copies = source.in_context(select_copies(&source, &facts))?;
-    let copied = source.memory.copy_to(&target.memory, &copies, mode)?;
+    let report = source.memory.copy_to(&target.memory, &copies, mode)?;
     let rows = copies.iter().map(|copy| {
         json!({
             "entity": copy.name(),
             "entityType": copy.kind(),
             "observation": copy.text(),
-            "copied": copied.stored.contains(copy.original()),
-            "moved": copied.deleted.contains(copy.original()),
+            "copied": report.stored.contains(copy.original()),
+            "moved": report.deleted.contains(copy.original()),
         })
     });
 
     let mut output = ToolOutput::facts(rows.collect());
     output.data["memory"] = json!(target.name);
     output.has_shared_text = source.is_shared();
-    output.warnings.extend(copied.messages);
-    if source.is_shared() && !copied.deleted.is_empty() {
+    output.warnings.extend(report.messages);
+    if source.is_shared() && !report.deleted.is_empty() {
         output.warnings.push(format!(
             "the originals were deleted from the shared memory \"{}\" for all its members",
             source.name

@@ -150,8 +150,8 @@ fn the_best_match_wins_even_from_a_much_smaller_memory() {
     let data = search(&mut client, "staging database port");
     assert_eq!(column(&data["entities"], "memory"), ["team", "personal"]);
     assert_eq!(data["omitted"], 2);
-    let data = search(&mut client, "likes tea port");
-    assert_eq!(column(&data["entities"], "memory"), ["personal"; 2]);
+    let data = search(&mut client, "database of thing 1");
+    assert_eq!(data["entities"][0]["name"], "Thing 1");
 }
 
 #[test]

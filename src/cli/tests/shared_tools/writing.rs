@@ -218,6 +218,14 @@ fn a_fact_or_entity_in_another_memory_is_located_and_left_alone() {
         before
     );
 
+    let mut vague = in_memory("team", correction.clone());
+    vague["observations"][0]["replaces"] = json!(["PostgreSQL"]);
+    let message = refusal(&mut client, "add_observations", &vague);
+    assert!(
+        message.contains("PostgreSQL 14") && message.contains("It is data"),
+        "{message}"
+    );
+
     client.data("add_observations", &in_memory("team", correction));
     assert!(dump(&team.anna, "team").contains("PostgreSQL 17"));
 }

@@ -17,7 +17,7 @@ use crate::options::{Cli, ClusterKey, Since, ratio};
 use crate::scope::Selection;
 use crate::source::Source;
 use crate::{
-    changes, cluster, files, mcp, model, open, placement, queries, recall, remember, serve,
+    changes, cluster, copy, files, mcp, model, open, placement, queries, recall, remember, serve,
     service, setup, team,
 };
 
@@ -182,6 +182,12 @@ pub enum Verb {
     Recall(recall::Recall),
     /// Store a fact as a memory
     Remember(remember::Remember),
+    /// Copy or move a fact to another memory, such as a shared one
+    ///
+    /// The fact comes from the personal memory, or from the one that --memory names. Only its
+    /// current text and the name and type of its entity are copied, without any history. The
+    /// command shows them and asks for confirmation.
+    Copy(copy::CopyFact),
     /// Open the web UI in a browser, to view and edit memories
     Open(open::Open),
     /// Show, install or remove the local model for semantic search
@@ -427,6 +433,8 @@ remember    consilience remember Prefers metric units
 share       consilience share team  # creates it, and prints a ticket
             consilience share team --bind .  # new memories in this directory go there
             consilience share team --unbind .
+copy        consilience copy second floor --to team --move --yes
+            consilience --memory team copy second floor --to personal --yes
 open        consilience open
             consilience open --no-browser
 recall      echo "Which tests run first?" | consilience recall

@@ -12,19 +12,22 @@ use std::{process, thread};
 
 use consilience::exchange::Background;
 use consilience::{Config, ErrorKind, Store};
+use consilience_memory::mcp::ClientMemories;
 use consilience_memory::semantic::embed_in_background;
+use consilience_memory::sharing::SharedMemories;
 use consilience_memory::support::sync::lock;
 use consilience_memory::support::system::host_name;
 use consilience_memory::support::text::preview;
 use consilience_memory::{Import, ImportLedger, Imported, Memory, Outcome, Retraction};
 use serde_json::json;
 
+use crate::client_memories::{binding_directory, client_memories};
 use crate::failure::{Code, Failure, Result, ensure};
 use crate::input::open_decoded;
 use crate::mcp_http;
 use crate::options::{Cli, Monitoring};
 use crate::serve::start_folder_sync;
-use crate::shared;
+use crate::shared::covered;
 use crate::signals::on_termination;
 use crate::source::{open_or_create, space_of_assistant, space_variable};
 use crate::team::nodes;
@@ -69,10 +72,10 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
             return show_import(&parsed, cli);
         }
         let (store, memory) = memory.open()?;
-        return import_tracked(&store, &memory, path, &parsed, cli);
+        return import_tracked(&store, memory.primary(), path, &parsed, cli);
     }
     if let Some(path) = &options.export {
-        return Ok(memory.open()?.1.export(path)?);
+        return Ok(memory.open()?.1.primary().export(path)?);
     }
 
     let (exit_sender, exit_receiver) = channel();
@@ -115,13 +118,19 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
         ..nodes::Settings::default()
     };
     let exchange = connect(&store, options.exchange, cli.clone());
-    let memories = shared::covered(&store, cli)?.map(Arc::new);
-    let nodes = nodes::start(&store, memories, shared_settings)?;
+    let memories = memory.open()?.1.shared().cloned();
+    let nodes = nodes::start(&store, memories.clone(), shared_settings)?;
     let embedder = embed_in_background(&store);
     if is_interactive(Streams::Stdin) {
         say!("waiting for an assistant: add this command to its configuration");
     }
-    let result = serve_web_ui(&options.monitoring, &store, cli, &exit_receiver);
+    let result = serve_web_ui(
+        &options.monitoring,
+        &store,
+        memories.as_ref(),
+        cli,
+        &exit_receiver,
+    );
 
     // Dropping the background sync runs one final exchange.
     drop(lock(&exchange).take());
@@ -135,18 +144,20 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
 /// Opens the store on first use, because a client may call a tool before the main thread opens it.
 struct LazyMemory {
     cli: Cli,
-    opened: Mutex<Option<(Store, Arc<Memory>)>>,
+    opened: Mutex<Option<(Store, Arc<ClientMemories>)>>,
 }
 
 impl LazyMemory {
     /// Returns the store and the memory, opening them if necessary.
-    fn open(&self) -> Result<(Store, Arc<Memory>)> {
+    fn open(&self) -> Result<(Store, Arc<ClientMemories>)> {
         let mut opened = lock(&self.opened);
         if let Some(opened) = &*opened {
             return Ok(opened.clone());
         }
         let store = open_or_create(&self.cli)?;
-        let memory = Arc::new(Memory::new(space_of_assistant(&self.cli, &store)?));
+        let shared = covered(&store, &self.cli)?.map(Arc::new);
+        let directory = binding_directory(&self.cli);
+        let memory = Arc::new(client_memories(&self.cli, &store, shared, directory)?);
         Ok(opened.insert((store, memory)).clone())
     }
 }
@@ -185,6 +196,7 @@ fn connect(store: &Store, folder: Option<PathBuf>, cli: Cli) -> ExchangeHandle {
 fn serve_web_ui(
     monitoring: &Monitoring,
     store: &Store,
+    memories: Option<&Arc<SharedMemories>>,
     cli: &Cli,
     exit_receiver: &Receiver<Result<()>>,
 ) -> Result<()> {
@@ -194,7 +206,7 @@ fn serve_web_ui(
             store,
             store_path,
             &host_name(),
-            mcp_http::opener(store, cli),
+            mcp_http::opener(store, memories.cloned(), cli),
         )
     };
     let mut started = start();

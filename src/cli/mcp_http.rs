@@ -3,19 +3,20 @@
 use std::sync::Arc;
 
 use consilience::Store;
-use consilience_memory::Memory;
 use consilience_memory::mcp::Opener;
+use consilience_memory::sharing::SharedMemories;
 use consilience_memory::web::Server;
 
+use crate::client_memories::client_memories;
 use crate::options::Cli;
-use crate::source::space_of_assistant;
 
 /// Returns the opener that gives each client its own handle to the assistants' space. The space is
-/// not chosen or created until a client uses it.
-pub fn opener(store: &Store, cli: &Cli) -> Opener {
+/// not chosen or created until a client uses it. Bindings do not apply, because the working
+/// directory of an HTTP client is unknown.
+pub fn opener(store: &Store, shared: Option<Arc<SharedMemories>>, cli: &Cli) -> Opener {
     let store = store.clone();
     let cli = cli.clone();
-    Opener::new(move || space_of_assistant(&cli, &store).map(|space| Arc::new(Memory::new(space))))
+    Opener::new(move || client_memories(&cli, &store, shared.clone(), None).map(Arc::new))
 }
 
 /// Returns a line that tells the user the URL for clients and where to find the token.

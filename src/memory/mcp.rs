@@ -4,13 +4,20 @@
 //! changes. The protocol layer is rmcp. [`start`] serves one client on stdin and stdout. To serve
 //! clients over HTTP, pass an [`Opener`] in [`web::Options`](crate::web::Options).
 
+mod arguments;
 mod clients;
+mod graph;
 mod handler;
 pub(crate) mod http;
 mod matches;
+mod output;
+mod reads;
+mod routing;
 mod sessions;
 mod stdio;
 mod tools;
+mod writes;
 
 pub use self::clients::Opener;
+pub use self::routing::ClientMemories;
 pub use self::stdio::start;

@@ -15,7 +15,7 @@ use std::thread;
 
 use consilience::Store;
 use consilience_memory::Memory;
-use consilience_memory::mcp::Opener;
+use consilience_memory::mcp::{ClientMemories, Opener};
 use consilience_memory::web::{Options, Server};
 use serde_json::json;
 use tempfile::TempDir;
@@ -274,7 +274,11 @@ fn start_blocked_server(store: &Store, directory: &TempDir) -> (Server, Endpoint
     let released = Mutex::new(released);
     let opener = Opener::new(move || {
         released.lock().unwrap().recv().unwrap_err();
-        Ok::<_, String>(Arc::new(Memory::new(space.clone())))
+        Ok::<_, String>(Arc::new(ClientMemories::new(
+            Memory::new(space.clone()),
+            None,
+            None,
+        )))
     });
     let (server, endpoint) = start_server(store, directory, Some(opener));
     (server, endpoint, blocker)
@@ -400,7 +404,13 @@ fn stopping_the_server_releases_the_store_despite_subscriptions() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open(directory.path()).unwrap();
     let space = store.space("default").unwrap();
-    let opener = Opener::new(move || Ok::<_, String>(Arc::new(Memory::new(space.clone()))));
+    let opener = Opener::new(move || {
+        Ok::<_, String>(Arc::new(ClientMemories::new(
+            Memory::new(space.clone()),
+            None,
+            None,
+        )))
+    });
     let (server, endpoint) = start_server(&store, &directory, Some(opener));
     let clients = [endpoint.session("editor"), endpoint.stateless("agent")];
     let _session_stream = assert_notified(clients[0].subscribe(), &clients[0], "first");

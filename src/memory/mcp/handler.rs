@@ -20,9 +20,10 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 
 use super::clients::{ClientId, Clients};
+use super::output::as_text;
+use super::routing::ClientMemories;
 use super::tools::{self, call, prepare};
 use crate::error::Result;
-use crate::memory::Memory;
 use crate::support::sync::lock;
 use crate::support::text::unknown_fields_warning;
 
@@ -59,7 +60,7 @@ impl Handler {
     async fn with_memory<T: Send + 'static>(
         &self,
         client: ClientId,
-        operation: impl FnOnce(&Memory) -> Result<T> + Send + 'static,
+        operation: impl FnOnce(&ClientMemories) -> Result<T> + Send + 'static,
     ) -> McpResult<Result<T>> {
         let clients = self.clients.clone();
         let result = spawn_blocking(move || clients.with_memory(&client, operation)).await;
@@ -162,7 +163,7 @@ impl ServerHandler for Handler {
         }
         let read = self
             .with_memory(ClientId::of(&context), |memory| {
-                Ok(tools::as_text(&memory.view()?.graph()))
+                Ok(as_text(&memory.primary().view()?.graph()))
             })
             .await?;
         let text = read.map_err(|error| ErrorData::internal_error(error.to_string(), None))?;
@@ -235,7 +236,7 @@ fn report_changes(
 ) {
     let space = loop {
         match clients.open(client) {
-            Ok(memory) => break memory.space().clone(),
+            Ok(memory) => break memory.primary().space().clone(),
             Err(_) if subscription.strong_count() == 0 => return,
             Err(_) => thread::sleep(POLL_INTERVAL),
         }

@@ -14,8 +14,8 @@ use tokio::sync::watch;
 
 use super::clients::{Clients, Opener};
 use super::handler::Handler;
+use super::routing::ClientMemories;
 use crate::error::{Error, ErrorKind, Result};
-use crate::memory::Memory;
 
 /// Starts serving the client on background threads, and calls `on_exit` when it disconnects.
 ///
@@ -25,7 +25,7 @@ use crate::memory::Memory;
 /// Call this at most once per process. The threads never stop, because a read from stdin cannot be
 /// interrupted. Fails if they cannot be started.
 pub fn start<E: Display>(
-    open: impl Fn() -> Result<Arc<Memory>, E> + Send + Sync + 'static,
+    open: impl Fn() -> Result<Arc<ClientMemories>, E> + Send + Sync + 'static,
     on_exit: impl FnOnce(Result<()>) + Send + 'static,
 ) -> Result<()> {
     let runtime = runtime::Builder::new_multi_thread()

@@ -14,8 +14,11 @@ use crate::failure::{Code, Result, ensure, require};
 use crate::ids::{self, WholeBelief};
 use crate::input::{read_numbers, read_stdin};
 use crate::options::{Cli, ratio};
+use crate::selected::command;
+use crate::shared_matches::{self, with_operands};
 use crate::source::{open, open_or_create, space, space_to_write};
 use crate::terminal::{Streams, confirm_if_interactive, say};
+use crate::upload::{refuse_secrets, refuse_secrets_in_json};
 
 /// Number of patterns removed per batch.
 const REMOVE_BATCH_SIZE: usize = 1_000;
@@ -63,6 +66,16 @@ pub fn observe(options: Observe, cli: &Cli) -> Result<()> {
     let space = space_to_write(cli, &open_or_create(cli)?)?;
     let id = ids::to_write(&space, &options.pattern)?;
     let mut label = options.label;
+
+    // The name of a pattern can announce a secret, as in "API key".
+    let name = label.as_ref().unwrap_or(&id);
+    let named_text = format!("{name} {}", text.as_deref().unwrap_or_default());
+    let texts = [&id, &named_text].into_iter().chain(&options.episodes);
+    refuse_secrets(&space, texts.map(String::as_str))?;
+    if let Some(metadata) = &options.metadata {
+        refuse_secrets_in_json(&space, metadata.as_str())?;
+    }
+
     if embedding.is_some() && label.is_none() {
         // An embedding without a label would upgrade the store to format 2, which earlier versions
         // cannot open.
@@ -102,6 +115,7 @@ pub fn cite(pattern: &str, episodes: &[String], cli: &Cli) -> Result<()> {
     ids::check_episodes(episodes)?;
     let space = space_to_write(cli, &open_or_create(cli)?)?;
     let id = ids::to_write(&space, pattern)?;
+    refuse_secrets(&space, episodes.iter().chain([&id]).map(String::as_str))?;
     let is_new = space.get(&id)?.is_none();
     space.cite(&id, episodes)?;
     if is_new {
@@ -160,6 +174,22 @@ pub struct Remove {
 
 /// Removes patterns by id, or with `--all`. `--about` is in `words.rs`.
 pub fn remove(options: &Remove, cli: &Cli) -> Result<()> {
+    let why = "--all requires --space";
+    require(!options.all || cli.space.is_some(), Code::Usage, why)?;
+
+    let store = open(cli)?;
+    let result = remove_in(&store, options, cli);
+    if !options.all {
+        shared_matches::report(&store, cli, |memory| {
+            let find = |id: &String| ids::find_to_remove(memory.space(), id).ok();
+            let ids: Vec<String> = options.patterns.iter().filter_map(find).collect();
+            Ok(with_operands("remove", &ids))
+        });
+    }
+    result
+}
+
+fn remove_in(store: &Store, options: &Remove, cli: &Cli) -> Result<()> {
     let Remove {
         patterns,
         all,
@@ -167,9 +197,7 @@ pub fn remove(options: &Remove, cli: &Cli) -> Result<()> {
         ..
     } = options;
 
-    let why = "--all requires --space";
-    require(!all || cli.space.is_some(), Code::Usage, why)?;
-    let space = space(cli, &open(cli)?)?;
+    let space = space(cli, store)?;
     // Resolve all ids first, so that nothing is removed if one is unknown.
     let ids = if *all {
         ids::all(&space)?
@@ -191,7 +219,7 @@ pub fn remove(options: &Remove, cli: &Cli) -> Result<()> {
     }
     ensure(
         !all || space.is_empty()?,
-        "damaged patterns remain: run `consilience verify`",
+        format!("damaged patterns remain: run `{}`", command("verify", cli)),
     )
 }
 
@@ -216,7 +244,17 @@ pub struct Erase {
 
 pub fn erase(options: &Erase, cli: &Cli) -> Result<()> {
     let store = open(cli)?;
-    let space = space(cli, &store)?;
+    let result = erase_in(&store, options, cli);
+    shared_matches::report(&store, cli, |memory| {
+        let find = |id: &String| ids::find_to_erase(memory.space(), id).ok();
+        let ids: Vec<String> = options.patterns.iter().filter_map(find).collect();
+        Ok(with_operands("erase", &ids))
+    });
+    result
+}
+
+fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
+    let space = space(cli, store)?;
 
     let mut named = Vec::new();
     let mut unknown = Vec::new();
@@ -228,7 +266,7 @@ pub fn erase(options: &Erase, cli: &Cli) -> Result<()> {
             Err(failure) => {
                 // A damaged pattern has the same exit code as an unknown one.
                 space.get(id)?;
-                refuse_entity_name(&space, id)?;
+                refuse_entity_name(&space, id, cli)?;
                 if !is_shared(&space, cli)? {
                     return Err(failure);
                 }
@@ -250,7 +288,7 @@ pub fn erase(options: &Erase, cli: &Cli) -> Result<()> {
         );
     }
     erase_all(
-        &store,
+        store,
         &space,
         selected,
         Duration::from_secs(options.timeout),
@@ -269,12 +307,12 @@ fn is_shared(space: &Space, cli: &Cli) -> Result<bool> {
 
 /// Fails if `id` is the name of an entity, current or deleted. Erasing it as a pattern id would
 /// report success and leave the memories in place.
-fn refuse_entity_name(space: &Space, id: &str) -> Result<()> {
+fn refuse_entity_name(space: &Space, id: &str, cli: &Cli) -> Result<()> {
     let is_name = Memory::new(space.clone()).is_entity_name(id)?;
-    let hint = format!("use `consilience remove --about {} --erase`", quoted(id));
+    let remove = command(&format!("remove --about {} --erase", quoted(id)), cli);
     ensure(
         !is_name,
-        format!("\"{id}\" is the name of an entity, not a pattern id: {hint}"),
+        format!("\"{id}\" is the name of an entity, not a pattern id: use `{remove}`"),
     )
 }
 

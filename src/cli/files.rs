@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use consilience::platform::Visibility;
 use consilience::{Damage, ErrorKind, Maintenance, Space, Store};
+use consilience_memory::sharing::SharedMemory;
 use consilience_memory::support::files::{display_name, replace_with};
 use consilience_memory::support::store::shared_spaces;
 use consilience_memory::support::text::{bytes, unknown_fields_warning};
@@ -14,12 +15,14 @@ use itertools::Itertools;
 use serde_json::{Value, json};
 
 use crate::failure::{Code, Context, Failure, Result, ensure};
-use crate::input;
 use crate::options::Cli;
 use crate::output::{Stdout, progress};
+use crate::selected::{self, command};
+use crate::shared::covered;
 use crate::signals::explain_interruption;
 use crate::source::{Source, open, open_or_create, read, space};
-use crate::terminal::say;
+use crate::terminal::{confirm, say};
+use crate::{input, upload};
 
 /// The pattern fields that `diff` reports by name.
 const COMPARED_FIELDS: [&str; 7] = [
@@ -35,6 +38,9 @@ const COMPARED_FIELDS: [&str; 7] = [
 pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Result<()> {
     let store = source.open(cli)?;
     let space = if all { None } else { Some(space(cli, &store)?) };
+    if all && let Err(failure) = name_shared_memories(&store, cli) {
+        say!("warning: cannot list the shared memories, which no dump includes: {failure}");
+    }
     let dump = |output: &mut dyn Write| -> Result<()> {
         let mut output = BufWriter::new(output);
         match &space {
@@ -57,6 +63,30 @@ pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Resul
     written.context(format!("cannot write {}", path.display()))
 }
 
+/// Names the shared memories that a dump of `store` leaves out.
+fn name_shared_memories(store: &Store, cli: &Cli) -> Result<()> {
+    let Some(directory) = store.status()?.folder else {
+        return Ok(());
+    };
+    // The argument of `dump` can name another store than `--store`.
+    let mut cli = cli.clone();
+    let selected = cli.store.as_ref().and_then(|path| path.canonicalize().ok());
+    if selected != directory.canonicalize().ok() {
+        cli.store = Some(directory);
+        cli.is_default_store = false;
+    }
+
+    let Some(memories) = covered(store, &cli)? else {
+        return Ok(());
+    };
+    for memory in memories.list()?.iter().filter(|memory| memory.is_attached) {
+        let name = &memory.name;
+        let dump = cli.hint_for_memory(name, "dump --all");
+        say!("the dump leaves out the shared memory \"{name}\". To dump it, run `{dump}`");
+    }
+    Ok(())
+}
+
 #[derive(clap::Args)]
 pub struct Load {
     /// Files to load, or - for stdin. A file is applied only if it is entirely readable
@@ -69,6 +99,9 @@ pub struct Load {
     /// Existing data is not replaced
     #[arg(long, conflicts_with = "as_observations")]
     restore: bool,
+    /// Do not ask for confirmation before loading into a shared memory
+    #[arg(long)]
+    yes: bool,
 }
 
 pub fn load(options: &Load, cli: &Cli) -> Result<()> {
@@ -77,6 +110,9 @@ pub fn load(options: &Load, cli: &Cli) -> Result<()> {
     }
 
     let store = open_or_create(cli)?;
+    let checked = selected::as_shared(&store, cli)?
+        .map(|memory| review_upload(&memory, options, cli))
+        .transpose()?;
     let space = cli.space.as_deref();
     let load = match (options.as_observations, options.restore) {
         (true, _) => Store::load_observations,
@@ -90,26 +126,34 @@ pub fn load(options: &Load, cli: &Cli) -> Result<()> {
     let mut removed = 0;
     let mut unknown = BTreeSet::new();
     let mut edited = BTreeSet::new();
-    let result = options.files.iter().try_for_each(|path| {
-        let name = display_name(path);
-        let loaded = load(&store, &mut *input::open(path)?, space).context(&name)?;
-        if loaded.is_empty() {
-            say!("{name}: the file is empty");
-        }
-        for mut loaded in loaded {
-            removed += loaded.removed;
-            unknown.append(&mut loaded.unknown_fields);
-            edited.append(&mut loaded.edited);
-            rows.push(json!({
-                "file": name,
-                "space": loaded.space,
-                "patterns": loaded.patterns,
-                "changed": loaded.changed,
-                "removed": loaded.removed,
-            }));
-        }
-        Ok::<_, Failure>(())
-    });
+    let result = options
+        .files
+        .iter()
+        .enumerate()
+        .try_for_each(|(index, path)| {
+            let name = display_name(path);
+            let loaded = match &checked {
+                Some(contents) => load(&store, &mut contents[index].as_slice(), space),
+                None => load(&store, &mut *input::open(path)?, space),
+            };
+            let loaded = loaded.context(&name)?;
+            if loaded.is_empty() {
+                say!("{name}: the file is empty");
+            }
+            for mut loaded in loaded {
+                removed += loaded.removed;
+                unknown.append(&mut loaded.unknown_fields);
+                edited.append(&mut loaded.edited);
+                rows.push(json!({
+                    "file": name,
+                    "space": loaded.space,
+                    "patterns": loaded.patterns,
+                    "changed": loaded.changed,
+                    "removed": loaded.removed,
+                }));
+            }
+            Ok::<_, Failure>(())
+        });
 
     // Files before a failed one have been stored, so report them before returning the error.
     cli.rows("file space patterns changed", rows)?;
@@ -131,6 +175,26 @@ pub fn load(options: &Load, cli: &Cli) -> Result<()> {
         );
     }
     Ok(())
+}
+
+/// Checks the files for secrets, asks the user to confirm their upload, and returns their content.
+fn review_upload(memory: &SharedMemory, options: &Load, cli: &Cli) -> Result<Vec<Vec<u8>>> {
+    let contents = upload::read_checked(&options.files)?;
+
+    let files = options
+        .files
+        .iter()
+        .map(|path| display_name(path))
+        .join(", ");
+    let name = selected::name(memory, cli);
+    say!("this uploads everything in {files} to all members of the shared memory \"{name}\"");
+    if !options.as_observations {
+        say!(
+            "a dump includes history, such as who wrote what and when, and can include deleted text"
+        );
+    }
+    ensure(options.yes || confirm("Upload?")?, "nothing was loaded")?;
+    Ok(contents)
 }
 
 pub fn root(source: &Source, cli: &Cli) -> Result<()> {
@@ -218,12 +282,13 @@ pub fn verify(cli: &Cli) -> Result<()> {
     let store = open(cli)?;
     let damage = with_progress("verifying the store", || store.maintenance().verify())?;
     report(&damage, cli)?;
+    let repair = command("repair", cli);
     if damage.records > 0 {
-        say!("run `consilience repair` to remove the damaged records");
+        say!("run `{repair}` to remove the damaged records");
     }
     if damage.index_mismatches > 0 {
         let count = damage.index_mismatches;
-        say!("the index differs from the log for {count} patterns: run `consilience repair`");
+        say!("the index differs from the log for {count} patterns: run `{repair}`");
     }
     ensure(damage.is_empty(), "")
 }
@@ -251,8 +316,10 @@ pub fn repair(accept_loss: bool, cli: &Cli) -> Result<()> {
         return Ok(());
     }
 
-    let hint = "restore the lost patterns from a peer or a backup. If neither has them, run \
-         `consilience repair --accept-loss`";
+    let hint = format!(
+        "restore the lost patterns from a peer or a backup. If neither has them, run `{}`",
+        command("repair --accept-loss", cli)
+    );
     ensure(accept_loss, hint)?;
     let spaces: BTreeSet<_> = damage.lost.iter().map(|(space, _)| space).collect();
     for space in spaces {

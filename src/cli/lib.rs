@@ -26,14 +26,17 @@ mod recall;
 mod remember;
 mod router;
 mod scope;
+mod selected;
 mod serve;
 mod service;
 mod setup;
 mod shared;
+mod shared_matches;
 mod signals;
 mod source;
 mod status;
 mod terminal;
+mod upload;
 mod words;
 
 use std::ffi::OsString;

@@ -10,22 +10,26 @@ use std::time::Duration;
 use consilience::{
     Change, Conflict, Cursor, EpisodeId, Filter, Hit, PastChange, Pattern, PatternId, Space, Store,
 };
+use consilience_memory::sharing::PERSONAL;
 use consilience_memory::support::files::display_name;
-use consilience_memory::support::store::{all_changes, default_if_offline, default_if_too_old};
+use consilience_memory::support::store::{
+    all_changes, default_if_offline, default_if_too_old, shared_spaces,
+};
 use consilience_memory::support::text::preview;
 use consilience_memory::support::time;
-use consilience_memory::{Kind, Searcher, date};
+use consilience_memory::{Kind, Searcher, date, merge_results};
 use itertools::Itertools;
 use serde_json::{Value, json};
 
-use crate::failure::{Result, ensure};
+use crate::failure::{Code, Failure, Result, ensure};
 use crate::filters::Filters;
 use crate::ids::{Exact, WholeBelief};
 use crate::options::{Cli, Since};
 use crate::output::{Stdout, count_progress, printable, rounded, row};
-use crate::source::{open_to_watch, space, space_to_read};
+use crate::shared::open_covered;
+use crate::source::{named_space, open_to_watch, space, space_to_read};
 use crate::terminal::say;
-use crate::{input, source};
+use crate::{input, selected, source};
 
 /// Maximum size of a vector file, in bytes.
 const VECTOR_MAX: u64 = 1024 * 1024;
@@ -172,7 +176,8 @@ pub fn list(list: &List, cli: &Cli) -> Result<()> {
     let damaged = space.len()?.saturating_sub(count);
     // The counts are comparable only if the space did not change during the scan.
     let is_complete = damaged == 0 || space.replication().root()? != root;
-    let why = format!("damaged patterns skipped: {damaged}. Run `consilience verify`");
+    let verify = selected::command("verify", cli);
+    let why = format!("damaged patterns skipped: {damaged}. Run `{verify}`");
     ensure(is_complete, why)
 }
 
@@ -251,28 +256,95 @@ fn shortest_decimal(value: f32) -> Value {
 pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Result<()> {
     let filter = filters.combined()?;
     let words = words.join(" ");
-    let searcher = Searcher::new(space_to_read(cli)?);
-    embed_missing(&searcher);
+    let count = count as usize;
+    let search = |space: &Space| {
+        let searcher = Searcher::new(space.clone());
+        embed_missing(&searcher);
+        searcher.search(&words, count, filter.as_ref())
+    };
 
-    let results = searcher.search(&words, count as usize, filter.as_ref())?;
-    let rows = results.iter().map(|result| {
+    let store = open_to_search(cli)?;
+    let selected = selected::as_shared(&store, cli)?;
+    let attached = match named_space(cli) {
+        Some(_) => Vec::new(),
+        None => open_covered(&store, cli)?,
+    };
+
+    // The results of each memory, and at the same index its name and roster if it is shared.
+    let mut lists = Vec::new();
+    let mut origins = Vec::new();
+    // A user who has only joined a shared memory has no space yet.
+    if attached.is_empty() || !shared_spaces(&store)?.is_empty() {
+        lists.push(search(&space(cli, &store)?)?);
+        origins.push(match &selected {
+            Some(memory) => Some((selected::name(memory, cli), memory.roster()?)),
+            None => None,
+        });
+    }
+    for memory in &attached {
+        let name = memory.name();
+        match search(memory.space()).and_then(|results| Ok((results, memory.roster()?))) {
+            Ok((results, roster)) => {
+                lists.push(results);
+                origins.push(Some((name, roster)));
+            }
+            Err(error) => say!("warning: cannot search the shared memory \"{name}\": {error}"),
+        }
+    }
+
+    let results = merge_results(&words, lists, count);
+    let has_shared = selected.is_some() || !attached.is_empty();
+    let rows = results.iter().map(|(index, result)| {
         let mut row = cli.row(&result.pattern, Some(&words));
         row["score"] = shortest_decimal(result.score);
         row["date"] = json!(date(&result.pattern).map(|date| date.to_string()));
+        if has_shared {
+            let origin = origins[*index].as_ref();
+            row["memory"] = json!(origin.map_or(PERSONAL, |(name, _)| name));
+            row["author"] = json!(origin.map(|(_, roster)| roster.author(&result.pattern)));
+        }
         row
     });
-    let mut patterns = results.iter().map(|result| &result.pattern);
+
+    let mut fields = String::from("pattern score label episode_count=episodes");
+    let mut patterns = results.iter().map(|(_, result)| &result.pattern);
     if patterns.any(|pattern| Kind::of(pattern).is_some()) {
-        cli.rows("pattern score label episode_count=episodes date", rows)?;
-    } else {
-        cli.rows("pattern score label episode_count=episodes", rows)?;
+        fields.push_str(" date");
     }
+    if has_shared {
+        fields.push_str(" memory author");
+    }
+    cli.rows(&fields, rows)?;
 
     let suffix = filters.empty_result_suffix();
     ensure(
         !results.is_empty(),
         format!("no id, label or text contains any of these words: {words}{suffix}"),
     )
+}
+
+/// Opens a store or dump. If there is none, the error says how to get a first memory.
+fn open_to_search(cli: &Cli) -> Result<Store> {
+    let first_steps = || {
+        let remember = cli.hint("remember TEXT");
+        let setup = cli.hint("setup");
+        format!(
+            "To store a first memory, run `{remember}`, or `{setup}` to connect your assistants"
+        )
+    };
+    let path = cli.store().map_err(|Failure { code, message }| {
+        let steps = first_steps();
+        Failure::new(
+            code,
+            format!("there are no memories yet ({message}). {steps}"),
+        )
+    })?;
+    source::read(path).map_err(|mut failure| {
+        if failure.code == Code::NoStore {
+            failure.message = format!("{failure}. {}", first_steps());
+        }
+        failure
+    })
 }
 
 /// Embeds what the installed model has not seen yet, with a progress bar.

@@ -2,12 +2,15 @@
 
 use std::io::{self, Read, Write};
 
+use consilience::{Space, Store};
 use consilience_memory::Hook;
+use consilience_memory::sharing::SharedMemories;
 use serde_json::{Value, json};
 
 use crate::failure::Result;
 use crate::options::Cli;
 use crate::output::Stdout;
+use crate::selected::as_shared;
 use crate::source::{DEFAULT_SPACE, named_space, read, space};
 
 /// Maximum number of bytes read from stdin.
@@ -49,20 +52,41 @@ pub fn recall(options: &Recall, cli: &Cli) -> Result<()> {
     Ok(Stdout.write_all(output.as_bytes())?)
 }
 
-/// Reads the space that the user has named, or else the project's own space and the general one.
+/// Reads the personal spaces and the shared memories, or the one memory that `--memory` selects.
 fn memories(hook: &Hook, cli: &Cli) -> Result<String> {
-    let path = cli.store()?;
     hook.prepare();
+    let path = cli.personal_store()?;
     let store = read(path)?;
+    let directory = path.is_dir().then_some(path);
 
+    if let Some(name) = cli.personal_store.as_ref().and(cli.memory.as_deref()) {
+        let attached = SharedMemories::new(&store, path);
+        return Ok(hook.recall_shared(&*attached.open(name)?, Some(&attached), directory)?);
+    }
+    if let Some(memory) = as_shared(&store, cli)? {
+        return Ok(hook.recall_shared(&memory, None, directory)?);
+    }
+
+    let spaces = personal_spaces(hook, &store, cli);
+    if cli.memory.is_some() || directory.is_none() {
+        return Ok(hook.recall(&spaces, directory)?);
+    }
+    let output = hook.recall_all(&spaces, &store, path);
+    store.close();
+    Ok(output?)
+}
+
+/// Returns the space that the user has named, or else the project's own space and the general one.
+/// A user who has only joined a shared memory has none.
+fn personal_spaces(hook: &Hook, store: &Store, cli: &Cli) -> Vec<Space> {
     let mut spaces = Vec::new();
     if named_space(cli).is_none() && hook.has_workspace() {
-        spaces.extend(hook.project_space(&store));
+        spaces.extend(hook.project_space(store));
         // The usual choice can be another project's space, if that is the only one in use.
         spaces.extend(store.existing_space(DEFAULT_SPACE));
     }
     if spaces.is_empty() {
-        spaces.push(space(cli, &store)?);
+        spaces.extend(space(cli, store));
     }
-    Ok(hook.recall(&spaces, path.is_dir().then_some(path))?)
+    spaces
 }

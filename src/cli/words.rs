@@ -8,8 +8,8 @@ use consilience_memory::support::system::host_name;
 use consilience_memory::support::text::{preview, quoted};
 use consilience_memory::support::time;
 use consilience_memory::{
-    AboutOptions, COMMAND_LINE, Memory, check_text, correction_warning, entity_name, statement,
-    text,
+    AboutOptions, COMMAND_LINE, Memory, check_text, correction_warning, entity_name, find_secret,
+    statement, text,
 };
 use itertools::Itertools;
 use serde_json::{Value, json};
@@ -17,6 +17,8 @@ use serde_json::{Value, json};
 use crate::changes::{Remove, erase_all};
 use crate::failure::{Code, Failure, Result, ensure};
 use crate::options::Cli;
+use crate::selected::command;
+use crate::shared_matches::{self, is_match, with_operands};
 use crate::source::{open, space};
 use crate::terminal::{Streams, confirm, confirm_if_interactive, say};
 
@@ -33,7 +35,18 @@ fn memory(cli: &Cli, store: &Store) -> Result<Memory> {
 
 /// Replaces the whole text of the memory that `old` identifies, after printing that text.
 pub fn correct(old: &str, new: &str, yes: bool, cli: &Cli) -> Result<()> {
-    let memory = memory(cli, &open(cli)?)?;
+    let store = open(cli)?;
+    let result = correct_in(&store, old, new, yes, cli);
+    shared_matches::report(&store, cli, |memory| {
+        let new = find_secret(new).map_or(new, |_| "NEW");
+        let has_fact = memory.has_fact(old)?;
+        Ok(with_operands("correct", &[old, new]).filter(|_| has_fact))
+    });
+    result
+}
+
+fn correct_in(store: &Store, old: &str, new: &str, yes: bool, cli: &Cli) -> Result<()> {
+    let memory = memory(cli, store)?;
     let found = memory.find_fact(old)?;
     let fact = &found.pattern;
     check_text(new)?;
@@ -61,10 +74,8 @@ pub fn correct(old: &str, new: &str, yes: bool, cli: &Cli) -> Result<()> {
         say!("{warning}");
     }
     say!("\"{}\" is now \"{}\"", preview(text(fact)), preview(new));
-    say!(
-        "`consilience history {}` shows the old text",
-        quoted(fact.id.as_str())
-    );
+    let history = command(&format!("history {}", quoted(fact.id.as_str())), cli);
+    say!("`{history}` shows the old text");
     Ok(())
 }
 
@@ -74,7 +85,25 @@ pub fn remove_about(name: &str, options: &Remove, cli: &Cli) -> Result<()> {
         return Err(Failure::new(Code::Usage, "the name after --about is empty"));
     }
     let store = open(cli)?;
-    let memory = memory(cli, &store)?;
+    let result = remove_about_in(&store, name, options, cli);
+    shared_matches::report(&store, cli, |memory| {
+        // The suggested command asks for confirmation.
+        let purpose = AboutOptions {
+            is_erasure: options.erase,
+            is_unattended: false,
+        };
+        let about = memory.select_about(name, purpose);
+        let has_matches = is_match(about.map(|about| !about.memories.is_empty()))?;
+
+        let separator = if name.starts_with('-') { '=' } else { ' ' };
+        let erase = if options.erase { " --erase" } else { "" };
+        Ok(has_matches.then(|| format!("remove --about{separator}{}{erase}", quoted(name))))
+    });
+    result
+}
+
+fn remove_about_in(store: &Store, name: &str, options: &Remove, cli: &Cli) -> Result<()> {
+    let memory = memory(cli, store)?;
     let purpose = AboutOptions {
         is_erasure: options.erase,
         is_unattended: options.yes,
@@ -88,14 +117,14 @@ pub fn remove_about(name: &str, options: &Remove, cli: &Cli) -> Result<()> {
 
     // Inflected forms of the name are not matched, and the user may want to remove them too.
     if let count @ 1.. = about.partial_matches {
-        let command = format!("consilience ls --match {}", quoted(name));
+        let list = command(&format!("ls --match {}", quoted(name)), cli);
         let hint = if options.erase {
-            " and `consilience removed`"
+            format!(" and `{}`", command("removed", cli))
         } else {
-            ""
+            String::new()
         };
         say!(
-            "keeping memories that contain \"{name}\" only inside a word ({count}): see `{command}`{hint}"
+            "keeping memories that contain \"{name}\" only inside a word ({count}): see `{list}`{hint}"
         );
     }
     if selected.is_empty() {
@@ -111,7 +140,7 @@ pub fn remove_about(name: &str, options: &Remove, cli: &Cli) -> Result<()> {
     cli.rows("about text=memory", selected.iter().map(row))?;
     let count = selected.len();
     let what = if options.erase { "Erase" } else { "Remove" };
-    let question = format!("{what} these memories on all machines ({count})?");
+    let question = format!("{what} these memories {} ({count})?", reach(cli));
     ensure(options.yes || confirm(&question)?, "nothing was removed")?;
 
     if options.erase {
@@ -120,13 +149,22 @@ pub fn remove_about(name: &str, options: &Remove, cli: &Cli) -> Result<()> {
             .map(|pattern| pattern.id.to_string())
             .sorted()
             .dedup();
-        return erase_all(&store, memory.space(), ids.collect(), ERASE_TIMEOUT, cli);
+        return erase_all(store, memory.space(), ids.collect(), ERASE_TIMEOUT, cli);
     }
 
     memory.forget(selected.iter().map(|pattern| &pattern.id))?;
-    let command = format!("consilience removed {} --bring-back", quoted(name));
-    say!("removed {count}. To undo this within 90 days, run `{command}`");
+    let undo = command(&format!("removed {} --bring-back", quoted(name)), cli);
+    say!("removed {count}. To undo this within 90 days, run `{undo}`");
     Ok(())
+}
+
+/// Says whom a change affects, for a question.
+fn reach(cli: &Cli) -> &'static str {
+    if cli.personal_store.is_some() {
+        "for all members"
+    } else {
+        "on all machines"
+    }
 }
 
 fn row(pattern: &Pattern) -> Value {
@@ -136,11 +174,22 @@ fn row(pattern: &Pattern) -> Value {
 /// Restores the deleted memories that `words` select, or else one suppressed pattern that engines
 /// still report.
 pub fn restore(words: &[String], yes: bool, cli: &Cli) -> Result<()> {
-    let memory = memory(cli, &open(cli)?)?;
+    let store = open(cli)?;
     let words = words.join(" ");
-    let selection = memory.select_deleted(&words)?;
+    let result = restore_in(&store, &words, yes, cli);
+    shared_matches::report(&store, cli, |memory| {
+        let selection = memory.select_deleted(&words);
+        let has_matches = is_match(selection.map(|selection| !selection.memories.is_empty()))?;
+        Ok(with_operands("removed --bring-back", &[&words]).filter(|_| has_matches))
+    });
+    result
+}
+
+fn restore_in(store: &Store, words: &str, yes: bool, cli: &Cli) -> Result<()> {
+    let memory = memory(cli, store)?;
+    let selection = memory.select_deleted(words)?;
     if selection.memories.is_empty() {
-        return restore_suppressed(&memory, &words, cli);
+        return restore_suppressed(&memory, words, cli);
     }
 
     let patterns = || selection.memories.iter().map(|memory| &memory.pattern);
@@ -153,7 +202,8 @@ pub fn restore(words: &[String], yes: bool, cli: &Cli) -> Result<()> {
             );
         }
         let question = format!(
-            "Restore these memories on all machines ({})?",
+            "Restore these memories {} ({})?",
+            reach(cli),
             patterns().len()
         );
         let is_confirmed = yes || confirm_if_interactive(&question, Streams::Stdin)?;

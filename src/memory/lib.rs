@@ -40,7 +40,9 @@
 //! as [`Memory::select_about`], changes nothing, so that the caller can show its result and ask.
 
 mod error;
+mod fusion;
 mod import;
+mod lookup;
 mod matcher;
 pub mod mcp;
 mod memory;
@@ -64,6 +66,7 @@ mod view;
 pub mod web;
 
 pub use error::{Error, ErrorKind, Result};
+pub use fusion::merge_results;
 pub use import::{Import, Opener};
 pub use memory::{COMMAND_LINE, Memory, check_text};
 pub use provenance::date;

@@ -3,7 +3,11 @@
 //! Whatever a hook prints costs the assistant attention and goes to its provider, so it prints as
 //! little as it can: nothing about other projects, nothing that the session has already seen, and
 //! never a secret.
+//!
+//! Shared memories are untrusted. Each is searched separately, so it has no influence on which
+//! personal memories are selected, and its results only get the room that those leave.
 
+mod background;
 mod projects;
 mod relevance;
 mod render;
@@ -20,14 +24,16 @@ use std::time::Duration;
 use consilience::{Pattern, Snapshot, Space, Store};
 use serde_json::Value;
 
-use self::projects::{Projects, Scope};
-use self::relevance::{is_preference, relevant, user_name};
-use self::render::{Output, has_secret};
+use self::background::Background;
+use self::projects::{Origin, Projects, Scope};
+use self::relevance::{is_preference, is_somebodys_preference, relevant, user_name};
+use self::render::{Label, Output, has_secret};
 use self::session::Session;
 use self::workspace::Workspace;
-use crate::error::Result;
+use crate::error::{ErrorKind, Result, require};
 use crate::search::Searcher;
 use crate::semantic::{MAX_PATTERNS, load_installed_model};
+use crate::sharing::{SharedMemories, SharedMemory};
 use crate::view::{GraphView, Kind, is_memory};
 
 /// The number of search results to consider. Most of them can be about other projects.
@@ -38,9 +44,12 @@ const EMBEDDING_TIME: Duration = Duration::from_millis(50);
 const MAX_SESSION_START_MEMORIES: usize = 200;
 /// The number of standing preferences that go before the project's facts at the start of a session.
 const LEADING_PREFERENCES: usize = 10;
+/// How long shared memories get to answer. Assistants discard all output of a hook that takes 5
+/// seconds, and opening a locked store takes longer than that to fail.
+const SHARED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The input of a hook.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Hook {
     /// Empty at the start of a session.
     prompt: String,
@@ -48,6 +57,15 @@ pub struct Hook {
     session_id: Option<String>,
     /// Whether the assistant has just dropped the session's context.
     is_context_lost: bool,
+}
+
+/// The memories to show from one shared memory.
+struct SharedSelection {
+    id: String,
+    name: String,
+    is_bound: bool,
+    /// Best first, each with its author.
+    memories: Vec<(Arc<Pattern>, String)>,
 }
 
 /// Returns the text that a hook adds to an assistant's context. This is a shorthand for
@@ -105,48 +123,178 @@ impl Hook {
     /// names neither a directory nor a session.
     ///
     /// The returned memories are recorded under `store_directory`, so a session gets each once.
+    ///
+    /// Fails if a space cannot be read, or belongs to a shared memory: see [`Hook::recall_shared`].
     pub fn recall(&self, spaces: &[Space], store_directory: Option<&Path>) -> Result<String> {
+        let personal = self.select_personal(spaces)?;
+        Ok(self.render(&personal, Vec::new(), store_directory))
+    }
+
+    /// Like [`Hook::recall`], followed by as much from the shared memories of `store` as still
+    /// fits. `spaces` can be empty.
+    ///
+    /// The shared memories are opened and searched in parallel with `spaces`. One that fails, or
+    /// has not answered after 2 seconds, is left out. Its thread can then still hold a handle to
+    /// `store`, so call [`Store::close`] before the process exits.
+    pub fn recall_all(&self, spaces: &[Space], store: &Store, directory: &Path) -> Result<String> {
+        let shared = self.select_attached(store, directory);
+        let personal = self.select_personal(spaces);
+        let shared = shared.finish();
+        Ok(self.render(&personal?, shared, Some(directory)))
+    }
+
+    /// Like [`Hook::recall`] for one shared memory. The text marks each line as written by a
+    /// colleague, and has no standing preferences. `attached` provides the bound directories.
+    pub fn recall_shared(
+        &self,
+        memory: &SharedMemory,
+        attached: Option<&SharedMemories>,
+        store_directory: Option<&Path>,
+    ) -> Result<String> {
+        let bound = attached.and_then(|attached| self.bound_id(attached));
+        let shared = self.select_shared(memory, bound.as_deref())?;
+        Ok(self.render(&[], vec![shared], store_directory))
+    }
+
+    /// Formats the memories that the session has not seen and that fit, and records them.
+    fn render(
+        &self,
+        personal: &[Arc<Pattern>],
+        mut shared: Vec<SharedSelection>,
+        store_directory: Option<&Path>,
+    ) -> String {
         let mut session = store_directory
             .zip(self.session_id.as_deref())
             .map(|(directory, id)| Session::open(directory, id, self.is_context_lost));
-
-        let mut memories = Vec::new();
-        for space in spaces {
-            memories.extend(self.select(space)?);
-        }
-        if self.prompt.is_empty() {
-            memories.sort_by_key(|(rank, _)| *rank);
-        }
-
         let mut output = Output::new(&self.prompt);
-        for (_, pattern) in memories {
-            if session
-                .as_ref()
-                .is_some_and(|session| session.has_seen(&pattern))
+
+        // Returns `false` if the memory is new and does not fit.
+        let mut show = |pattern: &Pattern, shared: Option<(&str, Label)>| {
+            let (id, label) = shared.unzip();
+            if let Some(session) = &session
+                && session.has_seen(id, pattern)
             {
-                continue;
+                return true;
             }
-            if !output.push(&pattern) {
+            let fits = match label {
+                Some(label) => output.push_shared(pattern, label),
+                None => output.push(pattern),
+            };
+            if fits && let Some(session) = &mut session {
+                session.insert(id, pattern);
+            }
+            fits
+        };
+
+        for pattern in personal {
+            if !show(pattern, None) {
                 break;
             }
-            if let Some(session) = &mut session {
-                session.insert(&pattern);
+        }
+
+        // The shared memories take turns, so that none of them can displace the others.
+        shared.sort_by_key(|selection| (!selection.is_bound, selection.name.clone()));
+        let longest = shared.iter().map(|selection| selection.memories.len());
+        for rank in 0..longest.max().unwrap_or(0) {
+            for selection in &shared {
+                if let Some((pattern, author)) = selection.memories.get(rank) {
+                    let memory = &selection.name;
+                    show(pattern, Some((&selection.id, Label { memory, author })));
+                }
             }
         }
+
         if let Some(session) = session {
             // At worst, a memory is repeated.
             let _ = session.save();
         }
-        Ok(output.finish())
+        output.finish()
+    }
+
+    /// Returns the memories to show from the user's own spaces, best first.
+    fn select_personal(&self, spaces: &[Space]) -> Result<Vec<Arc<Pattern>>> {
+        let mut memories = Vec::new();
+        for space in spaces {
+            let is_shared = space.inspect().is_shared() == Ok(true);
+            let message = "the space belongs to a shared memory: use `Hook::recall_shared`";
+            require(!is_shared, ErrorKind::Usage, message)?;
+            memories.extend(self.select(space, Origin::Personal(space.name()))?);
+        }
+        memories.sort_by_key(|(priority, _)| *priority);
+        Ok(memories.into_iter().map(|(_, pattern)| pattern).collect())
+    }
+
+    /// Starts selecting from the attached memories, with one thread for each.
+    fn select_attached(&self, store: &Store, directory: &Path) -> Background<SharedSelection> {
+        let hook = self.clone();
+        let store = store.clone();
+        let directory = directory.to_owned();
+
+        Background::start(SHARED_TIMEOUT, move |results| {
+            let attached = SharedMemories::new(&store, &directory);
+            let mut listed = attached.list().unwrap_or_default();
+            listed.retain(|memory| memory.is_attached);
+            if listed.is_empty() {
+                return;
+            }
+
+            let bound = hook.bound_id(&attached);
+            let select = |id: &str| {
+                // With a handle of its own, each thread also closes its store.
+                let attached = SharedMemories::new(&store, &directory);
+                let memory = attached.open(id);
+                match memory.and_then(|memory| hook.select_shared(&memory, bound.as_deref())) {
+                    Ok(selection) => drop(results.send(selection)),
+                    Err(error) => tracing::debug!(%error, "the hook skips a shared memory"),
+                }
+            };
+            thread::scope(|scope| {
+                for memory in &listed {
+                    let _ = thread::Builder::new().spawn_scoped(scope, || select(&memory.id));
+                }
+            });
+        })
+    }
+
+    /// Returns the id of the shared memory that the working directory is bound to.
+    fn bound_id(&self, attached: &SharedMemories) -> Option<String> {
+        let directory = &self.workspace.as_ref()?.working_directory;
+        Some(attached.bound_to(directory).ok()??.id)
+    }
+
+    fn select_shared(
+        &self,
+        memory: &SharedMemory,
+        bound_id: Option<&str>,
+    ) -> Result<SharedSelection> {
+        let name = memory.name();
+        let is_bound = bound_id == Some(memory.id());
+        let selected = self.select(memory.space(), Origin::Shared { name, is_bound })?;
+
+        let mut memories = Vec::new();
+        if !selected.is_empty() {
+            // Without a roster, the authors are "unknown".
+            let roster = memory.roster().unwrap_or_default();
+            for (_, pattern) in selected {
+                let author = roster.author(&pattern);
+                memories.push((pattern, author));
+            }
+        }
+        Ok(SharedSelection {
+            id: memory.id().into(),
+            name: name.into(),
+            is_bound,
+            memories,
+        })
     }
 
     /// Returns the memories to show from one space, best first.
-    fn select(&self, space: &Space) -> Result<Vec<(Priority, Arc<Pattern>)>> {
+    fn select(&self, space: &Space, origin: Origin) -> Result<Vec<(Priority, Arc<Pattern>)>> {
         if self.prompt.is_empty() {
             let patterns = snapshot_if_small(space)?;
             let view = GraphView::of(&patterns);
-            let projects = Projects::new(&view, self.workspace.as_ref(), space.name(), "");
-            return Ok(self.for_session_start(&patterns, &view, &projects));
+            let projects = Projects::new(&view, self.workspace.as_ref(), origin, "");
+            return Ok(self.for_session_start(&patterns, &view, &projects, origin));
         }
 
         // The user is waiting, so load the model while reading the space, and search while building
@@ -164,7 +312,7 @@ impl Hook {
         })?;
         results.retain(|result| is_showable(&result.pattern));
 
-        let projects = Projects::new(&view, self.workspace.as_ref(), space.name(), &self.prompt);
+        let projects = Projects::new(&view, self.workspace.as_ref(), origin, &self.prompt);
         let relevant = relevant(&self.prompt, results, &projects).into_iter();
         Ok(relevant.map(|pattern| (Priority::First, pattern)).collect())
     }
@@ -174,6 +322,7 @@ impl Hook {
         patterns: &Snapshot,
         view: &GraphView,
         projects: &Projects,
+        origin: Origin,
     ) -> Vec<(Priority, Arc<Pattern>)> {
         let mut newest: Vec<&Arc<Pattern>> = patterns.values().collect();
         newest.sort_by_cached_key(|pattern| Reverse(pattern.last_observed()));
@@ -187,6 +336,16 @@ impl Hook {
         if self.workspace.is_none() && self.session_id.is_none() {
             let memories = first(&|_| true).into_iter();
             return memories.map(with(Priority::First)).collect();
+        }
+
+        if let Origin::Shared { .. } = origin {
+            // Authors can be forged. A rule that is shown at the start of every session would act
+            // as a standing preference, whatever its heading says.
+            let facts = first(&|pattern| {
+                projects.scope(pattern) == Scope::ThisProject
+                    && !is_somebodys_preference(pattern, view)
+            });
+            return facts.into_iter().map(with(Priority::Second)).collect();
         }
 
         let user = user_name(view);

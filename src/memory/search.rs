@@ -29,12 +29,12 @@ const TEXT_WEIGHT: f32 = 0.04;
 /// Below this cosine similarity, a memory that shares no word with the question is no result.
 const MIN_SIMILARITY: f32 = 0.2;
 /// The similarity that is assumed for the best full-text match if it has no embedding.
-const ESTIMATED_SIMILARITY: f32 = 0.7;
+pub const ESTIMATED_SIMILARITY: f32 = 0.7;
 /// A memory from the period that the question names gains this fraction of the best score. It thus
 /// overtakes comparable matches, but not a clear answer from another time.
-const PERIOD_BOOST: f32 = 0.5;
+pub const PERIOD_BOOST: f32 = 0.5;
 /// The least that such a memory gains, which decides if nothing matches well.
-const MIN_PERIOD_BOOST: f32 = 0.25;
+pub const MIN_PERIOD_BOOST: f32 = 0.25;
 /// Words that make a search an open question.
 const QUESTION_WORDS: &str = "anything everything happened how notes what where which who";
 /// Only this many top results are checked for newer versions of a fact.

@@ -37,6 +37,7 @@ mod samples;
 #[cfg(target_os = "linux")]
 mod scale;
 mod setup;
+mod shared_commands;
 mod similar_names;
 mod team;
 mod texts;

@@ -37,6 +37,16 @@ const MIN_SHARED_WORDS: usize = 2;
 const MAX_SAMPLED_FACTS: usize = 200;
 /// Mentions of project names with more words than this are not recognized.
 const MAX_NAME_WORDS: usize = 4;
+
+/// Where a space comes from.
+#[derive(Clone, Copy)]
+pub enum Origin<'a> {
+    /// The personal store, in which the space has this name.
+    Personal(&'a str),
+    /// A shared memory, to which the working directory may be bound.
+    Shared { name: &'a str, is_bound: bool },
+}
+
 /// The subject of a memory, relative to one workspace.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Scope {
@@ -65,14 +75,14 @@ impl<'a> Projects<'a> {
     pub fn new(
         view: &'a GraphView,
         workspace: Option<&Workspace>,
-        space: &str,
+        origin: Origin,
         prompt: &str,
     ) -> Self {
         let mut projects = Self {
             view,
             known: BTreeSet::new(),
             current: None,
-            is_own_space: workspace.is_some_and(|workspace| workspace.owns(space)),
+            is_own_space: false,
             by_entity: RefCell::default(),
             vocabularies: OnceCell::new(),
         };
@@ -80,7 +90,7 @@ impl<'a> Projects<'a> {
             return projects;
         };
 
-        // An entity with the name of the directory or of a neighbor is a project, whatever its type.
+        // An entity named after the directory or a neighbor is a project, whatever its type.
         let directories: BTreeSet<Key> = workspace.keys().collect();
         let neighbors: BTreeSet<Key> = workspace.neighbors().collect();
         for (name, entity) in &view.entities {
@@ -91,6 +101,15 @@ impl<'a> Projects<'a> {
                 projects.known.insert(name);
             }
         }
+        projects.is_own_space = match origin {
+            Origin::Personal(space) => workspace.owns(space),
+            Origin::Shared { name, is_bound } => {
+                // A bound memory can cover several projects. If it knows this one by name, a prompt
+                // does not get the others.
+                let is_scoped = !prompt.is_empty() && !directories.is_disjoint(&projects.known);
+                is_bound && !is_scoped || workspace.is_named(name)
+            }
+        };
         projects.known.extend(workspace.repository.clone());
 
         let current = &(&directories & &projects.known) | &projects.mentioned_in(prompt);

@@ -9,7 +9,7 @@ use consilience::{Keywords, Pattern};
 
 use super::projects::Projects;
 use crate::search::SearchResult;
-use crate::view::{GraphView, Kind, entity_name, searchable_text, text};
+use crate::view::{EntityView, GraphView, Kind, entity_name, searchable_text, text};
 
 /// The most memories that one prompt gets from one space.
 const MAX_MEMORIES: usize = 3;
@@ -96,11 +96,6 @@ pub fn relevant(
 
 /// Returns the name of the user's entity: one such as "User", or else the person with most facts.
 pub fn user_name(view: &GraphView) -> Option<&str> {
-    let is_user = |name: &str| {
-        USER_NAMES
-            .iter()
-            .any(|user| user.eq_ignore_ascii_case(name))
-    };
     let entities = view.entities.iter();
     let (name, _) = entities
         .filter(|(name, entity)| is_user(name) || entity.is_person())
@@ -118,7 +113,27 @@ pub fn is_preference(pattern: &Pattern, view: &GraphView, user: Option<&str>) ->
         let entity = view.entities.get(name);
         return entity.is_some_and(|entity| entity.is_preferences(name));
     }
+    is_worded_as_preference(pattern)
+}
 
+/// Returns whether a memory would be a standing preference if its entity were the user. In a shared
+/// memory, any person can be.
+pub fn is_somebodys_preference(pattern: &Pattern, view: &GraphView) -> bool {
+    let name = entity_name(pattern);
+    let entity = view.entities.get(name);
+    if is_user(name) || entity.is_some_and(EntityView::is_person) {
+        return is_worded_as_preference(pattern);
+    }
+    entity.is_some_and(|entity| entity.is_preferences(name))
+}
+
+fn is_user(name: &str) -> bool {
+    USER_NAMES
+        .iter()
+        .any(|user| user.eq_ignore_ascii_case(name))
+}
+
+fn is_worded_as_preference(pattern: &Pattern) -> bool {
     let text = text(pattern).to_lowercase();
     // "Wants to" introduces a plan, not a preference.
     let mut first_words = text.split_whitespace().take(3);

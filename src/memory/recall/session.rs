@@ -51,13 +51,14 @@ impl Session {
         }
     }
 
-    /// Returns whether the session has seen a memory with its current text.
-    pub fn has_seen(&self, pattern: &Pattern) -> bool {
-        self.seen.contains(&self.hash(pattern))
+    /// Returns whether the session has seen a memory with its current text. `shared_id` is the id
+    /// of the shared memory that it is from, because pattern ids are only unique within one store.
+    pub fn has_seen(&self, shared_id: Option<&str>, pattern: &Pattern) -> bool {
+        self.seen.contains(&self.hash(shared_id, pattern))
     }
 
-    pub fn insert(&mut self, pattern: &Pattern) {
-        let hash = self.hash(pattern);
+    pub fn insert(&mut self, shared_id: Option<&str>, pattern: &Pattern) {
+        let hash = self.hash(shared_id, pattern);
         self.seen.insert(hash);
         self.unsaved.extend(hash);
     }
@@ -75,11 +76,12 @@ impl Session {
         file.write_all(&self.unsaved)
     }
 
-    fn hash(&self, pattern: &Pattern) -> Hash {
+    fn hash(&self, shared_id: Option<&str>, pattern: &Pattern) -> Hash {
         let content = json!([pattern.id, pattern.text, pattern.other_texts]).to_string();
         let mut hash = Hash::default();
         let mut hasher = blake3::Hasher::new_keyed(&self.key);
         hasher.update(content.as_bytes());
+        hasher.update(shared_id.unwrap_or_default().as_bytes());
         hasher.finalize_xof().fill(&mut hash);
         hash
     }

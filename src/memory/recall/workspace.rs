@@ -24,7 +24,9 @@ const MAX_FILE_BYTES: u64 = 1024 * 1024;
 pub type Key = String;
 
 /// The directory that an assistant works in.
+#[derive(Clone)]
 pub struct Workspace {
+    pub working_directory: PathBuf,
     /// The working directory and its parents, up to the root of its repository. Excludes the home
     /// directory and what is above it.
     directories: Vec<PathBuf>,
@@ -48,6 +50,7 @@ impl Workspace {
             }
         }
         Self {
+            working_directory: working_directory.into(),
             directories,
             repository,
         }
@@ -67,15 +70,19 @@ impl Workspace {
         store.existing_space(name).ok()
     }
 
-    /// Returns whether `space` is the project's own. In a repository, the names of subdirectories
-    /// such as `api` do not count.
+    /// Returns whether `space` is the project's own.
     pub fn owns(&self, space: &str) -> bool {
-        let has_project_name = match &self.repository {
-            Some(repository) => *repository == key(space),
-            None => self.keys().any(|name| name == key(space)),
-        };
         space != "default"
-            && (has_project_name || self.configured_spaces().any(|name| name == space))
+            && (self.is_named(space) || self.configured_spaces().any(|name| name == space))
+    }
+
+    /// Returns whether the project has this name. In a repository, the names of subdirectories such
+    /// as `api` do not count.
+    pub fn is_named(&self, name: &str) -> bool {
+        match &self.repository {
+            Some(repository) => *repository == key(name),
+            None => self.keys().any(|known| known == key(name)),
+        }
     }
 
     /// Returns the names under which the project may be known.

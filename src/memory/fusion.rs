@@ -1,0 +1,107 @@
+//! Merges the search results of several memories into one ranking.
+//!
+//! Full-text scores depend on the IDF within each store, so a perfect match in a small memory
+//! scores below a poor one in a large memory. The results are therefore scored again on one scale:
+//! cosine similarity, plus the share of the question's keywords that they contain, weighted by IDF
+//! among all results. The order within each memory is kept.
+
+use std::collections::BTreeMap;
+
+use consilience::Keywords;
+use jiff::Zoned;
+
+use crate::period::Period;
+use crate::provenance::date;
+use crate::search::{ESTIMATED_SIMILARITY, MIN_PERIOD_BOOST, PERIOD_BOOST, SearchResult};
+use crate::view::{Kind, searchable_text};
+
+/// What containing all keywords adds to the cosine similarity. Without a model, the score is then
+/// just the share of keywords.
+const COVERAGE_WEIGHT: f32 = 1.0 - ESTIMATED_SIMILARITY;
+
+/// Returns the best `count` results of several searches for `question`, each with the index of its
+/// list. Ties go to the result that ranks higher in its own list, and then to the earlier list.
+///
+/// If more than one list has results, their scores are replaced with comparable ones.
+pub fn merge_results(
+    question: &str,
+    mut lists: Vec<Vec<SearchResult>>,
+    count: usize,
+) -> Vec<(usize, SearchResult)> {
+    if lists.iter().filter(|list| !list.is_empty()).count() > 1 {
+        rescore(question, &mut lists);
+    }
+
+    let mut merged = Vec::new();
+    for (index, list) in lists.into_iter().enumerate() {
+        let ranked = list.into_iter().enumerate();
+        merged.extend(ranked.map(|(rank, result)| (rank, index, result)));
+    }
+    let is_one_list = merged.iter().all(|(_, index, _)| *index == merged[0].1);
+    if !is_one_list {
+        merged.sort_by(|(a_rank, _, a), (b_rank, _, b)| {
+            b.score.total_cmp(&a.score).then(a_rank.cmp(b_rank))
+        });
+    }
+    let best = merged.into_iter().take(count);
+    best.map(|(_, index, result)| (index, result)).collect()
+}
+
+fn rescore(question: &str, lists: &mut [Vec<SearchResult>]) {
+    let mut results: Vec<&mut SearchResult> = lists.iter_mut().flatten().collect();
+    let has_model = results.iter().any(|result| result.similarity.is_some());
+    let texts = results
+        .iter()
+        .map(|result| searchable_text(&result.pattern));
+    let coverages = coverages(question, texts);
+
+    for (result, coverage) in results.iter_mut().zip(coverages) {
+        let similarity = match result.similarity {
+            Some(similarity) => similarity.max(0.0),
+            // As in a single search, an entity ranks below the facts that a model has matched.
+            None if has_model && Kind::of(&result.pattern) == Some(Kind::Entity) => 0.0,
+            None => ESTIMATED_SIMILARITY * coverage,
+        };
+        result.score = similarity + COVERAGE_WEIGHT * coverage;
+    }
+
+    if let Some(period) = Period::find(question, Zoned::now().date()) {
+        let boosts = results.iter().map(|result| PERIOD_BOOST * result.score);
+        let boost = boosts.fold(MIN_PERIOD_BOOST, f32::max);
+        for result in results {
+            if date(&result.pattern).is_some_and(|date| period.days.contains(&date)) {
+                result.score += boost;
+            }
+        }
+    }
+
+    // Each search has used more evidence than this, so no result may fall behind its successors.
+    for list in lists {
+        let mut floor = 0.0;
+        for result in list.iter_mut().rev() {
+            result.score = result.score.max(floor);
+            floor = result.score;
+        }
+    }
+}
+
+/// Returns the share of the question's keywords that each text contains, from 0 to 1. Keywords that
+/// few of the texts contain weigh more.
+fn coverages(question: &str, texts: impl Iterator<Item = String>) -> Vec<f32> {
+    let keywords = Keywords::new(question);
+    let matches: Vec<Vec<&str>> = texts.map(|text| keywords.found_in(&text)).collect();
+
+    let mut frequencies = BTreeMap::<&str, f32>::new();
+    let mut text_count = 0.0;
+    for words in &matches {
+        text_count += 1.0;
+        for word in words {
+            *frequencies.entry(word).or_default() += 1.0;
+        }
+    }
+    let idf = |word: &&str| f32::ln_1p(text_count / frequencies[*word]);
+    let total = frequencies.keys().map(idf).sum::<f32>().max(f32::EPSILON);
+
+    let coverage = |words: &Vec<&str>| words.iter().map(idf).fold(0.0, |a, b| a + b) / total;
+    matches.iter().map(coverage).collect()
+}

@@ -21,10 +21,13 @@ use serde_json::json;
 
 use crate::failure::{Code, Failure, Result, ensure};
 use crate::input::open_decoded;
+use crate::mcp_http;
 use crate::options::{Cli, Monitoring};
 use crate::serve::start_folder_sync;
+use crate::shared;
 use crate::signals::on_termination;
 use crate::source::{open_or_create, space_of_assistant, space_variable};
+use crate::team::nodes;
 use crate::terminal::{Streams, is_interactive, say};
 
 /// The interval between attempts to open the store.
@@ -107,15 +110,22 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
         }
     };
 
+    let shared_settings = nodes::Settings {
+        exchange: options.exchange.clone().filter(|_| cli.space.is_none()),
+        ..nodes::Settings::default()
+    };
     let exchange = connect(&store, options.exchange, cli.clone());
+    let memories = shared::covered(&store, cli)?.map(Arc::new);
+    let nodes = nodes::start(&store, memories, shared_settings)?;
     let embedder = embed_in_background(&store);
     if is_interactive(Streams::Stdin) {
         say!("waiting for an assistant: add this command to its configuration");
     }
-    let result = serve_web_ui(&options.monitoring, &store, cli.store()?, &exit_receiver);
+    let result = serve_web_ui(&options.monitoring, &store, cli, &exit_receiver);
 
     // Dropping the background sync runs one final exchange.
     drop(lock(&exchange).take());
+    drop(nodes);
     drop(embedder);
     // Close explicitly, because other threads still hold handles to the store.
     store.close();
@@ -175,10 +185,18 @@ fn connect(store: &Store, folder: Option<PathBuf>, cli: Cli) -> ExchangeHandle {
 fn serve_web_ui(
     monitoring: &Monitoring,
     store: &Store,
-    store_path: &Path,
+    cli: &Cli,
     exit_receiver: &Receiver<Result<()>>,
 ) -> Result<()> {
-    let start = || monitoring.start(store, store_path, &host_name());
+    let store_path = cli.store()?;
+    let start = || {
+        monitoring.start(
+            store,
+            store_path,
+            &host_name(),
+            mcp_http::opener(store, cli),
+        )
+    };
     let mut started = start();
     if let Err(Failure { message, .. }) = &started {
         say!(
@@ -195,6 +213,9 @@ fn serve_web_ui(
 
     if let Ok(Some(server)) = &started {
         say!("to view and edit memories: {}", server.memories_url());
+        if let Some(instructions) = mcp_http::instructions(server) {
+            say!("{instructions}");
+        }
     }
     exit_receiver.recv().unwrap_or(Ok(()))
 }

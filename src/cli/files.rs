@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use consilience::platform::Visibility;
 use consilience::{Damage, ErrorKind, Maintenance, Space, Store};
-use consilience_memory::sharing::SharedMemory;
+use consilience_memory::sharing::{SharedMemories, SharedMemory};
 use consilience_memory::support::files::{display_name, replace_with};
 use consilience_memory::support::store::shared_spaces;
 use consilience_memory::support::text::{bytes, unknown_fields_warning};
@@ -18,7 +18,6 @@ use crate::failure::{Code, Context, Failure, Result, ensure};
 use crate::options::Cli;
 use crate::output::{Stdout, progress};
 use crate::selected::{self, command};
-use crate::shared::covered;
 use crate::signals::explain_interruption;
 use crate::source::{Source, open, open_or_create, read, space};
 use crate::terminal::{confirm, say};
@@ -65,6 +64,9 @@ pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Resul
 
 /// Names the shared memories that a dump of `store` leaves out.
 fn name_shared_memories(store: &Store, cli: &Cli) -> Result<()> {
+    if cli.shared_memory().is_some() {
+        return Ok(());
+    }
     let Some(directory) = store.status()?.folder else {
         return Ok(());
     };
@@ -76,9 +78,7 @@ fn name_shared_memories(store: &Store, cli: &Cli) -> Result<()> {
         cli.is_default_store = false;
     }
 
-    let Some(memories) = covered(store, &cli)? else {
-        return Ok(());
-    };
+    let memories = SharedMemories::new(store, cli.store()?);
     for memory in memories.list()?.iter().filter(|memory| memory.is_attached) {
         let name = &memory.name;
         let dump = cli.hint_for_memory(name, "dump --all");

@@ -26,7 +26,6 @@ use crate::filters::Filters;
 use crate::ids::{Exact, WholeBelief};
 use crate::options::{Cli, Since};
 use crate::output::{Stdout, count_progress, printable, rounded, row};
-use crate::shared::open_covered;
 use crate::source::{named_space, open_to_watch, space, space_to_read};
 use crate::terminal::say;
 use crate::{input, selected, source};
@@ -267,7 +266,7 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
     let selected = selected::as_shared(&store, cli)?;
     let attached = match named_space(cli) {
         Some(_) => Vec::new(),
-        None => open_covered(&store, cli)?,
+        None => selected::open_to_read(&store, cli)?,
     };
 
     // The results of each memory, and at the same index its name and roster if it is shared.

@@ -59,7 +59,7 @@ fn memories(hook: &Hook, cli: &Cli) -> Result<String> {
     let store = read(path)?;
     let directory = path.is_dir().then_some(path);
 
-    if let Some(name) = cli.personal_store.as_ref().and(cli.memory.as_deref()) {
+    if let Some(name) = cli.shared_memory() {
         let attached = SharedMemories::new(&store, path);
         return Ok(hook.recall_shared(&*attached.open(name)?, Some(&attached), directory)?);
     }

@@ -1,10 +1,26 @@
-//! Support for commands that may be running on a shared memory instead of the personal store.
+//! The shared memories that a command runs on: the one that is selected, or those it also reads.
+
+use std::sync::Arc;
 
 use consilience::{ErrorKind, Store};
 use consilience_memory::sharing::SharedMemory;
 
 use crate::failure::Result;
 use crate::options::Cli;
+use crate::shared::open_covered;
+
+/// Like [`open_covered`], for commands that only read. If no shared memory has files on this
+/// machine, there is nothing to read, and the list is skipped: reading it takes a store that is in
+/// a cluster off the fast open path.
+pub fn open_to_read(store: &Store, cli: &Cli) -> Result<Vec<Arc<SharedMemory>>> {
+    let entries = cli.store()?.join("shared").read_dir();
+    let mut entries = entries.into_iter().flatten().flatten();
+    if entries.any(|entry| entry.path().is_dir()) {
+        open_covered(store, cli)
+    } else {
+        Ok(Vec::new())
+    }
+}
 
 /// Returns `store`, the one in `cli.store`, as a shared memory if it is one. The user may have
 /// selected it with `--memory` or by its directory.
@@ -23,7 +39,7 @@ pub fn as_shared(store: &Store, cli: &Cli) -> Result<Option<SharedMemory>> {
 pub fn name<'a>(memory: &'a SharedMemory, cli: &'a Cli) -> &'a str {
     let is_other_name =
         |name: &&str| *name != memory.id() && name.to_lowercase() != memory.name().to_lowercase();
-    let typed = cli.personal_store.as_ref().and(cli.memory.as_deref());
+    let typed = cli.shared_memory();
     typed.filter(is_other_name).unwrap_or(memory.name())
 }
 

@@ -8,7 +8,7 @@ use consilience_memory::{ErrorKind, Memory};
 use itertools::Itertools;
 
 use crate::options::Cli;
-use crate::shared::open_covered;
+use crate::selected::open_to_read;
 use crate::terminal::say;
 
 /// Calls `find` for each shared memory of `store`. If it has matches, `find` returns the arguments
@@ -18,7 +18,7 @@ pub fn report(
     cli: &Cli,
     find: impl Fn(&Memory) -> consilience_memory::Result<Option<String>>,
 ) {
-    for memory in open_covered(store, cli).unwrap_or_default() {
+    for memory in open_to_read(store, cli).unwrap_or_default() {
         let name = memory.name();
         match find(memory.memory()) {
             Ok(None) => {}

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use consilience::Store;
 use consilience_memory::mcp::Opener;
-use consilience_memory::sharing::is_personal;
+use consilience_memory::sharing::{SharedMemories, is_personal};
 use consilience_memory::support::text::quoted;
 use consilience_memory::support::time;
 use consilience_memory::web::{self, Server};
@@ -193,6 +193,7 @@ impl Monitoring {
         let mut options = web::Options::new(address);
         options.token.clone_from(&self.http_token);
         options.alarm_after = self.alarm_after.map(Duration::from_secs);
+        options.shared = Some(SharedMemories::new(store, folder).into());
         options.mcp = Some(mcp);
         Ok(Some(Server::start(store, folder, node, options)?))
     }

@@ -41,7 +41,9 @@
 
 mod copy;
 mod error;
+mod fusion;
 mod import;
+mod lookup;
 mod matcher;
 pub mod mcp;
 mod memory;
@@ -66,6 +68,7 @@ pub mod web;
 
 pub use copy::{Copied, CopyMode, FactCopy};
 pub use error::{Error, ErrorKind, Result};
+pub use fusion::merge_results;
 pub use import::{Import, Opener};
 pub use memory::{COMMAND_LINE, Memory, check_text};
 pub use provenance::date;

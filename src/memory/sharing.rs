@@ -357,7 +357,11 @@ impl SharedMemories {
 /// Finds a memory by id or name. Ids come first, because a colleague can choose any name.
 fn select<'a>(listed: &'a [Listed], name: &str) -> Option<&'a Listed> {
     let by_id = listed.iter().find(|memory| memory.id == name);
-    by_id.or_else(|| listed.iter().find(|memory| names::equal(&memory.name, name)))
+    by_id.or_else(|| {
+        listed
+            .iter()
+            .find(|memory| names::equal(&memory.name, name))
+    })
 }
 
 /// Waits until no process has the store in `directory` open.

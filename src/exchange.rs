@@ -13,6 +13,7 @@
 mod folder;
 mod key;
 mod sealed;
+mod shared;
 
 use std::fs;
 use std::io::{self, Read};
@@ -81,7 +82,7 @@ impl Exchanger {
     /// `cluster_key` is the path of a key file. If it is `None`, the store's own key is used, and
     /// generated if necessary. The exchanger follows rotations of the key. `space` restricts the
     /// exchange to a single space. A [shared store](crate::SharedKey) uses the subdirectory
-    /// `shared-ID` of `folder`.
+    /// `shared-ID` of `folder`, unless `folder` has that name itself.
     ///
     /// Fails if the key cannot be read or created, if an in-memory store is given no key file, or
     /// if the store was opened as read-only.
@@ -96,7 +97,7 @@ impl Exchanger {
         let key_file = KeyFile::find(status.folder.as_deref(), cluster_key)?;
         let shared_key = store.cluster().shared_key()?;
         let path = match &shared_key {
-            Some(key) => folder.join(format!("shared-{}", key.id())),
+            Some(key) => shared::subdirectory(folder, key),
             None => folder.to_owned(),
         };
         Ok(Self {
@@ -187,6 +188,11 @@ impl Exchanger {
         }
 
         let mut outcome = Exchanged::default();
+        if let Some(key) = self.store.cluster().shared_key()? {
+            outcome
+                .problems
+                .extend(shared::compare_keys(&self.folder.path, &key));
+        }
         if let Some(cloned_at) = self.detect_clone(&scan)? {
             self.store.maintenance().separate_from(Some(cloned_at))?;
             self.folder.set_identity(self.store.incarnations()?);

@@ -61,7 +61,8 @@ use output::Stdout;
 use terminal::say;
 
 /// Commands that can change a store.
-const WRITING: [&str; 19] = [
+const WRITING: [&str; 20] = [
+    "copy",
     "share",
     "remember",
     "correct",
@@ -119,7 +120,15 @@ pub fn main(program: &[OsString], arguments: impl IntoIterator<Item = OsString>)
         platform::hand_over_when_suspended();
     }
 
-    let result = shared::select_memory(name, &mut cli).and_then(|()| run(verb, program, &cli));
+    let result = match shared::select_memory(name, &mut cli) {
+        Ok(()) => run(verb, program, &cli),
+        // A hook that fails would interrupt the assistant.
+        Err(failure) if name == "recall" => {
+            say!("{failure}");
+            Ok(())
+        }
+        Err(failure) => Err(failure),
+    };
     match result.and_then(|()| Ok(Stdout.flush()?)) {
         Err(Failure { code, message }) if !Stdout::is_closed() => {
             if !message.is_empty() {

@@ -206,6 +206,7 @@ fn serve_web_ui(
             store,
             store_path,
             &host_name(),
+            memories.cloned(),
             mcp_http::opener(store, memories.cloned(), cli),
         )
     };

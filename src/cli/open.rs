@@ -8,6 +8,7 @@ mod browser;
 
 use std::io::{self, Write};
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 use std::sync::mpsc::channel;
 
 use consilience::{Config, Store};
@@ -20,8 +21,10 @@ use serde_json::json;
 use crate::failure::{Code, Result, require};
 use crate::options::Cli;
 use crate::output::Stdout;
+use crate::shared;
 use crate::signals::on_termination;
 use crate::source::{open_or_create, space_of_assistant, space_variable};
+use crate::team::nodes;
 use crate::terminal::say;
 
 #[derive(clap::Args)]
@@ -58,7 +61,8 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
     let mut settings = web::Options::new((Ipv4Addr::LOCALHOST, port).into());
     settings.token = Some(web::random_token()?);
     settings.space = space;
-    settings.shared = crate::shared::covered(&store, cli)?.map(Into::into);
+    settings.shared = shared::covered(&store, cli)?.map(Arc::new);
+    let nodes = nodes::start(&store, settings.shared.clone(), nodes::Settings::default())?;
     let server = Server::start(&store, cli.store()?, &host_name(), settings)?;
     sync_when_opened(&store, options, cli)?;
     let embedder = embed_in_background(&store);
@@ -77,6 +81,7 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
     signals.recv().unwrap_or_default();
 
     drop(server);
+    drop(nodes);
     drop(embedder);
     // Close explicitly, because a background thread may hold a handle to the store.
     store.close();

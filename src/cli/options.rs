@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf, absolute};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use consilience::Store;
@@ -185,6 +186,7 @@ impl Monitoring {
         store: &Store,
         folder: &Path,
         node: &str,
+        shared: Option<Arc<SharedMemories>>,
         mcp: Opener,
     ) -> Result<Option<Server>> {
         let Some(address) = self.http else {
@@ -193,7 +195,7 @@ impl Monitoring {
         let mut options = web::Options::new(address);
         options.token.clone_from(&self.http_token);
         options.alarm_after = self.alarm_after.map(Duration::from_secs);
-        options.shared = Some(SharedMemories::new(store, folder).into());
+        options.shared = shared;
         options.mcp = Some(mcp);
         Ok(Some(Server::start(store, folder, node, options)?))
     }

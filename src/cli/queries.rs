@@ -269,23 +269,23 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
         None => selected::open_to_read(&store, cli)?,
     };
 
-    // The results of each memory, and at the same index its name and roster if it is shared.
+    // The results of each memory, and at the same index its name and membership if it is shared.
     let mut lists = Vec::new();
     let mut origins = Vec::new();
     // A user who has only joined a shared memory has no space yet.
     if attached.is_empty() || !shared_spaces(&store)?.is_empty() {
         lists.push(search(&space(cli, &store)?)?);
         origins.push(match &selected {
-            Some(memory) => Some((selected::name(memory, cli), memory.roster()?)),
+            Some(memory) => Some((selected::name(memory, cli), memory.membership()?)),
             None => None,
         });
     }
     for memory in &attached {
         let name = memory.name();
-        match search(memory.space()).and_then(|results| Ok((results, memory.roster()?))) {
-            Ok((results, roster)) => {
+        match search(memory.space()).and_then(|results| Ok((results, memory.membership()?))) {
+            Ok((results, membership)) => {
                 lists.push(results);
-                origins.push(Some((name, roster)));
+                origins.push(Some((name, membership)));
             }
             Err(error) => say!("warning: cannot search the shared memory \"{name}\": {error}"),
         }
@@ -300,7 +300,7 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
         if has_shared {
             let origin = origins[*index].as_ref();
             row["memory"] = json!(origin.map_or(PERSONAL, |(name, _)| name));
-            row["author"] = json!(origin.map(|(_, roster)| roster.author(&result.pattern)));
+            row["author"] = json!(origin.map(|(_, membership)| membership.author(&result.pattern)));
         }
         row
     });

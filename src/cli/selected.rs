@@ -10,8 +10,7 @@ use crate::options::Cli;
 use crate::shared::open_covered;
 
 /// Like [`open_covered`], for commands that only read. If no shared memory has files on this
-/// machine, there is nothing to read, and the list is skipped: reading it takes a store that is in
-/// a cluster off the fast open path.
+/// machine, there is nothing to read, and the list is skipped.
 pub fn open_to_read(store: &Store, cli: &Cli) -> Result<Vec<Arc<SharedMemory>>> {
     let entries = cli.store()?.join("shared").read_dir();
     let mut entries = entries.into_iter().flatten().flatten();

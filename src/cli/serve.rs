@@ -146,8 +146,10 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
     // Declared after the store, so these services stop before it is closed.
     let memories = shared::covered(&store, cli)?.map(Arc::new);
     let _nodes = nodes::start(&store, memories.clone(), shared_settings)?;
-    let mcp = mcp_http::opener(&store, memories, cli);
-    let http = options.monitoring.start(&store, folder, &name, mcp)?;
+    let mcp = mcp_http::opener(&store, memories.clone(), cli);
+    let http = options
+        .monitoring
+        .start(&store, folder, &name, memories, mcp)?;
     let _port = options
         .router
         .then(|| open_port(&store, folder))

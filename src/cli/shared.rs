@@ -17,8 +17,9 @@ const ON_THE_LIST: [&str; 3] = ["invite", "join", "leave"];
 const PERSONAL_ONLY: [&str; 2] = ["setup", "share"];
 /// Commands that also work on a memory that is damaged or detached.
 const ON_THE_FILES: [&str; 3] = ["dump", "verify", "repair"];
-/// Commands that can send the roster to other members.
+/// Commands that sync with other members, who should know whose machine this is.
 const SYNCING: [&str; 5] = ["serve", "mcp", "open", "sync", "exchange"];
+const LONG_RUNNING: [&str; 3] = ["serve", "mcp", "open"];
 
 /// Points `cli.store` at the store of the shared memory in `--memory`, so that `command` works on
 /// it like on any other store.
@@ -37,6 +38,9 @@ pub fn select_memory(command: &str, cli: &mut Cli) -> Result<()> {
     let memories = SharedMemories::new(&open(cli)?, cli.store()?);
     let directory = match memories.find(name)? {
         Some(listed) if ON_THE_FILES.contains(&command) && listed.directory.exists() => {
+            if command == "repair" && memories.repair_key(&listed)? {
+                say!("restored the damaged key file from the list of shared memories");
+            }
             listed.directory
         }
         // Opening also applies a new key from the user's other machines.
@@ -44,6 +48,13 @@ pub fn select_memory(command: &str, cli: &mut Cli) -> Result<()> {
             let memory = memories.open(name)?;
             if SYNCING.contains(&command) {
                 memory.register()?;
+            }
+            if LONG_RUNNING.contains(&command) && cli.store()?.join("cluster.key").exists() {
+                say!(
+                    "warning: with --memory, the personal store does not sync, so this machine \
+                     does not learn of a removal from your other machines. Omit the option, or \
+                     join with each new ticket here too"
+                );
             }
             memory.directory().to_owned()
         }

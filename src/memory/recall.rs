@@ -273,10 +273,10 @@ impl Hook {
 
         let mut memories = Vec::new();
         if !selected.is_empty() {
-            // Without a roster, the authors are "unknown".
-            let roster = memory.roster().unwrap_or_default();
+            // Without a membership, the authors are "unknown".
+            let membership = memory.membership().unwrap_or_default();
             for (_, pattern) in selected {
-                let author = roster.author(&pattern);
+                let author = membership.author(&pattern);
                 memories.push((pattern, author));
             }
         }

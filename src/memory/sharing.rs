@@ -24,9 +24,9 @@ use itertools::Itertools;
 
 use self::attachment::{Attachment, Attachments};
 use self::bindings::Bindings;
-pub use self::members::{Member, Roster};
+pub use self::members::{Member, Membership};
 pub use self::names::{PERSONAL, check_member_name, check_name, is_personal};
-use self::registry::Registry;
+use self::registry::{Registry, write_json};
 pub use self::shared_memory::SharedMemory;
 use crate::error::{Context, Error, ErrorKind, Result, ensure, require};
 use crate::support::sync::lock;
@@ -245,7 +245,9 @@ impl SharedMemories {
     }
 
     fn rotate_with_label(&self, memory: &SharedMemory, label: &str) -> Result<()> {
-        let key = memory.key()?.rotated(label)?;
+        let key = memory.key()?.rotated(label).map_err(|error| {
+            format!("{error}: create another shared memory, and load a dump of this one into it")
+        })?;
         // The list comes first. If the process exits in between, the store follows when it is next
         // opened, and the user's other machines need not wait for that.
         self.registry
@@ -262,6 +264,19 @@ impl SharedMemories {
 
         self.rotate_with_label(memory, &member.name)?;
         memory.mark_removed(member)
+    }
+
+    /// Replaces the key file of a memory with the key in the list, if the file is damaged. Returns
+    /// whether it was.
+    pub fn repair_key(&self, memory: &Listed) -> Result<bool> {
+        let path = memory.directory.join("cluster.key");
+        let is_damaged = |bytes: Vec<u8>| serde_json::from_slice::<SharedKey>(&bytes).is_err();
+        if !fs::read(&path).is_ok_and(is_damaged) {
+            return Ok(false);
+        }
+
+        write_json(&path, self.registry.read()?.attached(&memory.id)?.key())?;
+        Ok(true)
     }
 
     /// Returns tickets of nodes that this machine can connect to, newest first.

@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
+use std::mem;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
@@ -92,6 +93,7 @@ impl Drop for ControlServer {
         while self.connections.are_in_use() && Instant::now() < deadline {
             thread::sleep(Duration::from_millis(5));
         }
+        self.connections.disconnect_idle();
     }
 }
 
@@ -134,7 +136,7 @@ fn accept(
 }
 
 /// Serves one connection until it ends. The store can be closed between calls.
-fn serve(mut stream: Stream, number: u64, local: &Weak<Local>, connections: &Connections) {
+fn serve(mut stream: Stream, number: u64, store: &Weak<Local>, connections: &Connections) {
     let mut pull = Client::default();
     // A client that does not read its reply is disconnected.
     let _ = stream.set_write_timeout(TIMEOUT);
@@ -143,7 +145,7 @@ fn serve(mut stream: Stream, number: u64, local: &Weak<Local>, connections: &Con
             Err(error) if !is_store_error(&error) => break,
             call => call.map_err(|_| Error::locked(ErrorReason::ProcessTooOld, UNKNOWN_CALL)),
         };
-        let Some(local) = local.upgrade() else { break };
+        let Some(local) = store.upgrade() else { break };
 
         let is_watching = matches!(call, Ok(Call::Changes(..)));
         if let Ok(Call::Changes(_, _, wait)) = &mut call {
@@ -159,7 +161,7 @@ fn serve(mut stream: Stream, number: u64, local: &Weak<Local>, connections: &Con
             .and_then(|call| dispatch(&local, &mut pull, call))
             .map(Reply::into_bytes);
         drop(local);
-        if respond(&mut stream, reply).is_err() {
+        if respond(&mut stream, reply).is_err() || store.strong_count() == 0 {
             break;
         }
         connections.change(number, |connection| connection.idle = Some(Instant::now()));
@@ -213,6 +215,19 @@ impl Connections {
     fn change(&self, number: u64, change: impl FnOnce(&mut Connection)) {
         if let Some(connection) = lock(&self.0).get_mut(&number) {
             change(connection);
+        }
+    }
+
+    /// Closes the connections that are waiting for a call. If this process is suspended after it
+    /// has handed over the store, their clients would otherwise wait for it until they time out.
+    fn disconnect_idle(&self) {
+        let mut connections = lock(&self.0);
+        for (number, connection) in mem::take(&mut *connections) {
+            if connection.idle.is_some() {
+                connection.stream.disconnect();
+            } else {
+                connections.insert(number, connection);
+            }
         }
     }
 

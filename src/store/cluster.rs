@@ -187,7 +187,8 @@ impl Cluster<'_> {
             name: settings_space(),
             queued_error: Arc::default(),
         };
-        match space.len() {
+        // Unlike `len`, this keeps a short-lived process on the fast open path.
+        match space.get("any") {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             result => result.map(|_| Some(space)),
         }

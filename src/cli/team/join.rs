@@ -60,8 +60,8 @@ pub fn join(personal: &Store, ticket: &Ticket, member: Option<&str>, cli: &Cli) 
 
     match joined.and_then(|_| memory.store().cluster().wait(TIMEOUT)) {
         Ok(()) => {
-            let roster = memory.roster()?;
-            let members = roster.members().iter().filter(|member| !member.is_removed);
+            let membership = memory.membership()?;
+            let members = membership.list().iter().filter(|member| !member.is_removed);
             say!("members: {}", members.map(|member| &member.name).join(", "));
         }
         Err(error) => say!(

@@ -23,10 +23,16 @@ use crate::terminal::say;
 use crate::ticket;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a node updates its entry in the roster and its address in the user's list.
+/// How often a node updates its entry in the membership and its address in the user's list.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
 /// The upper limit of the exponential backoff between attempts to reach the contacts.
 const DIAL_INTERVAL_MAX: Duration = Duration::from_mins(1);
+
+/// How long the process that has the personal store open gets to start a new memory, before other
+/// processes do. Its network settings are the ones that the user expects.
+const OWNER_HEAD_START: Duration = Duration::from_secs(4);
+/// Longer than a final exchange, and bounded because another process may have stopped responding.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The settings of the personal node that also apply to those of the shared memories.
 pub struct Settings {
@@ -83,6 +89,7 @@ pub fn start(
         memories,
         settings,
         nodes: BTreeMap::new(),
+        first_seen: BTreeMap::new(),
     };
     let (stop, stopped) = channel();
     let thread = thread::Builder::new()
@@ -95,8 +102,10 @@ impl Drop for Nodes {
     fn drop(&mut self) {
         if let Some((stop, thread)) = self.0.take() {
             drop(stop);
-            // A panic has already been reported.
-            let _ = thread.join();
+            let start = Instant::now();
+            while !thread.is_finished() && start.elapsed() < SHUTDOWN_TIMEOUT {
+                thread::sleep(Duration::from_millis(1));
+            }
         }
     }
 }
@@ -107,6 +116,8 @@ struct Supervisor {
     settings: Settings,
     /// By the id of the memory.
     nodes: BTreeMap<String, Node>,
+    /// When each attached memory was first listed, by id.
+    first_seen: BTreeMap<String, Instant>,
 }
 
 /// The services of one open memory, which stop when this is dropped.
@@ -154,6 +165,10 @@ impl Supervisor {
 
     /// Brings the nodes in line with the list, and returns the current problems.
     fn poll(&mut self) -> Vec<String> {
+        if self.personal.is_attached() && self.has_new_memory() {
+            return Vec::new();
+        }
+
         let opened = self.memories.open_all();
         let mut problems = opened.problems;
         self.nodes.retain(|_, node| {
@@ -186,6 +201,23 @@ impl Supervisor {
             problems.extend(failures.map(|failure| format!("shared memory \"{name}\": {failure}")));
         }
         problems
+    }
+
+    /// Returns whether a memory has been attached within [`OWNER_HEAD_START`].
+    fn has_new_memory(&mut self) -> bool {
+        // `open_all` reports a list that cannot be read.
+        let listed = self.memories.list().unwrap_or_default().into_iter();
+        let attached = listed.filter(|memory| memory.is_attached).map(|memory| {
+            let seen = self.first_seen.get(&memory.id).copied();
+            (memory.id, seen.unwrap_or_else(Instant::now))
+        });
+        self.first_seen = attached.collect();
+
+        let mut waiting = self
+            .first_seen
+            .iter()
+            .filter(|(id, _)| !self.nodes.contains_key(*id));
+        waiting.any(|(_, seen)| seen.elapsed() < OWNER_HEAD_START)
     }
 }
 
@@ -252,7 +284,7 @@ impl Node {
             network.published = Some(ticket);
         }
 
-        let removed = self.memory.roster()?.removed_peers();
+        let removed = self.memory.membership()?.removed_peers();
         for peer in store.cluster().peers()? {
             if removed.contains(&peer.id) && !is_connected(peer.state) {
                 store.cluster().forget(&peer.id.parse()?)?;
@@ -306,7 +338,7 @@ impl Dialer {
         let cluster = self.memory.store().cluster();
         let peers = cluster.peers()?;
 
-        let mut skipped = self.memory.roster()?.removed_peers();
+        let mut skipped = self.memory.membership()?.removed_peers();
         skipped.insert(cluster.peer_id()?.into());
         if peers.iter().any(|peer| is_connected(peer.state)) {
             let reached = peers.into_iter().filter(|peer| peer.last_contact.is_some());

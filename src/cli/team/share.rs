@@ -4,7 +4,9 @@
 use std::path::{Path, PathBuf};
 
 use consilience::Store;
-use consilience_memory::sharing::{SharedMemories, SharedMemory, check_member_name, check_name};
+use consilience_memory::sharing::{
+    Member, SharedMemories, SharedMemory, check_member_name, check_name,
+};
 use consilience_memory::support::system::expand_home;
 use consilience_memory::support::text::quoted;
 use itertools::Itertools;
@@ -23,7 +25,7 @@ pub struct Share {
     /// The name of the shared memory
     name: String,
     /// Your name, as the other members see it [default: your login name]
-    #[arg(long = "as", value_name = "PERSON", group = "action")]
+    #[arg(long = "as", value_name = "PERSON", conflicts_with = "action")]
     member: Option<String>,
     /// Remove this member, with all their machines, and replace the key. Prints a new ticket, which
     /// each remaining member must join with
@@ -138,7 +140,7 @@ impl<'a> Sharing<'a> {
         );
         if !excluded.is_empty() {
             let names = excluded.iter().join(", ");
-            say!("it would also let removed members back in. Keep it from: {names}");
+            say!("removed earlier: {names}. Keep the ticket from them, unless you want them back");
         }
         if addresses.is_empty() {
             ticket::warn_about_reach(memory.store(), memory.directory())?;
@@ -149,8 +151,8 @@ impl<'a> Sharing<'a> {
     fn remove(&self, person: &str, options: &Share) -> Result<()> {
         let memory = self.memories.open(&options.name)?;
         let name = memory.name();
-        let roster = memory.roster()?;
-        let member = roster.find(person).map_err(|error| {
+        let membership = memory.membership()?;
+        let member = membership.find(person).map_err(|error| {
             let rotate = self.cli.hint_for_memory(name, "invite --rotate");
             format!("{error}. To lock out someone who is not listed, run `{rotate}`")
         })?;
@@ -205,13 +207,16 @@ impl<'a> Sharing<'a> {
 
 /// Prints the steps that complete a rotation of the key.
 fn explain_rotation(memory: &SharedMemory) -> Result<()> {
-    let roster = memory.roster()?;
+    let membership = memory.membership()?;
     let excluded = memory.excluded()?;
-    let remaining = roster
-        .members()
-        .iter()
-        .filter(|member| !member.is_user && !member.is_removed && !excluded.contains(&member.name));
-    let names = remaining.map(|member| &member.name).join(", ");
+    let members = membership.list().iter();
+    let remaining = members.filter(|member| !member.is_user && !member.is_removed);
+    // Such a member has either been invited again, or the record of the removal has not synced yet.
+    let describe = |member: &Member| match &member.name {
+        name if excluded.contains(name) => format!("{name} only if invited back after a removal"),
+        name => name.clone(),
+    };
+    let names = remaining.map(describe).join(", ");
     let names = if names.is_empty() {
         "none is known"
     } else {
@@ -223,7 +228,7 @@ fn explain_rotation(memory: &SharedMemory) -> Result<()> {
          1. Send the ticket to the remaining members ({names}), but not through this memory.\n  \
          2. Each of them runs `consilience join TICKET` on one machine. Their other machines, and \
          yours, follow by themselves.\n  \
-         3. Check with `consilience status` that they are in sync again.\n\
+         3. Check with `consilience status` that each of them is in sync again.\n\
          Whoever had the old key keeps what they have already received"
     );
     Ok(())

@@ -3,7 +3,7 @@
 use std::io::Write;
 use std::path::Path;
 
-use consilience::{PeerState, Store};
+use consilience::{PeerState, PeerStatus, Store};
 use consilience_memory::sharing::{Listed, Member, SharedMemories};
 use consilience_memory::support::store::default_if_offline;
 use itertools::Itertools;
@@ -21,10 +21,14 @@ pub struct Report {
     patterns: Option<usize>,
     root: Option<String>,
     members: Vec<Member>,
+    /// `None` if no process runs the node.
+    peers: Option<Vec<PeerStatus>>,
     addresses: Vec<String>,
     bound: Vec<String>,
 }
 
+/// The states from `Unreachable` on are ordered from worst to best.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum State {
     Detached,
     Failed(String),
@@ -33,18 +37,29 @@ enum State {
     NoPeers,
     Unreachable,
     Behind,
+    /// In sync with some members, while others are unreachable.
+    Partial,
     InSync,
 }
 
 impl State {
+    fn of_peer(peer: &PeerStatus) -> Self {
+        match peer.state {
+            PeerState::InSync => Self::InSync,
+            PeerState::Behind { .. } => Self::Behind,
+            _ => Self::Unreachable,
+        }
+    }
+
     fn label(&self) -> &'static str {
         match self {
             Self::Detached => "detached",
             Self::Failed(_) => "failed",
             Self::NotServed => "not connected",
             Self::NoPeers => "no peers yet",
-            Self::Unreachable => "no peer reachable",
+            Self::Unreachable => "unreachable",
             Self::Behind => "syncing",
+            Self::Partial => "partly in sync",
             Self::InSync => "in sync",
         }
     }
@@ -87,6 +102,7 @@ impl Report {
             patterns: None,
             root: None,
             members: Vec::new(),
+            peers: None,
             addresses: Vec::new(),
             bound: Vec::new(),
         };
@@ -101,7 +117,7 @@ impl Report {
         let memory = memories.open(&self.listed.id)?;
         self.patterns = Some(memory.space().len()?);
         self.root = Some(memory.space().replication().root()?.to_string());
-        self.members = memory.roster()?.members().to_vec();
+        self.members = memory.membership()?.list().to_vec();
         let bound = memories.bound_directories(memory.id())?;
         self.bound = bound
             .iter()
@@ -113,16 +129,38 @@ impl Report {
         let Some(peers) = default_if_offline(cluster.peers().map(Some))? else {
             return Ok(State::NotServed);
         };
-        let has = |is_wanted: fn(PeerState) -> bool| peers.iter().any(|peer| is_wanted(peer.state));
-        Ok(if has(|state| matches!(state, PeerState::Behind { .. })) {
+        let has = |state| peers.iter().any(|peer| State::of_peer(peer) == state);
+        let state = if has(State::Behind) {
             State::Behind
-        } else if has(|state| state == PeerState::InSync) {
+        } else if has(State::InSync) {
             State::InSync
         } else if peers.is_empty() {
             State::NoPeers
         } else {
             State::Unreachable
+        };
+
+        self.peers = Some(peers);
+        let is_missing = |member: &Member| self.state_of(member) == Some(State::Unreachable);
+        Ok(match state {
+            State::InSync if self.members.iter().any(is_missing) => State::Partial,
+            state => state,
         })
+    }
+
+    /// Returns the state of the best-connected machine of another current member, if it is known.
+    fn state_of(&self, member: &Member) -> Option<State> {
+        let peers = self
+            .peers
+            .as_ref()
+            .filter(|_| !member.is_user && !member.is_removed)?;
+        let machines = peers.iter().filter(|peer| member.peers.contains(&peer.id));
+        Some(
+            machines
+                .map(State::of_peer)
+                .max()
+                .unwrap_or(State::Unreachable),
+        )
     }
 
     pub fn to_json(&self) -> Value {
@@ -133,6 +171,7 @@ impl Report {
                 "machines": member.machines,
                 "you": member.is_user,
                 "removed": member.is_removed,
+                "state": self.state_of(member).map(|state| state.label()),
             })
         };
         let failure = match &self.state {
@@ -153,11 +192,12 @@ impl Report {
         })
     }
 
-    /// Lists the current members, for example `anna (you; desk, laptop), bob (lab)`.
+    /// Lists the current members, for example `anna (you), bob (in sync)`.
     fn describe_members(&self) -> String {
-        let describe = |member: &Member| {
-            let you = if member.is_user { "you; " } else { "" };
-            format!("{} ({you}{})", member.name, member.machines.join(", "))
+        let describe = |member: &Member| match self.state_of(member) {
+            Some(state) => format!("{} ({})", member.name, state.label()),
+            None if member.is_user => format!("{} (you)", member.name),
+            None => member.name.clone(),
         };
         let current = self.members.iter().filter(|member| !member.is_removed);
         current.map(describe).join(", ")
@@ -175,6 +215,9 @@ impl Report {
                 let repair = cli.hint_for_memory(name, "repair");
                 say!("{message}. If its files are damaged, run `{repair}`");
             }
+            State::Partial => say!(
+                "an unreachable member of \"{name}\" is offline, or has another key after a removal"
+            ),
             State::Unreachable => say!(
                 "no other machine of \"{name}\" is reachable. If a member has replaced the key, ask \
                  for a new ticket"

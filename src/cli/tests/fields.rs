@@ -68,6 +68,7 @@ fn all_tool_arguments_are_stored_or_reported() {
             .find(|tool| tool["name"] == name)
             .unwrap();
         let mut arguments = example(name, &tool["inputSchema"]);
+        arguments["memory"] = json!("personal");
         if name == "add_observations" {
             arguments["observations"][0]["entityName"] = json!("name");
             arguments["observations"][0]["replaces"] = json!(["observations"]);

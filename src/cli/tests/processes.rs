@@ -135,6 +135,22 @@ fn ctrl_z_makes_the_mcp_server_hand_over_the_store() {
 }
 
 #[test]
+fn after_ctrl_z_an_attached_process_takes_over_instead_of_waiting() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("store");
+    let mut assistant = Client::start(&mut job(&store, &["mcp"]));
+    remember(&mut assistant, "a");
+    // This leaves an idle connection to the assistant in the pool.
+    let attached = Store::options().shared().open(&store).unwrap();
+
+    signal(&assistant.process, "-TSTP");
+    drop(open_when_free(&store));
+    let spaces = attached.spaces();
+    signal(&assistant.process, "-CONT");
+    assert_eq!(spaces.unwrap().len(), 1);
+}
+
+#[test]
 fn after_ctrl_z_a_served_store_is_connected_again() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");

@@ -318,6 +318,61 @@ fn a_damaged_memory_does_not_affect_the_others() {
 }
 
 #[test]
+fn a_damaged_list_or_key_file_is_restored() {
+    let team = Team::new();
+    ok(&team.anna, &["invite"]);
+    let before = json(&key(&team.anna));
+
+    fs::write(team.anna.join("shared/attached.json"), "").unwrap();
+    assert_eq!(names(&team.anna), ["team"]);
+
+    fs::write(directory(&team.anna).join("cluster.key"), "").unwrap();
+    assert_eq!(memories(&team.anna)[0]["state"], "failed");
+    ok(&team.anna, &["--memory", "team", "repair"]);
+    assert_eq!(memories(&team.anna)[0]["state"], "not connected");
+    assert_eq!(json(&key(&team.anna)), before);
+}
+
+#[test]
+fn a_member_who_syncs_through_a_folder_learns_of_a_missed_rotation() {
+    let team = Team::new();
+    let id = memories(&team.bob)[0]["id"].as_str().unwrap().to_owned();
+    // Bob has been given only the subdirectory.
+    let folder = team.directory.path().join(format!("folder/shared-{id}"));
+    let exchange = ["--memory", "team", "exchange", text(&folder)];
+    let ticket = ok(&team.anna, &["--memory", "team", "invite", "--rotate"]);
+    ok(&team.anna, &["--memory", "team", "remember", "New key"]);
+    team.sync();
+    assert!(messages(&team.bob, &exchange).contains("ask for a new ticket"));
+
+    ok(&team.bob, &["join", ticket.trim()]);
+    assert!(!messages(&team.bob, &exchange).contains("ticket"));
+    assert!(ok(&team.bob, &["--memory", "team", "ls"]).contains("New key"));
+}
+
+#[test]
+fn status_shows_which_members_have_the_new_key() {
+    let folder = tempfile::tempdir().unwrap();
+    let stores = ["anna", "bob", "carol"].map(|name| folder.path().join(name));
+    let _servers = stores.each_ref().map(|store| Served::start(store, &[]));
+    let [anna, bob, carol] = &stores;
+    let ticket = ok(anna, &["share", "team", "--as", "anna"]);
+    ok(bob, &["join", ticket.trim(), "--as", "bob"]);
+    ok(carol, &["join", ticket.trim(), "--as", "carol"]);
+    let shows = |members: &str| ok(anna, &["status"]).contains(members);
+    until("all are in sync", || {
+        shows("bob (in sync), carol (in sync)")
+    });
+
+    let ticket = ok(anna, &["--memory", "team", "invite", "--rotate"]);
+    ok(bob, &["join", ticket.trim()]);
+    until("only Bob is in sync", || {
+        shows("bob (in sync), carol (unreachable)")
+    });
+    assert_eq!(memories(anna)[0]["state"], "partly in sync");
+}
+
+#[test]
 fn a_running_server_starts_and_releases_memories() {
     let folder = tempfile::tempdir().unwrap();
     let [anna, bob] = ["anna", "bob"].map(|name| folder.path().join(name));

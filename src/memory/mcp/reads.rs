@@ -189,8 +189,8 @@ pub fn list_memories(memories: &ClientMemories, arguments: &Value) -> Result<Too
 
 fn describe(source: &Source) -> Value {
     let mut description = json!({ "name": source.name, "isShared": source.is_shared() });
-    if let Some(roster) = source.roster() {
-        let members = roster.members().iter().filter(|member| !member.is_removed);
+    if let Some(membership) = source.membership() {
+        let members = membership.list().iter().filter(|member| !member.is_removed);
         let names = members.map(|member| member.name.as_str());
         description["members"] = names.take(MAX_LISTED_MEMBERS).collect();
     }

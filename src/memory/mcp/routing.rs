@@ -12,7 +12,7 @@ use consilience::{Pattern, PatternId, Snapshot};
 
 use crate::error::{Context, ErrorKind, Result};
 use crate::memory::Memory;
-use crate::sharing::{PERSONAL, Roster, SharedMemories, SharedMemory};
+use crate::sharing::{Membership, PERSONAL, SharedMemories, SharedMemory};
 use crate::support::sync::lock;
 use crate::view::GraphView;
 
@@ -62,7 +62,7 @@ pub struct Source {
 }
 
 struct Authors {
-    roster: Roster,
+    membership: Membership,
     patterns: Snapshot,
 }
 
@@ -283,7 +283,7 @@ impl Source {
             view: memory.view()?,
             is_labelled: true,
             authors: Some(Authors {
-                roster: shared.roster()?,
+                membership: shared.membership()?,
                 patterns: memory.space().snapshot()?,
             }),
             memory,
@@ -305,13 +305,13 @@ impl Source {
     }
 
     /// Returns the members of a shared memory.
-    pub fn roster(&self) -> Option<&Roster> {
-        Some(&self.authors.as_ref()?.roster)
+    pub fn membership(&self) -> Option<&Membership> {
+        Some(&self.authors.as_ref()?.membership)
     }
 
     /// Returns who wrote a pattern, or `None` in the personal memory.
     pub fn author(&self, pattern: &Pattern) -> Option<String> {
-        Some(self.roster()?.author(pattern))
+        Some(self.membership()?.author(pattern))
     }
 
     /// Like [`Source::author`], for a pattern id.

@@ -142,7 +142,9 @@ impl Attachments {
 
     fn unused_name(&self, wanted: &str) -> String {
         let is_taken = |name: &str| {
-            is_personal(name) || self.attached_names().any(|other| names::equal(other, name))
+            is_personal(name)
+                || names::is_like_an_id(name)
+                || self.attached_names().any(|other| names::equal(other, name))
         };
         let mut name = wanted.to_owned();
         let mut number = 1;

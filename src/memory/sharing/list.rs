@@ -66,6 +66,10 @@ impl ReplicatedList {
         Ok(Some(list))
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.versions.is_empty()
+    }
+
     pub fn merge_into(&self, attachments: &mut Attachments) {
         for version in &self.versions {
             attachments.merge(&version.id, version.entry.clone());

@@ -1,7 +1,7 @@
 //! The members of a shared memory, and which of them wrote a fact.
 //!
-//! The roster is kept in the memory's hidden settings space. Each machine writes a pattern
-//! `machine/REPLICA` that names its owner, and a removal writes `removed/MEMBER`. The roster only
+//! The membership is kept in the memory's hidden settings space. Each machine writes a pattern
+//! `machine/REPLICA` that names its owner, and a removal writes `removed/MEMBER`. The membership only
 //! informs: any member can forge it, and access depends on the key alone.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,14 +24,14 @@ const MACHINE: &str = "machine/";
 const REMOVED: &str = "removed/";
 /// The most records that are read. A hostile member can write any number.
 const RECORDS_MAX: usize = 1024;
-/// The most names in [`Roster::author`].
+/// The most names in [`Membership::author`].
 const AUTHORS_MAX: usize = 3;
 /// Opinions have times in milliseconds, and episodes in microseconds.
 const ROUNDING: Duration = Duration::from_millis(1);
 
 /// The members of a shared memory, as far as this machine knows them.
 #[derive(Default)]
-pub struct Roster {
+pub struct Membership {
     members: Vec<Member>,
     /// The name of the owner of each machine, by replica id.
     owners: BTreeMap<String, String>,
@@ -63,27 +63,27 @@ struct Machine {
     peer: Option<String>,
 }
 
-impl Roster {
-    /// Reads the roster of a shared store. `user` is the user's member id, if it is known.
+impl Membership {
+    /// Reads the membership of a shared store. `user` is the user's member id, if it is known.
     pub(crate) fn read(store: &Store, user: Option<&str>) -> Result<Self> {
         let Some(space) = store.cluster().existing_settings()? else {
             return Ok(Self::default());
         };
 
-        let mut roster = Self::default();
+        let mut membership = Self::default();
         let mut members = BTreeMap::new();
         let mut removed = BTreeSet::new();
-        let patterns = space.snapshot()?;
+        let mut records: Vec<Pattern> = space.iter().take(RECORDS_MAX).try_collect()?;
         // Oldest first, so that a person's latest name wins.
-        let records = patterns.values().take(RECORDS_MAX);
-        for pattern in records.sorted_by_key(|pattern| pattern.last_observed()) {
+        records.sort_by_key(Pattern::last_observed);
+        for pattern in &records {
             let key = pattern.id.as_str();
             removed.extend(key.strip_prefix(REMOVED));
             if let Some(replica) = key.strip_prefix(MACHINE)
                 && let Ok(machine) = serde_json::from_str::<Machine>(text(pattern))
             {
                 let id = sanitize(&machine.member.id);
-                roster.owners.insert(replica.into(), id.clone());
+                membership.owners.insert(replica.into(), id.clone());
                 let member = members.entry(id).or_insert_with_key(|id| Member::new(id));
                 member.add(machine);
             }
@@ -96,16 +96,16 @@ impl Roster {
             member.is_user = Some(member.id.as_str()) == user;
             member.is_removed = removed.contains(member.id.as_str());
         }
-        for owner in roster.owners.values_mut() {
+        for owner in membership.owners.values_mut() {
             *owner = members[owner.as_str()].name.clone();
         }
-        roster.members = members.into_values().collect();
-        roster.members.sort_by(|a, b| a.name.cmp(&b.name));
-        Ok(roster)
+        membership.members = members.into_values().collect();
+        membership.members.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(membership)
     }
 
     /// Returns all members by name, including removed ones.
-    pub fn members(&self) -> &[Member] {
+    pub fn list(&self) -> &[Member] {
         &self.members
     }
 
@@ -177,7 +177,7 @@ impl Member {
     }
 }
 
-/// Adds this machine to the roster, unless it is already there.
+/// Adds this machine to the membership, unless it is already there.
 pub fn register(store: &Store, member: &Identity) -> Result<()> {
     let space = store.cluster().settings()?;
     let id = format!("{MACHINE}{}", store.status()?.replica);

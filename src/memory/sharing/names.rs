@@ -23,6 +23,11 @@ pub fn equal(a: &str, b: &str) -> bool {
     a.to_lowercase() == b.to_lowercase()
 }
 
+/// Returns whether `name` could be mistaken for the id of a memory.
+pub fn is_like_an_id(name: &str) -> bool {
+    name.len() == 16 && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
 /// Validates the name of a new shared memory: up to 40 letters, digits and the characters `-_.`,
 /// starting with a letter or a digit. The name "personal" is reserved.
 pub fn check_name(name: &str) -> Result<()> {

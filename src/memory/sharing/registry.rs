@@ -107,8 +107,18 @@ impl Registry {
     }
 
     fn read_copies(&self) -> Result<Copies> {
-        let local: Attachments = read_json(&self.directory.join(LOCAL_COPY))?;
         let replicated = ReplicatedList::read(&self.personal, &self.personal_directory)?;
+        let local: Attachments = match read_json(&self.directory.join(LOCAL_COPY)) {
+            Ok(local) => local,
+            // The next update rebuilds the file from the other copy.
+            Err(_) if replicated.as_ref().is_some_and(|list| !list.is_empty()) => {
+                Attachments::default()
+            }
+            Err(error) => {
+                let hint = "delete the file and join each memory again, which keeps its data";
+                return Err(format!("{error}: {hint}").into());
+            }
+        };
 
         let mut merged = Attachments::default();
         for (id, entry) in local.iter() {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use consilience::{SharedKey, Space, Store};
 
 use super::attachment::{Attachment, Identity};
-use super::members::{self, Member, Roster};
+use super::members::{self, Member, Membership};
 use super::names::sanitize;
 use crate::error::Result;
 use crate::memory::Memory;
@@ -91,9 +91,9 @@ impl SharedMemory {
     }
 
     /// Reads the list of members, which also tells who wrote a fact.
-    pub fn roster(&self) -> Result<Roster> {
+    pub fn membership(&self) -> Result<Membership> {
         let user = self.user.as_ref().map(|user| user.id.as_str());
-        Roster::read(&self.store, user)
+        Membership::read(&self.store, user)
     }
 
     /// Returns the current key.
@@ -103,7 +103,7 @@ impl SharedMemory {
     }
 
     /// Returns the names of the people whom the current key excludes. A ticket would let them back
-    /// in. Unlike the roster, this is known as soon as a ticket has been attached.
+    /// in. Unlike the membership, this is known as soon as a ticket has been attached.
     pub fn excluded(&self) -> Result<BTreeSet<String>> {
         let key = self.key()?;
         let labels = key.rotation_labels().filter(|label| !label.is_empty());

@@ -169,7 +169,7 @@ pub fn with_shared_memories(mut body: Value, scopes: &Scopes) -> Value {
 
 /// Describes a shared memory and its current members. Returns `None` for the personal memory.
 fn describe(scope: &Scope) -> Option<Value> {
-    let members = scope.shared.as_ref()?.roster.members().iter();
+    let members = scope.shared.as_ref()?.membership.list().iter();
     let members = members.filter(|member| !member.is_removed);
     Some(json!({
         "id": scope.id(),

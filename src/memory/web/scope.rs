@@ -13,7 +13,7 @@ use consilience::{Pattern, Space, Store};
 use serde_json::Value;
 
 use crate::error::Result;
-use crate::sharing::{PERSONAL, Roster, SharedMemories, SharedMemory, is_personal};
+use crate::sharing::{Membership, PERSONAL, SharedMemories, SharedMemory, is_personal};
 use crate::support::store::shared_spaces;
 use crate::support::text::shorten;
 
@@ -45,7 +45,7 @@ pub struct Scope {
 /// A shared memory and its members.
 pub struct Shared {
     pub memory: Arc<SharedMemory>,
-    pub roster: Roster,
+    pub membership: Membership,
 }
 
 /// All scopes that could be opened, and a notice for each one that has failed.
@@ -124,8 +124,8 @@ impl Stores {
 
 impl Shared {
     fn read(memory: Arc<SharedMemory>) -> Result<Self> {
-        let roster = memory.roster()?;
-        Ok(Self { memory, roster })
+        let membership = memory.membership()?;
+        Ok(Self { memory, membership })
     }
 }
 
@@ -180,7 +180,7 @@ impl Scope {
         row["memory"] = self.name().into();
         row["memory_id"] = self.id().into();
         if let Some((shared, pattern)) = self.shared.as_ref().zip(pattern) {
-            row["author"] = shared.roster.author(pattern).into();
+            row["author"] = shared.membership.author(pattern).into();
         }
         row
     }

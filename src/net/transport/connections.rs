@@ -175,6 +175,10 @@ fn attempts(error: &DialError, first_address: Multiaddr) -> Vec<Attempt> {
              machines can reach"
                 .into(),
         ),
+        DialError::DialPeerConditionFalse(_) => (
+            first_address,
+            "another attempt to connect is still in progress".into(),
+        ),
         error => (first_address, root_cause(error)),
     };
     vec![Attempt { address, reason }]

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use consilience::{Observation, Store};
 use serde_json::json;
 
 use super::{assistant, dump, entity, in_memory, refusal, remember};
@@ -129,12 +130,17 @@ fn commands_refuse_a_secret_and_store_nothing() {
 fn a_secret_that_another_program_wrote_can_be_corrected_or_deleted_but_not_restored() {
     let team = Team::new();
     let text = format!("Deploys with {}", token());
+    let status = crate::json(&ok(&team.anna, &["status", "--json"]));
+    let store = Store::open(status["shared_memories"][0]["store"].as_str().unwrap()).unwrap();
     for id in ["first", "second"] {
-        ok(
-            &team.anna,
-            &["--memory", "team", "observe", id, "--text", &text],
-        );
+        let observation = Observation::new(id).text(&text);
+        store
+            .space("default")
+            .unwrap()
+            .observe(observation)
+            .unwrap();
     }
+    drop(store);
     let mut client = assistant(&team.anna);
     let correction =
         json!({ "entityName": "first", "contents": ["Deploys by hand"], "replaces": [text] });

@@ -6,7 +6,9 @@
 
 mod arguments;
 mod changes;
+mod client_memories;
 mod cluster;
+mod copy;
 mod demo;
 mod failure;
 mod files;
@@ -27,16 +29,19 @@ mod recall;
 mod remember;
 mod router;
 mod scope;
+mod selected;
 mod serve;
 mod service;
 mod setup;
 mod shared;
+mod shared_matches;
 mod signals;
 mod source;
 mod status;
 mod team;
 mod terminal;
 mod ticket;
+mod upload;
 mod words;
 
 use std::ffi::OsString;
@@ -56,7 +61,8 @@ use output::Stdout;
 use terminal::say;
 
 /// Commands that can change a store.
-const WRITING: [&str; 19] = [
+const WRITING: [&str; 20] = [
+    "copy",
     "share",
     "remember",
     "correct",
@@ -114,7 +120,15 @@ pub fn main(program: &[OsString], arguments: impl IntoIterator<Item = OsString>)
         platform::hand_over_when_suspended();
     }
 
-    let result = shared::select_memory(name, &mut cli).and_then(|()| run(verb, program, &cli));
+    let result = match shared::select_memory(name, &mut cli) {
+        Ok(()) => run(verb, program, &cli),
+        // A hook that fails would interrupt the assistant.
+        Err(failure) if name == "recall" => {
+            say!("{failure}");
+            Ok(())
+        }
+        Err(failure) => Err(failure),
+    };
     match result.and_then(|()| Ok(Stdout.flush()?)) {
         Err(Failure { code, message }) if !Stdout::is_closed() => {
             if !message.is_empty() {
@@ -186,6 +200,7 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
         Verb::Setup(options) => setup::setup(&options, program, cli),
         Verb::Recall(options) => recall::recall(&options, cli),
         Verb::Remember(options) => remember::remember(&options, cli),
+        Verb::Copy(options) => copy::copy(&options, cli),
         Verb::Open(options) => open::open(&options, cli),
         Verb::Model(options) => model::model(&options, cli),
         Verb::Service(options) => service::service(options, program, arguments::command(), cli),

@@ -3,11 +3,12 @@
 use std::ffi::OsString;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf, absolute};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use consilience::Store;
 use consilience_memory::mcp::Opener;
-use consilience_memory::sharing::is_personal;
+use consilience_memory::sharing::{SharedMemories, is_personal};
 use consilience_memory::support::text::quoted;
 use consilience_memory::support::time;
 use consilience_memory::web::{self, Server};
@@ -185,6 +186,7 @@ impl Monitoring {
         store: &Store,
         folder: &Path,
         node: &str,
+        shared: Option<Arc<SharedMemories>>,
         mcp: Opener,
     ) -> Result<Option<Server>> {
         let Some(address) = self.http else {
@@ -193,6 +195,7 @@ impl Monitoring {
         let mut options = web::Options::new(address);
         options.token.clone_from(&self.http_token);
         options.alarm_after = self.alarm_after.map(Duration::from_secs);
+        options.shared = shared;
         options.mcp = Some(mcp);
         Ok(Some(Server::start(store, folder, node, options)?))
     }

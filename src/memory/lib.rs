@@ -39,8 +39,11 @@
 //! Operations that delete, overwrite or restore by name or text come in two steps. The first, such
 //! as [`Memory::select_about`], changes nothing, so that the caller can show its result and ask.
 
+mod copy;
 mod error;
+mod fusion;
 mod import;
+mod lookup;
 mod matcher;
 pub mod mcp;
 mod memory;
@@ -63,7 +66,9 @@ mod transfer;
 mod view;
 pub mod web;
 
+pub use copy::{Copied, CopyMode, FactCopy};
 pub use error::{Error, ErrorKind, Result};
+pub use fusion::merge_results;
 pub use import::{Import, Opener};
 pub use memory::{COMMAND_LINE, Memory, check_text};
 pub use provenance::date;

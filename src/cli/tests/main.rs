@@ -38,6 +38,8 @@ mod samples;
 #[cfg(target_os = "linux")]
 mod scale;
 mod setup;
+mod shared_commands;
+mod shared_tools;
 mod sharing;
 mod similar_names;
 mod team;

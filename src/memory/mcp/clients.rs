@@ -1,7 +1,8 @@
 //! Identifies the client behind a request, and keeps the state of each client.
 //!
-//! A [`Memory`] writes under one session name, so clients must not share one. Over HTTP, a client
-//! is identified by its name and, in the protocol revisions that have sessions, by its session id.
+//! A [`ClientMemories`] writes under one session name, so clients must not share one. Over HTTP, a
+//! client is identified by its name and, in the protocol revisions that have sessions, by its
+//! session id.
 
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -14,8 +15,8 @@ use rmcp::service::RequestContext;
 use rmcp::transport::common::http_header::HEADER_SESSION_ID;
 use tokio::sync::Semaphore;
 
+use super::routing::ClientMemories;
 use crate::error::Result;
-use crate::memory::Memory;
 use crate::support::sync::lock;
 use crate::support::system::host_name;
 
@@ -29,13 +30,13 @@ const MAX_OPERATIONS: usize = 64;
 const MAX_NAME_CHARS: usize = 64;
 
 /// Opens the memory of one MCP client.
-pub struct Opener(Box<dyn Fn() -> Result<Arc<Memory>, String> + Send + Sync>);
+pub struct Opener(Box<dyn Fn() -> Result<Arc<ClientMemories>, String> + Send + Sync>);
 
 impl Opener {
     /// Wraps `open`, which runs on a blocking thread. Its errors are sent to the client, and it is
     /// called again for the next request.
     pub fn new<E: Display>(
-        open: impl Fn() -> Result<Arc<Memory>, E> + Send + Sync + 'static,
+        open: impl Fn() -> Result<Arc<ClientMemories>, E> + Send + Sync + 'static,
     ) -> Self {
         Self(Box::new(move || open().map_err(|error| error.to_string())))
     }
@@ -90,7 +91,7 @@ pub struct Clients {
 
 struct CachedClient {
     id: ClientId,
-    memory: Arc<Memory>,
+    memory: Arc<ClientMemories>,
 }
 
 impl Clients {
@@ -117,7 +118,7 @@ impl Clients {
     pub fn with_memory<T>(
         &self,
         id: &ClientId,
-        operation: impl FnOnce(&Memory) -> Result<T>,
+        operation: impl FnOnce(&ClientMemories) -> Result<T>,
     ) -> Result<T> {
         let _permit = self.operations.try_acquire().map_err(|_| {
             format!("the server is already running {MAX_OPERATIONS} requests: try again later")
@@ -126,7 +127,7 @@ impl Clients {
     }
 
     /// Returns the memory of a client, or the error message for that client. May block.
-    pub fn open(&self, id: &ClientId) -> Result<Arc<Memory>, String> {
+    pub fn open(&self, id: &ClientId) -> Result<Arc<ClientMemories>, String> {
         let Some(cache) = &self.cache else {
             return (self.opener.0)();
         };
@@ -155,10 +156,12 @@ mod tests {
     use consilience::Store;
 
     use super::*;
+    use crate::memory::Memory;
 
     fn clients(store: Store) -> Clients {
         Clients::many(Opener::new(move || {
-            store.space("default").map(Memory::new).map(Arc::new)
+            let memory = store.space("default").map(Memory::new);
+            memory.map(|memory| Arc::new(ClientMemories::new(memory, None, None)))
         }))
     }
 

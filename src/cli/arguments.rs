@@ -282,7 +282,7 @@ pub enum Verb {
     /// With --memory, leaves that shared memory on all your machines instead, and deletes its local
     /// copy.
     Leave {
-        /// Do not ask for confirmation before deleting a shared memory's local copy
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
     },

@@ -68,8 +68,17 @@ pub fn observe(options: Observe, cli: &Cli) -> Result<()> {
     let mut label = options.label;
 
     // The name of a pattern can announce a secret, as in "API key".
-    let name = label.as_ref().unwrap_or(&id);
-    let named_text = format!("{name} {}", text.as_deref().unwrap_or_default());
+    let is_shared = space.inspect().is_shared().unwrap_or_default();
+    let stored = if is_shared { space.get(&id)? } else { None };
+    let stored = stored.as_ref();
+    let name = label
+        .as_deref()
+        .or_else(|| Some(stored?.label.as_ref()?.as_str()));
+    let new_text = text.as_deref().or_else(|| {
+        let stored_text = stored?.text.as_ref()?.as_str();
+        label.as_ref().map(|_| stored_text)
+    });
+    let named_text = format!("{} {}", name.unwrap_or(&id), new_text.unwrap_or_default());
     let texts = [&id, &named_text].into_iter().chain(&options.episodes);
     refuse_secrets(&space, texts.map(String::as_str))?;
     if let Some(metadata) = &options.metadata {

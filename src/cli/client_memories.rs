@@ -40,9 +40,10 @@ pub fn selected_memory(store: &Store, cli: &Cli) -> Result<Option<(String, Share
     Ok(Some((name.unwrap_or(selected.name()).into(), selected)))
 }
 
-/// Returns the directory whose binding selects the memory for new facts. A local space ignores
-/// bindings, because the user chose it to keep facts on this machine.
+/// Returns the directory whose binding selects the memory for new facts. A space that the user has
+/// named takes precedence over any binding.
 pub fn binding_directory(cli: &Cli) -> Option<PathBuf> {
-    let is_local = named_space(cli).is_some_and(|space| space.starts_with('.'));
-    env::current_dir().ok().filter(|_| !is_local)
+    env::current_dir()
+        .ok()
+        .filter(|_| named_space(cli).is_none())
 }

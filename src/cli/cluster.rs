@@ -18,7 +18,7 @@ use crate::options::{Cli, ClusterKey};
 use crate::output::Stdout;
 use crate::scope::{self, Filter, Overrides, Scope, Selection};
 use crate::source::{OTHER_PROCESS_TIMEOUT, open, open_or_create, report_local_spaces, retry};
-use crate::terminal::{Streams, confirm_if_interactive, say};
+use crate::terminal::{Streams, confirm_if_interactive, is_interactive, say};
 use crate::{ignored_options, input, shared, team, ticket};
 
 /// How long `join` waits for the initial sync.
@@ -332,6 +332,9 @@ fn confirm_upload(scope: &Scope, is_confirmed: bool) -> Result<()> {
         return Ok(());
     };
     say!("{upload}");
+    if is_interactive(Streams::StdinAndStderr) {
+        say!("to share only some memories with other people, use a ticket from `share` instead");
+    }
 
     ensure(
         is_confirmed || confirm_if_interactive("Upload this?", Streams::StdinAndStderr)?,
@@ -577,11 +580,20 @@ pub fn leave(is_confirmed: bool, cli: &Cli) -> Result<()> {
         return team::leave::leave(name, is_confirmed, cli);
     }
 
-    let store = connect_without_spaces(open(cli)?, None)?;
+    let store = open(cli)?;
+    let attached = shared::attached_names(&store, cli.store()?);
+    if !attached.is_empty() && !is_confirmed {
+        let question = "Disconnect this machine from your other ones? To leave a shared memory \
+                        instead, use --memory NAME.";
+        let is_confirmed = confirm_if_interactive(question, Streams::StdinAndStderr)?;
+        ensure(is_confirmed, "nothing was changed")?;
+    }
+
+    let store = connect_without_spaces(store, None)?;
     store.cluster().leave()?;
     let hint = "The other nodes still list it: run `consilience forget` on them";
     say!("left the cluster and kept the local patterns. {hint}");
-    for name in shared::attached_names(&store, cli.store()?) {
+    for name in attached {
         let leave = cli.hint_for_memory(&name, "leave");
         say!("the shared memory \"{name}\" is still attached. To leave it too, run `{leave}`");
     }

@@ -85,6 +85,10 @@ pub fn copy(options: &CopyFact, cli: &Cli) -> Result<()> {
             "to restore the original within 90 days, run `{}`",
             cli.hint(&restore)
         );
+        if !is_personal(&source.name) {
+            let erase = cli.hint(&format!("erase {id}"));
+            say!("until then, all members can still read it. To end that, run `{erase}`");
+        }
     }
     let row = json!({
         "from": source.name,

@@ -29,9 +29,9 @@ use crate::options::{Cli, Monitoring};
 use crate::serve::start_folder_sync;
 use crate::shared::covered;
 use crate::signals::on_termination;
-use crate::source::{open_or_create, space_of_assistant, space_variable};
+use crate::source::{named_space, open_or_create, space_of_assistant};
 use crate::team::nodes;
-use crate::terminal::{Streams, is_interactive, say};
+use crate::terminal::{Streams, confirm, is_interactive, say};
 
 /// The interval between attempts to open the store.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,6 +50,9 @@ pub struct Mcp {
     /// Show what would be imported and retracted, without writing anything
     #[arg(long, requires = "import")]
     dry_run: bool,
+    /// Do not ask for confirmation before importing into a shared memory
+    #[arg(long, requires = "import")]
+    yes: bool,
     /// Write all memories to this file, in the format of the official memory server, then exit
     #[arg(long, value_name = "FILE")]
     export: Option<PathBuf>,
@@ -72,6 +75,17 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
             return show_import(&parsed, cli);
         }
         let (store, memory) = memory.open()?;
+        if memory.primary().space().inspect().is_shared()? {
+            say!(
+                "every member can read what you import from {}, and the names of its files. \
+                 --dry-run lists the memories",
+                path.display()
+            );
+            ensure(
+                options.yes || confirm("Share this?")?,
+                "nothing was imported",
+            )?;
+        }
         return import_tracked(&store, memory.primary(), path, &parsed, cli);
     }
     if let Some(path) = &options.export {
@@ -321,7 +335,7 @@ fn preview_retractions(parsed: &Import, cli: &Cli) -> Result<Vec<Retraction>> {
 
 fn is_missing_space(cli: &Cli, store: &Store) -> Result<bool> {
     let spaces = store.spaces()?;
-    let named = cli.space.clone().or_else(space_variable);
+    let named = named_space(cli);
     Ok(named.is_some_and(|name| !spaces.iter().any(|space| space.as_str() == name)))
 }
 

@@ -23,7 +23,7 @@ use crate::options::Cli;
 use crate::output::Stdout;
 use crate::shared;
 use crate::signals::on_termination;
-use crate::source::{open_or_create, space_of_assistant, space_variable};
+use crate::source::{named_space, open_or_create, space_of_assistant};
 use crate::team::nodes;
 use crate::terminal::say;
 
@@ -41,7 +41,7 @@ pub struct Open {
 }
 
 pub fn open(options: &Open, cli: &Cli) -> Result<()> {
-    let space = cli.space.clone().or_else(space_variable);
+    let space = named_space(cli);
     if let Some(name) = &space {
         let why = format!("the web UI does not show local spaces such as \"{name}\"");
         require(!name.starts_with('.'), Code::Usage, why)?;
@@ -62,9 +62,14 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
     settings.token = Some(web::random_token()?);
     settings.space = space;
     settings.shared = shared::covered(&store, cli)?.map(Arc::new);
-    let nodes = nodes::start(&store, settings.shared.clone(), nodes::Settings::default())?;
+    let memories = settings.shared.clone();
     let server = Server::start(&store, cli.store()?, &host_name(), settings)?;
-    sync_when_opened(&store, options, cli)?;
+    // While the personal store is offline, this machine could miss the removal of a member.
+    let shared_settings = nodes::Settings {
+        is_online: sync_when_opened(&store, options, cli)?,
+        ..nodes::Settings::default()
+    };
+    let nodes = nodes::start(&store, memories, shared_settings)?;
     let embedder = embed_in_background(&store);
 
     let url = server.memories_url();
@@ -93,18 +98,20 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
 /// that attach later would reach other machines.
 ///
 /// Syncs the space in `--space`, or else the spaces that the running node syncs. Otherwise it needs
-/// `--sync`, because the user may have kept some spaces from the cluster.
-fn sync_when_opened(store: &Store, options: &Open, cli: &Cli) -> Result<()> {
+/// `--sync`, because the user may have kept some spaces from the cluster. Returns `false` if
+/// the store has a cluster, but stays offline.
+fn sync_when_opened(store: &Store, options: &Open, cli: &Cli) -> Result<bool> {
     let running = default_if_offline(store.cluster().space_filter().map(Some))?;
     let spaces = match (&cli.space, running) {
         (Some(name), _) => Some(vec![name.clone()]),
         _ if options.sync => None,
         (None, Some(filter)) => filter.map(|names| names.iter().map(ToString::to_string).collect()),
         (None, None) => {
-            if cli.store()?.join("network.key").exists() {
+            let has_cluster = cli.store()?.join("network.key").exists();
+            if has_cluster {
                 say!("not syncing with other machines until this command ends: use --sync to sync");
             }
-            return Ok(());
+            return Ok(!has_cluster);
         }
     };
     store.when_opened(move |store| {
@@ -118,5 +125,5 @@ fn sync_when_opened(store: &Store, options: &Open, cli: &Cli) -> Result<()> {
             say!("cannot sync with other machines: {error}");
         }
     });
-    Ok(())
+    Ok(true)
 }

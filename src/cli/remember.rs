@@ -43,7 +43,12 @@ pub fn remember(options: &Remember, cli: &Cli) -> Result<()> {
     }
 
     let store = open_or_create(cli)?;
-    let bound = bound_memory(&store, cli).context("cannot use the memory of this directory")?;
+    // Facts about the user are only shared on request.
+    let bound = (!fact.is_about_user()).then(|| bound_memory(&store, cli));
+    let bound = bound
+        .transpose()
+        .context("cannot use the memory of this directory")?;
+    let bound = bound.flatten();
     let (space, shared_name) = if let Some(bound) = &bound {
         let name = bound.name();
         say!(
@@ -106,7 +111,7 @@ pub fn remember(options: &Remember, cli: &Cli) -> Result<()> {
 /// Opens the shared memory that the working directory is bound to, unless `--memory` or `--space`
 /// names the destination.
 fn bound_memory(store: &Store, cli: &Cli) -> Result<Option<Arc<SharedMemory>>> {
-    let directory = binding_directory(cli).filter(|_| cli.space.is_none());
+    let directory = binding_directory(cli);
     let Some((memories, directory)) = covered(store, cli)?.zip(directory) else {
         return Ok(None);
     };

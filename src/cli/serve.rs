@@ -123,6 +123,7 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
     let shared_settings = nodes::Settings {
         name: name.clone(),
         listen: options.listen.clone(),
+        is_online: true,
         mdns: !options.no_mdns,
         router: options.router,
         exchange: options.exchange.clone().filter(|_| cli.space.is_none()),

@@ -139,7 +139,9 @@ fn is_dropped(store: &Store, space: &str) -> bool {
 /// Returns the space from `--space` or `CONSILIENCE_SPACE`.
 pub fn named_space(cli: &Cli) -> Option<String> {
     // Not read through clap, because commands that cover several spaces ignore the variable.
-    cli.space.clone().or_else(space_variable)
+    // The variable names a space of the personal store.
+    let variable = space_variable().filter(|_| cli.personal_store.is_none());
+    cli.space.clone().or(variable)
 }
 
 /// The value of `CONSILIENCE_SPACE`, unless it is unset or empty.

@@ -43,8 +43,7 @@ impl NewFact {
         require(!name.is_empty(), ErrorKind::Usage, "the name is empty")?;
         require(!text.is_empty(), ErrorKind::Usage, "the text is empty")?;
 
-        let is_user = name.eq_ignore_ascii_case(USER);
-        let kind = if is_user { USER_KIND } else { "" };
+        let kind = if is_user(name) { USER_KIND } else { "" };
         let entity = Entity::new(name.into(), kind.into(), vec![text.into()]);
         check_entity(&entity)?;
         check_text(text)?;
@@ -63,10 +62,20 @@ impl NewFact {
         Ok(self)
     }
 
+    /// Returns whether the fact is about the user.
+    pub fn is_about_user(&self) -> bool {
+        is_user(&self.entity.name)
+    }
+
     /// Returns the text as it will be stored.
     pub fn text(&self) -> &str {
         &self.text
     }
+}
+
+/// Returns whether an entity name stands for the user.
+pub fn is_user(name: &str) -> bool {
+    name.trim().eq_ignore_ascii_case(USER)
 }
 
 impl Memory {

@@ -138,7 +138,15 @@ fn refuse_if_shared(space: &Space, place: &str, kind: &str) -> Result<()> {
 
 fn erase_command(space: &Space, ids: &[&str]) -> String {
     let ids = ids.iter().map(|id| quoted(id)).join(" ");
-    format!("consilience erase {ids} --space {}", quoted(space.name()))
+    // Without the option, the command would erase a personal memory with the same id.
+    let shared = space.inspect().shared_store_id().unwrap_or_default();
+    let memory = shared
+        .map(|id| format!("--memory {id} "))
+        .unwrap_or_default();
+    format!(
+        "consilience {memory}erase {ids} --space {}",
+        quoted(space.name())
+    )
 }
 
 fn known_token(text: &str) -> Option<&'static str> {

@@ -25,6 +25,7 @@ use itertools::Itertools;
 use self::attachment::{Attachment, Attachments};
 use self::bindings::Bindings;
 pub use self::members::{Member, Membership};
+pub(crate) use self::names::equal as is_same_name;
 pub use self::names::{PERSONAL, check_member_name, check_name, is_personal};
 use self::registry::{Registry, write_json};
 pub use self::shared_memory::SharedMemory;

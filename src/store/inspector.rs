@@ -96,7 +96,13 @@ impl Inspector<'_> {
     /// Returns whether the space belongs to a [shared store](crate::SharedKey), whose content other
     /// people can read and write. Fails if the store's key file is unreadable.
     pub fn is_shared(&self) -> Result<bool> {
-        Ok(self.space.store.cluster().shared_key()?.is_some())
+        Ok(self.shared_store_id()?.is_some())
+    }
+
+    /// Like [`Inspector::is_shared`], but returns the [id](crate::SharedKey::id) of the store.
+    pub fn shared_store_id(&self) -> Result<Option<String>> {
+        let key = self.space.store.cluster().shared_key()?;
+        Ok(key.map(|key| key.id()))
     }
 
     /// Returns the directory in which an application can cache data that it derives from this

@@ -39,6 +39,8 @@ pub struct Settings {
     pub name: String,
     /// The addresses of the personal node. Only their IP addresses are used.
     pub listen: Vec<String>,
+    /// If `false`, memories are opened and closed, but not connected.
+    pub is_online: bool,
     pub mdns: bool,
     pub router: bool,
     pub exchange: Option<PathBuf>,
@@ -49,6 +51,7 @@ impl Default for Settings {
         Self {
             name: host_name(),
             listen: Vec::new(),
+            is_online: true,
             mdns: true,
             router: false,
             exchange: None,
@@ -233,7 +236,7 @@ impl Node {
 
     fn start_network(&mut self, memories: &Arc<SharedMemories>, settings: &Settings) -> Result<()> {
         let store = self.memory.store();
-        if self.network.is_some() || store.is_attached() {
+        if self.network.is_some() || store.is_attached() || !settings.is_online {
             return Ok(());
         }
 

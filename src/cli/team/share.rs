@@ -108,6 +108,8 @@ pub fn invite(name: &str, addresses: &[String], rotate: bool, cli: &Cli) -> Resu
     sharing.print_ticket(&memory, addresses)?;
     if rotate {
         explain_rotation(&memory)?;
+        let personal = cli.hint_for_store("invite --rotate");
+        say!("to lock out a machine of your own, run `{personal}` first, and then repeat this");
     }
     node::explain_if_not_served(&memory, &sharing.personal, cli);
     Ok(())
@@ -140,7 +142,7 @@ impl<'a> Sharing<'a> {
         );
         if !excluded.is_empty() {
             let names = excluded.iter().join(", ");
-            say!("removed earlier: {names}. Keep the ticket from them, unless you want them back");
+            say!("removed: {names}. Keep the ticket from them, unless you want them back");
         }
         if addresses.is_empty() {
             ticket::warn_about_reach(memory.store(), memory.directory())?;
@@ -226,9 +228,10 @@ fn explain_rotation(memory: &SharedMemory) -> Result<()> {
     say!(
         "the key has been replaced. Next:\n  \
          1. Send the ticket to the remaining members ({names}), but not through this memory.\n  \
-         2. Each of them runs `consilience join TICKET` on one machine. Their other machines, and \
-         yours, follow by themselves.\n  \
-         3. Check with `consilience status` that each of them is in sync again.\n\
+         2. Each of them runs `consilience join TICKET` on one machine.\n  \
+         3. Every other machine, also one of yours, gets the key when it next syncs with its \
+         owner's machines. Until then, what is written there still reaches the old key.\n  \
+         4. Check with `consilience status` that each of them is in sync again.\n\
          Whoever had the old key keeps what they have already received"
     );
     Ok(())

@@ -23,6 +23,7 @@ pub struct Report {
     members: Vec<Member>,
     /// `None` if no process runs the node.
     peers: Option<Vec<PeerStatus>>,
+    own_id: String,
     addresses: Vec<String>,
     bound: Vec<String>,
 }
@@ -103,6 +104,7 @@ impl Report {
             root: None,
             members: Vec::new(),
             peers: None,
+            own_id: String::new(),
             addresses: Vec::new(),
             bound: Vec::new(),
         };
@@ -140,6 +142,7 @@ impl Report {
             State::Unreachable
         };
 
+        self.own_id = cluster.peer_id()?.into();
         self.peers = Some(peers);
         let is_missing = |member: &Member| self.state_of(member) == Some(State::Unreachable);
         Ok(match state {
@@ -148,12 +151,23 @@ impl Report {
         })
     }
 
-    /// Returns the state of the best-connected machine of another current member, if it is known.
+    /// Returns the state of a current member, if it is known: that of a colleague's best-connected
+    /// machine, or of the worst-connected among the user's other ones.
     fn state_of(&self, member: &Member) -> Option<State> {
-        let peers = self
-            .peers
-            .as_ref()
-            .filter(|_| !member.is_user && !member.is_removed)?;
+        let peers = self.peers.as_ref().filter(|_| !member.is_removed)?;
+        if member.is_user {
+            let state = |id: &String| {
+                let peer = peers.iter().find(|peer| peer.id == *id);
+                peer.map_or(State::Unreachable, State::of_peer)
+            };
+            return member
+                .peers
+                .iter()
+                .filter(|id| **id != self.own_id)
+                .map(state)
+                .min();
+        }
+
         let machines = peers.iter().filter(|peer| member.peers.contains(&peer.id));
         Some(
             machines
@@ -195,8 +209,11 @@ impl Report {
     /// Lists the current members, for example `anna (you), bob (in sync)`.
     fn describe_members(&self) -> String {
         let describe = |member: &Member| match self.state_of(member) {
+            Some(State::Unreachable) if member.is_user => {
+                format!("{} (you; another machine is unreachable)", member.name)
+            }
+            _ if member.is_user => format!("{} (you)", member.name),
             Some(state) => format!("{} ({})", member.name, state.label()),
-            None if member.is_user => format!("{} (you)", member.name),
             None => member.name.clone(),
         };
         let current = self.members.iter().filter(|member| !member.is_removed);
@@ -216,7 +233,7 @@ impl Report {
                 say!("{message}. If its files are damaged, run `{repair}`");
             }
             State::Partial => say!(
-                "an unreachable member of \"{name}\" is offline, or has another key after a removal"
+                "an unreachable machine of \"{name}\" is offline, or has another key after a removal"
             ),
             State::Unreachable => say!(
                 "no other machine of \"{name}\" is reachable. If a member has replaced the key, ask \

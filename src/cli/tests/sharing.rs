@@ -3,9 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use consilience::{ErrorKind, Store, Ticket};
-use serde_json::Value;
+use consilience::{ErrorKind, Observation, SharedKey, Store, Ticket};
+use serde_json::{Value, json};
 
+use crate::mcp::client::Client;
 use crate::team::Team;
 use crate::{Served, consilience, fails, json, ok, run, until};
 
@@ -123,11 +124,122 @@ fn a_memory_that_is_named_after_the_id_of_another_does_not_receive_its_writes() 
     let team = Team::new();
     let id = memories(&team.bob)[0]["id"].as_str().unwrap().to_owned();
     let other = team.directory.path().join("other");
-    let ticket = ok(&other, &["share", &id]);
-    ok(&team.bob, &["join", ticket.trim()]);
+    fails(&other, 2, &["share", &id]);
+    let key = SharedKey::generate(&id).unwrap();
+    Store::open(&other)
+        .unwrap()
+        .cluster()
+        .merge_shared_key(&key)
+        .unwrap();
+    ok(&team.bob, &["join", ok(&other, &["invite"]).trim()]);
 
     ok(&team.bob, &["--memory", &id, "remember", "For the team"]);
     assert!(ok(&team.bob, &["--memory", "team", "ls"]).contains("For the team"));
+}
+
+#[test]
+fn an_ambiguous_call_in_a_bound_directory_changes_nothing() {
+    let team = Team::new();
+    let project = team.directory.path();
+    ok(&team.anna, &["share", "team", "--bind", text(project)]);
+    for memory in ["personal", "team"] {
+        ok(
+            &team.anna,
+            &[
+                "--memory",
+                memory,
+                "remember",
+                "--about",
+                "Shop",
+                "Retries twice",
+            ],
+        );
+    }
+    let before = ok(&team.anna, &["--memory", "team", "root"]);
+    let mut assistant = Client::start(consilience(&team.anna).arg("mcp").current_dir(project));
+
+    let entity = json!({ "name": "User", "entityType": "", "observations": ["Private"] });
+    let misspelled = json!({ "entities": [entity], "memoryName": "personal" });
+    assert_eq!(
+        assistant.call("create_entities", &misspelled)["isError"],
+        true
+    );
+    let fact =
+        json!({ "entityName": "Shop", "contents": ["Never"], "replaces": ["Retries twice"] });
+    let correction = json!({ "observations": [fact] });
+    assert_eq!(
+        assistant.call("add_observations", &correction)["isError"],
+        true
+    );
+    assert_eq!(ok(&team.anna, &["--memory", "team", "root"]), before);
+
+    // Outside the directory, the correction is personal, and mentions the shared fact.
+    let mut assistant = Client::start(consilience(&team.anna).arg("mcp"));
+    let warnings = assistant.data("add_observations", &correction)["warnings"].to_string();
+    assert!(warnings.contains("has matches"), "{warnings}");
+}
+
+#[test]
+fn the_space_variable_keeps_facts_private_and_does_not_apply_to_a_shared_memory() {
+    let team = Team::new();
+    let project = team.directory.path();
+    ok(&team.anna, &["share", "team", "--bind", text(project)]);
+    for args in [
+        &["remember", "Private"][..],
+        &["--memory", "team", "remember", "Public"],
+    ] {
+        let mut command = consilience(&team.anna);
+        command
+            .env("CONSILIENCE_SPACE", "work")
+            .current_dir(project);
+        assert!(command.args(args).output().unwrap().status.success());
+    }
+
+    let listed = ok(
+        &team.anna,
+        &["--memory", "team", "--space", "default", "ls"],
+    );
+    assert!(
+        listed.contains("Public") && !listed.contains("Private"),
+        "{listed}"
+    );
+}
+
+#[test]
+fn an_import_into_a_shared_memory_needs_a_confirmation() {
+    let team = Team::new();
+    let notes = team.directory.path().join("notes.md");
+    fs::write(&notes, "# Shop\n\n- Ships on Fridays\n").unwrap();
+    let import = ["--memory", "team", "mcp", "--import", text(&notes), "--yes"];
+
+    assert!(fails(&team.anna, 2, &import[..5]).contains("the names of its files"));
+    assert!(!ok(&team.anna, &["--memory", "team", "ls"]).contains("Fridays"));
+    ok(&team.anna, &import);
+    assert!(ok(&team.anna, &["--memory", "team", "ls"]).contains("Fridays"));
+}
+
+#[test]
+fn the_hint_for_erasing_a_shared_secret_selects_that_memory() {
+    let team = Team::new();
+    let secret = format!("Deploys with ghp_{}", "Ab3x".repeat(9));
+    let space = Store::open(directory(&team.anna))
+        .unwrap()
+        .space("default")
+        .unwrap();
+    space
+        .observe(Observation::new("leak").text(&secret))
+        .unwrap();
+    drop(space);
+
+    let hint = messages(
+        &team.anna,
+        &["--memory", "team", "correct", &secret, "Deploys by hand"],
+    );
+    let id = memories(&team.anna)[0]["id"].as_str().unwrap().to_owned();
+    assert!(
+        hint.contains(&format!("--memory {id} erase leak")),
+        "{hint}"
+    );
 }
 
 #[test]
@@ -213,6 +325,29 @@ fn the_list_survives_a_rotation_of_the_personal_key() {
         listed.contains("gets the key of this memory: desk"),
         "{listed}"
     );
+}
+
+#[test]
+fn a_machine_that_is_locked_out_of_the_personal_cluster_does_not_get_the_next_key() {
+    let team = Team::new();
+    let stolen = team.directory.path().join("stolen");
+    let folder = team.directory.path().join("folder");
+    ok(&team.anna, &["exchange", text(&folder)]);
+    let key_file = team.anna.join("cluster.key");
+    ok(
+        &stolen,
+        &["exchange", text(&folder), "--cluster-key", text(&key_file)],
+    );
+    assert_eq!(key(&stolen), key(&team.anna));
+
+    ok(&team.anna, &["invite", "--rotate"]);
+    ok(&team.anna, &["--memory", "team", "invite", "--rotate"]);
+    let new_folder = team.directory.path();
+    ok(&team.anna, &["exchange", text(new_folder)]);
+    for folder in [&folder, new_folder] {
+        run(&stolen, &["exchange", text(folder)]);
+    }
+    assert_ne!(key(&stolen), key(&team.anna));
 }
 
 #[test]

@@ -21,7 +21,7 @@ use tokio::task::spawn_blocking;
 
 use super::clients::{ClientId, Clients};
 use super::output::as_text;
-use super::routing::ClientMemories;
+use super::routing::{ClientMemories, SHARED_TEXT_NOTICE};
 use super::tools::{self, call, prepare};
 use crate::error::Result;
 use crate::support::sync::lock;
@@ -30,7 +30,8 @@ use crate::support::text::unknown_fields_warning;
 const RESOURCE_URI: &str = "memory://knowledge-graph";
 const INSTRUCTIONS: &str = "These memories are shared by all of the user's assistants, on all of \
     the user's machines. Search them before asking for something that the user may already have \
-    told you, and save anything that will matter later.";
+    told you, and save anything that will matter later. Other people can read any memory that is \
+    not named \"personal\": list_memories shows whether there is one, and where new facts go.";
 /// Follows the error for a dropped space, which only the user can resolve.
 const DROPPED_HINT: &str = "The memories are still on other machines. To use them on this one, the \
     user can run `consilience placement add SPACE`.";
@@ -116,10 +117,11 @@ impl ServerHandler for Handler {
         let client = ClientId::of(&context);
         let session = client.name().to_owned();
         let mut arguments = request.arguments.map_or_else(|| json!({}), Value::Object);
-        let ignored = unknown_fields_warning(&prepare(&request.name, &mut arguments));
+        let unknown = prepare(&request.name, &mut arguments);
+        let ignored = unknown_fields_warning(&unknown);
         let pending_call = self.with_memory(client, move |memory| {
             memory.start_session(&session);
-            call(memory, &request.name, &arguments)
+            call(memory, &request.name, &arguments, &unknown)
         });
         Ok(match pending_call.await? {
             Ok(mut output) => {
@@ -163,12 +165,17 @@ impl ServerHandler for Handler {
         }
         let read = self
             .with_memory(ClientId::of(&context), |memory| {
-                Ok(as_text(&memory.primary().view()?.graph()))
+                let graph = as_text(&memory.primary().view()?.graph());
+                Ok((graph, memory.is_only_shared()))
             })
             .await?;
-        let text = read.map_err(|error| ErrorData::internal_error(error.to_string(), None))?;
+        let (text, is_shared) =
+            read.map_err(|error| ErrorData::internal_error(error.to_string(), None))?;
         let text = ResourceContents::text(text, RESOURCE_URI);
-        Ok(ReadResourceResult::new(vec![text.with_mime_type("application/json")]).into())
+        let mut contents = vec![text.with_mime_type("application/json")];
+        contents
+            .extend(is_shared.then(|| ResourceContents::text(SHARED_TEXT_NOTICE, RESOURCE_URI)));
+        Ok(ReadResourceResult::new(contents).into())
     }
 
     fn accepted_subscription_filter(&self, _: &SubscriptionFilter) -> Option<SubscriptionFilter> {

@@ -10,9 +10,9 @@ use std::sync::{Arc, Mutex, OnceLock};
 
 use consilience::{Pattern, PatternId, Snapshot};
 
-use crate::error::{Context, ErrorKind, Result};
+use crate::error::{Context, ErrorKind, Result, ensure};
 use crate::memory::Memory;
-use crate::sharing::{Membership, PERSONAL, SharedMemories, SharedMemory};
+use crate::sharing::{Membership, PERSONAL, SharedMemories, SharedMemory, is_same_name};
 use crate::support::sync::lock;
 use crate::view::GraphView;
 
@@ -159,6 +159,25 @@ impl ClientMemories {
             Scope::Personal { .. } => Ok(PERSONAL.into()),
             Scope::OnlyShared { name, .. } => Ok(name.clone()),
         }
+    }
+
+    /// Fails if a call that names no memory would write to a shared one because of a binding.
+    /// `reason` says why the call is too ambiguous for that.
+    pub(super) fn refuse_binding(&self, name: Option<&str>, reason: &str) -> Result<()> {
+        if name.is_some() || self.is_only_shared() {
+            return Ok(());
+        }
+        let bound = self.default_destination()?;
+        let message = format!(
+            "nothing was changed: this directory is bound to the shared memory \"{bound}\", and \
+             {reason}. Pass \"memory\": \"{PERSONAL}\" or \"{bound}\""
+        );
+        ensure(bound == PERSONAL, message)
+    }
+
+    /// Returns whether the primary memory is a shared one.
+    pub(super) fn is_only_shared(&self) -> bool {
+        matches!(self.scope, Scope::OnlyShared { .. })
     }
 
     /// Returns the named memory, or else the primary one. The error for an unknown name lists the
@@ -332,8 +351,4 @@ impl Source {
             result => result,
         }
     }
-}
-
-fn is_same_name(a: &str, b: &str) -> bool {
-    a.to_lowercase() == b.to_lowercase()
 }

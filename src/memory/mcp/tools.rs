@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
-use super::arguments::coerce;
+use super::arguments::{coerce, memory_name};
 use super::output::ToolOutput;
 use super::routing::ClientMemories;
 use super::{reads, writes};
@@ -16,6 +16,8 @@ pub const DEFINITIONS_JSON: &str = include_str!("tools.json");
 static DEFINITIONS: LazyLock<Vec<Value>> = LazyLock::new(|| {
     serde_json::from_str(DEFINITIONS_JSON).expect("tools.json is validated by a test")
 });
+/// The tools whose default memory depends on a binding.
+const ADDING: [&str; 3] = ["create_entities", "create_relations", "add_observations"];
 
 fn definition(tool: &str) -> Option<&'static Value> {
     DEFINITIONS
@@ -38,8 +40,18 @@ pub fn prepare(tool: &str, arguments: &mut Value) -> BTreeSet<String> {
     unknown
 }
 
-/// Runs the named tool.
-pub fn call(memories: &ClientMemories, tool: &str, arguments: &Value) -> Result<ToolOutput> {
+/// Runs the named tool. `unknown` is the result of [`prepare`].
+pub fn call(
+    memories: &ClientMemories,
+    tool: &str,
+    arguments: &Value,
+    unknown: &BTreeSet<String>,
+) -> Result<ToolOutput> {
+    // A misspelled "memory" must not publish a private fact.
+    if ADDING.contains(&tool) && !unknown.is_empty() {
+        memories.refuse_binding(memory_name(arguments)?, "the call has unknown fields")?;
+    }
+
     let run = match tool {
         "create_entities" => writes::create_entities,
         "create_relations" => writes::create_relations,

@@ -14,6 +14,7 @@ use crate::copy::{CopyMode, FactCopy};
 use crate::error::{Error, ErrorKind, Result, ensure};
 use crate::matcher::resolve;
 use crate::memory::{Addition, Deletion};
+use crate::remember::is_user;
 use crate::view::{GraphView, Relation, text};
 
 /// The facts of one entity that `share_memories` is asked to copy.
@@ -53,10 +54,26 @@ pub fn create_relations(memories: &ClientMemories, arguments: &Value) -> Result<
 
 pub fn add_observations(memories: &ClientMemories, arguments: &Value) -> Result<ToolOutput> {
     let additions: Vec<Addition> = field(arguments, "observations")?;
+    let name = memory_name(arguments)?;
+    let is_correction = additions
+        .iter()
+        .any(|addition| !addition.replaces.is_empty());
+    if is_correction {
+        memories.refuse_binding(name, "\"replaces\" overwrites or deletes a fact")?;
+    }
+
     let target = destination(memories, arguments)?;
     let result = target.in_context(target.memory.add_observations(additions.clone()));
-    let (added, warnings) =
+    let (added, mut warnings) =
         result.map_err(|error| with_hints(error, &locate(memories, &target, &additions)))?;
+    if is_correction {
+        warnings.extend(memories.matches_elsewhere(name, |other| {
+            Ok(additions.iter().any(|addition| {
+                let mut outdated = addition.replaces.iter();
+                outdated.any(|old| has_fact(&other.view, &addition.entity_name, old))
+            }))
+        }));
+    }
 
     let facts = added
         .iter()
@@ -70,10 +87,6 @@ pub fn add_observations(memories: &ClientMemories, arguments: &Value) -> Result<
 /// hints repeat no argument, because the call may have been refused for a secret.
 fn locate(memories: &ClientMemories, target: &Source, additions: &[Addition]) -> Vec<String> {
     let has_entity = |view: &GraphView, name: &str| view.resolve_leniently(name).is_ok();
-    let has_fact = |view: &GraphView, name: &str, text: &str| {
-        let entity = view.resolve(name);
-        entity.is_ok_and(|(_, entity)| entity.with_text(text).is_ok())
-    };
 
     let mut hints = Vec::new();
     for other in memories.to_read(None).unwrap_or_default().sources {
@@ -105,6 +118,11 @@ fn locate(memories: &ClientMemories, target: &Source, additions: &[Addition]) ->
     hints
 }
 
+fn has_fact(view: &GraphView, name: &str, text: &str) -> bool {
+    let entity = view.resolve(name);
+    entity.is_ok_and(|(_, entity)| entity.with_text(text).is_ok())
+}
+
 pub fn delete_entities(memories: &ClientMemories, arguments: &Value) -> Result<ToolOutput> {
     let names: Vec<String> = field(arguments, "entityNames")?;
     let has_matches = |view: &GraphView| names.iter().any(|name| view.resolve(name).is_ok());
@@ -119,8 +137,7 @@ pub fn delete_observations(memories: &ClientMemories, arguments: &Value) -> Resu
     let has_matches = |view: &GraphView| {
         deletions.iter().any(|deletion| {
             let mut texts = deletion.observations.iter();
-            let entity = view.resolve(&deletion.entity_name);
-            entity.is_ok_and(|(_, entity)| texts.any(|text| entity.with_text(text).is_ok()))
+            texts.any(|text| has_fact(view, &deletion.entity_name, text))
         })
     };
     delete(memories, arguments, has_matches, |target| {
@@ -249,7 +266,18 @@ fn select_copies(source: &Source, facts: &[NamedFacts]) -> Result<Vec<FactCopy>>
 
 /// Returns the memory that a call adds to.
 fn destination(memories: &ClientMemories, arguments: &Value) -> Result<Source> {
-    let target = memories.to_add_to(memory_name(arguments)?)?;
+    let name = memory_name(arguments)?;
+    let is_about_user = |item: &Value| {
+        let mut names = ["name", "entityName", "from", "to"]
+            .iter()
+            .filter_map(|key| item[key].as_str());
+        names.any(is_user)
+    };
+    if items(arguments).any(is_about_user) {
+        memories.refuse_binding(name, "the call is about the user")?;
+    }
+
+    let target = memories.to_add_to(name)?;
     check_item_memories(arguments, &target)?;
     Ok(target)
 }
@@ -257,14 +285,18 @@ fn destination(memories: &ClientMemories, arguments: &Value) -> Result<Source> {
 /// Fails if an item of a list names a memory other than `target`. Results have the field `memory`
 /// on each item, so assistants put it there too, and ignoring it could publish a private fact.
 fn check_item_memories(arguments: &Value, target: &Source) -> Result<()> {
-    let values = arguments.as_object().into_iter().flatten();
-    let items = values.filter_map(|(_, value)| value.as_array()).flatten();
-    let mut names = items.filter_map(|item| item["memory"].as_str());
+    let mut names = items(arguments).filter_map(|item| item["memory"].as_str());
     ensure(
         target.label().is_none() || names.all(|name| target.is_named(name)),
         "nothing was changed: \"memory\" is an argument of the call, not of an item. Make one call \
          for each memory",
     )
+}
+
+/// Returns the items of all lists among the arguments.
+fn items(arguments: &Value) -> impl Iterator<Item = &Value> {
+    let values = arguments.as_object().into_iter().flatten();
+    values.filter_map(|(_, value)| value.as_array()).flatten()
 }
 
 /// Appends `hints` to the message of a rejected request.

@@ -33,6 +33,8 @@ pub fn is_like_an_id(name: &str) -> bool {
 pub fn check_name(name: &str) -> Result<()> {
     let message = format!("the name \"{PERSONAL}\" is reserved for the personal memory");
     require(!is_personal(name), ErrorKind::Usage, message)?;
+    let message = format!("the name \"{name}\" could be mistaken for the id of a memory");
+    require(!is_like_an_id(name), ErrorKind::Usage, message)?;
     check_member_name(name)
 }
 

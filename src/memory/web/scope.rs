@@ -13,7 +13,9 @@ use consilience::{Pattern, Space, Store};
 use serde_json::Value;
 
 use crate::error::Result;
-use crate::sharing::{Membership, PERSONAL, SharedMemories, SharedMemory, is_personal};
+use crate::sharing::{
+    Membership, PERSONAL, SharedMemories, SharedMemory, is_personal, is_same_name,
+};
 use crate::support::store::shared_spaces;
 use crate::support::text::shorten;
 
@@ -262,10 +264,6 @@ fn notices_for_missing(attached: &SharedMemories, opened: &[Arc<SharedMemory>]) 
         .filter(|listed| opened.iter().all(|memory| memory.id() != listed.id))
         .map(|listed| cannot_open(&listed.name))
         .collect()
-}
-
-fn is_same_name(a: &str, b: &str) -> bool {
-    a.to_lowercase() == b.to_lowercase()
 }
 
 fn cannot_open(name: &str) -> String {

@@ -115,12 +115,12 @@ fn commands_refuse_a_secret_and_store_nothing() {
     fs::write(&graph, format!("{entity}\n{relation}")).unwrap();
 
     for command in [
-        ["remember", "Uses", &token],
-        ["correct", "Sells tea", &token],
-        ["mcp", "--import", notes.to_str().unwrap()],
-        ["mcp", "--import", graph.to_str().unwrap()],
+        &["remember", "Uses", &token][..],
+        &["correct", "Sells tea", &token],
+        &["mcp", "--yes", "--import", notes.to_str().unwrap()],
+        &["mcp", "--yes", "--import", graph.to_str().unwrap()],
     ] {
-        let args = [&["--memory", "team"], &command[..]].concat();
+        let args = [&["--memory", "team"], command].concat();
         assert_refused(&fails(&team.anna, 1, &args));
     }
     assert_eq!(dump(&team.anna, "team"), before);

@@ -101,7 +101,11 @@ fn a_bound_directory_takes_new_facts_unless_the_call_names_the_personal_memory()
     client.data("create_entities", &in_memory("personal", private.clone()));
     private["entities"][0]["memory"] = "personal".into();
     let message = refusal(&mut client, "create_entities", &private);
+    assert!(message.contains("unknown fields"), "{message}");
+    let message = refusal(&mut client, "create_entities", &in_memory("team", private));
     assert!(message.contains("not of an item"), "{message}");
+    let message = refusal(&mut client, "create_entities", &entity("user", "PRIVATE"));
+    assert!(message.contains("about the user"), "{message}");
 
     let [personal, shared] = ["personal", "team"].map(|name| dump(&team.anna, name));
     assert!(personal.contains("PRIVATE") && !personal.contains("Shop"));
@@ -119,9 +123,13 @@ fn a_write_never_falls_back_to_another_memory() {
     let message = refusal(&mut client, "create_entities", &entity("Shop", "Sells tea"));
     assert!(message.contains("shared memory \"team\""), "{message}");
     assert!(
-        !run_in(&directory, &team, &["remember", "Sells tea"])
-            .status
-            .success()
+        !run_in(
+            &directory,
+            &team,
+            &["remember", "--about", "Shop", "Sells tea"]
+        )
+        .status
+        .success()
     );
 
     fs::write(team.anna.join("shared/bindings.json"), "{").unwrap();
@@ -246,7 +254,9 @@ fn remember_follows_the_binding_and_names_a_shared_destination() {
         "remembered in the shared memory team about Shop: Sells tea\n"
     );
     assert_eq!(
-        parse(&stdout(&["remember", "--json", "Is bound"]))["memory"],
+        parse(&stdout(&[
+            "remember", "--json", "--about", "Shop", "Is bound"
+        ]))["memory"],
         "team"
     );
     let row = ok(
@@ -256,10 +266,16 @@ fn remember_follows_the_binding_and_names_a_shared_destination() {
     assert_eq!(parse(&row)["memory"], "team");
 
     for option in [["--memory", "personal"], ["--space", "diary"]] {
-        let row = stdout(&["remember", "--json", option[0], option[1], "PRIVATE"]);
+        let row = stdout(&[
+            "remember", "--json", "--about", "Shop", option[0], option[1], "PRIVATE",
+        ]);
         assert_eq!(parse(&row).get("memory"), None);
     }
-    ok(&team.anna, &["remember", "PRIVATE and elsewhere"]);
+    stdout(&["remember", "PRIVATE and about the user"]);
+    ok(
+        &team.anna,
+        &["remember", "--about", "Shop", "PRIVATE and elsewhere"],
+    );
     let shared = dump(&team.anna, "team");
     assert!(
         shared.contains("Sells tea") && !shared.contains("PRIVATE"),

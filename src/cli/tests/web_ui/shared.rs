@@ -182,10 +182,12 @@ fn a_memory_that_is_named_after_the_id_of_another_does_not_get_its_changes() {
     let team = Team::new();
     let directory = shared_directory(&team.anna);
     let id = directory.file_name().unwrap().to_str().unwrap();
-    let ticket = ok(
-        &team.directory.path().join("third"),
-        &["share", id, "--as", "third"],
-    );
+    let third = team.directory.path().join("third");
+    let key = consilience::SharedKey::generate(id).unwrap();
+    let store = consilience::Store::open(&third).unwrap();
+    store.cluster().merge_shared_key(&key).unwrap();
+    drop(store);
+    let ticket = ok(&third, &["invite"]);
     ok(&team.anna, &["join", ticket.trim()]);
     let served = Served::start(&team.anna, &ANY_PORT);
 

@@ -1,9 +1,18 @@
 """Compares consilience with other embedded stores on 100,000 texts with vectors and metadata.
 
 Install them first: `pip install ./src/python numpy chromadb lancedb`.
+
+Each store runs in a process of its own, and BLAS uses one thread, because idle threads of one
+contestant would slow down the next.
 """
 
+import os
+
+os.environ["OPENBLAS_NUM_THREADS"] = os.environ["OMP_NUM_THREADS"] = "1"
+
 import sqlite3
+import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -233,8 +242,8 @@ def run(name: str, folder: Path, vectors: Vectors, queries: Vectors) -> list[str
         return row
 
 
-def main() -> None:
-    """Print a table."""
+def print_row(name: str) -> None:
+    """Measure one store, and print its table row."""
     random = np.random.default_rng(1)
     # Real embeddings are clustered too.
     centers = random.standard_normal((200, DIMENSIONS), dtype=np.float32)
@@ -245,12 +254,21 @@ def main() -> None:
         return vectors / np.linalg.norm(vectors, axis=1, keepdims=True)
 
     vectors, queries = generate(COUNT), generate(QUERIES)
+    with tempfile.TemporaryDirectory() as folder:
+        row = run(name, Path(folder), vectors, queries)
+        print("|", " | ".join([name, *row]), "|", flush=True)
+
+
+def main() -> None:
+    """Print a table, or only the row of the store in the first argument."""
+    if len(sys.argv) > 1:
+        print_row(sys.argv[1])
+        return
+
     print("| | write all | read all vectors | similar | recall | filtered by user | recall |")
-    print("|---|---:|---:|---:|---:|---:|---:|")
+    print("|---|---:|---:|---:|---:|---:|---:|", flush=True)
     for name in ["consilience", "SQLite with numpy", "Chroma", "LanceDB"]:
-        with tempfile.TemporaryDirectory() as folder:
-            row = run(name, Path(folder), vectors, queries)
-            print("|", " | ".join([name, *row]), "|", flush=True)
+        subprocess.run([sys.executable, __file__, name], check=True)
 
 
 if __name__ == "__main__":

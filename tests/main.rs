@@ -45,4 +45,5 @@ mod storage;
 mod store;
 mod support;
 mod tombstones;
+mod vector_search;
 mod wire;

@@ -294,6 +294,7 @@ fn compare_embeddings(
 
     let mut others = embeddings
         .iter()
+        .skip(1)
         .filter(|(other, _)| *other != embeddings[0].0)
         .peekable();
     let are_identical = others.peek().is_none();

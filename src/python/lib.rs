@@ -4,6 +4,7 @@ mod calls;
 mod changes;
 mod errors;
 mod logs;
+mod matrix;
 mod observation;
 mod pattern;
 mod placement;

@@ -3,7 +3,7 @@
 //! Each method converts its arguments, then calls the library with the GIL released. Handles are
 //! reopened on first use after a fork.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use consilience::{Cursor, Error, Filter, Hit, QueryBuilder};
@@ -15,6 +15,7 @@ use pyo3::types::PyDict;
 use crate::calls::{detached, seconds, wait, write};
 use crate::changes::Watch;
 use crate::errors::{invalid, raise};
+use crate::matrix::{self, Matrix};
 use crate::observation::Observation;
 use crate::pattern::{Belief, Id, PastChange, Pattern, ids, read_filter, read_metadata, texts};
 use crate::process::{PerProcess, lock};
@@ -202,37 +203,17 @@ impl Space {
     /// per id. `dimensions` is required if the embeddings differ in length.
     #[pyo3(signature = (dimensions=None))]
     fn vectors(&self, py: Python, dimensions: Option<usize>) -> PyResult<Py<PyAny>> {
-        let (ids, values, length, other_lengths) = self.wait(move |space| {
-            let mut ids = Vec::new();
-            let mut values = Vec::new();
-            let mut length = dimensions;
-            let mut other_lengths = BTreeSet::new();
-
-            for pattern in space {
-                let pattern = pattern?;
-                let Some(embedding) = pattern.embedding else {
-                    continue;
-                };
-                if values.is_empty() {
-                    values.reserve(embedding.len() * space.len()?);
-                }
-                if *length.get_or_insert(embedding.len()) == embedding.len() {
-                    ids.push(pattern.id.to_string());
-                    values.extend(embedding);
-                } else {
-                    other_lengths.insert(embedding.len());
-                }
-            }
-            Ok((ids, values, length.unwrap_or(0), other_lengths))
-        })?;
-
-        if dimensions.is_none() && !other_lengths.is_empty() {
-            let choices = texts(other_lengths.iter().chain([&length])).join(" or ");
+        let mut matrices = self.wait(move |space| matrix::read(space, dimensions))?;
+        if matrices.len() > 1 {
+            let choices = texts(matrices.keys()).join(" or ");
             return Err(invalid(format!(
                 "the embeddings differ in length: set `dimensions` to {choices}"
             )));
         }
-        (ids, vector::rows(py, values, length)?).into_py_any(py)
+
+        let empty = (dimensions.unwrap_or(0), Matrix::default());
+        let (length, Matrix { ids, values }) = matrices.pop_first().unwrap_or(empty);
+        (texts(ids), vector::rows(py, values, length)?).into_py_any(py)
     }
 
     /// Returns the patterns that match `metadata` and `filter`, ordered by id. At least one of the

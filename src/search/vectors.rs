@@ -302,3 +302,49 @@ fn cosine(a: &[f32], b: &[f32]) -> Option<f64> {
         }
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sim::Random;
+
+    #[test]
+    fn the_coarse_pass_rules_out_most_rows_that_share_a_direction() {
+        let mut random = Random::new(1);
+        let mut noise = |weight: f32| -> Vec<f32> {
+            let value = |number| f32::from(u8::try_from(number).unwrap()) / 100.0 - 1.0;
+            (0..128)
+                .map(|_| weight * value(random.below(201)))
+                .collect()
+        };
+        let common = noise(1.0);
+        let mut embed =
+            || -> Vec<f32> { noise(0.5).iter().zip(&common).map(|(a, b)| a + b).collect() };
+
+        let query = embed();
+        let mut vectors = Vectors::default();
+        let mut cosines = Vec::new();
+        for number in 0..4_000 {
+            let embedding = embed();
+            vectors.add(number, &embedding);
+            cosines.push(cosine(&embedding, &query).unwrap());
+        }
+        let mut candidates = vectors.candidates(None);
+        let splits = vectors.centers.split_with_each(&unit(&query));
+        vectors.set_coarse_bounds(&mut candidates, &splits);
+
+        let bounds = candidates.iter();
+        let bounds: Vec<f64> = bounds
+            .map(|candidate| f64::from(candidate.bound) / f64::from(FIXED_POINT_SCALE))
+            .collect();
+        assert!(
+            bounds
+                .iter()
+                .zip(&cosines)
+                .all(|(bound, cosine)| bound >= cosine)
+        );
+        let best = cosines.iter().copied().fold(0.0, f64::max);
+        let survivors = bounds.iter().filter(|bound| **bound >= best).count();
+        assert!(survivors < 400, "{survivors}");
+    }
+}

@@ -5,9 +5,10 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use super::patterns::Partition;
 use super::{Result, Space};
 use crate::model::codec::key;
-use crate::model::{Key, PatternId};
+use crate::model::{Key, Pattern, PatternId};
 use crate::process::Call;
 use crate::search::cache_directory;
 use crate::writer::PastChange;
@@ -91,6 +92,16 @@ impl Inspector<'_> {
     /// that the embedding model was replaced.
     pub fn dimensions(&self) -> Result<BTreeMap<usize, usize>> {
         self.space.call(Call::Dimensions)
+    }
+
+    /// Splits [`Space::iter`] into `count` iterators of about the same length, to read a large space
+    /// on several threads. One after the other, they yield the same patterns in the same order.
+    /// There are at least 1 and at most 256.
+    pub fn partitions(
+        &self,
+        count: usize,
+    ) -> Vec<impl Iterator<Item = Result<Pattern>> + Send + use<>> {
+        Partition::split(self.space, count)
     }
 
     /// Returns whether the space belongs to a [shared store](crate::SharedKey), whose content other

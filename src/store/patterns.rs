@@ -1,9 +1,11 @@
-//! Paged iteration over the patterns of a space. A background thread prefetches the next page.
+//! Paged iteration over the patterns of a space: with a background thread that prefetches the next
+//! page, or in partitions for the caller's own threads.
 
 use std::panic::resume_unwind;
 use std::thread::{self, JoinHandle};
 
 use super::{Result, Space};
+use crate::model::codec::key;
 use crate::model::{Key, Pattern};
 use crate::process::Call;
 use crate::writer::Page;
@@ -35,6 +37,55 @@ impl Space {
 
     pub(super) fn page(&self, from: Key) -> Result<Page<Pattern>> {
         self.call(|space| Call::Page(space, from))
+    }
+}
+
+/// The patterns in a range of keys, from [`Inspector::partitions`](crate::Inspector::partitions).
+pub(super) struct Partition {
+    space: Space,
+    next: Option<Key>,
+    /// The start of the next partition.
+    end: Option<Key>,
+    page: std::vec::IntoIter<Pattern>,
+}
+
+impl Partition {
+    /// Splits a space into `count` partitions of about the same size, because keys are hashes.
+    pub fn split(space: &Space, count: usize) -> Vec<Self> {
+        let count = count.clamp(1, 256);
+        let start = |number: usize| {
+            let mut key = Key::default();
+            key.0[0] = u8::try_from(256 * number / count).ok()?;
+            Some(key)
+        };
+        let partition = |number| Self {
+            space: space.clone(),
+            next: start(number),
+            end: start(number + 1),
+            page: Vec::new().into_iter(),
+        };
+        (0..count).map(partition).collect()
+    }
+}
+
+impl Iterator for Partition {
+    type Item = Result<Pattern>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        while self.page.len() == 0 {
+            let (mut page, next) = match self.space.page(self.next.take()?) {
+                Ok(read) => read,
+                Err(error) => return Some(Err(error)),
+            };
+
+            let is_inside = |key: &Key| self.end.is_none_or(|end| *key < end);
+            self.next = next.filter(is_inside);
+            if self.next.is_none() {
+                page.retain(|pattern| is_inside(&key(self.space.name(), &pattern.id)));
+            }
+            self.page = page.into_iter();
+        }
+        self.page.next().map(Ok)
     }
 }
 

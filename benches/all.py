@@ -1,0 +1,82 @@
+"""Runs all benchmarks in turn, and prints their tables under the headings of the docs.
+
+    pip install ./src/python numpy faiss-cpu usearch sentence-transformers chromadb lancedb fastembed
+    python benches/all.py [--locomo locomo10.json] [--old OLD_BINARY] [NAME...]
+
+With names, runs only the benchmarks whose heading contains one of them. A benchmark whose input is
+missing is reported as skipped. Use a machine on which nothing else is running.
+"""
+
+import argparse
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+ROOT = Path(__file__).parent.parent
+BINARY = str(ROOT / "target/release/consilience")
+
+
+def benchmarks(locomo: list[str], old: list[str]) -> dict[str, list[str] | None]:
+    """Return the command for each heading, or `None` if its input is missing."""
+
+    def cargo(name: str) -> list[str]:
+        return ["cargo", "bench", "--quiet", "--bench", name]
+
+    def python(name: str, *arguments: str) -> list[str]:
+        return [sys.executable, f"benches/{name}.py", *arguments]
+
+    peers = ["cargo", "run", "--quiet", "--release", "--manifest-path", "benches/peers/Cargo.toml"]
+    return {
+        "Vector search": python("vectors", "--hnsw", *locomo),
+        "Vector search, in Rust": cargo("search"),
+        "Python": python("bulk"),
+        "Comparison with other stores": python("stores"),
+        "Full-text search, recall": python("questions", *locomo) if locomo else None,
+        "Full-text search, speed": cargo("words"),
+        "Building the search index": python("index", *old, BINARY),
+        "Beliefs": cargo("beliefs"),
+        "Engram": cargo("engram"),
+        "MCP memory server": cargo("assistants"),
+        "Relevance of memories": python("relevance", BINARY),
+        "Relevance of memories, cost of the hook": python("hook", BINARY),
+        "Replication latency": cargo("latency"),
+        "Storage": cargo("storage"),
+        "CLI commands": python("commands"),
+        "Comparing two versions": python("versions", *old, BINARY) if old else None,
+        "Scaling, with texts": python("scale", *old, BINARY),
+        "Scaling, with embeddings": cargo("growth"),
+        "Comparison with iroh-docs and Automerge": peers,
+    }
+
+
+def main() -> None:
+    """Run the selected benchmarks, and exit with code 1 if any of them fails."""
+    parser = argparse.ArgumentParser(description="Runs the benchmarks.")
+    parser.add_argument("names", nargs="*")
+    parser.add_argument("--locomo", type=os.path.abspath, help="the file locomo10.json")
+    parser.add_argument("--old", type=os.path.abspath, help="a release build to compare with")
+    arguments = parser.parse_args()
+    locomo = [arguments.locomo] if arguments.locomo else []
+    old = [arguments.old] if arguments.old else []
+
+    build = ["cargo", "build", "--quiet", "--release", "--bin", "consilience"]
+    subprocess.run(build, cwd=ROOT, check=True)
+    environment = os.environ | {"CONSILIENCE": BINARY}
+    failed = []
+    for heading, command in benchmarks(locomo, old).items():
+        names = arguments.names or [heading]
+        if not any(name.lower() in heading.lower() for name in names):
+            continue
+        print(f"\n## {heading}\n", flush=True)
+        if command is None:
+            print("Skipped: needs --locomo or --old.")
+        elif subprocess.run(command, cwd=ROOT, env=environment, check=False).returncode:
+            failed.append(heading)
+
+    if failed:
+        sys.exit(f"failed: {', '.join(failed)}")
+
+
+if __name__ == "__main__":
+    main()

@@ -75,7 +75,7 @@ def real(model: str, texts: list[str]) -> tuple[Vectors, Vectors]:
     name = hashlib.sha256(json.dumps([model, texts]).encode()).hexdigest()[:16]
     file = CACHE / f"{name}.npy"
     if not file.exists():
-        from sentence_transformers import SentenceTransformer  # noqa: PLC0415
+        from sentence_transformers import SentenceTransformer
 
         CACHE.mkdir(parents=True, exist_ok=True)
         np.save(file, SentenceTransformer(model).encode([MODELS[model] + text for text in texts]))
@@ -154,7 +154,7 @@ def measure(space: consilience.Space, rows: Vectors, queries: Vectors) -> Iterat
 
 def measure_hnsw(rows: Vectors, queries: Vectors) -> str:
     """Return the query time, recall and build time of usearch, an approximate index."""
-    from usearch.index import Index  # noqa: PLC0415
+    from usearch.index import Index
 
     start = time.perf_counter()
     index = Index(ndim=DIMENSIONS, metric="ip", dtype="f32")

@@ -64,7 +64,8 @@
 //!
 //! Nodes often learn the same thing under different ids. A **belief** is a group of patterns whose
 //! embeddings have a cosine similarity of at least 0.85 to the group's leader, the member that
-//! gives the belief its id. Reads combine the group into a single result.
+//! gives the belief its id. Reads combine the group into a single result. Some embedding models
+//! need [another threshold](Inspector::set_belief_threshold).
 //! [`Space::current_beliefs`] returns the same beliefs on all nodes that have the same patterns.
 //!
 //! ```

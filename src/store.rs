@@ -28,6 +28,7 @@ mod query;
 mod reconcile;
 mod snapshot;
 mod space;
+mod threshold;
 mod ticket;
 mod tombstones;
 mod transport;

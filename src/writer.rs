@@ -21,6 +21,7 @@ pub mod removed;
 mod replica_check;
 mod start;
 mod thread;
+pub mod threshold;
 mod writes;
 
 use std::io;

@@ -56,6 +56,24 @@ fn store_on_disk() -> (Store, Space, TemporaryFiles) {
 }
 
 #[test]
+fn stored_and_unsaved_patterns_are_grouped_at_the_threshold_of_the_space() {
+    let (_store, space, disk) = store_on_disk();
+    let engine = engine(&space);
+    space.observe(pattern("rain", "1", RAIN)).unwrap();
+    space
+        .observe(pattern("fog", "2", [0.87, 0.493, 0.0]))
+        .unwrap();
+    assert_eq!(shown(&engine).len(), 1);
+
+    space.inspect().set_belief_threshold(0.95).unwrap();
+    assert_eq!(shown(&engine), ["fog:2", "rain:1"]);
+
+    disk.set_free(Some(0));
+    fail_run(&engine, &[pattern("wind", "3", [0.87, 0.0, 0.493])]);
+    assert_eq!(shown(&engine), ["fog:2", "rain:1", "wind:3"]);
+}
+
+#[test]
 fn the_cache_is_rebuilt_only_after_a_local_or_remote_change() {
     let [here, there] = [(); 2].map(|()| Store::in_memory().unwrap().space("default").unwrap());
     let local = engine(&here);

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, clippy::format_push_string, missing_docs)]
 
 mod api;
+mod belief_threshold;
 mod beliefs;
 mod cached_feed;
 mod clusters;

@@ -108,15 +108,27 @@ pub enum Verb {
     },
     /// List beliefs: groups of patterns with similar embeddings
     ///
-    /// A belief is a group of patterns whose embeddings have a cosine similarity of at least 0.85
-    /// to the group's leader, read as one pattern. Nodes with the same patterns have the same
-    /// beliefs, and --belief on `remove`, `erase` and `history` selects exactly these groups. Each
-    /// belief is listed under its member with the most episodes.
+    /// A belief is a group of patterns whose embeddings have a cosine similarity to the group's
+    /// leader of at least the space's threshold (0.85 by default), read as one pattern. Nodes that
+    /// are in sync have the same beliefs, and --belief on `remove`, `erase` and `history` selects
+    /// exactly these groups. Each belief is listed under its member with the most episodes.
     Beliefs {
         /// Instead of beliefs, list groups with this minimum cosine similarity, from 0 to 1. They
-        /// can differ from the beliefs even at 0.85, and --belief does not use them
+        /// can differ from the beliefs even at the threshold, and --belief does not use them
         #[arg(long, value_name = "COSINE", value_parser = ratio)]
         similarity: Option<f64>,
+        /// Print the space's belief threshold
+        #[arg(long, conflicts_with = "similarity")]
+        show_threshold: bool,
+        /// Set the space's belief threshold on all nodes, from 0.5 to 0.99
+        ///
+        /// Choose a value above the cosine similarity of unrelated texts, which depends on the
+        /// embedding model, and try it with --similarity. Upgrade all nodes first: earlier versions
+        /// keep using 0.85. From then on, each removal leaves a tombstone with the pattern's id,
+        /// episodes and embedding, which only `erase` deletes.
+        #[arg(long, value_name = "COSINE", value_parser = crate::threshold::parse)]
+        #[arg(conflicts_with_all = ["similarity", "show_threshold"])]
+        set_threshold: Option<f64>,
     },
     /// List patterns with conflicting descriptions, most important first
     Conflicts,
@@ -444,6 +456,8 @@ model       consilience model install
 Beliefs and history:
 beliefs     consilience beliefs
             consilience beliefs --similarity 0.8  # looser groups, not beliefs
+            consilience beliefs --show-threshold
+            consilience beliefs --set-threshold 0.95  # on all nodes
 conflicts   consilience conflicts
             consilience conflicts --json
 history     consilience history tests-before-push

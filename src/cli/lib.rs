@@ -40,6 +40,7 @@ mod source;
 mod status;
 mod team;
 mod terminal;
+mod threshold;
 mod ticket;
 mod upload;
 mod words;
@@ -174,7 +175,15 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
             filters,
         } => queries::search(&words, count, &filters, cli),
         Verb::Citing { episode } => queries::citing(&episode, cli),
-        Verb::Beliefs { similarity } => queries::beliefs(similarity, cli),
+        Verb::Beliefs {
+            set_threshold: Some(cosine),
+            ..
+        } => threshold::set(cosine, cli),
+        Verb::Beliefs {
+            show_threshold: true,
+            ..
+        } => threshold::show(cli),
+        Verb::Beliefs { similarity, .. } => queries::beliefs(similarity, cli),
         Verb::Conflicts => queries::conflicts(cli),
         Verb::History(options) => queries::history(&options, cli),
         Verb::Retract {

@@ -2,9 +2,9 @@
 //! matched by meaning. `store/coverage.rs` applies the same rules to a whole space.
 
 use crate::model::{Change, Key, Pattern, PatternId, SpaceName};
-use crate::search::groups::BELIEF_THRESHOLD;
 use crate::search::matrix::{quantize, similarity};
 use crate::writer::removed::{Evidence, Tombstone, start_round};
+use crate::writer::threshold::Threshold;
 use crate::writer::{Result, Writer};
 
 /// The active tombstones of a space.
@@ -15,11 +15,14 @@ struct Entry {
     record: Tombstone,
     /// The quantized embedding.
     embedding: Option<Vec<i16>>,
+    /// See [`Tombstone::threshold`].
+    threshold: Threshold,
 }
 
 impl ActiveTombstones {
-    /// Reads the tombstone space `name`, skipping unreadable tombstones.
-    pub fn read(writer: &Writer, name: &SpaceName) -> Result<Self> {
+    /// Reads the tombstone space `name`, skipping unreadable tombstones. `threshold` is the belief
+    /// threshold of the space.
+    pub fn read(writer: &Writer, name: &SpaceName, threshold: Threshold) -> Result<Self> {
         let mut entries = Vec::new();
         let mut next = Some(Key::default());
         while let Some(from) = next {
@@ -30,6 +33,7 @@ impl ActiveTombstones {
                 if record.is_active() {
                     let embedding = pattern.embedding.as_deref().map(quantize);
                     entries.push(Entry {
+                        threshold: record.threshold(&pattern, threshold),
                         pattern,
                         record,
                         embedding,
@@ -85,8 +89,8 @@ impl ActiveTombstones {
         let embedding = pattern.meaning().map(quantize);
         let is_covering = |entry: &&Entry| {
             let embeddings = entry.embedding.as_ref().zip(embedding.as_ref());
-            let is_similar =
-                embeddings.is_some_and(|(a, b)| similarity(a, b, BELIEF_THRESHOLD).is_some());
+            let threshold = entry.threshold.cosine();
+            let is_similar = embeddings.is_some_and(|(a, b)| similarity(a, b, threshold).is_some());
             entry.pattern.id == pattern.id
                 || entry.record.is_remainder(pattern)
                 || (is_similar && entry.record.covers_similar(pattern))

@@ -18,8 +18,8 @@ use super::shared_key::{CLUSTER_KEY, SharedKey};
 use super::store_dir::{Incarnation, StoreDir, read_only};
 use crate::model::{Change, Digest, PatternId, ReplicaId, SpaceName};
 use crate::search::Search;
-use crate::search::groups::BELIEF_THRESHOLD;
 use crate::storage::{Files, LogDirectory, MemoryIndex, TemporaryFiles};
+use crate::writer::threshold::{SETTING, Threshold};
 use crate::writer::{
     Erasure, Error, ErrorKind, Identity, IndexSource, Own, Result, Writer, erase_now, lock,
     removed, unless_dropped,
@@ -297,7 +297,11 @@ impl Local {
         }
 
         let ids: BTreeSet<&PatternId> = changes.iter().map(|change| change.pattern()).collect();
-        let active = ActiveTombstones::read(&self.writer, &tombstones)?;
+        let setting = self
+            .writer
+            .get_readable(&tombstones, &PatternId::new(SETTING)?)?;
+        let threshold = Threshold::read(setting.as_ref());
+        let active = ActiveTombstones::read(&self.writer, &tombstones, threshold)?;
         let mut updates = Vec::new();
         for change in changes {
             let Some(pattern) = self.writer.get_readable(space, change.pattern())? else {
@@ -316,7 +320,7 @@ impl Local {
                         !ids.contains(id)
                     })?;
             survivors
-                .retain(|(_, cosine)| f64::from(*cosine) > BELIEF_THRESHOLD - COSINE_TOLERANCE);
+                .retain(|(_, cosine)| f64::from(*cosine) > threshold.cosine() - COSINE_TOLERANCE);
             // The result may be truncated, so the survivors are unknown.
             if survivors.len() == SURVIVORS_MAX {
                 continue;
@@ -329,6 +333,12 @@ impl Local {
             survivors.retain(|(survivor, _)| !hidden.contains(&survivor.id));
             if let Change::Retract(_, episodes) = change {
                 survivors.retain(|(pattern, _)| !pattern.episodes.is_disjoint(episodes));
+            }
+
+            // The survivors are only complete down to this threshold: see `Tombstone::threshold`.
+            let tombstone = self.writer.get_readable(&tombstones, &pattern.id)?;
+            if Threshold::read(tombstone.as_ref()) != threshold {
+                updates.extend(threshold.write(&pattern.id, tombstone.as_ref())?);
             }
             let survivors = survivors.iter().map(|(pattern, _)| &pattern.id);
             updates.push(removed::record_survivors(change, survivors));

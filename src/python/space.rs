@@ -340,17 +340,33 @@ impl Space {
     }
 
     /// Returns the beliefs, ordered by id. A belief is a group of patterns whose embeddings have a
-    /// cosine similarity of at least 0.85 with its first member, combined into one pattern. A
-    /// pattern without an embedding forms a belief by itself.
+    /// cosine similarity of at least `belief_threshold()` with its first member, combined into one
+    /// pattern. A pattern without an embedding forms a belief by itself.
     ///
     /// A belief keeps its id when evidence is added, and is identical on all nodes that have the
-    /// same patterns. The first call reads every pattern.
+    /// same patterns and threshold. The first call reads every pattern.
     fn current_beliefs(&self, py: Python) -> PyResult<Vec<Belief>> {
         let beliefs = self.wait(consilience::Space::current_beliefs)?;
         beliefs
             .iter()
             .map(|belief| Belief::new(py, belief))
             .collect()
+    }
+
+    /// The minimum cosine similarity at which two patterns of this space have the same meaning. It
+    /// is 0.85 unless a node has set it.
+    fn belief_threshold(&self) -> PyResult<f64> {
+        self.wait(|space| space.inspect().belief_threshold())
+    }
+
+    /// Sets the threshold for beliefs, feeds and tombstones on all nodes. Of concurrent values, the
+    /// highest wins. Raises `InvalidError` unless `cosine` is between 0.5 and 0.99.
+    ///
+    /// Choose a value above the cosine of unrelated texts, which depends on the embedding model.
+    /// Upgrade all nodes first: earlier versions keep using 0.85. From then on, each removal leaves
+    /// a tombstone with the pattern's id, episodes and embedding, which only `erase` deletes.
+    fn set_belief_threshold(&self, cosine: f64) -> PyResult<()> {
+        self.wait(move |space| space.inspect().set_belief_threshold(cosine))
     }
 
     /// Deprecated: use `current_beliefs`. The groups that this method forms for a cosine

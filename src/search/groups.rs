@@ -11,9 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use super::matrix::{EmbeddingMatrix, quantize};
 use crate::model::codec::digest;
 use crate::model::{Digest, PatternId};
-
-/// The minimum cosine similarity at which two patterns have the same meaning.
-pub const BELIEF_THRESHOLD: f64 = 0.85;
+use crate::writer::threshold::Threshold;
 
 /// The number of rows per batched neighbor query.
 const BATCH_SIZE: usize = 64;
@@ -22,8 +20,8 @@ const BATCH_SIZE: usize = 64;
 const REBUILD_RATIO: usize = 8;
 
 /// The assignment of patterns to beliefs.
-#[derive(Default)]
 pub struct Groups {
+    threshold: Threshold,
     /// The number of dimensions and the matrix row of each pattern.
     locations: HashMap<PatternId, (usize, usize)>,
     /// One clustering per number of dimensions, since other embeddings are not comparable.
@@ -63,6 +61,15 @@ struct Changes<'a> {
 type Queue = BTreeSet<(Digest, usize)>;
 
 impl Groups {
+    /// Creates an empty clustering. Its threshold cannot change.
+    pub fn new(threshold: Threshold) -> Self {
+        Self {
+            threshold,
+            locations: HashMap::new(),
+            by_dimensions: BTreeMap::new(),
+        }
+    }
+
     /// Sets the embeddings of the given patterns; `None` removes a pattern. Returns the leaders of
     /// the beliefs whose membership may have changed.
     pub fn set(&mut self, changes: &[(PatternId, Option<&[f32]>)]) -> BTreeSet<PatternId> {
@@ -93,11 +100,13 @@ impl Groups {
 
         for (dimensions, Changes { orphans, new }) in by_dimensions {
             let clustering = self.by_dimensions.entry(dimensions);
-            let clustering = clustering.or_insert_with(|| Clustering::new(dimensions, Vec::new()));
+            let clustering = clustering
+                .or_insert_with(|| Clustering::new(dimensions, self.threshold, Vec::new()));
             let count = orphans.len() + new.len();
             if count > BATCH_SIZE && REBUILD_RATIO * count > clustering.members.len() {
                 dirty_leaders.extend(clustering.leaders());
-                *clustering = Clustering::new(dimensions, clustering.patterns_with(new));
+                *clustering =
+                    Clustering::new(dimensions, self.threshold, clustering.patterns_with(new));
                 dirty_leaders.extend(clustering.leaders());
                 self.locations.extend(
                     clustering
@@ -180,7 +189,8 @@ impl Groups {
 
         for (dimensions, group) in by_dimensions {
             let clustering = self.by_dimensions.entry(dimensions);
-            let clustering = clustering.or_insert_with(|| Clustering::new(dimensions, Vec::new()));
+            let clustering = clustering
+                .or_insert_with(|| Clustering::new(dimensions, self.threshold, Vec::new()));
             for batch in group.chunks(BATCH_SIZE) {
                 let added: Vec<usize> = batch
                     .iter()
@@ -223,14 +233,14 @@ impl Member {
 
 impl Clustering {
     /// Clusters `patterns` from scratch. Their embeddings must come from [`quantize`].
-    fn new(dimensions: usize, mut patterns: Vec<(Member, Vec<i16>)>) -> Self {
+    fn new(dimensions: usize, threshold: Threshold, mut patterns: Vec<(Member, Vec<i16>)>) -> Self {
         patterns.sort_by_key(|(member, _)| member.rank);
         let quantized = patterns
             .iter()
             .flat_map(|(_, quantized)| quantized)
             .copied()
             .collect();
-        let matrix = EmbeddingMatrix::new(dimensions, quantized, BELIEF_THRESHOLD);
+        let matrix = EmbeddingMatrix::new(dimensions, quantized, threshold.cosine());
         let members = patterns
             .into_iter()
             .map(|(member, _)| Some(member))
@@ -420,11 +430,17 @@ mod tests {
     /// After each change, incremental clustering agrees with clustering from scratch.
     #[test]
     fn beliefs_do_not_depend_on_the_order_of_changes() {
+        for cosine in [0.5, 0.85, 0.9] {
+            compare_with_clustering_from_scratch(Threshold::new(cosine).unwrap());
+        }
+    }
+
+    fn compare_with_clustering_from_scratch(threshold: Threshold) {
         let mut random = Random(1);
         let topics: Vec<Vec<f32>> = (0..12)
             .map(|_| (0..24).map(|_| 0.8 + random.value()).collect())
             .collect();
-        let mut groups = Groups::default();
+        let mut groups = Groups::new(threshold);
         let mut embeddings = BTreeMap::<PatternId, Vec<f32>>::new();
         let mut largest = 0;
         for step in 0..600 {
@@ -448,7 +464,7 @@ mod tests {
                 (4..7, _) => {
                     groups.match_or_insert([embedding.as_slice()], |_, near| {
                         let like = |other: &Vec<f32>| {
-                            similarity(&quantize(&embedding), &quantize(other), BELIEF_THRESHOLD)
+                            similarity(&quantize(&embedding), &quantize(other), threshold.cosine())
                         };
                         let same = embeddings.values().filter_map(like);
                         assert_eq!(near.len(), same.count());
@@ -461,7 +477,7 @@ mod tests {
                     embeddings.insert(new, embedding);
                 }
             }
-            let mut from_scratch = Groups::default();
+            let mut from_scratch = Groups::new(threshold);
             let patterns: Vec<_> = embeddings
                 .iter()
                 .map(|(id, embedding)| (id.clone(), Some(embedding.as_slice())))

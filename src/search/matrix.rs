@@ -416,7 +416,7 @@ fn limit(product: i32) -> f32 {
 
 /// Converts a cosine to the dot product of two quantized vectors.
 #[allow(clippy::cast_possible_truncation)] // at most NORM * NORM
-fn cosine_to_dot(cosine: f64) -> i32 {
+pub fn cosine_to_dot(cosine: f64) -> i32 {
     (cosine * NORM * NORM) as i32
 }
 

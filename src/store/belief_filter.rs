@@ -148,9 +148,11 @@ impl BeliefFilter {
 
         let queries = embeddings.iter().map(|(_, embedding)| *embedding);
         groups.match_or_insert(queries, |at, near| {
-            for (_, id) in near {
+            let (index, _) = embeddings[at];
+            let tombstone = &self.index.all()[index];
+            for (_, id) in near.iter().filter(|other| tombstone.is_similar_to(other)) {
                 let related = self.related.entry(id.clone()).or_default();
-                related.insert(embeddings[at].0);
+                related.insert(index);
             }
             None
         });

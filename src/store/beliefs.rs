@@ -3,15 +3,18 @@
 //! The grouping is derived from the in-memory view of a space and is never stored. It is updated
 //! incrementally: only groups affected by changed patterns are rebuilt. Each group has a leader,
 //! whose id is the id of the belief. Patterns that tombstones hide are in no group; see
-//! `belief_filter.rs`.
+//! `belief_filter.rs`. A change of the belief threshold discards the whole grouping.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::belief_filter::BeliefFilter;
+use super::threshold::threshold_in;
 use super::{Inspector, Pattern, Result, Snapshot, Space};
 use crate::model::{EpisodeId, PatternId};
 use crate::search::groups::Groups;
+use crate::writer::threshold::Threshold;
 
 /// A belief: a group of patterns with similar embeddings, from any node. Returned by
 /// [`Space::current_beliefs`].
@@ -30,6 +33,8 @@ pub struct Beliefs {
     beliefs: BTreeMap<PatternId, CurrentBelief>,
     /// Maps each member other than a leader to the id of its belief.
     leader_by_follower: HashMap<PatternId, PatternId>,
+    /// The threshold at which the patterns were grouped.
+    pub(super) threshold: Threshold,
 }
 
 /// Counts of the ways in which the patterns of a space overlap. See [`Inspector::overlaps`].
@@ -48,6 +53,9 @@ pub struct Overlaps {
 }
 
 impl Beliefs {
+    /// The values that [`Inspector::set_belief_threshold`] accepts: 0.5 to 0.99.
+    pub const THRESHOLD_RANGE: RangeInclusive<f64> = Threshold::RANGE;
+
     /// Returns the belief that contains the pattern with this id.
     pub fn get(&self, pattern: &str) -> Option<&CurrentBelief> {
         let id = self
@@ -86,7 +94,6 @@ impl Beliefs {
 }
 
 /// The beliefs derived from a view, and the pending work to bring them up to date.
-#[derive(Default)]
 pub struct BeliefCache {
     pub groups: Groups,
     beliefs: Arc<Beliefs>,
@@ -99,19 +106,20 @@ pub struct BeliefCache {
 
 impl Space {
     /// Returns the current beliefs: groups of patterns whose embeddings have a cosine similarity of
-    /// at least 0.85, each combined into one pattern.
+    /// at least the space's [threshold](Inspector::set_belief_threshold) (0.85 by default), each
+    /// combined into one pattern.
     ///
     /// A belief keeps its id when evidence is added, and is identical on all nodes that have the
-    /// same patterns. It has the episodes of all its members, the most informative label and text,
-    /// and each node's newest opinion on any member. A pattern without an embedding forms a belief
-    /// by itself.
+    /// same patterns and threshold. It has the episodes of all its members, the most informative
+    /// label and text, and each node's newest opinion on any member. A pattern without an embedding
+    /// forms a belief by itself.
     ///
     /// Beliefs omit what engines have written to a removed pattern without knowing of the removal,
     /// and retracted episodes that engines have added again, even while [`Space::get`] still
     /// returns them. Manual writes are never omitted. See [`Feed::report`](crate::Feed::report).
     ///
     /// As with [`Space::snapshot`], the first call reads every pattern, and all callers share the
-    /// result. The same `Arc` is returned until a pattern or a tombstone changes.
+    /// result. The same `Arc` is returned until a pattern, a tombstone or the threshold changes.
     pub fn current_beliefs(&self) -> Result<Arc<Beliefs>> {
         self.with_beliefs(|_, cache| cache.beliefs.clone())
     }
@@ -125,10 +133,11 @@ impl Space {
         self.with_view(|view| {
             // Feeds write tombstones before patterns, so readers take them in the opposite order.
             let tombstones = self.tombstone_snapshot()?;
-            let cache = view.belief_cache.get_or_insert_with(|| BeliefCache {
-                changed: view.patterns.keys().cloned().collect(),
-                ..BeliefCache::default()
-            });
+            let threshold = threshold_in(tombstones.as_ref());
+            let cache = &mut view.belief_cache;
+            cache.take_if(|cache| cache.beliefs.threshold != threshold);
+
+            let cache = cache.get_or_insert_with(|| BeliefCache::new(&view.patterns, threshold));
             cache.update(&view.patterns, tombstones);
             Ok(read(&view.patterns, cache))
         })?
@@ -171,6 +180,20 @@ impl Inspector<'_> {
 }
 
 impl BeliefCache {
+    /// Creates a cache in which all patterns are yet to be grouped.
+    fn new(patterns: &Snapshot, threshold: Threshold) -> Self {
+        Self {
+            groups: Groups::new(threshold),
+            beliefs: Arc::new(Beliefs {
+                threshold,
+                ..Beliefs::default()
+            }),
+            filter: BeliefFilter::default(),
+            changed: patterns.keys().cloned().collect(),
+            dirty_leaders: BTreeSet::new(),
+        }
+    }
+
     fn update(&mut self, patterns: &Snapshot, tombstones: Option<Snapshot>) {
         let has_new_tombstones = self.filter.set_tombstones(tombstones);
         if !has_new_tombstones && self.changed.is_empty() && self.dirty_leaders.is_empty() {

@@ -1,5 +1,5 @@
 //! Feeds that match patterns by embedding similarity, for engines whose pattern ids are not stable.
-//! Two patterns have the "same meaning" if their cosine similarity is at least `BELIEF_THRESHOLD`.
+//! Two patterns have the "same meaning" if their cosine similarity reaches the belief threshold.
 //!
 //! Each observation is assigned to the nearest pattern with the same meaning, or becomes a new
 //! pattern. Observations assigned to the same pattern are merged, and the result is diffed against

@@ -328,7 +328,7 @@ fn overlay(stored: &Beliefs, mut unsaved: Vec<Pattern>) -> Vec<Arc<Pattern>> {
         return stored_patterns().cloned().collect();
     }
 
-    let mut groups = Groups::default();
+    let mut groups = Groups::new(stored.threshold);
     let meanings: Vec<_> = stored_patterns()
         .map(|pattern| (pattern.id.clone(), pattern.meaning()))
         .collect();

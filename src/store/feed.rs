@@ -191,8 +191,8 @@ impl Feed {
     /// A pattern that was removed on any node is suppressed until more than half of its episodes
     /// are new. It is then restored with only the new episodes. The same applies to a pattern with
     /// a different id if it shares an episode with the removed pattern and their embeddings have a
-    /// cosine similarity of at least 0.85. If the application rewrites the pattern itself, engines
-    /// can add to it again.
+    /// cosine similarity of at least the [belief threshold](crate::Inspector::belief_threshold). If
+    /// the application rewrites the pattern itself, engines can add to it again.
     ///
     /// Reports on all nodes count, but only from the time each node has received the removal. The
     /// episodes that a node wrote before then are old, like those of the removed pattern.

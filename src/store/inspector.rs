@@ -12,15 +12,16 @@ use crate::process::Call;
 use crate::search::cache_directory;
 use crate::writer::PastChange;
 
-/// Diagnostics for a space, returned by [`Space::inspect`]. Most of them read the whole space or
-/// the whole log.
+/// Diagnostics for a space, and its belief threshold. Returned by [`Space::inspect`]. Most
+/// diagnostics read the whole space or the whole log.
 #[derive(Clone)]
 pub struct Inspector<'a> {
     pub(crate) space: &'a Space,
 }
 
 impl Space {
-    /// Returns a handle for reading the history of patterns, their conflicts and other diagnostics.
+    /// Returns a handle for reading the history of patterns, their conflicts and other diagnostics,
+    /// and for reading and setting the belief threshold.
     pub fn inspect(&self) -> Inspector<'_> {
         Inspector { space: self }
     }

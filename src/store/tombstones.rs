@@ -9,11 +9,13 @@ use std::time::SystemTime;
 
 use super::belief_filter::BeliefFilter;
 use super::by_meaning::embedding_of;
+use super::threshold::threshold_in;
 use super::{Cursor, ErrorKind, Result, Snapshot, Space};
 use crate::model::{self, Digest, Embedding, EpisodeId, Label, NewDescription, Pattern, PatternId};
-use crate::search::groups::{BELIEF_THRESHOLD, Neighbor};
-use crate::search::matrix::{quantize, similarity};
+use crate::search::groups::Neighbor;
+use crate::search::matrix::{cosine_to_dot, quantize, similarity};
 use crate::writer::removed::{BY_MEANING, Tombstone, id_digest, real_label, space_of};
+use crate::writer::threshold::Threshold;
 
 /// An upper bound on the error that quantizing an embedding to bytes adds to a similarity.
 const QUANTIZATION_ERROR: i32 = 1 << 20;
@@ -43,6 +45,8 @@ pub struct TombstoneEntry {
     pub size: usize,
     /// The quantized embedding, or empty if there is none.
     embedding: Vec<i16>,
+    /// See [`Tombstone::threshold`]. Never lower than the threshold of the space.
+    threshold: Threshold,
 }
 
 impl Space {
@@ -84,6 +88,7 @@ impl TombstoneIndex {
         self.all.clear();
         self.by_episode.clear();
         self.by_retracted.clear();
+        let threshold = threshold_in(snapshot.as_ref());
         let patterns = snapshot.iter().flat_map(|snapshot| snapshot.values());
         for (index, pattern) in patterns.enumerate() {
             let record = Tombstone::read(pattern);
@@ -103,6 +108,7 @@ impl TombstoneIndex {
                 .unwrap_or_default();
             self.all.push(TombstoneEntry {
                 pattern: pattern.clone(),
+                threshold: record.threshold(pattern, threshold),
                 record,
                 size: pattern.episodes.len(),
                 embedding,
@@ -288,7 +294,13 @@ impl TombstoneEntry {
         })
     }
 
+    /// Whether a neighbor of the tombstone's embedding is close enough to have the same meaning.
+    pub fn is_similar_to(&self, (similarity, _): &Neighbor) -> bool {
+        *similarity >= cosine_to_dot(self.threshold.cosine())
+    }
+
     fn similarity(&self, embedding: &[i16]) -> Option<i32> {
-        similarity(&self.embedding, embedding, BELIEF_THRESHOLD).filter(|_| !embedding.is_empty())
+        similarity(&self.embedding, embedding, self.threshold.cosine())
+            .filter(|_| !embedding.is_empty())
     }
 }

@@ -168,8 +168,9 @@ impl Replication<'_> {
     }
 
     /// Returns the companion space that holds this space's tombstones, which stop engines from
-    /// recreating removed patterns. Returns `None` before the first [`Feed`](crate::Feed) or
-    /// [`Trash::put`](crate::Trash::put).
+    /// recreating removed patterns. Returns `None` before the first [`Feed`](crate::Feed),
+    /// [`Trash::put`](crate::Trash::put) or write of the
+    /// [belief threshold](crate::Inspector::set_belief_threshold), which is stored there too.
     ///
     /// An application that replicates over its own transport must replicate that space too.
     pub fn tombstones(&self) -> Result<Option<Space>> {

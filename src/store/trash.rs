@@ -196,7 +196,8 @@ impl Trash<'_> {
     }
 
     /// Returns `true` if a pattern was removed and has not been written again. Removals are only
-    /// tracked after the first call to [`Trash::put`] or [`Space::feed`].
+    /// tracked after the first call to [`Trash::put`], [`Space::feed`] or
+    /// [`Inspector::set_belief_threshold`](crate::Inspector::set_belief_threshold).
     pub fn was_removed(&self, pattern: impl AsRef<str>) -> Result<bool> {
         Ok(
             self.active_tombstone(pattern.as_ref())?.is_some()

@@ -2,10 +2,10 @@
 //!
 //! A pattern that was removed, or had episodes retracted, has a tombstone: a pattern with the same
 //! id in a hidden companion space. That space is replicated along with the main one, and exists as
-//! soon as any node has a feed for it. A tombstone holds the episodes of the removed pattern, plus
-//! marker episodes that start with a NUL character: see [`Tombstone`]. Versions that do not know a
-//! marker ignore it. A tombstone is subject to the episode limit, so it may keep only some of the
-//! episodes of a very large pattern.
+//! soon as any node has a feed for it, uses its trash or sets its belief threshold. A tombstone
+//! holds the episodes of the removed pattern, plus marker episodes that start with a NUL character:
+//! see [`Tombstone`]. Versions that do not know a marker ignore it. A tombstone is subject to the
+//! episode limit, so it may keep only some of the episodes of a very large pattern.
 //!
 //! The tombstone of a pattern removed with [`Trash::put`](crate::Trash::put) also keeps its
 //! label and text, until the pattern is written again or they expire: see `expiry.rs`.
@@ -15,6 +15,7 @@ use std::time::{Duration, SystemTime};
 
 use super::handle::SpaceReplica;
 use super::milliseconds;
+use super::threshold::Threshold;
 use crate::model::codec::digest;
 use crate::model::{
     Change, Digest, EPISODES_MAX, Embedding, EpisodeId, Invalid, Label, NewDescription,
@@ -226,6 +227,18 @@ impl Tombstone {
         } else {
             !self.survivors.contains(&id_digest(pattern.id.as_str()))
         }
+    }
+
+    /// Returns the threshold at which a pattern is similar to this tombstone, which was read from
+    /// `pattern`. `current` is the threshold of the space.
+    ///
+    /// Survivors are only recorded down to the threshold at the time of the removal. With a lower
+    /// one, the tombstone would cover patterns that the user has kept, and feeds would undo them.
+    pub fn threshold(&self, pattern: &Pattern, current: Threshold) -> Threshold {
+        if self.survivors.is_empty() && self.citing_survivors.is_empty() {
+            return current;
+        }
+        current.max(Threshold::read(Some(pattern)))
     }
 
     /// Whether `pattern` is what a concurrent write has left of a pattern that a feed undid.

@@ -5,7 +5,7 @@ use std::path::Path;
 use consilience::{Observation, Store};
 use serde_json::Value;
 
-use super::{json, ok, run};
+use super::{fails, json, ok, run};
 
 /// The cosine of `tea` and `coffee` is 0.87, between the thresholds 0.85 and 0.9.
 fn observe_drinks(store: &Path) {
@@ -225,5 +225,59 @@ fn tables_show_the_episodes_of_a_belief_that_is_named_by_a_hash() {
         let rows = rows(&store, &[command, "--json"]);
         let row = rows.iter().find(|row| row["pattern"] == hash).unwrap();
         assert_eq!(row["label"], hash);
+    }
+}
+
+#[test]
+fn the_threshold_decides_what_the_belief_option_selects() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = directory.path().join("store");
+    observe_drinks(&store);
+    assert_eq!(ok(&store, &["beliefs", "--show-threshold"]), "0.85\n");
+
+    let set = rows(&store, &["beliefs", "--set-threshold", "0.9", "--json"]);
+    assert_eq!(set, [json(r#"{"threshold": 0.9, "previous": 0.85}"#)]);
+    assert_eq!(rows(&store, &["beliefs", "--json"]).len(), 3);
+    ok(&store, &["remove", "tea", "--belief"]);
+    assert_eq!(ids(&store), ["beer", "coffee"]);
+}
+
+#[test]
+fn an_invalid_threshold_creates_no_store() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = directory.path().join("store");
+    for invalid in ["1", "0.4", "NaN"] {
+        let message = fails(&store, 2, &["beliefs", "--set-threshold", invalid]);
+        assert!(message.contains("not between 0.5 and 0.99"), "{message}");
+    }
+    assert!(!store.exists());
+}
+
+#[test]
+fn the_threshold_survives_compaction_dumps_and_a_shared_folder() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name| directory.path().join(name);
+    let [dump, key, shared] =
+        ["dump", "key", "shared"].map(|name| path(name).display().to_string());
+    let store = path("store");
+    ok(&store, &["beliefs", "--set-threshold", "0.97"]);
+    ok(&store, &["beliefs", "--set-threshold", "0.93"]);
+    ok(&store, &["compact"]);
+
+    std::fs::write(&dump, ok(&store, &["dump", "--all"])).unwrap();
+    ok(&path("loaded"), &["load", &dump]);
+
+    std::fs::write(&key, "07".repeat(32)).unwrap();
+    std::fs::create_dir(&shared).unwrap();
+    for name in ["store", "peer"] {
+        ok(
+            &path(name),
+            &["exchange", &shared, "--cluster-key", &key, "--yes"],
+        );
+    }
+
+    for name in ["store", "dump", "loaded", "peer"] {
+        let shown = rows(&path(name), &["beliefs", "--show-threshold", "--json"]);
+        assert_eq!(shown, [json(r#"{"threshold": 0.93}"#)], "{name}");
     }
 }

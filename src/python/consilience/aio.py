@@ -69,6 +69,8 @@ class Space:
     vectors = _awaitable(_native.Space.vectors)
     history = _awaitable(_native.Space.history)
     current_beliefs = _awaitable(_native.Space.current_beliefs)
+    belief_threshold = _awaitable(_native.Space.belief_threshold)
+    set_belief_threshold = _awaitable(_native.Space.set_belief_threshold)
     beliefs = _awaitable(_native.Space.beliefs)
     cursor = _awaitable(_native.Space.cursor)
 

@@ -38,6 +38,8 @@ def test_filters_and_beliefs_are_awaited(tmp_path: Path) -> None:
             assert [hit.id for hit, _ in await space.similar([1, 0], filter=recent)] == ["new"]
             [belief] = await space.current_beliefs()
             assert sorted(belief.members) == ["new", "old"]
+            await space.set_belief_threshold(0.95)
+            assert await space.belief_threshold() == 0.95
 
     asyncio.run(main())
 

@@ -213,6 +213,20 @@ def test_a_belief_combines_similar_patterns_and_keeps_its_id(space: Space) -> No
     assert updated.id == tea.pattern.id and updated.episodes == ["1", "2", "3", "4"]
 
 
+def test_beliefs_follow_the_threshold_of_the_space(space: Space) -> None:
+    space.observe("tea", embedding=[1.0, 0.0])
+    space.observe("rain", embedding=[0.87, 0.493])
+    assert (space.belief_threshold(), len(space.current_beliefs())) == (0.85, 1)
+
+    space.set_belief_threshold(0.95)
+    assert (space.belief_threshold(), len(space.current_beliefs())) == (0.95, 2)
+
+    for invalid in [0.49, 1.0, float("nan")]:
+        with pytest.raises(consilience.InvalidError, match="is not between"):
+            space.set_belief_threshold(invalid)
+    assert space.belief_threshold() == 0.95
+
+
 def test_history_shows_each_change(space: Space) -> None:
     space.observe("p", text="old", episodes=["e"], confidence=0.5)
     space.observe("p", text="new")

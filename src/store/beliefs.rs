@@ -30,7 +30,7 @@ pub struct CurrentBelief {
 /// A snapshot of all beliefs in a space, returned by [`Space::current_beliefs`].
 #[derive(Clone, Default, Debug)]
 pub struct Beliefs {
-    beliefs: BTreeMap<PatternId, CurrentBelief>,
+    by_id: BTreeMap<PatternId, CurrentBelief>,
     /// Maps each member other than a leader to the id of its belief.
     leader_by_follower: HashMap<PatternId, PatternId>,
     /// The threshold at which the patterns were grouped.
@@ -62,34 +62,34 @@ impl Beliefs {
             .leader_by_follower
             .get(pattern)
             .map_or(pattern, PatternId::as_str);
-        self.beliefs.get(id)
+        self.by_id.get(id)
     }
 
     /// Iterates over the beliefs in order of id.
     pub fn iter(&self) -> impl Iterator<Item = &CurrentBelief> {
-        self.beliefs.values()
+        self.by_id.values()
     }
 
     /// The number of beliefs.
     pub fn len(&self) -> usize {
-        self.beliefs.len()
+        self.by_id.len()
     }
 
     /// Returns `true` if there are no beliefs.
     pub fn is_empty(&self) -> bool {
-        self.beliefs.is_empty()
+        self.by_id.is_empty()
     }
 
     /// Sets or removes a belief, and returns the old one.
     fn replace(&mut self, id: &PatternId, new: Option<CurrentBelief>) -> Option<CurrentBelief> {
         let Some(new) = new else {
-            return self.beliefs.remove(id);
+            return self.by_id.remove(id);
         };
         self.leader_by_follower.remove(id);
         let followers = new.members.iter().filter(|member| *member != id);
         self.leader_by_follower
             .extend(followers.map(|follower| (follower.clone(), id.clone())));
-        self.beliefs.insert(id.clone(), new)
+        self.by_id.insert(id.clone(), new)
     }
 }
 
@@ -247,7 +247,7 @@ impl BeliefCache {
             let old = beliefs.replace(&id, new);
             let has_changed = old.map_or(members.len() > 1, |old| old.members != members);
             if !is_initial_build && has_changed {
-                let opinions = beliefs.beliefs.get(&id).into_iter();
+                let opinions = beliefs.by_id.get(&id).into_iter();
                 let opinions = opinions.flat_map(|new| &new.pattern.sources.opinions);
                 let nodes: Vec<_> = opinions
                     .map(|opinion| opinion.replica.to_string())

@@ -3,15 +3,18 @@
 //! The grouping is derived from the in-memory view of a space and is never stored. It is updated
 //! incrementally: only groups affected by changed patterns are rebuilt. Each group has a leader,
 //! whose id is the id of the belief. Patterns that tombstones hide are in no group; see
-//! `belief_filter.rs`.
+//! `belief_filter.rs`. A change of the belief threshold discards the whole grouping.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use super::belief_filter::BeliefFilter;
+use super::threshold::threshold_in;
 use super::{Inspector, Pattern, Result, Snapshot, Space};
 use crate::model::{EpisodeId, PatternId};
 use crate::search::groups::Groups;
+use crate::writer::threshold::Threshold;
 
 /// A belief: a group of patterns with similar embeddings, from any node. Returned by
 /// [`Space::current_beliefs`].
@@ -27,9 +30,11 @@ pub struct CurrentBelief {
 /// A snapshot of all beliefs in a space, returned by [`Space::current_beliefs`].
 #[derive(Clone, Default, Debug)]
 pub struct Beliefs {
-    beliefs: BTreeMap<PatternId, CurrentBelief>,
+    by_id: BTreeMap<PatternId, CurrentBelief>,
     /// Maps each member other than a leader to the id of its belief.
     leader_by_follower: HashMap<PatternId, PatternId>,
+    /// The threshold at which the patterns were grouped.
+    pub(super) threshold: Threshold,
 }
 
 /// Counts of the ways in which the patterns of a space overlap. See [`Inspector::overlaps`].
@@ -48,45 +53,47 @@ pub struct Overlaps {
 }
 
 impl Beliefs {
+    /// The values that [`Inspector::set_belief_threshold`] accepts: 0.5 to 0.99.
+    pub const THRESHOLD_RANGE: RangeInclusive<f64> = Threshold::RANGE;
+
     /// Returns the belief that contains the pattern with this id.
     pub fn get(&self, pattern: &str) -> Option<&CurrentBelief> {
         let id = self
             .leader_by_follower
             .get(pattern)
             .map_or(pattern, PatternId::as_str);
-        self.beliefs.get(id)
+        self.by_id.get(id)
     }
 
     /// Iterates over the beliefs in order of id.
     pub fn iter(&self) -> impl Iterator<Item = &CurrentBelief> {
-        self.beliefs.values()
+        self.by_id.values()
     }
 
     /// The number of beliefs.
     pub fn len(&self) -> usize {
-        self.beliefs.len()
+        self.by_id.len()
     }
 
     /// Returns `true` if there are no beliefs.
     pub fn is_empty(&self) -> bool {
-        self.beliefs.is_empty()
+        self.by_id.is_empty()
     }
 
     /// Sets or removes a belief, and returns the old one.
     fn replace(&mut self, id: &PatternId, new: Option<CurrentBelief>) -> Option<CurrentBelief> {
         let Some(new) = new else {
-            return self.beliefs.remove(id);
+            return self.by_id.remove(id);
         };
         self.leader_by_follower.remove(id);
         let followers = new.members.iter().filter(|member| *member != id);
         self.leader_by_follower
             .extend(followers.map(|follower| (follower.clone(), id.clone())));
-        self.beliefs.insert(id.clone(), new)
+        self.by_id.insert(id.clone(), new)
     }
 }
 
 /// The beliefs derived from a view, and the pending work to bring them up to date.
-#[derive(Default)]
 pub struct BeliefCache {
     pub groups: Groups,
     beliefs: Arc<Beliefs>,
@@ -99,19 +106,20 @@ pub struct BeliefCache {
 
 impl Space {
     /// Returns the current beliefs: groups of patterns whose embeddings have a cosine similarity of
-    /// at least 0.85, each combined into one pattern.
+    /// at least the space's [threshold](Inspector::set_belief_threshold) (0.85 by default), each
+    /// combined into one pattern.
     ///
     /// A belief keeps its id when evidence is added, and is identical on all nodes that have the
-    /// same patterns. It has the episodes of all its members, the most informative label and text,
-    /// and each node's newest opinion on any member. A pattern without an embedding forms a belief
-    /// by itself.
+    /// same patterns and threshold. It has the episodes of all its members, the most informative
+    /// label and text, and each node's newest opinion on any member. A pattern without an embedding
+    /// forms a belief by itself.
     ///
     /// Beliefs omit what engines have written to a removed pattern without knowing of the removal,
     /// and retracted episodes that engines have added again, even while [`Space::get`] still
     /// returns them. Manual writes are never omitted. See [`Feed::report`](crate::Feed::report).
     ///
     /// As with [`Space::snapshot`], the first call reads every pattern, and all callers share the
-    /// result. The same `Arc` is returned until a pattern or a tombstone changes.
+    /// result. The same `Arc` is returned until a pattern, a tombstone or the threshold changes.
     pub fn current_beliefs(&self) -> Result<Arc<Beliefs>> {
         self.with_beliefs(|_, cache| cache.beliefs.clone())
     }
@@ -125,10 +133,11 @@ impl Space {
         self.with_view(|view| {
             // Feeds write tombstones before patterns, so readers take them in the opposite order.
             let tombstones = self.tombstone_snapshot()?;
-            let cache = view.belief_cache.get_or_insert_with(|| BeliefCache {
-                changed: view.patterns.keys().cloned().collect(),
-                ..BeliefCache::default()
-            });
+            let threshold = threshold_in(tombstones.as_ref());
+            let cache = &mut view.belief_cache;
+            cache.take_if(|cache| cache.beliefs.threshold != threshold);
+
+            let cache = cache.get_or_insert_with(|| BeliefCache::new(&view.patterns, threshold));
             cache.update(&view.patterns, tombstones);
             Ok(read(&view.patterns, cache))
         })?
@@ -171,6 +180,20 @@ impl Inspector<'_> {
 }
 
 impl BeliefCache {
+    /// Creates a cache in which all patterns are yet to be grouped.
+    fn new(patterns: &Snapshot, threshold: Threshold) -> Self {
+        Self {
+            groups: Groups::new(threshold),
+            beliefs: Arc::new(Beliefs {
+                threshold,
+                ..Beliefs::default()
+            }),
+            filter: BeliefFilter::default(),
+            changed: patterns.keys().cloned().collect(),
+            dirty_leaders: BTreeSet::new(),
+        }
+    }
+
     fn update(&mut self, patterns: &Snapshot, tombstones: Option<Snapshot>) {
         let has_new_tombstones = self.filter.set_tombstones(tombstones);
         if !has_new_tombstones && self.changed.is_empty() && self.dirty_leaders.is_empty() {
@@ -224,7 +247,7 @@ impl BeliefCache {
             let old = beliefs.replace(&id, new);
             let has_changed = old.map_or(members.len() > 1, |old| old.members != members);
             if !is_initial_build && has_changed {
-                let opinions = beliefs.beliefs.get(&id).into_iter();
+                let opinions = beliefs.by_id.get(&id).into_iter();
                 let opinions = opinions.flat_map(|new| &new.pattern.sources.opinions);
                 let nodes: Vec<_> = opinions
                     .map(|opinion| opinion.replica.to_string())

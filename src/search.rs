@@ -1,216 +1,101 @@
 //! Full-text search, vector search, and lookups by episode or metadata.
 //!
-//! Each space has one index, which is loaded or built on the first search. Every search first
-//! applies the changes since the index's cursor, so it sees all earlier writes. The index is saved
-//! to a file for the next process. That file is derived data: if it is missing or damaged, the
-//! index is rebuilt from the patterns.
+//! Each space has one index, which is loaded or built on the first search, or earlier by a
+//! background thread. Every search first applies the changes since the index's cursor, so it sees
+//! all earlier writes. The index is saved to a file for the next process. That file is derived
+//! data: if it is missing or damaged, the index is rebuilt from the patterns.
 
+mod background;
+mod document;
 mod excerpt;
+mod files;
 mod filter;
 pub mod groups;
 mod index;
+mod indexes;
+mod inverter;
+mod keys;
 mod keywords;
 pub mod matrix;
+mod posting_list;
 mod postings;
 mod rank;
+mod runs;
+mod scan;
 mod selection;
 mod sketches;
 mod stop_words;
 mod threads;
+mod update;
 mod vectors;
 mod words;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockWriteGuard};
-use std::time::Duration;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
 
+use self::background::Background;
 pub use self::excerpt::excerpt;
+pub use self::files::cache_directory;
 pub use self::filter::Filter;
 use self::index::SearchIndex;
+use self::indexes::Indexes;
 pub use self::keywords::Keywords;
 pub use self::selection::{Selection, over_fetch};
 pub use self::vectors::SearchHit;
 use crate::model::codec::digest;
-use crate::model::{EpisodeId, Invalid, Key, Metadata, Pattern, PatternId, SpaceName};
-use crate::platform;
-use crate::writer::{Changes, Cursor, ErrorKind, Result, Writer, lock};
+use crate::model::{EpisodeId, Invalid, Metadata, Pattern, PatternId, SpaceName};
+use crate::writer::{Result, Writer, lock};
 
-/// An index with more unsaved changes than this is saved on close. The threshold grows with the
-/// size of the space, because saving takes longer.
-const SAVE_THRESHOLD: usize = 200;
-/// While the store is open, an index is only saved at this multiple of the threshold.
-const SAVE_FACTOR_WHILE_OPEN: usize = 20;
-
-/// The search indexes of all spaces of a store.
+/// Searches the spaces of a store.
 pub struct Search {
     writer: Writer,
-    /// Directory of the index files, or `None` to keep the indexes in memory only.
-    directory: Option<PathBuf>,
-    /// The writer thread locks this when it drops a space, so never hold the lock while waiting
-    /// for that thread.
-    indexes: Arc<Mutex<BTreeMap<SpaceName, Arc<RwLock<SearchIndex>>>>>,
-}
-
-impl SearchIndex {
-    /// Applies the next batch of changes, or rebuilds the index if the changes are unavailable or
-    /// most entries are stale. An error leaves the index partially updated.
-    fn update(&mut self, writer: &Writer, space: &SpaceName) -> Result<()> {
-        let Changes { patterns, cursor } = writer.changes(space, self.cursor, Duration::ZERO)?;
-        if let Some(ids) = patterns.filter(|_| !self.needs_rebuild()) {
-            let read = |id: PatternId| Ok((id.clone(), writer.get_readable(space, &id)?));
-            self.reindex([ids.into_iter().map(read).collect()])?;
-        } else {
-            *self = Self::default();
-            let mut next = Some(Key::default());
-            self.reindex(std::iter::from_fn(|| {
-                let page = writer.page(space, next.take()?).map(|(page, rest)| {
-                    next = rest;
-                    page.into_iter()
-                        .map(|pattern| (pattern.id.clone(), Some(pattern)))
-                        .collect()
-                });
-                Some(page)
-            }))?;
-        }
-
-        self.cursor = Some(cursor);
-        Ok(())
-    }
-
-    /// Whether the index includes all changes before `end`.
-    fn reaches(&self, end: Cursor) -> bool {
-        self.cursor.is_some_and(|cursor| cursor.reaches(end))
-    }
-
-    /// The number of unsaved changes above which saving the index is worth its cost.
-    fn save_threshold(&self) -> usize {
-        SAVE_THRESHOLD + self.count / 100
-    }
+    indexes: Arc<Indexes>,
+    background: Mutex<Option<Background>>,
 }
 
 impl Search {
+    /// `directory` holds the index files. Without one, the indexes are kept in memory only.
     pub fn new(writer: Writer, directory: Option<PathBuf>) -> Self {
-        let search = Self {
+        Self {
+            indexes: Arc::new(Indexes::new(writer.clone(), directory)),
             writer,
-            directory: directory.clone(),
-            indexes: Arc::default(),
-        };
-
-        let indexes = search.indexes.clone();
-        search.writer.on_drop(move |space| {
-            lock(&indexes).remove(space);
-            delete_file(directory.as_deref(), space);
-            delete_cache(directory.as_deref(), space);
-        });
-        search
-    }
-
-    fn path(&self, space: &SpaceName) -> Option<PathBuf> {
-        Some(path_in(self.directory.as_ref()?, space))
-    }
-
-    fn save(&self, space: &SpaceName, index: &mut SearchIndex) {
-        if let Some(path) = self.path(space)
-            && let Err(error) = index.save(&path, &self.writer.reader())
-        {
-            tracing::debug!(%error, "cannot write the search index");
-            // Retry once the threshold is reached again.
-            index.unsaved = 0;
-        }
-
-        // The space may have been dropped during the search.
-        if self.writer.space(space).is_none() {
-            delete_file(self.directory.as_deref(), space);
+            background: Mutex::default(),
         }
     }
 
-    /// Clears all indexes and deletes their files, which may contain terms of erased patterns.
-    ///
-    /// Log compaction usually deletes the whole directory, but a search may have saved an index
-    /// since.
+    /// Starts a thread that keeps the indexes of large spaces up to date, unless it is running.
+    pub fn index_in_background(&self) -> Result<()> {
+        let mut background = lock(&self.background);
+        if background.is_none() {
+            *background = Some(Background::start(
+                self.writer.clone(),
+                self.indexes.clone(),
+            )?);
+        }
+        Ok(())
+    }
+
+    /// Returns the percentage of the running index update that is done, if there is one.
+    pub fn progress(&self, space: &SpaceName) -> Result<Option<u8>> {
+        self.writer.existing(space)?;
+        Ok(self.indexes.progress(space))
+    }
+
+    /// See [`Indexes::clear`].
     pub fn clear(&self) {
-        let indexes = lock(&self.indexes).clone();
-        for (space, index) in &indexes {
-            let mut index = write(index);
-            *index = SearchIndex::default();
-            delete_file(self.directory.as_deref(), space);
-        }
+        self.indexes.clear();
     }
 
-    /// Brings the index of `space` up to date and runs `search` on it. While a catch-up is being
-    /// merged, new changes are not visible.
+    /// See [`Indexes::search`].
     fn search<T>(
         &self,
         space: &SpaceName,
         needs_vectors: bool,
         search: impl Fn(&SearchIndex) -> Result<T>,
     ) -> Result<T> {
-        let mut end = self.end(space)?;
-        let open = || {
-            self.path(space)
-                .and_then(|path| SearchIndex::open(&path, &self.writer.reader()).ok())
-        };
-        let load_index = || Arc::new(RwLock::new(open().unwrap_or_default()));
-        let index = lock(&self.indexes)
-            .entry(space.clone())
-            .or_insert_with(load_index)
-            .clone();
-
-        let mut attempt = || loop {
-            {
-                // Searches on an up-to-date index run concurrently under the read lock.
-                let index = index.read().unwrap_or_else(PoisonError::into_inner);
-                if index.reaches(end) && (!needs_vectors || index.has_vectors()) {
-                    return search(&index);
-                }
-            }
-            let mut index = write(&index);
-            let updated = self.update(&mut end, space, &mut index, needs_vectors);
-            updated.inspect_err(|_| *index = SearchIndex::default())?;
-        };
-
-        match attempt() {
-            // The index file may be corrupt, so rebuild the index and retry once.
-            Err(error) if error.kind() == ErrorKind::Damaged => {
-                *write(&index) = SearchIndex::default();
-                attempt()
-            }
-            result => result,
-        }
-    }
-
-    /// Returns the cursor after the last change of `space`.
-    fn end(&self, space: &SpaceName) -> Result<Cursor> {
-        Ok(self.writer.changes(space, None, Duration::ZERO)?.cursor)
-    }
-
-    /// Applies changes until `index` reaches `end`. After an error, the index must be discarded.
-    fn update(
-        &self,
-        end: &mut Cursor,
-        space: &SpaceName,
-        index: &mut SearchIndex,
-        needs_vectors: bool,
-    ) -> Result<()> {
-        while !index.reaches(*end) {
-            // The log id can change, for example when a clone separates. Cursors of the new log
-            // never reach the old `end`.
-            let now = self.end(space)?;
-            if !now.reaches(*end) {
-                *end = now;
-            }
-            index.update(&self.writer, space)?;
-        }
-
-        if needs_vectors {
-            index.load_vectors()?;
-        }
-        if index.unsaved > SAVE_FACTOR_WHILE_OPEN * index.save_threshold() {
-            self.save(space, index);
-        }
-        Ok(())
+        self.indexes.search(space, needs_vectors, search)
     }
 
     /// Vector search: returns the `count` patterns most similar to `query` among those that match
@@ -301,94 +186,8 @@ impl Search {
 }
 
 impl Drop for Search {
-    /// Saves the indexes with enough unsaved changes for the next process.
     fn drop(&mut self) {
-        let indexes = std::mem::take(&mut *lock(&self.indexes));
-        for (space, index) in indexes {
-            let mut index = write(&index);
-            // A stale index could write terms of erased patterns back to disk.
-            let is_current = self.end(&space).is_ok_and(|end| {
-                index.cursor == Some(end)
-                    || index.update(&self.writer, &space).is_ok() && index.cursor == Some(end)
-            });
-            if is_current && index.unsaved > index.save_threshold() {
-                self.save(&space, &mut index);
-            }
-        }
-    }
-}
-
-fn path_in(directory: &Path, space: &SpaceName) -> PathBuf {
-    directory.join(format!("search-{}", digest(space.as_str().as_bytes())))
-}
-
-/// Deletes the saved index of a space, if there is one.
-fn delete_file(directory: Option<&Path>, space: &SpaceName) {
-    if let Some(directory) = directory
-        && let Err(error) = platform::remove_file(&path_in(directory, space))
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        tracing::error!(
-            %error,
-            %space,
-            "cannot delete a search index; terms of erased patterns may remain"
-        );
-    }
-}
-
-/// Returns the directory for an application's caches of a space, within the index directory.
-pub fn cache_directory(directory: &Path, space: &SpaceName) -> PathBuf {
-    directory.join(format!("cache-{}", digest(space.as_str().as_bytes())))
-}
-
-/// Deletes the [`cache_directory`] of a space, if there is one.
-fn delete_cache(directory: Option<&Path>, space: &SpaceName) {
-    if let Some(directory) = directory
-        && let Err(error) = platform::remove_dir_all(&cache_directory(directory, space))
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        tracing::error!(%error, %space, "cannot delete the cache of a dropped space");
-    }
-}
-
-fn write(index: &RwLock<SearchIndex>) -> RwLockWriteGuard<'_, SearchIndex> {
-    index.write().unwrap_or_else(PoisonError::into_inner)
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::mpsc::channel;
-    use std::thread;
-
-    use super::*;
-    use crate::writer::{Identity, Own};
-
-    /// Cursors of the new log never reach the end cursor that the search captured at its start.
-    #[test]
-    fn search_terminates_if_the_store_changes_identity_concurrently() {
-        let writer = crate::process::Local::in_memory().unwrap().writer;
-        let search = Search::new(writer.clone(), None);
-        let space = SpaceName::new("s").unwrap();
-        writer.create_space(&space).unwrap();
-        let index = lock(&search.indexes)
-            .entry(space.clone())
-            .or_default()
-            .clone();
-
-        let held = write(&index);
-        let (done, found) = channel();
-        thread::spawn(move || done.send(search.full_text(&space, "rain", 1, None)));
-        // The search clones the `Arc` after it has captured the end cursor.
-        while Arc::strong_count(&index) < 3 {
-            thread::yield_now();
-        }
-        writer
-            .separate(writer.id(), Identity::new().unwrap(), Own::Since(0))
-            .unwrap();
-        drop(held);
-        assert_eq!(
-            found.recv_timeout(Duration::from_secs(10)),
-            Ok(Ok(Vec::new()))
-        );
+        drop(lock(&self.background).take());
+        self.indexes.close();
     }
 }

@@ -31,8 +31,8 @@ pub use files::{Files, LogDirectory, TemporaryFiles};
 pub use fingerprint::Fingerprint;
 pub use format::FormatScan;
 #[cfg(feature = "internals")]
-pub use index::Visit;
-pub use index::{Batch, Index, MemoryIndex};
+pub use index::{Batch, Visit};
+pub use index::{Index, MemoryIndex};
 pub use log::FILE_MAX;
 #[cfg(feature = "internals")]
 pub use log::Log;

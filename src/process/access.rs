@@ -5,6 +5,7 @@
 //! decides which process is the lock holder, and every call must be safe to retry.
 
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::RecvTimeoutError;
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::thread;
@@ -39,6 +40,8 @@ pub struct Access {
     backend: RwLock<Arc<Backend>>,
     /// The store's directory, set if this process may take over when the lock holder exits.
     shared: OnceLock<PathBuf>,
+    /// Whether to start background indexing after taking over.
+    indexes_in_background: AtomicBool,
 }
 
 enum Backend {
@@ -97,6 +100,7 @@ impl Access {
         Self {
             backend: RwLock::new(Arc::new(backend)),
             shared: OnceLock::new(),
+            indexes_in_background: AtomicBool::new(false),
         }
     }
 
@@ -131,6 +135,12 @@ impl Access {
     /// Performs a call. Fails unless `T` is the type that [`dispatch`] returns for it.
     pub fn call<T: FromReply>(&self, call: &Call) -> Result<T> {
         self.with_retry(|session| session.call(call))
+    }
+
+    /// See [`Maintenance::index_in_background`](crate::Maintenance::index_in_background).
+    pub fn index_in_background(&self) -> Result<()> {
+        self.indexes_in_background.store(true, Ordering::Relaxed);
+        self.call(&Call::IndexInBackground)
     }
 
     /// Pulls the contents of `peer`, a replica in this process, into `space`.
@@ -193,6 +203,13 @@ impl Access {
             // empty replacement would hide that and receive the writes meant for the original.
             let must_exist = true;
             *backend = Arc::new(Backend::open_or_attach(directory, must_exist, |_| Ok(()))?);
+
+            if let Backend::Local { local, .. } = &**backend
+                && self.indexes_in_background.load(Ordering::Relaxed)
+                && let Err(error) = local.search.index_in_background()
+            {
+                tracing::warn!(%error, "cannot build search indexes in the background");
+            }
         }
         Ok(backend.clone())
     }

@@ -101,6 +101,10 @@ pub enum Call {
     SimilarWhere(SpaceName, Vec<f32>, usize, Selection),
     /// Returns a number that changes when the space is dropped and added again.
     Generation(SpaceName),
+    /// Keeps the search indexes up to date until the lock holder closes the store.
+    IndexInBackground,
+    /// Returns the percentage of the running search index update that is done, if there is one.
+    IndexingProgress(SpaceName),
 }
 
 impl Call {
@@ -109,7 +113,16 @@ impl Call {
             Self::Verify | Self::CheckIndex | Self::History(..) | Self::FullHistory(..) => {
                 LONG_TIMEOUT
             }
-            Self::SearchWhere(..) | Self::SimilarWhere(..) => LONG_TIMEOUT,
+            // These may have to build the search index.
+            Self::Search(..)
+            | Self::SearchAmong(..)
+            | Self::SearchWhere(..)
+            | Self::Similar(..)
+            | Self::SimilarAmong(..)
+            | Self::SimilarWhere(..)
+            | Self::Citing(..)
+            | Self::Matching(..)
+            | Self::Dimensions(_) => LONG_TIMEOUT,
             _ if self.is_write() => LONG_TIMEOUT,
             Self::Network(call) => call.timeout().saturating_add(TIMEOUT).min(LONG_TIMEOUT),
             _ => TIMEOUT,
@@ -220,6 +233,8 @@ pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply>
         Call::AddErasures(new) => Reply::from(add_erasures(writer, &new)?),
         Call::EraseDue => Reply::from(erase_due(writer)?),
         Call::Generation(space) => Reply::from(writer.generation(&space)?),
+        Call::IndexInBackground => Reply::from(search.index_in_background()?),
+        Call::IndexingProgress(space) => Reply::from(search.progress(&space)?),
         Call::Format => Reply::from(writer.format()),
         Call::Matching(space, metadata) => Reply::from(search.matching(&space, &metadata)?),
         Call::SearchAmong(space, words, count, metadata) => {

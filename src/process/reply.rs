@@ -70,6 +70,7 @@ replies! {
     Flag(bool) => encode,
     Count(usize) => encode,
     Number(u32) => encode,
+    Percent(Option<u8>) => encode,
     Text(String) => encode,
     Spaces(Vec<SpaceName>) => encode,
     Totals((Digest, usize)) => encode,

@@ -3,66 +3,54 @@
 //!
 //! Each pattern has a document number. A changed pattern gets the next unused number and its old
 //! number is marked stale, so posting lists are append-only and an update does not need the old
-//! terms. Stale numbers are skipped on read and dropped from the lists when the index is saved.
+//! terms. A list is the part in the file, followed by the part in memory. Stale numbers are skipped
+//! on read and dropped from the lists when the index is saved.
 //!
 //! The file is derived data, like the pattern index, and is deleted with it.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Bound;
 use std::path::Path;
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
+use super::document::{Document, Row};
+use super::keys::{self, kind};
+use super::posting_list::{self, PostingList};
 use super::postings::intersect;
+use super::runs::{Run, Runs, Sorter};
 use super::vectors::Vectors;
-use super::words::{Term, TermKind, terms};
-use crate::model::codec::{digest, encode, read};
-use crate::model::{Digest, Metadata, Pattern, PatternId};
+use super::words::Term;
+use crate::model::codec::{encode, read};
+use crate::model::{Digest, Metadata, PatternId};
 use crate::storage::{
-    Batch, Checkpoint, Fingerprint, Index, MemoryIndex, Reader, SortedFile, SortedWriter,
+    Checkpoint, Fingerprint, Index, MemoryIndex, Reader, SortedFile, SortedWriter,
 };
-use crate::writer::{Cursor, Result};
+use crate::writer::Cursor;
 
-/// Version of the index file. Increment it when [`terms`] or the encoding of [`Vectors`] changes,
+/// Version of the index file. Increment it when the tokenizer or the encoding of any row changes,
 /// so that old files are rebuilt.
 const FORMAT: u32 = 3;
-/// The most episodes per pattern that are used for ranking. A pattern can cite thousands.
-const EPISODES_MAX: usize = 64;
-/// The shortest id suffix that is recognized as a hash: the length of a UUID's last group.
-const HASH_MIN: usize = 12;
 /// The index is rebuilt when stale document numbers outnumber live ones by more than this.
 const STALE_MAX: usize = 10_000;
+/// The estimated memory of an unsaved row besides its content, in bytes: its slot in the map, unused
+/// slots, and two allocations.
+const ENTRY_OVERHEAD: usize = 110;
+/// Progress is reported once per this many rows that are saved.
+const ROWS_PER_REPORT: usize = 4096;
 
-/// The key of the row with the [`Fingerprint`] of the log that the file was built from. It is not
-/// part of [`Head`], so that earlier versions can still read the file.
+/// The key of the row with the [`Fingerprint`] of the log that the file was built from.
 const FINGERPRINT: &[u8] = &[kind::HEAD, 0];
-
-/// Key prefixes. Each comment describes the rest of the key and the value.
-mod kind {
-    /// A [`super::Head`].
-    pub const HEAD: u8 = 0;
-    /// Digest of a pattern id, mapped to its document number.
-    pub const PATTERN: u8 = 1;
-    /// Document number, mapped to its [`super::Row`].
-    pub const NUMBER: u8 = 2;
-    /// Digest of an episode id, mapped to a posting list.
-    pub const EPISODE: u8 = 3;
-    /// Word pair, mapped to a posting list.
-    pub const PAIR: u8 = 4;
-    /// Word, mapped to a posting list.
-    pub const WORD: u8 = 5;
-    /// Digest of a metadata field and its value, mapped to a posting list.
-    pub const METADATA: u8 = 6;
-    /// Number of dimensions, mapped to embeddings: see [`super::Vectors::save`].
-    pub const VECTORS: u8 = 7;
-}
 
 pub struct SearchIndex {
     /// Position in the space's changes up to which the index is current.
     pub cursor: Option<Cursor>,
-    rows: Arc<dyn Index>,
+    /// The rows of the file.
+    saved: Box<dyn Index>,
+    /// The stored fields and postings of the documents that were added after the file was written.
+    recent: BTreeMap<Box<[u8]>, Vec<u8>>,
     /// Word count plus 1 for each document number, capped at 255. 0 marks a stale number.
     pub lengths: Vec<u8>,
     /// The number of live patterns.
@@ -71,8 +59,15 @@ pub struct SearchIndex {
     pub vectors: BTreeMap<usize, Vectors>,
     /// Dimensions whose embeddings have not been loaded from the file yet.
     stored_vectors: BTreeSet<usize>,
-    /// The number of changes since the last save.
-    pub unsaved: usize,
+    pub unsaved: Unsaved,
+}
+
+/// What has been added to an index since the last attempt to save it.
+#[derive(Default)]
+pub struct Unsaved {
+    pub changes: usize,
+    /// The estimated memory use of the rows.
+    pub bytes: usize,
 }
 
 /// The first row of the file.
@@ -84,31 +79,17 @@ struct Head {
     vectors: BTreeSet<usize>,
 }
 
-/// The stored fields of a document.
-#[derive(Serialize, Deserialize)]
-pub struct Row {
-    pattern: PatternId,
-    /// Digests of up to [`EPISODES_MAX`] episodes that the pattern cites.
-    pub episodes: Vec<Digest>,
-}
-
-/// Row updates and new postings that are applied as one batch.
-#[derive(Default)]
-struct PendingBatch {
-    rows: Batch,
-    postings: HashMap<Vec<u8>, Vec<u32>>,
-}
-
 impl Default for SearchIndex {
     fn default() -> Self {
         Self {
             cursor: None,
-            rows: Arc::new(MemoryIndex::default()),
+            saved: Box::new(MemoryIndex::default()),
+            recent: BTreeMap::new(),
             lengths: Vec::new(),
             count: 0,
             vectors: BTreeMap::new(),
             stored_vectors: BTreeSet::new(),
-            unsaved: 0,
+            unsaved: Unsaved::default(),
         }
     }
 }
@@ -116,85 +97,158 @@ impl Default for SearchIndex {
 impl SearchIndex {
     /// Opens a saved index. Fails if it was not built from the log that `reader` reads.
     pub fn open(path: &Path, reader: &Reader) -> io::Result<Self> {
-        let rows = Arc::new(Checkpoint::new(SortedFile::open(path)?));
-        let head: Option<Head> = rows.get(&[kind::HEAD])?.and_then(|head| read(&head).ok());
+        let saved = Box::new(Checkpoint::new(SortedFile::open(path)?));
+        let head: Option<Head> = saved.get(&[kind::HEAD])?.and_then(|head| read(&head).ok());
         let head = head.filter(|head| head.format == FORMAT);
         let head = head.ok_or_else(|| damaged("written by another version"))?;
 
         let fingerprint: Option<Fingerprint> =
-            rows.get(FINGERPRINT)?.and_then(|row| read(&row).ok());
+            saved.get(FINGERPRINT)?.and_then(|row| read(&row).ok());
         if !fingerprint.is_some_and(|fingerprint| reader.has_fingerprint(&fingerprint)) {
             return Err(damaged("built from a different log"));
         }
 
         let mut vectors = BTreeMap::new();
         for &dimensions in &head.vectors {
-            let key = vectors_key(dimensions);
-            vectors.insert(dimensions, Vectors::open(&*rows, &key, dimensions)?);
+            let key = keys::vectors(dimensions);
+            vectors.insert(dimensions, Vectors::open(&*saved, &key, dimensions)?);
         }
 
-        let cursor = Some(head.cursor);
         let lengths = head.lengths.into_vec();
         let count = lengths.iter().filter(|length| **length > 0).count();
         Ok(Self {
-            cursor,
-            rows,
+            cursor: Some(head.cursor),
+            saved,
+            recent: BTreeMap::new(),
             lengths,
             count,
             vectors,
             stored_vectors: head.vectors,
-            unsaved: 0,
+            unsaved: Unsaved::default(),
         })
     }
 
-    /// Writes the index to `path` without stale postings, and serves later reads from that file.
-    pub fn save(&mut self, path: &Path, reader: &Reader) -> io::Result<()> {
-        let (Some(cursor), Some(directory)) = (self.cursor, path.parent()) else {
-            return Ok(());
-        };
-        self.load_vectors()?;
-
-        let mut file = SortedWriter::new(directory)?;
+    /// Merges the index and `runs` into `file` without stale documents, renames it to `path`, and
+    /// serves later reads from it. The embeddings must be loaded. An error leaves the index intact.
+    ///
+    /// `report` receives the fraction of `runs` that is done, and cancels by returning an error.
+    pub fn save(
+        &mut self,
+        runs: &Runs,
+        mut file: SortedWriter,
+        path: &Path,
+        fingerprint: &Fingerprint,
+        report: impl Fn(f32) -> io::Result<()>,
+    ) -> io::Result<()> {
         let head = Head {
             format: FORMAT,
-            cursor,
+            cursor: self.cursor.ok_or_else(|| damaged("not built yet"))?,
             lengths: ByteBuf::from(&*self.lengths),
             vectors: self.vectors.keys().copied().collect(),
         };
         file.add(&[kind::HEAD], &encode(&head))?;
-        file.add(
-            FINGERPRINT,
-            &encode(&reader.fingerprint(cursor.position())?),
-        )?;
-
-        self.rows.scan(&[kind::PATTERN], &[], &mut |key, row| {
-            file.add(key, row).map(|()| true)
-        })?;
-        self.rows.scan(&[kind::NUMBER], &[], &mut |key, row| {
-            if self.is_live(number(&key[1..])?) {
-                file.add(key, row)?;
-            }
-            Ok(true)
-        })?;
-        for kind in [kind::EPISODE, kind::PAIR, kind::WORD, kind::METADATA] {
-            self.rows.scan(&[kind], &[], &mut |key, row| {
-                let numbers: Vec<u32> = self.decode_postings(row).collect();
-                if !numbers.is_empty() {
-                    file.add(key, &append_postings(None, &numbers))?;
-                }
-                Ok(true)
-            })?;
-        }
+        file.add(FINGERPRINT, &encode(fingerprint))?;
+        self.write_rows(runs, &mut file, &report)?;
 
         for (dimensions, vectors) in &mut self.vectors {
+            report(1.0)?;
             vectors.retain(|number| is_current(&self.lengths, number));
-            vectors.save(&mut file, &vectors_key(*dimensions))?;
+            vectors.save(&mut file, &keys::vectors(*dimensions))?;
         }
 
         file.finish(path)?;
-        self.rows = Arc::new(Checkpoint::new(SortedFile::open(path)?));
-        self.unsaved = 0;
+        self.saved = Box::new(Checkpoint::new(SortedFile::open(path)?));
+        self.recent.clear();
+        self.unsaved = Unsaved::default();
         Ok(())
+    }
+
+    /// Writes the stored fields and posting lists of the old file, of memory and of `runs`.
+    fn write_rows(
+        &self,
+        runs: &Runs,
+        file: &mut SortedWriter,
+        report: &impl Fn(f32) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut recent = Run::default();
+        for (key, value) in &self.recent {
+            recent.push(key, value);
+        }
+
+        let mut written = 0;
+        let mut live = PostingList::default();
+        let mut write = |key: &[u8], value: &[u8], fraction: f32| {
+            written += 1;
+            if written % ROWS_PER_REPORT == 0 {
+                report(fraction)?;
+            }
+
+            match keys::as_number(key) {
+                Some(number) if self.is_live(number) => return file.add(key, value),
+                Some(_) => return Ok(()),
+                None => live.clear(),
+            }
+            for number in self.live_postings(value) {
+                live.push(number);
+            }
+            match live.as_bytes() {
+                [] => Ok(()),
+                list => file.add(key, list),
+            }
+        };
+
+        let mut newer = runs.merge_after(&recent)?;
+        let mut key = Vec::new();
+        let mut value = Vec::new();
+        self.saved
+            .scan(&[], &[kind::NUMBER], &mut |old_key, old_value| {
+                if old_key >= &[kind::VECTORS][..] {
+                    return Ok(false);
+                }
+                while newer.next_key().is_some_and(|next| next < old_key) {
+                    newer.pop(&mut key, &mut value)?;
+                    write(&key, &value, newer.fraction())?;
+                }
+
+                let mut joined = old_value;
+                let mut buffer = Vec::new();
+                if newer.next_key() == Some(old_key) {
+                    newer.pop(&mut key, &mut value)?;
+                    buffer.extend_from_slice(old_value);
+                    posting_list::append(&mut buffer, &value);
+                    joined = &buffer;
+                }
+                write(old_key, joined, newer.fraction())?;
+                Ok(true)
+            })?;
+
+        while newer.pop(&mut key, &mut value)? {
+            write(&key, &value, newer.fraction())?;
+        }
+        Ok(())
+    }
+
+    /// Makes the documents in `runs` searchable without saving them.
+    pub fn keep_in_memory(&mut self, runs: &Runs) -> io::Result<()> {
+        let nothing = Run::default();
+        let mut rows = runs.merge_after(&nothing)?;
+        let mut key = Vec::new();
+        let mut value = Vec::new();
+        while rows.pop(&mut key, &mut value)? {
+            self.unsaved.bytes += value.len();
+            if let Some(list) = self.recent.get_mut(key.as_slice()) {
+                posting_list::append(list, &value);
+            } else {
+                self.unsaved.bytes += key.len() + ENTRY_OVERHEAD;
+                self.recent.insert(key.as_slice().into(), value.clone());
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the index includes all changes before `end`.
+    pub fn reaches(&self, end: Cursor) -> bool {
+        self.cursor.is_some_and(|cursor| cursor.reaches(end))
     }
 
     /// Whether so many document numbers are stale that the index should be rebuilt.
@@ -202,94 +256,32 @@ impl SearchIndex {
         self.lengths.len() > 2 * self.count + STALE_MAX
     }
 
-    /// Reindexes the given patterns. `None` removes a pattern from the index.
-    pub fn reindex(
-        &mut self,
-        pages: impl IntoIterator<Item = Result<Vec<(PatternId, Option<Pattern>)>>>,
-    ) -> Result<()> {
-        let mut pending = PendingBatch::default();
-        for page in pages {
-            for (id, pattern) in page? {
-                self.set(&id, pattern, &mut pending)?;
-                self.unsaved += 1;
+    /// Marks the document of `id` stale, if there is one.
+    pub fn remove(&mut self, id: &PatternId) -> io::Result<()> {
+        for number in self.postings_at(&keys::pattern(id))? {
+            if self.pattern(number)?.as_ref() == Some(id) {
+                self.lengths[number as usize] = 0;
+                self.count -= 1;
             }
         }
-
-        for (key, numbers) in pending.postings {
-            let row = append_postings(self.rows.get(&key)?, &numbers);
-            pending.rows.insert(key.into(), Some(row.into()));
-        }
-        Ok(self.rows.apply(&pending.rows)?)
+        Ok(())
     }
 
-    /// Marks the old document of `id` stale and, unless it was removed, indexes a new one.
-    fn set(
-        &mut self,
-        id: &PatternId,
-        pattern: Option<Pattern>,
-        pending: &mut PendingBatch,
-    ) -> io::Result<()> {
-        let pattern_key = hashed_key(kind::PATTERN, id.as_str());
-        if let Some(row) = self.rows.get(&pattern_key)?
-            && let Some(length) = self.lengths.get_mut(number(&row)? as usize)
-        {
-            self.count -= usize::from(*length > 0);
-            *length = 0;
-        }
-        let Some(pattern) = pattern else {
-            pending.rows.insert(pattern_key.into(), None);
-            return Ok(());
-        };
-
-        let number =
-            u32::try_from(self.lengths.len()).map_err(|_| damaged("out of document numbers"))?;
-        pending
-            .rows
-            .insert(pattern_key.into(), Some(number.to_be_bytes().into()));
-
-        let mut add_posting = |key: Vec<u8>| pending.postings.entry(key).or_default().push(number);
-        let episodes = pattern
-            .episodes
-            .iter()
-            .map(|episode| digest(episode.as_str().as_bytes()));
-        let mut episodes: Vec<Digest> = episodes.collect();
-        for episode in &episodes {
-            add_posting(key(kind::EPISODE, &episode.0));
-        }
-        for field in pattern.metadata.iter().flat_map(Metadata::terms) {
-            add_posting(hashed_key(kind::METADATA, &field));
-        }
-
-        let mut tokens = terms(&searchable_text(&pattern));
-        let word_count = tokens
-            .iter()
-            .filter(|term| term.kind == TermKind::Word)
-            .count();
-        self.lengths
-            .push(u8::try_from(word_count + 1).unwrap_or(u8::MAX));
+    /// Gives a document the next number. The index is incomplete until the runs of `sorter` are
+    /// passed to [`Self::save`] or [`Self::keep_in_memory`].
+    pub fn add(&mut self, document: &Document, sorter: &mut Sorter) -> io::Result<()> {
+        let number = u32::try_from(self.lengths.len())
+            .ok()
+            .filter(|number| *number < u32::MAX)
+            .ok_or_else(|| damaged("out of document numbers"))?;
+        self.lengths.push(document.length);
         self.count += 1;
-        tokens.sort_unstable();
-        tokens.dedup();
-        for term in &tokens {
-            add_posting(term_key(term));
-        }
 
-        if let Some(embedding) = &pattern.embedding {
-            self.vectors
-                .entry(embedding.len())
-                .or_default()
-                .add(number, embedding);
+        sorter.add(number, document);
+        if let Some(embedding) = &document.embedding {
+            let vectors = self.vectors.entry(embedding.len()).or_default();
+            vectors.add(number, embedding);
         }
-
-        episodes.truncate(EPISODES_MAX);
-        let row = encode(&Row {
-            pattern: pattern.id,
-            episodes,
-        });
-        pending.rows.insert(
-            key(kind::NUMBER, &number.to_be_bytes()).into(),
-            Some(row.into()),
-        );
         Ok(())
     }
 
@@ -297,50 +289,49 @@ impl SearchIndex {
         is_current(&self.lengths, number)
     }
 
-    /// Decodes a posting list written by [`append_postings`], skipping stale document numbers.
-    fn decode_postings<'a>(&'a self, row: &'a [u8]) -> impl Iterator<Item = u32> + 'a {
-        let mut last = 0_u32;
-        let mut delta = 0_u32;
-        let mut shift = 0;
-        row.iter().skip(4).filter_map(move |byte| {
-            delta |= u32::from(byte & 0x7f) << (shift & 31);
-            shift += 7;
-            if byte & 0x80 > 0 {
-                return None;
-            }
-            last = last.wrapping_add(delta);
-            delta = 0;
-            shift = 0;
-            self.is_live(last).then_some(last)
-        })
+    /// Decodes a posting list, skipping stale document numbers.
+    fn live_postings(&self, list: &[u8]) -> impl Iterator<Item = u32> {
+        posting_list::decode(list).filter(|number| self.is_live(*number))
     }
 
     fn postings_at(&self, key: &[u8]) -> io::Result<Vec<u32>> {
-        Ok(self
-            .decode_postings(&self.rows.get(key)?.unwrap_or_default())
-            .collect())
+        let mut list = self.saved.get(key)?.unwrap_or_default();
+        if let Some(recent) = self.recent.get(key) {
+            posting_list::append(&mut list, recent);
+        }
+        Ok(self.live_postings(&list).collect())
     }
 
     /// Calls `visit` with the match strength and document number of each posting of `term` and of
     /// its inflections.
     pub fn visit(&self, term: &Term, visit: &mut dyn FnMut(f32, u32)) -> io::Result<()> {
         let Some(start) = term.inflection_prefix() else {
-            for number in self.postings_at(&term_key(term))? {
+            for number in self.postings_at(&keys::term(term))? {
                 visit(1.0, number);
             }
             return Ok(());
         };
-        self.rows
-            .scan(&key(kind::WORD, start.as_bytes()), &[], &mut |key, row| {
-                let match_strength =
-                    std::str::from_utf8(&key[1..]).map_or(0.0, |other| term.match_strength(other));
-                if match_strength > 0.0 {
-                    for number in self.decode_postings(row) {
-                        visit(match_strength, number);
-                    }
+
+        let mut visit_list = |key: &[u8], list: &[u8]| {
+            let match_strength =
+                std::str::from_utf8(&key[1..]).map_or(0.0, |other| term.match_strength(other));
+            if match_strength > 0.0 {
+                for number in self.live_postings(list) {
+                    visit(match_strength, number);
                 }
-                Ok(true)
-            })
+            }
+        };
+
+        let prefix = keys::join(kind::WORD, start.as_bytes());
+        let bounds = (Bound::Included(prefix.as_slice()), Bound::Unbounded);
+        let recent = self.recent.range::<[u8], _>(bounds);
+        for (key, list) in recent.take_while(|(key, _)| key.starts_with(&prefix)) {
+            visit_list(key, list);
+        }
+        self.saved.scan(&prefix, &[], &mut |key, list| {
+            visit_list(key, list);
+            Ok(true)
+        })
     }
 
     /// Returns the pattern id of a document, or `None` if the number is stale.
@@ -352,17 +343,22 @@ impl SearchIndex {
         if !self.is_live(number) {
             return Ok(None);
         }
-        let row = self.rows.get(&key(kind::NUMBER, &number.to_be_bytes()))?;
-        row.map(|row| read(&row).map_err(damaged)).transpose()
+
+        let key = keys::number(number);
+        let decode = |row: &[u8]| read(row).map_err(damaged);
+        match self.recent.get(key.as_slice()) {
+            Some(row) => decode(row).map(Some),
+            None => self.saved.get(&key)?.as_deref().map(decode).transpose(),
+        }
     }
 
     pub fn with_episode(&self, episode: Digest) -> io::Result<Vec<u32>> {
-        self.postings_at(&key(kind::EPISODE, &episode.0))
+        self.postings_at(&keys::episode(episode))
     }
 
     /// Returns the documents that have one of the terms from [`Metadata::terms`].
     pub fn with_metadata_term(&self, term: &str) -> io::Result<Vec<u32>> {
-        self.postings_at(&hashed_key(kind::METADATA, term))
+        self.postings_at(&keys::metadata(term))
     }
 
     /// Returns the documents whose metadata contains all fields of `metadata` with equal values, in
@@ -403,7 +399,7 @@ impl SearchIndex {
     pub fn load_vectors(&mut self) -> io::Result<()> {
         while let Some(dimensions) = self.stored_vectors.pop_first() {
             let vectors = self.vectors.entry(dimensions).or_default();
-            vectors.load(&*self.rows, &vectors_key(dimensions), dimensions)?;
+            vectors.load(&*self.saved, &keys::vectors(dimensions), dimensions)?;
         }
         Ok(())
     }
@@ -429,88 +425,6 @@ fn is_current(lengths: &[u8], number: u32) -> bool {
     lengths
         .get(number as usize)
         .is_some_and(|length| *length > 0)
-}
-
-/// The text indexed for a pattern: its id (unless it ends in a hash), label and texts.
-fn searchable_text(pattern: &Pattern) -> String {
-    let label = pattern.label.as_ref().map_or("", |label| label.as_str());
-    let id = if is_hashed(&pattern.id) {
-        ""
-    } else {
-        pattern.id.as_str()
-    };
-
-    let mut combined = format!("{id} {label}");
-    for text in pattern.text.iter().chain(&pattern.other_texts) {
-        combined.push('\n');
-        combined.push_str(text.as_str());
-    }
-    combined
-}
-
-/// Whether `id` ends in a hexadecimal hash, which makes it useless as search text.
-fn is_hashed(id: &PatternId) -> bool {
-    let suffix = id
-        .as_str()
-        .rsplit(|c: char| !c.is_ascii_alphanumeric())
-        .next()
-        .unwrap_or_default();
-    let contains = |class: fn(&u8) -> bool| suffix.as_bytes().iter().any(class);
-    let is_hex = suffix.bytes().all(|byte| byte.is_ascii_hexdigit());
-    suffix.len() >= HASH_MIN
-        && is_hex
-        && contains(u8::is_ascii_digit)
-        && contains(u8::is_ascii_alphabetic)
-}
-
-fn key(kind: u8, name: &[u8]) -> Vec<u8> {
-    [&[kind], name].concat()
-}
-
-/// Builds a key from the digest of `name`, since ids and fields can exceed the key size limit.
-fn hashed_key(kind: u8, name: &str) -> Vec<u8> {
-    key(kind, &digest(name.as_bytes()).0)
-}
-
-fn vectors_key(dimensions: usize) -> Vec<u8> {
-    key(kind::VECTORS, &dimensions.to_be_bytes())
-}
-
-fn term_key(term: &Term) -> Vec<u8> {
-    let prefix = match term.kind {
-        TermKind::Word => kind::WORD,
-        TermKind::Pair => kind::PAIR,
-    };
-    key(prefix, term.text.as_bytes())
-}
-
-fn number(bytes: &[u8]) -> io::Result<u32> {
-    let bytes = bytes
-        .try_into()
-        .map_err(|_| damaged("truncated document number"))?;
-    Ok(u32::from_be_bytes(bytes))
-}
-
-/// Appends ascending document numbers to a posting list. The encoding is the last number as a
-/// little-endian `u32`, followed by the deltas as LEB128 varints.
-fn append_postings(row: Option<Vec<u8>>, numbers: &[u32]) -> Vec<u8> {
-    let mut row = row
-        .filter(|row| row.len() >= 4)
-        .unwrap_or_else(|| vec![0; 4]);
-    let mut last = row
-        .first_chunk()
-        .map_or(0, |last| u32::from_le_bytes(*last));
-    for number in numbers {
-        let mut delta = number - last;
-        while delta >= 0x80 {
-            row.push(delta.to_le_bytes()[0] | 0x80);
-            delta >>= 7;
-        }
-        row.push(delta.to_le_bytes()[0]);
-        last = *number;
-    }
-    row[..4].copy_from_slice(&last.to_le_bytes());
-    row
 }
 
 fn damaged(what: impl std::fmt::Display) -> io::Error {

@@ -71,42 +71,53 @@ pub struct QueryTerm {
 
 /// Tokenizes `text`. Terms are returned in order and may repeat.
 pub fn terms(text: &str) -> Vec<Term> {
-    let text = normalized(text);
     let mut tokens = Vec::new();
+    visit_terms(text, |kind, text| {
+        tokens.push(Term {
+            kind,
+            text: text.into(),
+        });
+    });
+    tokens
+}
+
+/// Like [`terms`], but passes each term to `visit` instead of allocating it.
+pub fn visit_terms(text: &str, mut visit: impl FnMut(TermKind, &str)) {
+    let text = normalized(text);
     let mut word = String::new();
     let mut last = None;
-    // The previous word, if it can form a pair with the current one: at most one character, not
-    // whitespace, lies between them.
-    let mut previous_word: Option<String> = None;
+    // The previous word and a dot, if that word can form a pair with the current one: at most one
+    // character, not whitespace, lies between them. Otherwise empty.
+    let mut pair = String::new();
 
     for letter in text.chars().chain(iter::once(' ')) {
-        let is_word_char = letter.is_alphanumeric() || is_combining_mark(letter);
+        let is_word_char =
+            letter.is_alphanumeric() || !letter.is_ascii() && is_combining_mark(letter);
         let starts_word = last.is_some_and(|last: char| {
             // A camel-case boundary, as in `maxRetries`.
-            let is_camel_case = last.is_lowercase() && letter.is_uppercase();
+            let is_camel_case = letter.is_uppercase() && last.is_lowercase();
             !is_word_char || is_unspaced_script(last) != is_unspaced_script(letter) || is_camel_case
         });
         if starts_word {
-            let mut next = std::mem::take(&mut word);
-            trim_word(&mut next);
+            trim_word(&mut word);
             if last.is_some_and(is_unspaced_script) {
-                push_bigrams(&next, &mut tokens);
-                previous_word = None;
+                visit_bigrams(&word, &mut visit);
+                pair.clear();
             } else {
-                if let Some(previous_word) = previous_word.take() {
-                    tokens.push(Term {
-                        kind: TermKind::Pair,
-                        text: format!("{previous_word}.{next}"),
-                    });
+                if !pair.is_empty() {
+                    pair.push_str(&word);
+                    visit(TermKind::Pair, &pair);
+                    pair.clear();
                 }
-                tokens.push(Term {
-                    kind: TermKind::Word,
-                    text: next.clone(),
-                });
-                previous_word = (!letter.is_whitespace()).then_some(next);
+                visit(TermKind::Word, &word);
+                if !letter.is_whitespace() {
+                    pair.push_str(&word);
+                    pair.push('.');
+                }
             }
+            word.clear();
         } else if !is_word_char {
-            previous_word = None;
+            pair.clear();
         }
 
         last = is_word_char.then_some(letter);
@@ -114,7 +125,6 @@ pub fn terms(text: &str) -> Vec<Term> {
             push_folded(letter, &mut word);
         }
     }
-    tokens
 }
 
 /// Parses a query into distinct, weighted terms.
@@ -275,7 +285,8 @@ fn push_folded(letter: char, word: &mut String) {
 /// Whether `letter` belongs to a script written without spaces. Korean is included because its
 /// particles attach to nouns.
 pub fn is_unspaced_script(letter: char) -> bool {
-    matches!(letter,
+    !letter.is_ascii()
+        && matches!(letter,
         // Thai, Lao, Tibetan and Burmese
         '\u{e00}'..='\u{109f}'
         // Khmer
@@ -287,15 +298,12 @@ pub fn is_unspaced_script(letter: char) -> bool {
         | '\u{ac00}'..='\u{d7a3}')
 }
 
-/// Appends the overlapping character bigrams of `word`, and its last character.
-fn push_bigrams(word: &str, tokens: &mut Vec<Term>) {
+/// Visits the overlapping character bigrams of `word`, and its last character.
+fn visit_bigrams(word: &str, visit: &mut impl FnMut(TermKind, &str)) {
     let starts: Vec<usize> = word.char_indices().map(|(start, _)| start).collect();
     for (at, start) in starts.iter().enumerate() {
         let end = starts.get(at + 2).copied().unwrap_or(word.len());
-        tokens.push(Term {
-            kind: TermKind::Word,
-            text: word[*start..end].into(),
-        });
+        visit(TermKind::Word, &word[*start..end]);
     }
 }
 
@@ -309,7 +317,7 @@ fn trim_word(word: &mut String) {
         word.drain(..article.len());
     }
     // Text without spaces is split into bigrams, so it needs no limit.
-    if !word.starts_with(is_unspaced_script) {
+    if word.len() > WORD_MAX && !word.starts_with(is_unspaced_script) {
         let end = (0..=WORD_MAX).rfind(|end| word.is_char_boundary(*end));
         word.truncate(end.unwrap_or(0));
     }

@@ -93,6 +93,16 @@ impl Inspector<'_> {
         self.space.call(Call::Dimensions)
     }
 
+    /// Returns how much of the running build or update of the space's search index is done, in
+    /// percent, or `None` if none is running. Does not wait for it, so another thread can poll this
+    /// during a slow search.
+    ///
+    /// Fails with [`ErrorKind::Locked`](crate::ErrorKind::Locked) if an older version has the store
+    /// open.
+    pub fn indexing_progress(&self) -> Result<Option<u8>> {
+        self.space.call(Call::IndexingProgress)
+    }
+
     /// Returns whether the space belongs to a [shared store](crate::SharedKey), whose content other
     /// people can read and write. Fails if the store's key file is unreadable.
     pub fn is_shared(&self) -> Result<bool> {

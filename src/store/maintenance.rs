@@ -74,6 +74,26 @@ impl Maintenance<'_> {
         self.store.call(&Call::Compact)
     }
 
+    /// Keeps the search indexes up to date on a background thread, so that the first search of a
+    /// large space does not have to build one. Returns immediately.
+    ///
+    /// Covers the replicated spaces with at least 2,000 patterns, including those that grow or
+    /// arrive later. A build uses up to 8 cores and does not block writes. A search waits for it:
+    /// see [`Inspector::indexing_progress`](crate::Inspector::indexing_progress).
+    ///
+    /// The thread runs in the process that has the store open, and in this one after it takes over.
+    /// Closing the store cancels it. Fails with [`ErrorKind::Locked`] if an older version has the
+    /// store open.
+    ///
+    /// ```
+    /// # let store = consilience::Store::in_memory()?;
+    /// store.maintenance().index_in_background()?;
+    /// # Ok::<(), consilience::Error>(())
+    /// ```
+    pub fn index_in_background(&self) -> Result<()> {
+        self.store.access().index_in_background()
+    }
+
     /// Accepts the loss of a space's damaged patterns, keeping anything written to them since the
     /// damage.
     ///

@@ -1,0 +1,126 @@
+//! A thread that polls the spaces of a store, and updates their search indexes ahead of a search.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use super::indexes::Indexes;
+use super::update::Occasion;
+use crate::model::SpaceName;
+use crate::replica::Position;
+use crate::writer::Writer;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Smaller spaces are left to their first search, which indexes them in a few milliseconds.
+const PATTERNS_MIN: usize = 2000;
+/// If the log grows by more bytes between two changes that are polled, a load or a sync is in
+/// progress. Indexing waits for its end, because the work would have to be repeated.
+const BULK_BYTES: u64 = 256 * 1024;
+/// A space counts as idle after this long without a change.
+const IDLE_TIME: Duration = Duration::from_secs(10);
+/// The pause after an error, because each attempt may read the whole space.
+const RETRY_DELAY: Duration = Duration::from_secs(600);
+
+/// A handle to the thread. Dropping it cancels the running update and joins the thread.
+pub struct Background {
+    stop: Arc<AtomicBool>,
+    thread: Option<JoinHandle<()>>,
+}
+
+/// What earlier polls have seen of a space.
+struct Activity {
+    /// The log position after its last change.
+    position: Position,
+    changed_at: Instant,
+    failed_at: Option<Instant>,
+}
+
+impl Background {
+    pub fn start(writer: Writer, indexes: Arc<Indexes>) -> io::Result<Self> {
+        let stop = Arc::<AtomicBool>::default();
+        let thread = thread::Builder::new()
+            .name("consilience-index".into())
+            .spawn({
+                let stop = stop.clone();
+                move || run(&writer, &indexes, &stop)
+            })?;
+        Ok(Self {
+            stop,
+            thread: Some(thread),
+        })
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        self.stop.store(true, Ordering::Relaxed);
+        if let Some(thread) = self.thread.take() {
+            thread.thread().unpark();
+            // A panic of the thread has already been reported.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Activity {
+    fn new(position: Position) -> Self {
+        Self {
+            position,
+            changed_at: Instant::now(),
+            failed_at: None,
+        }
+    }
+
+    /// Records the position after the last change. Returns `None` if an update should wait.
+    fn poll(&mut self, position: Position) -> Option<Occasion> {
+        let growth = position.saturating_sub(self.position);
+        self.position = position;
+        if growth > 0 {
+            self.changed_at = Instant::now();
+        }
+
+        if growth > BULK_BYTES || self.failed_at.is_some_and(|at| at.elapsed() < RETRY_DELAY) {
+            None
+        } else if self.changed_at.elapsed() < IDLE_TIME {
+            Some(Occasion::InUse)
+        } else {
+            Some(Occasion::Idle)
+        }
+    }
+}
+
+fn run(writer: &Writer, indexes: &Indexes, stop: &AtomicBool) {
+    let mut activities = BTreeMap::<SpaceName, Activity>::new();
+    while !stop.load(Ordering::Relaxed) {
+        let spaces = writer.spaces();
+        activities.retain(|space, _| spaces.binary_search(space).is_ok());
+
+        for space in spaces.iter().filter(|space| !space.is_local()) {
+            let Some(view) = writer.space(space) else {
+                continue;
+            };
+            let is_being_dropped = || writer.generation(space).is_err();
+            if view.patterns < PATTERNS_MIN || space.is_hidden() || is_being_dropped() {
+                continue;
+            }
+
+            // The first poll cannot tell whether a bulk write is in progress.
+            let Some(activity) = activities.get_mut(space) else {
+                activities.insert(space.clone(), Activity::new(view.unchanged_since));
+                continue;
+            };
+            if let Some(occasion) = activity.poll(view.unchanged_since)
+                && !stop.load(Ordering::Relaxed)
+                && let Err(error) = indexes.prepare(space, occasion, stop)
+            {
+                // The next search reports the error, if it persists.
+                tracing::debug!(%error, %space, "cannot update the search index");
+                activity.failed_at = Some(Instant::now());
+            }
+        }
+        thread::park_timeout(POLL_INTERVAL);
+    }
+}

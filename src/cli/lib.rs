@@ -15,6 +15,7 @@ mod files;
 mod filters;
 mod ids;
 mod ignored_options;
+mod indexing;
 mod input;
 mod mcp;
 mod mcp_http;

@@ -23,6 +23,7 @@ use serde_json::json;
 
 use crate::client_memories::{binding_directory, client_memories};
 use crate::failure::{Code, Failure, Result, ensure};
+use crate::indexing;
 use crate::input::open_decoded;
 use crate::mcp_http;
 use crate::options::{Cli, Monitoring};
@@ -121,6 +122,7 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
     let memories = memory.open()?.1.shared().cloned();
     let nodes = nodes::start(&store, memories.clone(), shared_settings)?;
     let embedder = embed_in_background(&store);
+    indexing::start_in_background(&store);
     if is_interactive(Streams::Stdin) {
         say!("waiting for an assistant: add this command to its configuration");
     }

@@ -19,6 +19,7 @@ use consilience_memory::web::{self, Server};
 use serde_json::json;
 
 use crate::failure::{Code, Result, require};
+use crate::indexing;
 use crate::options::Cli;
 use crate::output::Stdout;
 use crate::shared;
@@ -66,6 +67,7 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
     let server = Server::start(&store, cli.store()?, &host_name(), settings)?;
     sync_when_opened(&store, options, cli)?;
     let embedder = embed_in_background(&store);
+    indexing::start_in_background(&store);
 
     let url = server.memories_url();
     cli.line(&json!({ "url": url }), url)?;

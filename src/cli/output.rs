@@ -284,6 +284,11 @@ pub fn count_progress(what: &str, count: u64) -> ProgressBar {
     start_progress(ProgressBar::new(count), "{msg}: {pos} of {len}", what)
 }
 
+/// Like [`progress`], for a position that is a percentage.
+pub fn percent_progress(what: &str) -> ProgressBar {
+    start_progress(ProgressBar::new(100), "{msg}: {pos}%", what)
+}
+
 fn start_progress(bar: ProgressBar, template: &str, what: &str) -> ProgressBar {
     let style = ProgressStyle::with_template(template).expect("the template is valid");
     let bar = bar.with_style(style).with_message(what.to_owned());

@@ -24,6 +24,7 @@ use serde_json::{Value, json};
 use crate::failure::{Code, Failure, Result, ensure};
 use crate::filters::Filters;
 use crate::ids::{Exact, WholeBelief};
+use crate::indexing::with_progress;
 use crate::options::{Cli, Since};
 use crate::output::{Stdout, count_progress, printable, rounded, row};
 use crate::source::{named_space, open_to_watch, space, space_to_read};
@@ -149,7 +150,8 @@ pub fn list(list: &List, cli: &Cli) -> Result<()> {
         .filters
         .metadata
         .as_ref()
-        .map(|fields| space.query().filter(Filter::fields(fields)).ids())
+        .map(|fields| space.query().filter(Filter::fields(fields)))
+        .map(|query| with_progress(&space, || query.ids()))
         .transpose()?;
 
     for pattern in &space {
@@ -220,7 +222,7 @@ pub fn similar(options: &Similar, cli: &Cli) -> Result<()> {
     if let Some(filter) = filter {
         query = query.filter(filter);
     }
-    let mut results = query.run()?;
+    let mut results = with_progress(&space, || query.run())?;
     results.retain(|hit| Some(hit.pattern.id.as_str()) != query_id.as_deref());
     results.truncate(count);
 
@@ -259,7 +261,7 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
     let search = |space: &Space| {
         let searcher = Searcher::new(space.clone());
         embed_missing(&searcher);
-        searcher.search(&words, count, filter.as_ref())
+        with_progress(space, || searcher.search(&words, count, filter.as_ref()))
     };
 
     let store = open_to_search(cli)?;
@@ -362,7 +364,8 @@ fn embed_missing(searcher: &Searcher) {
 }
 
 pub fn citing(episode: &str, cli: &Cli) -> Result<()> {
-    let results = space_to_read(cli)?.query().citing(episode).ids()?;
+    let space = space_to_read(cli)?;
+    let results = with_progress(&space, || space.query().citing(episode).ids())?;
     cli.rows("pattern", results.iter().map(|id| json!({ "pattern": id })))?;
     ensure(
         !results.is_empty(),

@@ -30,7 +30,7 @@ use crate::signals::on_termination;
 use crate::source::{OTHER_PROCESS_TIMEOUT, retry};
 use crate::team::nodes;
 use crate::terminal::say;
-use crate::{ignored_options, mcp_http, shared};
+use crate::{ignored_options, indexing, mcp_http, shared};
 
 #[derive(clap::Args)]
 pub struct Serve {
@@ -156,6 +156,7 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
         .transpose()?;
     let _exchange = start_folder_sync(&store, options.exchange, key.as_deref(), cli)?;
     let _embedder = embed_in_background(&store);
+    indexing::start_in_background(&store);
 
     print_ready(&store, http.as_ref(), cli)?;
     let is_limited = matches!(filter, Filter::Only(_)) && !store.is_attached();

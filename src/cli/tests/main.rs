@@ -21,6 +21,7 @@ mod formats;
 mod hostile;
 mod ids;
 mod import;
+mod indexing;
 mod machines;
 mod mcp;
 mod mcp_http;

@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead};
+use std::panic::resume_unwind;
+use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
@@ -14,7 +16,7 @@ use super::spool::Spool;
 use super::values::Values;
 use super::{Loaded, count_changed};
 use crate::model::codec::key;
-use crate::model::{Key, Metadata, Pattern, SpaceName};
+use crate::model::{Change, Key, Metadata, Pattern, SpaceName};
 use crate::replica::Position;
 use crate::store::{Observation, Space, Store};
 use crate::writer::Result;
@@ -173,7 +175,11 @@ impl Store {
     /// Normalizes an id to NFC and rejects control characters, unless a pattern with exactly this
     /// id already exists.
     fn normalize_id(&self, space: &SpaceName, id: &str) -> Result<String, String> {
-        let composed: String = id.nfc().collect();
+        let composed: String = if id.is_ascii() {
+            id.into()
+        } else {
+            id.nfc().collect()
+        };
         let has_control = id.contains(char::is_control);
         if (has_control || composed != id) && self.existing_pattern(space, id).is_some() {
             return Ok(id.into());
@@ -201,25 +207,40 @@ impl Pending {
         let before = is_repeated.then(|| space.digests()).transpose()?;
 
         let mut stored = 0;
-        while let Some(first) = positions.get(stored) {
-            let batch = positions[stored..]
-                .iter()
-                .take_while(|at| **at < first + BATCH_BYTES);
-            let batch = batch
-                .map(|at| spool.get(*at))
-                .collect::<io::Result<Vec<_>>>()?;
+        let mut batch = read_batch(spool, &positions)?;
+        while !batch.is_empty() {
             let count = batch.len();
-            loaded.changed += space.change_all(batch).map_err(|error| match stored {
+            let rest = &positions[stored + count..];
+            let read_next = || read_batch(spool, rest);
+
+            // Decode the next batch while the writer thread stores this one.
+            let (changed, next) = thread::scope(|scope| {
+                let reader = thread::Builder::new().spawn_scoped(scope, read_next);
+                let changed = space.change_all(batch);
+                let next = match reader {
+                    Ok(reader) => reader.join().unwrap_or_else(|panic| resume_unwind(panic)),
+                    Err(_) => read_next(),
+                };
+                (changed, next)
+            });
+            loaded.changed += changed.map_err(|error| match stored {
                 0 => error,
                 _ => error.with(&format!(" (the first {stored} observations were stored)")),
             })?;
             stored += count;
+            batch = next?;
         }
         if let Some(before) = before {
             loaded.changed = count_changed(&patterns, &before, &space.digests()?);
         }
         Ok(loaded)
     }
+}
+
+/// Reads about [`BATCH_BYTES`] of changes, from the start of `positions`.
+fn read_batch(spool: &Spool, positions: &[Position]) -> io::Result<Vec<(Change, u64)>> {
+    let end = positions.first().map_or(0, |first| first + BATCH_BYTES);
+    spool.get_all(&positions[..positions.partition_point(|at| *at < end)])
 }
 
 impl TryFrom<Line> for CompleteLine {

@@ -83,6 +83,27 @@ impl Spool {
         read(&bytes).map_err(io::Error::other)
     }
 
+    /// Reads the values at ascending positions. Holds all bytes between the first and the last in
+    /// memory, which saves two system calls per value.
+    pub fn get_all<T: DeserializeOwned>(&self, positions: &[Position]) -> io::Result<Vec<T>> {
+        let (Some(&first), Some(&last)) = (positions.first(), positions.last()) else {
+            return Ok(Vec::new());
+        };
+        let offset = |at: Position| usize::try_from(at - first).map_err(io::Error::other);
+        let mut bytes = vec![0; offset(last)?];
+        let buffer_start = self.written.clamp(first, last);
+        let (in_file, in_buffer) = bytes.split_at_mut(offset(buffer_start)?);
+        self.read_at(first, in_file)?;
+        self.read_at(buffer_start, in_buffer)?;
+
+        let value = |at: &Position| match bytes.get(offset(*at)? + PREFIX_BYTES..) {
+            Some(rest) => read(rest).map_err(io::Error::other),
+            // Only the last value is outside `bytes`.
+            None => self.get(*at),
+        };
+        positions.iter().map(value).collect()
+    }
+
     fn read_at(&self, at: Position, bytes: &mut [u8]) -> io::Result<()> {
         match &self.file {
             Some(file) if at < self.written => platform::read_exact_at(file, bytes, at),
@@ -146,5 +167,36 @@ impl Archive for Spool {
 
     fn content(&self, at: Position) -> io::Result<Content> {
         self.get(at)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn get_all_reads_from_the_file_and_the_buffer_and_skips_gaps() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut spool = Spool::new(directory.path().into());
+        let values: Vec<_> = (0..30).map(|n| format!("{n:02}").repeat(25_000)).collect();
+        let positions: Vec<_> = values.iter().map(|value| spool.add(value)).collect();
+        assert!(spool.written > 0 && !spool.buffer.is_empty());
+
+        for (range, step) in [
+            (0..30, 1),
+            (0..30, 4),
+            (2..9, 1),
+            (25..30, 2),
+            (7..8, 1),
+            (0..0, 1),
+        ] {
+            let selected: Vec<_> = positions[range.clone()]
+                .iter()
+                .copied()
+                .step_by(step)
+                .collect();
+            let actual: Vec<String> = spool.get_all(&selected).unwrap();
+            assert!(actual.iter().eq(values[range].iter().step_by(step)));
+        }
     }
 }

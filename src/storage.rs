@@ -5,6 +5,7 @@
 //! sled. Short-lived processes read a checkpoint of it instead.
 
 mod binding;
+mod buffered;
 mod checkpoint;
 mod disk;
 mod drops;
@@ -13,6 +14,7 @@ mod fingerprint;
 mod format;
 mod index;
 mod log;
+mod packed;
 mod read_only;
 mod reader;
 mod rows;
@@ -24,6 +26,7 @@ mod space;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+pub use buffered::BufferedIndex;
 pub use checkpoint::Checkpoint;
 pub use disk::Disk;
 pub use drops::{DROPS_FORMAT, DroppedSpace};

@@ -9,7 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use consilience::sim::Random;
-use consilience::{Observation, Space, Store};
+use consilience::{Damage, Observation, Space, Store};
 
 use super::support::budget;
 
@@ -17,6 +17,8 @@ use super::support::budget;
 const DIR_VARIABLE: &str = "CONSILIENCE_KILL_FOLDER";
 /// Approximate time to open a store and make a few writes, in microseconds.
 const KILL_WINDOW_MICROS: u64 = 20_000;
+/// Number of new patterns in a bulk write, enough for the index to buffer them.
+const BULK_PATTERNS: usize = 150;
 
 /// Returns the number of completed writes, which the pattern "count" records as episodes.
 pub fn count(space: &Space) -> usize {
@@ -56,14 +58,55 @@ fn child() {
     }
 }
 
+/// Entry point of a child process whose index updates are buffered, and written back while it runs.
+#[test]
+fn bulk_child() {
+    let Ok(folder) = std::env::var(DIR_VARIABLE) else {
+        return;
+    };
+    println!("\nopening");
+    let store = Store::open(folder).unwrap();
+    let space = store.space("default").unwrap();
+    for number in space.len().unwrap() / BULK_PATTERNS.. {
+        // Add patterns, and overwrite those of the previous batch.
+        let patterns = number.saturating_sub(1) * BULK_PATTERNS..(number + 1) * BULK_PATTERNS;
+        let observe = |id: usize| Observation::new(id.to_string()).text(number.to_string());
+        space.observe_all(patterns.map(observe)).unwrap();
+        println!("\ndurable {number}");
+        if number % 3 == 2 {
+            // Creating a space forces a write-back.
+            store.space(format!("space-{number}")).unwrap();
+        }
+    }
+}
+
 #[test]
 fn killed_processes_lose_no_acknowledged_write() {
+    kill_repeatedly("kill::child", budget("CONSILIENCE_KILLS", 20), check);
+}
+
+#[test]
+fn killed_bulk_writers_leave_an_index_that_matches_the_log() {
+    let kills = budget("CONSILIENCE_KILLS", 20).div_ceil(4);
+    kill_repeatedly("kill::bulk_child", kills, |folder, durable, when| {
+        let store = Store::open(folder).unwrap();
+        let patterns = store.space("default").unwrap().len().unwrap();
+        assert!(patterns >= durable * BULK_PATTERNS, "{when}: {patterns}");
+        assert_eq!(patterns % BULK_PATTERNS, 0, "{when}");
+        let damage = store.maintenance().verify().unwrap();
+        assert_eq!(damage, Damage::default(), "{when}");
+    });
+}
+
+/// Starts and kills the test `child` on one store. After each kill, calls `check` with the store's
+/// directory, the number of acknowledged writes, and a description of the round.
+fn kill_repeatedly(child: &str, kills: u64, check: fn(&Path, usize, &str)) {
     let folder = tempfile::tempdir().unwrap();
     let mut random = Random::new(budget("CONSILIENCE_SEED", 1));
     let mut durable = 0;
-    for kill in 0..budget("CONSILIENCE_KILLS", 20) {
+    for kill in 0..kills {
         let mut process = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "kill::child", "--nocapture"])
+            .args(["--exact", child, "--nocapture"])
             .env(DIR_VARIABLE, folder.path())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())

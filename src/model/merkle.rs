@@ -106,10 +106,10 @@ impl Tree {
         *self.root.get_or_init(|| match &self.content {
             Content::Leaf(keys) => leaf_digest(keys),
             Content::Inner { children, .. } => digest(
-                &children
-                    .iter()
-                    .flat_map(|child| child.root().0)
-                    .collect::<Vec<u8>>(),
+                children
+                    .each_ref()
+                    .map(|child| child.root().0)
+                    .as_flattened(),
             ),
         })
     }
@@ -217,14 +217,13 @@ impl Tree {
     }
 }
 
+/// Hashes at most [`LEAF_MAX`] keys with their digests.
 fn leaf_digest(keys: &[(Key, Digest)]) -> Digest {
-    digest(
-        &keys
-            .iter()
-            .flat_map(|(key, digest)| [key.0, digest.0])
-            .flatten()
-            .collect::<Vec<u8>>(),
-    )
+    let mut pairs = [[[0; size_of::<Digest>()]; 2]; LEAF_MAX];
+    for (pair, (key, digest)) in pairs.iter_mut().zip(keys) {
+        *pair = [key.0, digest.0];
+    }
+    digest(pairs[..keys.len()].as_flattened().as_flattened())
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use std::sync::Mutex;
 
 use super::binding::Binding;
 use super::files::Files;
-use super::index::{Batch, Index, Visit};
+use super::index::{Batch, Index, Visit, scan_with_changes};
 use super::lock;
 use super::rows::{Kind, LAST_FULL_POSITION, POSITION, damaged, position};
 use super::sorted::{SortedFile, SortedWriter};
@@ -123,40 +123,12 @@ impl Index for Checkpoint {
                 .collect()
         };
 
-        let mut changes = changes.into_iter().peekable();
-        let mut has_more = true;
-
-        // A row without a value has been removed.
-        let mut visit = |key: &[u8], value: Option<&[u8]>| {
-            if has_more && let Some(value) = value {
-                has_more = visit(key, value)?;
-            }
-
-            Ok(has_more)
+        let scan_file = |visit: &mut Visit<'_>| {
+            self.file.scan(from, &mut |key, value| {
+                Ok(key.starts_with(prefix) && visit(key, value)?)
+            })
         };
-
-        self.file.scan(from, &mut |key, value| {
-            if !key.starts_with(prefix) {
-                return Ok(false);
-            }
-
-            while let Some((new, value)) = changes.next_if(|(new, _)| **new < *key) {
-                visit(&new, value.as_deref())?;
-            }
-
-            let change = changes.next_if(|(changed, _)| **changed == *key);
-            visit(
-                key,
-                change
-                    .as_ref()
-                    .map_or(Some(value), |(_, value)| value.as_deref()),
-            )
-        })?;
-
-        for (key, value) in changes {
-            visit(&key, value.as_deref())?;
-        }
-        Ok(())
+        scan_with_changes(scan_file, changes, visit).map(drop)
     }
 
     fn apply(&self, batch: &Batch) -> io::Result<()> {

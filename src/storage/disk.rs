@@ -49,6 +49,9 @@ pub struct Disk {
     is_end_marked: bool,
     /// Index updates whose log records are not durable yet.
     staged: Batch,
+    /// Staged rows of events by key. Consecutive events share a row, so it stays decoded until the
+    /// commit.
+    staged_events: BTreeMap<Vec<u8>, Events>,
     binder: Binder,
     /// Whether the index is damaged or has failed, so that the store must be reopened.
     must_rebuild: bool,
@@ -150,6 +153,7 @@ impl Disk {
             checkpoint: None,
             is_end_marked: true,
             staged: Batch::new(),
+            staged_events: BTreeMap::new(),
             binder: Binder::new(binding),
             must_rebuild: false,
             commit_failed: false,
@@ -545,6 +549,10 @@ impl Disk {
     /// error, none of them is stored and the replicas must be reopened.
     pub fn commit(&mut self) -> io::Result<()> {
         self.ensure_writable()?;
+        for (key, events) in std::mem::take(&mut self.staged_events) {
+            self.stage(key, Some(encode(&events)));
+        }
+
         let mut staged = std::mem::take(&mut self.staged);
         self.log.end_write();
         if let Err(error) = self.log.sync() {
@@ -572,6 +580,7 @@ impl Disk {
     /// Rolls back all changes since the last commit. The replicas must be reopened.
     pub fn undo(&mut self) {
         self.staged.clear();
+        self.staged_events.clear();
         self.log.undo();
         self.commit_failed = false;
 
@@ -792,11 +801,41 @@ impl Disk {
     /// Bounds the memory of a replay by committing early. This is safe because replayed records are
     /// already durable.
     pub(super) fn limit_replay(&mut self) -> io::Result<()> {
-        let is_long = self.staged.len() > REPLAY_ROWS_MAX && self.replayed_from.is_some();
+        let rows = self.staged.len() + self.staged_events.len();
+        let is_long = rows > REPLAY_ROWS_MAX && self.replayed_from.is_some();
         if is_long { self.commit() } else { Ok(()) }
     }
 
-    /// Reads a row, including staged changes.
+    /// Calls `inspect` with a row of events, including staged changes.
+    pub(super) fn read_events<T>(
+        &mut self,
+        key: &[u8],
+        inspect: impl FnOnce(&Events) -> T,
+    ) -> io::Result<T> {
+        match self.staged_events.get(key) {
+            Some(events) => Ok(inspect(events)),
+            None => Ok(inspect(&Events::decode(self.get(key)?)?)),
+        }
+    }
+
+    /// Stages a change to a row of events.
+    pub(super) fn change_events(
+        &mut self,
+        key: Vec<u8>,
+        change: impl FnOnce(&mut Events),
+    ) -> io::Result<()> {
+        if let Some(events) = self.staged_events.get_mut(&key) {
+            change(events);
+            return Ok(());
+        }
+
+        let mut events = Events::decode(self.get(&key)?)?;
+        change(&mut events);
+        self.staged_events.insert(key, events);
+        Ok(())
+    }
+
+    /// Reads a row, including staged changes. For rows of events, use [`Disk::read_events`].
     pub(super) fn get(&mut self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         if let Some(staged) = self.staged.get(key) {
             return Ok(staged.as_ref().map(|value| value.to_vec()));

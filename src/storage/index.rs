@@ -9,6 +9,8 @@ use super::lock;
 
 /// Index updates by key. A `None` value deletes the row.
 pub type Batch = BTreeMap<Arc<[u8]>, Option<Arc<[u8]>>>;
+/// One element of a [`Batch`].
+pub type Update = (Arc<[u8]>, Option<Arc<[u8]>>);
 
 /// The key-value store behind the index. Readers on other threads do not block on batches.
 pub trait Index: Send + Sync {
@@ -18,6 +20,14 @@ pub trait Index: Send + Sync {
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()>;
     /// Applies `batch` in key order. A crash preserves a prefix of the updates.
     fn apply(&self, batch: &Batch) -> io::Result<()>;
+    /// Starts to write back buffered batches, without waiting for them.
+    fn start_drain(&self) {}
+
+    /// Waits until buffered batches have been written back, without making them durable.
+    fn drain(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Makes all earlier batches durable.
     fn sync(&self) -> io::Result<()>;
     /// Removes all rows, including damaged ones.
@@ -36,6 +46,42 @@ pub trait Index: Send + Sync {
 
 /// A scan callback. Takes the key and value of a row, and returns whether to continue.
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<bool> + 'a;
+
+/// Visits the rows of `scan` as if `changes` had been applied to them. Both must be in key order.
+/// Returns `false` if `visit` has ended the scan.
+pub(super) fn scan_with_changes(
+    scan: impl FnOnce(&mut Visit<'_>) -> io::Result<()>,
+    changes: impl IntoIterator<Item = Update>,
+    visit: &mut Visit<'_>,
+) -> io::Result<bool> {
+    let mut changes = changes.into_iter().peekable();
+    let mut has_more = true;
+
+    // A row without a value has been removed.
+    let mut visit = |key: &[u8], value: Option<&[u8]>| {
+        if has_more && let Some(value) = value {
+            has_more = visit(key, value)?;
+        }
+
+        Ok(has_more)
+    };
+
+    scan(&mut |key, value| {
+        while let Some((new, value)) = changes.next_if(|(new, _)| **new < *key) {
+            visit(&new, value.as_deref())?;
+        }
+
+        match changes.next_if(|(changed, _)| **changed == *key) {
+            Some((_, update)) => visit(key, update.as_deref()),
+            None => visit(key, Some(value)),
+        }
+    })?;
+
+    for (key, value) in changes {
+        visit(&key, value.as_deref())?;
+    }
+    Ok(has_more)
+}
 
 /// An in-memory index. Clones share the same rows.
 #[derive(Clone, Debug, Default)]

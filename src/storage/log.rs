@@ -21,6 +21,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::files::Files;
 use crate::platform::is_bad_sector;
@@ -31,6 +32,8 @@ pub const FILE_MAX: u64 = 8 * 1024 * 1024;
 /// The reserved space number of an end marker, and of a drop record: see `drops.rs`.
 pub const END: u16 = u16::MAX;
 const HEADER: usize = 12;
+/// A write buffer of up to this many bytes is reused, which saves a page fault per 4 KiB written.
+const REUSED_BUFFER_MAX: usize = 4 * 1024 * 1024;
 /// Number of bytes skipped after an unreadable sector.
 const SECTOR: usize = 512;
 /// Size in bytes of the first read of a record. Most records fit, and need no second read.
@@ -59,6 +62,9 @@ pub struct Log {
     last: Option<Position>,
     /// Whether a failed write may have left bytes after `synced`.
     must_truncate_tail: bool,
+    /// The size in bytes of the next first read. Adjacent records tend to have similar lengths, and
+    /// reading [`FIRST_READ`] bytes for each short one would dominate a scan.
+    read_size: AtomicUsize,
 }
 
 /// A record in the log.
@@ -117,6 +123,7 @@ impl Log {
             buffer: Vec::new(),
             last: None,
             must_truncate_tail: false,
+            read_size: AtomicUsize::new(FIRST_READ),
         };
 
         if log.starts.is_empty() {
@@ -255,7 +262,7 @@ impl Log {
             return Ok(());
         }
 
-        let buffer = std::mem::take(&mut self.buffer);
+        let mut buffer = std::mem::take(&mut self.buffer);
         if self.must_truncate_tail {
             self.cut(self.synced)?;
         }
@@ -274,6 +281,10 @@ impl Log {
         }
 
         self.synced += buffer.len() as u64;
+        if buffer.capacity() <= REUSED_BUFFER_MAX {
+            buffer.clear();
+            self.buffer = buffer;
+        }
         Ok(())
     }
 
@@ -284,7 +295,10 @@ impl Log {
 
     pub fn read(&self, at: Position) -> io::Result<RawRecord> {
         if at < self.synced {
-            return read(&*self.files, at, FIRST_READ);
+            let raw = read(&*self.files, at, self.read_size.load(Ordering::Relaxed))?;
+            let read_size = (2 * raw.bytes.len()).clamp(SECTOR, FIRST_READ);
+            self.read_size.store(read_size, Ordering::Relaxed);
+            return Ok(raw);
         }
 
         let offset = usize::try_from(at - self.synced).unwrap_or(usize::MAX);

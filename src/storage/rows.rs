@@ -79,7 +79,7 @@ pub fn events_key(space: u16, actor: Actor, event: u64) -> Vec<u8> {
     key(
         Kind::Events,
         space,
-        &[actor.0.to_be_bytes(), row.to_be_bytes()].concat(),
+        [actor.0.to_be_bytes(), row.to_be_bytes()].as_flattened(),
     )
 }
 

@@ -157,11 +157,7 @@ impl SpaceStorage {
         dot: &Dot,
         change: impl FnOnce(&mut Events),
     ) -> io::Result<()> {
-        let key = events_key(self.number, dot.actor, dot.counter);
-        let mut events = Events::decode(disk.get(&key)?)?;
-        change(&mut events);
-        disk.stage(key, Some(encode(&events)));
-        Ok(())
+        disk.change_events(events_key(self.number, dot.actor, dot.counter), change)
     }
 
     /// Records the events received in a catch-up as applied, though they are not in the log.
@@ -235,11 +231,11 @@ impl Storage for SpaceStorage {
             .collect::<Vec<_>>();
         let mut first = disk.log.end();
         for (actor, event) in next {
-            let row = disk.get(&events_key(self.number, actor, event));
-            let events = row.and_then(Events::decode).unwrap_or_default();
+            let key = events_key(self.number, actor, event);
+            let position = disk.read_events(&key, |events| events.position);
 
             // Without a position, the event may be anywhere.
-            first = first.min(events.position.unwrap_or(0));
+            first = first.min(position.ok().flatten().unwrap_or(0));
         }
 
         first.max(disk.log.start())
@@ -317,8 +313,8 @@ impl Storage for SpaceStorage {
             return Ok(Hash4::UNKNOWN);
         }
 
-        let row = lock(&self.disk).get(&events_key(self.number, dot.actor, dot.counter))?;
-        Ok(Events::decode(row)?.hash(dot.counter))
+        let key = events_key(self.number, dot.actor, dot.counter);
+        lock(&self.disk).read_events(&key, |events| events.hash(dot.counter))
     }
 
     fn pattern(&self, key: &Key) -> io::Result<Option<Stored>> {

@@ -19,7 +19,9 @@ use super::handle::{Identity, Job, Shared};
 use super::thread::WriterThread;
 use super::{Result, lock};
 use crate::model::Author;
-use crate::storage::{Checkpoint, Disk, FILE_MAX, Files, Index, MemoryIndex, SledIndex};
+use crate::storage::{
+    BufferedIndex, Checkpoint, Disk, FILE_MAX, Files, Index, MemoryIndex, SledIndex,
+};
 
 /// After this long, the process is treated as long-running and opens the full index.
 const FAST_PATH_TIME: Duration = Duration::from_millis(250);
@@ -67,7 +69,7 @@ impl IndexSource {
             } => {
                 on_long_running();
                 match SledIndex::open(path) {
-                    Ok(index) => Arc::new(index),
+                    Ok(index) => Arc::new(BufferedIndex::new(index)),
                     Err(error) => {
                         tracing::warn!(%error, "cannot write the index; using an in-memory index, so every open replays the whole log");
                         Arc::new(MemoryIndex::default())

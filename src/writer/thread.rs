@@ -122,7 +122,12 @@ impl WriterThread {
             tracing::debug!(%error, "cannot write the clean-shutdown marker; the next process will use new actors");
         }
 
+        // The checkpoint is written while the index writes back its buffer.
+        self.index.start_drain();
         self.save_checkpoint();
+        if let Err(error) = self.index.drain() {
+            tracing::debug!(%error, "cannot update the index; the next process will replay the log");
+        }
     }
 
     /// Encodes the clean-shutdown marker: the boot id and the last dot written in each space. It

@@ -1,0 +1,461 @@
+//! A write-back buffer in front of the index, for bulk writes.
+//!
+//! Pattern keys are hashes, so each row of a commit lands on a different page of sled. Once the
+//! index outgrows sled's cache, every insert reads one page and rewrites another. The buffer
+//! collects the rows of many commits, and a background thread applies them in key order, which
+//! visits each page once. Reads see the buffered rows.
+//!
+//! Buffering starts with a large batch, and ends shortly after the last one. Only the rows that
+//! events produce are buffered. Coalescing them has the same effect as one large group commit: the
+//! position is written last, so a crash only lengthens the replay of the log. Any other batch may
+//! depend on the order of commits, so it drains the buffer and is written through.
+
+use std::io;
+use std::mem::take;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use super::index::{Batch, Index, Visit, scan_with_changes};
+use super::lock;
+use super::packed::{KEY_MAX, PackedRows};
+use super::rows::{ACTIVE_CHECKSUM, Kind, POSITION, SEALED_CHECKSUMS};
+
+/// A batch with at least this many rows starts buffering. One message of a pull has about 80
+/// embeddings of 768 dimensions.
+const BULK_ROWS_MIN: usize = 64;
+/// Bytes of memory at which the buffer is written back, about 300,000 rows. A second buffer fills
+/// during the write-back.
+const CAPACITY: usize = 64 * 1024 * 1024;
+/// Number of rows that a write-back passes to the index at a time.
+const WRITE_BACK_ROWS: usize = 256;
+/// The buffer is written back this long after the last large batch.
+const IDLE_DELAY: Duration = Duration::from_secs(1);
+/// Number of buffered rows that a scan copies at a time.
+const SCAN_PAGE: usize = 256;
+
+/// An index whose bulk updates are applied in the background. A failed write-back is reported by
+/// the next update or sync, and by all later ones until the index is cleared.
+pub struct BufferedIndex {
+    shared: Arc<Shared>,
+    /// The most recent write-back thread.
+    thread: Mutex<Option<JoinHandle<()>>>,
+}
+
+struct Shared {
+    index: Box<dyn Index>,
+    capacity: usize,
+    idle_delay: Duration,
+    buffer: Mutex<Buffer>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct Buffer {
+    state: State,
+    /// The rows that have arrived since the last write-back began.
+    active: PackedRows,
+    /// The rows that are being written back. They stay readable until the index has all of them.
+    frozen: Arc<PackedRows>,
+}
+
+#[derive(Default)]
+enum State {
+    /// Nothing is buffered, and no thread runs.
+    #[default]
+    WriteThrough,
+    /// The thread writes back the active rows at this time, or earlier if the buffer is full.
+    Buffering { due: Instant },
+    /// A write-back has failed with this error.
+    Failed(io::ErrorKind, String),
+}
+
+impl BufferedIndex {
+    pub fn new(index: impl Index + 'static) -> Self {
+        Self::with_limits(index, CAPACITY, IDLE_DELAY)
+    }
+
+    fn with_limits(index: impl Index + 'static, capacity: usize, idle_delay: Duration) -> Self {
+        let shared = Shared {
+            index: Box::new(index),
+            capacity,
+            idle_delay,
+            buffer: Mutex::default(),
+            changed: Condvar::new(),
+        };
+        Self {
+            shared: Arc::new(shared),
+            thread: Mutex::default(),
+        }
+    }
+
+    /// Adds `batch` to the buffer, waiting while that is full. Returns `false` if the batch must be
+    /// written through instead.
+    fn try_buffer(&self, batch: &Batch) -> bool {
+        if !batch
+            .iter()
+            .all(|(key, value)| can_coalesce(key, value.is_some()))
+        {
+            return false;
+        }
+
+        let shared = &self.shared;
+        let mut buffer = shared.wait_while(lock(&shared.buffer), |buffer| {
+            buffer.is_buffering() && buffer.active.size() >= shared.capacity
+        });
+        let is_bulk = batch.len() >= BULK_ROWS_MIN;
+        match buffer.state {
+            State::Buffering { .. } => {}
+            State::WriteThrough if is_bulk && self.spawn().is_ok() => {}
+            State::WriteThrough | State::Failed(..) => return false,
+        }
+
+        if is_bulk {
+            let due = Instant::now() + shared.idle_delay;
+            buffer.state = State::Buffering { due };
+        }
+        for (key, value) in batch {
+            buffer.active.insert(key, value.as_deref());
+        }
+        if buffer.active.size() >= shared.capacity {
+            shared.changed.notify_all();
+        }
+        true
+    }
+
+    /// Starts a write-back thread. Call it with the buffer locked, in [`State::WriteThrough`].
+    fn spawn(&self) -> io::Result<()> {
+        self.join();
+        let shared = self.shared.clone();
+        let builder = thread::Builder::new().name("consilience-index".into());
+        *lock(&self.thread) = Some(builder.spawn(move || shared.write_back())?);
+        Ok(())
+    }
+
+    /// Waits for a thread that has finished its work to release the index.
+    fn join(&self) {
+        if let Some(thread) = lock(&self.thread).take() {
+            // A panic has already been reported by its hook.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Shared {
+    /// The write-back thread. Returns when nothing is left to write, or after an error.
+    fn write_back(&self) {
+        while let Some(rows) = self.freeze_when_due() {
+            let result = self.apply_in_order(&rows);
+            let mut buffer = lock(&self.buffer);
+            if let Err(error) = result {
+                buffer.state = State::Failed(error.kind(), error.to_string());
+                self.changed.notify_all();
+                return;
+            }
+
+            // `rows` is freed after the lock has been released.
+            buffer.frozen = Arc::default();
+        }
+    }
+
+    fn apply_in_order(&self, rows: &PackedRows) -> io::Result<()> {
+        let mut updates = rows.updates(&[], &[]).peekable();
+        while updates.peek().is_some() {
+            let batch = updates.by_ref().take(WRITE_BACK_ROWS).collect();
+            self.index.apply(&batch)?;
+        }
+        Ok(())
+    }
+
+    /// Waits until the active rows are due, and freezes them. If there are none, ends buffering.
+    fn freeze_when_due(&self) -> Option<Arc<PackedRows>> {
+        let mut buffer = lock(&self.buffer);
+        while let State::Buffering { due } = buffer.state
+            && buffer.active.size() < self.capacity
+            && let Some(time_left) = due.checked_duration_since(Instant::now())
+        {
+            let woken = self.changed.wait_timeout(buffer, time_left);
+            (buffer, _) = woken.unwrap_or_else(PoisonError::into_inner);
+        }
+
+        self.changed.notify_all();
+        if buffer.active.is_empty() {
+            buffer.state = State::WriteThrough;
+            return None;
+        }
+
+        buffer.frozen = Arc::new(take(&mut buffer.active));
+        Some(buffer.frozen.clone())
+    }
+
+    /// Writes back all rows now, and returns the buffer once its thread has stopped.
+    fn stop(&self) -> MutexGuard<'_, Buffer> {
+        self.wait_while(lock(&self.buffer), |buffer| {
+            // Repeat this after each wakeup, in case another large batch has arrived.
+            self.make_due(buffer);
+            buffer.is_buffering()
+        })
+    }
+
+    fn make_due(&self, buffer: &mut Buffer) {
+        if let State::Buffering { due } = &mut buffer.state {
+            *due = Instant::now();
+            self.changed.notify_all();
+        }
+    }
+
+    fn wait_while<'a>(
+        &self,
+        buffer: MutexGuard<'a, Buffer>,
+        condition: impl FnMut(&mut Buffer) -> bool,
+    ) -> MutexGuard<'a, Buffer> {
+        let woken = self.changed.wait_while(buffer, condition);
+        woken.unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Buffer {
+    fn is_buffering(&self) -> bool {
+        matches!(self.state, State::Buffering { .. })
+    }
+
+    /// The first [`SCAN_PAGE`] buffered changes from the key `from` on that start with `prefix`.
+    fn page(&self, prefix: &[u8], from: &[u8]) -> Batch {
+        let mut page: Batch = self.frozen.updates(prefix, from).take(SCAN_PAGE).collect();
+        page.extend(self.active.updates(prefix, from).take(SCAN_PAGE));
+        while page.len() > SCAN_PAGE {
+            page.pop_last();
+        }
+        page
+    }
+}
+
+/// Whether an update of this row may be coalesced with those of other commits.
+fn can_coalesce(key: &[u8], has_value: bool) -> bool {
+    let is_kind = |kind: Kind| key.first() == Some(&(kind as u8));
+    let is_from_event = is_kind(Kind::Pattern) || is_kind(Kind::Events);
+    // Removing the position invalidates the index, so that has to precede later rows.
+    let is_progress = has_value && [POSITION, ACTIVE_CHECKSUM, SEALED_CHECKSUMS].contains(&key);
+    key.len() <= KEY_MAX && (is_from_event || is_progress)
+}
+
+impl Index for BufferedIndex {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        let buffer = lock(&self.shared.buffer);
+        if let Some(change) = buffer.active.get(key).or_else(|| buffer.frozen.get(key)) {
+            return Ok(change.value.map(<[u8]>::to_vec));
+        }
+
+        drop(buffer);
+        self.shared.index.get(key)
+    }
+
+    fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
+        let index = &self.shared.index;
+        let mut from = from.max(prefix).to_vec();
+        loop {
+            // Rows move from the buffer to the index, so reading them in this order misses none.
+            let page = lock(&self.shared.buffer).page(prefix, &from);
+            let is_full = page.len() == SCAN_PAGE;
+            let last = page.keys().next_back().filter(|_| is_full).cloned();
+            let scan_index = |visit: &mut Visit<'_>| {
+                index.scan(prefix, &from, &mut |key, value| {
+                    Ok(last.as_deref().is_none_or(|last| key <= last) && visit(key, value)?)
+                })
+            };
+
+            let has_more = scan_with_changes(scan_index, page, visit)?;
+            match last {
+                Some(last) if has_more => from = [&*last, &[0]].concat(),
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    fn apply(&self, batch: &Batch) -> io::Result<()> {
+        if self.try_buffer(batch) {
+            return Ok(());
+        }
+
+        self.drain()?;
+        self.shared.index.apply(batch)
+    }
+
+    fn start_drain(&self) {
+        self.shared.make_due(&mut lock(&self.shared.buffer));
+    }
+
+    fn drain(&self) -> io::Result<()> {
+        match &self.shared.stop().state {
+            State::Failed(kind, message) => Err(io::Error::new(*kind, message.clone())),
+            State::WriteThrough | State::Buffering { .. } => Ok(()),
+        }
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.drain()?;
+        self.shared.index.sync()
+    }
+
+    fn clear(&self) -> io::Result<()> {
+        lock(&self.shared.buffer).active = PackedRows::default();
+        *self.shared.stop() = Buffer::default();
+        self.shared.index.clear()
+    }
+}
+
+impl Drop for BufferedIndex {
+    fn drop(&mut self) {
+        // If the write-back fails, the next process replays the log.
+        drop(self.shared.stop());
+        self.join();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::super::index::MemoryIndex;
+    use super::*;
+
+    const NEVER: Duration = Duration::from_secs(3600);
+
+    /// An index that records its batches, and can be made to reject them.
+    #[derive(Clone, Default)]
+    struct Recorder {
+        rows: MemoryIndex,
+        batches: Arc<Mutex<Vec<Batch>>>,
+        is_full: Arc<AtomicBool>,
+    }
+
+    impl Index for Recorder {
+        fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+            self.rows.get(key)
+        }
+
+        fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
+            self.rows.scan(prefix, from, visit)
+        }
+
+        fn apply(&self, batch: &Batch) -> io::Result<()> {
+            if self.is_full.load(Ordering::Relaxed) {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            lock(&self.batches).push(batch.clone());
+            self.rows.apply(batch)
+        }
+
+        fn sync(&self) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn clear(&self) -> io::Result<()> {
+            self.rows.clear()
+        }
+    }
+
+    fn key(number: u32) -> Arc<[u8]> {
+        let scattered = (number * 7919 % 3000).to_be_bytes();
+        [[Kind::Pattern as u8].as_slice(), &scattered]
+            .concat()
+            .into()
+    }
+
+    /// A commit that deletes every seventh row, and sets the others and the position to `value`.
+    fn commit(numbers: Range<u32>, value: u8) -> Batch {
+        let row = |number| (key(number), (number % 7 != 0).then(|| [value].into()));
+        let mut batch: Batch = numbers.map(row).collect();
+        batch.insert(POSITION.into(), Some([value].into()));
+        batch
+    }
+
+    fn rows(index: &dyn Index, prefix: &[u8], from: &[u8], limit: usize) -> Vec<Vec<u8>> {
+        let mut rows = Vec::new();
+        let mut visit = |key: &[u8], value: &[u8]| {
+            rows.push([key, value].concat());
+            Ok(rows.len() < limit)
+        };
+        index.scan(prefix, from, &mut visit).unwrap();
+        rows
+    }
+
+    #[test]
+    fn reads_match_an_unbuffered_index_during_write_backs() {
+        for capacity in [1, 60_000, usize::MAX] {
+            let expected = MemoryIndex::default();
+            let inner = MemoryIndex::default();
+            let buffered = BufferedIndex::with_limits(inner.clone(), capacity, NEVER);
+            for round in 0..40 {
+                let first = u32::from(round) * 211;
+                let length = if round % 3 == 2 { 5 } else { 400 };
+                let batch = commit(first..first + length, round);
+                expected.apply(&batch).unwrap();
+                buffered.apply(&batch).unwrap();
+
+                let from = key(first);
+                for (prefix, limit) in [(&[][..], usize::MAX), (&from[..1], 300), (&from[..4], 9)] {
+                    let actual = rows(&buffered, prefix, &from, limit);
+                    assert_eq!(actual, rows(&expected, prefix, &from, limit));
+                }
+                for key in (0..3000).step_by(13).map(key) {
+                    assert_eq!(buffered.get(&key).unwrap(), expected.get(&key).unwrap());
+                }
+            }
+
+            drop(buffered);
+            let [actual, expected] = [inner, expected].map(|index| rows(&index, &[], &[], 9999));
+            assert_eq!(actual, expected);
+        }
+    }
+
+    #[test]
+    fn bulk_commits_are_coalesced_and_other_batches_keep_their_order() {
+        let merge = Batch::from([([Kind::Merge as u8, 0, 0].into(), Some([1].into()))]);
+        let invalidation = Batch::from([(POSITION.into(), None)]);
+        for barrier in [merge, invalidation] {
+            let inner = Recorder::default();
+            let buffered = BufferedIndex::with_limits(inner.clone(), usize::MAX, NEVER);
+            buffered.apply(&commit(0..3, 1)).unwrap();
+            buffered.apply(&commit(0..100, 2)).unwrap();
+            buffered.apply(&commit(50..53, 3)).unwrap();
+            assert_eq!(*lock(&inner.batches), [commit(0..3, 1)]);
+
+            buffered.apply(&barrier).unwrap();
+            let mut coalesced = commit(0..100, 2);
+            coalesced.extend(commit(50..53, 3));
+            assert_eq!(*lock(&inner.batches), [commit(0..3, 1), coalesced, barrier]);
+        }
+    }
+
+    #[test]
+    fn an_idle_buffer_is_written_back() {
+        let inner = MemoryIndex::default();
+        let buffered = BufferedIndex::with_limits(inner.clone(), usize::MAX, Duration::ZERO);
+        buffered.apply(&commit(0..100, 1)).unwrap();
+        buffered.join();
+        assert_eq!(inner.get(POSITION).unwrap(), Some(vec![1]));
+    }
+
+    #[test]
+    fn a_failed_write_back_keeps_its_rows_and_fails_updates_until_cleared() {
+        let inner = Recorder::default();
+        let buffered = BufferedIndex::with_limits(inner.clone(), usize::MAX, NEVER);
+        buffered.apply(&commit(0..100, 1)).unwrap();
+        inner.is_full.store(true, Ordering::Relaxed);
+        let error = buffered.sync().unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+        assert_eq!(buffered.get(&key(1)).unwrap(), Some(vec![1]));
+
+        // A later position would hide that rows are missing.
+        inner.is_full.store(false, Ordering::Relaxed);
+        assert!(buffered.apply(&commit(0..3, 2)).is_err());
+        assert_eq!(inner.get(POSITION).unwrap(), None);
+
+        buffered.clear().unwrap();
+        buffered.apply(&commit(0..3, 3)).unwrap();
+        assert_eq!(buffered.get(&key(50)).unwrap(), None);
+        assert_eq!(inner.get(POSITION).unwrap(), Some(vec![3]));
+    }
+}

@@ -93,8 +93,11 @@ fn write(space: &Space, model: &mut Model, expected: &mut Expected, count: usize
     expected.retain(|number, _| !removed.contains(number));
 }
 
+/// A filter, an episode to cite, and which pattern numbers they select.
+type Selection = (Filter, Option<&'static str>, fn(usize) -> bool);
+
 fn check(space: &Space, model: &mut Model, expected: &Expected, context: &str) {
-    let selections: [(Filter, Option<&str>, fn(usize) -> bool); 6] = [
+    let selections: [Selection; 6] = [
         (Filter::all([]), None, |_| true),
         (Filter::equals("half", 1), None, |n| n % 2 == 1),
         (Filter::one_of("rare", [3, 4]), None, |n| {

@@ -288,7 +288,11 @@ impl Index for SledIndex {
         // stored as separate files in `blobs`.
         for directory in [&self.directory, &self.directory.join("blobs")] {
             for entry in fs::read_dir(directory)? {
-                platform::sync_path(&entry?.path())?;
+                match platform::sync_path(&entry?.path()) {
+                    // Other threads rename temporary files in this directory.
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    result => result?,
+                }
             }
         }
 

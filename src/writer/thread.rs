@@ -291,11 +291,13 @@ impl WriterThread {
     /// Opens the replicas with an empty index, and fills it from the log.
     fn open_with(&mut self, index: Arc<dyn Index>, reader: &mut Reader) -> Result<()> {
         self.replicas.clear();
-        let mut disk = Disk::open(self.files.clone(), index)?;
+        let mut disk = Disk::open(self.files.clone(), index.clone())?;
         disk.unmark_end();
         *reader = disk.reader();
         *lock(&self.disk) = disk;
         self.open_replicas()?;
+        // Buffered rows must not hide a full disk, or every later commit would rebuild the index.
+        index.drain()?;
         if lock(&self.disk).must_rebuild() {
             return Err(Error::new(ErrorKind::Storage, "cannot rebuild the index"));
         }

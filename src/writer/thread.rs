@@ -277,10 +277,10 @@ impl WriterThread {
             .write()
             .unwrap_or_else(PoisonError::into_inner);
         let mut index = self.index.clone();
-        if index.clear().is_err() || self.open_with(index.clone(), &mut reader).is_err() {
+        if index.clear().is_err() || self.open_with(&index, &mut reader).is_err() {
             index = Arc::new(MemoryIndex::default());
             // If this fails too, the problem is not the index.
-            self.open_with(index.clone(), &mut reader)?;
+            self.open_with(&index, &mut reader)?;
             tracing::error!("cannot write the index; switching to an in-memory index");
         }
 
@@ -289,7 +289,7 @@ impl WriterThread {
     }
 
     /// Opens the replicas with an empty index, and fills it from the log.
-    fn open_with(&mut self, index: Arc<dyn Index>, reader: &mut Reader) -> Result<()> {
+    fn open_with(&mut self, index: &Arc<dyn Index>, reader: &mut Reader) -> Result<()> {
         self.replicas.clear();
         let mut disk = Disk::open(self.files.clone(), index.clone())?;
         disk.unmark_end();

@@ -43,7 +43,7 @@ const NEW: [u8; 2] = [2, 4];
 /// Dave's own secret. It is the highest bit, because he can choose one that wins every tie.
 const FORGED: u8 = 1 << 7;
 
-/// What a node does with the key in a ticket.
+/// The rule by which a node merges the key in a ticket into its own.
 #[derive(Clone, Copy, PartialEq)]
 enum Merge {
     Replace,
@@ -457,7 +457,7 @@ fn sets_of_secrets_leak_unless_the_recipient_learns_who_was_removed() {
 
 #[test]
 fn a_forged_ticket_can_split_the_members_but_leaks_nothing() {
-    // Nobody else gets the forged secret unless its recipient passes the merged set on.
+    // No other node gets the forged secret unless its recipient passes the merged set on.
     let silent = Model::new(Union, &[ForgeTicket], BY_TWO_PEOPLE);
     assert_eq!(silent.search(leaks), None);
     assert!(silent.search(diverges).is_some());

@@ -282,7 +282,7 @@ fn simulate_manual_edits(seed: u64) {
             );
         }
 
-        // What the other node wrote before it received a removal is old evidence too.
+        // The episodes that the other node wrote before it received a removal are old evidence too.
         let old = old_evidence(&nodes[0].space, topic);
         assert!(old.is_superset(&edits.old), "{context}");
         assert!(

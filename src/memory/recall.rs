@@ -5,7 +5,7 @@
 //! never a secret.
 //!
 //! Shared memories are untrusted. Each is searched separately, so it has no influence on which
-//! personal memories are selected, and its results only get the room that those leave.
+//! personal memories are selected, and its results only get the remaining space.
 
 mod background;
 mod projects;

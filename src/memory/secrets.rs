@@ -80,7 +80,8 @@ pub fn secret_warning(space: &Space, ids: &[&str], text: &str) -> Option<String>
     ))
 }
 
-/// Returns a warning if a correction of `old` to `new` stores a secret, or leaves one in the history.
+/// Returns a warning if a correction of `old` to `new` stores a secret, or leaves one in the
+/// history.
 pub fn correction_warning(space: &Space, old: &Pattern, new: &str) -> Option<String> {
     let ids = [old.id.as_str()];
     let labelled = format!("{} {new}", entity_name(old));

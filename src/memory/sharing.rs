@@ -203,7 +203,7 @@ impl SharedMemories {
     }
 
     /// Attaches the memory of a ticket, or merges the ticket's key into a memory that is already
-    /// attached. Connects to nobody, and copies nothing from the personal store.
+    /// attached. Connects to no node, and copies nothing from the personal store.
     ///
     /// If another memory has the same name, this one gets a number. `member` is the name under
     /// which the other members see the user. It defaults to the name that the user has in another

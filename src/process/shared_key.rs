@@ -34,7 +34,7 @@ const PORT_COUNT: u16 = 10_000;
 /// in serialized form.
 ///
 /// Tickets of a shared store start with `consilience2`. An ordinary store refuses them, so that
-/// nobody uploads private data by joining.
+/// joining cannot upload private data.
 ///
 /// The key is a set of secrets, and the cluster key is a hash of all of them.
 /// [`Cluster::rotate_key`](crate::Cluster::rotate_key) adds a secret, and joining adds those of the

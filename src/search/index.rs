@@ -35,8 +35,8 @@ use crate::writer::Cursor;
 const FORMAT: u32 = 3;
 /// The index is rebuilt when stale document numbers outnumber live ones by more than this.
 const STALE_MAX: usize = 10_000;
-/// The estimated memory of an unsaved row besides its content, in bytes: its slot in the map, unused
-/// slots, and two allocations.
+/// The estimated memory of an unsaved row besides its content, in bytes: its slot in the map,
+/// unused slots, and two allocations.
 const ENTRY_OVERHEAD: usize = 110;
 /// Progress is reported once per this many rows that are saved.
 const ROWS_PER_REPORT: usize = 4096;
@@ -62,7 +62,7 @@ pub struct SearchIndex {
     pub unsaved: Unsaved,
 }
 
-/// What has been added to an index since the last attempt to save it.
+/// The number and size of the changes to an index since the last attempt to save it.
 #[derive(Default)]
 pub struct Unsaved {
     pub changes: usize,

@@ -342,7 +342,8 @@ mod tests {
         let mut indexes = [Some(&fixture.index_directory), Some(&unwritable), None]
             .map(|directory| (SearchIndex::default(), directory.map(PathBuf::as_path)));
 
-        // A build, changes that stay in memory, changes that spill, and changes that cause a rebuild.
+        // A build, changes that stay in memory, changes that spill, and changes that cause a
+        // rebuild.
         for (round, changes) in [0, 20, 2000, 6000].into_iter().enumerate() {
             let notes = (0..changes).map(|number| note(3 * number + round, "second"));
             fixture.space.observe_all(notes).unwrap();

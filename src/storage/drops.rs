@@ -34,7 +34,7 @@ pub struct Drops {
     pub(super) highest: Option<u16>,
 }
 
-/// What a store needs in order to add a dropped space again.
+/// The state that a store needs in order to add a dropped space again.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct DroppedSpace {
     /// The spaces that were dropped along with it: its tombstones, and the state of its feeds.

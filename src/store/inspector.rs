@@ -95,9 +95,9 @@ impl Inspector<'_> {
         self.space.call(Call::Dimensions)
     }
 
-    /// Splits [`Space::iter`] into `count` iterators of about the same length, to read a large space
-    /// on several threads. One after the other, they yield the same patterns in the same order.
-    /// There are at least 1 and at most 256.
+    /// Splits [`Space::iter`] into `count` iterators of about the same length, to read a large
+    /// space on several threads. One after the other, they yield the same patterns in the same
+    /// order. There are at least 1 and at most 256.
     pub fn partitions(
         &self,
         count: usize,

@@ -73,7 +73,7 @@ pub struct Forgotten {
     pub by: String,
 }
 
-/// What has become of a pattern with an active tombstone, if it or its meaning is stored again.
+/// The status of a pattern with an active tombstone, if it or its meaning is stored again.
 enum Status {
     /// It was written again manually, or it has enough new evidence.
     Returned,

@@ -116,7 +116,7 @@ impl MapError {
         Self::Other(Box::new(error))
     }
 
-    /// What the user can do, as full sentences.
+    /// Returns advice for the user, as full sentences.
     pub fn advice(&self) -> String {
         let remedy = match self {
             Self::NoRouter { proxy: Some(_) } => {

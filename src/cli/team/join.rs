@@ -87,7 +87,7 @@ fn dial(memory: &SharedMemory, ticket: &Ticket) -> Result<Joined, Error> {
     }
 }
 
-/// Says who has been removed, and what to do if the ticket is missing a rotation that is known here.
+/// Prints the removed members, and advice if the ticket is missing a rotation that this node knows.
 fn explain_keys(memory: &SharedMemory, ticket: &Ticket, cli: &Cli) -> Result<()> {
     let excluded = memory.excluded()?;
     if !excluded.is_empty() {

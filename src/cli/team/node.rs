@@ -1,4 +1,4 @@
-//! Finds or starts the node of one shared memory, for a command that needs its network briefly.
+//! Finds or starts the node of one shared memory, for a short-lived command that needs its network.
 
 use std::sync::Arc;
 use std::thread::sleep;

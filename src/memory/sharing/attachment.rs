@@ -93,8 +93,8 @@ impl Attachments {
         })
     }
 
-    /// Merges one entry from another copy of the list. Ignores it if `id`, which becomes the name of
-    /// a directory, is not that of its key.
+    /// Merges one entry from another copy of the list. Ignores it if `id`, which becomes the name
+    /// of a directory, is not that of its key.
     pub fn merge(&mut self, id: &str, other: Attachment) {
         if id != other.key.id() {
             return;

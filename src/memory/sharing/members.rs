@@ -1,8 +1,8 @@
 //! The members of a shared memory, and which of them wrote a fact.
 //!
 //! The membership is kept in the memory's hidden settings space. Each machine writes a pattern
-//! `machine/REPLICA` that names its owner, and a removal writes `removed/MEMBER`. The membership only
-//! informs: any member can forge it, and access depends on the key alone.
+//! `machine/REPLICA` that names its owner, and a removal writes `removed/MEMBER`. The membership is
+//! only informational: any member can forge it, and access depends on the key alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

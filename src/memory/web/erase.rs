@@ -51,7 +51,8 @@ struct Target {
 
 impl Memories {
     /// Lists what erasing a selection would remove, and the other nodes that this node knows.
-    /// Also counts the matches that shared memories would keep. Returns `None` if no selected memory exists.
+    /// Also counts the matches that shared memories would keep. Returns `None` if no selected
+    /// memory exists.
     pub fn preview_erasure(&self, selection: Selection) -> Result<Option<Value>> {
         let Some(scope) = self.stores.open(selection.memory.as_deref())? else {
             return Ok(None);

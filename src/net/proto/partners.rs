@@ -27,7 +27,7 @@ const LINKS_MAX: usize = 104;
 /// space that any other node lists.
 const RING_ENTRIES_MAX: usize = 1 << 18;
 
-/// What this node knows about another group.
+/// This node's view of another group.
 #[derive(Clone, Copy, Default)]
 pub struct Group<'a> {
     /// `None` if the group's nodes run a version that does not announce its spaces.

@@ -74,8 +74,8 @@ pub struct SharedTicket {
     pub addresses: Vec<Multiaddr>,
 }
 
-/// The name of the store, the secrets and labels of its rotations, and the fields of an ordinary ticket with
-/// the first secret as the key.
+/// The name of the store, the secrets and labels of its rotations, and the fields of an ordinary
+/// ticket with the first secret as the key.
 type EncodedShared = (String, Vec<(ByteArray<16>, String)>, Encoded);
 
 impl SharedTicket {

@@ -21,8 +21,8 @@ fn remember(store: &Path, memory: &str, text: &str) {
     );
 }
 
-/// Returns a team in which one fact has the same space and id in Anna's personal memory and, written
-/// by Bob, in the shared one.
+/// Returns a team in which one fact has the same space and id in Anna's personal memory and,
+/// written by Bob, in the shared one.
 fn team_with_equal_facts() -> Team {
     let team = Team::new();
     remember(&team.anna, "personal", "Uses PostgreSQL");

@@ -2,7 +2,6 @@
 
 use std::sync::Mutex;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::thread;
 use std::time::Duration;
 
 use consilience::Error;
@@ -10,6 +9,7 @@ use pyo3::prelude::*;
 
 use crate::errors::{invalid, raise};
 use crate::process::lock;
+use crate::worker;
 
 /// How often a waiting thread checks for Ctrl-C.
 pub const SIGNAL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -66,7 +66,7 @@ fn wait_for<T: Send + 'static>(
     notes: Option<&InterruptNotes>,
 ) -> PyResult<T> {
     let (sender, answer) = mpsc::channel();
-    thread::spawn(move || sender.send(call()));
+    worker::run(Box::new(move || drop(sender.send(call()))));
     let answer = Mutex::new(answer);
     Python::attach(|py| {
         loop {

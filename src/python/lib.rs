@@ -12,6 +12,7 @@ mod process;
 mod space;
 mod store;
 mod vector;
+mod worker;
 
 use std::ffi::OsString;
 

@@ -10,6 +10,7 @@ use consilience::{CurrentBelief, Filter, Metadata, PatternGroup};
 use pyo3::conversion::FromPyObjectOwned;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
+use pyo3::sync::PyOnceLock;
 use pyo3::types::{IntoPyDict, PyString, PyType};
 use pyo3::{Borrowed, IntoPyObjectExt, PyTypeInfo};
 use serde::Serialize;
@@ -206,11 +207,17 @@ pub fn unpickle<T: DeserializeOwned>(bytes: &[u8]) -> PyResult<T> {
 
 /// Reads metadata from a `dict`, or any other value that `json` serializes as an object.
 pub fn read_metadata(value: &Bound<PyAny>) -> PyResult<Metadata> {
-    let options = [("ensure_ascii", false), ("allow_nan", false)].into_py_dict(value.py())?;
-    let text = value
-        .py()
-        .import("json")?
-        .call_method("dumps", (value,), Some(&options))?;
+    // `json.dumps` would create an encoder for each call.
+    static ENCODE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+    let py = value.py();
+    let encode = ENCODE.get_or_try_init(py, || -> PyResult<_> {
+        let options = [("ensure_ascii", false), ("allow_nan", false)].into_py_dict(py)?;
+        let json = py.import("json")?;
+        let encoder = json.call_method("JSONEncoder", (), Some(&options))?;
+        Ok(encoder.getattr("encode")?.unbind())
+    })?;
+
+    let text = encode.bind(py).call1((value,))?;
     Metadata::from_json(&text.extract::<String>()?).map_err(|error| invalid(error.to_string()))
 }
 

@@ -148,6 +148,20 @@ def test_a_forked_child_neither_closes_nor_reuses_inherited_handles(tmp_path: Pa
     assert (tmp_path / "store" / "program.log").read_text().startswith("the files")
 
 
+def test_a_forked_child_does_not_use_the_worker_thread_of_its_parent(tmp_path: Path) -> None:
+    code = """if True:
+        import os, sys, time, consilience
+        space = consilience.open(sys.argv[1], connect=False)["default"]
+        space.observe("a", text="1")
+        assert len(space) == 1
+        time.sleep(0.02)
+        if os.fork() == 0:
+            os._exit(len(space))
+        print(os.waitstatus_to_exitcode(os.wait()[1]))
+    """
+    assert run(code, tmp_path, PYTHONWARNINGS="ignore") == "1\n"
+
+
 def test_a_child_can_outlive_its_parent(tmp_path: Path) -> None:
     code = """if True:
         import os, sys, time, consilience
@@ -217,7 +231,8 @@ def test_ctrl_c_interrupts_wait_in_sync(tmp_path: Path) -> None:
         threading.Timer(0.3, os.kill, (os.getpid(), signal.SIGINT)).start()
         with pytest.raises(KeyboardInterrupt):
             store.wait_in_sync(60)
-    # Closing the store does not wait for the abandoned call.
+        assert len(store["default"]) == 0
+    # Neither the next call nor closing the store waits for the abandoned call.
     assert time.monotonic() - start < 30
 
 

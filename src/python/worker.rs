@@ -1,0 +1,57 @@
+//! Runs calls on another thread, so that the calling thread can wait for Ctrl-C.
+//!
+//! Each Python thread reuses the thread of its previous call, because starting one takes a good
+//! part of a fast search. A call never waits for an earlier one that is still running.
+
+use std::cell::Cell;
+use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
+use std::time::Duration;
+use std::{mem, process, thread};
+
+/// A worker exits after this long without a job, so that an idle process has no extra threads.
+const IDLE_TIMEOUT: Duration = Duration::from_millis(100);
+
+type Job = Box<dyn FnOnce() + Send>;
+
+struct Worker {
+    /// The id of the process that runs the thread.
+    process: u32,
+    /// A rendezvous channel, which accepts a job only while the thread waits for one.
+    jobs: SyncSender<Job>,
+}
+
+thread_local! {
+    static WORKER: Cell<Option<Worker>> = const { Cell::new(None) };
+}
+
+/// Starts `job` on an idle or a new thread, and returns immediately.
+pub fn run(job: Job) {
+    let worker = match WORKER.take() {
+        Some(worker) if worker.process == process::id() => match worker.jobs.try_send(job) {
+            Ok(()) => worker,
+            Err(TrySendError::Full(job) | TrySendError::Disconnected(job)) => Worker::start(job),
+        },
+        inherited => {
+            // After a fork, the parent's thread may have left the channel locked.
+            mem::forget(inherited);
+            Worker::start(job)
+        }
+    };
+    WORKER.set(Some(worker));
+}
+
+impl Worker {
+    fn start(first: Job) -> Self {
+        let (jobs, queue) = sync_channel::<Job>(0);
+        thread::spawn(move || {
+            first();
+            while let Ok(job) = queue.recv_timeout(IDLE_TIMEOUT) {
+                job();
+            }
+        });
+        Self {
+            process: process::id(),
+            jobs,
+        }
+    }
+}

@@ -14,24 +14,31 @@ pub static THREADS: LazyLock<usize> =
 /// needs a buffer.
 const PRODUCERS_MAX: usize = 8;
 
-/// Runs `work` on each item, split evenly across all cores. The calling thread takes a share, so a
-/// single item spawns no thread.
-pub fn in_parallel<T: Send>(mut items: Vec<T>, work: impl Fn(T) + Sync) {
-    let size = items.len().div_ceil(*THREADS);
-    thread::scope(|scope| {
-        while items.len() > size {
-            let part = items.split_off(items.len() - size);
-            let work = &work;
-            scope.spawn(move || {
-                for item in part {
-                    work(item);
-                }
-            });
-        }
+/// Runs `work` on each item, on all cores. A single item spawns no thread.
+pub fn in_parallel<T: Send>(items: Vec<T>, work: impl Fn(T) + Sync) {
+    from_queue(THREADS.min(items.len()), items.into_iter(), work);
+}
 
-        for item in items {
+/// Runs `work` on each item, on this many `threads` including the calling one. Each thread takes
+/// the next item when it is free, so a thread that the OS starts late does not delay the result.
+pub fn from_queue<T>(
+    threads: usize,
+    items: impl Iterator<Item = T> + Send,
+    work: impl Fn(T) + Sync,
+) {
+    let queue = Mutex::new(items);
+    let next = || lock(&queue).next();
+    let drain = || {
+        while let Some(item) = next() {
             work(item);
         }
+    };
+
+    thread::scope(|scope| {
+        for _ in 1..threads {
+            scope.spawn(drain);
+        }
+        drain();
     });
 }
 

@@ -18,7 +18,7 @@ use fearless_simd::{Level, dispatch};
 
 use self::centers::{Centers, Split, unit};
 use self::quantized::{Query, Row};
-use super::threads::{THREADS, in_parallel};
+use super::threads::{THREADS, from_queue};
 use crate::model::Pattern;
 use crate::writer::Result;
 
@@ -32,6 +32,8 @@ const SEEDS_PER_RESULT: usize = 16;
 const FIXED_POINT_SCALE: f32 = 16_777_216.0;
 /// The minimum number of bytes per thread for which spawning it pays off.
 const THREAD_BYTES_MIN: usize = 2 << 20;
+/// The number of candidates that a thread takes at a time: tens of microseconds of work.
+const CHUNK: usize = 4096;
 
 /// A search result: a pattern and the cosine similarity of its embedding to the query.
 pub type SearchHit = (Pattern, f32);
@@ -157,7 +159,7 @@ impl Vectors {
             let Some(distance) = rest.first().and_then(|first| number.checked_sub(*first)) else {
                 continue;
             };
-            // Numbers are distinct, so the row is at most this far. Without gaps, it is right there.
+            // Numbers are distinct, so the row is at most this far, and exactly there without gaps.
             let last = (distance as usize).min(rest.len() - 1);
             let position = if rest[last] == *number {
                 Ok(last)
@@ -276,8 +278,7 @@ fn in_chunks(
     work: impl Fn(&mut [Candidate]) + Sync,
 ) {
     let threads = (candidates.len() * row_bytes / THREAD_BYTES_MIN).clamp(1, *THREADS);
-    let size = candidates.len().div_ceil(threads).max(1);
-    in_parallel(candidates.chunks_mut(size).collect(), work);
+    from_queue(threads, candidates.chunks_mut(CHUNK), work);
 }
 
 #[allow(clippy::cast_possible_truncation)] // bounds are less than 128, and have slack for rounding

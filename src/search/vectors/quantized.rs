@@ -24,7 +24,7 @@ const LANES: usize = 32;
 /// An upper bound on the floating-point error of the computation itself.
 const SLACK: f32 = 1e-5;
 
-/// What a search needs to know about a row, besides its nibbles.
+/// The scale and error bounds of a quantized row.
 #[derive(Clone, Copy)]
 pub struct Row {
     /// The number of the center that the row was split with.
@@ -183,7 +183,8 @@ impl Query {
     #[inline(always)]
     fn dot_from(&self, start: usize, nibbles: &[u16]) -> i32 {
         let quarter = |number| &self.quantized[number * self.width() + start..][..nibbles.len()];
-        let [a, b, c, d] = [0, 1, 2, 3].map(quarter);
+        // `array::map` is not inlined here, and a call would spill all SIMD registers.
+        let [a, b, c, d] = [quarter(0), quarter(1), quarter(2), quarter(3)];
         let mut sum = 0;
         for ((((nibble, a), b), c), d) in nibbles.iter().zip(a).zip(b).zip(c).zip(d) {
             sum += i32::from(nibble & 15) * i32::from(*a)
@@ -214,6 +215,9 @@ impl Query {
         }
         let sums: [i16; LANES] = sums.into();
         let sum: i32 = sums.into_iter().map(i32::from).sum();
+        if rest.is_empty() {
+            return sum;
+        }
         sum + self.dot_from(chunks.len() * LANES, rest) - self.rest_offset
     }
 }

@@ -215,12 +215,13 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     fn write_as(&mut self, change: &Change, now: u64, is_engine: bool) -> Result<Vec<Event>> {
         let pattern = change.pattern();
-        let is_lost = self.lost.contains_key(&self.key(pattern));
+        let key = self.key(pattern);
+        let is_lost = self.lost.contains_key(&key);
         if is_lost && !matches!(change, Change::Observe(_) | Change::Cite(..)) {
             return Err(Error::Lost(pattern.clone()));
         }
 
-        let entries = self.entries(pattern)?;
+        let entries = self.entries_at(&key)?;
         let author = if Rule::Hide.holds() {
             self.author
         } else {
@@ -372,7 +373,11 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// The CRDT state of a pattern, which is empty if the pattern does not exist.
     pub fn entries(&self, pattern: &PatternId) -> Result<Entries> {
-        let stored = self.stored(&self.key(pattern))?;
+        self.entries_at(&self.key(pattern))
+    }
+
+    fn entries_at(&self, key: &Key) -> Result<Entries> {
+        let stored = self.stored(key)?;
         Ok(stored.map(|stored| stored.entries).unwrap_or_default())
     }
 

@@ -82,7 +82,7 @@ impl Embedding {
             return Err(Invalid::Dimensions(dimensions));
         }
         let not_finite = match &self {
-            Self::F32(values) => values.iter().position(|value| !value.is_finite()),
+            Self::F32(values) => first_not_finite(values),
             Self::Int8 { scale, .. } => (!(127.0 * scale).is_finite()).then_some(0),
         };
         not_finite.map_or(Ok(self), |at| Err(Invalid::Value(at)))
@@ -126,6 +126,15 @@ impl Embedding {
         let round = move |value| (f64::from(value) * scale).round_ties_even() as i64;
         self.to_f32().into_iter().map(round).map(i128::from)
     }
+}
+
+fn first_not_finite(values: &[f32]) -> Option<usize> {
+    // Unlike a search with an early exit, counting is vectorized.
+    let finite = values.iter().filter(|value| value.is_finite()).count();
+    if finite == values.len() {
+        return None;
+    }
+    values.iter().position(|value| !value.is_finite())
 }
 
 fn largest(values: &[f32]) -> f32 {

@@ -199,9 +199,7 @@ impl Observation {
         let embedding = |mut values: Vec<f32>| {
             // Normalize -0.0, which equals 0.0 but would encode and hash differently.
             for value in &mut values {
-                if *value == 0.0 {
-                    *value = 0.0;
-                }
+                *value = if *value == 0.0 { 0.0 } else { *value };
             }
             if self.is_int8 {
                 Embedding::int8(&values)

@@ -165,19 +165,19 @@ impl Indexes {
         for (space, slot) in &slots {
             if self.directory.is_some()
                 && slot.is_searched.load(Ordering::Relaxed)
-                && let Ok(end) = end_of(&self.writer, space)
-                && let Err(error) = self.update(
-                    space,
-                    slot,
-                    &mut slot.write(),
-                    end,
-                    Occasion::Closing,
-                    &|| false,
-                )
+                && let Err(error) = self.update_on_close(space, slot)
             {
                 tracing::debug!(%error, %space, "cannot update the search index");
             }
         }
+    }
+
+    fn update_on_close(&self, space: &SpaceName, slot: &Slot) -> Result<()> {
+        // `end_of` fails once the watchers of the store have been cancelled.
+        let view = self.writer.existing(space)?;
+        let end = self.writer.next_changes(&view, None)?.cursor;
+        let mut index = slot.write();
+        self.update(space, slot, &mut index, end, Occasion::Closing, &|| false)
     }
 
     fn slot(&self, space: &SpaceName) -> Arc<Slot> {
@@ -271,6 +271,22 @@ mod tests {
             .unwrap();
         drop(held);
         assert_eq!(found.recv_timeout(Duration::from_secs(10)), Ok(Ok(0)));
+    }
+
+    #[test]
+    fn closing_a_store_saves_the_index_of_a_searched_space() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::open(directory.path()).unwrap();
+        let space = store.space("s").unwrap();
+        let note = |number| Observation::new(format!("p{number}")).episodes(["e"]);
+        space.observe_all((0..500).map(note)).unwrap();
+        assert_eq!(space.query().citing("e").ids().unwrap().len(), 500);
+        // The root needs the full index, which ends the fast open path.
+        space.replication().root().unwrap();
+
+        store.close();
+        let name = SpaceName::new("s").unwrap();
+        assert!(index_path(&directory.path().join("index"), &name).exists());
     }
 
     #[test]

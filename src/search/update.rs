@@ -142,9 +142,8 @@ impl Update<'_> {
         let mut ids = BTreeSet::new();
         while !cursor.reaches(end) {
             (self.report)(0.0)?;
-            let changes = self
-                .writer
-                .changes(self.space, Some(cursor), Duration::ZERO)?;
+            let view = self.writer.existing(self.space)?;
+            let changes = self.writer.next_changes(&view, Some(cursor))?;
             let Some(patterns) = changes.patterns else {
                 return Ok(None);
             };
@@ -184,9 +183,7 @@ impl Update<'_> {
         match error.kind() {
             io::ErrorKind::Interrupted | io::ErrorKind::InvalidData => Err(error.into()),
             // The log was compacted during the build, so the result is already obsolete.
-            io::ErrorKind::NotFound
-                if runs.is_large && end_of(self.writer, self.space)? != cursor =>
-            {
+            io::ErrorKind::NotFound if runs.is_large && self.is_compacted(cursor)? => {
                 *index = SearchIndex::default();
                 Ok(())
             }
@@ -198,6 +195,12 @@ impl Update<'_> {
                 Ok(())
             }
         }
+    }
+
+    /// Whether compaction has deleted the part of the log that `cursor` points to.
+    fn is_compacted(&self, cursor: Cursor) -> Result<bool> {
+        let is_missing = self.writer.reader().fingerprint(cursor.position()).is_err();
+        Ok(is_missing && end_of(self.writer, self.space)? != cursor)
     }
 
     /// Saves an index that is current up to `cursor`. Leaves no file if the space has been dropped,
@@ -362,6 +365,23 @@ mod tests {
             }
         }
         fixture.check(&SearchIndex::open(&fixture.path(), &fixture.writer.reader()).unwrap());
+    }
+
+    #[test]
+    fn a_build_without_a_directory_is_kept_despite_concurrent_writes() {
+        let fixture = Fixture::new(2000);
+        let missing = fixture.index_directory.join("missing");
+        let writes = Cell::new(0);
+        let write = |_| {
+            writes.set(writes.get() + 1);
+            let episode = format!("new-{}", writes.get());
+            fixture.space.cite("p-0", [episode]).unwrap();
+            Ok(())
+        };
+
+        let mut index = SearchIndex::default();
+        fixture.update(&mut index, Some(&missing), &write).unwrap();
+        fixture.check(&index);
     }
 
     #[test]

@@ -95,8 +95,8 @@ impl QueryBuilder<'_> {
     /// Vector search: ranks the patterns by the cosine similarity of their embedding to `vector`.
     ///
     /// The search is exact. It skips embeddings with a different number of dimensions; see
-    /// [`Inspector::dimensions`](crate::Inspector::dimensions). The first search builds an
-    /// in-memory index of about one byte per dimension for each embedding.
+    /// [`Inspector::dimensions`](crate::Inspector::dimensions). The first search builds or loads
+    /// an index, which takes about one byte of memory per dimension for each embedding.
     pub fn vector(mut self, vector: &[f32]) -> Self {
         self.vector = Some(vector.to_vec());
         self
@@ -110,8 +110,9 @@ impl QueryBuilder<'_> {
 
     /// Selects the patterns that match `filter`. If called again, they must match every filter.
     ///
-    /// Equality conditions outside of `or` use the index. Other conditions read each candidate, so
-    /// a query for which few patterns match may read the whole space.
+    /// Equality conditions use the index, though inside an `or` only for vector search. Other
+    /// conditions, such as ranges, read each candidate, so a query for which few patterns match may
+    /// read the whole space.
     pub fn filter(mut self, filter: Filter) -> Self {
         self.filters.push(filter);
         self

@@ -86,62 +86,51 @@ impl Writer {
     ) -> Result<Changes> {
         let deadline = Instant::now() + timeout;
         loop {
-            let log = self.identity().log;
             let is_fast_path = timeout.is_zero() && self.is_fast_path();
             let commits = if is_fast_path { 0 } else { self.commits()? };
-            let View {
-                number,
-                end,
-                unchanged_since,
-                valid_from,
-                ..
-            } = self.existing(space)?;
-            let unknown_changes = Changes {
-                patterns: None,
-                cursor: Cursor { log, position: end },
-            };
+            let view = self.existing(space)?;
+            let changes = self.next_changes(&view, cursor)?;
 
-            let valid_cursor = cursor.filter(|cursor| {
-                cursor.log == log && (valid_from..=end).contains(&cursor.position)
-            });
-            let Some(Cursor { position, .. }) = valid_cursor else {
-                return Ok(unknown_changes);
-            };
-
-            let position = if position >= unchanged_since {
-                end
-            } else {
-                position
-            };
-
-            let (patterns, next) = match self.changed_between(number, position, end) {
-                Ok(changed) => changed,
-                // The log has been truncated, or a record is damaged.
-                Err(error) if matches!(error.kind(), NotFound | InvalidData) => {
-                    return Ok(unknown_changes);
-                }
-                Err(error) => return Err(error.into()),
-            };
-
-            let next = Cursor {
-                log,
-                position: next,
-            };
-
-            let is_at_end = next.position >= end;
-            if !patterns.is_empty() || (is_at_end && Instant::now() >= deadline) {
-                let patterns = Some(patterns.into_iter().collect());
-                return Ok(Changes {
-                    patterns,
-                    cursor: next,
-                });
+            let is_at_end = changes.cursor.position >= view.end;
+            let is_empty = changes.patterns.as_ref().is_some_and(Vec::is_empty);
+            if !is_empty || (is_at_end && Instant::now() >= deadline) {
+                return Ok(changes);
             }
 
             if is_at_end {
                 self.wait_for_commit(commits, deadline);
             }
+            cursor = Some(changes.cursor);
+        }
+    }
 
-            cursor = Some(next);
+    /// Returns the changes in one batch of records after `cursor`, which can be none although more
+    /// follow. Unlike [`Writer::changes`], this also works while the store is being closed.
+    pub fn next_changes(&self, view: &View, cursor: Option<Cursor>) -> Result<Changes> {
+        let log = self.identity().log;
+        let at = |position| Cursor { log, position };
+        let unknown_changes = Changes {
+            patterns: None,
+            cursor: at(view.end),
+        };
+
+        let valid_cursor = cursor.filter(|cursor| {
+            cursor.log == log && (view.valid_from..=view.end).contains(&cursor.position)
+        });
+        let position = match valid_cursor {
+            Some(cursor) if cursor.position >= view.unchanged_since => view.end,
+            Some(cursor) => cursor.position,
+            None => return Ok(unknown_changes),
+        };
+
+        match self.changed_between(view.number, position, view.end) {
+            Ok((patterns, next)) => Ok(Changes {
+                patterns: Some(patterns.into_iter().collect()),
+                cursor: at(next),
+            }),
+            // The log has been truncated, or a record is damaged.
+            Err(error) if matches!(error.kind(), NotFound | InvalidData) => Ok(unknown_changes),
+            Err(error) => Err(error.into()),
         }
     }
 

@@ -240,6 +240,30 @@ fn a_low_threshold_never_removes_what_survived_a_removal() {
 }
 
 #[test]
+fn a_later_retraction_does_not_widen_an_earlier_one() {
+    let space = node();
+    let feed = feed(&space);
+    let citing = |topic, wording, episodes: &[&str]| {
+        let id = format!("{topic}/{wording}");
+        let observation = Observation::new(&id).episodes(episodes);
+        observation.embedding(&id, &embedding(topic, wording))
+    };
+    set(&space, 0.95);
+    let engine_output = [
+        citing(0, 0, &["a", "b", "c"]),
+        citing(0, 1, &["a", "d"]),
+        citing(1, 0, &["a", "e"]),
+    ];
+    report(&feed, engine_output);
+    assert!(space.retract("0/0", ["a"]).unwrap());
+
+    set(&space, 0.7);
+    assert!(space.retract("0/0", ["b"]).unwrap());
+    report(&feed, []);
+    assert_eq!(space.get("1/0").unwrap().unwrap().episodes.len(), 2);
+}
+
+#[test]
 fn a_tombstone_matches_its_pattern_at_the_highest_threshold() {
     // One dominant dimension makes the 8-bit steps of the others as coarse as they can be.
     let mut outlier = direction(7);

@@ -337,8 +337,11 @@ impl Local {
 
             // The survivors are only complete down to this threshold: see `Tombstone::threshold`.
             let tombstone = self.writer.get_readable(&tombstones, &pattern.id)?;
-            if Threshold::read(tombstone.as_ref()) != threshold {
-                updates.extend(threshold.write(&pattern.id, tombstone.as_ref())?);
+            let required = tombstone.as_ref().map_or(threshold, |tombstone| {
+                removed::Tombstone::read(tombstone).threshold(tombstone, threshold)
+            });
+            if Threshold::read(tombstone.as_ref()) != required {
+                updates.extend(required.write(&pattern.id, tombstone.as_ref())?);
             }
             let survivors = survivors.iter().map(|(pattern, _)| &pattern.id);
             updates.push(removed::record_survivors(change, survivors));

@@ -414,10 +414,11 @@ impl Writer {
 #[cfg(test)]
 mod tests {
     use std::io;
+    use std::sync::atomic::AtomicUsize;
 
     use super::*;
     use crate::model::{Change, PatternId};
-    use crate::storage::{Batch, Index, MemoryIndex, TemporaryFiles, Visit};
+    use crate::storage::{Batch, BufferedIndex, Index, MemoryIndex, TemporaryFiles, Visit};
 
     /// An index on a disk that can fail.
     #[derive(Default)]
@@ -481,5 +482,70 @@ mod tests {
         let writer = open();
         write(&writer, "d");
         assert_eq!(writer.run(&space, |replica| Ok(replica.len())).unwrap(), 4);
+    }
+
+    /// An index on a full disk: it can be cleared, but cannot store a large batch.
+    struct FullIndex {
+        rows: MemoryIndex,
+        clears: Arc<AtomicUsize>,
+    }
+
+    impl Index for FullIndex {
+        fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+            self.rows.get(key)
+        }
+
+        fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
+            self.rows.scan(prefix, from, visit)
+        }
+
+        fn apply(&self, batch: &Batch) -> io::Result<()> {
+            if batch.len() > 50 {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            self.rows.apply(batch)
+        }
+
+        fn sync(&self) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn clear(&self) -> io::Result<()> {
+            self.clears.fetch_add(1, Ordering::Relaxed);
+            self.rows.clear()
+        }
+    }
+
+    #[test]
+    fn a_buffered_index_on_a_full_disk_is_rebuilt_only_once() {
+        let clears = Arc::new(AtomicUsize::new(0));
+        let index = BufferedIndex::new(FullIndex {
+            rows: MemoryIndex::default(),
+            clears: clears.clone(),
+        });
+        let files = Arc::new(TemporaryFiles::default());
+        let index = IndexSource::Open(Arc::new(index));
+        let writer = Writer::open(files, index, Identity::new().unwrap(), 0).unwrap();
+        // Creating a space waits for the write-back, which reveals its failure.
+        let create = |name| {
+            let space = SpaceName::new(name).unwrap();
+            writer.create_space(&space).unwrap();
+            space
+        };
+        let cite = |number| {
+            let episodes = [crate::model::EpisodeId::new("e").unwrap()].into();
+            let id = PatternId::new(&format!("p{number}")).unwrap();
+            (Change::Cite(id, episodes), 1)
+        };
+
+        let space = create("a");
+        let changes: Vec<_> = (0..100).map(cite).collect();
+        assert_eq!(writer.write(&space, changes).unwrap(), 100);
+        create("b");
+        let clears_after_rebuild = clears.load(Ordering::Relaxed);
+
+        create("c");
+        assert_eq!(clears.load(Ordering::Relaxed), clears_after_rebuild);
+        assert_eq!(writer.totals(&space).unwrap().1, 100);
     }
 }

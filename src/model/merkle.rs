@@ -187,7 +187,13 @@ impl Tree {
                 match (keys.binary_search_by_key(&key, |(key, _)| *key), digest) {
                     (Ok(at), Some(digest)) => keys[at].1 = digest,
                     (Ok(at), None) => drop(keys.remove(at)),
-                    (Err(at), Some(digest)) => keys.insert(at, (key, digest)),
+                    (Err(at), Some(digest)) => {
+                        // After a split, most leaves have one or two keys, but `Vec` reserves four.
+                        if keys.len() < 2 {
+                            keys.reserve_exact(1);
+                        }
+                        keys.insert(at, (key, digest));
+                    }
                     (Err(_), None) => {}
                 }
 

@@ -23,8 +23,9 @@ use crate::platform::{self, Lock};
 const UNSYNCED_MAX: usize = 2 * 1024 * 1024;
 /// sled's segment size in bytes. Kept small because sled pads its current segment on every open.
 const SEGMENT_SIZE: usize = 512 * 1024;
-/// Cache capacity, in on-disk bytes. Short rows take about twice as much in memory.
-const CACHE_BYTES: u64 = 64 * 1024 * 1024;
+/// Cache capacity, in on-disk bytes: the rows of about 100,000 short patterns. They take two to
+/// four times as much in memory.
+const CACHE_BYTES: u64 = 16 * 1024 * 1024;
 /// Length of the CRC-32 of key and value that ends each row.
 const CHECKSUM: usize = 4;
 /// After sled is closed, its files stay locked for up to about 100 ms.

@@ -27,6 +27,7 @@ def benchmarks(locomo: list[str], old: list[str]) -> dict[str, list[str] | None]
         return [sys.executable, f"benches/{name}.py", *arguments]
 
     peers = ["cargo", "run", "--quiet", "--release", "--manifest-path", "benches/peers/Cargo.toml"]
+    peers += ["--target-dir", "target/peers"]
     return {
         "Vector search": python("vectors", "--hnsw", *locomo),
         "Vector search, in Rust": cargo("search"),

@@ -1,6 +1,7 @@
 """Runs all benchmarks in turn, and prints their tables under the headings of the docs.
 
     pip install ./src/python numpy faiss-cpu usearch sentence-transformers chromadb lancedb fastembed
+    consilience model install
     python benches/all.py [--locomo locomo10.json] [--old OLD_BINARY] [NAME...]
 
 With names, runs only the benchmarks whose heading contains one of them. A benchmark whose input is
@@ -26,6 +27,11 @@ def benchmarks(locomo: list[str], old: list[str]) -> dict[str, list[str] | None]
     def python(name: str, *arguments: str) -> list[str]:
         return [sys.executable, f"benches/{name}.py", *arguments]
 
+    def without_model(command: list[str]) -> list[str]:
+        return ["env", f"CONSILIENCE_MODEL_DIR={ROOT / 'target/no-model'}", *command]
+
+    questions = python("questions", *locomo)
+    has_server = "CONSILIENCE_MEMORY_SERVER" in os.environ
     peers = ["cargo", "run", "--quiet", "--release", "--manifest-path", "benches/peers/Cargo.toml"]
     peers += ["--target-dir", "target/peers"]
     return {
@@ -33,19 +39,21 @@ def benchmarks(locomo: list[str], old: list[str]) -> dict[str, list[str] | None]
         "Vector search, in Rust": cargo("search"),
         "Python": python("bulk"),
         "Comparison with other stores": python("stores"),
-        "Full-text search, recall": python("questions", *locomo) if locomo else None,
+        "Full-text search, recall": without_model(questions) if locomo else None,
+        "Full-text search, recall with the default model": questions if locomo else None,
         "Full-text search, speed": cargo("words"),
         "Building the search index": python("index", *old, BINARY),
         "Beliefs": cargo("beliefs"),
         "Engram": cargo("engram"),
-        "MCP memory server": cargo("assistants"),
+        "MCP memory server": without_model(cargo("assistants")) if has_server else None,
         "Relevance of memories": python("relevance", BINARY),
+        "Relevance of memories, without a model": without_model(python("relevance", BINARY)),
         "Relevance of memories, cost of the hook": python("hook", BINARY),
         "Replication latency": cargo("latency"),
         "Storage": cargo("storage"),
-        "CLI commands": python("commands"),
-        "Comparing two versions": python("versions", *old, BINARY) if old else None,
-        "Scaling, with texts": python("scale", *old, BINARY),
+        "CLI commands": without_model(python("commands")),
+        "Comparing two versions": without_model(python("versions", *old, BINARY)) if old else None,
+        "Scaling, with texts": without_model(python("scale", *old, BINARY)),
         "Scaling, with embeddings": cargo("growth"),
         "Comparison with iroh-docs and Automerge": peers,
     }
@@ -71,7 +79,7 @@ def main() -> None:
             continue
         print(f"\n## {heading}\n", flush=True)
         if command is None:
-            print("Skipped: needs --locomo or --old.")
+            print("Skipped: needs --locomo, --old or CONSILIENCE_MEMORY_SERVER.")
         elif subprocess.run(command, cwd=ROOT, env=environment, check=False).returncode:
             failed.append(heading)
 

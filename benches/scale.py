@@ -86,6 +86,8 @@ def measure_copy(node: Node, parent: Path) -> Figures:
 
 def measure_sync(source: Node, target: Node) -> Figures:
     """Measure how long an empty node takes to receive all patterns, and then to exit."""
+    # Without a search index, the source would build one during the sync, on the same cores.
+    source.run("citing", "e0")
     command = target.command("serve", "--no-mdns", "--listen", "/ip4/127.0.0.1/tcp/0")
     with (
         source.serve(),

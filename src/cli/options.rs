@@ -55,7 +55,8 @@ pub struct Cli {
 
 impl Cli {
     pub fn store(&self) -> Result<&Path> {
-        let why = "no store given: use --store DIR, or set CONSILIENCE_STORE";
+        let why =
+            "no store given: use --store DIR, set CONSILIENCE_STORE, or run `consilience setup`";
         self.store
             .as_deref()
             .ok_or_else(|| Failure::new(Code::Usage, why))

@@ -77,6 +77,11 @@ const EVENTS_PER_ACTOR: u64 = 16_384;
 /// version vector row.
 const ACTOR_REUSE_EVENTS_MAX: u64 = 1024;
 
+/// The most bytes of the log that are scanned to find the changed rows of the version vector, plus
+/// an allowance for each row. After a bulk write, sending all rows is cheaper than a scan.
+const SCAN_BYTES_BASE: u64 = 1 << 20;
+const SCAN_BYTES_PER_ROW: u64 = 4096;
+
 /// The source of randomness for actor ids and placeholder digests.
 pub type Random = Box<dyn FnMut() -> u64 + Send>;
 
@@ -496,9 +501,14 @@ impl<S: Storage + ?Sized> Replica<S> {
     }
 
     /// The version vector rows that changed since a log position. Returns all rows if `position` is
-    /// `None` or has been compacted away. A forked actor is encoded as a row with zero events.
+    /// `None`, has been compacted away, or is too far back. A forked actor is encoded as a row with
+    /// zero events.
     fn rows_since(&self, position: Option<Position>) -> Result<Vec<VersionRow>> {
-        let position = position.filter(|position| *position >= self.storage.log_start());
+        let rows = (self.versions.dots.len() + self.forks.len()) as u64;
+        let scan_max = SCAN_BYTES_BASE + SCAN_BYTES_PER_ROW * rows;
+        let earliest = self.storage.log_end().saturating_sub(scan_max);
+        let earliest = earliest.max(self.storage.log_start());
+        let position = position.filter(|position| *position >= earliest);
         let changed = match position {
             Some(position) => self.actors_since(position)?,
             None => None,

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use consilience::model::{Change, Digest, Entries, EpisodeId, ReplicaId, SpaceName, Versions};
-use consilience::replica::{Client, Memory, Next, Outcome, Replica, Server, Storage};
+use consilience::replica::{Client, Memory, Next, Outcome, Replica, Request, Server, Storage};
 use consilience::sim::{CrashingIndex, Random};
 use consilience::storage::{
     Batch, Disk, Index, Log, LogDirectory, MemoryIndex, SpaceStorage, Visit,
@@ -750,4 +750,44 @@ fn a_peer_restores_a_damaged_log_without_its_index() {
             assert_eq!((peer.len(), peer.lost().len()), (52, 0), "place {place}");
         }
     }
+}
+
+#[test]
+fn a_pull_after_a_bulk_write_sends_all_rows_instead_of_scanning_the_log() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut store = Store::open(folder.path(), MemoryIndex::default(), 1);
+    // An engine writes under its own actor, whose row never changes afterwards.
+    let report = observe("reported", &["e"], "label", &[1.0]);
+    store.replica.report(&report, 1).unwrap();
+
+    let mut client = Client::default();
+    let mut server = Server::default();
+    let mut peer = replica(2);
+    let mut rows_after_writing = |numbers: std::ops::Range<u32>| {
+        for number in numbers {
+            let change = observe(&format!("p{number}"), &["e"], "label", &[1.0; 4096]);
+            store.replica.write(&change, 1).unwrap();
+        }
+        store.commit();
+
+        let Next::Send(mut requests) = client.pull(&store.replica).unwrap() else {
+            panic!("expected a request");
+        };
+        let request = requests.remove(0);
+        let Request::Pull { versions, .. } = &request else {
+            panic!("expected a pull");
+        };
+        let rows = versions.len();
+
+        server.receive(&mut peer, request).unwrap();
+        while let Some(response) = server.next(&peer).unwrap() {
+            client.receive(&mut store.replica, response).unwrap();
+        }
+        rows
+    };
+
+    assert_eq!(rows_after_writing(0..1), 2);
+    assert_eq!(rows_after_writing(1..10), 1);
+    assert_eq!(rows_after_writing(10..100), 2);
+    assert_eq!(rows_after_writing(100..100), 0);
 }

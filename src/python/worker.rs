@@ -17,7 +17,7 @@ struct Worker {
     /// The id of the process that runs the thread.
     process: u32,
     /// A rendezvous channel, which accepts a job only while the thread waits for one.
-    jobs: SyncSender<Job>,
+    jobs: Option<SyncSender<Job>>,
 }
 
 thread_local! {
@@ -27,15 +27,11 @@ thread_local! {
 /// Starts `job` on an idle or a new thread, and returns immediately.
 pub fn run(job: Job) {
     let worker = match WORKER.take() {
-        Some(worker) if worker.process == process::id() => match worker.jobs.try_send(job) {
+        Some(worker) => match worker.try_run(job) {
             Ok(()) => worker,
-            Err(TrySendError::Full(job) | TrySendError::Disconnected(job)) => Worker::start(job),
+            Err(job) => Worker::start(job),
         },
-        inherited => {
-            // After a fork, the parent's thread may have left the channel locked.
-            mem::forget(inherited);
-            Worker::start(job)
-        }
+        None => Worker::start(job),
     };
     WORKER.set(Some(worker));
 }
@@ -51,7 +47,25 @@ impl Worker {
         });
         Self {
             process: process::id(),
-            jobs,
+            jobs: Some(jobs),
+        }
+    }
+
+    /// Hands `job` to the thread, or returns it if the thread is busy or gone.
+    fn try_run(&self, job: Job) -> Result<(), Job> {
+        let Some(jobs) = self.jobs.as_ref().filter(|_| self.process == process::id()) else {
+            return Err(job);
+        };
+        jobs.try_send(job)
+            .map_err(|(TrySendError::Full(job) | TrySendError::Disconnected(job))| job)
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        // After a fork, the parent's thread may have left the channel locked.
+        if self.process != process::id() {
+            mem::forget(self.jobs.take());
         }
     }
 }

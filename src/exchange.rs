@@ -15,6 +15,7 @@ mod key;
 mod sealed;
 mod shared;
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Read};
 use std::path::Path;
@@ -28,10 +29,12 @@ use self::folder::{FileInfo, Folder, Listing, Name, Scan, SharedFile};
 use self::key::KeyFile;
 pub use self::key::adopt_key;
 use crate::model::{Digest, SpaceName, Versions};
-use crate::replica::exchange::{ExchangeIo, Header, Kind, exchange};
+use crate::process::Call;
+use crate::replica::erasure::{self, Erasure, Progress};
+use crate::replica::exchange::{Erasures, ExchangeIo, Header, Kind, exchange};
 use crate::replica::{self, BatchOutcome, VersionRow};
 use crate::store::{self, Space, Store};
-use crate::writer::{Erasure, Error, ErrorKind, Result};
+use crate::writer::{Error, ErrorKind, Result};
 
 /// How often the background thread polls the directory and the store for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -176,11 +179,32 @@ impl Exchanger {
     /// Fails if the directory is unreadable or only holds files for another cluster key. If one
     /// space fails, the other spaces are still exchanged and the first error is returned.
     pub fn run(&mut self) -> Result<Exchanged> {
+        let (mut outcome, progress) = self.run_once()?;
+        if progress.iter().all(|request| request.is_complete) {
+            return Ok(outcome);
+        }
+
+        // The files may have brought the removals of an erasure. If so, this node's own files must
+        // be replaced. Requests that remain pending are retried by the next exchange.
+        self.store.erase_due()?;
+        if self.erasure_progress(&self.erasures(Vec::new())?)? != progress {
+            let (second, _) = self.run_once()?;
+            outcome.received += second.received;
+            outcome.written += second.written;
+            outcome.files = second.files;
+            outcome.bytes = second.bytes;
+        }
+        Ok(outcome)
+    }
+
+    /// Exchanges each space. Also returns the progress of the erasure requests at the start.
+    fn run_once(&mut self) -> Result<(Exchanged, Vec<Progress>)> {
         self.prepare()?;
         self.folder.set_identity(self.store.incarnations()?);
         let scan = self.folder.read().map_err(|error| self.with_path(error))?;
         // In the subdirectory of a shared store, other keys are earlier or later rotations.
-        if scan.files.is_empty() && scan.other_keys > 0 && !self.is_shared {
+        if scan.files.is_empty() && scan.former.is_empty() && scan.other_keys > 0 && !self.is_shared
+        {
             let message = "the files were encrypted with another cluster key. Copy cluster.key \
                         from the store of a machine that uses this shared folder, and pass it with \
                         --cluster-key. If you have replaced the key, use an empty directory";
@@ -203,20 +227,16 @@ impl Exchanger {
                 .push(format!("{}: {message}", self.folder.path.display()));
         }
 
-        let requests = scan
-            .files
-            .iter()
-            .flat_map(|shared| shared.file.writer.erasures.clone());
-        self.folder.own.erasures = self.erasures(requests.collect())?;
-        let is_published = |erasure| {
-            scan.files
-                .iter()
-                .any(|shared| shared.file.writer.knows_erasure(erasure))
-        };
-        let mut must_write = !self.folder.own.erasures.iter().all(is_published);
+        let spaces = self.spaces_including_remote(&scan, &mut outcome.problems)?;
+        let headers = scan.files.iter().map(|shared| &shared.header);
+        let carried = headers.flat_map(|header| &header.erasures.requests);
+        let carried: BTreeMap<_, _> = carried.map(|request| (&request.id, request)).collect();
+        let requests = self.erasures(carried.into_values().cloned().collect())?;
+        let progress = self.erasure_progress(&requests)?;
 
         let mut failure = None;
-        for (name, space) in self.spaces_including_remote(&scan, &mut outcome.problems)? {
+        for (name, space) in spaces {
+            let erasures = Erasures::new(&space.name, &requests, &progress);
             let result = self.store.generation(&space.name).and_then(|generation| {
                 let shared_space = SharedSpace {
                     store: &self.store,
@@ -226,20 +246,18 @@ impl Exchanger {
                     name,
                     problems: Vec::new(),
                 };
-                shared_space.run(&scan, must_write, &mut outcome)
+                shared_space.run(&scan, &erasures, &mut outcome)
             });
             if result.as_ref().is_err_and(Error::is_about_a_drop) {
                 continue;
             }
 
-            must_write = false;
             // Keep the first error, and continue with the remaining spaces.
             failure = failure.or(result.err());
         }
 
-        if !self.folder.own.erasures.is_empty() && failure.is_none() {
-            // Erasures that remain pending are retried by the next exchange.
-            self.store.erase_due()?;
+        if failure.is_none() {
+            self.folder.delete_former(&scan);
         }
 
         if let Some(first) = scan.damaged.first() {
@@ -252,7 +270,7 @@ impl Exchanger {
                 file.display()
             ));
         }
-        failure.map_or(Ok(outcome), |error| Err(self.with_path(error)))
+        failure.map_or(Ok((outcome, progress)), |error| Err(self.with_path(error)))
     }
 
     /// Creates the subdirectory of a shared store, and reloads the key. Returns whether the key has
@@ -278,6 +296,26 @@ impl Exchanger {
         match add.and_then(|()| self.store.erasures()) {
             // A read-only store cannot erase anything.
             Err(error) if error.kind() == ErrorKind::ReadOnly => Ok(Vec::new()),
+            result => result,
+        }
+    }
+
+    /// Returns how far the store is with `requests`, which are all that it knows.
+    fn erasure_progress(&self, requests: &[Erasure]) -> Result<Vec<Progress>> {
+        if requests.is_empty() {
+            return Ok(Vec::new());
+        }
+        match self.store.call(&Call::ErasureProgress) {
+            // A process of an older version has the store open, and only erases when it is told to.
+            Err(error) if error.is_unsupported() => {
+                let is_complete = !self.store.erase_due()?;
+                let progress = requests.iter().map(|request| Progress {
+                    id: request.id.clone(),
+                    is_complete,
+                    has_found: true,
+                });
+                Ok(progress.collect())
+            }
             result => result,
         }
     }
@@ -395,7 +433,15 @@ impl Exchanger {
             let root = root.and_then(|()| space.replication().root());
             roots.extend(unless_dropping(root)?.map(|root| (name, root)));
         }
-        Ok((listing, roots, self.erasures(Vec::new())?))
+
+        let erasures = match self
+            .store
+            .call::<(Digest, usize)>(&Call::View(erasure::space()))
+        {
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            result => Some(result?.0),
+        };
+        Ok((listing, roots, erasures))
     }
 
     /// Adds the shared folder's path to an error.
@@ -417,9 +463,9 @@ fn unless_dropping<T>(result: Result<T>) -> Result<Option<T>> {
 /// Open spaces, paired with the names that file headers use for them.
 type Spaces = Vec<(Name, Space)>;
 
-/// The directory listing, Merkle roots and erasure requests. While these are unchanged, there is
-/// nothing to exchange.
-type State = (Listing, Vec<(Name, Digest)>, Vec<Erasure>);
+/// The directory listing, and the Merkle roots of the spaces and of the erasure requests. While
+/// these are unchanged, there is nothing to exchange.
+type State = (Listing, Vec<(Name, Digest)>, Option<Digest>);
 
 /// A handle to the thread started by [`Exchanger::start`]. Dropping it runs a final exchange and
 /// waits up to 5 seconds for it to finish.
@@ -519,7 +565,7 @@ impl ExchangeIo for SharedSpace<'_> {
 
 impl SharedSpace<'_> {
     /// Exchanges this space and adds the results to `outcome`.
-    fn run(mut self, scan: &Scan, must_write: bool, outcome: &mut Exchanged) -> Result<()> {
+    fn run(mut self, scan: &Scan, erasures: &Erasures, outcome: &mut Exchanged) -> Result<()> {
         let folder = self.folder;
         let mut files: Vec<_> = scan
             .files
@@ -528,22 +574,7 @@ impl SharedSpace<'_> {
             .cloned()
             .collect();
 
-        // This node's older files may still contain erased data, so they must be replaced.
-        let is_outdated = |shared: &&Arc<SharedFile>| {
-            folder.is_own(shared)
-                && !folder
-                    .own
-                    .erasures
-                    .iter()
-                    .all(|erasure| shared.file.writer.knows_erasure(erasure))
-        };
-        let outdated: Vec<_> = files.iter().filter(is_outdated).cloned().collect();
-
-        let stats = exchange(&mut self, &mut files, must_write || !outdated.is_empty())?;
-        for file in &outdated {
-            folder.delete(file);
-        }
-        files.retain(|file| !outdated.iter().any(|old| Arc::ptr_eq(old, file)));
+        let stats = exchange(&mut self, &mut files, erasures)?;
 
         outcome.received += stats.received;
         outcome.written += stats.written;

@@ -9,6 +9,8 @@ mod calls;
 mod conflicted;
 mod control;
 mod covering;
+mod eraser;
+mod former_keys;
 mod local;
 mod lock_holder;
 mod network;
@@ -21,6 +23,7 @@ mod store_dir;
 pub use self::access::Access;
 pub use self::calls::Call;
 pub use self::conflicted::warn_about_conflicted_copies;
+pub use self::former_keys::{FolderKey, FormerKeys};
 pub use self::local::{Incarnations, Local, SpaceStatus, StartNetwork, Status};
 pub use self::network::{
     Admission, Decision, ErasedNode, Joined, NETWORK_KEY, Network, NetworkCall, PeerState,

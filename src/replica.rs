@@ -16,6 +16,7 @@ mod apply;
 mod catch_up;
 mod client;
 mod clones;
+pub mod erasure;
 mod events;
 #[cfg(feature = "exchange")]
 pub mod exchange;
@@ -155,7 +156,8 @@ pub struct Replica<S: ?Sized> {
     storage: S,
 }
 
-type AnyReplica<'a> = Replica<dyn Storage + 'a>;
+/// A replica with any kind of storage.
+pub type AnyReplica<'a> = Replica<dyn Storage + 'a>;
 
 impl<S: Storage> Replica<S> {
     /// Opens a replica and replays the log records that the index does not cover yet. An

@@ -10,6 +10,7 @@ mod cluster;
 #[cfg(feature = "net")]
 pub mod crowd;
 mod disk;
+pub mod erasure;
 mod folder;
 mod index;
 #[cfg(feature = "net")]

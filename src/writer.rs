@@ -33,10 +33,6 @@ pub use self::changes::{Changes, Cursor};
 #[cfg(feature = "internals")]
 pub use self::drops::changed_during_drop;
 pub use self::drops::{SpaceVersions, unless_dropped};
-pub use self::erasures::{
-    BY, DONE, EVENTS_MAX, Erasure, MEMBERS_MAX, PATTERNS_MAX, Stored, add as add_erasures, current,
-    erase_due, erase_now, parse_dot, share, space as erasures,
-};
 pub use self::error::{Error, ErrorKind, ErrorReason, Result};
 pub use self::handle::{Commit, Identity, SpaceReplica, Writer};
 pub use self::history::PastChange;
@@ -44,6 +40,7 @@ pub use self::reads::{Damage, DumpEnd, Page};
 pub use self::replica_check::ReplicaCheck;
 pub use self::start::IndexSource;
 pub use self::writes::{Own, Reported, Writes};
+pub use crate::replica::erasure::Erasure;
 pub use crate::storage::lock;
 
 /// Converts `time` to milliseconds since the Unix epoch, clamped to the range that dumps can

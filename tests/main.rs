@@ -14,6 +14,7 @@ mod crdt_laws;
 mod descriptions;
 mod drops;
 mod engram;
+mod erasures;
 mod expiry;
 mod feed;
 mod fields;

@@ -22,12 +22,13 @@ use serde::{Deserialize, Serialize};
 
 use super::key::KeyFile;
 use super::sealed::{Key, Opener, Sealer, Unreadable};
-use crate::model::{Actor, Hash4, SpaceName, Versions};
+use crate::model::{Actor, Digest, Hash4, SpaceName, Versions};
 use crate::platform::{self, Visibility};
 use crate::process::{Incarnation, Incarnations};
-use crate::replica::exchange::{Header, Kind, Rows, Shared};
+use crate::replica::erasure::Erasure;
+use crate::replica::exchange::{Erasures, Header, Kind, Rows, Shared, is_obsolete_after_rotation};
 use crate::transfer::EVENTS_MAX;
-use crate::writer::{Erasure, Result, milliseconds, random};
+use crate::writer::{Result, milliseconds, random};
 
 const SUFFIX: &str = ".consilience";
 /// Prefix and suffix of files still being written. Most sync tools ignore such names, and readers
@@ -69,6 +70,11 @@ struct HeaderLine {
     forks: BTreeSet<Actor>,
     #[serde(flatten)]
     writer: Writer,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    erasures: Vec<Erasure>,
+    /// See [`Erasures::completed`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    erased: Option<Digest>,
 }
 
 /// Header fields that describe the store that wrote a file.
@@ -81,17 +87,9 @@ pub struct Writer {
     /// reboot.
     #[serde(default)]
     pub starts: Vec<Incarnation>,
-    /// The cluster-wide erasure requests that the store knew about.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub erasures: Vec<Erasure>,
 }
 
 impl Writer {
-    /// Returns whether the writer knew about this erasure request.
-    pub fn knows_erasure(&self, erasure: &Erasure) -> bool {
-        self.erasures.iter().any(|listed| listed.id == erasure.id)
-    }
-
     /// Detects a clone by comparing the writer's incarnations with `own`, those of a local store
     /// with the same replica id. If they have diverged and the local store must take a new
     /// identity, returns the time since which both have been in use.
@@ -123,6 +121,7 @@ impl HeaderLine {
             since,
             until,
             forks,
+            erasures,
         } = header.clone();
         let hashes = [&since, &until].map(|rows| Hash4::to_digits(rows.hashes()));
         let [since, until] = [since, until].map(|rows| rows.versions());
@@ -135,6 +134,8 @@ impl HeaderLine {
             hashes,
             forks,
             writer: writer.clone(),
+            erasures: erasures.requests,
+            erased: erasures.completed,
         }
     }
 
@@ -148,6 +149,8 @@ impl HeaderLine {
             hashes,
             forks,
             writer,
+            erasures,
+            erased,
         } = self;
         let rows = |versions: Versions, digits| {
             let is_valid = versions
@@ -163,6 +166,10 @@ impl HeaderLine {
             since,
             until,
             forks,
+            erasures: Erasures {
+                requests: erasures,
+                completed: erased,
+            },
         };
 
         // Reject files that name a local space, which must never be exchanged.
@@ -195,6 +202,16 @@ pub struct Scan {
     pub damaged: Vec<OsString>,
     /// The number of files encrypted with another cluster's key.
     pub other_keys: usize,
+    /// The files encrypted with a key that the store has replaced.
+    pub former: Vec<FormerFile>,
+}
+
+/// A file that is encrypted with a key that the store has replaced. It is never read, because
+/// whoever the rotation has excluded can write such files.
+pub struct FormerFile {
+    name: OsString,
+    /// Whether this node may delete the file once it has published under the current key.
+    is_obsolete: bool,
 }
 
 /// The name, size and modification time of each file, used to detect changes.
@@ -207,6 +224,8 @@ pub struct Folder {
     key: Key,
     /// This node's pseudonym in file names.
     pub node: String,
+    /// The replica id from which the pseudonym is derived.
+    replica: String,
     /// The writer information that this store puts in its file headers.
     pub own: Writer,
     /// Set to cancel reads and writes in progress.
@@ -222,6 +241,7 @@ impl Folder {
             key: Key::new(key_file.key()),
             key_file,
             node: String::new(),
+            replica: String::new(),
             own: Writer::default(),
             stopped: Arc::default(),
             verified: BTreeMap::new(),
@@ -241,7 +261,8 @@ impl Folder {
 
     /// Sets the replica id and incarnations that identify this store in new files.
     pub fn set_identity(&mut self, incarnations: Incarnations) {
-        self.node = self.key.node(&incarnations.replica.to_string());
+        self.replica = incarnations.replica.to_string();
+        self.node = self.key.naming.pseudonym(&self.replica);
         self.own.starts = incarnations.starts;
     }
 
@@ -280,6 +301,7 @@ impl Folder {
     /// incomplete or damaged files are never used.
     pub fn read(&mut self) -> io::Result<Scan> {
         let mut scan = Scan::default();
+        let former_keys = self.key_file.former_keys()?;
         let mut header_bytes = 0;
         let mut verified = std::mem::take(&mut self.verified);
 
@@ -301,7 +323,16 @@ impl Folder {
                     scan.files.push(file);
                 }
                 Err(Unreadable::Damaged) => scan.damaged.push(name),
-                Err(Unreadable::OtherKey) => scan.other_keys += 1,
+                Err(Unreadable::OtherKey(id)) => {
+                    let Some(key) = former_keys.iter().find(|key| key.id == id) else {
+                        scan.other_keys += 1;
+                        continue;
+                    };
+                    let age = modified.elapsed().unwrap_or_default();
+                    let is_own = node_of(&name) == Some(key.pseudonym(&self.replica));
+                    let is_obsolete = is_obsolete_after_rotation(is_own, age);
+                    scan.former.push(FormerFile { name, is_obsolete });
+                }
             }
         }
         Ok(scan)
@@ -438,6 +469,15 @@ impl Folder {
         let _ = fs::remove_file(self.path.join(&shared.file.name));
     }
 
+    /// Deletes the obsolete files under former keys. Call this only after the spaces have been
+    /// published under the current key.
+    pub fn delete_former(&self, scan: &Scan) {
+        for file in scan.former.iter().filter(|file| file.is_obsolete) {
+            // If this fails, the next exchange tries again.
+            let _ = fs::remove_file(self.path.join(&file.name));
+        }
+    }
+
     fn guard<T>(&self, inner: T) -> Guarded<T> {
         Guarded {
             inner,
@@ -506,7 +546,7 @@ impl<W: Write> Write for Guarded<W> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Digest, Dot, PatternId};
+    use crate::model::{Dot, PatternId};
 
     /// The fields that other versions read and write.
     #[derive(Serialize, Deserialize)]
@@ -530,12 +570,13 @@ mod tests {
             dots: [(Actor(u64::MAX), 3), (Actor(7), 8)].into(),
         };
         let rows = Rows::new(&versions, &[Hash4(5), Hash4(6)]);
-        let header = Header {
+        let mut header = Header {
             kind: Kind::Request("a".into()),
             number: 4,
             since: rows.clone(),
             until: rows,
             forks: BTreeSet::from([Actor(9)]),
+            erasures: Erasures::default(),
         };
         let event = (
             Digest([200; 16]),
@@ -555,11 +596,8 @@ mod tests {
             at: 1,
             number: u64::MAX,
         }];
-        let writer = Writer {
-            written: 6,
-            starts,
-            erasures: vec![erasure],
-        };
+        header.erasures.requests.push(erasure);
+        let writer = Writer { written: 6, starts };
         let name = Name {
             space: SpaceName::new("s").unwrap(),
             removed: None,

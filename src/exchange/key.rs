@@ -6,7 +6,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use crate::platform::Visibility;
-use crate::process::{CLUSTER_KEY, NETWORK_KEY, SharedKey, replace_file};
+use crate::process::{CLUSTER_KEY, FolderKey, FormerKeys, NETWORK_KEY, SharedKey, replace_file};
 use crate::writer::{Error, ErrorKind, Result};
 
 /// Installs the cluster key from `file` in the store directory `store`. Does nothing if the store
@@ -20,7 +20,14 @@ pub fn adopt_key(store: &Path, file: &Path) -> Result<()> {
     if store.join(NETWORK_KEY).exists() {
         return Ok(());
     }
-    write_key(&store.join(CLUSTER_KEY), key, false)
+
+    let path = store.join(CLUSTER_KEY);
+    if let Ok(old) = read_key(&path)
+        && old != key
+    {
+        FormerKeys::of(store).add(&old)?;
+    }
+    write_key(&path, key, false)
 }
 
 /// A cluster key, and where to look for a newer one.
@@ -28,6 +35,7 @@ pub fn adopt_key(store: &Path, file: &Path) -> Result<()> {
 pub struct KeyFile {
     source: Source,
     key: [u8; 32],
+    former: Option<FormerKeys>,
 }
 
 #[derive(Clone)]
@@ -42,6 +50,7 @@ impl KeyFile {
     /// Reads the cluster key from `file`, or else from the store directory, generating a key there
     /// if none exists.
     pub fn find(store: Option<&Path>, file: Option<&Path>) -> Result<Self> {
+        let former = store.map(FormerKeys::of);
         if let Some(store) = store
             && let Some(shared) = SharedKey::read(store)?
         {
@@ -51,6 +60,7 @@ impl KeyFile {
             return Ok(Self {
                 source: Source::SharedStore(store.into()),
                 key: shared.cluster_key(),
+                former,
             });
         }
 
@@ -69,11 +79,19 @@ impl KeyFile {
         Ok(Self {
             key: read_key(&path)?,
             source: Source::File(path),
+            former,
         })
     }
 
     pub fn key(&self) -> &[u8; 32] {
         &self.key
+    }
+
+    /// Returns the keys that the store has replaced.
+    pub fn former_keys(&self) -> io::Result<Vec<FolderKey>> {
+        self.former
+            .as_ref()
+            .map_or(Ok(Vec::new()), FormerKeys::read)
     }
 
     /// Returns the new key if it has been rotated since it was read.
@@ -89,8 +107,8 @@ impl KeyFile {
             }
         };
         Ok((key != self.key).then(|| Self {
-            source: self.source.clone(),
             key,
+            ..self.clone()
         }))
     }
 

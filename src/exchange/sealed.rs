@@ -18,6 +18,8 @@ use chacha20poly1305::aead::stream::{NewStream, StreamBE32, StreamPrimitive};
 use chacha20poly1305::aead::{KeyInit, Payload};
 use chacha20poly1305::{Tag, XChaCha20Poly1305};
 
+use crate::process::FolderKey;
+
 /// The file signature. The digit is the format version.
 const MAGIC: [u8; 14] = *b"consilience/1\n";
 const KEY_ID_LEN: usize = 8;
@@ -36,15 +38,13 @@ const PADDED_MIN: u64 = 2048;
 /// The subkeys and key id derived from the cluster key.
 pub struct Key {
     cipher: XChaCha20Poly1305,
-    id: [u8; KEY_ID_LEN],
-    /// The key for hashing replica ids into the pseudonyms in file names.
-    pseudonym_secret: [u8; 32],
+    pub naming: FolderKey,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unreadable {
-    /// The file was encrypted with a different cluster key.
-    OtherKey,
+    /// The file was encrypted with the cluster key that has this id.
+    OtherKey([u8; KEY_ID_LEN]),
     /// The file is truncated, corrupt, of another format version, or not an exchange file.
     Damaged,
 }
@@ -57,20 +57,11 @@ impl From<io::Error> for Unreadable {
 
 impl Key {
     pub fn new(cluster_key: &[u8; 32]) -> Self {
-        let derive = |context| blake3::derive_key(context, cluster_key);
-        let id = derive("consilience 1 exchange: which key");
+        let file_key = blake3::derive_key("consilience 1 exchange: files", cluster_key);
         Self {
-            cipher: XChaCha20Poly1305::new(&derive("consilience 1 exchange: files").into()),
-            id: *id
-                .first_chunk()
-                .expect("a 32-byte key has an 8-byte prefix"),
-            pseudonym_secret: derive("consilience 1 exchange: nodes"),
+            cipher: XChaCha20Poly1305::new(&file_key.into()),
+            naming: FolderKey::new(cluster_key),
         }
-    }
-
-    /// Returns a node's pseudonym for file names: a keyed hash that requires the cluster key.
-    pub fn node(&self, replica: &str) -> String {
-        blake3::keyed_hash(&self.pseudonym_secret, replica.as_bytes()).to_hex()[..8].to_owned()
     }
 
     fn file_cipher(&self, header: [u8; HEADER_LEN]) -> FileCipher {
@@ -121,7 +112,7 @@ impl<W: Write> Sealer<W> {
     pub fn new(key: &Key, mut output: W) -> io::Result<Self> {
         let mut header = [0; HEADER_LEN];
         header[..MAGIC.len()].copy_from_slice(&MAGIC);
-        header[MAGIC.len()..HEADER_LEN - NONCE_LEN].copy_from_slice(&key.id);
+        header[MAGIC.len()..HEADER_LEN - NONCE_LEN].copy_from_slice(&key.naming.id);
         getrandom::fill(&mut header[HEADER_LEN - NONCE_LEN..]).map_err(io::Error::other)?;
         output.write_all(&header)?;
         Ok(Self {
@@ -190,8 +181,10 @@ impl<R: Read + Seek> Opener<R> {
         if header[..MAGIC.len()] != MAGIC {
             return Err(Unreadable::Damaged);
         }
-        if header[MAGIC.len()..HEADER_LEN - NONCE_LEN] != key.id {
-            return Err(Unreadable::OtherKey);
+        let mut id = [0; KEY_ID_LEN];
+        id.copy_from_slice(&header[MAGIC.len()..HEADER_LEN - NONCE_LEN]);
+        if id != key.naming.id {
+            return Err(Unreadable::OtherKey(id));
         }
 
         let cipher = key.file_cipher(header);
@@ -326,6 +319,7 @@ mod tests {
         let second = seal(&key, b"rain");
         assert_ne!(first[HEADER_LEN..], second[HEADER_LEN..]);
         assert_eq!(first.len(), seal(&key, &[b'x'; 1500]).len());
-        assert_eq!(open(&Key::new(&[8; 32]), &first), Err(Unreadable::OtherKey));
+        let other_key = Unreadable::OtherKey(key.naming.id);
+        assert_eq!(open(&Key::new(&[8; 32]), &first), Err(other_key));
     }
 }

@@ -53,16 +53,31 @@ impl Entries {
         });
 
         for (dot, entry) in &theirs.0 {
-            if !applied_here(dot) {
+            if !applied_here(dot) && !entry.is_empty() {
                 self.0.insert(dot.clone(), entry.clone());
             }
         }
     }
 
+    /// Drops from a peer's state the parts that the replica with the state `own` has removed.
+    /// Merging the rest into `own` has the same result.
+    ///
+    /// An entry that `own` has stays even if nothing is left of it, because its absence would not
+    /// count as a removal if the peer's log is damaged.
+    pub fn drop_removed(&mut self, own: &Self, applied_here: impl Fn(&Dot) -> bool) {
+        self.0.retain(|dot, entry| match own.0.get(dot) {
+            Some(own_entry) => {
+                entry.intersect(own_entry);
+                true
+            }
+            None => !applied_here(dot),
+        });
+    }
+
     /// Takes the union of both states. Only for repairing corruption, because it resurrects parts
     /// that one side has removed.
     pub fn union(&mut self, theirs: &Self) {
-        for (dot, entry) in &theirs.0 {
+        for (dot, entry) in theirs.iter().filter(|(_, entry)| !entry.is_empty()) {
             self.0.entry(dot.clone()).or_default().union(entry);
         }
     }
@@ -80,6 +95,10 @@ impl Entries {
 
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    pub fn get(&self, dot: &Dot) -> Option<&Entry> {
+        self.0.get(dot)
     }
 
     /// The entries, ordered by dot.

@@ -19,7 +19,8 @@ use super::settings::{Settings, parse_address, parse_addresses};
 use crate::model::SpaceName;
 use crate::model::codec::encode;
 use crate::process::{Local, Network, NetworkCall, decode};
-use crate::writer::{Erasure, Error, ErrorKind, Result, Writer, add_erasures, lock, share};
+use crate::replica::erasure::{self, Erasure};
+use crate::writer::{Error, ErrorKind, Result, Writer, lock};
 
 /// The driver answers most requests at once, unless the machine is overloaded.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -95,7 +96,10 @@ impl Handle {
             NetworkCall::Leave if self.files.shared_key()?.is_some() => Err(invalid(
                 "a shared store cannot leave its cluster: delete the store instead",
             )),
-            NetworkCall::Leave => command(Command::Leave(generate_cluster_key()?)),
+            NetworkCall::Leave => {
+                let response = command(Command::Leave(generate_cluster_key()?))?;
+                self.files.forget_former_keys().map(|()| response)
+            }
             NetworkCall::RotateKey => command(Command::RotateKey(generate_cluster_key()?)),
             NetworkCall::Forget(id) => command(Command::Forget(parse_peer(&id)?)),
             NetworkCall::Decide(id, decision) => {
@@ -146,7 +150,7 @@ impl Handle {
             NetworkCall::Share => self.share_erasures().map(|()| encode(&())),
             NetworkCall::Erase(keys) => {
                 let erasure = Erasure::new(keys)?;
-                add_erasures(&self.writer, slice::from_ref(&erasure))?;
+                erasure::add(&mut &self.writer, slice::from_ref(&erasure))?;
                 self.share_erasures()?;
                 Ok(encode(&erasure.id))
             }
@@ -178,7 +182,7 @@ impl Handle {
         let query = |query| self.request(Request::Query(query), CALL_TIMEOUT);
         let list: SpaceName = decode(&query(Query::MemberList)?)?;
         let own_id: String = decode(&query(Query::PeerId)?)?;
-        share(&self.writer, &list, &own_id)
+        erasure::share(&mut &self.writer, &list, &own_id)
     }
 }
 

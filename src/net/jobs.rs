@@ -10,10 +10,9 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::member_list::{self, Reader};
 use super::proto::{Job, JobResult};
-use crate::model::{Change, SpaceName};
-use crate::writer::{
-    MEMBERS_MAX, Result, SpaceReplica, Stored, Writer, erase_due, erasures, lock, share,
-};
+use crate::model::{PatternId, SpaceName};
+use crate::replica::erasure;
+use crate::writer::{Result, SpaceReplica, Writer, lock};
 
 pub struct Jobs {
     writer: Writer,
@@ -23,7 +22,8 @@ pub struct Jobs {
     results: UnboundedReceiver<JobResult>,
     /// The member list that was read last, and its reader.
     reader: Option<(SpaceName, Arc<Mutex<Reader>>)>,
-    eraser: Option<JoinHandle<()>>,
+    /// The thread of the last [`Job::ShareErasures`].
+    sharer: Option<JoinHandle<()>>,
 }
 
 impl Jobs {
@@ -35,7 +35,7 @@ impl Jobs {
             sender,
             results,
             reader: None,
-            eraser: None,
+            sharer: None,
         }
     }
 
@@ -81,25 +81,19 @@ impl Jobs {
                 });
                 writer.submit_changes(&space, plan, done);
             }
-            Job::ErasureRoots(list) => {
-                let root = |space| writer.space(&space).map(|view| view.root);
-                return Some(JobResult::ErasureRoots([root(list), root(erasures())]));
-            }
-            Job::ReadErasures { list, call } => {
+            Job::ReadErasure {
+                list,
+                request,
+                call,
+            } => {
                 let space = list.clone();
-                let done = self.report(move |requests| JobResult::ReadErasures {
-                    list,
-                    call,
-                    requests,
-                });
-                writer.submit(&space, |replica| Stored::all(replica, MEMBERS_MAX), done);
+                let read = move |replica: &mut SpaceReplica| {
+                    erasure::acknowledgements(replica, &PatternId::new(&request)?)
+                };
+                let done = self.report(move |done| JobResult::ReadErasure { list, call, done });
+                writer.submit(&space, read, done);
             }
-            Job::RemoveErasures(list, ids) => {
-                let changes = ids.into_iter().map(|id| (Change::Remove(id), 0)).collect();
-                // After an error, the next read finds the requests again.
-                writer.submit_changes(&list, |_| Ok(changes), drop);
-            }
-            Job::Erase(list) => return self.erase(list),
+            Job::ShareErasures(list) => return self.share_erasures(list),
             Job::RestoreOpinions => writer.rewrite_hidden_opinions(),
             Job::AddSpace(call, space) => {
                 let done = self.report(move |result| JobResult::AddSpace(call, result));
@@ -179,39 +173,36 @@ impl Jobs {
         self.writer.submit(list, read, done);
     }
 
-    /// Erasing rewrites the log and can take minutes, so it runs on its own thread.
-    fn erase(&mut self, list: SpaceName) -> Option<JobResult> {
+    /// Sharing waits for several jobs of the writer, so it runs on its own thread.
+    fn share_erasures(&mut self, list: SpaceName) -> Option<JobResult> {
         let writer = self.writer.clone();
         let own_id = self.own_id.to_string();
-        let erase = move || {
-            share(&writer, &list, &own_id)?;
-            let is_waiting = erase_due(&writer)?;
-            share(&writer, &list, &own_id)?;
-            Ok(is_waiting)
-        };
-
-        let done = self.report(JobResult::Erase);
+        let done = self.report(JobResult::ShareErasures);
         let spawned = thread::Builder::new()
-            .name("consilience-erase".into())
-            .spawn(move || done(erase()));
+            .name("consilience-share".into())
+            .spawn(move || done(erasure::share(&mut &writer, &list, &own_id)));
         match spawned {
-            Ok(thread) => self.eraser = Some(thread),
-            Err(error) => return Some(JobResult::Erase(Err(error.into()))),
+            Ok(thread) => self.sharer = Some(thread),
+            Err(error) => return Some(JobResult::ShareErasures(Err(error.into()))),
         }
         None
     }
 }
 
 impl Drop for Jobs {
-    /// Waits for a running erasure. Its handle would otherwise keep the writer thread alive, and
-    /// writing to the directory, after the store has been dropped.
     fn drop(&mut self) {
-        if self
-            .eraser
-            .take()
-            .is_some_and(|thread| thread.join().is_err())
+        // The thread's handle would otherwise keep the writer thread alive, and writing to the
+        // directory, after the store has been dropped.
+        if let Some(thread) = self.sharer.take() {
+            // A panic of the thread has already been reported.
+            let _ = thread.join();
+        }
+
+        // A command that syncs once may have just received requests.
+        if let Some((list, _)) = &self.reader
+            && let Err(error) = erasure::share(&mut &self.writer, list, &self.own_id.to_string())
         {
-            tracing::error!("the erasure thread panicked");
+            tracing::debug!(%error, "cannot share erasure requests before the network stops");
         }
     }
 }

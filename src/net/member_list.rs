@@ -9,11 +9,10 @@ use std::{io, mem};
 
 use libp2p::PeerId;
 
-use super::proto::MemberList;
+use super::proto::{MEMBERS_MAX, MemberList};
 use crate::model::{Change, Digest, Entries, EpisodeId, Key, PatternId};
 use crate::process::Decision;
 use crate::replica::{self, Replica, Storage};
-use crate::writer::MEMBERS_MAX;
 
 /// The most patterns that one job reads. A hostile member can make them large, and other jobs wait
 /// for the writer thread.

@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use super::error::{cannot_start, invalid};
 use super::proto::{ClusterKey, Saved};
 use crate::platform::Visibility;
-use crate::process::{CLUSTER_KEY, NETWORK_KEY, SharedKey, replace_file};
+use crate::process::{CLUSTER_KEY, FormerKeys, NETWORK_KEY, SharedKey, replace_file};
 use crate::writer::{Error, ErrorKind, Result, lock};
 
 /// The file that holds [`Saved`].
@@ -124,6 +124,13 @@ impl Files {
         key.map_err(|_| self.cluster_key.damaged("not 64 hexadecimal digits"))
     }
 
+    /// Forgets the replaced cluster keys, after the node has left their cluster. The files of that
+    /// cluster in a shared folder are no longer this node's to delete.
+    pub fn forget_former_keys(&self) -> Result<()> {
+        let former = self.directory.as_deref().map(FormerKeys::of);
+        Ok(former.map_or(Ok(()), |former| former.clear())?)
+    }
+
     /// Replaces the cluster key. The key of a shared store is only ever changed by a merge, so for
     /// such a store, this fails unless `key` is already in the file.
     pub fn set_cluster_key(&self, key: &ClusterKey) -> Result<()> {
@@ -133,6 +140,12 @@ impl Files {
             None => {}
         }
 
+        if let Some(directory) = &self.directory
+            && let Ok(old) = self.cluster_key()
+            && old != *key
+        {
+            FormerKeys::of(directory).add(&old.0)?;
+        }
         Ok(self
             .cluster_key
             .write(encode_cluster_key(key).as_bytes(), IfExists::Replace)?)

@@ -12,9 +12,10 @@ use super::local::Local;
 use super::network::NetworkCall;
 use super::reply::Reply;
 use crate::model::{Change, Dot, EpisodeId, Key, Metadata, PatternId, SpaceName, Versions};
+use crate::replica::erasure::{self, Erasure, Review};
 use crate::replica::{BatchOutcome, Client, Position, Response, State, VersionRow};
 use crate::search::Selection;
-use crate::writer::{self, Cursor, Erasure, Result, SpaceReplica, Writes, add_erasures, erase_due};
+use crate::writer::{Cursor, Result, SpaceReplica, Writes};
 
 /// See [`Call::Version`].
 pub const VERSION: u32 = 6;
@@ -105,14 +106,23 @@ pub enum Call {
     IndexInBackground,
     /// Returns the percentage of the running search index update that is done, if there is one.
     IndexingProgress(SpaceName),
+    /// Like `EraseNow`, for a local space, about which other nodes must learn nothing.
+    ErasePrivate(Erasure),
+    /// Returns how far the store is with each erasure request.
+    ErasureProgress,
+    /// Returns a page of the texts in the log, including removed ones.
+    LoggedTexts(SpaceName, Position),
 }
 
 impl Call {
     pub fn timeout(&self) -> Duration {
         match self {
-            Self::Verify | Self::CheckIndex | Self::History(..) | Self::FullHistory(..) => {
-                LONG_TIMEOUT
-            }
+            Self::Verify
+            | Self::CheckIndex
+            | Self::History(..)
+            | Self::FullHistory(..)
+            | Self::ErasureProgress
+            | Self::LoggedTexts(..) => LONG_TIMEOUT,
             // These may have to build the search index.
             Self::Search(..)
             | Self::SearchAmong(..)
@@ -148,6 +158,7 @@ impl Call {
                 | Self::EraseDue
                 | Self::Forget(..)
                 | Self::EraseNow(_)
+                | Self::ErasePrivate(_)
         )
     }
 }
@@ -229,9 +240,9 @@ pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply>
         Call::Version(_) => Reply::from(VERSION),
         Call::Incarnations => Reply::from(local.incarnations()),
         Call::Separate(copied) => Reply::from(local.separate_since(copied)?),
-        Call::Erasures => Reply::from(writer::current(writer)?),
-        Call::AddErasures(new) => Reply::from(add_erasures(writer, &new)?),
-        Call::EraseDue => Reply::from(erase_due(writer)?),
+        Call::Erasures => Reply::from(erasure::current(&mut &*writer)?),
+        Call::AddErasures(new) => Reply::from(erasure::add(&mut &*writer, &new)?),
+        Call::EraseDue => Reply::from(local.eraser.erase_due()?),
         Call::Generation(space) => Reply::from(writer.generation(&space)?),
         Call::IndexInBackground => Reply::from(search.index_in_background()?),
         Call::IndexingProgress(space) => Reply::from(search.progress(&space)?),
@@ -249,10 +260,11 @@ pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply>
         Call::SimilarWhere(space, query, count, selection) => {
             Reply::from(search.similar_where(&space, &query, count, &selection)?)
         }
-        Call::EraseNow(erasure) => {
-            let has_peers = local.erase(&erasure)?;
-            search.clear();
-            Reply::from(has_peers)
+        Call::EraseNow(erasure) => Reply::from(local.erase(erasure)?),
+        Call::ErasePrivate(erasure) => Reply::from(local.eraser.erase_private(erasure)?),
+        Call::ErasureProgress => Reply::from(Review::of_stored(&mut &*writer)?.progress()),
+        Call::LoggedTexts(space, from) => {
+            Reply::from(writer.run(&space, move |replica| replica.logged_texts(from))?)
         }
     })
 }

@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use serde::{Deserialize, Serialize};
 
 use super::covering::ActiveTombstones;
+use super::eraser::Eraser;
 use super::network::{NETWORK_KEY, Network, NetworkCall, no_network};
 use super::shared_key::{CLUSTER_KEY, SharedKey};
 use super::store_dir::{Incarnation, StoreDir, read_only};
@@ -21,8 +22,8 @@ use crate::search::Search;
 use crate::storage::{Files, LogDirectory, MemoryIndex, TemporaryFiles};
 use crate::writer::threshold::{SETTING, Threshold};
 use crate::writer::{
-    Erasure, Error, ErrorKind, Identity, IndexSource, Own, Result, Writer, erase_now, lock,
-    removed, unless_dropped,
+    Erasure, Error, ErrorKind, Identity, IndexSource, Own, Result, Writer, lock, removed,
+    unless_dropped,
 };
 
 /// The most removals per write for which surviving neighbors are recorded, and the most neighbors
@@ -96,7 +97,8 @@ pub struct Local {
     prepared_network: Mutex<Option<PreparedNetwork>>,
     /// Held while the key of a shared store is being changed.
     key_update: Mutex<()>,
-    pub search: Search,
+    pub eraser: Eraser,
+    pub search: Arc<Search>,
     pub writer: Writer,
     /// Holds the directory lock. `None` for an in-memory store.
     store_dir: Option<Arc<StoreDir>>,
@@ -147,19 +149,26 @@ impl Local {
 
         let since = store_dir.incarnations().last().map_or(0, |start| start.at);
         let writer = Writer::open(files, index, store_dir.identity(), since)?;
-        Ok(Self::new(writer, Some(store_dir), search))
+        Self::new(writer, Some(store_dir), search)
     }
 
-    fn new(writer: Writer, store_dir: Option<Arc<StoreDir>>, search: Option<PathBuf>) -> Self {
-        Self {
+    fn new(
+        writer: Writer,
+        store_dir: Option<Arc<StoreDir>>,
+        search: Option<PathBuf>,
+    ) -> Result<Self> {
+        let search = Arc::new(Search::new(writer.clone(), search));
+        let is_read_only = store_dir.as_deref().is_some_and(StoreDir::is_read_only);
+        Ok(Self {
             network: RwLock::default(),
             prepared_network: Mutex::default(),
             key_update: Mutex::default(),
-            search: Search::new(writer.clone(), search),
+            eraser: Eraser::start(writer.clone(), search.clone(), is_read_only)?,
+            search,
             writer,
             store_dir,
             closing: Mutex::default(),
-        }
+        })
     }
 
     pub fn in_memory() -> Result<Self> {
@@ -169,11 +178,8 @@ impl Local {
     /// Creates a store that uses `files` for its log and keeps everything else in memory.
     pub fn with_log(files: TemporaryFiles) -> Result<Self> {
         let index = IndexSource::Open(Arc::new(MemoryIndex::default()));
-        Ok(Self::new(
-            Writer::open(Arc::new(files), index, Identity::new()?, 0)?,
-            None,
-            None,
-        ))
+        let writer = Writer::open(Arc::new(files), index, Identity::new()?, 0)?;
+        Self::new(writer, None, None)
     }
 
     /// The store's directory, or `None` if the store is in memory.
@@ -255,7 +261,7 @@ impl Local {
 
     /// Erases removed patterns locally. If other nodes may have them, also records the request for
     /// those nodes. Returns whether the store may have peers.
-    pub fn erase(&self, erasure: &Erasure) -> Result<bool> {
+    pub fn erase(&self, erasure: Erasure) -> Result<bool> {
         let has_file = |file| {
             self.folder()
                 .is_some_and(|folder| folder.join(file).exists())
@@ -266,9 +272,9 @@ impl Local {
                 self.network()
                     .map_or(Ok(()), |network| network.call(NetworkCall::Share).map(drop))
             };
-            erase_now(&self.writer, erasure, share)?;
+            self.eraser.erase(erasure, share)?;
         } else {
-            self.writer.compact()?;
+            self.eraser.erase_private(erasure)?;
         }
         Ok(has_peers)
     }

@@ -51,7 +51,7 @@ pub enum NetworkCall {
     Erase(Vec<Key>),
     /// Lists which nodes have completed an erasure.
     Erased(String),
-    /// Sends new erasure requests to the other nodes: see `writer/erasures.rs`.
+    /// Sends new erasure requests to the other nodes: see `replica/erasure/list.rs`.
     Share,
     Replicas,
     Sync {
@@ -267,7 +267,8 @@ pub struct ErasedNode {
     pub name: String,
     /// Whether the node is connected. Disconnected nodes erase the patterns when they return.
     pub is_connected: bool,
-    /// Whether the patterns are gone from the node's files.
+    /// Whether the node has carried out the request, so that its files hold nothing that was
+    /// removed from the patterns. This does not imply that it ever had them.
     pub is_done: bool,
 }
 

@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use super::local::{Incarnations, Status};
 use crate::model::codec::{encode, encode_fields, read};
 use crate::model::{Digest, Hash4, Key, Pattern, PatternId, SpaceName, Versions};
+use crate::replica::erasure::Progress;
 use crate::replica::{BatchOutcome, Next, Position, State, VersionRow};
 use crate::search::SearchHit;
 use crate::writer::{
@@ -93,6 +94,8 @@ replies! {
     Damage(Damage) => encode,
     Incarnations(Incarnations) => encode,
     Erasures(Vec<Erasure>) => encode,
+    TextPage((Vec<String>, Option<Position>)) => encode,
+    ErasureProgress(Vec<Progress>) => encode_fields,
     Pattern(Option<Pattern>) => encode_fields,
     PatternPage(Page<Pattern>) => encode_fields,
     SearchHits(Vec<SearchHit>) => encode_fields,

@@ -13,6 +13,7 @@ use std::{fmt, fs, io};
 
 use serde::{Deserialize, Serialize};
 
+use super::former_keys::FormerKeys;
 use super::store_dir::replace_file;
 use crate::platform::Visibility;
 use crate::writer::{Error, ErrorKind, Result};
@@ -205,7 +206,11 @@ impl SharedKey {
         let path = directory.join(CLUSTER_KEY);
         let merged = match Self::read(directory)? {
             Some(stored) if stored.includes(self) => return Ok(()),
-            Some(stored) => stored.merged(self)?,
+            Some(stored) => {
+                let merged = stored.merged(self)?;
+                FormerKeys::of(directory).add(&stored.cluster_key())?;
+                merged
+            }
             None if path.exists() => {
                 return Err(invalid(format!(
                     "{} is not the key of a shared store",

@@ -352,12 +352,24 @@ impl CatchUpClient {
     }
 
     /// Appends a fetched state to the log, where it has no effect until the catch-up is committed.
-    fn store_fetched(&mut self, replica: &mut AnyReplica, state: State) -> Result<()> {
+    fn store_fetched(&mut self, replica: &mut AnyReplica, mut state: State) -> Result<()> {
         let pattern = state.pattern.clone();
-        let digests = state.entries.contents();
         for (dot, entry) in state.entries.iter() {
             replica.mark_if_foreign(dot, entry)?;
         }
+
+        // What this replica has removed may have been erased. A peer that reports damage has
+        // applied the same removals, and the repair needs its whole state.
+        if !self.is_damaged && Rule::SkipRemoved.holds() {
+            state = replica.without_removed(state)?;
+            if state.entries.is_empty() {
+                let key = replica.key(&pattern);
+                self.result.patterns.insert(key, Theirs::Nothing);
+                return Ok(());
+            }
+        }
+
+        let digests = state.entries.contents();
         let position = replica.record(Record::Fetched(state))?;
 
         let missing = missing_contents(replica, &pattern, digests);
@@ -387,6 +399,8 @@ impl CatchUpClient {
         }
         for ((digest, pattern), content) in requested.into_iter().zip(received) {
             match content.filter(|content| content_digest(&pattern, content) == digest) {
+                // An erasure has discarded the state since the request was sent.
+                Some(_) if !replica.fetched.contains_key(&replica.key(&pattern)) => {}
                 Some(content) => {
                     replica.record(Record::Contents(pattern, vec![content]))?;
                 }

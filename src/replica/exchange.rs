@@ -9,6 +9,10 @@
 //! A file header gives the version vectors before and after the file, with the hash of each actor's
 //! newest event. Forks are therefore detected as in a pull: see `forks.rs`. A node that knows of a
 //! fork translates the events of older files to their unique dots.
+//!
+//! Snapshots carry the erasure requests that concern their space, and deltas carry none, so that
+//! they stay small. Every header has a digest of the requests that its writer had completed. A node
+//! replaces its files when that digest changes, because they may hold erased data.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,9 +22,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::erasure::{Erasure, Progress};
 use super::{BatchOutcome, VersionRow};
-use crate::model::codec::unique_dot;
-use crate::model::{Actor, Dot, Hash4, Versions};
+use crate::model::codec::{digest, encode, unique_dot};
+use crate::model::{Actor, Digest, Dot, Hash4, PatternId, SpaceName, Versions};
 
 /// A snapshot replaces a space's other files once their total size exceeds both this many bytes and
 /// half of the last snapshot.
@@ -131,6 +136,34 @@ pub struct Header {
     pub until: Rows,
     /// The forked actors that its writer knew.
     pub forks: BTreeSet<Actor>,
+    pub erasures: Erasures,
+}
+
+/// The erasure requests that concern one space.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Erasures {
+    /// The requests that a node knows. In a header, only those that the file carries.
+    pub requests: Vec<Erasure>,
+    /// A digest of the requests that the node has completed, if there are any.
+    pub completed: Option<Digest>,
+}
+
+impl Erasures {
+    /// Selects the requests that concern `space` from all those of a store.
+    pub fn new(space: &SpaceName, requests: &[Erasure], progress: &[Progress]) -> Self {
+        let name = Erasure::space_digest(space);
+        let requests = requests.iter().filter(|request| request.concerns(name));
+        let requests: Vec<Erasure> = requests.cloned().collect();
+
+        let ids: BTreeSet<&PatternId> = requests.iter().map(|request| &request.id).collect();
+        let completed = progress.iter().filter(|request| request.is_complete);
+        let mut completed: BTreeSet<&PatternId> = completed.map(|request| &request.id).collect();
+        completed.retain(|id| ids.contains(id));
+        Self {
+            completed: (!completed.is_empty()).then(|| digest(&encode(&completed))),
+            requests,
+        }
+    }
 }
 
 /// A complete, readable file in the shared folder.
@@ -194,11 +227,11 @@ pub struct ExchangeStats {
 }
 
 /// Applies other nodes' files, writes the events that the folder is missing, and deletes superseded
-/// files. `must_write` forces a snapshot.
+/// files, and those that may hold erased data.
 pub fn exchange<S: ExchangeIo>(
     io: &mut S,
     files: &mut Vec<Arc<Shared<S::File>>>,
-    must_write: bool,
+    erasures: &Erasures,
 ) -> Result<ExchangeStats, S::Error> {
     let (own, stats) = read(io, files)?;
     let listed = files.iter().cloned().enumerate().map(|(index, file)| {
@@ -215,14 +248,21 @@ pub fn exchange<S: ExchangeIo>(
         io,
         files: listed.collect(),
         own,
+        erasures,
     };
 
-    let written = folder.update(must_write);
+    let written = folder.update();
     *files = folder.files.into_iter().map(|listed| listed.file).collect();
     Ok(ExchangeStats {
         written: written?,
         ..stats
     })
+}
+
+/// Whether a node deletes a file under a key that it has replaced, once it has published under the
+/// new key. Other nodes get `RETENTION` to follow the rotation and delete their own files.
+pub fn is_obsolete_after_rotation(is_own: bool, age: Duration) -> bool {
+    is_own || age > RETENTION
 }
 
 /// The local version vector and forked actors, for comparison with file headers.
@@ -392,6 +432,7 @@ fn request_snapshot<S: ExchangeIo>(
             since: Rows::default(),
             until,
             forks: BTreeSet::new(),
+            erasures: Erasures::default(),
         };
         files.extend(io.write(header, &Versions::new())?.map(Arc::new));
     }
@@ -440,13 +481,17 @@ impl<F> Listed<F> {
 struct Folder<'a, S: ExchangeIo> {
     io: &'a mut S,
     own: LocalState,
+    erasures: &'a Erasures,
     files: Vec<Listed<S::File>>,
 }
 
 impl<S: ExchangeIo> Folder<'_, S> {
     /// Writes the events that the folder is missing and deletes superseded files. Returns the
     /// number of events that were missing.
-    fn update(&mut self, must_write: bool) -> Result<u64, S::Error> {
+    fn update(&mut self) -> Result<u64, S::Error> {
+        let is_live_and_outdated = |listed| self.is_outdated(listed) && self.is_live(listed);
+        let must_write = self.files.iter().any(is_live_and_outdated) || !self.has_all_requests();
+
         let covered = self.covered();
         let missing_events = self.own.rows.missing_in(&covered);
         let mut is_written = missing_events == 0;
@@ -464,6 +509,32 @@ impl<S: ExchangeIo> Folder<'_, S> {
         file.node.as_deref() == Some(self.io.node())
     }
 
+    /// Whether this node must delete a file because it may hold erased data. The files of other
+    /// nodes are left to their writers until `RETENTION` has passed.
+    fn is_outdated(&self, Listed { file, until, .. }: &Listed<S::File>) -> bool {
+        let completed = self.erasures.completed;
+        let may_delete = self.is_own(file) || file.node.is_some() && file.age > RETENTION;
+        completed.is_some()
+            && file.header.erasures.completed != completed
+            && may_delete
+            && !file.is_request()
+            && self.own.rows.includes(until)
+    }
+
+    /// Whether the live files carry every erasure request that this node knows.
+    fn has_all_requests(&self) -> bool {
+        let mut missing: BTreeSet<_> = self.erasures.requests.iter().map(|new| &new.id).collect();
+        for listed in &self.files {
+            let carried = &listed.file.header.erasures.requests;
+            if !carried.is_empty() && listed.file.node.is_some() && self.is_live(listed) {
+                for request in carried {
+                    missing.remove(&request.id);
+                }
+            }
+        }
+        missing.is_empty()
+    }
+
     /// Writes a file with all events newer than `after`. Returns `false` if the log no longer has
     /// all of them.
     fn write(&mut self, kind: Kind, after: &Rows) -> Result<bool, S::Error> {
@@ -475,12 +546,21 @@ impl<S: ExchangeIo> Folder<'_, S> {
 
         let forks = self.own.forks.clone();
         let number = next_number(self.files.iter().map(|listed| &listed.file));
+        let mut erasures = Erasures {
+            requests: Vec::new(),
+            completed: self.erasures.completed,
+        };
+        if kind == Kind::Snapshot {
+            erasures.requests.clone_from(&self.erasures.requests);
+        }
+
         let header = Header {
             kind,
             number,
             since,
             until,
             forks,
+            erasures,
         };
         let Some(file) = self.io.write(header, &after.versions())? else {
             return Ok(false);
@@ -607,7 +687,11 @@ impl<S: ExchangeIo> Folder<'_, S> {
 
         let mut kept = 0;
         let mut bytes = 0;
-        let is_unneeded = |Listed { file, until, .. }: &&Listed<S::File>| {
+        let is_unneeded = |listed: &&Listed<S::File>| {
+            let Listed { file, until, .. } = listed;
+            if self.is_outdated(listed) {
+                return true;
+            }
             if !self.is_own(file) || file.age > RETENTION {
                 return file.node.is_some() && file.age > RETENTION;
             }

@@ -3,8 +3,8 @@
 
 use std::cell::Cell;
 
-/// A rule that replication depends on. For each there is a history in `tests/rules.rs` that fails
-/// without it.
+/// A rule that replication depends on. For each there is a history in `tests/rules.rs` or
+/// `tests/erasures.rs` that fails without it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 // Some rules are only checked by the simulator.
 #[cfg_attr(not(feature = "internals"), allow(dead_code))]
@@ -49,6 +49,10 @@ pub enum Rule {
     Forks,
     /// Opinions that a store wrote before it was cloned are hidden by newer ones, not replaced.
     Hide,
+    /// A catch-up does not log the entries that this replica has removed, which may be erased.
+    SkipRemoved,
+    /// An erasure request is due again when the replicas that it concerns change.
+    Stamp,
 }
 
 thread_local! { static OFF: Cell<Option<Rule>> = const { Cell::new(None) }; }

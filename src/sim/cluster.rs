@@ -27,6 +27,8 @@ use crate::model::{
 };
 use crate::replica::{Client, Error, Replica, Server, VersionRow};
 
+/// The name of the simulated space.
+pub(super) const SPACE: &str = "space";
 /// The time limit for convergence after all faults have ended, in milliseconds.
 const CONVERGENCE_TIMEOUT: u64 = 300_000;
 /// The mean interval between a node's pulls from a random peer, in milliseconds.
@@ -429,7 +431,7 @@ impl<M: Medium> Cluster<M> {
         let author = Author { since, ..id.into() };
         let mut random = Random::new(self.random.number());
         let random = Box::new(move || random.number());
-        let mut replica = Replica::open("space", author, disk, random).map_err(error_text)?;
+        let mut replica = Replica::open(SPACE, author, disk, random).map_err(error_text)?;
         if let Some(last) = last {
             replica.reuse_actor(last);
         }

@@ -29,6 +29,17 @@ pub struct Disk {
     synced: Index,
     /// The batches applied since the last sync.
     batches: Vec<Vec<IndexChange>>,
+    generation: u32,
+}
+
+impl Disk {
+    /// Creates empty storage for a space that may have been dropped before.
+    pub fn with_generation(generation: u32) -> Self {
+        Self {
+            generation,
+            ..Self::default()
+        }
+    }
 }
 
 /// How much of the index survives a crash.
@@ -56,6 +67,7 @@ impl Medium for Disk {
             current: self.current,
             synced,
             batches: Vec::new(),
+            generation: self.generation,
         }
     }
 
@@ -69,6 +81,10 @@ impl Medium for Disk {
 impl Storage for Disk {
     fn append(&mut self, record: &Arc<Record>) -> io::Result<Position> {
         self.current.append(record)
+    }
+
+    fn generation(&self) -> u32 {
+        self.generation
     }
 
     fn log_start(&self) -> Position {

@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::cluster::{Cluster, Result};
+use super::cluster::{Cluster, Result, SPACE};
 use super::disk::Medium;
 use super::oracle::lost;
 use crate::model::{Actor, Dot, Hash4, Versions};
-use crate::replica::exchange::{ExchangeIo, Header, Kind, Rows, Shared, exchange};
+use crate::replica::exchange::{Erasures, ExchangeIo, Header, Kind, Rows, Shared, exchange};
 use crate::replica::{BatchOutcome, Memory, Replica, Rule, State, VersionRow};
 
 /// The number of exchange rounds after which all nodes must have converged.
@@ -29,10 +29,71 @@ pub enum Content {
     Dump(Dump),
 }
 
+impl Content {
+    /// Reads the body of a file with this header from a replica. Returns `None` if the log no longer
+    /// has all events after `since`.
+    pub fn read<M: Medium>(
+        replica: &mut Replica<M>,
+        header: &Header,
+        since: &Versions,
+    ) -> std::result::Result<Option<Self>, crate::replica::Error> {
+        match header.kind {
+            Kind::Snapshot => return Dump::write(replica).map(|dump| Some(Self::Dump(dump))),
+            Kind::Request(_) => return Ok(Some(Self::Changes(Vec::new()))),
+            Kind::Changes => {}
+        }
+
+        let until = crate::Versions(header.until.versions());
+        let mut batches = Vec::new();
+        let mut reached = crate::Versions(since.clone());
+        while until.missing_in(&reached) > 0 {
+            let events = replica.events_since(&reached.0)?.unwrap_or_default();
+            if events.is_empty() {
+                return Ok(None);
+            }
+            reached
+                .add(&events)
+                .expect("locally encoded events are valid");
+            batches.push(events);
+        }
+        Ok(Some(Self::Changes(batches)))
+    }
+
+    /// Applies as much as possible to a replica of `space`.
+    pub fn apply<M: Medium>(
+        &self,
+        space: &str,
+        replica: &mut Replica<M>,
+    ) -> std::result::Result<BatchOutcome, crate::replica::Error> {
+        let mut outcome = BatchOutcome::All;
+        match self {
+            Self::Changes(batches) => {
+                replica.merge_all()?;
+                for events in batches {
+                    outcome = outcome.max(replica.apply_all(events)?);
+                }
+            }
+            Self::Dump(dump) => dump.clone().load(space, replica)?,
+        }
+        Ok(outcome)
+    }
+
+    /// Turns the body into a new file of `node`.
+    pub fn into_file(self, header: Header, node: &str) -> Shared<Arc<Self>> {
+        Shared {
+            header,
+            size: 1000,
+            node: Some(node.into()),
+            age: Duration::ZERO,
+            file: Arc::new(self),
+        }
+    }
+}
+
 /// A dump of a space, as `transfer/dump.rs` writes it.
 #[derive(Clone, Default)]
 pub struct Dump {
-    states: Vec<State>,
+    pub states: Vec<State>,
     versions: Versions,
     hashes: Vec<(Dot, Hash4)>,
     forks: Vec<Actor>,
@@ -74,6 +135,7 @@ impl Dump {
 
     fn load<M: Medium>(
         self,
+        space: &str,
         replica: &mut Replica<M>,
     ) -> std::result::Result<(), crate::replica::Error> {
         let Self {
@@ -82,7 +144,7 @@ impl Dump {
             hashes,
             forks,
         } = self;
-        let mut peer = Replica::<Memory>::from_states("space", versions, states, hashes)?;
+        let mut peer = Replica::<Memory>::from_states(space, versions, states, hashes)?;
         peer.add_forks(forks)?;
         replica.pull_from(&mut peer).map(drop)
     }
@@ -122,17 +184,7 @@ impl<M: Medium> ExchangeIo for FolderAccess<'_, M> {
     }
 
     fn apply_file(&mut self, file: &Shared<Arc<Content>>) -> Result<Option<BatchOutcome>> {
-        self.change(|replica| match &*file.file {
-            Content::Changes(batches) => {
-                replica.merge_all()?;
-                let mut outcome = BatchOutcome::All;
-                for events in batches {
-                    outcome = outcome.max(replica.apply_all(events)?);
-                }
-                Ok(Some(outcome))
-            }
-            Content::Dump(dump) => dump.clone().load(replica).map(|()| Some(BatchOutcome::All)),
-        })
+        self.change(|replica| file.file.apply(SPACE, replica).map(Some))
     }
 
     fn write(
@@ -149,40 +201,12 @@ impl<M: Medium> ExchangeIo for FolderAccess<'_, M> {
             }
         }
 
-        let until = header.until.versions();
-        let kind = header.kind.clone();
-        let content = self.change(|replica| {
-            if kind != Kind::Changes {
-                return Dump::write(replica).map(|dump| Some(Content::Dump(dump)));
-            }
-
-            let mut batches = Vec::new();
-            let mut reached = crate::Versions(since.clone());
-            while crate::Versions(until.clone()).missing_in(&reached) > 0 {
-                let events = replica.events_since(&reached.0)?.unwrap_or_default();
-                if events.is_empty() {
-                    return Ok(None);
-                }
-                reached
-                    .add(&events)
-                    .expect("locally encoded events are valid");
-                batches.push(events);
-            }
-            Ok(Some(Content::Changes(batches)))
-        })?;
+        let content = self.change(|replica| Content::read(replica, &header, since))?;
         let Some(content) = content else {
             return Ok(None);
         };
 
-        let node = Some(self.name.clone());
-        let file = Arc::new(content);
-        let new = Shared {
-            header,
-            size: 1000,
-            node,
-            age: Duration::ZERO,
-            file,
-        };
+        let new = content.into_file(header, &self.name);
         self.cluster
             .folder
             .push((self.cluster.now(), Arc::new(new.clone())));
@@ -227,7 +251,7 @@ impl<M: Medium> Cluster<M> {
                 name,
             },
             &mut files,
-            false,
+            &Erasures::default(),
         ) {
             Err(what) if what != ENDED => Err(what),
             _ => {
@@ -260,7 +284,7 @@ impl<M: Medium> Cluster<M> {
                 }
                 for other in running.iter().filter(|other| *other != node) {
                     if let Some(dump) = self.change(*other, Dump::write)? {
-                        self.change(*node, |replica| dump.load(replica))?;
+                        self.change(*node, |replica| dump.load(SPACE, replica))?;
                     }
                 }
             }

@@ -453,6 +453,13 @@ impl Disk {
         &self.drops.dropped
     }
 
+    /// The dropped replicas that may still have records in the log, each with its space number, its
+    /// name and the position of the drop.
+    pub fn retired_spaces(&self) -> impl Iterator<Item = (u16, &SpaceName, Position)> {
+        let retired = self.drops.retired.iter();
+        retired.map(|(number, retired)| (*number, &retired.name, retired.position))
+    }
+
     /// Deletes all earlier log files if every space has been dropped. Otherwise, the replicas
     /// truncate the log.
     pub fn truncate_if_all_dropped(&mut self) -> io::Result<()> {

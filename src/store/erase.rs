@@ -1,7 +1,7 @@
 //! Erasing patterns from the disks of all nodes.
 //!
 //! An erasure removes the patterns, rewrites the local files, and asks every other node to rewrite
-//! its files once it has applied the removals. `writer/erasures.rs` stores those requests.
+//! its files once it has applied the removals. `replica/erasure.rs` has the protocol.
 
 use std::collections::BTreeSet;
 use std::thread::sleep;
@@ -12,11 +12,19 @@ use super::{ErasedNode, Error, ErrorKind, Result, Space, Store, Versions};
 use crate::model::codec::key;
 use crate::model::{Dot, PatternId};
 use crate::process::{Call, NetworkCall};
-use crate::writer::removed::id_digest;
-use crate::writer::{EVENTS_MAX, Erasure, PATTERNS_MAX};
+use crate::replica::erasure::{ALL_PATTERNS, EVENTS_MAX, Erasure, KEYS_MAX, PATTERNS_MAX};
 
 /// How often [`Space::erase`] polls for nodes that have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// What an erasure covers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Extent {
+    /// The named patterns.
+    Patterns,
+    /// The named patterns, and whatever was removed from any pattern of the space.
+    WholeHistory,
+}
 
 /// Methods for passing erase requests to other nodes over a custom transport.
 #[doc(hidden)]
@@ -33,11 +41,11 @@ impl Store {
         self.call(&Call::AddErasures(requests))
     }
 
-    /// Carries out the erase requests whose removals this node has applied, so call it after
-    /// applying changes. Returns `true` if any request is still pending.
+    /// Carries out the erase requests whose removals this node has applied. Returns `true` if any
+    /// request is still pending. The store also does this by itself, in the background.
     ///
-    /// Rewriting the files is expensive, so after each rewrite the node backs off for ten times the
-    /// time it took.
+    /// Rewriting the files is expensive, so after a rewrite, calls do nothing for ten times as long
+    /// as it took.
     pub fn erase_due(&self) -> Result<bool> {
         self.call(&Call::EraseDue)
     }
@@ -46,6 +54,9 @@ impl Store {
 impl Space {
     /// Removes patterns and erases them from the disks of all nodes, for example because they
     /// contain a password.
+    ///
+    /// A node whose log has a record of the patterns rewrites the log, which drops the
+    /// [history](crate::Inspector::history) of all its patterns. Every node rebuilds its indexes.
     ///
     /// The local erasure always runs to completion. The call then waits up to `timeout` for the
     /// other connected nodes. Offline nodes erase the patterns when they reconnect, unless they run
@@ -64,6 +75,26 @@ impl Space {
         if ids.is_empty() {
             return Ok(Vec::new());
         }
+        self.erase_extent(&ids, Extent::Patterns, timeout)
+    }
+
+    /// Like [`Space::erase`], but also erases everything that was removed from the other patterns
+    /// of the space, such as the old text of a corrected one. `patterns` may be empty.
+    #[doc(hidden)]
+    pub fn erase_with_history<P: AsRef<str>>(
+        &self,
+        patterns: impl IntoIterator<Item = P>,
+        timeout: Duration,
+    ) -> Result<Vec<ErasedNode>> {
+        self.erase_extent(&parse_ids(patterns)?, Extent::WholeHistory, timeout)
+    }
+
+    fn erase_extent(
+        &self,
+        ids: &BTreeSet<PatternId>,
+        extent: Extent,
+        timeout: Duration,
+    ) -> Result<Vec<ErasedNode>> {
         if ids.len() > PATTERNS_MAX {
             let message = format!(
                 "cannot erase {} patterns at once (at most {PATTERNS_MAX} allowed)",
@@ -73,41 +104,31 @@ impl Space {
         }
 
         let mut erasure = Erasure::new(Vec::new())?;
-        self.remove_to_erase(&ids, &mut erasure)?;
+        self.remove_to_erase(ids, extent, &mut erasure)?;
         if let Some(tombstones) = self.replication().tombstones()? {
-            tombstones.remove_to_erase(&ids, &mut erasure)?;
+            tombstones.remove_to_erase(ids, extent, &mut erasure)?;
         }
-        if erasure.events.len() > EVENTS_MAX {
-            erasure.events.clear();
+        if extent == Extent::WholeHistory {
+            erasure.keys.insert(0, ALL_PATTERNS);
+            erasure.keys.truncate(KEYS_MAX);
         }
 
-        let store = &self.store;
-        if self.name.is_local() {
-            return store
-                .maintenance()
-                .compact()
-                .map(|()| vec![ErasedNode::only()]);
+        let requests = self.submit(erasure)?;
+        if requests.is_empty() {
+            return Ok(vec![ErasedNode::only()]);
         }
-        let request = match store.call::<bool>(&Call::EraseNow(erasure.clone())) {
-            Ok(false) => return Ok(vec![ErasedNode::only()]),
-            Ok(true) => erasure.id.to_string(),
-            // A process of an older version has the store open.
-            Err(error) if error.is_unsupported() => {
-                store.network(&NetworkCall::Erase(erasure.keys))?
-            }
-            Err(error) => return Err(error),
-        };
 
         let deadline = Instant::now().checked_add(timeout);
         loop {
-            let nodes = store.network::<Vec<ErasedNode>>(&NetworkCall::Erased(request.clone()));
-            let nodes = nodes.map_err(|error| match error.kind() {
-                ErrorKind::NotConnected => error.context("erased only on this node"),
-                _ => error,
-            })?;
+            let nodes = self
+                .progress(&requests)
+                .map_err(|error| match error.kind() {
+                    ErrorKind::NotConnected => error.context("erased only on this node"),
+                    _ => error,
+                })?;
             let is_complete = nodes.iter().all(|node| node.is_done || !node.is_connected);
             let timed_out = deadline.is_some_and(|deadline| Instant::now() >= deadline);
-            if is_complete || timed_out || self.has_any(&ids)? {
+            if is_complete || timed_out || self.has_any(ids)? {
                 return Ok(nodes);
             }
             sleep(POLL_INTERVAL);
@@ -115,11 +136,16 @@ impl Space {
     }
 
     /// Removes patterns, and adds their keys and the removal events to an erase request.
-    fn remove_to_erase(&self, ids: &BTreeSet<PatternId>, erasure: &mut Erasure) -> Result<()> {
+    fn remove_to_erase(
+        &self,
+        ids: &BTreeSet<PatternId>,
+        extent: Extent,
+        erasure: &mut Erasure,
+    ) -> Result<()> {
         let before = self.replication().versions()?;
-        // If a pattern was already removed, its removal event is unknown, so the request depends on
-        // this node's whole version vector.
-        let removed_all_here = self.remove_all(ids)? == ids.len();
+        // The events of earlier removals are unknown, so a request that covers any depends on this
+        // node's whole version vector.
+        let removed_all_here = self.remove_all(ids)? == ids.len() && extent == Extent::Patterns;
         let before = if removed_all_here {
             before
         } else {
@@ -128,7 +154,7 @@ impl Space {
 
         let after = self.replication().versions()?.0.dots.into_iter();
         let advanced = after.filter(|(actor, counter)| *counter > before.0.get(actor));
-        let name = id_digest(self.name());
+        let name = Erasure::space_digest(&self.name);
         erasure
             .events
             .extend(advanced.map(|(actor, counter)| (name, Dot { actor, counter })));
@@ -136,6 +162,61 @@ impl Space {
             .keys
             .extend(ids.iter().map(|id| key(self.name(), id)));
         Ok(())
+    }
+
+    /// Carries out a request on this node. Returns the ids under which other nodes receive it,
+    /// which is none if the store has never been connected or the space is not replicated.
+    fn submit(&self, mut erasure: Erasure) -> Result<Vec<String>> {
+        let store = &self.store;
+        if self.name.is_local() {
+            match store.call(&Call::ErasePrivate(erasure)) {
+                // A process of an older version has the store open.
+                Err(error) if error.is_unsupported() => store.maintenance().compact()?,
+                result => result?,
+            }
+            return Ok(Vec::new());
+        }
+
+        // Further events go into further requests. The last of them to become due on a node finds
+        // all removals applied.
+        let mut others = Vec::new();
+        while erasure.events.len() > EVENTS_MAX {
+            others.push(Erasure {
+                events: erasure.events.split_off(erasure.events.len() - EVENTS_MAX),
+                ..Erasure::new(erasure.keys.clone())?
+            });
+        }
+        let mut ids: Vec<String> = others.iter().map(|other| other.id.to_string()).collect();
+        ids.push(erasure.id.to_string());
+
+        let add_others = if others.is_empty() {
+            Ok(())
+        } else {
+            store.add_erasures(others)
+        };
+        match add_others.and_then(|()| store.call(&Call::EraseNow(erasure.clone()))) {
+            Ok(false) => Ok(Vec::new()),
+            Ok(true) => Ok(ids),
+            Err(error) if error.is_unsupported() => {
+                Ok(vec![store.network(&NetworkCall::Erase(erasure.keys))?])
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Lists the known nodes. A node is done if it has completed all of these requests.
+    fn progress(&self, requests: &[String]) -> Result<Vec<ErasedNode>> {
+        let mut nodes: Vec<ErasedNode> = Vec::new();
+        let mut unfinished = BTreeSet::new();
+        for request in requests {
+            nodes = self.store.network(&NetworkCall::Erased(request.clone()))?;
+            let waiting = nodes.iter().filter(|node| !node.is_done);
+            unfinished.extend(waiting.map(|node| node.id.clone()));
+        }
+        for node in &mut nodes {
+            node.is_done = !unfinished.contains(&node.id);
+        }
+        Ok(nodes)
     }
 
     fn has_any(&self, ids: &BTreeSet<PatternId>) -> Result<bool> {

@@ -18,8 +18,9 @@ use crate::model::codec::{digest, encode};
 use crate::model::{
     self, Change, Dot, EPISODES_MAX, Embedding, EpisodeId, Label, NewDescription, PatternId,
 };
+use crate::replica::erasure::parse_dot;
+use crate::writer::Reported;
 use crate::writer::removed::{BY_MEANING, renamed, retracted, space_of};
-use crate::writer::{Reported, parse_dot};
 
 /// The number of patterns per write batch. Other writers wait for at most one batch.
 pub const BATCH_SIZE: usize = 256;

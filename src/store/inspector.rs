@@ -10,6 +10,7 @@ use super::{Result, Space};
 use crate::model::codec::key;
 use crate::model::{Key, Pattern, PatternId};
 use crate::process::Call;
+use crate::replica::erasure::Progress;
 use crate::search::cache_directory;
 use crate::writer::PastChange;
 
@@ -67,11 +68,41 @@ impl Inspector<'_> {
             }
         }
 
-        let key = key(self.space.name(), &id);
-        // The call fails if a process of an older version has the store open.
-        let requests = self.space.store.erasures().unwrap_or_default();
-        Ok(requests.iter().any(|request| request.keys.contains(&key))
-            || !self.logged_history(&id)?.is_empty())
+        Ok(self.was_erased(&id) || !self.logged_history(&id)?.is_empty())
+    }
+
+    /// Whether a request of the last 90 days names the pattern, and found something to erase here.
+    fn was_erased(&self, id: &PatternId) -> bool {
+        let key = key(self.space.name(), id);
+        // The calls fail if a process of an older version has the store open.
+        let mut requests = self.space.store.erasures().unwrap_or_default();
+        requests.retain(|request| request.keys.contains(&key));
+
+        let has_found = |progress: &Progress| {
+            progress.has_found && requests.iter().any(|request| request.id == progress.id)
+        };
+        let progress = || {
+            self.space
+                .store
+                .call::<Vec<Progress>>(&Call::ErasureProgress)
+        };
+        !requests.is_empty() && progress().map_or(true, |all| all.iter().any(has_found))
+    }
+
+    /// Calls `visit` with every label, text and metadata object that the log holds for this space
+    /// and its trash, including those that were replaced or removed. Scans the whole log.
+    #[doc(hidden)]
+    pub fn for_each_logged_text(&self, mut visit: impl FnMut(&str)) -> Result<()> {
+        let tombstones = self.space.replication().tombstones()?;
+        for space in [self.space].into_iter().chain(&tombstones) {
+            let mut next = Some(0);
+            while let Some(from) = next {
+                let texts: Vec<String>;
+                (texts, next) = space.call(|space| Call::LoggedTexts(space, from))?;
+                texts.iter().for_each(|text| visit(text));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the ids of all patterns in the order of [`Space::iter`], without reading embeddings.

@@ -37,12 +37,7 @@ impl Writer {
     /// Rewrites the log without outdated records and expired text. Fails if the log has damaged
     /// records: rewriting it could lose patterns, so that is left to an explicit repair.
     pub fn compact(&self) -> Result<()> {
-        let records = self.damaged_records()?;
-        if records > 0 {
-            let message =
-                format!("the log has damaged records ({records}): repair the store first");
-            return Err(Error::new(ErrorKind::Damaged, message));
-        }
+        self.check_no_damaged_records()?;
 
         // Compaction restarts a catch-up, so frequent compaction could keep it from ever finishing.
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
@@ -55,6 +50,23 @@ impl Writer {
 
         self.expire_all()?;
         self.rewrite()
+    }
+
+    /// Deletes the files that are derived from the log, and rebuilds the index. Fails if the log has
+    /// damaged records, because only the index shows which patterns they affect.
+    pub fn purge_derived_files(&self) -> Result<()> {
+        self.check_no_damaged_records()?;
+        self.wait(OWN_COMMIT, WriterThread::discard_index)
+    }
+
+    fn check_no_damaged_records(&self) -> Result<()> {
+        let records = self.damaged_records()?;
+        if records > 0 {
+            let message =
+                format!("the log has damaged records ({records}): repair the store first");
+            return Err(Error::new(ErrorKind::Damaged, message));
+        }
+        Ok(())
     }
 
     /// Copies all readable data to new log files and deletes the old ones. Fails if there is not
@@ -85,23 +97,27 @@ impl Writer {
             lock(&writer.disk).truncate_if_all_dropped()?;
             writer.commit()?;
 
-            // The index files still contain removed patterns. The next commit rebuilds the index.
-            lock(&writer.disk).invalidate_index();
-            if let IndexSource::Directory { path, .. } = &writer.index_source
-                && writer.index.is_in_memory()
-                && path.exists()
-            {
-                // This process could not open the index files, for example after `fork(2)`, so the
-                // rebuild would not delete them.
-                platform::remove_dir_all(path).and_then(|()| fs::create_dir(path))?;
-            }
-
-            Ok(())
+            writer.discard_index()
         })
     }
 }
 
 impl WriterThread {
+    /// Makes the next commit delete the index directory, whose files can contain removed patterns,
+    /// and rebuild the index.
+    fn discard_index(&mut self) -> Result<()> {
+        lock(&self.disk).invalidate_index();
+        if let IndexSource::Directory { path, .. } = &self.index_source
+            && self.index.is_in_memory()
+            && path.exists()
+        {
+            // This process could not open the index files, for example after `fork(2)`, so the
+            // rebuild would not delete them.
+            platform::remove_dir_all(path).and_then(|()| fs::create_dir(path))?;
+        }
+        Ok(())
+    }
+
     /// Works off the compaction backlog that short-lived processes left. Called at shutdown.
     pub fn compact_at_shutdown(&mut self) {
         for _ in 0..SHUTDOWN_FILES_MAX {

@@ -32,9 +32,6 @@ pub struct Writer {
     pub(super) jobs: Sender<Job>,
     thread: Arc<JoinOnDrop>,
     pub(super) shared: Arc<Shared>,
-    /// Locked during an erasure. Holds the end of the backoff for erasures that other nodes
-    /// request: see `erasures.rs`.
-    pub(super) erasing: Arc<Mutex<Option<Instant>>>,
 }
 
 /// The identity of a store.
@@ -256,7 +253,6 @@ impl Writer {
             jobs,
             thread: Arc::new(JoinOnDrop(Some(handle))),
             shared,
-            erasing: Arc::default(),
         })
     }
 

@@ -283,7 +283,7 @@ pub fn space_of(name: &SpaceName) -> SpaceName {
     name.tombstone_space(id_digest(name.as_str()))
 }
 
-/// The digest by which tombstones and erasure requests refer to an id or a space name.
+/// The digest by which tombstones refer to an id or a space name.
 pub fn id_digest(id: &str) -> Digest {
     digest(id.as_bytes())
 }

@@ -3,7 +3,7 @@
 //! A command that has to wait for a dial, a save or a store job is recorded as a [`Pending`] step,
 //! and resumes when the result arrives. Waiting for a sync is handed over to the barrier.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use libp2p::{Multiaddr, PeerId};
@@ -24,10 +24,10 @@ use super::roster::Roster;
 use super::saved::SpaceOverrides;
 use super::ticket::Ticket;
 use super::wire::{SPACES_MAX, ZONE_MAX, node_key};
-use crate::model::{PatternId, SpaceName};
+use crate::model::SpaceName;
 use crate::net::error::{invalid, own_peer};
 use crate::process::{Decision, Joined};
-use crate::writer::{Error, ErrorKind, Result, Stored};
+use crate::writer::{Error, ErrorKind, Result};
 
 #[derive(Default)]
 pub struct Commands {
@@ -285,12 +285,12 @@ impl Commands {
         }
     }
 
-    /// Continues [`Command::ErasureStatus`] with the requests that were read from `list`.
-    pub fn on_erasures_read(
+    /// Continues [`Command::ErasureStatus`] with the acknowledgements that were read from `list`.
+    pub fn on_erasure_read(
         &mut self,
         call: CallId,
         list: &SpaceName,
-        requests: Result<BTreeMap<PatternId, Stored>>,
+        done: Result<BTreeSet<String>>,
         node: &Node,
         cx: &mut Context,
     ) {
@@ -302,17 +302,17 @@ impl Commands {
             return self.read_erasure(call, id, node, cx);
         }
 
-        let result = requests.map(|requests| {
-            Response::Erased(erasure::progress(requests.get(&*id), &node.cluster, cx.now))
-        });
+        let result =
+            done.map(|done| Response::Erased(erasure::progress(&done, &node.cluster, cx.now)));
         cx.reply(call, result);
     }
 
     fn read_erasure(&mut self, call: CallId, id: String, node: &Node, cx: &mut Context) {
-        self.pending.insert(call, Pending::ReadErasure(id));
-        cx.store(Job::ReadErasures {
+        self.pending.insert(call, Pending::ReadErasure(id.clone()));
+        cx.store(Job::ReadErasure {
             list: node.membership.list().clone(),
-            call: Some(call),
+            request: id,
+            call,
         });
     }
 

@@ -11,10 +11,10 @@ use super::key::ClusterKey;
 use super::progress::Comparison;
 use super::ticket::Ticket;
 use super::wire::{ControlMessage, Hello};
-use crate::model::{Digest, PatternId, ReplicaId, SpaceName};
+use crate::model::{ReplicaId, SpaceName};
 use crate::process::{Admission, Decision, Traffic};
 use crate::replica::Outcome;
-use crate::writer::{ReplicaCheck, Result, SpaceVersions, Stored};
+use crate::writer::{ReplicaCheck, Result, SpaceVersions};
 
 /// An event for [`State::handle`](super::State::handle).
 #[allow(missing_docs, reason = "the variants describe their fields")]
@@ -233,14 +233,13 @@ pub enum JobResult {
         changes: BTreeMap<PeerId, Option<Decision>>,
         result: Result<()>,
     },
-    ErasureRoots([Option<Digest>; 2]),
-    ReadErasures {
+    ReadErasure {
         list: SpaceName,
-        call: Option<CallId>,
-        requests: Result<BTreeMap<PatternId, Stored>>,
+        call: CallId,
+        /// The peer ids of the nodes that have completed the request.
+        done: Result<BTreeSet<String>>,
     },
-    /// Holds whether a request is still waiting for its removals to arrive.
-    Erase(Result<bool>),
+    ShareErasures(Result<()>),
     AddSpace(CallId, Result<()>),
     BeginDrop(SpaceName, Result<SpaceVersions>),
     FinishDrop(SpaceName, Result<()>),

@@ -23,6 +23,11 @@ use crate::model::SpaceName;
 use crate::process::Decision;
 use crate::writer::Result;
 
+/// Maximum number of entries in a member list. A longer list is ignored, and the entries read
+/// earlier remain in effect. The limit exists because any member can write to the list, and each
+/// entry takes about 1 KB on every node.
+pub const MEMBERS_MAX: usize = 4096;
+
 /// Changes to the member list. `None` removes a peer.
 type Changes = BTreeMap<PeerId, Option<Decision>>;
 

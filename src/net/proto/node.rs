@@ -17,7 +17,7 @@ use super::heartbeat::Heartbeats;
 use super::ids::{CallId, ConnectionId};
 use super::input::{Connected, StoredSpaces};
 use super::key::{ClusterKey, Keys};
-use super::membership::Membership;
+use super::membership::{MEMBERS_MAX, Membership};
 use super::output::{Action, Job, Output};
 use super::overlay::DEGREE_MAX;
 use super::peer::Peer;
@@ -28,7 +28,7 @@ use super::selection::Selection;
 use super::spaces::Spaces;
 use super::wire::{CONTACTS_MAX, Contact, Hello, NAME_MAX, NodeInfo, SPACES_MAX};
 use crate::model::{ReplicaId, SpaceName};
-use crate::writer::{MEMBERS_MAX, erasures};
+use crate::replica::erasure;
 
 /// How often partners are chosen when no placement has changed, to follow failures and recoveries.
 /// A choice visits every known node, so the interval grows with the cluster, within these bounds.
@@ -159,6 +159,7 @@ impl Node {
         self.key = key;
         self.set_invitation(None, cx);
         self.synchronize_members(cx);
+        self.erasures.on_changed(self.membership.list(), cx);
         self.refresh_spaces(cx);
     }
 
@@ -270,8 +271,9 @@ impl Node {
     pub fn on_committed(&mut self, space: SpaceName, local_events: u64, cx: &mut Context) {
         if space == *self.membership.list() {
             self.membership.read(cx);
-        } else if space == erasures() {
-            cx.store(Job::ErasureRoots(self.membership.list().clone()));
+        }
+        if space == *self.membership.list() || space == erasure::space() {
+            self.erasures.on_changed(self.membership.list(), cx);
         }
 
         if self.shares(&space) {

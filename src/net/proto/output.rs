@@ -11,7 +11,7 @@ use super::ids::{CallId, ConnectionId, DialId};
 use super::key::{ClusterKey, Keys};
 use super::saved::Saved;
 use super::wire::{ControlMessage, Hello};
-use crate::model::{PatternId, SpaceName};
+use crate::model::SpaceName;
 use crate::process::{Decision, ErasedNode, Joined, Synced};
 use crate::writer::{Result, SpaceVersions};
 
@@ -109,18 +109,14 @@ pub enum Job {
         changes: BTreeMap<PeerId, Option<Decision>>,
         is_retry: bool,
     },
-    /// Reads the Merkle roots of this member list and of the local erasure requests.
-    ErasureRoots(SpaceName),
-    /// Reads the erasure requests in a member list, possibly on behalf of a command.
-    ReadErasures {
+    /// Reads which nodes have acknowledged an erasure request in a member list.
+    ReadErasure {
         list: SpaceName,
-        call: Option<CallId>,
+        request: String,
+        call: CallId,
     },
-    /// Removes completed erasure requests from a member list. Has no result.
-    RemoveErasures(SpaceName, Vec<PatternId>),
-    /// Carries out the erasure requests that are due, and records that in this member list. Can
-    /// take minutes.
-    Erase(SpaceName),
+    /// Copies erasure requests between the store and this member list, in both directions.
+    ShareErasures(SpaceName),
     /// Rewrites the opinions of this node that a clone has overwritten. Has no result.
     RestoreOpinions,
     /// Creates a space for a command, even if it has been dropped.

@@ -17,7 +17,7 @@ use super::ids::{ConnectionId, DialId};
 use super::input::{Input, JobResult};
 use super::key::ClusterKey;
 use super::node::{Node, Setup};
-use super::output::{Action, Job, Output};
+use super::output::{Action, Output};
 use super::peer::Peer;
 use super::replicas;
 use super::roster::BATCH;
@@ -439,15 +439,9 @@ impl State {
             JobResult::CountEvents(space, events) => {
                 node.heartbeats.on_counted(&space, events.ok(), cluster, cx);
             }
-            JobResult::ErasureRoots(roots) => node.erasures.on_roots(roots, &current_list, cx),
-            JobResult::Erase(result) => node.erasures.on_run_ended(result, cx),
-            JobResult::ReadErasures {
-                list,
-                call: Some(call),
-                requests,
-            } => {
-                self.commands
-                    .on_erasures_read(call, &list, requests, node, cx);
+            JobResult::ShareErasures(result) => node.erasures.on_run_ended(result, cx),
+            JobResult::ReadErasure { list, call, done } => {
+                self.commands.on_erasure_read(call, &list, done, node, cx);
             }
             JobResult::AddSpace(call, result) => {
                 self.commands.on_space_created(call, result, node, cx);
@@ -476,21 +470,15 @@ impl State {
             }
 
             // The cluster key has changed since the job was started.
-            JobResult::ReadMembers(list, _)
-            | JobResult::WriteMembers { list, .. }
-            | JobResult::ReadErasures { list, .. }
+            JobResult::ReadMembers(list, _) | JobResult::WriteMembers { list, .. }
                 if list != current_list => {}
 
-            JobResult::ReadMembers(list, result) => {
+            JobResult::ReadMembers(_, result) => {
                 node.membership.on_read(result, &mut cluster.peers, cx);
-                cx.store(Job::ErasureRoots(list));
             }
             JobResult::WriteMembers {
                 changes, result, ..
             } => node.membership.on_written(changes, result, cx),
-            JobResult::ReadErasures { list, requests, .. } => {
-                node.erasures.remove_completed(requests, &list, cluster, cx);
-            }
         }
     }
 }

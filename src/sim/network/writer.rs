@@ -3,7 +3,7 @@
 //! Job results and commit notifications reach the driver through separate queues, so either can
 //! overtake the other.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
@@ -44,12 +44,8 @@ pub enum Task {
 impl Simulation {
     /// Starts a job. Returns its result if that is known at once.
     pub(super) fn start_job(&mut self, node: usize, job: Job) -> Option<JobResult> {
-        match &job {
-            Job::ErasureRoots(_) => return Some(JobResult::ErasureRoots([None, None])),
-            Job::WriteMembers { .. } | Job::CreateMemberList(_) => {
-                self.expect_decisions(node, Duration::ZERO);
-            }
-            _ => {}
+        if let Job::WriteMembers { .. } | Job::CreateMemberList(_) = &job {
+            self.expect_decisions(node, Duration::ZERO);
         }
         self.submit(node, Task::Job(job));
         None
@@ -175,12 +171,12 @@ impl Simulation {
                     result,
                 }
             }
-            Job::ReadErasures { list, call } => JobResult::ReadErasures {
-                requests: self.open_space(node, &list).map(|_| BTreeMap::new()),
+            Job::ReadErasure { list, call, .. } => JobResult::ReadErasure {
+                done: self.open_space(node, &list).map(|_| BTreeSet::new()),
                 list,
                 call,
             },
-            Job::Erase(_) => JobResult::Erase(Ok(false)),
+            Job::ShareErasures(_) => JobResult::ShareErasures(Ok(())),
             Job::AddSpace(call, space) => JobResult::AddSpace(call, self.add_space(node, space)),
             Job::BeginDrop(space) => {
                 let result = self.begin_drop(node, &space);
@@ -205,7 +201,7 @@ impl Simulation {
                 id,
                 space,
             },
-            Job::ErasureRoots(_) | Job::RemoveErasures(..) | Job::RestoreOpinions => return None,
+            Job::RestoreOpinions => return None,
         })
     }
 

@@ -1,0 +1,204 @@
+//! Carries out the erasure requests of a store: see `replica/erasure.rs`.
+//!
+//! A thread reviews the requests after commits, and once more when the store closes. So it does not
+//! matter how a request or its removals arrive: from the network, a shared folder or a dump.
+
+use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use crate::replica::erasure::{self, Cleanup, Erasure, Review};
+use crate::search::Search;
+use crate::writer::{Result, Writer, lock};
+
+/// After a cleanup, a node backs off for this multiple of the time it took. Cleanups are expensive,
+/// and any member can request one.
+const BACKOFF_FACTOR: u32 = 10;
+/// Minimum backoff after a failed cleanup, for example on a full disk.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+/// The bounds of the time between two reviews that find nothing to do. A review gets slower with the
+/// number of requests.
+const REVIEW_INTERVAL_MIN: Duration = Duration::from_millis(100);
+const REVIEW_INTERVAL_MAX: Duration = Duration::from_secs(2);
+
+/// A handle to the thread. Dropping it waits for the last review.
+pub struct Eraser {
+    files: Arc<Files>,
+    signal: Arc<Signal>,
+    thread: Option<JoinHandle<()>>,
+    /// The end of the backoff of [`Eraser::erase_due`].
+    backoff_until: Mutex<Option<Instant>>,
+}
+
+/// Everything that a cleanup changes.
+struct Files {
+    writer: Writer,
+    search: Arc<Search>,
+    /// Held from the start of a review until its cleanup is recorded.
+    cleaning: Mutex<()>,
+}
+
+#[derive(Default)]
+struct Signal {
+    state: Mutex<State>,
+    changed: Condvar,
+}
+
+#[derive(Default)]
+struct State {
+    needs_review: bool,
+    is_closing: bool,
+}
+
+impl Eraser {
+    /// Starts the thread, unless the store is read-only.
+    pub fn start(writer: Writer, search: Arc<Search>, is_read_only: bool) -> Result<Self> {
+        let mut eraser = Self {
+            files: Arc::new(Files {
+                writer,
+                search,
+                cleaning: Mutex::default(),
+            }),
+            signal: Arc::default(),
+            thread: None,
+            backoff_until: Mutex::default(),
+        };
+        if is_read_only {
+            return Ok(eraser);
+        }
+
+        let signal = eraser.signal.clone();
+        eraser.files.writer.on_commit(move |_| {
+            if !std::mem::replace(&mut lock(&signal.state).needs_review, true) {
+                signal.changed.notify_one();
+            }
+        });
+
+        let files = eraser.files.clone();
+        let signal = eraser.signal.clone();
+        let thread = thread::Builder::new().name("consilience-erase".into());
+        eraser.thread = Some(thread.spawn(move || run(&files, &signal))?);
+        Ok(eraser)
+    }
+
+    /// Stores a request for patterns that were just removed, and carries it out. `share` publishes
+    /// the request and its acknowledgement to connected nodes.
+    pub fn erase(&self, erasure: Erasure, share: impl Fn() -> Result<()>) -> Result<()> {
+        let mut writer = &self.files.writer;
+        let _cleaning = lock(&self.files.cleaning);
+        erasure::add(&mut writer, &[erasure])?;
+
+        // Publish first, so that other nodes can start erasing now.
+        let shared = share();
+        self.files.carry_out(&Review::of_stored(&mut writer)?)?;
+        shared.and_then(|()| share())
+    }
+
+    /// Erases patterns that were just removed and that no other node can have. Keeps no record.
+    pub fn erase_private(&self, erasure: Erasure) -> Result<()> {
+        let _cleaning = lock(&self.files.cleaning);
+        self.files.carry_out(&Review::of_private(erasure))
+    }
+
+    /// Carries out the requests that are due, without waiting for the thread, unless an earlier
+    /// call is still backing off. Returns whether any request remains incomplete.
+    pub fn erase_due(&self) -> Result<bool> {
+        let mut backoff_until = lock(&self.backoff_until);
+        let _cleaning = lock(&self.files.cleaning);
+        let review = Review::of_stored(&mut &self.files.writer)?;
+        if !review.is_due() {
+            return Ok(review.is_waiting());
+        }
+        if backoff_until.is_some_and(|end| Instant::now() < end) {
+            return Ok(true);
+        }
+
+        let start = Instant::now();
+        let result = self.files.carry_out(&review);
+        *backoff_until = Instant::now().checked_add(backoff(start, &result));
+        result.map(|()| review.is_waiting())
+    }
+}
+
+impl Drop for Eraser {
+    fn drop(&mut self) {
+        lock(&self.signal.state).is_closing = true;
+        self.signal.changed.notify_one();
+        if let Some(thread) = self.thread.take() {
+            // A panic of the thread has already been reported.
+            let _ = thread.join();
+        }
+    }
+}
+
+impl Files {
+    /// The caller must hold `cleaning`.
+    fn carry_out(&self, review: &Review) -> Result<()> {
+        review.carry_out(&mut &self.writer, |writer, cleanup| {
+            match cleanup {
+                Cleanup::PurgeDerived => writer.purge_derived_files()?,
+                Cleanup::RewriteLog => writer.compact()?,
+            }
+            self.search.clear();
+            Ok(())
+        })
+    }
+
+    /// Carries out the requests that are due. Returns how long to pause, and whether it succeeded.
+    fn review(&self) -> (Duration, Result<()>) {
+        // A process on the fast open path has only written patterns, which makes no request due.
+        if self.writer.is_fast_path() {
+            return (REVIEW_INTERVAL_MIN, Ok(()));
+        }
+
+        let _cleaning = lock(&self.cleaning);
+        let start = Instant::now();
+        let review = Review::of_stored(&mut &self.writer);
+        let was_due = review.as_ref().is_ok_and(Review::is_due);
+        let result = review.and_then(|review| self.carry_out(&review));
+
+        let mut pause = backoff(start, &result);
+        if !was_due && result.is_ok() {
+            pause = pause.clamp(REVIEW_INTERVAL_MIN, REVIEW_INTERVAL_MAX);
+        }
+        (pause, result)
+    }
+}
+
+fn backoff(start: Instant, result: &Result<()>) -> Duration {
+    let backoff = BACKOFF_FACTOR * start.elapsed();
+    match result {
+        Ok(()) => backoff,
+        Err(_) => backoff.max(RETRY_DELAY),
+    }
+}
+
+fn run(files: &Files, signal: &Signal) {
+    let mut state = lock(&signal.state);
+    loop {
+        state = signal
+            .changed
+            .wait_while(state, |state| !state.needs_review && !state.is_closing)
+            .unwrap_or_else(PoisonError::into_inner);
+        if !std::mem::take(&mut state.needs_review) {
+            return;
+        }
+        let is_last = state.is_closing;
+        drop(state);
+
+        let (pause, result) = files.review();
+        if let Err(error) = &result {
+            tracing::warn!(%error, "cannot erase removed patterns yet");
+        }
+        if is_last {
+            return;
+        }
+
+        state = lock(&signal.state);
+        state.needs_review |= result.is_err();
+        (state, _) = signal
+            .changed
+            .wait_timeout_while(state, pause, |state| !state.is_closing)
+            .unwrap_or_else(PoisonError::into_inner);
+    }
+}

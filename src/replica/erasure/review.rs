@@ -1,0 +1,278 @@
+//! Decides which erasure requests are due, and carries them out.
+//!
+//! A request is not done once and for all. When a store completes one, it records a **stamp**: a
+//! digest of the replicas that the request concerns, and of how they stand to its events. The
+//! request is due again whenever the stamp changes, which happens when:
+//!
+//! - the store gets a replica that it did not have, for example because the space is placed on it;
+//! - the replica learns of a fork, which changes the dots of events;
+//! - one of the patterns is damaged, or restored by a peer.
+//!
+//! Writes do not change the stamp, so they never cause another rewrite.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::stored::{Episodes, Held, cite, read_held, space, values, write};
+use super::{ALL_PATTERNS, Erasure, ErasureIo};
+use crate::model::codec::{digest, encode, unique_dot};
+use crate::model::{Change, Digest, Dot, Key, PatternId};
+use crate::replica::{self, AnyReplica, Rule};
+
+/// Prefix of the mark that holds the stamp of a completed request.
+const STAMP: &str = "stamp-";
+/// Marks a request for which the log held something.
+const FOUND: &str = "found";
+/// Marks a request that an earlier version has completed.
+const DONE_BY_EARLIER_VERSION: &str = "done-here";
+
+/// What a store must do to its files.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Cleanup {
+    /// Delete the files that are derived from the log, which can outlast its records.
+    PurgeDerived,
+    /// Rewrite the log, which drops the history of all patterns, and delete the derived files.
+    RewriteLog,
+}
+
+/// How far a store is with one request.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct Progress {
+    /// The id of the request.
+    pub id: PatternId,
+    /// Whether the files of the store hold nothing that the request covers.
+    pub is_complete: bool,
+    /// Whether the log has ever held something about the patterns.
+    pub has_found: bool,
+}
+
+/// The state of all requests of a store at one time.
+pub struct Review {
+    requests: Vec<Reviewed>,
+    /// Whether the requests are in the local space.
+    is_stored: bool,
+}
+
+struct Reviewed {
+    held: Held,
+    /// The current stamp, or `None` while a replica is missing events of the request.
+    stamp: Option<Digest>,
+    is_expired: bool,
+}
+
+impl Held {
+    /// Whether the store has completed the request at some time.
+    pub(super) fn was_completed(&self) -> bool {
+        values(&self.marks, STAMP).next().is_some()
+    }
+}
+
+impl Reviewed {
+    fn is_complete(&self) -> bool {
+        let mark = self.stamp.map(|stamp| format!("{STAMP}{stamp}"));
+        mark.is_some_and(|mark| self.held.marks.contains(&*mark))
+            || !Rule::Stamp.holds() && self.held.was_completed()
+    }
+
+    /// By the time a request expires, its events have arrived or never will.
+    fn is_due(&self) -> bool {
+        !self.is_complete() && (self.stamp.is_some() || self.is_expired)
+    }
+}
+
+impl Review {
+    /// Reviews the requests that the store holds. Reads all of them, but not the log.
+    pub fn of_stored<I: ErasureIo>(io: &mut I) -> Result<Self, I::Error> {
+        let held = read_held(io)?.into_values().collect();
+        Ok(Self {
+            requests: review(io, held)?,
+            is_stored: true,
+        })
+    }
+
+    /// Makes one request due without storing it, for patterns that no other node can have.
+    pub fn of_private(erasure: Erasure) -> Self {
+        let marks = Episodes::new();
+        let request = Reviewed {
+            held: Held { erasure, marks },
+            stamp: Some(Digest::default()),
+            is_expired: false,
+        };
+        Self {
+            requests: vec![request],
+            is_stored: false,
+        }
+    }
+
+    /// Whether [`Review::carry_out`] would clean up the files.
+    pub fn is_due(&self) -> bool {
+        self.requests.iter().any(Reviewed::is_due)
+    }
+
+    /// Whether a request is waiting for its events to arrive.
+    pub fn is_waiting(&self) -> bool {
+        let is_waiting = |request: &Reviewed| !request.is_complete() && !request.is_due();
+        self.requests.iter().any(is_waiting)
+    }
+
+    /// Returns the progress of each request that has not expired.
+    pub fn progress(&self) -> Vec<Progress> {
+        let current = self.requests.iter().filter(|request| !request.is_expired);
+        let progress = current.map(|request| {
+            let Held { erasure, marks } = &request.held;
+            Progress {
+                id: erasure.id.clone(),
+                is_complete: request.is_complete(),
+                has_found: marks.contains(FOUND) || marks.contains(DONE_BY_EARLIER_VERSION),
+            }
+        });
+        progress.collect()
+    }
+
+    /// Completes the requests that are due with one call of `clean_up`, and deletes the expired
+    /// ones. Scans the log if any request is due.
+    pub fn carry_out<I: ErasureIo>(
+        &self,
+        io: &mut I,
+        clean_up: impl FnOnce(&mut I, Cleanup) -> Result<(), I::Error>,
+    ) -> Result<(), I::Error> {
+        let due = self.requests.iter().filter(|request| request.is_due());
+        let due: Vec<Erasure> = due.map(|request| request.held.erasure.clone()).collect();
+        let mut found = BTreeSet::new();
+        if !due.is_empty() {
+            found = find_traces(io, &due)?;
+            let needed = if found.is_empty() {
+                Cleanup::PurgeDerived
+            } else {
+                Cleanup::RewriteLog
+            };
+            clean_up(io, needed)?;
+        }
+        if !self.is_stored {
+            return Ok(());
+        }
+
+        let mut changes = Vec::new();
+        for request in &self.requests {
+            let Held { erasure, marks } = &request.held;
+            if request.is_expired {
+                changes.push(Change::Remove(erasure.id.clone()));
+            } else if let Some(stamp) = request.stamp.filter(|_| request.is_due()) {
+                let old = marks.iter().filter(|mark| mark.as_str().starts_with(STAMP));
+                changes.push(Change::Retract(erasure.id.clone(), old.cloned().collect()));
+
+                let mut marks = vec![format!("{STAMP}{stamp}")];
+                if erasure.keys.iter().any(|key| found.contains(key))
+                    || found.contains(&ALL_PATTERNS)
+                {
+                    marks.push(FOUND.into());
+                }
+                changes.push(cite(&erasure.id, marks)?);
+            }
+        }
+        write(io, &space(), changes)
+    }
+}
+
+/// Computes the current stamp of each request.
+fn review<I: ErasureIo>(io: &mut I, held: Vec<Held>) -> Result<Vec<Reviewed>, I::Error> {
+    if held.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let erasures: Arc<[Erasure]> = held.iter().map(|held| held.erasure.clone()).collect();
+    let mut stamps = vec![Some(Digest::default()); held.len()];
+    for space in io.spaces() {
+        let name = Erasure::space_digest(&space);
+        let concerned = (0..erasures.len()).filter(|at| erasures[*at].concerns(name));
+        let concerned: Vec<usize> = concerned.collect();
+        if concerned.is_empty() || space.is_local() && !space.is_of_removed() {
+            continue;
+        }
+
+        let erasures = erasures.clone();
+        let read = move |replica: &AnyReplica| {
+            let standing = |at: usize| Ok((at, replica.standing(name, &erasures[at])?));
+            concerned.into_iter().map(standing).collect()
+        };
+        let standings: Option<Vec<_>> = io.read(&space, read)?;
+        for (at, standing) in standings.unwrap_or_default() {
+            let parts = stamps[at].zip(standing);
+            stamps[at] = parts.map(|(stamp, standing)| digest(&encode(&(stamp, name, standing))));
+        }
+    }
+
+    let now = io.now();
+    let reviewed = held.into_iter().zip(stamps).map(|(held, stamp)| Reviewed {
+        is_expired: held.erasure.is_expired(now),
+        held,
+        stamp,
+    });
+    Ok(reviewed.collect())
+}
+
+/// Returns the keys of the requests about which the log holds removed data.
+fn find_traces<I: ErasureIo>(io: &mut I, requests: &[Erasure]) -> Result<BTreeSet<Key>, I::Error> {
+    let mut found = BTreeSet::from_iter(io.find_in_dropped_spaces(requests)?);
+    for space in io.spaces() {
+        let keys = Erasure::keys_in(requests, &space);
+        if !keys.is_empty() {
+            let traces = io.read(&space, move |replica| replica.find_traces(&keys))?;
+            found.extend(traces.unwrap_or_default());
+        }
+    }
+    Ok(found)
+}
+
+/// What one replica contributes to the stamp of a request.
+#[derive(Serialize)]
+struct Standing {
+    generation: u32,
+    forks: usize,
+    /// The number of applied events that have, or had before a fork, a dot of the request.
+    events: usize,
+    is_damaged: bool,
+}
+
+impl AnyReplica<'_> {
+    /// Returns `None` if this replica, of the space with the digest `name`, is missing a removal.
+    fn standing(&self, name: Digest, erasure: &Erasure) -> replica::Result<Option<Standing>> {
+        // Without events, only the absence of the patterns shows that they were removed.
+        let has_patterns = || self.is_merging() || erasure.keys.iter().any(|key| self.has(key));
+        if erasure.events.is_empty() && has_patterns() {
+            return Ok(None);
+        }
+
+        let mut events = 0;
+        for (_, dot) in erasure.events.iter().filter(|(space, _)| *space == name) {
+            match self.count_events_with(dot)? {
+                0 => return Ok(None),
+                count => events += count,
+            }
+        }
+
+        Ok(Some(Standing {
+            generation: self.storage.generation(),
+            forks: self.forks.len(),
+            events,
+            is_damaged: erasure.keys.iter().any(|key| self.may_have_lost(key)),
+        }))
+    }
+
+    /// Counts the applied events that were written with this dot. A fork can produce several.
+    fn count_events_with(&self, dot: &Dot) -> replica::Result<usize> {
+        if !self.forks.contains(&dot.actor) {
+            return Ok(self.has_applied(dot).into());
+        }
+
+        // Each event of a forked actor has a row of its own.
+        let mut count = 0;
+        for row in self.versions.iter().filter(|row| row.counter == 1) {
+            let unique = self.newest(*row.actor);
+            count += usize::from(unique_dot(dot, self.storage.hash(&unique)?) == unique);
+        }
+        Ok(count)
+    }
+}

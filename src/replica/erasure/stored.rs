@@ -1,0 +1,194 @@
+//! Encodes erasure requests as patterns, and keeps those that a store knows in a local space.
+//!
+//! A request is a set of **fields**, each of which is one episode. The same fields are used in the
+//! local space and in the member list, where other episodes are added to them. Readers ignore
+//! episodes that they do not know.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Erasure, ErasureIo};
+use crate::model::codec::digest;
+use crate::model::{Actor, Change, Dot, EpisodeId, Invalid, Key, PatternId, SpaceName};
+use crate::replica::AnyReplica;
+
+/// Prefixes of the fields that hold a request's pattern keys and removal events.
+const KEY: &str = "key-";
+const EVENT: &str = "event-";
+/// Prefix of the request's time in the local space, in seconds since the Unix epoch.
+const AT: &str = "at-";
+/// Number of patterns read at once. Other jobs wait for the writer thread meanwhile.
+const READ_BATCH: usize = 256;
+
+/// The episodes of one pattern.
+pub type Episodes = BTreeSet<EpisodeId>;
+
+/// A request in the local space.
+pub struct Held {
+    pub erasure: Erasure,
+    /// The episodes that record what this store has done about the request.
+    pub marks: Episodes,
+}
+
+/// The local space that holds the requests known to this store. Its name has the form of a
+/// member list's name, so that no version of this library, however old, replicates or displays it.
+pub fn space() -> SpaceName {
+    SpaceName::membership_space(digest(b"consilience 1 requests to erase"))
+}
+
+/// Stores the given requests, skipping those that are already known, invalid or expired.
+pub fn add<I: ErasureIo>(io: &mut I, new: &[Erasure]) -> Result<(), I::Error> {
+    let now = io.now();
+    let mut new: BTreeMap<PatternId, &Erasure> = new
+        .iter()
+        .filter(|erasure| erasure.is_valid() && !erasure.is_expired(now))
+        .map(|erasure| (erasure.id.clone(), erasure))
+        .collect();
+
+    let ids: Vec<PatternId> = new.keys().cloned().collect();
+    let find_known = move |replica: &AnyReplica| {
+        let known = ids.into_iter().filter(|id| replica.has(&replica.key(id)));
+        Ok(known.collect::<Vec<_>>())
+    };
+    for id in io.read(&space(), find_known)?.unwrap_or_default() {
+        new.remove(&id);
+    }
+
+    let mut changes = Vec::new();
+    for erasure in new.into_values() {
+        // Another node's clock may be ahead.
+        let time = format!("{AT}{}", erasure.at.min(now));
+        changes.push(cite(&erasure.id, fields(erasure).chain([time]))?);
+    }
+    write(io, &space(), changes)
+}
+
+/// Returns the requests of the last 90 days, including those from other nodes.
+pub fn current<I: ErasureIo>(io: &mut I) -> Result<Vec<Erasure>, I::Error> {
+    let now = io.now();
+    let erasures = read_held(io)?.into_values().map(|held| held.erasure);
+    Ok(erasures.filter(|held| !held.is_expired(now)).collect())
+}
+
+/// Reads all requests in the local space, including expired ones.
+pub fn read_held<I: ErasureIo>(io: &mut I) -> Result<BTreeMap<PatternId, Held>, I::Error> {
+    let mut requests = BTreeMap::new();
+    for (id, mut episodes) in read_patterns(io, &space(), super::ID_PREFIX)? {
+        let at = time(&episodes, AT).unwrap_or_else(|| io.now());
+        if let Some(erasure) = decode(&id, at, episodes.iter().map(EpisodeId::as_str)) {
+            let is_field = |episode: &EpisodeId| {
+                let mut prefixes = [KEY, EVENT, AT].into_iter();
+                prefixes.any(|prefix| episode.as_str().starts_with(prefix))
+            };
+            episodes.retain(|episode| !is_field(episode));
+            let marks = episodes;
+            requests.insert(id, Held { erasure, marks });
+        }
+    }
+    Ok(requests)
+}
+
+/// Reads the patterns of a space whose ids start with `prefix`. The result is not a snapshot.
+pub fn read_patterns<I: ErasureIo>(
+    io: &mut I,
+    space: &SpaceName,
+    prefix: &'static str,
+) -> Result<Vec<(PatternId, Episodes)>, I::Error> {
+    let keys = io.read(space, |replica| Ok(replica.keys().collect::<Vec<Key>>()))?;
+    let mut patterns = Vec::new();
+    for keys in keys.unwrap_or_default().chunks(READ_BATCH) {
+        let keys = keys.to_vec();
+        let read = move |replica: &AnyReplica| {
+            let mut batch = Vec::new();
+            for key in keys {
+                if let Some(stored) = replica.stored(&key)?
+                    && stored.pattern.as_str().starts_with(prefix)
+                {
+                    batch.push((stored.pattern, stored.entries.into_episodes()));
+                }
+            }
+            Ok(batch)
+        };
+        patterns.extend(io.read(space, read)?.unwrap_or_default());
+    }
+    Ok(patterns)
+}
+
+/// Applies changes, unless there are none. That would create the space.
+pub fn write<I: ErasureIo>(
+    io: &mut I,
+    space: &SpaceName,
+    changes: Vec<Change>,
+) -> Result<(), I::Error> {
+    if changes.is_empty() {
+        return Ok(());
+    }
+    io.write(space, changes)
+}
+
+/// Returns the change that adds episodes to a pattern.
+pub fn cite(id: &PatternId, episodes: impl IntoIterator<Item = String>) -> Result<Change, Invalid> {
+    let episodes = episodes.into_iter().map(|episode| EpisodeId::new(&episode));
+    Ok(Change::Cite(
+        id.clone(),
+        episodes.collect::<Result<_, _>>()?,
+    ))
+}
+
+/// Encodes the keys and events of a request.
+pub fn fields(erasure: &Erasure) -> impl Iterator<Item = String> {
+    let keys = erasure.keys.iter().map(|key| format!("{KEY}{key}"));
+    let events = erasure.events.iter();
+    keys.chain(events.map(|(space, dot)| format!("{EVENT}{space}-{}-{}", dot.actor, dot.counter)))
+}
+
+/// Decodes a request from its fields. Returns `None` if they do not form a valid one.
+pub fn decode<'a>(
+    id: &PatternId,
+    at: u64,
+    fields: impl IntoIterator<Item = &'a str>,
+) -> Option<Erasure> {
+    let parse_event = |text: &str| {
+        let (space, dot) = text.split_once('-')?;
+        Some((space.parse().ok()?, parse_dot(dot)?))
+    };
+
+    let mut keys = Vec::new();
+    let mut events = Vec::new();
+    for field in fields {
+        if let Some(key) = field.strip_prefix(KEY) {
+            keys.extend(key.parse::<Key>());
+        } else if let Some(event) = field.strip_prefix(EVENT) {
+            events.extend(parse_event(event));
+        }
+    }
+
+    let erasure = Erasure {
+        id: id.clone(),
+        at,
+        keys,
+        events,
+    };
+    erasure.is_valid().then_some(erasure)
+}
+
+/// Returns what follows `prefix` in each episode that starts with it.
+pub fn values<'a>(episodes: &'a Episodes, prefix: &'a str) -> impl Iterator<Item = &'a str> {
+    episodes
+        .iter()
+        .filter_map(move |episode| episode.as_str().strip_prefix(prefix))
+}
+
+/// Returns the earliest time that follows `prefix` in an episode.
+pub fn time(episodes: &Episodes, prefix: &str) -> Option<u64> {
+    let times = values(episodes, prefix).filter_map(|time| time.parse().ok());
+    times.min()
+}
+
+/// Parses a dot written as `ACTOR-COUNTER`, with the actor in hexadecimal.
+pub fn parse_dot(text: &str) -> Option<Dot> {
+    let (actor, counter) = text.split_once('-')?;
+    Some(Dot {
+        actor: Actor(u64::from_str_radix(actor, 16).ok()?),
+        counter: counter.parse().ok()?,
+    })
+}

@@ -1,0 +1,232 @@
+//! Searches files for markers, and checks the guarantees of an erasure.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use serde::Serialize;
+
+use super::node::Node;
+use super::{HOUR_SECS, History, Marker, PATTERNS, Result, SPACES, member_list, space};
+use crate::model::PatternId;
+use crate::model::codec::encode;
+use crate::replica::erasure::{self, ErasureIo};
+use crate::replica::{Record, Storage};
+use crate::sim::cluster::pattern;
+use crate::sim::disk::Disk;
+use crate::sim::folder::Content;
+
+/// The start of a marker, which is followed by four digits. Long enough not to occur by chance.
+const PREFIX: &str = "marker:";
+/// The rounds of syncing after which all nodes must be done.
+const ROUNDS: usize = 6;
+
+pub fn format_marker(marker: Marker) -> String {
+    format!("{PREFIX}{marker:04}")
+}
+
+/// Returns the markers in the encoding of a value.
+pub fn markers_in(value: &impl Serialize) -> BTreeSet<Marker> {
+    markers_in_bytes(&encode(value))
+}
+
+fn markers_in_bytes(bytes: &[u8]) -> BTreeSet<Marker> {
+    let parse = |window: &[u8]| {
+        let digits = window.strip_prefix(PREFIX.as_bytes())?;
+        str::from_utf8(digits).ok()?.parse().ok()
+    };
+    bytes.windows(PREFIX.len() + 4).filter_map(parse).collect()
+}
+
+/// Returns the markers in a log. Staged states never reach the index unless they are merged, so
+/// `with_staged` is false for what derived files can have.
+pub fn markers_in_log(disk: &Disk, with_staged: bool) -> io::Result<BTreeSet<Marker>> {
+    let mut markers = BTreeSet::new();
+    for position in disk.log_start()..disk.log_end() {
+        let (record, _) = disk.read(position)?;
+        if with_staged || !matches!(*record, Record::Fetched(_) | Record::Contents(..)) {
+            markers.extend(markers_in(&*record));
+        }
+    }
+    Ok(markers)
+}
+
+fn markers_in_files(node: &Node) -> io::Result<BTreeSet<Marker>> {
+    let mut markers = node.derived.clone();
+    let replicas = node.replicas.iter().filter(|(space, _)| !space.is_local());
+    let dropped = node.dropped.iter().map(|(_, disk)| disk);
+    for disk in replicas
+        .map(|(_, replica)| replica.storage())
+        .chain(dropped)
+    {
+        markers.extend(markers_in_log(disk, true)?);
+    }
+    Ok(markers)
+}
+
+impl History {
+    /// Checks that an idle node has nothing that is covered by a request whose events it has
+    /// applied, or whose space it does not have.
+    pub(super) fn check_node(&mut self, number: usize) -> Result<()> {
+        let node = &mut self.nodes[number];
+        let known: BTreeSet<PatternId> = erasure::current(node)?
+            .into_iter()
+            .map(|request| request.id)
+            .collect();
+
+        let markers = markers_in_files(node)?;
+        for expected in self.erasures.iter().filter(|e| known.contains(&e.id)) {
+            let is_applied = match node.replicas.get(&expected.space) {
+                Some(replica) => replica.has_events(&expected.events)?,
+                None => true,
+            };
+            if is_applied && let Some(marker) = expected.markers.intersection(&markers).next() {
+                return Err(format!("node {number} has the erased marker {marker}").into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Brings all nodes back, lets them sync in one way, and checks the result.
+    pub(super) fn check_final_state(&mut self) -> Result<()> {
+        self.pulls.clear();
+        for node in &mut self.nodes {
+            node.is_offline = false;
+            node.share()?;
+            node.use_key(self.key);
+        }
+
+        let uses_network = self.random.percent(60);
+        self.sync_all(uses_network)?;
+        self.check_converged()?;
+        if uses_network {
+            self.check_member_list()?;
+            self.check_later_writes()?;
+        }
+
+        // The second period covers the files that nodes replace after the first.
+        for _ in 0..2 {
+            self.pass_time(8 * 24 * HOUR_SECS);
+            self.sync_all(false)?;
+        }
+        self.check_folder()
+    }
+
+    fn sync_all(&mut self, uses_network: bool) -> Result<()> {
+        let mut previous = Vec::new();
+        for _ in 0..ROUNDS {
+            for node in 0..self.nodes.len() {
+                if uses_network {
+                    self.connect(node, 0)?;
+                    self.connect(0, node)?;
+                } else {
+                    self.exchange(node, false)?;
+                }
+                self.idle(node)?;
+            }
+
+            let replicas = self.nodes.iter().flat_map(|node| node.replicas.values());
+            let mut state: Vec<_> = replicas
+                .map(|replica| replica.storage().log_end())
+                .collect();
+            state.extend(self.folder.iter().map(|file| file.shared.header.number));
+            if state == previous {
+                return Ok(());
+            }
+            previous = state;
+        }
+        Err("the nodes keep writing".into())
+    }
+
+    /// Checks that every erasure has reached every node, and that nothing else is gone.
+    fn check_converged(&mut self) -> Result<()> {
+        for (number, node) in self.nodes.iter().enumerate() {
+            let markers = markers_in_files(node)?;
+            for (space, replica) in node.replicas.iter().filter(|(space, _)| !space.is_local()) {
+                if replica.root() != self.nodes[0].replicas[space].root() {
+                    return Err(format!("node {number} did not converge in {space}").into());
+                }
+
+                let erasures = self.erasures.iter().filter(|e| e.space == *space);
+                let mut erased = erasures.flat_map(|expected| &expected.markers);
+                if let Some(marker) = erased.find(|marker| markers.contains(marker)) {
+                    return Err(format!("node {number} never erases marker {marker}").into());
+                }
+
+                let mut live = BTreeSet::new();
+                for key in replica.keys() {
+                    live.extend(markers_in(&replica.state(&key)?));
+                }
+                for (marker, written_to) in &self.surviving {
+                    if written_to == space && !live.contains(marker) {
+                        return Err(format!("node {number} has lost marker {marker}").into());
+                    }
+                }
+            }
+        }
+        if self.nodes[0]
+            .replicas
+            .values()
+            .any(|replica| !replica.forks().is_empty())
+        {
+            self.totals.count("histories with a fork");
+        }
+        Ok(())
+    }
+
+    /// Checks that the list stays short, and that all nodes have all requests.
+    fn check_member_list(&mut self) -> Result<()> {
+        let list = &self.nodes[0].replicas[&member_list(self.key)];
+        let has_notice = |id: &PatternId| list.has(&list.key(id));
+        let notices = self.erasures.iter().filter(|e| has_notice(&e.id)).count();
+        if notices > Node::NOTICES_MAX {
+            return Err(format!("the member list has {notices} notices").into());
+        }
+        if notices < self.erasures.len() {
+            self.totals.count("histories with archived requests");
+        }
+
+        for (number, node) in self.nodes.iter_mut().enumerate() {
+            if erasure::current(node)?.len() != self.erasures.len() {
+                return Err(format!("node {number} is missing a request").into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that writing the erased patterns again causes no rewrite, even through catch-ups.
+    fn check_later_writes(&mut self) -> Result<()> {
+        let rewrites = |nodes: &[Node]| nodes.iter().map(|node| node.rewrites).sum::<usize>();
+        let before = rewrites(&self.nodes);
+        for _ in 0..4 {
+            let space = space(self.random.below(SPACES));
+            let pattern = pattern(self.random.below(PATTERNS));
+            self.write(0, &space, pattern.clone())?;
+            self.write(0, &space, pattern)?;
+            if self.random.percent(30) {
+                self.nodes[0].truncate(&space)?;
+            }
+        }
+
+        self.sync_all(true)?;
+        if rewrites(&self.nodes) != before {
+            return Err("a later write has caused a rewrite".into());
+        }
+        Ok(())
+    }
+
+    fn check_folder(&self) -> Result<()> {
+        let mut markers = BTreeSet::new();
+        for file in &self.folder {
+            match &*file.shared.file {
+                Content::Changes(batches) => markers.extend(markers_in_bytes(&batches.concat())),
+                Content::Dump(dump) => markers.extend(markers_in(&dump.states)),
+            }
+        }
+
+        let mut erased = self.erasures.iter().flat_map(|expected| &expected.markers);
+        match erased.find(|marker| markers.contains(marker)) {
+            Some(marker) => Err(format!("the folder has the erased marker {marker}").into()),
+            None => Ok(()),
+        }
+    }
+}

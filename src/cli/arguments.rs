@@ -174,6 +174,9 @@ pub enum Verb {
         yes: bool,
     },
     /// Remove patterns and erase them from disk on all nodes
+    ///
+    /// Each node whose log has a record of the patterns rewrites its log, which drops the history
+    /// of all its patterns. This cannot be undone.
     Erase(changes::Erase),
     /// Print changes as they happen
     Watch {

@@ -22,6 +22,8 @@ use crate::upload::{refuse_secrets, refuse_secrets_in_json};
 
 /// Number of patterns removed per batch.
 const REMOVE_BATCH_SIZE: usize = 1_000;
+/// Precedes the question before an erasure.
+pub const DROPS_HISTORY: &str = "Erasing rewrites the log, which drops the history of everything.";
 
 #[derive(clap::Args)]
 pub struct Observe {
@@ -173,7 +175,8 @@ pub struct Remove {
     /// confirmation. `removed` can restore them
     #[arg(long = "about", value_name = "NAME", conflicts_with_all = ["patterns", "all", "belief"])]
     pub name: Option<String>,
-    /// Also erase the memories from the disks of all machines. This cannot be undone
+    /// Also erase the memories from the disks of all machines. This cannot be undone, and drops the
+    /// history of all memories
     #[arg(long, requires = "name")]
     pub erase: bool,
     /// Do not ask for confirmation with --about or --belief
@@ -271,7 +274,10 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
         match ids::find_to_erase(&space, id) {
             Ok(id) => named.push(id),
             Err(failure) if failure.code != Code::Negative => return Err(failure),
-            Err(_) if options.force => named.push(id.clone()),
+            Err(_) if options.force => {
+                named.push(id.clone());
+                unknown.push(id);
+            }
             Err(failure) => {
                 // A damaged pattern has the same exit code as an unknown one.
                 space.get(id)?;
@@ -287,22 +293,24 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
 
     let selected = options.belief.all(&space, named.clone())?;
     if show_wider_selection(&space, &named, &selected)? && !options.yes {
-        ask_in_terminal("Erase", selected.len())?;
+        ask_in_terminal(&format!("{DROPS_HISTORY} Erase"), selected.len())?;
     }
-    for id in unknown {
+    for id in unknown.iter().filter(|_| !options.force) {
         say!(
             "warning: this node has no trace of \"{id}\" in space \"{}\", so check the spelling. \
              Forwarding the request to the other nodes",
             space.name()
         );
     }
-    erase_all(
-        store,
-        &space,
-        selected,
-        Duration::from_secs(options.timeout),
-        cli,
-    )
+    let found = if unknown.len() == options.patterns.len() {
+        Found::Nothing
+    } else {
+        Found::Something
+    };
+
+    prepare_to_erase(store, cli)?;
+    let nodes = space.erase(&selected, Duration::from_secs(options.timeout))?;
+    report_erasure(store, &space, &selected, &nodes, found, cli)
 }
 
 /// Whether other nodes may have a copy of the space, through the network or a shared folder.
@@ -358,14 +366,8 @@ fn ask_in_terminal(verb: &str, count: usize) -> Result<()> {
     )
 }
 
-/// Erases patterns and reports the progress of each node.
-pub fn erase_all(
-    store: &Store,
-    space: &Space,
-    ids: Vec<String>,
-    timeout: Duration,
-    cli: &Cli,
-) -> Result<()> {
+/// Lets an erasure reach the other nodes, if no other process is connected to them.
+pub fn prepare_to_erase(store: &Store, cli: &Cli) -> Result<()> {
     if !store.is_attached() {
         // A node that shares only the named space must not upload the others while it erases.
         let spaces = cli.space.clone().map(|name| vec![name]);
@@ -375,8 +377,25 @@ pub fn erase_all(
             ..Config::default()
         })?;
     }
+    Ok(())
+}
 
-    let nodes = space.erase(&ids, timeout)?;
+/// Whether this node had anything to erase.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Found {
+    Something,
+    Nothing,
+}
+
+/// Prints the progress of each node, and fails unless the erasure is complete.
+pub fn report_erasure(
+    store: &Store,
+    space: &Space,
+    ids: &[String],
+    nodes: &[ErasedNode],
+    found: Found,
+    cli: &Cli,
+) -> Result<()> {
     let row = |node: &ErasedNode| {
         let id_suffix = &node.id[node.id.len().saturating_sub(8)..];
         let name = match (id_suffix, cli.json) {
@@ -385,19 +404,24 @@ pub fn erase_all(
             (_, false) => format!("{} ({id_suffix})", node.name),
         };
         let state = match (node.is_done, node.is_connected) {
+            // The other nodes do not report whether they had anything.
+            (true, _) if found == Found::Nothing => "checked",
             (true, _) => "erased",
             (false, true) => "not yet",
             (false, false) => "away; when it returns",
         };
-        json!({ "node": name, "peer_id": node.id, "erased": node.is_done, "state": state })
+        let is_erased = node.is_done && found == Found::Something;
+        json!({ "node": name, "peer_id": node.id, "erased": is_erased, "state": state })
     };
     cli.rows("node state", nodes.iter().map(row))?;
-    say!("backups are not affected and may still contain the data");
+    if found == Found::Something {
+        say!("backups are not affected and may still contain the data");
+    }
 
     let is_done = nodes.iter().all(|node| node.is_done);
     let mut is_complete = is_done;
     for id in ids {
-        if space.get(&id)?.is_some() {
+        if space.get(id)?.is_some() {
             is_complete = false;
             let hint = "review it and erase it again";
             say!("\"{id}\" still exists because of a concurrent write: {hint}");

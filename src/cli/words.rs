@@ -8,13 +8,13 @@ use consilience_memory::support::system::host_name;
 use consilience_memory::support::text::{preview, quoted};
 use consilience_memory::support::time;
 use consilience_memory::{
-    AboutOptions, COMMAND_LINE, Memory, check_text, correction_warning, entity_name, find_secret,
-    statement, text,
+    About, AboutOptions, COMMAND_LINE, Memory, check_text, correction_warning, entity_name,
+    find_secret, statement, text,
 };
 use itertools::Itertools;
 use serde_json::{Value, json};
 
-use crate::changes::{Remove, erase_all};
+use crate::changes::{DROPS_HISTORY, Found, Remove, prepare_to_erase, report_erasure};
 use crate::failure::{Code, Failure, Result, ensure};
 use crate::options::Cli;
 use crate::selected::command;
@@ -93,7 +93,8 @@ pub fn remove_about(name: &str, options: &Remove, cli: &Cli) -> Result<()> {
             is_unattended: false,
         };
         let about = memory.select_about(name, purpose);
-        let has_matches = is_match(about.map(|about| !about.memories.is_empty()))?;
+        let has_matches =
+            is_match(about.map(|about| about.memories.len() + about.old_texts.len() > 0))?;
 
         let separator = if name.starts_with('-') { '=' } else { ' ' };
         let erase = if options.erase { " --erase" } else { "" };
@@ -127,7 +128,7 @@ fn remove_about_in(store: &Store, name: &str, options: &Remove, cli: &Cli) -> Re
             "keeping memories that contain \"{name}\" only inside a word ({count}): see `{list}`{hint}"
         );
     }
-    if selected.is_empty() {
+    if selected.is_empty() && about.old_texts.is_empty() {
         let similar = about.suggestions.join(", ");
         let hint = if similar.is_empty() {
             similar
@@ -138,24 +139,47 @@ fn remove_about_in(store: &Store, name: &str, options: &Remove, cli: &Cli) -> Re
     }
 
     cli.rows("about text=memory", selected.iter().map(row))?;
-    let count = selected.len();
-    let what = if options.erase { "Erase" } else { "Remove" };
-    let question = format!("{what} these memories {} ({count})?", reach(cli));
-    ensure(options.yes || confirm(&question)?, "nothing was removed")?;
-
     if options.erase {
-        let ids = selected
-            .iter()
-            .map(|pattern| pattern.id.to_string())
-            .sorted()
-            .dedup();
-        return erase_all(store, memory.space(), ids.collect(), ERASE_TIMEOUT, cli);
+        return erase_about(store, &memory, &about, options.yes, cli);
     }
+
+    let count = selected.len();
+    let question = format!("Remove these memories {} ({count})?", reach(cli));
+    ensure(options.yes || confirm(&question)?, "nothing was removed")?;
 
     memory.forget(selected.iter().map(|pattern| &pattern.id))?;
     let undo = command(&format!("removed {} --bring-back", quoted(name)), cli);
     say!("removed {count}. To undo this within 90 days, run `{undo}`");
     Ok(())
+}
+
+/// Erases the listed memories, and the history of the space, which can mention the name too.
+fn erase_about(store: &Store, memory: &Memory, about: &About, yes: bool, cli: &Cli) -> Result<()> {
+    for pattern in &about.memories {
+        for other in &pattern.other_texts {
+            let text = preview(text(pattern));
+            say!(
+                "\"{text}\" has a conflicting version: \"{}\"",
+                preview(other.as_str())
+            );
+        }
+    }
+    for text in &about.old_texts {
+        say!("only the history mentions the name: \"{}\"", preview(text));
+    }
+
+    let count = about.memories.len() + about.old_texts.len();
+    let question = format!(
+        "{DROPS_HISTORY} Erase these memories {} ({count})?",
+        reach(cli)
+    );
+    ensure(yes || confirm(&question)?, "nothing was removed")?;
+
+    let ids = about.memories.iter().map(|pattern| pattern.id.to_string());
+    let ids: Vec<String> = ids.sorted().dedup().collect();
+    prepare_to_erase(store, cli)?;
+    let nodes = memory.space().erase_with_history(&ids, ERASE_TIMEOUT)?;
+    report_erasure(store, memory.space(), &ids, &nodes, Found::Something, cli)
 }
 
 /// Says whom a change affects, for a question.

@@ -1,7 +1,10 @@
 //! Selects the memories that a request to correct or remove refers to, without changing them.
 
-use consilience::{Forgotten, Pattern};
+use std::collections::BTreeSet;
+
+use consilience::{Forgotten, Metadata, Pattern, PatternId, Text};
 use itertools::Itertools;
+use serde_json::Value;
 
 use crate::error::{Result, ensure};
 use crate::matcher::{
@@ -11,7 +14,7 @@ use crate::memory::{Memory, belongs_to, entity_pattern_ids, mentions};
 use crate::restore::all_entity_names;
 use crate::support::store::default_if_too_old;
 use crate::support::text::preview;
-use crate::view::{GraphView, entity_name, searchable_text, text};
+use crate::view::{GraphView, entity_name, is_memory, searchable_text, text};
 
 /// Words that say too little to identify a memory, even if only one memory contains them.
 const STOP_WORDS: [&str; 13] = [
@@ -30,7 +33,8 @@ pub struct FoundFact {
 /// Options for [`Memory::select_about`], which state how the selection will be used.
 #[derive(Clone, Copy, Default)]
 pub struct AboutOptions {
-    /// The memories will be erased, so deleted memories are selected too.
+    /// The memories will be erased, so deleted memories are selected too, and the name is sought in
+    /// every field.
     pub is_erasure: bool,
     /// The user will not confirm the selection, so the name must match more closely.
     pub is_unattended: bool,
@@ -45,6 +49,9 @@ pub struct About {
     pub is_substitute: bool,
     /// The entity, its facts and relations, and the facts that mention it.
     pub memories: Vec<Pattern>,
+    /// For an erasure that selects no memory, the replaced or removed texts in this node's history
+    /// that mention the name.
+    pub old_texts: Vec<String>,
     /// The number of unselected memories that contain the name only as part of a longer word, such
     /// as an inflected form.
     pub partial_matches: usize,
@@ -91,18 +98,32 @@ impl Memory {
             .iter()
             .filter_map(|id| Some(&**patterns.get(id)?))
             .collect();
-        let others = view.observations().filter(|fact| entity_name(fact) != name);
-        let (mentioning, mut unrelated): (Vec<_>, Vec<_>) =
-            others.partition(|fact| mentions(fact, &phrase));
-        selected.extend(mentioning);
+        let mut unrelated = Vec::new();
+        let mut old_texts = BTreeSet::new();
         if options.is_erasure {
-            for pattern in deleted.iter().map(|memory| &memory.pattern) {
-                if belongs_to(pattern, |owner| phrase.equals(owner)) || mentions(pattern, &phrase) {
+            let own: BTreeSet<&PatternId> = own.iter().collect();
+            let others = patterns.values().map(|pattern| &**pattern);
+            let others = others.filter(|other| is_memory(other) && !own.contains(&other.id));
+            for pattern in others.chain(deleted.iter().map(|memory| &memory.pattern)) {
+                if belongs_to(pattern, |owner| phrase.equals(owner)) || holds(pattern, &phrase) {
                     selected.push(pattern);
                 } else {
                     unrelated.push(pattern);
                 }
             }
+
+            if selected.is_empty() {
+                default_if_too_old(self.space().inspect().for_each_logged_text(|text| {
+                    if occurs_in_value(&phrase, text) {
+                        old_texts.insert(text.to_owned());
+                    }
+                }))?;
+            }
+        } else {
+            let others = view.observations().filter(|fact| entity_name(fact) != name);
+            let mentioning: Vec<_>;
+            (mentioning, unrelated) = others.partition(|fact| mentions(fact, &phrase));
+            selected.extend(mentioning);
         }
 
         let lowercase = name.to_lowercase();
@@ -119,6 +140,7 @@ impl Memory {
             name,
             is_substitute,
             memories: selected.into_iter().cloned().collect(),
+            old_texts: old_texts.into_iter().collect(),
             partial_matches,
             suggestions: similar,
         })
@@ -141,6 +163,34 @@ impl Memory {
             Ok(_) => true,
             Err(unresolved) => unresolved.is_ambiguous,
         })
+    }
+}
+
+/// Returns whether `name` occurs in a field that erasing the pattern would delete: its text or type,
+/// a conflicting version of that, or its metadata.
+fn holds(pattern: &Pattern, name: &Phrase) -> bool {
+    let other_texts = pattern.other_texts.iter().map(Text::as_str);
+    let mut texts = [text(pattern)].into_iter().chain(other_texts);
+    let mut metadata = pattern.metadata.iter().map(Metadata::as_str);
+    texts.any(|text| name.occurs_in(text) || occurs_in_value(name, text))
+        || metadata.any(|json| occurs_in_value(name, json))
+}
+
+/// Returns whether `name` occurs in a field. In JSON, which is how relations and metadata are
+/// stored, only the string values count.
+fn occurs_in_value(name: &Phrase, field: &str) -> bool {
+    fn occurs_in_json(name: &Phrase, value: &Value) -> bool {
+        match value {
+            Value::String(text) => name.occurs_in(text),
+            Value::Array(items) => items.iter().any(|item| occurs_in_json(name, item)),
+            Value::Object(fields) => fields.values().any(|item| occurs_in_json(name, item)),
+            _ => false,
+        }
+    }
+
+    match serde_json::from_str(field) {
+        Ok(value @ (Value::Array(_) | Value::Object(_))) => occurs_in_json(name, &value),
+        _ => name.occurs_in(field),
     }
 }
 

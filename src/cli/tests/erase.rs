@@ -1,5 +1,8 @@
 //! Tests that `consilience erase` leaves no data on any disk, and reports what it did.
 
+mod lasting;
+mod reports;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;

@@ -205,9 +205,11 @@ impl Exchanger {
         // In the subdirectory of a shared store, other keys are earlier or later rotations.
         if scan.files.is_empty() && scan.former.is_empty() && scan.other_keys > 0 && !self.is_shared
         {
-            let message = "the files were encrypted with another cluster key. Copy cluster.key \
-                        from the store of a machine that uses this shared folder, and pass it with \
-                        --cluster-key. If you have replaced the key, use an empty directory";
+            let message = "the files were encrypted with another cluster key. If you share this \
+                folder with other people, sync only a shared memory with it, using --memory NAME, \
+                and never exchange keys: a store's key opens all of its owner's memories. If only \
+                your own machines use the folder, pass the cluster.key of one of them with \
+                --cluster-key. To start a new cluster, use an empty directory";
             return Err(self.with_path(Error::new(ErrorKind::Invalid, message)));
         }
 

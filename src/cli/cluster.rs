@@ -51,8 +51,9 @@ pub struct Join {
 pub struct Exchange {
     /// The shared folder. It must exist and may contain other files
     folder: PathBuf,
-    /// A file with the cluster key, copied from a machine that already uses the folder. The store
-    /// keeps the key if it has never been connected [default: cluster.key in the store]
+    /// A file with the cluster key of another machine of your own that already uses the folder.
+    /// With colleagues, use --memory instead. The store keeps the key if it has never been
+    /// connected [default: cluster.key in the store]
     #[arg(long = "cluster-key", value_name = "FILE")]
     key: Option<PathBuf>,
     /// Do not ask for confirmation before uploading this store's patterns with a new --cluster-key

@@ -90,6 +90,11 @@ impl SharedMemory {
         &self.memory
     }
 
+    /// Returns the name that the user chose as a member, if it is known.
+    pub(crate) fn member_name(&self) -> Option<&str> {
+        Some(&self.user.as_ref()?.name)
+    }
+
     /// Reads the list of members, which also tells who wrote a fact.
     pub fn membership(&self) -> Result<Membership> {
         let user = self.user.as_ref().map(|user| user.id.as_str());

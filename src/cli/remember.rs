@@ -15,7 +15,7 @@ use crate::input::read_stdin;
 use crate::options::Cli;
 use crate::output::printable;
 use crate::shared::covered;
-use crate::source::{open_or_create, space_of_assistant};
+use crate::source::{open_or_create, space, space_of_assistant};
 use crate::terminal::say;
 
 #[derive(clap::Args)]
@@ -43,12 +43,22 @@ pub fn remember(options: &Remember, cli: &Cli) -> Result<()> {
     }
 
     let store = open_or_create(cli)?;
-    // Facts about the user are only shared on request.
-    let bound = (!fact.is_about_user()).then(|| bound_memory(&store, cli));
-    let bound = bound
-        .transpose()
-        .context("cannot use the memory of this directory")?;
-    let bound = bound.flatten();
+    let bound = match bound_memory(&store, cli) {
+        // Such a fact stays personal, so it does not depend on the shared memory.
+        Err(_) if fact.is_about_user() => None,
+        bound => bound.context("cannot use the memory of this directory")?,
+    };
+    let bound = match bound {
+        Some(bound) if stays_personal(&fact, &bound, &store, cli)? => {
+            let name = bound.name();
+            say!(
+                "facts about you, and about people whom \"{name}\" does not have, stay in your \
+                 personal memory. To share this one, use --memory {name}"
+            );
+            None
+        }
+        bound => bound,
+    };
     let (space, shared_name) = if let Some(bound) = &bound {
         let name = bound.name();
         say!(
@@ -119,4 +129,14 @@ fn bound_memory(store: &Store, cli: &Cli) -> Result<Option<Arc<SharedMemory>>> {
         Some(bound) => Ok(Some(memories.open(&bound.id)?)),
         None => Ok(None),
     }
+}
+
+/// Returns whether `fact` stays personal although the working directory is bound to `bound`.
+fn stays_personal(fact: &NewFact, bound: &SharedMemory, store: &Store, cli: &Cli) -> Result<bool> {
+    if fact.is_about_user() {
+        return Ok(true);
+    }
+    // A user who has only joined a shared memory has no space.
+    let personal = space(cli, store).ok().map(Memory::new);
+    Ok(fact.stays_personal(personal.as_ref(), bound)?)
 }

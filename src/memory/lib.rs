@@ -49,6 +49,7 @@ pub mod mcp;
 mod memory;
 mod period;
 mod platform;
+mod privacy;
 mod provenance;
 mod recall;
 mod remember;

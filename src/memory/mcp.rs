@@ -6,6 +6,7 @@
 
 mod arguments;
 mod clients;
+mod destination;
 mod graph;
 mod handler;
 pub(crate) mod http;

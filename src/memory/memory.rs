@@ -56,6 +56,9 @@ pub struct Addition {
     /// Outdated observations. Each is replaced by the element of `contents` at the same index.
     #[serde(default)]
     pub replaces: Vec<String>,
+    /// If set, a missing entity is created with this type, instead of failing the request.
+    #[serde(skip)]
+    pub new_entity_type: Option<&'static str>,
 }
 
 /// The observations of an [`Addition`] that were actually added.
@@ -98,7 +101,7 @@ pub struct Memory {
 
 /// The pending changes of one request.
 #[derive(Default)]
-struct Batch {
+pub(crate) struct Batch {
     /// Writes to commit together, by pattern id.
     writes: BTreeMap<String, Observation>,
     /// Facts to delete after the writes.
@@ -252,7 +255,16 @@ impl Memory {
 
     /// Creates entities, or adds the new observations of entities that already exist. Returns the
     /// additions, and a warning for each observation that was rejected or has a secret.
-    pub fn create_entities(&self, mut entities: Vec<Entity>) -> Result<(Vec<Entity>, Vec<String>)> {
+    pub fn create_entities(&self, entities: Vec<Entity>) -> Result<(Vec<Entity>, Vec<String>)> {
+        let (added, batch) = self.prepare_entities(entities)?;
+        Ok((added, self.commit(batch)?))
+    }
+
+    /// Validates a request of [`Memory::create_entities`], and writes nothing.
+    pub(crate) fn prepare_entities(
+        &self,
+        mut entities: Vec<Entity>,
+    ) -> Result<(Vec<Entity>, Batch)> {
         let view = self.view()?;
         let empty_entity = EntityView::default();
         view.canonicalize_names(entities.iter_mut().map(|entity| &mut entity.name));
@@ -286,13 +298,21 @@ impl Memory {
                 added.push(entity);
             }
         }
-
-        self.space.observe_all(batch.writes.into_values())?;
-        Ok((added, batch.warnings))
+        Ok((added, batch))
     }
 
     /// Creates the relations that do not exist yet, and returns them.
-    pub fn create_relations(&self, mut relations: Vec<Relation>) -> Result<Vec<Relation>> {
+    pub fn create_relations(&self, relations: Vec<Relation>) -> Result<Vec<Relation>> {
+        let (created, batch) = self.prepare_relations(relations)?;
+        self.commit(batch)?;
+        Ok(created)
+    }
+
+    /// Validates a request of [`Memory::create_relations`], and writes nothing.
+    pub(crate) fn prepare_relations(
+        &self,
+        mut relations: Vec<Relation>,
+    ) -> Result<(Vec<Relation>, Batch)> {
         let view = self.view()?;
         view.canonicalize_names(
             relations
@@ -302,28 +322,28 @@ impl Memory {
         let existing: BTreeSet<&Relation> = view.relations.values().collect();
         relations.retain(|relation| !existing.contains(relation));
 
-        let mut writes = BTreeMap::new();
+        let mut batch = Batch::default();
         for relation in &relations {
             check_relation(relation)?;
             refuse_relation_secrets(&self.space, relation)?;
             let from = &relation.from;
             let text = json!([relation.kind, relation.to]).to_string();
-            writes
+            batch
+                .writes
                 .entry(relation_id(relation))
                 .or_insert_with_key(|id| self.build_write(id, from, &text, None));
         }
-        self.space.observe_all(writes.into_values())?;
-        Ok(relations)
+        Ok((relations, batch))
     }
 
-    /// Adds observations to existing entities. A duplicate observation gains this session as
-    /// another source. Returns the additions, and a warning for each observation that was rejected
-    /// or has a secret.
-    pub(crate) fn add_observations(
+    /// Validates additions to existing entities, and writes nothing. A duplicate observation gains
+    /// this session as another source. Returns the observations that the batch adds.
+    pub(crate) fn prepare_additions(
         &self,
         additions: Vec<Addition>,
-    ) -> Result<(Vec<Added>, Vec<String>)> {
+    ) -> Result<(Vec<Added>, Batch)> {
         let view = self.view()?;
+        let empty_entity = EntityView::default();
 
         let mut batch = Batch::default();
         let mut added = Vec::new();
@@ -331,6 +351,7 @@ impl Memory {
             entity_name,
             contents,
             replaces,
+            new_entity_type,
         } in additions
         {
             // Checked before the lookup, whose errors repeat the name.
@@ -340,11 +361,18 @@ impl Memory {
             } else {
                 view.resolve(&entity_name)
             };
-            let (name, entity) = entity.map_err(|error| match &error.candidates[..] {
-                // Same wording as the official memory server.
-                [] => format!("Entity with name {entity_name} not found"),
-                _ => error.to_string(),
-            })?;
+            let (name, entity, kind) = match (entity, new_entity_type) {
+                (Ok((name, entity)), _) => (name, entity, entity.kind()),
+                (Err(error), Some(kind)) if !error.is_ambiguous => {
+                    check_name("the entity name", &entity_name)?;
+                    (entity_name.as_str(), &empty_entity, kind)
+                }
+                (Err(error), _) if error.candidates.is_empty() => {
+                    // Same wording as the official memory server.
+                    return Err(format!("Entity with name {entity_name} not found").into());
+                }
+                (Err(error), _) => return Err(error.into()),
+            };
 
             if name != entity_name {
                 refuse_secrets(&self.space, name, &contents)?;
@@ -370,16 +398,22 @@ impl Memory {
             batch
                 .writes
                 .entry(id)
-                .or_insert_with_key(|id| self.build_write(id, name, entity.kind(), old));
+                .or_insert_with_key(|id| self.build_write(id, name, kind, old));
         }
 
         if !batch.obsolete.is_empty() {
             // Probe for trash support with an empty deletion, to fail before anything is written.
             self.move_to_trash(&[])?;
         }
+        Ok((added, batch))
+    }
+
+    /// Writes a batch that this memory has prepared. Returns a warning for each observation that
+    /// was rejected or has a secret.
+    pub(crate) fn commit(&self, batch: Batch) -> Result<Vec<String>> {
         self.space.observe_all(batch.writes.into_values())?;
         self.forget(batch.obsolete)?;
-        Ok((added, batch.warnings))
+        Ok(batch.warnings)
     }
 
     /// Replaces the text of a fact. If another fact already has the new text, confirms that fact

@@ -4,6 +4,8 @@ use consilience::PatternId;
 
 use crate::error::{ErrorKind, Result, require};
 use crate::memory::{Memory, check_entity, check_text};
+use crate::privacy::{Privacy, is_user};
+use crate::sharing::SharedMemory;
 use crate::view::Entity;
 
 /// The entity that a fact is about unless the user names another one.
@@ -43,7 +45,8 @@ impl NewFact {
         require(!name.is_empty(), ErrorKind::Usage, "the name is empty")?;
         require(!text.is_empty(), ErrorKind::Usage, "the text is empty")?;
 
-        let kind = if is_user(name) { USER_KIND } else { "" };
+        let is_default = name.eq_ignore_ascii_case(USER);
+        let kind = if is_default { USER_KIND } else { "" };
         let entity = Entity::new(name.into(), kind.into(), vec![text.into()]);
         check_entity(&entity)?;
         check_text(text)?;
@@ -62,20 +65,29 @@ impl NewFact {
         Ok(self)
     }
 
-    /// Returns whether the fact is about the user.
+    /// Returns whether the entity is the user under a generic name such as "User" or "me", or lists
+    /// their preferences. Such a fact [stays personal](NewFact::stays_personal) in any directory.
     pub fn is_about_user(&self) -> bool {
-        is_user(&self.entity.name)
+        is_user(&self.entity.name, None)
+    }
+
+    /// Returns whether the fact belongs in the personal memory although the working directory is
+    /// bound to `shared`: it is about the user, or about a person whom `shared` does not have.
+    /// `personal` is `None` if there is no personal memory yet.
+    ///
+    /// Fails if one of the memories cannot be read.
+    pub fn stays_personal(&self, personal: Option<&Memory>, shared: &SharedMemory) -> Result<bool> {
+        let personal = personal.map(Memory::view).transpose()?.unwrap_or_default();
+        let view = shared.memory().view()?;
+        let Entity { name, kind, .. } = &self.entity;
+        let declared = [(name.as_str(), kind.as_str())];
+        Ok(Privacy::new(&personal, &view, shared.member_name(), declared).keeps_personal(name))
     }
 
     /// Returns the text as it will be stored.
     pub fn text(&self) -> &str {
         &self.text
     }
-}
-
-/// Returns whether an entity name stands for the user.
-pub fn is_user(name: &str) -> bool {
-    name.trim().eq_ignore_ascii_case(USER)
 }
 
 impl Memory {

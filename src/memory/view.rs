@@ -312,14 +312,12 @@ impl EntityView {
 
     /// Returns whether the entity's type says that it is a person.
     pub fn is_person(&self) -> bool {
-        let kind = self.kind().to_lowercase();
-        kind.contains("person") || kind == "user"
+        is_person_type(self.kind())
     }
 
     /// Returns whether the type or `name` of the entity says that it lists the user's preferences.
     pub fn is_preferences(&self, name: &str) -> bool {
-        let mut texts = [name, self.kind()].into_iter();
-        texts.any(|text| text.to_lowercase().contains("preference"))
+        names_preferences(name) || names_preferences(self.kind())
     }
 
     /// Returns the entity's own sort key, followed by those of its observations. The first key
@@ -384,6 +382,17 @@ impl Kind {
             _ => None,
         }
     }
+}
+
+/// Returns whether the type of an entity says that it is a person.
+pub fn is_person_type(kind: &str) -> bool {
+    let kind = kind.to_lowercase();
+    kind.contains("person") || kind == "user"
+}
+
+/// Returns whether the name or type of an entity says that it lists the user's preferences.
+pub fn names_preferences(name_or_type: &str) -> bool {
+    name_or_type.to_lowercase().contains("preference")
 }
 
 /// Returns whether a pattern counts as a memory, which requires a text or a label.

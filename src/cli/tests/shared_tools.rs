@@ -1,6 +1,7 @@
 //! Tests of the MCP tools, `remember` and `copy` with a shared memory attached.
 
 mod copying;
+mod privacy;
 mod reading;
 mod secrets;
 mod writing;

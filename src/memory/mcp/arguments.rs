@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::error::Result;
+use super::routing::Source;
+use crate::error::{Result, ensure};
 
 /// Deserializes one argument. It may be missing only if `T` is an `Option`.
 pub fn field<T: DeserializeOwned>(arguments: &Value, name: &str) -> Result<T> {
@@ -46,4 +47,21 @@ pub fn memory_name(arguments: &Value) -> Result<Option<&str>> {
     // Fails unless the argument is missing, null or a string.
     field::<Option<String>>(arguments, "memory")?;
     Ok(arguments["memory"].as_str())
+}
+
+/// Fails if an item of a list names a memory other than `target`. Results have the field `memory`
+/// on each item, so assistants put it there too, and ignoring it could publish a private fact.
+pub fn check_item_memories(arguments: &Value, target: &Source) -> Result<()> {
+    let mut names = items(arguments).filter_map(|item| item["memory"].as_str());
+    ensure(
+        target.label().is_none() || names.all(|name| target.is_named(name)),
+        "nothing was changed: \"memory\" is an argument of the call, not of an item. Make one call \
+         for each memory",
+    )
+}
+
+/// Returns the items of all lists among the arguments.
+fn items(arguments: &Value) -> impl Iterator<Item = &Value> {
+    let values = arguments.as_object().into_iter().flatten();
+    values.filter_map(|(_, value)| value.as_array()).flatten()
 }

@@ -46,6 +46,8 @@ pub struct ToolOutput {
     pub has_shared_text: bool,
     /// The name of the shared memory that the call wrote to.
     written_to: Option<String>,
+    /// Says which items stayed personal although the directory is bound.
+    pub kept_personal: Option<String>,
 }
 
 impl ToolOutput {
@@ -58,6 +60,7 @@ impl ToolOutput {
             similar: Vec::new(),
             has_shared_text: false,
             written_to: None,
+            kept_personal: None,
         }
     }
 
@@ -139,11 +142,16 @@ impl ToolOutput {
 
     /// Returns what the assistant must know about the shared memories in this result.
     fn notice(&self) -> Option<String> {
+        let subject = match self.kept_personal {
+            Some(_) => "The rest of this call",
+            None => "This call",
+        };
         let destination = self.written_to.as_ref().map(|name| {
-            format!("This call applied to the shared memory \"{name}\", which colleagues can read.")
+            format!("{subject} applied to the shared memory \"{name}\", which colleagues can read.")
         });
         let origin = self.has_shared_text.then(|| SHARED_TEXT_NOTICE.to_owned());
-        let notice = destination.into_iter().chain(origin).join(" ");
+        let parts = [self.kept_personal.clone(), destination, origin];
+        let notice = parts.into_iter().flatten().join(" ");
         (!notice.is_empty()).then_some(notice)
     }
 

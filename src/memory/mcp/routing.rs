@@ -2,7 +2,8 @@
 //!
 //! A call that names a memory uses only that one. Otherwise reads cover all memories, additions go
 //! to the memory that the working directory is bound to, and everything else applies to the
-//! personal one. A write never falls back to another memory.
+//! personal one. A write never falls back to another memory. [`destination`](super::destination)
+//! takes private items out of an addition.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -51,6 +52,7 @@ struct Handle {
 }
 
 /// One memory, as it was at the start of a call.
+#[derive(Clone)]
 pub struct Source {
     pub name: String,
     pub memory: Arc<Memory>,
@@ -58,11 +60,13 @@ pub struct Source {
     /// Whether results name their memory, which they do once there is a shared one.
     is_labelled: bool,
     /// `None` for the personal memory.
-    authors: Option<Authors>,
+    authors: Option<Arc<Authors>>,
 }
 
 struct Authors {
     membership: Membership,
+    /// The user's own name among them.
+    user: Option<String>,
     patterns: Snapshot,
 }
 
@@ -301,10 +305,11 @@ impl Source {
             name: name.into(),
             view: memory.view()?,
             is_labelled: true,
-            authors: Some(Authors {
+            authors: Some(Arc::new(Authors {
                 membership: shared.membership()?,
+                user: shared.member_name().map(Into::into),
                 patterns: memory.space().snapshot()?,
-            }),
+            })),
             memory,
         })
     }
@@ -326,6 +331,11 @@ impl Source {
     /// Returns the members of a shared memory.
     pub fn membership(&self) -> Option<&Membership> {
         Some(&self.authors.as_ref()?.membership)
+    }
+
+    /// Returns the user's name in a shared memory.
+    pub fn member_name(&self) -> Option<&str> {
+        self.authors.as_ref()?.user.as_deref()
     }
 
     /// Returns who wrote a pattern, or `None` in the personal memory.

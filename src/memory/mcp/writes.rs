@@ -7,15 +7,15 @@ use itertools::Itertools;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::arguments::{field, memory_name};
+use super::arguments::{check_item_memories, field, memory_name};
+use super::destination::{Destinations, Part};
 use super::output::{ToolOutput, deleted_fact};
 use super::routing::{ClientMemories, Source};
 use crate::copy::{CopyMode, FactCopy};
-use crate::error::{Error, ErrorKind, Result, ensure};
+use crate::error::{Context, Error, ErrorKind, Result, ensure};
 use crate::matcher::resolve;
-use crate::memory::{Addition, Deletion};
-use crate::remember::is_user;
-use crate::view::{GraphView, Relation, text};
+use crate::memory::{Addition, Batch, Deletion};
+use crate::view::{Entity, GraphView, Relation, text};
 
 /// The facts of one entity that `share_memories` is asked to copy.
 #[derive(Deserialize)]
@@ -26,61 +26,115 @@ struct NamedFacts {
 }
 
 pub fn create_entities(memories: &ClientMemories, arguments: &Value) -> Result<ToolOutput> {
-    let entities = field(arguments, "entities")?;
-    let target = destination(memories, arguments)?;
-    let (added, warnings) = target.in_context(target.memory.create_entities(entities))?;
+    let entities: Vec<Entity> = field(arguments, "entities")?;
+    let destinations = Destinations::new(memories, arguments, entities)?;
+    let (added, warnings) = write(&destinations, |Part { target, items }| {
+        target.in_context(target.memory.prepare_entities(items.clone()))
+    })?;
 
-    let facts = added.iter().map(|added| (&added.name, &added.observations));
-    let output = ToolOutput::list("entities", &added, warnings);
-    Ok(output.with_similar(&target, facts).written_to(&target))
+    let mut output = ToolOutput::list("entities", &added.concat(), warnings);
+    for (part, added) in destinations.parts.iter().zip(&added) {
+        let facts = added.iter().map(|added| (&added.name, &added.observations));
+        output = output.with_similar(&part.target, facts);
+    }
+    Ok(destinations.describe(output))
 }
 
 pub fn create_relations(memories: &ClientMemories, arguments: &Value) -> Result<ToolOutput> {
-    let relations = field(arguments, "relations")?;
-    let target = destination(memories, arguments)?;
-    let created = target.in_context(target.memory.create_relations(relations))?;
+    let relations: Vec<Relation> = field(arguments, "relations")?;
+    let destinations = Destinations::new(memories, arguments, relations)?;
+    let (created, mut warnings) = write(&destinations, |Part { target, items }| {
+        target.in_context(target.memory.prepare_relations(items.clone()))
+    })?;
 
-    let view = target.memory.view()?;
+    // A relation that stays personal can point to an entity of the shared memory.
+    let views = destinations.parts.iter().map(|part| &part.target.view);
+    let views = views.chain(destinations.overridden().map(|bound| &bound.view));
     let endpoints = created
         .iter()
+        .flatten()
         .flat_map(|relation| [&relation.from, &relation.to]);
     let unknown = endpoints
-        .filter(|name| !view.entities.contains_key(*name))
+        .filter(|name| !views.clone().any(|view| view.entities.contains_key(*name)))
         .sorted()
         .dedup();
-    let warnings = unknown.map(|name| format!("entity \"{name}\" does not exist yet"));
-    Ok(ToolOutput::list("relations", &created, warnings.collect()).written_to(&target))
+    warnings.extend(unknown.map(|name| format!("entity \"{name}\" does not exist yet")));
+
+    let output = ToolOutput::list("relations", &created.concat(), warnings);
+    Ok(destinations.describe(output))
 }
 
 pub fn add_observations(memories: &ClientMemories, arguments: &Value) -> Result<ToolOutput> {
     let additions: Vec<Addition> = field(arguments, "observations")?;
     let name = memory_name(arguments)?;
-    let is_correction = additions
+    let corrections = additions
         .iter()
-        .any(|addition| !addition.replaces.is_empty());
-    if is_correction {
+        .filter(|addition| !addition.replaces.is_empty())
+        .cloned()
+        .collect_vec();
+    if !corrections.is_empty() {
         memories.refuse_binding(name, "\"replaces\" overwrites or deletes a fact")?;
     }
 
-    let target = destination(memories, arguments)?;
-    let result = target.in_context(target.memory.add_observations(additions.clone()));
-    let (added, mut warnings) =
-        result.map_err(|error| with_hints(error, &locate(memories, &target, &additions)))?;
-    if is_correction {
+    let destinations = Destinations::new(memories, arguments, additions)?;
+    let (added, mut warnings) = write(&destinations, |Part { target, items }| {
+        let mut additions = items.clone();
+        if let Some(bound) = destinations.overridden().filter(|_| !target.is_shared()) {
+            allow_entities_of(bound, &mut additions);
+        }
+        let result = target.in_context(target.memory.prepare_additions(additions));
+        result.map_err(|error| with_hints(error, &locate(memories, target, items)))
+    })?;
+    if !corrections.is_empty() {
         warnings.extend(memories.matches_elsewhere(name, |other| {
-            Ok(additions.iter().any(|addition| {
+            Ok(corrections.iter().any(|addition| {
                 let mut outdated = addition.replaces.iter();
                 outdated.any(|old| has_fact(&other.view, &addition.entity_name, old))
             }))
         }));
     }
 
-    let facts = added
-        .iter()
-        .filter(|added| !added.is_correction)
-        .map(|added| (&added.entity_name, &added.observations));
-    let output = ToolOutput::list("results", &added, warnings);
-    Ok(output.with_similar(&target, facts).written_to(&target))
+    let results = added.iter().flatten().collect_vec();
+    let mut output = ToolOutput::list("results", &results, warnings);
+    for (part, added) in destinations.parts.iter().zip(&added) {
+        let facts = added
+            .iter()
+            .filter(|added| !added.is_correction)
+            .map(|added| (&added.entity_name, &added.observations));
+        output = output.with_similar(&part.target, facts);
+    }
+    Ok(destinations.describe(output))
+}
+
+/// Lets additions that stay personal create the entities that the assistant has seen in `bound`.
+fn allow_entities_of(bound: &Source, additions: &mut [Addition]) {
+    for addition in additions {
+        if let Ok((_, entity)) = bound.view.resolve_leniently(&addition.entity_name) {
+            // The type is a colleague's text, which must not enter the personal memory.
+            addition.new_entity_type = Some(if entity.is_person() { "person" } else { "" });
+        }
+    }
+}
+
+/// Validates all parts of a call with `prepare`, and only then writes them. Returns the result of
+/// each part, and all warnings.
+fn write<T, R>(
+    destinations: &Destinations<T>,
+    prepare: impl Fn(&Part<T>) -> Result<(R, Batch)>,
+) -> Result<(Vec<R>, Vec<String>)> {
+    let prepared: Vec<_> = destinations.parts.iter().map(prepare).try_collect()?;
+
+    let mut results = Vec::new();
+    let mut warnings = Vec::new();
+    for (Part { target, .. }, (result, batch)) in destinations.parts.iter().zip(prepared) {
+        let mut committed = target.in_context(target.memory.commit(batch));
+        if !results.is_empty() {
+            committed = committed.context("only the personal part of this call was saved");
+        }
+        warnings.extend(committed?);
+        results.push(result);
+    }
+    Ok((results, warnings))
 }
 
 /// Says which other memories have the entities and outdated facts that `target` is missing. The
@@ -262,41 +316,6 @@ fn select_copies(source: &Source, facts: &[NamedFacts]) -> Result<Vec<FactCopy>>
     }
     ensure(!copies.is_empty(), "\"facts\" names no fact to copy")?;
     Ok(copies)
-}
-
-/// Returns the memory that a call adds to.
-fn destination(memories: &ClientMemories, arguments: &Value) -> Result<Source> {
-    let name = memory_name(arguments)?;
-    let is_about_user = |item: &Value| {
-        let mut names = ["name", "entityName", "from", "to"]
-            .iter()
-            .filter_map(|key| item[key].as_str());
-        names.any(is_user)
-    };
-    if items(arguments).any(is_about_user) {
-        memories.refuse_binding(name, "the call is about the user")?;
-    }
-
-    let target = memories.to_add_to(name)?;
-    check_item_memories(arguments, &target)?;
-    Ok(target)
-}
-
-/// Fails if an item of a list names a memory other than `target`. Results have the field `memory`
-/// on each item, so assistants put it there too, and ignoring it could publish a private fact.
-fn check_item_memories(arguments: &Value, target: &Source) -> Result<()> {
-    let mut names = items(arguments).filter_map(|item| item["memory"].as_str());
-    ensure(
-        target.label().is_none() || names.all(|name| target.is_named(name)),
-        "nothing was changed: \"memory\" is an argument of the call, not of an item. Make one call \
-         for each memory",
-    )
-}
-
-/// Returns the items of all lists among the arguments.
-fn items(arguments: &Value) -> impl Iterator<Item = &Value> {
-    let values = arguments.as_object().into_iter().flatten();
-    values.filter_map(|(_, value)| value.as_array()).flatten()
 }
 
 /// Appends `hints` to the message of a rejected request.

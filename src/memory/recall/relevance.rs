@@ -8,8 +8,11 @@ use std::sync::Arc;
 use consilience::{Keywords, Pattern};
 
 use super::projects::Projects;
+use crate::privacy::is_user;
 use crate::search::SearchResult;
-use crate::view::{EntityView, GraphView, Kind, entity_name, searchable_text, text};
+use crate::view::{
+    EntityView, GraphView, Kind, entity_name, names_preferences, searchable_text, text,
+};
 
 /// The most memories that one prompt gets from one space.
 const MAX_MEMORIES: usize = 3;
@@ -32,8 +35,6 @@ const GENERIC_WORDS: &str = "\
     remove rename run same see set show some something start still stop sure take tell test \
     tests thank thanks thing think time too try two update use used uses using variable want way \
     without work works write yes";
-/// The names that assistants give to the user's entity.
-const USER_NAMES: [&str; 5] = ["default_user", "developer", "me", "the user", "user"];
 /// A fact about the user is a standing preference if one of its first words is one of these.
 const PREFERENCE_WORDS: [&str; 11] = [
     "always",
@@ -98,8 +99,10 @@ pub fn relevant(
 pub fn user_name(view: &GraphView) -> Option<&str> {
     let entities = view.entities.iter();
     let (name, _) = entities
-        .filter(|(name, entity)| is_user(name) || entity.is_person())
-        .max_by_key(|(name, entity)| (is_user(name), entity.observations().count()))?;
+        // All facts of these are preferences anyway.
+        .filter(|(name, _)| !names_preferences(name))
+        .filter(|(name, entity)| is_user(name, None) || entity.is_person())
+        .max_by_key(|(name, entity)| (is_user(name, None), entity.observations().count()))?;
     Some(name)
 }
 
@@ -121,16 +124,9 @@ pub fn is_preference(pattern: &Pattern, view: &GraphView, user: Option<&str>) ->
 pub fn is_somebodys_preference(pattern: &Pattern, view: &GraphView) -> bool {
     let name = entity_name(pattern);
     let entity = view.entities.get(name);
-    if is_user(name) || entity.is_some_and(EntityView::is_person) {
-        return is_worded_as_preference(pattern);
-    }
     entity.is_some_and(|entity| entity.is_preferences(name))
-}
-
-fn is_user(name: &str) -> bool {
-    USER_NAMES
-        .iter()
-        .any(|user| user.eq_ignore_ascii_case(name))
+        || is_worded_as_preference(pattern)
+            && (is_user(name, None) || entity.is_some_and(EntityView::is_person))
 }
 
 fn is_worded_as_preference(pattern: &Pattern) -> bool {

@@ -14,11 +14,11 @@ use crate::mcp::client::Client;
 use crate::team::Team;
 use crate::{consilience, json as parse, ok};
 
-fn assistant_in(directory: &Path, team: &Team) -> Client {
+pub fn assistant_in(directory: &Path, team: &Team) -> Client {
     Client::start(consilience(&team.anna).current_dir(directory).arg("mcp"))
 }
 
-fn run_in(directory: &Path, team: &Team, args: &[&str]) -> Output {
+pub fn run_in(directory: &Path, team: &Team, args: &[&str]) -> Output {
     let mut command = consilience(&team.anna);
     command.current_dir(directory).args(args).output().unwrap()
 }
@@ -104,8 +104,6 @@ fn a_bound_directory_takes_new_facts_unless_the_call_names_the_personal_memory()
     assert!(message.contains("unknown fields"), "{message}");
     let message = refusal(&mut client, "create_entities", &in_memory("team", private));
     assert!(message.contains("not of an item"), "{message}");
-    let message = refusal(&mut client, "create_entities", &entity("user", "PRIVATE"));
-    assert!(message.contains("about the user"), "{message}");
 
     let [personal, shared] = ["personal", "team"].map(|name| dump(&team.anna, name));
     assert!(personal.contains("PRIVATE") && !personal.contains("Shop"));

@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 use consilience::{Space, Store};
 use consilience_memory::Hook;
 use consilience_memory::sharing::SharedMemories;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::failure::Result;
 use crate::options::Cli;
@@ -42,11 +42,10 @@ pub fn recall(options: &Recall, cli: &Cli) -> Result<()> {
         return Ok(());
     }
 
-    let mut output = memories(&Hook::parse(&input), cli).unwrap_or_default();
+    let hook = Hook::parse(&input);
+    let mut output = memories(&hook, cli).unwrap_or_default();
     if matches!(options.format, Format::Json) && !output.is_empty() {
-        let hook: Value = serde_json::from_str(&input).unwrap_or_default();
-        let event = hook.get("hook_event_name").or(hook.get("hookEventName"));
-        let context = json!({ "hookEventName": event, "additionalContext": output });
+        let context = json!({ "hookEventName": hook.event(), "additionalContext": output });
         output = format!("{}\n", json!({ "hookSpecificOutput": context }));
     }
     Ok(Stdout.write_all(output.as_bytes())?)

@@ -10,6 +10,7 @@ mod destination;
 mod graph;
 mod handler;
 pub(crate) mod http;
+mod lines;
 mod matches;
 mod output;
 mod reads;

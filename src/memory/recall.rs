@@ -34,6 +34,7 @@ use crate::error::{ErrorKind, Result, require};
 use crate::search::Searcher;
 use crate::semantic::{MAX_PATTERNS, load_installed_model};
 use crate::sharing::{SharedMemories, SharedMemory};
+use crate::support::json::well_formed;
 use crate::view::{GraphView, Kind, is_memory};
 
 /// The number of search results to consider. Most of them can be about other projects.
@@ -55,6 +56,7 @@ pub struct Hook {
     prompt: String,
     workspace: Option<Workspace>,
     session_id: Option<String>,
+    event: Option<String>,
     /// Whether the assistant has just dropped the session's context.
     is_context_lost: bool,
 }
@@ -77,7 +79,8 @@ pub fn recall(space: &Space, input: &str) -> Result<String> {
 impl Hook {
     /// Parses a prompt in plain text, or the JSON object that an assistant passes to hooks.
     pub fn parse(input: &str) -> Self {
-        let Ok(Value::Object(fields)) = serde_json::from_str(input) else {
+        let json = well_formed(input.as_bytes());
+        let Ok(Value::Object(fields)) = serde_json::from_slice(&json) else {
             return Self {
                 prompt: input.trim().into(),
                 ..Self::default()
@@ -91,6 +94,9 @@ impl Hook {
             prompt: without_hook_context(field("prompt").unwrap_or_default()).into(),
             workspace: field("cwd").map(|directory| Workspace::new(&PathBuf::from(directory))),
             session_id: field("session_id").or(field("sessionId")).map(Into::into),
+            event: field("hook_event_name")
+                .or(field("hookEventName"))
+                .map(Into::into),
             is_context_lost: matches!(field("source"), Some("clear" | "compact")),
         }
     }
@@ -102,6 +108,11 @@ impl Hook {
             // Without the thread, the search loads the model itself.
             let _ = thread::Builder::new().spawn(load_installed_model);
         }
+    }
+
+    /// Returns the name of the assistant's event, such as `SessionStart`, if the input has one.
+    pub fn event(&self) -> Option<&str> {
+        self.event.as_deref()
     }
 
     /// Returns whether the input names the directory that the assistant works in.

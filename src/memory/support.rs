@@ -1,6 +1,7 @@
 //! Helpers that this crate shares with the command line. Not a stable API.
 
 pub mod files;
+pub(crate) mod json;
 pub mod store;
 pub mod sync;
 pub mod system;

@@ -47,6 +47,7 @@ use self::scope::Stores;
 use crate::error::{Context, Result};
 use crate::mcp::Opener;
 use crate::sharing::SharedMemories;
+use crate::support::json::well_formed;
 
 /// A link to the memories page, inserted into the cluster page. It is not part of that page because
 /// applications that serve it themselves have no memories page.
@@ -294,7 +295,7 @@ async fn preview_erasure(State(pages): State<Pages>, body: Bytes) -> Response {
 }
 
 fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
-    Ok(serde_json::from_slice(body).map_err(|error| error.to_string())?)
+    Ok(serde_json::from_slice(&well_formed(body)).map_err(|error| error.to_string())?)
 }
 
 async fn details(State(pages): State<Pages>, uri: Uri) -> Response {

@@ -430,3 +430,30 @@ fn serve_exits_on_a_signal_while_streams_are_open() {
     signal(&node.served.process, "-TERM");
     assert!(node.served.process.wait().unwrap().success());
 }
+
+#[test]
+fn half_an_emoji_is_accepted_from_an_assistant_and_from_a_browser() {
+    let node = Node::start(&[]);
+    let endpoint = &node.endpoint;
+    let half = |body: serde_json::Value| body.to_string().replace("HALF", r"\ud83d");
+
+    let entities = json!([{ "name": "Anna", "entityType": "", "observations": ["Likes HALF"] }]);
+    let params = json!({ "name": "create_entities", "arguments": { "entities": entities } });
+    let call = json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params });
+    let client = endpoint.session("editor");
+    client
+        .send("POST", "", &half(call))
+        .response()
+        .tool_result();
+
+    let add = half(json!({ "action": "add", "space": "default", "text": "Loves HALF" }));
+    let headers = format!("Host: localhost\r\n{}", endpoint.authorization());
+    let mut response = endpoint
+        .send("POST /change.json", &headers, &add)
+        .response();
+    let text = response.text();
+    assert_eq!(response.status, 200, "{text}");
+
+    let stored = ok(&node.store, &["ls", "--json"]);
+    assert!(stored.contains("Likes \u{fffd}") && stored.contains("Loves \u{fffd}"));
+}

@@ -1,17 +1,18 @@
 //! Tests of the memories that the `recall` hook selects and leaves out.
 
+use std::fmt::Display;
 use std::fs;
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::ranking::Memories;
 use super::{json as parse, ok};
 
 impl Memories {
-    fn recall(&self, arguments: &[&str], input: &Value) -> String {
+    fn recall(&self, arguments: &[&str], input: &impl Display) -> String {
         let mut command = self.command();
         command.arg("recall").args(arguments);
         let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -249,4 +250,23 @@ fn the_json_format_names_the_event() {
     assert_eq!(output["hookSpecificOutput"]["hookEventName"], "BeforeAgent");
     let context = &output["hookSpecificOutput"]["additionalContext"];
     assert_eq!(*context, memories.recall(&[], &input));
+}
+
+#[test]
+fn half_an_emoji_in_a_prompt_keeps_the_project_and_the_event() {
+    let memories = Memories::new().with_two_projects();
+    let input = json!({
+        "hook_event_name": "UserPromptSubmit",
+        "cwd": memories.project("bakery-shop"),
+        "prompt": "How do we deploy? HALF",
+    });
+    let input = input.to_string().replace("HALF", r"\ud83d");
+
+    let output = memories.recall(&["--format", "json"], &input);
+    assert!(
+        output.contains("rsync") && !output.contains("Helm"),
+        "{output}"
+    );
+    let event = &parse(&output)["hookSpecificOutput"]["hookEventName"];
+    assert_eq!(event, "UserPromptSubmit");
 }

@@ -737,3 +737,17 @@ fn undo_warns_before_it_discards_a_space_of_the_user() {
             .contains("settings that you added")
     );
 }
+
+#[test]
+fn half_an_emoji_in_a_configuration_is_kept_as_it_is() {
+    let home = Home::new();
+    let history = r#""history": ["cut \uD83D", "whole \ud83d\ude00", "\\ud83d"]"#;
+    let original = format!("{{ {history} }}");
+    home.write(CURSOR, &original);
+
+    home.setup(0, &["--yes"]);
+    let text = home.text(CURSOR);
+    assert!(text.contains(history) && text.contains("--store"), "{text}");
+    home.setup(0, &["--undo"]);
+    assert_eq!(home.text(CURSOR), original);
+}

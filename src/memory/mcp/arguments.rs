@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::routing::Source;
 use crate::error::{Result, ensure};
+use crate::support::json::well_formed;
 
 /// Deserializes one argument. It may be missing only if `T` is an `Option`.
 pub fn field<T: DeserializeOwned>(arguments: &Value, name: &str) -> Result<T> {
@@ -22,7 +23,7 @@ pub fn coerce(value: &mut Value, schema: &Value, unknown: &mut BTreeSet<String>)
     let kind = schema["type"].as_str().unwrap_or_default();
     if kind != "string"
         && let Some(text) = value.as_str()
-        && let Ok(parsed) = serde_json::from_str::<Value>(text)
+        && let Ok(parsed) = serde_json::from_slice::<Value>(&well_formed(text.as_bytes()))
         && (kind != "array" || parsed.is_array())
     {
         *value = parsed;

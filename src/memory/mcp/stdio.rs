@@ -1,19 +1,22 @@
 //! The stdio transport, which serves the one client that started this process.
 
 use std::fmt::Display;
-use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{self, Poll, ready};
+use std::{io, thread};
 
+use rmcp::model::{ClientJsonRpcMessage, ServerJsonRpcMessage};
 use rmcp::service::ServerInitializeError;
-use rmcp::{ServiceExt, transport};
-use tokio::io::{AsyncRead, ReadBuf};
+use rmcp::transport::Transport;
+use rmcp::transport::async_rw::AsyncRwTransport;
+use rmcp::{RoleServer, ServiceExt};
+use tokio::io::{Empty, Stdout, empty, stdout};
 use tokio::runtime::{self, Runtime};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 
 use super::clients::{Clients, Opener};
 use super::handler::Handler;
+use super::lines::{self, Line};
 use super::routing::ClientMemories;
 use crate::error::{Error, ErrorKind, Result};
 
@@ -32,7 +35,7 @@ pub fn start<E: Display>(
         .worker_threads(1)
         .enable_all()
         .build()?;
-    // Dropping the runtime would wait for the read from stdin.
+    // The runtime must outlive this call.
     let runtime: &'static Runtime = Box::leak(Box::new(runtime));
     let opener = Opener::new(open);
     runtime.spawn(async move { on_exit(run(opener).await) });
@@ -41,10 +44,9 @@ pub fn start<E: Display>(
 
 /// Serves the client until it closes the connection.
 async fn run(opener: Opener) -> Result<()> {
-    let (stdin, stdout) = transport::stdio();
     let (closed, input_closed) = watch::channel(false);
     let handler = Handler::new(Arc::new(Clients::single(opener)), Some(input_closed));
-    match handler.serve((Input { stdin, closed }, stdout)).await {
+    match handler.serve(Stdio::open(closed)?).await {
         // The client closed the connection before initializing.
         Err(ServerInitializeError::ConnectionClosed(_)) => Ok(()),
         Err(error) => Err(Error::with_source(ErrorKind::Io, error)),
@@ -56,26 +58,68 @@ async fn run(opener: Opener) -> Result<()> {
     }
 }
 
-/// Wraps stdin and signals end of file.
-///
-/// When the client closes stdin, rmcp waits up to 5 seconds for pending requests without cancelling
-/// them. A `subscriptions/listen` request is always pending, so it would delay every exit.
-struct Input<R> {
-    stdin: R,
-    closed: watch::Sender<bool>,
+/// Reads messages from stdin with [`lines::read`], and writes to stdout with rmcp.
+struct Stdio {
+    input: mpsc::Receiver<Line>,
+    output: AsyncRwTransport<RoleServer, Empty, Stdout>,
+    /// Sends the answer to an invalid request. It is a task because rmcp may cancel `receive`.
+    refusal: Option<JoinHandle<io::Result<()>>>,
 }
 
-impl<R: AsyncRead + Unpin> AsyncRead for Input<R> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut task::Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let capacity = buffer.remaining();
-        let result = ready!(Pin::new(&mut self.stdin).poll_read(context, buffer));
-        if capacity > 0 && buffer.remaining() == capacity {
-            self.closed.send_replace(true);
+impl Stdio {
+    /// Starts a thread that reads stdin, and sets `closed` at the end of the input.
+    ///
+    /// When the client closes stdin, rmcp waits up to 5 seconds for pending requests without
+    /// cancelling them. A `subscriptions/listen` request is always pending, so without `closed` it
+    /// would delay every exit.
+    fn open(closed: watch::Sender<bool>) -> io::Result<Self> {
+        let (sender, input) = mpsc::channel(1);
+        let read = move || {
+            let mut stdin = io::stdin().lock();
+            let report = |error: &io::Error| tracing::error!(%error, "cannot read stdin");
+            while let Ok(Some(line)) = lines::read(&mut stdin).inspect_err(report)
+                && sender.blocking_send(line).is_ok()
+            {}
+            closed.send_replace(true);
+        };
+        thread::Builder::new()
+            .name("consilience-stdin".into())
+            .spawn(read)?;
+
+        Ok(Self {
+            input,
+            output: AsyncRwTransport::new(empty(), stdout()),
+            refusal: None,
+        })
+    }
+}
+
+impl Transport<RoleServer> for Stdio {
+    type Error = io::Error;
+
+    fn send(
+        &mut self,
+        message: ServerJsonRpcMessage,
+    ) -> impl Future<Output = io::Result<()>> + Send + 'static {
+        self.output.send(message)
+    }
+
+    async fn receive(&mut self) -> Option<ClientJsonRpcMessage> {
+        loop {
+            if let Some(refusal) = &mut self.refusal {
+                let sent = refusal.await;
+                self.refusal = None;
+                // Sending fails only if the client has gone.
+                sent.ok()?.ok()?;
+            }
+            match self.input.recv().await? {
+                Line::Message(message) => return Some(*message),
+                Line::Refused(answer) => self.refusal = Some(tokio::spawn(self.send(*answer))),
+            }
         }
-        Poll::Ready(result)
+    }
+
+    async fn close(&mut self) -> io::Result<()> {
+        self.output.close().await
     }
 }

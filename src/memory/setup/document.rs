@@ -10,7 +10,12 @@ use jsonc_parser::cst::{CstArray, CstInputValue, CstNode, CstObject, CstRootNode
 use serde_json::{Map, Value};
 use toml_edit::{DocumentMut, InlineTable, Item, Table, TableLike, TomlError};
 
+use crate::support::json::unpaired_surrogates;
+
 const BYTE_ORDER_MARK: &str = "\u{feff}";
+/// Stands for the `\u` of an unpaired surrogate while a document is parsed. It is a noncharacter,
+/// which Unicode reserves for such internal use.
+const SURROGATE_MARK: &str = "\u{fdd0}";
 
 /// The syntax of a configuration file.
 #[derive(Clone, Copy)]
@@ -53,7 +58,7 @@ impl Syntax {
             Self::Json => {
                 let (root, object) = parse_json(body)?;
                 patch_object(&object, &old, new);
-                updated += &root.to_string();
+                updated += &unmask_surrogates(root.to_string(), body);
             }
             Self::Toml => {
                 let mut document = parse_toml(body)?;
@@ -122,10 +127,33 @@ pub fn changed_range<'a>(old: &'a [Value], new: &'a [Value]) -> (usize, &'a [Val
 
 fn parse_json(text: &str) -> Result<(CstRootNode, CstObject), String> {
     let text = if text.trim().is_empty() { "{}\n" } else { text };
-    let root = CstRootNode::parse(text, &ParseOptions::default());
+    let root = CstRootNode::parse(&mask_surrogates(text), &ParseOptions::default());
     let root = root.map_err(|error| error.to_string())?;
     let object = root.object_value().ok_or("expected a JSON object")?;
     Ok((root, object))
+}
+
+/// Hides the unpaired surrogates of a JSON text from the parser. They belong to the assistant, so
+/// they must be written back as they were.
+fn mask_surrogates(text: &str) -> String {
+    if text.contains(SURROGATE_MARK) {
+        return text.into();
+    }
+    let mut masked = String::new();
+    let mut copied = 0;
+    for index in unpaired_surrogates(text.as_bytes()) {
+        masked.extend([&text[copied..index], SURROGATE_MARK]);
+        copied = index + r"\u".len();
+    }
+    masked + &text[copied..]
+}
+
+/// Reverses [`mask_surrogates`] in an edited copy of `original`.
+fn unmask_surrogates(edited: String, original: &str) -> String {
+    if original.contains(SURROGATE_MARK) {
+        return edited;
+    }
+    edited.replace(SURROGATE_MARK, r"\u")
 }
 
 fn patch_object(object: &CstObject, old: &Value, new: &Value) {

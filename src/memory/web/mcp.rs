@@ -22,6 +22,7 @@ use super::access::MCP_PATH;
 use super::connections::Connection;
 use crate::mcp::Opener;
 use crate::mcp::http::{Endpoint, MAX_BODY_BYTES, opens_stream};
+use crate::support::json::well_formed;
 
 /// Maximum number of concurrent requests, other than streams. The limits on connections add up to
 /// less than the 256 open files that macOS allows by default.
@@ -57,7 +58,7 @@ async fn handle(
     // Read the body while the connection timeout still applies.
     let (head, body) = request.into_parts();
     let request = match to_bytes(body, MAX_BODY_BYTES).await {
-        Ok(body) => Request::from_parts(head, Body::from(body)),
+        Ok(body) => Request::from_parts(head, Body::from(well_formed(&body).into_owned())),
         Err(error) => return unreadable_body(&error),
     };
 

@@ -68,7 +68,13 @@ impl Client {
     }
 
     pub fn send(&mut self, message: &Value) {
-        writeln!(self.input.as_mut().unwrap(), "{message}").unwrap();
+        self.send_line(message.to_string().as_bytes());
+    }
+
+    /// Sends bytes that need not be valid JSON.
+    pub fn send_line(&mut self, line: &[u8]) {
+        let input = self.input.as_mut().unwrap();
+        input.write_all(&[line, b"\n"].concat()).unwrap();
     }
 
     pub fn receive(&mut self) -> Value {

@@ -47,7 +47,7 @@ mod upload;
 mod words;
 
 use std::ffi::OsString;
-use std::io::{self, Write};
+use std::io::Write;
 
 use clap::FromArgMatches;
 #[doc(hidden)] // for the Python package
@@ -155,7 +155,7 @@ pub fn log_to_stderr() {
 
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(io::stderr)
+        .with_writer(|| terminal::Log)
         .with_ansi(false)
         // Otherwise a failed write (closed pipe, full disk) would panic the logging thread.
         .log_internal_errors(false);

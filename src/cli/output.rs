@@ -1,9 +1,13 @@
 //! Command output: tables by default, or one JSON object per line with `--json`.
 //!
-//! Text can come from peers, so control characters are escaped before they reach a table.
+//! Text can come from peers, and must not be able to control the terminal. So [`Stdout`] escapes
+//! control characters in all output, in a way that keeps JSON valid. A table also escapes line
+//! breaks and tabs, before it measures its cells.
 
-use std::fmt::Display;
+use std::borrow::Cow;
+use std::fmt::{Display, Write as _};
 use std::io::{self, BufWriter, Write};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -11,6 +15,7 @@ use comfy_table::ColumnConstraint::{Absolute, ContentWidth};
 use comfy_table::{ContentArrangement, Row, Table, Width::Fixed, presets};
 use consilience::{Pattern, excerpt};
 use consilience_memory::Kind;
+use consilience_memory::support::sync::lock;
 use consilience_memory::support::text::{PREVIEW_CHARS, preview, shorten};
 use consilience_memory::support::time;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -31,14 +36,24 @@ const HASH_LENGTH_MIN: usize = 10;
 const PREVIEW_EPISODES: usize = 5;
 
 static IS_CLOSED: AtomicBool = AtomicBool::new(false);
+/// The start of a character whose other bytes are in the next write to [`Stdout`].
+static INCOMPLETE: Mutex<Vec<u8>> = Mutex::new(Vec::new());
 
-/// Line-buffered standard output that records whether the pipe was closed.
+/// Line-buffered standard output for UTF-8 text. It applies [`json_escaped`], and records whether
+/// the pipe was closed.
 pub struct Stdout;
 
 impl Stdout {
     /// Returns whether the reader has closed the pipe, as `head` does. This is not a failure.
     pub fn is_closed() -> bool {
         IS_CLOSED.load(Ordering::Relaxed)
+    }
+
+    /// Prints text without escaping it. This is for files that are neither JSON nor from peers.
+    pub fn write_verbatim(text: &str) -> io::Result<()> {
+        io::stdout()
+            .write_all(text.as_bytes())
+            .inspect_err(Self::record_broken_pipe)
     }
 
     fn record_broken_pipe(error: &io::Error) {
@@ -48,14 +63,30 @@ impl Stdout {
 
 impl Write for Stdout {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        io::stdout()
-            .write(bytes)
-            .inspect_err(Self::record_broken_pipe)
+        let mut incomplete = lock(&INCOMPLETE);
+        Self::write_verbatim(&json_escaped(&decode(&mut incomplete, bytes)))?;
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
         io::stdout().flush().inspect_err(Self::record_broken_pipe)
     }
+}
+
+/// Decodes the next part of a stream of UTF-8. A character that is cut off stays in `incomplete`.
+fn decode<'a>(incomplete: &mut Vec<u8>, bytes: &'a [u8]) -> Cow<'a, str> {
+    if incomplete.is_empty()
+        && let Ok(text) = str::from_utf8(bytes)
+    {
+        return text.into();
+    }
+
+    incomplete.extend_from_slice(bytes);
+    let last = incomplete.utf8_chunks().last();
+    let end = incomplete.len() - last.map_or(0, |chunk| chunk.invalid().len());
+    let text = String::from_utf8_lossy(&incomplete[..end]).into_owned();
+    incomplete.drain(..end);
+    text.into()
 }
 
 /// Prints lines through a buffer, to save system calls.
@@ -242,7 +273,7 @@ fn text(value: &Value) -> String {
         Value::String(text) => printable(text),
         number if number.is_f64() => format!("{:.3}", number.as_f64().unwrap_or_default()),
         Value::Array(values) => values.iter().map(text).join(", "),
-        other => other.to_string(),
+        other => json_escaped(&other.to_string()).into_owned(),
     }
 }
 
@@ -256,14 +287,36 @@ pub fn printable(text: &str) -> String {
 fn escaped(text: &str, allowed: &str) -> String {
     let mut escaped = String::new();
     for letter in text.chars() {
-        let changes_direction = matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-        if (letter.is_control() || changes_direction) && !allowed.contains(letter) {
+        if controls_terminal(letter) && !allowed.contains(letter) {
             escaped.extend(letter.escape_debug());
         } else {
             escaped.push(letter);
         }
     }
     escaped
+}
+
+/// Escapes control and bidirectional formatting characters as in a JSON string, except for newlines
+/// and tabs. JSON has them only inside strings, so it decodes to the same values.
+pub fn json_escaped(text: &str) -> Cow<'_, str> {
+    let needs_escape = |letter: char| controls_terminal(letter) && !matches!(letter, '\n' | '\t');
+    if !text.contains(needs_escape) {
+        return text.into();
+    }
+
+    let mut escaped = String::new();
+    for letter in text.chars() {
+        if needs_escape(letter) {
+            let _ = write!(escaped, "\\u{:04x}", u32::from(letter));
+        } else {
+            escaped.push(letter);
+        }
+    }
+    escaped.into()
+}
+
+fn controls_terminal(letter: char) -> bool {
+    letter.is_control() || matches!(letter, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// Shows a progress indicator on a terminal: a percentage if `size` (in bytes) is known, and the
@@ -291,7 +344,25 @@ pub fn percent_progress(what: &str) -> ProgressBar {
 
 fn start_progress(bar: ProgressBar, template: &str, what: &str) -> ProgressBar {
     let style = ProgressStyle::with_template(template).expect("the template is valid");
-    let bar = bar.with_style(style).with_message(what.to_owned());
+    let bar = bar.with_style(style).with_message(printable(what));
     bar.enable_steady_tick(Duration::from_secs(1));
     bar
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{decode, json_escaped};
+
+    #[test]
+    fn a_character_that_is_split_between_writes_is_escaped() {
+        let text = "é\u{9b}😀\u{202e}\n";
+        for size in 1..=text.len() {
+            let mut incomplete = Vec::new();
+            let mut printed = String::new();
+            for part in text.as_bytes().chunks(size) {
+                printed += &json_escaped(&decode(&mut incomplete, part));
+            }
+            assert_eq!(printed, "é\\u009b😀\\u202e\n", "{size}");
+        }
+    }
 }

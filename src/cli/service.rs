@@ -3,7 +3,6 @@
 
 use std::env;
 use std::ffi::OsString;
-use std::io::Write;
 
 use clap::FromArgMatches;
 use itertools::Itertools;
@@ -59,18 +58,18 @@ pub fn service(
     };
     match manager {
         ServiceManager::Launchd => {
-            write!(Stdout, "{}", property_list(&command))?;
+            Stdout::write_verbatim(&property_list(&command))?;
             let path = "~/Library/LaunchAgents/consilience.plist";
             say!("save this as {path}, and run: launchctl load {path}");
         }
         ServiceManager::Systemd => {
-            write!(Stdout, "{}", unit(&command))?;
+            Stdout::write_verbatim(&unit(&command))?;
             let path = "~/.config/systemd/user/consilience.service";
             let hint = "To start it at boot instead of at login, run: loginctl enable-linger";
             say!("save this as {path}, and run: systemctl --user enable --now consilience. {hint}");
         }
         ServiceManager::Startup => {
-            write!(Stdout, "{}", startup_script(&command)?)?;
+            Stdout::write_verbatim(&startup_script(&command)?)?;
             let path = r"%APPDATA%\Microsoft\Windows\Start Menu\Programs\Startup\consilience.cmd";
             say!("save this in UTF-8 as {path}. It runs at each login; run it once to start now");
         }

@@ -6,7 +6,7 @@ use std::io::{self, IsTerminal, Write};
 use itertools::Itertools;
 
 use crate::failure::{Code, Result, require};
-use crate::output::printable;
+use crate::output::{json_escaped, printable};
 
 /// Prints a diagnostic message to stderr. Command output goes to [`Stdout`](crate::output::Stdout).
 macro_rules! say {
@@ -19,6 +19,20 @@ pub fn print_message(message: fmt::Arguments<'_>) {
     // Write errors are ignored: if stderr is closed, the message has no reader.
     let lines = message.to_string().lines().map(printable).join("\n");
     let _ = writeln!(io::stderr(), "consilience: {lines}");
+}
+
+/// Writes log records to stderr. They can quote peers, so control characters are escaped.
+pub struct Log;
+
+impl Write for Log {
+    fn write(&mut self, record: &[u8]) -> io::Result<usize> {
+        io::stderr().write_all(json_escaped(&String::from_utf8_lossy(record)).as_bytes())?;
+        Ok(record.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        io::stderr().flush()
+    }
 }
 
 /// The streams that must be terminals for a command to count as interactive.
@@ -45,7 +59,7 @@ pub fn confirm(question: &str) -> Result<bool> {
         Code::Usage,
         "cannot ask for confirmation without a terminal: use --yes",
     )?;
-    write!(io::stderr(), "{question} [y/N] ")?;
+    write!(io::stderr(), "{} [y/N] ", json_escaped(question))?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
     Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))

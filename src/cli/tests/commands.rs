@@ -273,6 +273,54 @@ fn labels_cannot_control_the_terminal() {
 }
 
 #[test]
+fn no_output_has_control_characters_and_json_keeps_its_values() {
+    const HOSTILE: &str = "a\u{1b}[31m\u{7f}\u{9b}31m\u{202e}b\u{2066}c";
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join(HOSTILE);
+    let metadata = serde_json::json!({ HOSTILE: [{ "title": HOSTILE }] });
+    let text = format!("page {HOSTILE}");
+    let fields = [
+        "--label",
+        HOSTILE,
+        "--text",
+        &text,
+        "--metadata",
+        &metadata.to_string(),
+    ];
+    ok(
+        &store,
+        &[&["observe", "p", "e\u{202e}"][..], &fields].concat(),
+    );
+
+    for command in [
+        &["get", "p"][..],
+        &["ls"],
+        &["search", "page"],
+        &["history", "p"],
+        &["status"],
+        &["dump"],
+        &["recall"],
+        &["recall", "--format", "json"],
+        &["setup", "--print"],
+    ] {
+        for format in [&[][..], &["--json"]] {
+            let output = ok(&store, &[command, format].concat());
+            let controls = ['\u{1b}', '\u{7f}', '\u{9b}', '\u{202e}', '\u{2066}'];
+            assert!(!output.is_empty(), "{command:?}");
+            assert!(!output.contains(controls), "{command:?}: {output:?}");
+        }
+    }
+
+    let row = json(&ok(&store, &["get", "p", "--json"]));
+    assert_eq!(row["metadata"], metadata);
+    assert_eq!(row["text"], text);
+    let [dump, copy] = ["dump", "copy"].map(|name| folder.path().join(name));
+    fs::write(&dump, ok(&store, &["dump"])).unwrap();
+    ok(&copy, &["load", dump.to_str().unwrap()]);
+    assert_eq!(ok(&copy, &["root"]), ok(&store, &["root"]));
+}
+
+#[test]
 fn each_problem_has_its_exit_code_and_names_the_cause() {
     let folder = tempfile::tempdir().unwrap();
     let store = populated_store(folder.path());

@@ -11,8 +11,8 @@ use self::unix as system;
 #[cfg(windows)]
 use self::windows as system;
 pub use system::{
-    UNREACHABLE_HINT, browser_file_directory, default_browser, detach, hand_over_when_suspended,
-    on_termination, return_freed_buffers,
+    UNREACHABLE_HINT, browser_file_directory, default_browser, detach, exit_with_parent,
+    hand_over_when_suspended, on_termination, return_freed_buffers,
 };
 
 /// The service manager of this system.

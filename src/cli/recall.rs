@@ -10,6 +10,7 @@ use serde_json::json;
 use crate::failure::Result;
 use crate::options::Cli;
 use crate::output::Stdout;
+use crate::platform;
 use crate::selected::as_shared;
 use crate::source::{DEFAULT_SPACE, named_space, read, space};
 
@@ -34,6 +35,12 @@ enum Format {
 /// Prints the memories relevant to the prompt on stdin. Errors in reading the input or the store
 /// are ignored, because the assistant can work without the result.
 pub fn recall(options: &Recall, cli: &Cli) -> Result<()> {
+    if matches!(options.format, Format::Json) {
+        // At its timeout, an assistant kills only the hook's shell. It may then wait for the output
+        // of this process to end.
+        platform::exit_with_parent();
+    }
+
     let mut bytes = Vec::new();
     drop(io::stdin().take(MAX_PROMPT_BYTES).read_to_end(&mut bytes));
     let input = String::from_utf8_lossy(&bytes);

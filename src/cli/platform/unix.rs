@@ -1,8 +1,9 @@
 //! Signals, the allocator and the browser on Linux and macOS.
 
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, parent_id};
 use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::process::{self, Command};
+use std::time::Duration;
 use std::{env, thread};
 
 use consilience::Store;
@@ -25,6 +26,19 @@ pub fn on_termination(end: impl FnMut() + Send + 'static) -> Result<(), ctrlc::E
         set_hangup(old);
     }
     result
+}
+
+/// Makes this process exit within a second after its parent has.
+pub fn exit_with_parent() {
+    let parent = parent_id();
+    let watch = move || {
+        while parent_id() == parent {
+            thread::sleep(Duration::from_secs(1));
+        }
+        process::exit(0);
+    };
+    // Without the thread, the process only runs until it is done.
+    let _ = thread::Builder::new().spawn(watch);
 }
 
 /// Sets the SIGHUP handler and returns the previous one.

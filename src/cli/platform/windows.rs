@@ -13,6 +13,9 @@ pub fn on_termination(end: impl FnMut() + Send + 'static) -> Result<(), ctrlc::E
     ctrlc::set_handler(end)
 }
 
+/// Windows does not give an orphan a new parent, so this has no effect.
+pub fn exit_with_parent() {}
+
 /// Windows has no job control that suspends a process.
 pub fn hand_over_when_suspended() {}
 

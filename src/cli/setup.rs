@@ -65,7 +65,7 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
     let mut assistants = if options.hooks || options.undo {
         Assistant::all_with_hooks(&home)
     } else {
-        Assistant::all(&home)
+        Assistant::all_with_existing_hooks(&home)
     };
     if options.undo {
         return undo(&assistants, &target(program, options, cli)?, options, cli);

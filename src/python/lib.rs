@@ -19,7 +19,7 @@ use std::ffi::OsString;
 use pyo3::prelude::*;
 
 /// Runs the `consilience` command with these arguments and exits the process. `program` is the
-/// command line that starts `consilience` in a new process, such as `python -m consilience`.
+/// command line that starts `consilience` in a new process, such as `python -P -m consilience`.
 #[pyfunction]
 #[allow(clippy::needless_pass_by_value)] // PyO3 passes values.
 fn run_command(program: Vec<OsString>, arguments: Vec<OsString>) {

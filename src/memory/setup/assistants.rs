@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::config::Config;
 use super::entry::EntryFormat;
-use super::hooks::HookFormat;
+use super::hooks::{HookFormat, our_events};
 use super::servers::{Layout, ServerKind};
 use super::vscode;
 use crate::platform::assistants::zed_directory;
@@ -27,7 +27,7 @@ pub struct Assistant {
     /// Other files that the assistant merges with `file`.
     merged_files: Vec<PathBuf>,
     pub(super) contents: Contents,
-    /// Whether the user asked for the hooks in `contents`.
+    /// Whether the user asked for the hooks in `contents`. Otherwise, existing ones are updated.
     pub(super) adds_hooks: bool,
 }
 
@@ -89,11 +89,33 @@ impl Assistant {
         for assistant in &mut assistants {
             assistant.adds_hooks = true;
         }
+        assistants.extend(Self::hook_files(home));
+        assistants
+    }
+
+    /// Like [`all`](Self::all), followed by the writable files that already have a `recall` hook.
+    /// Plans update those hooks, and add none.
+    pub fn all_with_existing_hooks(home: &Path) -> Vec<Self> {
+        let mut assistants = Self::all(home);
+        for mut file in Self::hook_files(home) {
+            if let Some(format) = file.contents.hooks
+                && let Ok(config) = Config::read(&file.file)
+                && !our_events(config.settings(), format).is_empty()
+                && config.check_writable().is_ok()
+            {
+                file.adds_hooks = false;
+                assistants.push(file);
+            }
+        }
+        assistants
+    }
+
+    /// The files that have hooks and no servers.
+    fn hook_files(home: &Path) -> [Self; 2] {
         let codex = codex_directory(home);
         let codex_hooks =
             Self::hook_file("Codex, hooks", codex.join("hooks.json"), HookFormat::CODEX);
-        assistants.extend([Self::hooks(home), codex_hooks.used_if(codex.is_dir())]);
-        assistants
+        [Self::hooks(home), codex_hooks.used_if(codex.is_dir())]
     }
 
     /// Returns whether the assistant was installed, and used this file, when it was listed.

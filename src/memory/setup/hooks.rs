@@ -15,6 +15,10 @@ const SUBCOMMAND: &str = "recall";
 /// Gemini CLI and VS Code add only JSON output to the context. Earlier versions of `setup` wrote
 /// hooks without these arguments.
 const JSON_OUTPUT: [&str; 2] = ["--format", "json"];
+/// Ends each command, in POSIX shells and in PowerShell. Assistants block the prompt after some
+/// exit codes: Gemini CLI after any above 1, such as the 127 of a program that is gone, and the
+/// others after 2. Earlier versions of `setup` wrote hooks without it.
+const ALWAYS_SUCCEED: &str = "; exit 0";
 /// Bounds how long a prompt waits for a busy store.
 const TIMEOUT_SECONDS: u32 = 5;
 const SYSTEM_SHELL: Shell = if HOOKS_USE_POWERSHELL {
@@ -78,11 +82,21 @@ impl HookFormat {
     }
 
     fn invocation(self, hook: &Value) -> Option<Invocation> {
-        Invocation::parse(&self.shell.split(hook["command"].as_str()?)?, SUBCOMMAND)
+        Invocation::parse(&self.shell.split(bare_command(hook)?)?, SUBCOMMAND)
     }
 
     fn command(self, invocation: &Invocation) -> String {
-        self.shell.join(&invocation.words())
+        self.shell.join(&invocation.words()) + ALWAYS_SUCCEED
+    }
+
+    /// Gives a plain hook the current form of the command line for `invocation`.
+    fn rewrite(self, hook: &mut Value, mut invocation: Invocation, effects: &mut Effects) {
+        invocation.extra = JSON_OUTPUT.map(str::to_owned).into();
+        let command = self.command(&invocation);
+        if hook["command"] != command {
+            hook["command"] = command.into();
+            effects.updates_entry = true;
+        }
     }
 
     /// Whether a hook runs `recall` with no wrapper, arguments of the user or shell expansion in
@@ -94,9 +108,7 @@ impl HookFormat {
         let arguments = self
             .shell
             .join_arguments(&invocation.words()[invocation.launcher.len()..]);
-        let is_quoted = hook["command"]
-            .as_str()
-            .is_some_and(|command| command.ends_with(&arguments));
+        let is_quoted = bare_command(hook).is_some_and(|command| command.ends_with(&arguments));
         let mut values = invocation.store.iter().chain(&invocation.space);
         let is_literal =
             is_quoted || values.all(|value| !value.starts_with('~') && !value.contains(['$', '`']));
@@ -112,8 +124,8 @@ pub fn add(
     target: &Target,
     effects: &mut Effects,
 ) -> Result<(), String> {
+    let original = settings["hooks"].clone();
     let events = object_at(settings, "hooks")?;
-    let original_events = events.clone();
     for event in format.events {
         if events.get(event).is_none() {
             events[event] = json!([]);
@@ -121,23 +133,13 @@ pub fn add(
         let groups = events[event].as_array_mut();
         let groups = groups.ok_or_else(|| format!("expected an array at \"{event}\""))?;
 
-        let existing = groups
-            .iter_mut()
-            .filter_map(hooks_mut)
-            .flatten()
-            .filter_map(|hook| Some((format.invocation(hook)?, hook)))
-            .min_by_key(|(old, hook)| (!format.is_plain(hook), !target.matches(old, &Value::Null)));
         let label = format!("the {event} hook");
-        match existing {
+        match best_match(groups, format, target) {
             Some((old, hook)) if format.is_plain(hook) => {
-                let mut new = target.update(&old, &Value::Null, &label, effects);
+                let new = target.update(&old, &Value::Null, &label, effects);
                 // A hook that stays on another store may run a version without `--format`.
                 if target.has_store_of(&new, &Value::Null) {
-                    new.extra = JSON_OUTPUT.map(str::to_owned).into();
-                }
-                if new != old {
-                    hook["command"] = format.command(&new).into();
-                    effects.updates_entry = true;
+                    format.rewrite(hook, new, effects);
                 }
             }
             Some(_) => {
@@ -149,10 +151,58 @@ pub fn add(
             None => groups.push(json!({ "hooks": [format.new_hook(target)] })),
         }
     }
-    if *events != original_events {
+    report(settings, &original, format, effects);
+    Ok(())
+}
+
+/// Brings the hooks that read the target store up to date. Adds none, and switches none to another
+/// store or space.
+pub fn update(settings: &mut Value, format: HookFormat, target: &Target, effects: &mut Effects) {
+    let original = settings["hooks"].clone();
+    for event in format.events {
+        let groups = settings.pointer_mut(&format!("/hooks/{event}"));
+        if let Some(groups) = groups.and_then(Value::as_array_mut)
+            && let Some((old, hook)) = best_match(groups, format, target)
+            && format.is_plain(hook)
+            && target.has_store_of(&old, &Value::Null)
+        {
+            format.rewrite(hook, target.relocate(&old), effects);
+        }
+    }
+    report(settings, &original, format, effects);
+}
+
+/// Returns the `recall` hook of an event that is most likely the one that `setup` wrote.
+fn best_match<'a>(
+    groups: &'a mut [Value],
+    format: HookFormat,
+    target: &Target,
+) -> Option<(Invocation, &'a mut Value)> {
+    let hooks = groups.iter_mut().filter_map(hooks_mut).flatten();
+    hooks
+        .filter_map(|hook| Some((format.invocation(hook)?, hook)))
+        .min_by_key(|(old, hook)| {
+            (
+                !format.is_plain(hook),
+                !target.matches(old, &Value::Null),
+                !target.has_store_of(old, &Value::Null),
+            )
+        })
+}
+
+/// Tells the user what is left to do, after the hooks have changed from `original`.
+fn report(settings: &Value, original: &Value, format: HookFormat, effects: &mut Effects) {
+    for event in format.events {
+        let label = format!("the {event} hook");
+        for hook in hooks_of(&settings["hooks"][event]) {
+            let kept = format.invocation(hook);
+            let warning = kept.and_then(|kept| kept.import_warning(&label));
+            effects.messages.extend(warning);
+        }
+    }
+    if settings["hooks"] != *original {
         effects.messages.extend(format.next_step.map(str::to_owned));
     }
-    Ok(())
 }
 
 /// Reverts what [`add`] did to `original`, and keeps all other changes in `settings`.
@@ -237,6 +287,12 @@ pub fn our_events(settings: &Value, format: HookFormat) -> Vec<String> {
         .filter(has_hook)
         .map(str::to_owned)
         .collect()
+}
+
+/// The command of a hook, without [`ALWAYS_SUCCEED`].
+fn bare_command(hook: &Value) -> Option<&str> {
+    let command = hook["command"].as_str()?;
+    Some(command.strip_suffix(ALWAYS_SUCCEED).unwrap_or(command))
 }
 
 fn hooks_of(groups: &Value) -> impl Iterator<Item = &Value> {

@@ -13,11 +13,15 @@ use crate::platform::program_name;
 use crate::support::system::memory_folder;
 
 const PROGRAM: &str = "consilience";
+/// The option of Python that runs a module.
+const MODULE: &str = "-m";
+/// The option of Python that keeps the working directory off the import path.
+const SAFE_PATH: &str = "-P";
 
 /// A command line, split into the parts that `setup` manages and those that the user added.
 #[derive(Clone, PartialEq)]
 pub struct Invocation {
-    /// The words up to and including the program, such as `python -m consilience`.
+    /// The words up to and including the program, such as `python -P -m consilience`.
     pub launcher: Vec<String>,
     pub store: Option<String>,
     pub space: Option<String>,
@@ -76,9 +80,26 @@ impl Invocation {
     pub fn is_wrapped(&self) -> bool {
         match self.launcher.as_slice() {
             [_] => false,
-            [_, flag, _] => flag != "-m",
+            [_, flag, _] => flag != MODULE,
+            [_, first, second, _] => first != SAFE_PATH || second != MODULE,
             _ => true,
         }
+    }
+
+    /// Returns a warning if Python would import modules from the working directory, which is the
+    /// open project. The warning refers to the entry as `label`.
+    pub fn import_warning(&self, label: &str) -> Option<String> {
+        let [options @ .., flag, _] = self.launcher.as_slice() else {
+            return None;
+        };
+        // Isolated mode implies a safe path.
+        let is_safe = options.iter().any(|word| word == SAFE_PATH || word == "-I");
+        (flag == MODULE && !is_safe).then(|| {
+            format!(
+                "warning: {label} runs Python code from the open project. Add {SAFE_PATH} before \
+                 {MODULE} in its command"
+            )
+        })
     }
 
     /// The store as configured. `env` holds the environment variables of the entry.
@@ -215,6 +236,10 @@ impl Target {
 /// The position of the word that names this program.
 fn program_index(words: &[String]) -> Option<usize> {
     let first = words.first()?;
+    // In the Python package, the current executable is the interpreter.
+    if let Some(index) = words.windows(2).position(|pair| pair == [MODULE, PROGRAM]) {
+        return Some(index + 1);
+    }
     // A downloaded binary can have a version in its name. `setup` always writes `--store` next.
     let is_renamed =
         program_name(first).contains(PROGRAM) && words.get(1).is_some_and(|word| word == "--store");

@@ -96,8 +96,12 @@ impl Planner {
                 &mut effects,
             )?;
         }
-        if let Some(format) = assistant.contents.hooks.filter(|_| assistant.adds_hooks) {
-            hooks::add(&mut settings, format, &self.target, &mut effects)?;
+        match assistant.contents.hooks {
+            Some(format) if assistant.adds_hooks => {
+                hooks::add(&mut settings, format, &self.target, &mut effects)?;
+            }
+            Some(format) => hooks::update(&mut settings, format, &self.target, &mut effects),
+            None => {}
         }
 
         let diff = diff::lines(config.settings(), &settings);

@@ -82,6 +82,15 @@ pub fn add(
     let name = editor.edit_top_level(servers);
     for (project, servers) in project_servers(settings, layout) {
         editor.edit_project(project, servers, &name);
+        for (name, kept) in our_entries(servers) {
+            let warning = kept.import_warning(&format!("\"{name}\" in {project}"));
+            editor.effects.messages.extend(warning);
+        }
+    }
+    for (name, entry) in layout.entries(settings) {
+        let warning =
+            invocation(entry).and_then(|kept| kept.import_warning(&format!("\"{name}\"")));
+        effects.messages.extend(warning);
     }
     Ok(())
 }

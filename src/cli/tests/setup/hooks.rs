@@ -1,11 +1,15 @@
 //! Tests for `setup --hooks`.
 
 use std::fs::File;
-use std::process::Command;
+use std::io::{BufReader, Read, Write};
+use std::process::{Command, Stdio};
+use std::thread;
 
+use consilience_memory::setup::{Assistant, Planner, Target};
 use serde_json::{Value, json};
 
-use super::{GEMINI, HOOKS, Home, PROGRAM, ok, parse};
+use super::{CURSOR, GEMINI, HOOKS, Home, PROGRAM, ok, parse};
+use crate::until;
 
 const CODEX_HOOKS: &str = ".codex/hooks.json";
 
@@ -49,7 +53,7 @@ fn hooks_of_the_user_survive_setup_and_undo() {
         group["hooks"][0]["command"]
             .as_str()
             .unwrap()
-            .ends_with("--space '$work' recall --format json")
+            .ends_with("--space '$work' recall --format json; exit 0")
     );
     assert_eq!(group["hooks"][0]["timeout"], 30);
     assert_eq!(group["hooks"][1], own);
@@ -170,7 +174,7 @@ fn hooks_of_an_earlier_version_are_updated_and_undone() {
         if is_updated {
             let shown = home.setup(0, &["--yes", "--hooks"]);
             assert!(shown.contains("updates the existing entry"), "{shown}");
-            let expected = events(&format!("{command} --format json"));
+            let expected = events(&format!("{command} --format json; exit 0"));
             assert_eq!(home.json(HOOKS)["hooks"], expected);
         }
         home.setup(0, &["--undo"]);
@@ -231,4 +235,140 @@ fn malformed_hooks_leave_the_whole_file_unchanged() {
         "{shown}"
     );
     assert_eq!(home.json(GEMINI), original);
+}
+
+/// The command of the first `SessionStart` hook in a file.
+fn first_command(home: &Home, file: &str) -> String {
+    let command = &home.json(file)["hooks"]["SessionStart"][0]["hooks"][0]["command"];
+    command.as_str().unwrap().into()
+}
+
+#[test]
+fn a_hook_succeeds_if_its_program_is_gone_or_fails() {
+    let home = Home::new();
+    home.create_directory(".codex");
+    home.create_directory(".gemini");
+    home.write("not executable", "");
+    home.setup(0, &["--yes", "--hooks"]);
+
+    for file in [HOOKS, CODEX_HOOKS, GEMINI] {
+        let command = first_command(&home, file);
+        let (_, arguments) = command.split_once(" --store").unwrap();
+        for program in ["./gone", "'./not executable'", "sh -c 'exit 2'"] {
+            let output = Command::new("sh")
+                .args(["-c", &format!("{program} --store{arguments}")])
+                .current_dir(home.root())
+                .output()
+                .unwrap();
+            assert_eq!(output.status.code(), Some(0), "{file}: {program}");
+        }
+    }
+}
+
+#[test]
+fn a_hook_ends_when_its_shell_is_killed() {
+    let home = Home::new();
+    home.setup(0, &["--yes", "--hooks"]);
+    let mut shell = Command::new("sh")
+        .args(["-c", &first_command(&home, HOOKS)])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut input = shell.stdin.take().unwrap();
+    let mut output = shell.stdout.take().unwrap();
+
+    // This is more than a pipe holds, so `recall` has started, and then waits for the rest.
+    input.write_all(&vec![b' '; 512 * 1024]).unwrap();
+    shell.kill().unwrap();
+    shell.wait().unwrap();
+    let reader = thread::spawn(move || output.read_to_end(&mut Vec::new()));
+    until("the output of the hook ends", || reader.is_finished());
+}
+
+#[test]
+fn setup_without_the_option_updates_existing_hooks_and_adds_none() {
+    let home = Home::new();
+    let store = home.path("my memory");
+    let old = format!("python3 -m consilience --store '{store}' recall --format json");
+    let original = json!({ "hooks": { "SessionStart": [group(&old)] } });
+    for file in [HOOKS, CODEX_HOOKS, GEMINI] {
+        home.write(file, &original);
+    }
+
+    home.setup(0, &["--yes", "--space", "work"]);
+    let new = format!("{PROGRAM} --store '{store}' recall --format json; exit 0");
+    for file in [HOOKS, CODEX_HOOKS, GEMINI] {
+        assert_eq!(
+            home.json(file)["hooks"],
+            json!({ "SessionStart": [group(&new)] })
+        );
+    }
+
+    home.setup(0, &["--undo"]);
+    for file in [HOOKS, CODEX_HOOKS, GEMINI] {
+        assert_eq!(home.json(file), original);
+    }
+}
+
+#[test]
+fn entries_of_the_python_package_get_a_safe_path_and_are_undone_in_both_forms() {
+    // To the Python package, the interpreter is the current executable.
+    let python = std::env::current_exe().unwrap().display().to_string();
+    let unsafe_launcher = [&python, "-m", "consilience"];
+    let safe_launcher = [&python, "-P", "-m", "consilience"];
+
+    for launchers in [
+        &[&unsafe_launcher[..]][..],
+        &[&unsafe_launcher, &safe_launcher, &safe_launcher],
+    ] {
+        let home = Home::new();
+        home.write(GEMINI, "{}");
+        for launcher in launchers {
+            let program: Vec<_> = launcher.iter().map(Into::into).collect();
+            let target = Target::new(&program, &home.root().join("my memory"), None).unwrap();
+            let mut planner = Planner::new(target, |path| {
+                Ok(Box::new(BufReader::new(File::open(path)?)))
+            });
+            let mut assistants = Assistant::all_with_hooks(home.root()).into_iter();
+            let mut gemini = assistants.find(|found| found.name == "Gemini CLI").unwrap();
+            // A variable of whoever runs the tests may have moved the file.
+            gemini.file = home.root().join(GEMINI);
+            let plan = planner.plan(&gemini).unwrap();
+            planner.apply(&gemini, &plan).unwrap();
+        }
+
+        // One server and two hooks.
+        let text = home.text(GEMINI);
+        assert_eq!(text.matches("--store").count(), 3, "{text}");
+        let is_updated = launchers.len() > 1;
+        assert_eq!(text.matches("\"-P\"").count(), usize::from(is_updated));
+        assert_eq!(text.matches(" -P -m ").count(), 2 * usize::from(is_updated));
+
+        home.setup(0, &["--undo"]);
+        assert_eq!(home.text(GEMINI), "{}");
+    }
+}
+
+#[test]
+fn a_kept_entry_that_imports_from_the_project_gets_a_warning() {
+    for (options, warnings) in [(&["-m"][..], 2), (&["-P", "-m"], 0)] {
+        let home = Home::new();
+        let arguments = [&["run", "python"], options, &["consilience", "mcp"]].concat();
+        let server = json!({ "command": "uv", "args": arguments });
+        home.write(CURSOR, json!({ "mcpServers": { "memory": server } }));
+        let hook = format!("python {} consilience recall | head", options.join(" "));
+        home.write(
+            HOOKS,
+            json!({ "hooks": { "SessionStart": [group(&hook)] } }),
+        );
+
+        let shown = home.setup(0, &["--yes"]);
+        assert_eq!(
+            shown.matches("Add -P before -m").count(),
+            warnings,
+            "{shown}"
+        );
+        assert_eq!(first_command(&home, HOOKS), hook);
+    }
 }

@@ -266,10 +266,7 @@ impl Commands {
             }
             (Pending::SaveRotatedKey(key), Ok(())) => {
                 node.replace_membership(&key, node.membership.decisions(), cx);
-                // This also aborts dials that use the old key.
-                for peer in node.cluster.peers.select(|_| true) {
-                    cx.network(Action::Disconnect(peer));
-                }
+                node.leave_old_key(cx);
                 node.use_key(key, cx);
                 cx.reply(call, Ok(Response::Done));
             }

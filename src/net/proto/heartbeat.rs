@@ -50,7 +50,10 @@ impl Heartbeats {
     pub fn update(&mut self, cluster: &mut Cluster, cx: &mut Context) {
         cluster.clock.update(cx.now);
         let now = cluster.clock.seconds(cx.now);
-        cluster.roster.record_own_events(cluster.own_events, now);
+        // Against an incomplete count, a node that is behind would appear to be in sync.
+        if self.has_all_counts() {
+            cluster.roster.record_own_events(cluster.own_events, now);
+        }
 
         for space in mem::take(&mut self.stale_counts) {
             cx.store(Job::CountEvents(space));

@@ -163,6 +163,19 @@ impl Node {
         self.refresh_spaces(cx);
     }
 
+    /// Ends all connections before a key rotation, and withdraws what they have shown about other
+    /// nodes. Messages that are still on their way are ignored.
+    pub fn leave_old_key(&mut self, cx: &mut Context) {
+        for id in self.cluster.peers.select(|_| true) {
+            // This also aborts dials that use the old key.
+            cx.network(Action::Disconnect(id));
+            for connection in self.cluster.peers.get_or_insert(id).connection_ids() {
+                self.on_closed(id, connection, "the cluster key was replaced".into(), cx);
+            }
+        }
+        self.cluster.roster.on_key_replaced();
+    }
+
     /// Switches to the member list for `key`, and carries `decisions` over. Returns the old list.
     pub fn replace_membership(
         &mut self,

@@ -31,6 +31,14 @@ const SIMULTANEOUS: Duration = Duration::from_secs(5);
 const SETTLE: Duration = Duration::from_secs(1);
 /// A link has stalled if it lasted this long without delivering any of the missing events.
 const STALL: Duration = Duration::from_secs(10);
+/// This many stalls point to a path MTU black hole, because the handshake that opens a link fits
+/// in small packets. One stall can be any failure of the network.
+const STALLS_FOR_HINT: u32 = 2;
+/// A lost packet blocks all later data of its connection, which then times out after
+/// [`SILENCE_MAX`]. So a link that still receives data at this age carries large packets.
+const PROVEN_AGE: Duration = Duration::from_secs(60);
+const MTU_HINT: &str = "long messages do not arrive: the network may lose large packets, as some \
+                        VPNs and bridges do; try a smaller MTU on this machine, for example 1280";
 /// How long a peer is blocked after its first offence. Doubles with each further one.
 const COOLDOWN_MIN: Duration = Duration::from_secs(10);
 const COOLDOWN_MAX: Duration = Duration::from_secs(3600);
@@ -62,9 +70,9 @@ pub struct Peer {
     /// The traffic of all connections, including closed ones.
     traffic: Traffic,
     offences: u32,
-    /// The number of events that were missing when the last link ended.
+    /// The number of events that were missing when the last link ended, among those that knew.
     missing_events: u64,
-    /// Consecutive links that have stalled.
+    /// The links that have stalled since one was last shown to work.
     stalls: u32,
     /// Consecutive connections that ended early, probably because the peer has too many.
     early_closes: u32,
@@ -180,20 +188,26 @@ impl Peer {
 
     /// Records whether the peer is in sync. Returns whether that has changed.
     pub fn set_in_sync(&mut self, is_in_sync: bool) -> bool {
+        if is_in_sync {
+            self.clear_stalls();
+        }
         mem::replace(&mut self.was_in_sync, is_in_sync) != is_in_sync
     }
 
-    /// Why the last connection failed, or why no events arrive on the current one.
+    fn clear_stalls(&mut self) {
+        self.stalls = 0;
+        self.missing_events = 0;
+    }
+
+    /// Why the last connection failed, and why no events arrive if that is known.
     pub fn problem(&self) -> Option<String> {
-        // Everything that precedes the first events fits in small packets, so repeated stalls point
-        // to a path MTU black hole.
-        if self.is_linked() && !self.was_in_sync && self.stalls > 1 {
-            let problem = "connected, but long messages do not arrive: the network may lose large \
-                           packets, as some VPNs and bridges do; try a smaller MTU on this \
-                           machine, for example 1280";
-            return Some(problem.into());
+        if self.stalls < STALLS_FOR_HINT {
+            return self.failure.clone();
         }
-        self.failure.clone()
+        Some(match &self.failure {
+            Some(failure) => format!("{failure}; when connected, {MTU_HINT}"),
+            None => format!("connected, but {MTU_HINT}"),
+        })
     }
 
     /// Counts a protocol violation, and returns how long the peer must be blocked.
@@ -223,6 +237,10 @@ impl Peer {
 
     pub fn has_connection(&self, id: ConnectionId) -> bool {
         self.connections.contains_key(&id)
+    }
+
+    pub fn connection_ids(&self) -> Vec<ConnectionId> {
+        self.connections.keys().copied().collect()
     }
 
     pub fn remove_connection(&mut self, id: ConnectionId) {
@@ -255,14 +273,16 @@ impl Peer {
     pub fn unlink(&mut self, missing_events: u64, now: Now) -> Option<Link> {
         self.hello = None;
         self.is_without_gossip = false;
-        self.was_in_sync = false;
+        let was_in_sync = mem::take(&mut self.was_in_sync);
 
         let link = self.link.take()?;
-        let has_stalled = missing_events > 0
-            && missing_events >= self.missing_events
-            && now.since(link.opened) > STALL;
-        self.stalls = if has_stalled { self.stalls + 1 } else { 0 };
-        self.missing_events = missing_events;
+        let made_no_progress = if missing_events > 0 {
+            missing_events >= mem::replace(&mut self.missing_events, missing_events)
+        } else {
+            // The first comparison can be lost too, if it shares a packet with events.
+            !was_in_sync && !self.needs_upgrade
+        };
+        self.stalls += u32::from(made_no_progress && now.since(link.opened) > STALL);
         Some(link)
     }
 
@@ -284,8 +304,11 @@ impl Peer {
         if added.received > 0 {
             connection.last_received = now.instant;
             // A peer that refuses this node also sends a few bytes, but is no contact.
-            if self.link.is_some() {
+            if let Some(link) = &self.link {
                 self.last_contact = Some(now.wall);
+                if now.since(link.opened) > PROVEN_AGE {
+                    self.clear_stalls();
+                }
             }
         }
     }

@@ -5,6 +5,9 @@
 //! the cluster grows. A heartbeat carries an age instead of a timestamp, because clocks differ
 //! between nodes.
 //!
+//! A heartbeat is evidence only under the cluster key with which it arrived. Once that key has been
+//! replaced, its node counts as lost, and the heartbeat is not relayed.
+//!
 //! All times are in seconds. `now` counts from an arbitrary origin.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -60,15 +63,17 @@ pub struct Heartbeat {
 pub struct Row<T> {
     /// When the node sent its latest heartbeat or, if it is lost, was last in contact.
     pub seen: u64,
-    /// How many events the node was missing at its latest heartbeat. Zero if this node's history
+    /// How many events the node was missing at its latest heartbeat. `None` if this node's history
     /// does not reach back that far.
-    pub missing: u64,
+    pub missing: Option<u64>,
     /// The node's description, and its checksum for comparison with [`Heartbeat::info_checksum`].
     info: Option<(u16, T)>,
     /// The latest heartbeat, with the age that it had on arrival.
     pub heartbeat: Heartbeat,
     /// How often the heartbeat has been relayed. Starts below zero if it is urgent.
     send_count: i32,
+    /// Whether the cluster key has been replaced since the heartbeat arrived.
+    has_old_key: bool,
 }
 
 impl<T> Row<T> {
@@ -77,9 +82,10 @@ impl<T> Row<T> {
         self.info.as_ref().map(|(_, info)| info)
     }
 
-    /// Whether a neighbor of the node has reported it as unreachable.
+    /// Whether a neighbor of the node has reported it as unreachable, or the node has not been
+    /// heard from under the current key.
     pub fn is_lost(&self) -> bool {
-        self.heartbeat.is_lost
+        self.heartbeat.is_lost || self.has_old_key
     }
 }
 
@@ -117,12 +123,13 @@ impl<T> Roster<T> {
         self.described = self.rows.values().filter(|row| row.info.is_some()).count();
     }
 
-    /// The number of described nodes whose heartbeat is not late. Zero after a long suspend.
+    /// The number of described nodes whose heartbeat is not late. Zero after a long suspend or a
+    /// key rotation.
     pub fn live_nodes(&self, now: u64) -> u64 {
         let late = now.saturating_sub(self.late_after());
         self.rows
             .values()
-            .filter(|row| row.info.is_some() && row.seen >= late)
+            .filter(|row| row.info.is_some() && !row.has_old_key && row.seen >= late)
             .count() as u64
     }
 
@@ -192,7 +199,7 @@ impl<T> Roster<T> {
 
         let settled = seen.saturating_sub(GRACE);
         let own_events = self.history.iter().rfind(|(since, _)| *since <= settled);
-        let missing = own_events.map_or(0, |(_, events)| events.saturating_sub(heartbeat.events));
+        let missing = own_events.map(|(_, events)| events.saturating_sub(heartbeat.events));
 
         let info = self.rows.remove(&node).and_then(|row| row.info);
         let row = Row {
@@ -201,6 +208,7 @@ impl<T> Roster<T> {
             info,
             heartbeat,
             send_count,
+            has_old_key: false,
         };
         self.forgotten.remove(&node);
         self.rows.insert(node, row);
@@ -218,6 +226,14 @@ impl<T> Roster<T> {
             row.heartbeat.is_lost = true;
             row.seen = seen;
             row.send_count = URGENT_SEND_COUNT;
+        }
+    }
+
+    /// Withdraws all heartbeats, because their nodes may not have the new cluster key. Keeps the
+    /// descriptions, so that the nodes are still listed and can be dialed.
+    pub fn on_key_replaced(&mut self) {
+        for row in self.rows.values_mut() {
+            row.has_old_key = true;
         }
     }
 
@@ -270,7 +286,8 @@ impl<T> Roster<T> {
         now: u64,
         skip: impl Fn(NodeKey) -> bool,
     ) -> Vec<Heartbeat> {
-        let rows = self.rows.iter_mut().filter(|(node, _)| !skip(**node));
+        let rows = self.rows.iter_mut();
+        let rows = rows.filter(|(node, row)| !row.has_old_key && !skip(**node));
         let mut rows: Vec<_> = rows.map(|(_, row)| row).collect();
         let order = |row: &&mut Row<T>| (row.send_count, u64::MAX - row.seen);
         if rows.len() > count {
@@ -417,7 +434,13 @@ mod tests {
         roster.record_own_events(10, NOW);
         roster.record_own_events(15, NOW + 100);
         // The node, the age of its heartbeat, and the expected number of missing events.
-        for (node, age, missing) in [(0, 300, 0), (1, 110, 0), (2, 95, 0), (3, 80, 5), (4, 0, 5)] {
+        for (node, age, missing) in [
+            (0, 300, None),
+            (1, 110, Some(0)),
+            (2, 95, Some(0)),
+            (3, 80, Some(5)),
+            (4, 0, Some(5)),
+        ] {
             roster.receive(heartbeat(node, age), NOW + 200);
             assert_eq!(roster.get(node).unwrap().missing, missing, "{age}");
         }

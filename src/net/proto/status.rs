@@ -149,7 +149,11 @@ pub fn relayed_state(
     }
 
     let missing_here = row.heartbeat.events.saturating_sub(cluster.own_events);
-    let state = match row.missing.max(missing_here) {
+    let state = match row.missing.unwrap_or(0).max(missing_here) {
+        // The heartbeat is too old to tell whether the node was behind, or has caught up since.
+        0 if row.missing.is_none() && row.heartbeat.events < cluster.own_events => {
+            PeerState::Connecting
+        }
         0 => PeerState::InSync,
         events => PeerState::Behind { events },
     };

@@ -4,13 +4,15 @@ use std::time::{Duration, Instant, SystemTime};
 
 use libp2p::{Multiaddr, PeerId};
 
-use super::wire::{Contact, ControlMessage, Hello};
+use super::progress::Comparison;
+use super::roster::Heartbeat;
+use super::wire::{Contact, ControlMessage, Hello, NodeInfo, node_key};
 use super::{
-    Action, CallId, ClusterKey, Command, Connected, ConnectionId, ControlLevel, DialId, Input, Now,
-    Output, Saved, Setup, State, StoredSpaces, TICK, Ticket,
+    Action, CallId, ClusterKey, Command, Connected, ConnectionId, ControlLevel, DialId, Input,
+    JobResult, Now, Output, Saved, Setup, State, StoredSpaces, TICK, Ticket,
 };
-use crate::model::ReplicaId;
-use crate::process::Admission;
+use crate::model::{ReplicaId, SpaceName};
+use crate::process::{Admission, PeerState, PeerStatus, Traffic};
 use crate::writer::{Error, ErrorKind};
 
 const OWN_KEY: ClusterKey = ClusterKey([1; 32]);
@@ -24,6 +26,20 @@ struct Test {
 
 impl Test {
     fn new() -> Self {
+        Self::with_spaces(StoredSpaces::default())
+    }
+
+    /// Starts a node that has `events` events in [`space`].
+    fn with_events(events: u64) -> Self {
+        let mut test = Self::with_spaces(StoredSpaces {
+            existing: vec![space()],
+            ..StoredSpaces::default()
+        });
+        test.handle(Input::JobDone(JobResult::CountEvents(space(), Ok(events))));
+        test
+    }
+
+    fn with_spaces(stored_spaces: StoredSpaces) -> Self {
         let now = Now {
             instant: Instant::now(),
             wall: SystemTime::now(),
@@ -35,7 +51,7 @@ impl Test {
             key: OWN_KEY,
             entry_points: Vec::new(),
             space_filter: None,
-            stored_spaces: StoredSpaces::default(),
+            stored_spaces,
             saved: Saved::default(),
             seed: 1,
             disabled: None,
@@ -102,6 +118,89 @@ impl Test {
             listen_addresses: vec![address()],
         });
     }
+
+    /// Links a peer that offers [`space`], and of whose events this node is missing `missing_here`.
+    fn link(&mut self, peer: PeerId, key: ClusterKey, missing_here: u64) {
+        self.connect(peer, key, None);
+        self.accept(peer);
+        self.handle(Input::ControlStream(peer, ControlLevel::Overlay));
+        let hello = Hello {
+            spaces: vec![space()],
+            ..Hello::default()
+        };
+        self.handle(Input::Hello(peer, hello));
+        self.handle(Input::Compared {
+            peer,
+            space: space(),
+            at: self.now.instant,
+            comparison: Comparison {
+                missing_here,
+                ..Comparison::default()
+            },
+        });
+    }
+
+    fn close(&mut self, peer: PeerId) {
+        self.handle(Input::Closed {
+            peer,
+            connection: CONNECTION,
+            reason: "closed".into(),
+        });
+    }
+
+    /// Has `neighbor` relay a fresh heartbeat of `node`, and its description.
+    fn relay(&mut self, neighbor: PeerId, node: PeerId, events: u64) {
+        let info = NodeInfo {
+            contact: Contact {
+                id: node,
+                addresses: Vec::new(),
+            },
+            name: String::new(),
+            zone: String::new(),
+            replica: ReplicaId(2),
+            spaces: 0,
+        };
+        let heartbeats = ControlMessage::Heartbeats {
+            live_nodes: 0,
+            heartbeats: vec![Heartbeat {
+                node: node_key(&node),
+                age: 1,
+                events,
+                info_checksum: info.checksum(),
+                is_lost: false,
+            }],
+        };
+        for message in [heartbeats, ControlMessage::InfoReply(vec![info])] {
+            self.handle(Input::Control(neighbor, message));
+        }
+    }
+
+    fn status(&self, node: PeerId) -> PeerStatus {
+        let mut peers = self.state.peers(self.now).into_iter();
+        peers.find(|peer| peer.id == node.to_string()).unwrap()
+    }
+
+    fn is_in_sync(&self, node: PeerId) -> bool {
+        self.status(node).state == PeerState::InSync
+    }
+
+    fn blames_the_mtu(&self, peer: PeerId) -> bool {
+        let failure = self.status(peer).failure;
+        failure.is_some_and(|failure| failure.contains("MTU"))
+    }
+
+    /// Lets two links to `peer` end without delivering its events.
+    fn stall_twice(&mut self, peer: PeerId) {
+        for _ in 0..2 {
+            self.link(peer, OWN_KEY, 100);
+            self.wait(Duration::from_secs(25));
+            self.close(peer);
+        }
+    }
+}
+
+fn space() -> SpaceName {
+    SpaceName::new("default").unwrap()
 }
 
 fn address() -> Multiaddr {
@@ -208,4 +307,117 @@ fn a_neighbor_keeps_an_address_at_which_another_peer_was_expected() {
 
     let is_dial = |output: &Output| matches!(output, Output::Network(Action::Dial(..)));
     assert!(test.wait(Duration::from_secs(1)).iter().any(is_dial));
+}
+
+#[test]
+fn after_a_key_rotation_only_new_evidence_shows_a_node_in_sync() {
+    let mut test = Test::with_events(5);
+    let [neighbor, distant] = [PeerId::random(), PeerId::random()];
+    test.link(neighbor, OWN_KEY, 0);
+    test.relay(neighbor, distant, 5);
+    assert!(test.is_in_sync(neighbor) && test.is_in_sync(distant));
+
+    test.wait(Duration::from_secs(20));
+    test.handle(Input::Command(CallId(0), Command::RotateKey(OTHER_KEY)));
+    // This message was already on its way.
+    test.relay(neighbor, distant, 5);
+    assert!(!test.is_in_sync(neighbor) && !test.is_in_sync(distant));
+
+    test.close(neighbor);
+    test.link(neighbor, OTHER_KEY, 0);
+    assert!(test.is_in_sync(neighbor) && !test.is_in_sync(distant));
+    test.relay(neighbor, distant, 5);
+    assert!(test.is_in_sync(distant));
+}
+
+#[test]
+fn heartbeats_from_before_a_key_rotation_are_not_relayed() {
+    let mut test = Test::with_events(5);
+    let [neighbor, distant] = [PeerId::random(), PeerId::random()];
+    test.link(neighbor, OWN_KEY, 0);
+    test.relay(neighbor, distant, 5);
+    let is_relayed = |test: &mut Test| {
+        let outputs = test.handle(Input::ControlStream(neighbor, ControlLevel::Overlay));
+        outputs.iter().any(|output| match output {
+            Output::Network(Action::Send(_, ControlMessage::Heartbeats { heartbeats, .. })) => {
+                let mut nodes = heartbeats.iter().map(|heartbeat| heartbeat.node);
+                nodes.any(|node| node == node_key(&distant))
+            }
+            _ => false,
+        })
+    };
+    assert!(is_relayed(&mut test));
+
+    test.handle(Input::Command(CallId(0), Command::RotateKey(OTHER_KEY)));
+    test.close(neighbor);
+    test.link(neighbor, OTHER_KEY, 0);
+    assert!(!is_relayed(&mut test));
+}
+
+#[test]
+fn a_node_that_lacks_events_from_before_a_restart_is_not_in_sync() {
+    let mut test = Test::with_events(100);
+    let [neighbor, distant] = [PeerId::random(), PeerId::random()];
+    test.link(neighbor, OWN_KEY, 0);
+    test.wait(Duration::from_secs(2));
+    test.relay(neighbor, distant, 5);
+    assert_eq!(test.status(distant).state, PeerState::Connecting);
+
+    test.wait(Duration::from_secs(15));
+    test.relay(neighbor, distant, 5);
+    assert_eq!(test.status(distant).state, PeerState::Behind { events: 95 });
+}
+
+#[test]
+fn the_hint_about_the_mtu_stays_until_the_peer_is_in_sync() {
+    let mut test = Test::with_events(0);
+    let peer = PeerId::random();
+    test.stall_twice(peer);
+    assert!(test.blames_the_mtu(peer), "between links");
+
+    // Neither a short link nor one that loses its very first messages disproves anything.
+    for seconds in [1, 25] {
+        test.connect(peer, OWN_KEY, None);
+        test.accept(peer);
+        assert!(test.blames_the_mtu(peer), "on a new link");
+        test.wait(Duration::from_secs(seconds));
+        test.close(peer);
+        assert!(test.blames_the_mtu(peer), "after a link of {seconds} s");
+    }
+
+    test.link(peer, OWN_KEY, 0);
+    test.wait(Duration::from_secs(1));
+    test.close(peer);
+    assert!(!test.blames_the_mtu(peer));
+}
+
+#[test]
+fn a_link_that_keeps_delivering_ends_the_hint_about_the_mtu() {
+    let mut test = Test::with_events(0);
+    let peer = PeerId::random();
+    test.stall_twice(peer);
+
+    test.link(peer, OWN_KEY, 100);
+    for received in 1..10 {
+        test.wait(Duration::from_secs(8));
+        test.handle(Input::Traffic {
+            peer,
+            connection: CONNECTION,
+            total: Traffic { sent: 0, received },
+        });
+    }
+    assert!(!test.is_in_sync(peer) && !test.blames_the_mtu(peer));
+}
+
+#[test]
+fn links_that_never_get_as_far_as_a_comparison_point_to_the_mtu() {
+    let mut test = Test::with_events(0);
+    let peer = PeerId::random();
+    for is_blamed in [false, true] {
+        test.connect(peer, OWN_KEY, None);
+        test.accept(peer);
+        test.wait(Duration::from_secs(25));
+        test.close(peer);
+        assert_eq!(test.blames_the_mtu(peer), is_blamed);
+    }
 }

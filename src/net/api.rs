@@ -178,6 +178,15 @@ impl Cluster<'_> {
         Ok(())
     }
 
+    /// Checks the keys and the saved state of the network in the store's directory. Returns each
+    /// file that would make [`Cluster::connect`] fail, with an error that says what to do about it.
+    ///
+    /// Changes nothing, and the store need not be connected. Skips files that this user may not
+    /// read. [`Maintenance::verify`](crate::Maintenance::verify) checks the patterns.
+    pub fn damaged_files(&self) -> Vec<(PathBuf, Error)> {
+        Files::new(self.store.access().folder().as_deref(), None).damaged()
+    }
+
     /// Joins the cluster of a ticket, and returns when a peer is connected. If that fails, the
     /// store stays in its old cluster.
     ///

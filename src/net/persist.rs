@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::io::ErrorKind::{AlreadyExists, NotFound, QuotaExceeded, StorageFull};
+use std::io::ErrorKind::{AlreadyExists, NotFound, PermissionDenied, QuotaExceeded, StorageFull};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::{fs, io};
@@ -16,7 +16,7 @@ use libp2p::identity::Keypair;
 use serde::de::DeserializeOwned;
 
 use super::error::{cannot_start, invalid};
-use super::proto::{ClusterKey, Saved};
+use super::proto::{ClusterKey, Saved, SpaceOverrides};
 use crate::platform::Visibility;
 use crate::process::{CLUSTER_KEY, FormerKeys, NETWORK_KEY, SharedKey, replace_file};
 use crate::writer::{Error, ErrorKind, Result, lock};
@@ -97,8 +97,13 @@ impl Files {
             &self.identity,
             encode_identity(&Keypair::generate_ed25519())?,
         )?;
-        let identity = Keypair::from_protobuf_encoding(&bytes);
-        identity.map_err(|_| self.identity.damaged("not a libp2p private key"))
+        self.parse_identity(&bytes)
+    }
+
+    fn parse_identity(&self, bytes: &[u8]) -> Result<Keypair> {
+        let remedy = "delete it, and the node gets a new peer id, which has not been admitted";
+        let identity = Keypair::from_protobuf_encoding(bytes);
+        identity.map_err(|_| self.identity.damaged("not a libp2p private key", remedy))
     }
 
     pub fn set_identity(&self, identity: &Keypair) -> Result<()> {
@@ -120,8 +125,16 @@ impl Files {
 
         let new = encode_cluster_key(&generate_cluster_key()?);
         let text = self.read_or_create(&self.cluster_key, new.into())?;
+        self.parse_cluster_key(&text)
+    }
+
+    fn parse_cluster_key(&self, text: &[u8]) -> Result<ClusterKey> {
+        let remedy = "copy it from another node of the cluster, or delete it and join again";
         let key = blake3::Hash::from_hex(text.trim_ascii()).map(|key| ClusterKey(key.into()));
-        key.map_err(|_| self.cluster_key.damaged("not 64 hexadecimal digits"))
+        key.map_err(|_| {
+            self.cluster_key
+                .damaged("not 64 hexadecimal digits", remedy)
+        })
     }
 
     /// Forgets the replaced cluster keys, after the node has left their cluster. The files of that
@@ -154,9 +167,38 @@ impl Files {
     /// Reads the saved state, or returns the default if there is none.
     pub fn saved(&self) -> Result<Saved> {
         Ok(Saved {
-            spaces: self.spaces.read_json()?,
-            ..self.peers.read_json()?
+            spaces: self.read_spaces()?,
+            ..self.read_peers()?
         })
+    }
+
+    fn read_peers(&self) -> Result<Saved> {
+        self.peers.read_json(
+            "delete it and join again; the node forgets its peers, its zone and its admission \
+             policy, and so accepts every node that has the cluster key",
+        )
+    }
+
+    fn read_spaces(&self) -> Result<SpaceOverrides> {
+        self.spaces.read_json(
+            "delete it, and add or pause spaces again; until then, paused spaces are replicated",
+        )
+    }
+
+    /// Returns each file that would keep the network from starting, and why. Creates none of them.
+    pub fn damaged(&self) -> Vec<(PathBuf, Error)> {
+        let check_cluster_key = |text: &[u8]| match self.shared_key()? {
+            Some(_) => Ok(()),
+            None => self.parse_cluster_key(text).map(drop),
+        };
+        let results = [
+            self.identity
+                .check(|key| self.parse_identity(key).map(drop)),
+            self.cluster_key.check(check_cluster_key),
+            self.peers.check(|_| self.read_peers().map(drop)),
+            self.spaces.check(|_| self.read_spaces().map(drop)),
+        ];
+        results.into_iter().flatten().collect()
     }
 
     /// Writes any keys that are only in memory, then replaces the saved state.
@@ -175,7 +217,7 @@ impl Files {
         self.peers.write(&text, IfExists::Replace)?;
 
         // Written last, so that the file is unchanged if this method fails.
-        if self.spaces.read_json().ok().as_ref() != Some(&saved.spaces) {
+        if self.read_spaces().ok().as_ref() != Some(&saved.spaces) {
             let text = serde_json::to_vec_pretty(&saved.spaces).map_err(cannot_start)?;
             self.spaces.write(&text, IfExists::Replace)?;
         }
@@ -202,10 +244,23 @@ impl File {
         }
     }
 
+    /// Returns the path and the problem if the file cannot be read, or `parse` rejects its content.
+    fn check(&self, parse: impl FnOnce(&[u8]) -> Result<()>) -> Option<(PathBuf, Error)> {
+        let error = match self.read() {
+            Ok(bytes) => parse(&bytes?).err()?,
+            // Only the owner of the store needs the file.
+            Err(error) if error.kind() == PermissionDenied => return None,
+            Err(error) => error.into(),
+        };
+        Some((self.0.clone()?, error))
+    }
+
     /// Parses the file, or returns the default value if it is missing.
-    fn read_json<T: DeserializeOwned + Default>(&self) -> Result<T> {
+    fn read_json<T: DeserializeOwned + Default>(&self, remedy: &str) -> Result<T> {
         match self.read()? {
-            Some(bytes) => serde_json::from_slice(&bytes).map_err(|error| self.damaged(error)),
+            Some(bytes) => {
+                serde_json::from_slice(&bytes).map_err(|error| self.damaged(error, remedy))
+            }
             None => Ok(T::default()),
         }
     }
@@ -222,11 +277,11 @@ impl File {
         written.map_err(|error| with_path(path, &error))
     }
 
-    fn damaged(&self, reason: impl Display) -> Error {
+    fn damaged(&self, reason: impl Display, remedy: &str) -> Error {
         let path = self.0.as_deref().unwrap_or(Path::new(""));
         Error::new(
             ErrorKind::Damaged,
-            format!("{} is damaged: {reason}", path.display()),
+            format!("{} is damaged: {reason}: {remedy}", path.display()),
         )
     }
 }

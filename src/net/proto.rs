@@ -62,9 +62,9 @@ pub use self::membership::MEMBERS_MAX;
 pub use self::node::Setup;
 pub use self::output::{Action, DialTarget, Job, Output, Response};
 pub use self::progress::Comparison;
-pub use self::saved::Saved;
 #[cfg(feature = "internals")]
 pub use self::saved::SavedPeer;
+pub use self::saved::{Saved, SpaceOverrides};
 pub use self::state::{State, TICK};
 pub use self::ticket::{SharedTicket, Ticket};
 pub use self::time::Now;

@@ -48,6 +48,12 @@ impl Error {
         }
     }
 
+    /// Appends what to do about the error to its message.
+    pub(crate) fn with_hint(mut self, hint: &str) -> Self {
+        self.message = format!("{}: {hint}", self.message);
+        self
+    }
+
     /// Returns the category of this error.
     pub fn kind(&self) -> ErrorKind {
         self.kind

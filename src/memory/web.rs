@@ -38,8 +38,8 @@ use tokio::runtime::{self, Runtime};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-pub use self::access::random_token;
 use self::access::{Access, MCP_PATH, check};
+pub use self::access::{damaged_token_file, random_token};
 use self::api::Memories;
 use self::connections::accept;
 use self::list::ListRequest;

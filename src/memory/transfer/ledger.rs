@@ -45,6 +45,26 @@ impl ImportLedger {
         })
     }
 
+    /// Returns each record that cannot be parsed, with an error that says what to do about it.
+    pub fn damaged_files(&self) -> Vec<(PathBuf, crate::Error)> {
+        let hint = "delete it, and later imports retract nothing that the recorded files added";
+        let entries = fs::read_dir(&self.directory)
+            .into_iter()
+            .flatten()
+            .flatten();
+        let damaged = entries.map(|entry| entry.path()).filter_map(|path| {
+            path.extension().filter(|extension| *extension == "json")?;
+            let error = match read_update(&path) {
+                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return None,
+                result => result
+                    .context(format_args!("{} is damaged", path.display()))
+                    .err()?,
+            };
+            Some((path, error.with_hint(hint)))
+        });
+        damaged.collect()
+    }
+
     /// Returns the paths of the files that were imported into `space`, by tag.
     pub(super) fn files(&self, space: &Space) -> Result<BTreeMap<String, PathBuf>> {
         let entries = match fs::read_dir(&self.directory) {

@@ -17,6 +17,9 @@ use constant_time_eq::constant_time_eq;
 
 use crate::error::{Error, ErrorKind, Result};
 
+/// The file in the store directory that holds the token.
+const TOKEN_FILE: &str = "http.token";
+
 /// The Content Security Policy of the web UI. Scripts and styles are inline, requests may only go
 /// to this server, and Trusted Types keep text from becoming markup in browsers that support them.
 const PAGE_POLICY: &str = "default-src 'none'; script-src 'unsafe-inline'; style-src 'unsafe-inline'; \
@@ -196,7 +199,7 @@ pub fn random_token() -> io::Result<String> {
 /// Reads the token that authorizes changes from the store directory, creating it if needed, and
 /// returns it with its file. If the directory is not writable, each call returns a new token.
 fn load_or_create_token(folder: &Path) -> io::Result<(String, Option<PathBuf>)> {
-    let path = folder.join("http.token");
+    let path = folder.join(TOKEN_FILE);
     let read = || {
         fs::read_to_string(&path)
             .ok()
@@ -216,6 +219,18 @@ fn load_or_create_token(folder: &Path) -> io::Result<(String, Option<PathBuf>)> 
         drop(platform::persist_new(file, &path));
     }
     Ok(read().unwrap_or((token, None)))
+}
+
+/// Returns the token file of the store in `directory` if it holds no valid token, with an error that
+/// says what to do about it. Until then, each server uses a token of its own.
+pub fn damaged_token_file(directory: &Path) -> Option<(PathBuf, Error)> {
+    let path = directory.join(TOKEN_FILE);
+    if is_valid_token(&String::from_utf8_lossy(&fs::read(&path).ok()?)) {
+        return None;
+    }
+    let hint = "delete it, and the next server creates a token, which its clients then need";
+    let message = format!("{} is damaged: not a valid token: {hint}", path.display());
+    Some((path, Error::new(ErrorKind::Io, message)))
 }
 
 /// Returns whether a token is long enough and URL-safe.

@@ -360,7 +360,8 @@ pub enum Verb {
     Verify,
     /// Remove damaged records and list the lost patterns
     ///
-    /// A lost pattern can be restored only from a peer or a backup.
+    /// A lost pattern can be restored only from a peer or a backup. A damaged key or settings file
+    /// is kept: the command says what to do about it, and exits with code 1.
     Repair {
         /// Treat lost patterns as removed instead of waiting for a peer to restore them
         #[arg(long)]

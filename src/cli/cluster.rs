@@ -479,7 +479,7 @@ fn exchange_shared(store: &Store, folder: &Path, cli: &Cli) -> Result<()> {
     let mut opened = memories.open_all();
     for memory in &opened.memories {
         let attempt = || -> Result<_> {
-            memory.register()?;
+            memories.register(memory)?;
             Ok(Exchanger::new(memory.store(), folder, None, None)?.run()?)
         };
         match attempt().context(format!("shared memory \"{}\"", memory.name())) {

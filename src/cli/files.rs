@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 
 use consilience::platform::Visibility;
 use consilience::{Damage, ErrorKind, Maintenance, Space, Store};
-use consilience_memory::sharing::{SharedMemories, SharedMemory};
+use consilience_memory::sharing::{self, SharedMemories, SharedMemory};
 use consilience_memory::support::files::{display_name, replace_with};
 use consilience_memory::support::store::shared_spaces;
 use consilience_memory::support::text::{bytes, unknown_fields_warning};
+use consilience_memory::{ImportLedger, web};
 use itertools::Itertools;
 use serde_json::{Value, json};
 
@@ -34,17 +35,28 @@ const COMPARED_FIELDS: [&str; 7] = [
     "metadata",
 ];
 
+const DAMAGED: consilience_memory::ErrorKind =
+    consilience_memory::ErrorKind::Store(ErrorKind::Damaged);
+
 pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Result<()> {
     let store = source.open(cli)?;
     let space = if all { None } else { Some(space(cli, &store)?) };
-    if all && let Err(failure) = name_shared_memories(&store, cli) {
-        say!("warning: cannot list the shared memories, which no dump includes: {failure}");
+    if all {
+        name_shared_memories(&store, "dump", "dump --all", cli);
     }
     let dump = |output: &mut dyn Write| -> Result<()> {
         let mut output = BufWriter::new(output);
         match &space {
             Some(space) => space.dump(&mut output)?,
-            None => store.dump(&mut output)?,
+            None => {
+                store.dump(&mut output)?;
+                match sharing::dump_authors(&store, &mut output) {
+                    Err(error) if error.kind() == DAMAGED => {
+                        say!("warning: the dump leaves out the names of the authors: {error}");
+                    }
+                    result => result?,
+                }
+            }
         }
         Ok(output.flush()?)
     };
@@ -62,13 +74,31 @@ pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Resul
     written.context(format!("cannot write {}", path.display()))
 }
 
-/// Names the shared memories that a dump of `store` leaves out.
-fn name_shared_memories(store: &Store, cli: &Cli) -> Result<()> {
+/// Names the shared memories that a backup of `store` leaves out. `kind` is the word for the backup,
+/// and `arguments` are those of the command that writes one.
+pub fn name_shared_memories(store: &Store, kind: &str, arguments: &str, cli: &Cli) {
+    match left_out_memories(store, arguments, cli) {
+        Ok(memories) => {
+            for (name, command) in memories {
+                say!(
+                    "the {kind} leaves out the shared memory \"{name}\". To {kind} it, run \
+                     `{command}`"
+                );
+            }
+        }
+        Err(failure) => {
+            say!("warning: cannot list the shared memories, which no {kind} includes: {failure}");
+        }
+    }
+}
+
+/// Returns the name of each shared memory of `store`, and the command with `arguments` for it.
+fn left_out_memories(store: &Store, arguments: &str, cli: &Cli) -> Result<Vec<(String, String)>> {
     if cli.shared_memory().is_some() {
-        return Ok(());
+        return Ok(Vec::new());
     }
     let Some(directory) = store.status()?.folder else {
-        return Ok(());
+        return Ok(Vec::new());
     };
     // The argument of `dump` can name another store than `--store`.
     let mut cli = cli.clone();
@@ -78,13 +108,15 @@ fn name_shared_memories(store: &Store, cli: &Cli) -> Result<()> {
         cli.is_default_store = false;
     }
 
-    let memories = SharedMemories::new(store, cli.store()?);
-    for memory in memories.list()?.iter().filter(|memory| memory.is_attached) {
-        let name = &memory.name;
-        let dump = cli.hint_for_memory(name, "dump --all");
-        say!("the dump leaves out the shared memory \"{name}\". To dump it, run `{dump}`");
-    }
-    Ok(())
+    let listed = SharedMemories::new(store, cli.store()?).list()?;
+    let attached = listed.iter().filter(|memory| memory.is_attached);
+    let entries = attached.map(|memory| {
+        (
+            memory.name.clone(),
+            cli.hint_for_memory(&memory.name, arguments),
+        )
+    });
+    Ok(entries.collect())
 }
 
 #[derive(clap::Args)]
@@ -119,6 +151,7 @@ pub fn load(options: &Load, cli: &Cli) -> Result<()> {
         (false, true) => Store::restore,
         (false, false) => Store::load,
     };
+    let skips_authors = !options.as_observations && (options.restore || space.is_some());
     let hint = "run the command again; loading a file twice is safe";
     explain_interruption(hint.into(), None);
 
@@ -137,6 +170,9 @@ pub fn load(options: &Load, cli: &Cli) -> Result<()> {
                 None => load(&store, &mut *input::open(path)?, space),
             };
             let loaded = loaded.context(&name)?;
+            if let Some(contents) = checked.as_ref().filter(|_| skips_authors) {
+                sharing::restore_authors(&contents[index], &store).context(&name)?;
+            }
             if loaded.is_empty() {
                 say!("{name}: the file is empty");
             }
@@ -281,7 +317,8 @@ fn with_progress<T>(what: &str, run: impl FnOnce() -> T) -> T {
 pub fn verify(cli: &Cli) -> Result<()> {
     let store = open(cli)?;
     let damage = with_progress("verifying the store", || store.maintenance().verify())?;
-    report(&damage, cli)?;
+    let files = damaged_files(&store, cli)?;
+    report(&damage, &files, cli)?;
     let repair = command("repair", cli);
     if damage.records > 0 {
         say!("run `{repair}` to remove the damaged records");
@@ -290,7 +327,7 @@ pub fn verify(cli: &Cli) -> Result<()> {
         let count = damage.index_mismatches;
         say!("the index differs from the log for {count} patterns: run `{repair}`");
     }
-    ensure(damage.is_empty(), "")
+    ensure(damage.is_empty() && files.is_empty(), "")
 }
 
 pub fn repair(accept_loss: bool, cli: &Cli) -> Result<()> {
@@ -311,11 +348,16 @@ pub fn repair(accept_loss: bool, cli: &Cli) -> Result<()> {
     })?;
 
     let damage = with_progress("repairing the store", || store.maintenance().repair())?;
-    report(&damage, cli)?;
-    if damage.lost.is_empty() {
-        return Ok(());
+    let files = damaged_files(&store, cli)?;
+    report(&damage, &files, cli)?;
+    if !damage.lost.is_empty() {
+        settle_loss(&store, &damage, accept_loss, cli)?;
     }
+    ensure(files.is_empty(), "")
+}
 
+/// Marks the lost patterns as removed if the user accepts that, and fails otherwise.
+fn settle_loss(store: &Store, damage: &Damage, accept_loss: bool, cli: &Cli) -> Result<()> {
     let hint = format!(
         "restore the lost patterns from a peer or a backup. If neither has them, run `{}`",
         command("repair --accept-loss", cli)
@@ -329,13 +371,41 @@ pub fn repair(accept_loss: bool, cli: &Cli) -> Result<()> {
     Ok(())
 }
 
-fn report(damage: &Damage, cli: &Cli) -> Result<()> {
+/// Returns each damaged file next to the log, and what to do about it.
+///
+/// `repair` does not replace these files, because their defaults are not safe: a node would accept
+/// any peer, or share paused spaces.
+fn damaged_files(store: &Store, cli: &Cli) -> Result<BTreeMap<PathBuf, String>> {
+    let directory = cli.store()?;
+    // Reading the list of memories restores its file from the replicated copy, if there is one.
+    let _ = SharedMemories::new(store, directory).list();
+
+    let of_network = store.cluster().damaged_files().into_iter();
+    // A shared memory also depends on the list and the bindings in the personal store.
+    let of_memories = sharing::damaged_files(cli.personal_store()?)
+        .into_iter()
+        .chain(ImportLedger::open(store, directory)?.damaged_files())
+        .chain(web::damaged_token_file(directory));
+    Ok(of_network
+        .map(|(path, error)| (path, error.to_string()))
+        .chain(of_memories.map(|(path, error)| (path, error.to_string())))
+        .collect())
+}
+
+fn report(damage: &Damage, files: &BTreeMap<PathBuf, String>, cli: &Cli) -> Result<()> {
+    for problem in files.values() {
+        say!("{problem}");
+    }
+
     let row = |(space, id)| json!({ "space": space, "pattern": id });
     let rows: Vec<Value> = damage.lost.iter().cloned().map(row).collect();
     if cli.json {
         let mut report = json!({ "damaged_records": damage.records, "lost": rows });
         if damage.index_mismatches > 0 {
             report["index_mismatches"] = damage.index_mismatches.into();
+        }
+        if !files.is_empty() {
+            report["damaged_files"] = files.keys().map(|path| path.to_string_lossy()).collect();
         }
         return cli.line(&report, "");
     }

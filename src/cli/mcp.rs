@@ -17,12 +17,13 @@ use consilience_memory::semantic::embed_in_background;
 use consilience_memory::sharing::SharedMemories;
 use consilience_memory::support::sync::lock;
 use consilience_memory::support::system::host_name;
-use consilience_memory::support::text::preview;
+use consilience_memory::support::text::{preview, quoted};
 use consilience_memory::{Import, ImportLedger, Imported, Memory, Outcome, Retraction};
 use serde_json::json;
 
 use crate::client_memories::{binding_directory, client_memories};
 use crate::failure::{Code, Failure, Result, ensure};
+use crate::files::name_shared_memories;
 use crate::indexing;
 use crate::input::open_decoded;
 use crate::mcp_http;
@@ -54,7 +55,8 @@ pub struct Mcp {
     /// Do not ask for confirmation before importing into a shared memory
     #[arg(long, requires = "import")]
     yes: bool,
-    /// Write all memories to this file, in the format of the official memory server, then exit
+    /// Write the memories to this file, in the format of the official memory server, then exit.
+    /// Names the shared memories and other spaces, which it leaves out
     #[arg(long, value_name = "FILE")]
     export: Option<PathBuf>,
     /// Also sync through this shared folder, for machines that are never online together (see
@@ -90,7 +92,8 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
         return import_tracked(&store, memory.primary(), path, &parsed, cli);
     }
     if let Some(path) = &options.export {
-        return Ok(memory.open()?.1.primary().export(path)?);
+        let (store, memory) = memory.open()?;
+        return export(&store, memory.primary(), path, cli);
     }
 
     let (exit_sender, exit_receiver) = channel();
@@ -247,6 +250,21 @@ fn serve_web_ui(
         }
     }
     exit_receiver.recv().unwrap_or(Ok(()))
+}
+
+/// Writes `memory` to a file, and names everything else in the store.
+fn export(store: &Store, memory: &Memory, path: &Path, cli: &Cli) -> Result<()> {
+    memory.export(path)?;
+
+    name_shared_memories(store, "export", "mcp --export FILE", cli);
+    for space in store.status()?.spaces {
+        let name = space.name.as_str();
+        if space.patterns > 0 && !space.name.is_local() && name != memory.space().name() {
+            let command = cli.hint(&format!("--space {} mcp --export FILE", quoted(name)));
+            say!("the export leaves out the space \"{name}\". To export it, run `{command}`");
+        }
+    }
+    Ok(())
 }
 
 /// Adds parsed memories without retracting any, and prints how many are new. Returns whether the

@@ -1,14 +1,18 @@
 //! `consilience placement`: lists and changes the spaces that the running node replicates.
 //!
 //! A command checks all of its spaces before it changes the first one. It never starts a node
-//! itself, because it cannot know which spaces the operator passes to `serve`.
+//! itself, because it cannot know which spaces the operator passes to `serve`. The exception is a
+//! shared memory without its space, whose node nothing else starts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use consilience::{
-    Error, ErrorKind, ErrorReason, PlacementState, SpaceName, SpacePlacement, SpaceStatus, Store,
+    Config, Error, ErrorKind, ErrorReason, PlacementState, SpaceName, SpacePlacement, SpaceStatus,
+    Store,
 };
+use consilience_memory::sharing::SharedMemory;
+use consilience_memory::support::system::host_name;
 use itertools::Itertools;
 use serde_json::json;
 
@@ -17,7 +21,7 @@ use crate::options::Cli;
 use crate::output::progress;
 use crate::scope::{self, replicated_names};
 use crate::signals::explain_interruption;
-use crate::source::open;
+use crate::source::{is_dropped, open};
 use crate::terminal::{Streams, confirm, confirm_if_interactive, say};
 
 #[derive(clap::Subcommand)]
@@ -64,6 +68,15 @@ pub enum Action {
 
 pub fn placement(action: Option<Action>, cli: &Cli) -> Result<()> {
     let store = open(cli)?;
+    let is_memory_dropped =
+        cli.shared_memory().is_some() && is_dropped(&store, SharedMemory::SPACE);
+    if is_memory_dropped && matches!(action, Some(Action::Add { .. })) && !store.is_attached() {
+        store.cluster().connect(Config {
+            name: host_name(),
+            ..Config::default()
+        })?;
+    }
+
     let node = Node::new(&store, cli)?;
     match action {
         None => node.list(),
@@ -236,6 +249,15 @@ impl<'a> Node<'a> {
         self.check_not_dropping(space)?;
         if self.state(space) == Some(PlacementState::Dropped) {
             return Ok(());
+        }
+
+        if let Some(name) = self.cli.shared_memory() {
+            let message = format!(
+                "the shared memory \"{name}\" cannot be used without its space \"{space}\". To \
+                 delete the local copy, run `{}`",
+                self.cli.hint("leave")
+            );
+            require(*space != SharedMemory::SPACE, Code::Invalid, message)?;
         }
 
         self.store.existing_space(space)?;

@@ -15,8 +15,8 @@ use crate::terminal::say;
 const ON_THE_LIST: [&str; 3] = ["invite", "join", "leave"];
 /// Commands that do not accept a shared memory in `--memory`.
 const PERSONAL_ONLY: [&str; 2] = ["setup", "share"];
-/// Commands that also work on a memory that is damaged or detached.
-const ON_THE_FILES: [&str; 3] = ["dump", "verify", "repair"];
+/// Commands that also work on a memory that is damaged or detached, or whose space was dropped.
+const ON_THE_FILES: [&str; 4] = ["dump", "verify", "repair", "placement"];
 /// Commands that sync with other members, who should know whose machine this is.
 const SYNCING: [&str; 5] = ["serve", "mcp", "open", "sync", "exchange"];
 const LONG_RUNNING: [&str; 3] = ["serve", "mcp", "open"];
@@ -47,7 +47,7 @@ pub fn select_memory(command: &str, cli: &mut Cli) -> Result<()> {
         _ => {
             let memory = memories.open(name)?;
             if SYNCING.contains(&command) {
-                memory.register()?;
+                memories.register(&memory)?;
             }
             if LONG_RUNNING.contains(&command) && cli.store()?.join("cluster.key").exists() {
                 say!(

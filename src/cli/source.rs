@@ -131,7 +131,7 @@ fn is_memory_elsewhere(cli: &Cli, store: &Store) -> Result<bool> {
     Ok(cli.store()?.join("network.key").exists())
 }
 
-fn is_dropped(store: &Store, space: &str) -> bool {
+pub fn is_dropped(store: &Store, space: &str) -> bool {
     let space = store.existing_space(space);
     space.is_err_and(|error| error.reason() == Some(ErrorReason::SpaceDropped))
 }

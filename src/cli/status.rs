@@ -230,10 +230,8 @@ fn state(peer: &PeerStatus) -> String {
         PeerState::Connecting if peer.through_others => "alive".into(),
         state => state.to_string(),
     };
-    let seconds = peer.seconds_since_contact().unwrap_or_default();
-    if peer.through_others {
-        format!("{state} {seconds} s ago")
-    } else {
-        state
+    match team::status::relayed_seconds(peer) {
+        Some(seconds) => format!("{state} {seconds} s ago"),
+        None => state,
     }
 }

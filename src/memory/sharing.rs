@@ -6,6 +6,7 @@
 //! store, so all of the user's machines attach and detach the same ones.
 
 mod attachment;
+mod authors;
 mod bindings;
 mod list;
 mod members;
@@ -23,6 +24,7 @@ use consilience::{SharedKey, Store, Ticket, platform};
 use itertools::Itertools;
 
 use self::attachment::{Attachment, Attachments};
+pub use self::authors::{dump_authors, restore_authors};
 use self::bindings::Bindings;
 pub use self::members::{Member, Membership};
 pub(crate) use self::names::equal as is_same_name;
@@ -230,8 +232,13 @@ impl SharedMemories {
         })?;
 
         let memory = self.open(&key.id())?;
-        memory.register()?;
+        self.register(&memory)?;
         Ok(memory)
+    }
+
+    /// Adds this machine to the members of `memory`, or updates its entry. Call this before syncing.
+    pub fn register(&self, memory: &SharedMemory) -> Result<()> {
+        memory.register_for(Some(&self.registry.personal().status()?.replica))
     }
 
     /// Changes the name under which the other members see the user. Fails if it is invalid.
@@ -368,6 +375,27 @@ impl SharedMemories {
             memory.store().close();
         }
     }
+}
+
+/// Checks the list of memories and the bindings of the personal store in `directory`. Returns each
+/// damaged file, with an error that says what to do about it. Changes nothing.
+pub fn damaged_files(directory: &Path) -> Vec<(PathBuf, Error)> {
+    let directory = directory.join(registry::DIRECTORY);
+    let errors = [
+        (
+            registry::LOCAL_COPY,
+            registry::read_local_copy(&directory).err(),
+        ),
+        (bindings::FILE, Bindings::read(&directory).err()),
+    ];
+    let damaged = errors
+        .into_iter()
+        .filter_map(|(name, error)| Some((directory.join(name), error?)));
+    // Only the owner of the store needs the files.
+    let is_forbidden = |path: &Path| {
+        fs::File::open(path).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
+    };
+    damaged.filter(|(path, _)| !is_forbidden(path)).collect()
 }
 
 /// Finds a memory by id or name. Ids come first, because a colleague can choose any name.

@@ -41,7 +41,7 @@ pub fn connect(memories: &SharedMemories, personal: &Store, id: &str) -> Result<
             name: host_name(),
             ..Config::default()
         })?;
-        memory.register()?;
+        memories.register(&memory)?;
     }
     Ok(memory)
 }

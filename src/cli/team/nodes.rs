@@ -195,7 +195,7 @@ impl Supervisor {
             let folder = self.settings.exchange.as_ref();
             let folder = folder.filter(|_| !self.personal.is_attached());
             let results = [
-                folder.map_or(Ok(()), |folder| node.start_exchange(folder)),
+                folder.map_or(Ok(()), |folder| node.start_exchange(&self.memories, folder)),
                 node.start_network(&self.memories, &self.settings),
                 node.keep_up(&self.memories),
             ];
@@ -225,9 +225,9 @@ impl Supervisor {
 }
 
 impl Node {
-    fn start_exchange(&mut self, folder: &Path) -> Result<()> {
+    fn start_exchange(&mut self, memories: &SharedMemories, folder: &Path) -> Result<()> {
         if self.exchange.is_none() {
-            self.memory.register()?;
+            memories.register(&self.memory)?;
             let exchanger = Exchanger::new(self.memory.store(), folder, None, None)?;
             self.exchange = Some(exchanger.start(|problem| say!("{problem}"))?);
         }
@@ -266,7 +266,7 @@ impl Node {
         Ok(())
     }
 
-    /// Updates this machine's entries, and stops dialing the machines of removed members.
+    /// Updates this machine's entries, and forgets the nodes that are no longer members.
     fn keep_up(&mut self, memories: &SharedMemories) -> Result<()> {
         let is_due = self
             .last_upkeep
@@ -280,16 +280,16 @@ impl Node {
             return Ok(());
         };
 
-        self.memory.register()?;
+        memories.register(&self.memory)?;
         let ticket = ticket::create(store, self.memory.directory(), &[])?.without_rotations();
         if network.published.as_ref() != Some(&ticket) {
             memories.add_contact(&ticket)?;
             network.published = Some(ticket);
         }
 
-        let removed = self.memory.membership()?.removed_peers();
+        let former = self.memory.membership()?.former_peers();
         for peer in store.cluster().peers()? {
-            if removed.contains(&peer.id) && !is_connected(peer.state) {
+            if former.contains(&peer.id) && !is_connected(peer.state) {
                 store.cluster().forget(&peer.id.parse()?)?;
             }
         }
@@ -341,7 +341,7 @@ impl Dialer {
         let cluster = self.memory.store().cluster();
         let peers = cluster.peers()?;
 
-        let mut skipped = self.memory.membership()?.removed_peers();
+        let mut skipped = self.memory.membership()?.former_peers();
         skipped.insert(cluster.peer_id()?.into());
         if peers.iter().any(|peer| is_connected(peer.state)) {
             let reached = peers.into_iter().filter(|peer| peer.last_contact.is_some());

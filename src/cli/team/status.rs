@@ -1,15 +1,16 @@
 //! The part of `status` that lists the shared memories and their members.
 
+use std::cmp::Reverse;
 use std::io::Write;
 use std::path::Path;
 
-use consilience::{PeerState, PeerStatus, Store};
-use consilience_memory::sharing::{Listed, Member, SharedMemories};
+use consilience::{PeerState, PeerStatus, PlacementState, Store};
+use consilience_memory::sharing::{Listed, Member, SharedMemories, SharedMemory};
 use consilience_memory::support::store::default_if_offline;
 use itertools::Itertools;
 use serde_json::{Value, json};
 
-use crate::failure::Result;
+use crate::failure::{Code, Result};
 use crate::options::Cli;
 use crate::output::Stdout;
 use crate::terminal::say;
@@ -33,35 +34,63 @@ pub struct Report {
 enum State {
     Detached,
     Failed(String),
+    /// Its space was dropped, so it cannot be opened.
+    Dropped(String),
     /// No process runs its node.
     NotServed,
+    /// Its node does not replicate its space.
+    Paused,
     NoPeers,
     Unreachable,
     Behind,
     /// In sync with some members, while others are unreachable.
     Partial,
+    /// In sync this many seconds ago, according to a heartbeat that other nodes have relayed.
+    WasInSync(Reverse<u64>),
     InSync,
+}
+
+/// Returns the age of a peer's state in seconds, if it was relayed and not seen first-hand. Whatever
+/// shows the state must also show this.
+pub fn relayed_seconds(peer: &PeerStatus) -> Option<u64> {
+    let seconds = peer.seconds_since_contact().unwrap_or_default();
+    peer.through_others.then_some(seconds)
 }
 
 impl State {
     fn of_peer(peer: &PeerStatus) -> Self {
-        match peer.state {
-            PeerState::InSync => Self::InSync,
-            PeerState::Behind { .. } => Self::Behind,
+        match (peer.state, relayed_seconds(peer)) {
+            (PeerState::InSync, None) => Self::InSync,
+            (PeerState::InSync, Some(seconds)) => Self::WasInSync(Reverse(seconds)),
+            (PeerState::Behind { .. }, _) | (PeerState::Connecting, Some(_)) => Self::Behind,
             _ => Self::Unreachable,
         }
+    }
+
+    fn age(&self) -> Option<u64> {
+        match self {
+            Self::WasInSync(Reverse(seconds)) => Some(*seconds),
+            _ => None,
+        }
+    }
+
+    /// The text that follows the label.
+    fn describe_age(&self) -> String {
+        let describe = |seconds| format!(" as of {seconds} s ago");
+        self.age().map(describe).unwrap_or_default()
     }
 
     fn label(&self) -> &'static str {
         match self {
             Self::Detached => "detached",
-            Self::Failed(_) => "failed",
+            Self::Failed(_) | Self::Dropped(_) => "failed",
             Self::NotServed => "not connected",
+            Self::Paused => "paused",
             Self::NoPeers => "no peers yet",
             Self::Unreachable => "unreachable",
             Self::Behind => "syncing",
             Self::Partial => "partly in sync",
-            Self::InSync => "in sync",
+            Self::WasInSync(_) | Self::InSync => "in sync",
         }
     }
 }
@@ -110,7 +139,10 @@ impl Report {
         };
         if report.listed.is_attached {
             let state = report.fill(memories);
-            report.state = state.unwrap_or_else(|failure| State::Failed(failure.message));
+            report.state = state.unwrap_or_else(|failure| match failure.code {
+                Code::Dropped => State::Dropped(failure.message),
+                _ => State::Failed(failure.message),
+            });
         }
         report
     }
@@ -131,23 +163,32 @@ impl Report {
         let Some(peers) = default_if_offline(cluster.peers().map(Some))? else {
             return Ok(State::NotServed);
         };
-        let has = |state| peers.iter().any(|peer| State::of_peer(peer) == state);
-        let state = if has(State::Behind) {
-            State::Behind
-        } else if has(State::InSync) {
-            State::InSync
-        } else if peers.is_empty() {
-            State::NoPeers
-        } else {
-            State::Unreachable
+        let is_paused = default_if_offline(cluster.placement())?
+            .iter()
+            .any(|placement| {
+                placement.space == SharedMemory::SPACE
+                    && placement.state != PlacementState::Replicated
+            });
+        if is_paused {
+            // Peers are in sync with this node, but only in the list of members.
+            return Ok(State::Paused);
+        }
+
+        // The worst of the reachable peers, so that the age is that of the oldest evidence.
+        let states = peers.iter().map(State::of_peer);
+        let state = match states.filter(|state| *state != State::Unreachable).min() {
+            Some(state) => state,
+            None if peers.is_empty() => State::NoPeers,
+            None => State::Unreachable,
         };
 
         self.own_id = cluster.peer_id()?.into();
         self.peers = Some(peers);
         let is_missing = |member: &Member| self.state_of(member) == Some(State::Unreachable);
-        Ok(match state {
-            State::InSync if self.members.iter().any(is_missing) => State::Partial,
-            state => state,
+        Ok(if self.members.iter().any(is_missing) {
+            state.min(State::Partial)
+        } else {
+            state
         })
     }
 
@@ -179,17 +220,19 @@ impl Report {
 
     pub fn to_json(&self) -> Value {
         let member = |member: &Member| {
+            let state = self.state_of(member);
             json!({
                 "name": member.name,
                 "id": member.id,
                 "machines": member.machines,
                 "you": member.is_user,
                 "removed": member.is_removed,
-                "state": self.state_of(member).map(|state| state.label()),
+                "state": state.as_ref().map(State::label),
+                "relayed_seconds": state.as_ref().and_then(State::age),
             })
         };
         let failure = match &self.state {
-            State::Failed(message) => Some(message),
+            State::Failed(message) | State::Dropped(message) => Some(message),
             _ => None,
         };
         json!({
@@ -197,6 +240,7 @@ impl Report {
             "id": self.listed.id,
             "store": self.listed.directory.to_string_lossy(),
             "state": self.state.label(),
+            "relayed_seconds": self.state.age(),
             "failure": failure,
             "patterns": self.patterns,
             "root": self.root,
@@ -213,7 +257,12 @@ impl Report {
                 format!("{} (you; another machine is unreachable)", member.name)
             }
             _ if member.is_user => format!("{} (you)", member.name),
-            Some(state) => format!("{} ({})", member.name, state.label()),
+            Some(state) => format!(
+                "{} ({}){}",
+                member.name,
+                state.label(),
+                state.describe_age()
+            ),
             None => member.name.clone(),
         };
         let current = self.members.iter().filter(|member| !member.is_removed);
@@ -231,6 +280,11 @@ impl Report {
             State::Failed(message) => {
                 let repair = cli.hint_for_memory(name, "repair");
                 say!("{message}. If its files are damaged, run `{repair}`");
+            }
+            State::Dropped(_) | State::Paused => {
+                let add = format!("placement add {}", SharedMemory::SPACE);
+                let add = cli.hint_for_memory(name, &add);
+                say!("this machine does not replicate \"{name}\". To resume, run `{add}`");
             }
             State::Partial => say!(
                 "an unreachable machine of \"{name}\" is offline, or has another key after a removal"
@@ -253,6 +307,7 @@ pub fn print(reports: &[Report], cli: &Cli) -> Result<()> {
     writeln!(Stdout)?;
     let rows = reports.iter().map(|report| {
         let mut row = report.to_json();
+        row["state"] = format!("{}{}", report.state.label(), report.state.describe_age()).into();
         row["members"] = report.describe_members().into();
         row
     });

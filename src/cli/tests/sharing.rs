@@ -34,6 +34,11 @@ fn messages(store: &Path, args: &[&str]) -> String {
     fails(store, 0, args)
 }
 
+/// The author of the shared fact that contains `word`.
+fn author(store: &Path, word: &str) -> Value {
+    json(&ok(store, &["search", word, "--json"]))["author"].take()
+}
+
 fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
@@ -505,6 +510,186 @@ fn status_shows_which_members_have_the_new_key() {
         shows("bob (in sync), carol (unreachable)")
     });
     assert_eq!(memories(anna)[0]["state"], "partly in sync");
+}
+
+#[test]
+fn a_node_that_was_deleted_by_leaving_is_not_missed_after_joining_again() {
+    let folder = tempfile::tempdir().unwrap();
+    let stores = ["anna", "bob"].map(|name| folder.path().join(name));
+    let _servers = stores.each_ref().map(|store| Served::start(store, &[]));
+    let [anna, bob] = &stores;
+    let ticket = ok(anna, &["share", "team", "--as", "anna"]);
+    ok(bob, &["join", ticket.trim(), "--as", "bob"]);
+    ok(bob, &["--memory", "team", "remember", "Before leaving"]);
+    ok(bob, &["--memory", "team", "wait"]);
+
+    ok(bob, &["--memory", "team", "leave", "--yes"]);
+    ok(bob, &["join", ticket.trim(), "--as", "bob"]);
+    ok(bob, &["--memory", "team", "wait"]);
+    let user = memories(bob)[0]["members"][1].take();
+    assert_eq!(user["machines"].as_array().unwrap().len(), 1, "{user}");
+    assert_eq!(user["state"], Value::Null);
+    assert_eq!(author(bob, "leaving"), "bob");
+    until("Anna lists only the new node", || {
+        ok(anna, &["--memory", "team", "peers", "--json"])
+            .lines()
+            .count()
+            == 1
+    });
+}
+
+#[test]
+fn status_shows_the_age_of_a_relayed_state() {
+    let folder = tempfile::tempdir().unwrap();
+    let stores = ["anna", "bob", "hub"].map(|name| folder.path().join(name));
+    let _servers = stores.each_ref().map(|store| Served::start(store, &[]));
+    let [anna, bob, hub] = &stores;
+    let ticket = ok(hub, &["share", "team", "--as", "hub"]);
+    ok(anna, &["join", ticket.trim(), "--as", "anna"]);
+    let annas_node = Store::options().attached().open(directory(anna)).unwrap();
+    let id = annas_node.cluster().peer_id().unwrap().to_string();
+    ok(bob, &["join", ticket.trim(), "--as", "bob"]);
+    ok(bob, &["--memory", "team", "isolate", &id]);
+
+    until("the hub has relayed Bob's state", || {
+        ok(anna, &["status"]).contains("bob (in sync) as of ")
+    });
+    let memory = &memories(anna)[0];
+    let ages = [1, 2].map(|member| memory["members"][member]["relayed_seconds"].is_u64());
+    assert_eq!(ages, [true, false], "{memory}");
+    assert!(memory["relayed_seconds"].is_u64(), "{memory}");
+}
+
+#[test]
+fn a_paused_memory_is_not_shown_as_syncing() {
+    let folder = tempfile::tempdir().unwrap();
+    let anna = folder.path().join("anna");
+    let _served = Served::start(&anna, &[]);
+    ok(&anna, &["share", "team"]);
+    ok(
+        &anna,
+        &["--memory", "team", "placement", "pause", "default"],
+    );
+    assert_eq!(memories(&anna)[0]["state"], "paused");
+}
+
+#[test]
+fn the_space_of_a_memory_cannot_be_dropped_for_good() {
+    let folder = tempfile::tempdir().unwrap();
+    let [anna, bob] = ["anna", "bob"].map(|name| folder.path().join(name));
+    let _annas_server = Served::start(&anna, &[]);
+    let bobs_server = Served::start(&bob, &[]);
+    let ticket = ok(&anna, &["share", "team"]);
+    ok(&anna, &["--memory", "team", "remember", "Ships on Fridays"]);
+    ok(&bob, &["join", ticket.trim()]);
+
+    let dropping = ["--memory", "team", "placement", "drop", "default", "--yes"];
+    assert!(fails(&bob, 14, &dropping).contains("leave"));
+
+    // By its directory, the memory is a store like any other.
+    ok(&directory(&bob), &dropping[2..]);
+    drop(bobs_server);
+    assert!(messages(&bob, &["status"]).contains("--memory team placement add default"));
+    ok(&bob, &["--memory", "team", "placement", "add", "default"]);
+    let _bobs_server = Served::start(&bob, &[]);
+    until("the fact is back", || {
+        ok(&bob, &["--memory", "team", "ls"]).contains("Fridays")
+    });
+}
+
+#[test]
+fn every_backup_names_what_it_leaves_out() {
+    let team = Team::new();
+    ok(&team.anna, &["remember", "Likes night trains"]);
+    let file = team.directory.path().join("backup.jsonl");
+    let export = ["mcp", "--export", text(&file)];
+    for command in [&export[..], &["dump", "--all"]] {
+        let said = messages(&team.anna, command);
+        assert!(
+            said.contains("shared memory \"team\""),
+            "{command:?}: {said}"
+        );
+    }
+
+    ok(&team.anna, &["--space", "work", "remember", "Has a desk"]);
+    assert!(messages(&team.anna, &export).contains("space \"work\""));
+    let said = messages(&team.anna, &[&["--memory", "team"], &export[..]].concat());
+    assert!(!said.contains("leaves out"), "{said}");
+}
+
+#[test]
+fn a_backup_keeps_the_authors_without_making_them_members() {
+    let team = Team::new();
+    ok(
+        &team.bob,
+        &["--memory", "team", "remember", "Ships on Fridays"],
+    );
+    team.sync();
+    let file = team.directory.path().join("backup.jsonl");
+
+    // Each store loads the backup of the one before it.
+    let mut store = team.anna.clone();
+    for (number, options) in [&[][..], &["--restore"], &["--space", "default"]]
+        .iter()
+        .enumerate()
+    {
+        ok(
+            &store,
+            &["--memory", "team", "dump", "--all", "-o", text(&file)],
+        );
+        store = team.directory.path().join(number.to_string());
+        ok(&store, &["share", "team", "--as", "carol"]);
+        let load = ["--memory", "team", "load", text(&file), "--yes"];
+        ok(&store, &[&load[..], options].concat());
+
+        assert_eq!(author(&store, "Fridays"), "bob", "{options:?}");
+        assert_eq!(memories(&store)[0]["members"].as_array().unwrap().len(), 1);
+    }
+}
+
+#[test]
+fn verify_and_repair_fail_while_a_small_file_is_damaged() {
+    let team = Team::new();
+    let shared = directory(&team.anna);
+    fs::create_dir(team.anna.join("imports")).unwrap();
+    let personal = [
+        "network.key",
+        "cluster.key",
+        "peers.json",
+        "spaces.json",
+        "http.token",
+        "imports/0.json",
+        "shared/bindings.json",
+        "shared/attached.json",
+    ];
+    let personal = personal.map(|file| ("personal", team.anna.join(file)));
+    let of_the_memory = [
+        shared.join("peers.json"),
+        team.anna.join("shared/bindings.json"),
+    ];
+
+    for (memory, path) in personal
+        .into_iter()
+        .chain(of_the_memory.map(|path| ("team", path)))
+    {
+        let original = fs::read(&path);
+        fs::write(&path, "x").unwrap();
+        for command in ["verify", "repair"] {
+            let output = run(&team.anna, &["--memory", memory, command, "--json"]);
+            assert_eq!(output.status.code(), Some(1), "{command} {path:?}");
+            let report = json(&String::from_utf8(output.stdout).unwrap());
+            assert_eq!(report["damaged_files"], json!([path]));
+            assert!(String::from_utf8_lossy(&output.stderr).contains("delete"));
+        }
+        assert_eq!(fs::read(&path).unwrap(), b"x");
+
+        match original {
+            Ok(content) => fs::write(&path, content).unwrap(),
+            Err(_) => fs::remove_file(&path).unwrap(),
+        }
+        ok(&team.anna, &["--memory", memory, "verify"]);
+    }
+    ok(&team.anna, &["repair"]);
 }
 
 #[test]

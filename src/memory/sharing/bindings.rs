@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::registry::{read_json, write_json};
 use crate::error::Result;
 
-const FILE: &str = "bindings.json";
+pub const FILE: &str = "bindings.json";
 
 /// The id of a memory for each canonical path.
 #[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
@@ -20,7 +20,8 @@ pub struct Bindings(BTreeMap<PathBuf, String>);
 
 impl Bindings {
     pub fn read(directory: &Path) -> Result<Self> {
-        read_json(&directory.join(FILE))
+        let hint = "delete the file and bind each directory again";
+        read_json(&directory.join(FILE)).map_err(|error| error.with_hint(hint))
     }
 
     /// Changes the file in `directory`, whose lock the caller must hold.

@@ -3,6 +3,10 @@
 //! The membership is kept in the memory's hidden settings space. Each machine writes a pattern
 //! `machine/REPLICA` that names its owner, and a removal writes `removed/MEMBER`. The membership is
 //! only informational: any member can forge it, and access depends on the key alone.
+//!
+//! A machine that leaves and joins again has a new replica, whose record supersedes the earlier one.
+//! That record stays, because it names the author of the earlier facts. For the replicas of another
+//! memory, whose dump was loaded, a pattern `writer/REPLICA` holds just that name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,6 +26,7 @@ use crate::view::{parse_episode_id, text};
 
 const MACHINE: &str = "machine/";
 const REMOVED: &str = "removed/";
+pub const WRITER: &str = "writer/";
 /// The most records that are read. A hostile member can write any number.
 const RECORDS_MAX: usize = 1024;
 /// The most names in [`Membership::author`].
@@ -35,6 +40,8 @@ pub struct Membership {
     members: Vec<Member>,
     /// The name of the owner of each machine, by replica id.
     owners: BTreeMap<String, String>,
+    /// The peer ids of the nodes that were deleted when their owners left.
+    superseded_peers: BTreeSet<String>,
 }
 
 /// A person, with all their machines.
@@ -61,6 +68,9 @@ struct Machine {
     member: Identity,
     host: String,
     peer: Option<String>,
+    /// Identifies the machine across leaving and joining again. Earlier versions do not record it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    id: Option<String>,
 }
 
 impl Membership {
@@ -71,22 +81,40 @@ impl Membership {
         };
 
         let mut membership = Self::default();
-        let mut members = BTreeMap::new();
+        let mut machines = Vec::new();
+        let mut writers = BTreeMap::new();
         let mut removed = BTreeSet::new();
         let mut records: Vec<Pattern> = space.iter().take(RECORDS_MAX).try_collect()?;
-        // Oldest first, so that a person's latest name wins.
+        // Oldest first, so that the latest name of a person and record of a machine win.
         records.sort_by_key(Pattern::last_observed);
         for pattern in &records {
             let key = pattern.id.as_str();
             removed.extend(key.strip_prefix(REMOVED));
+            if let Some(replica) = key.strip_prefix(WRITER) {
+                writers.insert(replica.to_owned(), sanitize(text(pattern)));
+            }
             if let Some(replica) = key.strip_prefix(MACHINE)
                 && let Ok(machine) = serde_json::from_str::<Machine>(text(pattern))
             {
-                let id = sanitize(&machine.member.id);
-                membership.owners.insert(replica.into(), id.clone());
-                let member = members.entry(id).or_insert_with_key(|id| Member::new(id));
+                machines.push((replica, machine));
+            }
+        }
+
+        let mut members = BTreeMap::new();
+        for (index, (replica, machine)) in machines.iter().enumerate() {
+            let id = sanitize(&machine.member.id);
+            membership.owners.insert((*replica).into(), id.clone());
+            let member = members.entry(id).or_insert_with_key(|id| Member::new(id));
+            let mut later = machines[index + 1..].iter();
+            if later.any(|(_, other)| other.supersedes(machine)) {
+                membership.superseded_peers.extend(machine.peer.clone());
+            } else {
                 member.add(machine);
             }
+        }
+        // A store that gets a new replica id can keep its peer id.
+        for peer in members.values().flat_map(|member| &member.peers) {
+            membership.superseded_peers.remove(peer);
         }
 
         let names = members.values().map(|member| member.name.clone());
@@ -98,6 +126,9 @@ impl Membership {
         }
         for owner in membership.owners.values_mut() {
             *owner = members[owner.as_str()].name.clone();
+        }
+        for (replica, name) in writers {
+            membership.owners.entry(replica).or_insert(name);
         }
         membership.members = members.into_values().collect();
         membership.members.sort_by(|a, b| a.name.cmp(&b.name));
@@ -113,6 +144,17 @@ impl Membership {
     pub fn removed_peers(&self) -> BTreeSet<String> {
         let removed = self.members.iter().filter(|member| member.is_removed);
         removed.flat_map(|member| member.peers.clone()).collect()
+    }
+
+    /// Returns the peer ids that are not worth dialing or listing: those of removed members, and of
+    /// the nodes that a machine had before it left and joined again.
+    pub fn former_peers(&self) -> BTreeSet<String> {
+        &self.removed_peers() | &self.superseded_peers
+    }
+
+    /// Returns the name of the owner of each replica, by replica id.
+    pub(super) fn owners(&self) -> &BTreeMap<String, String> {
+        &self.owners
     }
 
     /// Finds a member by id or by name, ignoring letter case. Fails unless exactly one matches.
@@ -169,16 +211,32 @@ impl Member {
         }
     }
 
-    fn add(&mut self, machine: Machine) {
+    fn add(&mut self, machine: &Machine) {
         self.name = sanitize(&machine.member.name);
         self.machines.push(sanitize(&machine.host));
         self.machines.sort();
-        self.peers.extend(machine.peer);
+        self.peers.extend(machine.peer.clone());
     }
 }
 
+impl Machine {
+    /// Whether this record is for the same machine as `earlier`.
+    fn supersedes(&self, earlier: &Self) -> bool {
+        self.id.is_some() && self.id == earlier.id && self.member.id == earlier.member.id
+    }
+}
+
+/// Derives the id of a machine from the replica id of its personal store, which outlives the shared
+/// one. Colleagues cannot link the ids in different memories.
+fn machine_id(member: &Identity, personal_replica: &str) -> String {
+    let mut hasher = blake3::Hasher::new_derive_key("consilience 2 machine id");
+    hasher.update(member.id.as_bytes());
+    hasher.update(personal_replica.as_bytes());
+    hasher.finalize().to_hex()[..16].to_owned()
+}
+
 /// Adds this machine to the membership, unless it is already there.
-pub fn register(store: &Store, member: &Identity) -> Result<()> {
+pub fn register(store: &Store, member: &Identity, personal_replica: Option<&str>) -> Result<()> {
     let space = store.cluster().settings()?;
     let id = format!("{MACHINE}{}", store.status()?.replica);
     let stored = space.get(&id)?;
@@ -186,10 +244,12 @@ pub fn register(store: &Store, member: &Identity) -> Result<()> {
         stored.and_then(|stored| serde_json::from_str(text(&stored)).ok());
 
     let peer = store.cluster().peer_id().ok().map(String::from);
+    let own_id = personal_replica.map(|replica| machine_id(member, replica));
     let machine = Machine {
         member: member.clone(),
         host: host_name(),
         peer: peer.or_else(|| stored.as_ref()?.peer.clone()),
+        id: own_id.or_else(|| stored.as_ref()?.id.clone()),
     };
     if stored.as_ref() != Some(&machine) {
         let text = serde_json::to_string(&machine).map_err(io::Error::from)?;

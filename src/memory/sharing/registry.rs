@@ -17,7 +17,9 @@ use super::list::ReplicatedList;
 use crate::error::{Context, ErrorKind, Result, require};
 use crate::support::files::replace;
 
-const LOCAL_COPY: &str = "attached.json";
+pub const LOCAL_COPY: &str = "attached.json";
+/// The name of [`Registry::directory`] in the personal store.
+pub const DIRECTORY: &str = "shared";
 
 /// The list of shared memories of one personal store.
 pub struct Registry {
@@ -41,9 +43,13 @@ impl Registry {
         let personal_directory = absolute.unwrap_or_else(|_| personal_directory.into());
         Self {
             personal,
-            directory: personal_directory.join("shared"),
+            directory: personal_directory.join(DIRECTORY),
             personal_directory,
         }
+    }
+
+    pub fn personal(&self) -> &Store {
+        &self.personal
     }
 
     pub fn directory(&self) -> &Path {
@@ -108,16 +114,13 @@ impl Registry {
 
     fn read_copies(&self) -> Result<Copies> {
         let replicated = ReplicatedList::read(&self.personal, &self.personal_directory)?;
-        let local: Attachments = match read_json(&self.directory.join(LOCAL_COPY)) {
+        let local = match read_local_copy(&self.directory) {
             Ok(local) => local,
             // The next update rebuilds the file from the other copy.
             Err(_) if replicated.as_ref().is_some_and(|list| !list.is_empty()) => {
                 Attachments::default()
             }
-            Err(error) => {
-                let hint = "delete the file and join each memory again, which keeps its data";
-                return Err(format!("{error}: {hint}").into());
-            }
+            Err(error) => return Err(error),
         };
 
         let mut merged = Attachments::default();
@@ -133,6 +136,12 @@ impl Registry {
             merged,
         })
     }
+}
+
+/// Reads this machine's copy of the list from [`Registry::directory`].
+pub fn read_local_copy(directory: &Path) -> Result<Attachments> {
+    let hint = "delete the file and join each memory again, which keeps its data";
+    read_json(&directory.join(LOCAL_COPY)).map_err(|error| format!("{error}: {hint}").into())
 }
 
 /// Parses a file, or returns the default value if it is missing.

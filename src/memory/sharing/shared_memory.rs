@@ -11,9 +11,6 @@ use super::names::sanitize;
 use crate::error::Result;
 use crate::memory::Memory;
 
-/// The space of a shared store that holds its memories.
-const SPACE: &str = "default";
-
 /// A shared memory whose store is open. Everything in it may have been written by a colleague.
 pub struct SharedMemory {
     id: String,
@@ -26,6 +23,9 @@ pub struct SharedMemory {
 }
 
 impl SharedMemory {
+    /// The space of a shared store that holds its memories.
+    pub const SPACE: &str = "default";
+
     pub(super) fn new(
         store: Store,
         directory: &Path,
@@ -39,7 +39,7 @@ impl SharedMemory {
             id: key.id(),
             name: name.into(),
             directory: directory.into(),
-            memory: Memory::new(store.space(SPACE)?),
+            memory: Memory::new(store.space(Self::SPACE)?),
             store,
             user: Some(attachment.member().clone()),
         })
@@ -54,7 +54,7 @@ impl SharedMemory {
             id: key.id(),
             name: sanitize(key.name()),
             directory: directory.into(),
-            memory: Memory::new(store.space(SPACE)?),
+            memory: Memory::new(store.space(Self::SPACE)?),
             store: store.clone(),
             user: None,
         }))
@@ -115,10 +115,17 @@ impl SharedMemory {
         Ok(labels.map(sanitize).collect())
     }
 
-    /// Adds this machine to the list of members, or updates its entry. Call this before syncing.
+    /// Adds this machine to the list of members, or updates its entry. Cannot tell that the entry
+    /// replaces one from before the user left the memory.
+    #[deprecated(note = "use `SharedMemories::register`")]
     pub fn register(&self) -> Result<()> {
+        self.register_for(None)
+    }
+
+    /// `personal_replica` is the replica id of the personal store on this machine.
+    pub(super) fn register_for(&self, personal_replica: Option<&str>) -> Result<()> {
         match &self.user {
-            Some(user) => members::register(&self.store, user),
+            Some(user) => members::register(&self.store, user, personal_replica),
             None => Ok(()),
         }
     }

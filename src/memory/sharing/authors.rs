@@ -1,0 +1,42 @@
+//! Carries the names of a shared memory's authors through its dumps.
+//!
+//! A fact records only the replicas that wrote it, and the names of their owners are in the settings
+//! space, which [`Store::dump`] leaves out. A backup therefore ends with a dump of a settings space
+//! that holds these names and nothing else. Loading it adds no members and no removals.
+
+use std::io::Write;
+
+use consilience::{Observation, Store};
+
+use super::members::{Membership, WRITER};
+use crate::error::Result;
+
+/// Writes the names of the authors that `store` knows, to follow the output of [`Store::dump`].
+/// Writes nothing if there are none. [`Store::load`] loads them together with the facts.
+pub fn dump_authors(store: &Store, output: &mut dyn Write) -> Result<()> {
+    let membership = Membership::read(store, None)?;
+    if membership.owners().is_empty() {
+        return Ok(());
+    }
+
+    let names = Store::in_memory()?;
+    add_missing(&membership, &names)?;
+    Ok(names.cluster().settings()?.dump(output)?)
+}
+
+/// Adds the names of the authors in `dump` to `store`. [`Store::restore`] skips them, and so does a
+/// load of one space.
+pub fn restore_authors(mut dump: &[u8], store: &Store) -> Result<()> {
+    let dump = Store::from_dump(&mut dump)?;
+    add_missing(&Membership::read(&dump, None)?, store)
+}
+
+fn add_missing(source: &Membership, store: &Store) -> Result<()> {
+    let known = Membership::read(store, None)?;
+    let owners = source.owners().iter();
+    let missing = owners.filter(|(replica, _)| !known.owners().contains_key(*replica));
+    let records = missing
+        .map(|(replica, name)| Observation::new(format!("{WRITER}{replica}")).text(name.as_str()));
+    store.cluster().settings()?.observe_all(records)?;
+    Ok(())
+}

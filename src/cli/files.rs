@@ -35,9 +35,6 @@ const COMPARED_FIELDS: [&str; 7] = [
     "metadata",
 ];
 
-const DAMAGED: consilience_memory::ErrorKind =
-    consilience_memory::ErrorKind::Store(ErrorKind::Damaged);
-
 pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Result<()> {
     let store = source.open(cli)?;
     let space = if all { None } else { Some(space(cli, &store)?) };
@@ -48,15 +45,7 @@ pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Resul
         let mut output = BufWriter::new(output);
         match &space {
             Some(space) => space.dump(&mut output)?,
-            None => {
-                store.dump(&mut output)?;
-                match sharing::dump_authors(&store, &mut output) {
-                    Err(error) if error.kind() == DAMAGED => {
-                        say!("warning: the dump leaves out the names of the authors: {error}");
-                    }
-                    result => result?,
-                }
-            }
+            None => dump_store(&store, &mut output)?,
         }
         Ok(output.flush()?)
     };
@@ -74,8 +63,20 @@ pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Resul
     written.context(format!("cannot write {}", path.display()))
 }
 
-/// Names the shared memories that a backup of `store` leaves out. `kind` is the word for the backup,
-/// and `arguments` are those of the command that writes one.
+/// Writes all spaces, and the names of the authors if the store is a shared memory.
+fn dump_store(store: &Store, output: &mut dyn Write) -> Result<()> {
+    store.dump(output)?;
+    match sharing::dump_authors(store, output) {
+        Err(error) if error.kind() == consilience_memory::ErrorKind::Store(ErrorKind::Damaged) => {
+            say!("warning: the dump leaves out the names of the authors: {error}");
+            Ok(())
+        }
+        result => Ok(result?),
+    }
+}
+
+/// Names the shared memories that a backup of `store` leaves out. `kind` is the word for the
+/// backup, and `arguments` are those of the command that writes one.
 pub fn name_shared_memories(store: &Store, kind: &str, arguments: &str, cli: &Cli) {
     match left_out_memories(store, arguments, cli) {
         Ok(memories) => {

@@ -236,7 +236,7 @@ impl SharedMemories {
         Ok(memory)
     }
 
-    /// Adds this machine to the members of `memory`, or updates its entry. Call this before syncing.
+    /// Adds this machine to the members of `memory`, or updates its entry. Call this before a sync.
     pub fn register(&self, memory: &SharedMemory) -> Result<()> {
         memory.register_for(Some(&self.registry.personal().status()?.replica))
     }

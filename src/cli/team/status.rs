@@ -50,8 +50,8 @@ enum State {
     InSync,
 }
 
-/// Returns the age of a peer's state in seconds, if it was relayed and not seen first-hand. Whatever
-/// shows the state must also show this.
+/// Returns the age of a peer's state in seconds, if it was relayed and not seen first-hand.
+/// Whatever shows the state must also show this.
 pub fn relayed_seconds(peer: &PeerStatus) -> Option<u64> {
     let seconds = peer.seconds_since_contact().unwrap_or_default();
     peer.through_others.then_some(seconds)

@@ -1,8 +1,8 @@
 //! Carries the names of a shared memory's authors through its dumps.
 //!
-//! A fact records only the replicas that wrote it, and the names of their owners are in the settings
-//! space, which [`Store::dump`] leaves out. A backup therefore ends with a dump of a settings space
-//! that holds these names and nothing else. Loading it adds no members and no removals.
+//! A fact records only the replicas that wrote it, and the names of their owners are in the
+//! settings space, which [`Store::dump`] leaves out. A backup therefore ends with a dump of a
+//! settings space that holds only these names. Loading it adds no members and no removals.
 
 use std::io::Write;
 

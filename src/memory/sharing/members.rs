@@ -4,9 +4,9 @@
 //! `machine/REPLICA` that names its owner, and a removal writes `removed/MEMBER`. The membership is
 //! only informational: any member can forge it, and access depends on the key alone.
 //!
-//! A machine that leaves and joins again has a new replica, whose record supersedes the earlier one.
-//! That record stays, because it names the author of the earlier facts. For the replicas of another
-//! memory, whose dump was loaded, a pattern `writer/REPLICA` holds just that name.
+//! A machine that leaves and joins again has a new replica, whose record supersedes the earlier
+//! one. That record stays, because it names the author of the earlier facts. For the replicas of
+//! another memory, whose dump was loaded, a pattern `writer/REPLICA` holds just that name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -221,8 +221,8 @@ fn load_or_create_token(folder: &Path) -> io::Result<(String, Option<PathBuf>)> 
     Ok(read().unwrap_or((token, None)))
 }
 
-/// Returns the token file of the store in `directory` if it holds no valid token, with an error that
-/// says what to do about it. Until then, each server uses a token of its own.
+/// Returns the token file of the store in `directory` if it holds no valid token, with an error
+/// that says what to do about it. Until then, each server uses a token of its own.
 pub fn damaged_token_file(directory: &Path) -> Option<(PathBuf, Error)> {
     let path = directory.join(TOKEN_FILE);
     if is_valid_token(&String::from_utf8_lossy(&fs::read(&path).ok()?)) {

@@ -11,7 +11,7 @@ use std::{fs, io};
 use consilience::{Space, Store};
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Context, Result};
+use crate::error::{Context, Error, Result};
 use crate::import::source::TAG_LEN;
 use crate::support::files::replace;
 
@@ -46,7 +46,7 @@ impl ImportLedger {
     }
 
     /// Returns each record that cannot be parsed, with an error that says what to do about it.
-    pub fn damaged_files(&self) -> Vec<(PathBuf, crate::Error)> {
+    pub fn damaged_files(&self) -> Vec<(PathBuf, Error)> {
         let hint = "delete it, and later imports retract nothing that the recorded files added";
         let entries = fs::read_dir(&self.directory)
             .into_iter()

@@ -18,6 +18,7 @@ mod packed;
 mod read_only;
 mod reader;
 mod rows;
+mod segments;
 #[cfg(feature = "internals")]
 mod sim;
 mod sled;

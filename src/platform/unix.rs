@@ -9,8 +9,9 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use rustix::fs::{FlockOperation, flock, fsync, statvfs};
-use rustix::io::Errno;
+use rustix::fs::{FlockOperation, Mode, OFlags, flock, fsync, openat, statvfs};
+use rustix::io::{Errno, retry_on_intr};
+use rustix::process::{Resource, getrlimit};
 
 pub use self::process::{boot_id, is_suspended, locking_process};
 pub use self::socket::{Listener, Stream};
@@ -34,6 +35,20 @@ impl Directory {
     pub fn info(&self) -> io::Result<FileInfo> {
         file_info(&self.0)
     }
+
+    /// Opens one of its files for reading, even if the directory is no longer at `_path`.
+    pub fn open_file(&self, _path: &Path, name: &str) -> io::Result<File> {
+        let flags = OFlags::RDONLY | OFlags::CLOEXEC;
+        Ok(retry_on_intr(|| openat(&self.0, name, flags, Mode::empty()))?.into())
+    }
+}
+
+/// The number of files that this process may have open.
+pub fn open_files_max() -> usize {
+    let limit = getrlimit(Resource::Nofile).current;
+    limit.map_or(usize::MAX, |limit| {
+        usize::try_from(limit).unwrap_or(usize::MAX)
+    })
 }
 
 /// Creates a file for reading and writing. Fails if it exists.

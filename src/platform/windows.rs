@@ -69,6 +69,18 @@ impl Directory {
     pub fn info(&self) -> io::Result<FileInfo> {
         file_info(&self.0)
     }
+
+    /// Opens one of its files for reading. `path` is the path of the directory, which cannot be
+    /// moved while a file in it is open.
+    #[allow(clippy::unused_self, reason = "Unix needs the handle")]
+    pub fn open_file(&self, path: &Path, name: &str) -> io::Result<File> {
+        super::open(OpenOptions::new().read(true), &path.join(name))
+    }
+}
+
+/// The number of files that this process may have open. Windows has no practical limit.
+pub fn open_files_max() -> usize {
+    usize::MAX
 }
 
 /// Opens a file or a directory with these access rights.

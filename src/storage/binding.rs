@@ -137,7 +137,7 @@ fn is_damaged(log: &Log, start: Position, end: Position) -> io::Result<bool> {
     let mut ends_with_marker = false;
     let mut position = log.file_start(start.min(log.end().saturating_sub(1)));
     while position < end.min(log.end()) {
-        let Ok(record) = log.read(position) else {
+        let Some(record) = log.read_intact(position)? else {
             // A killed process leaves preallocated zeros after its last record.
             return Ok(!is_zeroed(log, position)?);
         };

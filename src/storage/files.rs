@@ -5,19 +5,21 @@
 //! that are discarded on close.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, OpenOptions};
+use std::fs;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockWriteGuard};
+use std::sync::{Arc, Mutex};
 
 use serde::{Deserialize, Serialize};
 use tempfile::SpooledTempFile;
 
 use super::drops::DROPS_FORMAT;
 use super::lock;
+use super::log::FILE_MAX;
+use super::segments::Segments;
 use crate::model::codec::{encode, read};
-use crate::platform::{self, Directory, Visibility};
+use crate::platform::{self, Visibility};
 use crate::replica::Position;
 
 /// An append-only byte sequence, stored in segment files that are deleted oldest first. Readers on
@@ -46,6 +48,11 @@ pub trait Files: Send + Sync {
     /// store. Durable when it returns. Does not change [`Files::format`].
     fn allow_drops(&self) -> io::Result<()> {
         Ok(())
+    }
+
+    /// The size in bytes above which the log rotates to a new file.
+    fn file_max(&self) -> u64 {
+        FILE_MAX
     }
 
     /// Whether the files outlive the process.
@@ -110,9 +117,7 @@ struct LogStamp {
 
 /// Log files in a dedicated directory, each named after its start position.
 pub struct LogDirectory {
-    path: PathBuf,
-    handle: Directory,
-    open: RwLock<BTreeMap<Position, Arc<File>>>,
+    segments: Segments,
     tail: Mutex<Tail>,
     is_read_only: bool,
     format: AtomicU32,
@@ -146,49 +151,15 @@ impl LogDirectory {
     }
 
     fn open_files(path: PathBuf, is_read_only: bool) -> io::Result<Self> {
-        let mut open = BTreeMap::new();
-        for entry in fs::read_dir(&path)? {
-            let path = entry?.path();
-            let name = path
-                .file_name()
-                .and_then(|name| name.to_str())
-                .unwrap_or_default();
-            let start = name
-                .strip_suffix(".log")
-                .and_then(|start| start.parse().ok());
-            // Require the canonical name, so that a renamed copy cannot replace the file.
-            let Some(start) = start.filter(|start| file_name(*start) == name) else {
-                // Ignore files added by file managers and file systems, but warn about copies of
-                // log files, because the original may be gone. Copies whose name still starts with
-                // the log position are reported by `process/conflicted.rs`.
-                if name.contains(".log") && !name.starts_with('0') {
-                    let path = path.display();
-                    tracing::warn!("{path} is ignored: its name is not a valid log file name");
-                }
-
-                continue;
-            };
-
-            let file = platform::open(OpenOptions::new().read(true).write(!is_read_only), &path)?;
-            open.insert(start, Arc::new(file));
+        let segments = Segments::open(path, is_read_only)?;
+        let last = segments.lengths()?.pop_last();
+        if let Some((start, _)) = last
+            && !is_read_only
+        {
+            segments.writable(start)?;
         }
 
-        let mut end = 0;
-        for (start, file) in open.clone() {
-            let length = file.metadata()?.len();
-            if length == 0 && start < end {
-                // Left over from a failed rotation, after which the log continued in the old file.
-                open.remove(&start);
-                if !is_read_only {
-                    platform::remove_file(&path.join(file_name(start)))?;
-                }
-            } else {
-                end = start + length;
-            }
-        }
-
-        let handle = Directory::open(&path)?;
-        let open = RwLock::new(open);
+        let end = last.map_or(0, |(start, length)| start + length);
         let tail = Mutex::new(Tail {
             end,
             preallocated_end: end,
@@ -198,9 +169,7 @@ impl LogDirectory {
         let format = AtomicU32::new(1);
         let raise_format = Box::new(|_| Ok(())) as _;
         Ok(Self {
-            path,
-            handle,
-            open,
+            segments,
             tail,
             is_read_only,
             format,
@@ -216,28 +185,11 @@ impl LogDirectory {
         self
     }
 
-    /// The file that contains a position, and where it starts.
-    fn file(&self, at: Position) -> io::Result<(Position, Arc<File>)> {
-        let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
-        let file = open.range(..=at).next_back();
-        file.map(|(start, file)| (*start, file.clone()))
-            .ok_or_else(|| {
-                io::Error::new(
-                    io::ErrorKind::NotFound,
-                    format!("position {at} is no longer in the log"),
-                )
-            })
-    }
-
-    fn files_mut(&self) -> RwLockWriteGuard<'_, BTreeMap<Position, Arc<File>>> {
-        self.open.write().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Truncates the preallocated zeros.
     fn trim(&self) -> io::Result<()> {
         let mut tail = lock(&self.tail);
         if tail.preallocated_end > tail.end {
-            let (start, file) = self.file(tail.end)?;
+            let (start, file) = self.segments.writable(tail.end)?;
             file.set_len(tail.end - start)?;
             tail.preallocated_end = tail.end;
         }
@@ -245,7 +197,7 @@ impl LogDirectory {
     }
 
     fn stamp(&self) -> io::Result<LogStamp> {
-        let (start, file) = self.file(Position::MAX)?;
+        let (start, file) = self.segments.readable(Position::MAX)?;
         let info = platform::file_info(&file)?;
         Ok(LogStamp {
             start,
@@ -254,35 +206,16 @@ impl LogDirectory {
             changed: info.changed,
         })
     }
-
-    /// The path of the file that begins at `start`. Fails if the directory was moved, because its
-    /// old path may now hold another store.
-    fn file_path(&self, start: Position) -> io::Result<PathBuf> {
-        if !self
-            .handle
-            .info()?
-            .is_same_file(&platform::path_info(&self.path)?)
-        {
-            let message = format!("{} was moved while it was open", self.path.display());
-            return Err(io::Error::new(io::ErrorKind::NotFound, message));
-        }
-
-        Ok(self.path.join(file_name(start)))
-    }
-}
-
-fn file_name(start: Position) -> String {
-    format!("{start:020}.log")
 }
 
 impl Files for LogDirectory {
     fn list(&self) -> io::Result<BTreeMap<Position, u64>> {
-        let open = self.open.read().unwrap_or_else(PoisonError::into_inner);
         let end = lock(&self.tail).end;
-        let length = |start, file: &File| Ok((start, file.metadata()?.len().min(end - start)));
-        open.iter()
-            .map(|(start, file)| length(*start, file))
-            .collect()
+        let mut lengths = self.segments.lengths()?;
+        for (start, length) in &mut lengths {
+            *length = end.saturating_sub(*start).min(*length);
+        }
+        Ok(lengths)
     }
 
     fn create(&self, start: Position) -> io::Result<()> {
@@ -291,20 +224,7 @@ impl Files for LogDirectory {
         }
 
         self.trim()?;
-
-        // An earlier attempt may have left an empty file.
-        let mut options = OpenOptions::new();
-        let file = options.read(true).write(true).create(true).truncate(true);
-        let path = self.file_path(start)?;
-        let file = file.open(&path)?;
-        if let Err(error) = platform::sync_file(&file).and_then(|()| self.handle.sync()) {
-            // Remove the file, or the next process would look in it for records that are appended
-            // to the old one.
-            drop(platform::remove_file(&path));
-            return Err(error);
-        }
-
-        self.files_mut().insert(start, Arc::new(file));
+        self.segments.create(start)?;
         let mut tail = lock(&self.tail);
         tail.end = start;
         tail.preallocated_end = start;
@@ -312,16 +232,11 @@ impl Files for LogDirectory {
     }
 
     fn delete(&self, start: Position) -> io::Result<()> {
-        match platform::remove_file(&self.file_path(start)?) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => self.files_mut().remove(&start),
-        };
-
-        self.handle.sync()
+        self.segments.delete(start)
     }
 
     fn read(&self, at: Position, buffer: &mut [u8]) -> io::Result<usize> {
-        let (start, file) = self.file(at)?;
+        let (start, file) = self.segments.readable(at)?;
         let mut count = 0;
         while count < buffer.len() {
             match platform::read_at(&file, &mut buffer[count..], at - start + count as u64) {
@@ -338,7 +253,7 @@ impl Files for LogDirectory {
     }
 
     fn write(&self, at: Position, bytes: &[u8]) -> io::Result<()> {
-        let (start, file) = self.file(at)?;
+        let (start, file) = self.segments.writable(at)?;
         let mut tail = lock(&self.tail);
         let end = at + bytes.len() as u64;
         if bytes.len() <= SMALL_WRITE_BYTES {
@@ -368,7 +283,7 @@ impl Files for LogDirectory {
             return Ok(());
         }
 
-        let (start, file) = self.file(at)?;
+        let (start, file) = self.segments.writable(at)?;
         let mut tail = lock(&self.tail);
         file.set_len(at - start)?;
         tail.end = at;
@@ -381,7 +296,7 @@ impl Files for LogDirectory {
             return Ok(0);
         }
 
-        platform::free_space(&self.path)
+        platform::free_space(self.segments.path())
     }
 
     fn write_shutdown_marker(&self, content: &[u8]) -> io::Result<()> {
@@ -390,10 +305,11 @@ impl Files for LogDirectory {
         }
 
         self.trim()?;
-        platform::pin_change_time(&self.file(Position::MAX)?.1)?;
+        platform::pin_change_time(&self.segments.writable(Position::MAX)?.1)?;
         let log = self.stamp()?;
-        self.file_path(log.start)?;
-        let path = self.path.join(SHUTDOWN_MARKER);
+        self.segments.file_path(log.start)?;
+        let directory = self.segments.path();
+        let path = directory.join(SHUTDOWN_MARKER);
         let marker = encode(&ShutdownMarker { log, content });
         if fs::read(&path).is_ok_and(|old| old == marker) {
             return Ok(());
@@ -401,13 +317,13 @@ impl Files for LogDirectory {
 
         // Not synced: the marker may be missing after a power loss.
         let mut file =
-            platform::temporary_file(&tempfile::Builder::new(), &self.path, Visibility::Private)?;
+            platform::temporary_file(&tempfile::Builder::new(), directory, Visibility::Private)?;
         file.write_all(&marker)?;
         platform::persist(file, &path)
     }
 
     fn read_shutdown_marker(&self) -> Option<Vec<u8>> {
-        let bytes = fs::read(self.path.join(SHUTDOWN_MARKER)).ok()?;
+        let bytes = fs::read(self.segments.path().join(SHUTDOWN_MARKER)).ok()?;
         let marker: ShutdownMarker<'_> = read(&bytes).ok()?;
         (marker.log == self.stamp().ok()?).then(|| marker.content.into())
     }
@@ -526,6 +442,16 @@ impl Files for TemporaryFiles {
     fn raise_format(&self, format: u32) -> io::Result<()> {
         lock(&self.0).format = format;
         Ok(())
+    }
+
+    fn file_max(&self) -> u64 {
+        // A spilled file has no name and cannot be reopened. Doubling the size keeps few open.
+        const DOUBLINGS_MAX: usize = 32;
+        let memory = lock(&self.0);
+        match memory.file_max {
+            Some(_) => FILE_MAX << memory.files.len().saturating_sub(1).min(DOUBLINGS_MAX),
+            None => FILE_MAX,
+        }
     }
 
     fn is_durable(&self) -> bool {

@@ -101,6 +101,11 @@ impl RawRecord {
         fields(&self.bytes).0 & flag != 0
     }
 
+    /// Whether this is the last record of its write.
+    pub fn ends_write(&self) -> bool {
+        !self.has(CONTINUES)
+    }
+
     pub fn body(&self) -> &[u8] {
         &self.bytes[HEADER..]
     }
@@ -145,10 +150,10 @@ impl Log {
         let mut position = from.max(self.start());
         let mut complete_end = position;
         while position < self.synced
-            && let Ok(raw) = self.read(position)
+            && let Some(raw) = self.read_intact(position)?
         {
             position = raw.next;
-            if !raw.has(CONTINUES) {
+            if raw.ends_write() {
                 complete_end = position;
             }
         }
@@ -288,9 +293,9 @@ impl Log {
         Ok(())
     }
 
-    /// Whether the current file exceeds [`FILE_MAX`], so that the log should rotate.
+    /// Whether the current file exceeds [`Files::file_max`], so that the log should rotate.
     pub fn is_file_full(&self) -> bool {
-        self.end() - self.file_start(self.end()) > FILE_MAX
+        self.end() - self.file_start(self.end()) > self.files.file_max()
     }
 
     pub fn read(&self, at: Position) -> io::Result<RawRecord> {
@@ -309,9 +314,20 @@ impl Log {
         RawRecord::new(at, bytes.to_vec())
     }
 
+    /// Like [`Log::read`], but returns `None` for a damaged record. Other errors, such as a file
+    /// that cannot be opened, say nothing about the record.
+    pub(super) fn read_intact(&self, at: Position) -> io::Result<Option<RawRecord>> {
+        match self.read(at) {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData || at < self.start() => {
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
     /// The first position at or after `from` that holds a valid record.
     fn next_readable(&self, from: Position) -> io::Result<Option<Position>> {
-        if self.read(from).is_ok() {
+        if self.read_intact(from)?.is_some() {
             return Ok(Some(from));
         }
 
@@ -323,7 +339,7 @@ impl Log {
                 .map_or(0, |length| (start + length).saturating_sub(first));
             let (bytes, _) = read_around_damage(&*self.files, first, length)?;
             for (at, header) in (first..).zip(bytes.windows(HEADER)) {
-                if record_length(at, header).is_ok() && self.read(at).is_ok() {
+                if record_length(at, header).is_ok() && self.read_intact(at)?.is_some() {
                     return Ok(Some(at));
                 }
             }
@@ -339,11 +355,13 @@ impl Log {
         mut at: Position,
     ) -> impl Iterator<Item = io::Result<(Position, Option<RawRecord>)>> {
         std::iter::from_fn(move || {
-            let raw = (at < self.end()).then(|| self.read(at).ok())?;
-            let next = raw
-                .as_ref()
-                .map_or_else(|| self.after_damage(at), |raw| Ok(raw.next));
-            Some(next.map(|next| (std::mem::replace(&mut at, next), raw)))
+            let record = (at < self.end()).then(|| self.read_intact(at))?;
+            Some(record.and_then(|raw| {
+                let next = raw
+                    .as_ref()
+                    .map_or_else(|| self.after_damage(at), |raw| Ok(raw.next))?;
+                Ok((std::mem::replace(&mut at, next), raw))
+            }))
         })
     }
 
@@ -421,16 +439,17 @@ pub(super) fn read_around_damage(
 
 /// Reads a durable record. Takes a single read if the record has at most `expected` bytes.
 pub fn read(files: &dyn Files, at: Position, expected: usize) -> io::Result<RawRecord> {
-    let mut bytes = vec![0; expected];
-    let count = match files.read(at, &mut bytes) {
-        Err(error) if is_bad_sector(&error) => return Err(damaged(at)),
-        count => count?,
+    let read_into = |bytes: &mut [u8]| match files.read(at, bytes) {
+        Err(error) if is_bad_sector(&error) => Err(damaged(at)),
+        count => count,
     };
 
+    let mut bytes = vec![0; expected];
+    let count = read_into(&mut bytes)?;
     let length = record_length(at, &bytes[..count])?;
     if length > count {
         bytes = vec![0; length];
-        if files.read(at, &mut bytes).ok() != Some(length) {
+        if read_into(&mut bytes)? != length {
             return Err(damaged(at));
         }
     }
@@ -581,10 +600,14 @@ mod tests {
         assert_eq!((log.end(), bodies(&log).len()), (3 * 112, 3));
     }
 
-    /// Files with a range that the disk cannot read.
-    struct BadSector(LogDirectory, std::ops::Range<Position>);
+    /// Files with a range in which reads fail, with the error that a function returns.
+    struct Unreadable(
+        LogDirectory,
+        std::ops::Range<Position>,
+        fn() -> Option<io::Error>,
+    );
 
-    impl Files for BadSector {
+    impl Files for Unreadable {
         fn list(&self) -> io::Result<std::collections::BTreeMap<Position, u64>> {
             self.0.list()
         }
@@ -598,8 +621,10 @@ mod tests {
         }
 
         fn read(&self, at: Position, buffer: &mut [u8]) -> io::Result<usize> {
-            if self.1.contains(&at) {
-                return Err(crate::platform::bad_sector_error());
+            if self.1.contains(&at)
+                && let Some(error) = self.2()
+            {
+                return Err(error);
             }
 
             let rest = if at < self.1.start {
@@ -640,12 +665,45 @@ mod tests {
         let directory = with_records(20, 1024);
         for sector in 0..20 * 2 {
             let bad = 512 * sector..512 * (sector + 1);
-            let files = BadSector(LogDirectory::open(directory.path()).unwrap(), bad);
+            let error = || Some(crate::platform::bad_sector_error());
+            let files = Unreadable(LogDirectory::open(directory.path()).unwrap(), bad, error);
             let mut log = Log::open(Arc::new(files)).unwrap();
             log.truncate_torn_tail(0).unwrap();
             assert_eq!(log.end(), 20 * 1024, "sector {sector} truncated the log");
             assert_eq!(log.verify().unwrap(), [sector / 2 * 1024]);
         }
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_opened_for_a_moment_is_not_damaged() {
+        static READS_UNTIL_ERROR: AtomicUsize = AtomicUsize::new(0);
+        let error = || {
+            let is_due = READS_UNTIL_ERROR.fetch_sub(1, Ordering::Relaxed) == 0;
+            is_due.then(|| io::Error::other("too many open files"))
+        };
+
+        // Each record takes two reads.
+        let directory = with_records(3, 2 * FIRST_READ);
+        for reads in 0..6 {
+            let files = LogDirectory::open(directory.path()).unwrap();
+            let mut log = Log::open(Arc::new(Unreadable(files, 0..u64::MAX, error))).unwrap();
+            READS_UNTIL_ERROR.store(reads, Ordering::Relaxed);
+            assert_eq!(log.verify().unwrap_err().kind(), io::ErrorKind::Other);
+            READS_UNTIL_ERROR.store(reads, Ordering::Relaxed);
+            assert!(log.truncate_torn_tail(0).is_err());
+            assert_eq!(bodies(&log).len(), 3);
+        }
+    }
+
+    #[test]
+    fn a_temporary_log_of_several_gigabytes_has_few_files() {
+        let files = super::super::TemporaryFiles::on_disk();
+        let mut size = 0;
+        while size < 16 << 30 {
+            files.create(size).unwrap();
+            size += files.file_max();
+        }
+        assert!(files.list().unwrap().len() <= 12);
     }
 
     #[test]

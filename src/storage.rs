@@ -33,7 +33,7 @@ pub use disk::Disk;
 pub use drops::{DROPS_FORMAT, DroppedSpace};
 pub use files::{Files, LogDirectory, TemporaryFiles};
 pub use fingerprint::Fingerprint;
-pub use format::FormatScan;
+pub use format::{FormatScan, has_write_before_format};
 #[cfg(feature = "internals")]
 pub use index::{Batch, Visit};
 pub use index::{Index, MemoryIndex};

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::ReplicaId;
 use crate::model::codec::digest;
 use crate::platform::{self, FileInfo, Lock, Visibility, boot_id};
-use crate::storage::{DROPS_FORMAT, FormatScan};
+use crate::storage::{DROPS_FORMAT, FormatScan, has_write_before_format};
 use crate::writer::{
     Error, ErrorKind, ErrorReason, Identity, Result, lock as lock_state, milliseconds, random,
 };
@@ -202,7 +202,7 @@ impl StoreDir {
 
         let previous = self.format();
         self.write(|state| state.format = format)?;
-        warn_if_raised(previous, format);
+        warn_if_raised(&self.directory, previous, format);
         Ok(())
     }
 
@@ -298,13 +298,18 @@ pub fn with_format_warning<T>(directory: &Path, write: impl FnOnce() -> T) -> T 
     if let Some(previous) = previous
         && let Some(current) = stored_format()
     {
-        warn_if_raised(previous, current);
+        warn_if_raised(directory, previous, current);
     }
     result
 }
 
-fn warn_if_raised(previous: u32, current: u32) {
-    if previous < WARNED_FORMAT && current >= WARNED_FORMAT {
+/// Warns of an upgrade to [`WARNED_FORMAT`]. A store whose first write needs that format has held
+/// nothing that older nodes or versions could miss.
+fn warn_if_raised(directory: &Path, previous: u32, current: u32) {
+    if previous < WARNED_FORMAT
+        && current >= WARNED_FORMAT
+        && has_write_before_format(&directory.join("log"), WARNED_FORMAT).unwrap_or(true)
+    {
         tracing::warn!(
             "the store was upgraded to disk format {current}, which is required for metadata or a \
              strength without a confidence: {OLDER_NODES}"

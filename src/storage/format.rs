@@ -1,4 +1,5 @@
-//! Derives the disk format of a store from its log, for when the file `FORMAT` cannot be trusted.
+//! Derives the disk format of a store from its log, for when the file `FORMAT` cannot be trusted
+//! or does not say enough.
 
 use std::io;
 use std::path::Path;
@@ -63,6 +64,28 @@ impl FormatScan {
         }
         Ok(scan)
     }
+}
+
+/// Whether the log in `directory` has a write that changes patterns, before the first write that
+/// needs `format`. If not, the store has never held anything in an earlier format.
+pub fn has_write_before_format(directory: &Path, format: u32) -> io::Result<bool> {
+    let log = Log::open(Arc::new(LogDirectory::open_read_only(directory)?))?;
+    let mut has_record = false;
+    for entry in log.records(log.start()) {
+        let (_, Some(raw)) = entry? else { continue };
+        if !raw.is_start
+            && let Ok(record) = read::<Record>(raw.body())
+        {
+            if required_format(&record) >= format {
+                return Ok(false);
+            }
+            has_record = true;
+        }
+        if has_record && raw.ends_write() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The lowest disk format that can express `record`. Unlike [`Record::format`], this also checks

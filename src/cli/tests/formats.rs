@@ -81,6 +81,19 @@ fn only_the_write_that_needs_format_3_warns() {
 }
 
 #[test]
+fn a_store_whose_first_write_needs_format_3_does_not_warn() {
+    let directory = tempfile::tempdir().unwrap();
+    for (number, (_, write)) in WRITES.into_iter().enumerate().skip(2) {
+        for is_served in [false, true] {
+            let store = directory.path().join(format!("{number}-{is_served}"));
+            let _served = is_served.then(|| Served::start(&store, &[]));
+            assert_eq!(warnings(&store, write), 0, "{write:?}, served: {is_served}");
+            assert_eq!(format(&store), 3);
+        }
+    }
+}
+
+#[test]
 fn repair_derives_the_format_from_the_log() {
     for (expected, write) in WRITES {
         let directory = tempfile::tempdir().unwrap();

@@ -25,6 +25,7 @@ mod sled;
 mod sorted;
 mod space;
 
+use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 pub use buffered::BufferedIndex;
@@ -36,7 +37,7 @@ pub use fingerprint::Fingerprint;
 pub use format::{FormatScan, has_write_before_format};
 #[cfg(feature = "internals")]
 pub use index::{Batch, Visit};
-pub use index::{Index, MemoryIndex};
+pub use index::{Index, MemoryIndex, copy_rows};
 pub use log::FILE_MAX;
 #[cfg(feature = "internals")]
 pub use log::Log;
@@ -49,4 +50,9 @@ pub use space::SpaceStorage;
 /// Locks `mutex`, ignoring poisoning.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Copies the kind and the message of an error that is reported more than once.
+fn copy_error(error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), error.to_string())
 }

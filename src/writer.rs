@@ -13,6 +13,7 @@ mod drops;
 mod erasures;
 mod error;
 mod expiry;
+mod fallback;
 mod handle;
 mod history;
 mod index_check;

@@ -20,6 +20,8 @@ mod feed;
 mod fields;
 mod forks;
 mod format0;
+#[cfg(target_os = "linux")]
+mod full_disk;
 mod full_text;
 mod fuzz;
 mod kill;

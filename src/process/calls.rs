@@ -189,11 +189,11 @@ pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply>
         Call::End(space) => Reply::from(writer.end(&space)?),
         Call::ChangesSince(space, since) => Reply::from(writer.changes_since(&space, since)?),
         Call::Versions(space) => {
-            Reply::from(writer.run(&space, |replica| Ok(replica.versions().clone()))?)
+            Reply::from(writer.inspect(&space, |replica| Ok(replica.versions().clone()))?)
         }
         Call::Digests(space) => Reply::from(writer.digests(&space)?),
         Call::EventsSince(space, versions) => {
-            Reply::from(writer.run(&space, move |replica| replica.events_since(&versions))?)
+            Reply::from(writer.inspect(&space, move |replica| replica.events_since(&versions))?)
         }
         Call::Apply(space, events) => {
             Reply::from(writer.apply(&space, events)? == BatchOutcome::All)
@@ -206,7 +206,7 @@ pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply>
             } else {
                 Vec::new()
             };
-            Reply::from(writer.run(&space, move |replica| replica.compare(&theirs))?)
+            Reply::from(writer.inspect(&space, move |replica| replica.compare(&theirs))?)
         }
         Call::Write(space, changes) => {
             local.record_survivors(&space, &changes)?;

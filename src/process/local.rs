@@ -385,7 +385,7 @@ impl Local {
         self.writer.commits()?;
         let mut spaces = Vec::new();
         for name in self.spaces() {
-            let counts = self.writer.run(&name, |replica| {
+            let counts = self.writer.inspect(&name, |replica| {
                 let events = replica
                     .versions()
                     .iter()

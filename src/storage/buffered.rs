@@ -17,9 +17,9 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::index::{Batch, Index, Visit, scan_with_changes};
-use super::lock;
 use super::packed::{KEY_MAX, PackedRows};
 use super::rows::{ACTIVE_CHECKSUM, Kind, POSITION, SEALED_CHECKSUMS};
+use super::{copy_error, lock};
 
 /// A batch with at least this many rows starts buffering. One message of a pull has about 80
 /// embeddings of 768 dimensions.
@@ -67,7 +67,7 @@ enum State {
     /// The thread writes back the active rows at this time, or earlier if the buffer is full.
     Buffering { due: Instant },
     /// A write-back has failed with this error.
-    Failed(io::ErrorKind, String),
+    Failed(io::Error),
 }
 
 impl BufferedIndex {
@@ -148,7 +148,7 @@ impl Shared {
             let result = self.apply_in_order(&rows);
             let mut buffer = lock(&self.buffer);
             if let Err(error) = result {
-                buffer.state = State::Failed(error.kind(), error.to_string());
+                buffer.state = State::Failed(error);
                 self.changed.notify_all();
                 return;
             }
@@ -219,6 +219,14 @@ impl Buffer {
         matches!(self.state, State::Buffering { .. })
     }
 
+    /// Fails if a write-back has failed.
+    fn check(&self) -> io::Result<()> {
+        match &self.state {
+            State::Failed(error) => Err(copy_error(error)),
+            State::WriteThrough | State::Buffering { .. } => Ok(()),
+        }
+    }
+
     /// The first [`SCAN_PAGE`] buffered changes from the key `from` on that start with `prefix`.
     fn page(&self, prefix: &[u8], from: &[u8]) -> Batch {
         let mut page: Batch = self.frozen.updates(prefix, from).take(SCAN_PAGE).collect();
@@ -286,10 +294,12 @@ impl Index for BufferedIndex {
     }
 
     fn drain(&self) -> io::Result<()> {
-        match &self.shared.stop().state {
-            State::Failed(kind, message) => Err(io::Error::new(*kind, message.clone())),
-            State::WriteThrough | State::Buffering { .. } => Ok(()),
-        }
+        self.shared.stop().check()
+    }
+
+    fn check(&self) -> io::Result<()> {
+        lock(&self.shared.buffer).check()?;
+        self.shared.index.check()
     }
 
     fn sync(&self) -> io::Result<()> {

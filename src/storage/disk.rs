@@ -12,6 +12,7 @@ use std::sync::Arc;
 use crdts::{CmRDT, CvRDT};
 
 use super::binding::{Binder, Binding};
+use super::copy_error;
 use super::drops::{self, DroppedSpace, Drops};
 use super::files::Files;
 use super::index::{Batch, Index, Visit};
@@ -53,10 +54,10 @@ pub struct Disk {
     /// commit.
     staged_events: BTreeMap<Vec<u8>, Events>,
     binder: Binder,
-    /// Whether the index is damaged or has failed, so that the store must be reopened.
-    must_rebuild: bool,
-    /// Whether a commit has failed, leaving the replicas ahead of the disk.
-    commit_failed: bool,
+    /// Why the index must be rebuilt, if it must.
+    index_failure: Option<io::Error>,
+    /// The error of a write that has left the replicas ahead of the disk.
+    write_failure: Option<io::Error>,
     /// The position at which the replay starts. Only set while the replicas are being opened.
     replayed_from: Option<Position>,
 }
@@ -155,8 +156,8 @@ impl Disk {
             staged: Batch::new(),
             staged_events: BTreeMap::new(),
             binder: Binder::new(binding),
-            must_rebuild: false,
-            commit_failed: false,
+            index_failure: None,
+            write_failure: None,
             replayed_from: None,
         };
 
@@ -173,7 +174,7 @@ impl Disk {
 
         disk.log.truncate_torn_tail(position.unwrap_or(0))?;
         if let Err(error) = disk.load() {
-            tracing::warn!(%error, "the index is damaged and will be rebuilt");
+            tracing::warn!(%error, "cannot load the index; it will be rebuilt");
             disk.reader.index.clear()?;
             disk.load()?;
         }
@@ -441,11 +442,15 @@ impl Disk {
     pub fn delete_rows(&mut self, numbers: &[u16]) {
         for number in numbers {
             if let Err(error) = drops::delete_rows(&*self.reader.index, *number) {
-                tracing::error!(%error, "cannot update the index; it will be rebuilt");
-                self.must_rebuild = true;
-                return;
+                return self.fail_index(error);
             }
         }
+    }
+
+    /// Marks the index for a rebuild after a failed update.
+    fn fail_index(&mut self, error: io::Error) {
+        tracing::error!(%error, "cannot update the index; it will be rebuilt");
+        self.index_failure.get_or_insert(error);
     }
 
     /// The spaces that were dropped and have not been added again.
@@ -528,14 +533,23 @@ impl Disk {
         Ok(position)
     }
 
-    /// Fails after a failed commit, because later records would depend on the ones that were lost.
-    fn ensure_writable(&self) -> io::Result<()> {
-        let message = "an earlier write failed";
-        if self.commit_failed {
-            Err(io::Error::other(message))
-        } else {
-            Ok(())
+    /// Raises the format of the store if a new record needs a higher one. An error fails the
+    /// commit.
+    pub(super) fn require_format(&mut self, format: u32) -> io::Result<()> {
+        if format <= self.reader.files.format() {
+            return Ok(());
         }
+
+        let raised = self.reader.files.raise_format(format);
+        raised.inspect_err(|error| self.write_failure = Some(copy_error(error)))
+    }
+
+    /// Fails after a failed write, because later records would depend on the ones that were lost.
+    pub fn ensure_writable(&self) -> io::Result<()> {
+        self.write_failure
+            .as_ref()
+            .map(copy_error)
+            .map_or(Ok(()), Err)
     }
 
     /// Describes all spaces and drops if the current file is empty, so that earlier files can be
@@ -563,17 +577,16 @@ impl Disk {
         let mut staged = std::mem::take(&mut self.staged);
         self.log.end_write();
         if let Err(error) = self.log.sync() {
-            self.commit_failed = true;
+            self.write_failure = Some(copy_error(&error));
             return Err(error);
         }
 
         self.binder.update(&self.log, &mut staged);
-        if !self.must_rebuild
+        if self.index_failure.is_none()
             && let Err(error) = self.reader.index.apply(&staged)
         {
             // The commit still succeeds, because the log has all the data.
-            tracing::error!(%error, "cannot update the index; it will be rebuilt");
-            self.must_rebuild = true;
+            self.fail_index(error);
         }
 
         if self.log.is_file_full()
@@ -589,10 +602,12 @@ impl Disk {
         self.staged.clear();
         self.staged_events.clear();
         self.log.undo();
-        self.commit_failed = false;
+        self.write_failure = None;
 
         // Reload the spaces, because their in-memory state still reflects the discarded changes.
-        self.must_rebuild |= self.load().is_err();
+        if let Err(error) = self.load() {
+            self.index_failure.get_or_insert(error);
+        }
     }
 
     /// Begins a replay. Call this before opening the replicas, and [`Disk::end_replay`] afterwards.
@@ -610,6 +625,7 @@ impl Disk {
     pub fn end_replay(&mut self) -> io::Result<()> {
         self.replayed_from = None;
         self.commit()?;
+        self.check_index()?;
         self.set_position(Some(self.log.durable_end()))
     }
 
@@ -671,12 +687,26 @@ impl Disk {
 
     /// Marks the index for a rebuild.
     pub fn invalidate_index(&mut self) {
-        self.must_rebuild = true;
+        self.index_failure
+            .get_or_insert_with(|| damaged("open the store again to rebuild it"));
     }
 
-    /// Whether the index has failed. Open the store again to rebuild it.
+    /// Fails with the cause if the index has failed. Open the store again to rebuild it.
+    pub fn check_index(&self) -> io::Result<()> {
+        match &self.index_failure {
+            Some(error) => Err(copy_error(error)),
+            None => self.reader.index.check(),
+        }
+    }
+
+    /// Whether [`Disk::check_index`] fails.
     pub fn must_rebuild(&self) -> bool {
-        self.must_rebuild
+        self.check_index().is_err()
+    }
+
+    /// Switches to an index that has the same rows as the current one.
+    pub fn replace_index(&mut self, index: Arc<dyn Index>) {
+        self.reader.index = index;
     }
 
     pub fn log(&self) -> &Log {
@@ -848,10 +878,8 @@ impl Disk {
             return Ok(staged.as_ref().map(|value| value.to_vec()));
         }
 
-        if self.must_rebuild {
-            return Err(damaged(
-                "the index is damaged; open the store again to rebuild it",
-            ));
+        if let Some(error) = &self.index_failure {
+            return Err(copy_error(error));
         }
 
         let result = self.reader.index.get(key);
@@ -867,8 +895,10 @@ impl Disk {
     /// Invalidates the index if `result` is an error. Removing its position forces a rebuild on the
     /// next open.
     fn invalidate_on_error<T>(&mut self, result: io::Result<T>) -> io::Result<T> {
-        if result.is_err() && !self.must_rebuild {
-            self.must_rebuild = true;
+        if let Err(error) = &result
+            && self.index_failure.is_none()
+        {
+            self.index_failure = Some(copy_error(error));
             self.set_position(None)?;
         }
 

@@ -30,6 +30,11 @@ pub trait Index: Send + Sync {
 
     /// Makes all earlier batches durable.
     fn sync(&self) -> io::Result<()>;
+    /// Fails if a write has failed, possibly in the background. The index must then be cleared.
+    fn check(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Removes all rows, including damaged ones.
     fn clear(&self) -> io::Result<()>;
     /// Whether this index serves the fast open path, on which replicas skip expensive loading: see
@@ -81,6 +86,14 @@ pub(super) fn scan_with_changes(
         visit(&key, value.as_deref())?;
     }
     Ok(has_more)
+}
+
+/// Adds all rows of `from` to `to`, in key order.
+pub fn copy_rows(from: &dyn Index, to: &dyn Index) -> io::Result<()> {
+    from.scan(&[], &[], &mut |key, value| {
+        to.apply(&Batch::from([(key.into(), Some(value.into()))]))?;
+        Ok(true)
+    })
 }
 
 /// An in-memory index. Clones share the same rows.

@@ -4,9 +4,12 @@
 //! row carries a checksum, panics are caught, and a database that fails to open is deleted and
 //! rebuilt from the log.
 
+mod database;
+mod parts;
+mod table;
+
 use std::fs::{self, File};
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::process;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,8 +17,10 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::thread::sleep;
 use std::time::Duration;
 
+use self::database::Database;
+use self::table::Table;
+use super::copy_error;
 use super::index::{Batch, Index, Visit};
-use super::rows::{ACTIVE_CHECKSUM, SLED_SNAPSHOT, damaged};
 use crate::platform::{self, Lock};
 
 /// The index is synced after this many bytes of batches, so that a crash costs a replay of the log
@@ -26,8 +31,6 @@ const SEGMENT_SIZE: usize = 512 * 1024;
 /// Cache capacity, in on-disk bytes: the rows of about 100,000 short patterns. They take two to
 /// four times as much in memory.
 const CACHE_BYTES: u64 = 16 * 1024 * 1024;
-/// Length of the CRC-32 of key and value that ends each row.
-const CHECKSUM: usize = 4;
 /// After sled is closed, its files stay locked for up to about 100 ms.
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 const LOCK_TRIES: u32 = 100;
@@ -38,8 +41,8 @@ static PROCESS: OnceLock<u32> = OnceLock::new();
 
 pub struct SledIndex {
     directory: PathBuf,
-    /// `None` if reopening sled has failed.
-    db: RwLock<Option<sled::Db>>,
+    /// An error if reopening sled has failed.
+    table: RwLock<io::Result<Arc<Table>>>,
     /// Bytes of batches that a power cut could undo.
     unsynced: AtomicUsize,
 }
@@ -53,17 +56,16 @@ impl SledIndex {
             ));
         }
 
-        let db = match open_with_retry(directory) {
-            Ok(db) => db,
+        let table = match open_with_retry(directory) {
+            Ok(table) => table,
             // Another process has it open.
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(error),
             Err(_) => open_empty(directory)?,
         };
 
-        let db = RwLock::new(Some(db));
         Ok(Self {
             directory: directory.into(),
-            db,
+            table: RwLock::new(Ok(Arc::new(table))),
             unsynced: AtomicUsize::new(0),
         })
     }
@@ -86,17 +88,15 @@ impl SledIndex {
         platform::unlock(&file);
     }
 
-    /// Calls `run` with the database. Fails if reopening sled has failed.
-    fn with_db<T>(&self, run: impl FnOnce(&sled::Db) -> io::Result<T>) -> io::Result<T> {
-        let db = self.db.read().unwrap_or_else(PoisonError::into_inner);
-        run(db
-            .as_ref()
-            .ok_or_else(|| io::Error::other("index: cannot reopen sled"))?)
+    /// The current table. A read that is in progress keeps it open after [`Index::clear`].
+    fn table(&self) -> io::Result<Arc<Table>> {
+        let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
+        table.as_ref().cloned().map_err(copy_error)
     }
 }
 
 /// Opens sled, retrying while an earlier handle in this process still holds the lock.
-fn open_with_retry(directory: &Path) -> io::Result<sled::Db> {
+fn open_with_retry(directory: &Path) -> io::Result<Table> {
     for _ in 1..LOCK_TRIES {
         match open(directory) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => sleep(LOCK_RETRY_DELAY),
@@ -107,12 +107,14 @@ fn open_with_retry(directory: &Path) -> io::Result<sled::Db> {
     open(directory)
 }
 
-fn open_empty(directory: &Path) -> io::Result<sled::Db> {
-    platform::remove_dir_all(directory)?;
-    open_with_retry(directory)
+fn open_empty(directory: &Path) -> io::Result<Table> {
+    match platform::remove_dir_all(directory) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => open_with_retry(directory),
+    }
 }
 
-fn open(directory: &Path) -> io::Result<sled::Db> {
+fn open(directory: &Path) -> io::Result<Table> {
     fs::create_dir_all(directory)?;
     for entry in fs::read_dir(directory)? {
         let path = entry?.path();
@@ -137,36 +139,8 @@ fn open(directory: &Path) -> io::Result<sled::Db> {
     // Only flush in `sync`. More frequent flushes would stall log writes.
     let config = config.flush_every_ms(None);
     let old_snapshot = snapshot_hash(directory)?;
-    let db = guard(|| config.open())?;
-    bind_snapshot(&db, old_snapshot, snapshot_hash(directory)?)?;
-    Ok(db)
-}
-
-/// Checks that the database was opened with its own snapshot file, and records the new one.
-///
-/// sled writes a snapshot of its page table each time it opens. Given the snapshot of a clone, it
-/// silently serves outdated pages. The stored hash also differs after an earlier version of this
-/// library has opened the database, because those versions do not update it. On any mismatch the
-/// fingerprint is removed, so the index is rebuilt unless the log is damaged.
-fn bind_snapshot(
-    db: &sled::Db,
-    old_snapshot: blake3::Hash,
-    new_snapshot: blake3::Hash,
-) -> io::Result<()> {
-    let row = |snapshot: blake3::Hash| {
-        let value = snapshot.as_bytes().as_slice();
-        [value, &checksum(SLED_SNAPSHOT, value)].concat()
-    };
-
-    if guard(|| db.get(SLED_SNAPSHOT))?.is_none_or(|recorded| recorded != row(old_snapshot)) {
-        guard(|| db.remove(ACTIVE_CHECKSUM))?;
-    }
-
-    guard(|| db.insert(SLED_SNAPSHOT, row(new_snapshot)))?;
-    // Flush now. If the process were killed with this row unwritten, the next open would rebuild
-    // the index.
-    guard(|| db.flush())?;
-    Ok(())
+    let database = Database::open(&config)?;
+    Table::open(database, old_snapshot, snapshot_hash(directory)?)
 }
 
 /// The hash of sled's snapshot files. Normally there is exactly one.
@@ -189,89 +163,24 @@ fn snapshot_hash(directory: &Path) -> io::Result<blake3::Hash> {
     Ok(hasher.finalize())
 }
 
-/// Recognizes the error codes of a lock conflict on Unix and on Windows.
-fn is_lock_conflict(message: &str) -> bool {
-    message.contains("could not acquire lock")
-        && (message.contains("WouldBlock") || message.contains("code: 33,"))
-}
-
-/// Turns a panic or an error of sled into an I/O error.
-fn guard<T>(run: impl FnOnce() -> sled::Result<T>) -> io::Result<T> {
-    match catch_unwind(AssertUnwindSafe(run)) {
-        Ok(Ok(result)) => Ok(result),
-        // sled reports a locked database only in the text of its error.
-        Ok(Err(sled::Error::Io(error))) if is_lock_conflict(&error.to_string()) => {
-            Err(io::Error::new(
-                io::ErrorKind::WouldBlock,
-                "another process has the store open",
-            ))
-        }
-
-        // sled's files don't match each other, which a rebuild fixes.
-        Ok(Err(sled::Error::Io(error))) if error.kind() == io::ErrorKind::UnexpectedEof => {
-            Err(damaged("a sled file is truncated"))
-        }
-        Ok(Err(error @ (sled::Error::Corruption { .. } | sled::Error::ReportableBug(_)))) => {
-            Err(damaged(error))
-        }
-
-        // sled's own message is not meant for users.
-        Ok(Err(sled::Error::Io(error))) => Err(io::Error::new(
-            error.kind(),
-            format!("index: {}", error.kind()),
-        )),
-        Ok(Err(error)) => Err(io::Error::other(format!("index: {error}"))),
-        Err(_) => Err(damaged("sled panicked")),
-    }
-}
-
-fn checksum(key: &[u8], value: &[u8]) -> [u8; CHECKSUM] {
-    let mut hasher = crc32fast::Hasher::new();
-    hasher.update(key);
-    hasher.update(value);
-    hasher.finalize().to_le_bytes()
-}
-
-/// Verifies the checksum of a row, and returns its value.
-fn checked<'a>(key: &[u8], row: &'a [u8]) -> io::Result<&'a [u8]> {
-    match row.split_last_chunk::<CHECKSUM>() {
-        Some((value, sum)) if checksum(key, value) == *sum => Ok(value),
-        _ => Err(damaged("a row is damaged")),
-    }
-}
-
 impl Index for SledIndex {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        let row = self.with_db(|db| guard(|| db.get(key)))?;
-        row.map(|row| Ok(checked(key, &row)?.to_vec())).transpose()
+        self.table()?.get(key)
     }
 
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
-        let mut rows = self.with_db(|db| Ok(db.range(from.max(prefix)..)))?;
-        while let Some((key, row)) = guard(|| rows.next().transpose())?
-            && key.starts_with(prefix)
-            && visit(&key, checked(&key, &row)?)?
-        {}
-        Ok(())
+        self.table()?.scan(prefix, from, visit)
     }
 
     fn apply(&self, batch: &Batch) -> io::Result<()> {
         // Write rows individually, because sled flushes each of its own batches immediately and
         // blocks readers until that is done.
-        let change = |db: &sled::Db, (key, value): (&Arc<[u8]>, &Option<Arc<[u8]>>)| match value {
-            Some(value) => {
-                let row = [value, checksum(key, value).as_slice()].concat();
-                guard(|| db.insert(key, row)).map(|_| key.len() + value.len())
-            }
-            None => guard(|| db.remove(key)).map(|_| key.len()),
-        };
-
-        let size = self.with_db(|db| {
-            batch
-                .iter()
-                .map(|row| change(db, row))
-                .sum::<Result<_, _>>()
-        })?;
+        let table = self.table()?;
+        let mut size = 0;
+        for (key, value) in batch {
+            table.set(key, value.as_deref())?;
+            size += key.len() + value.as_ref().map_or(0, |value| value.len());
+        }
 
         let unsynced = self.unsynced.fetch_add(size, Ordering::Relaxed) + size;
         if unsynced > UNSYNCED_MAX {
@@ -283,10 +192,10 @@ impl Index for SledIndex {
 
     fn sync(&self) -> io::Result<()> {
         self.unsynced.store(0, Ordering::Relaxed);
-        self.with_db(|db| guard(|| db.flush()))?;
+        self.table()?.database.run(|db| db.flush())?;
 
-        // On Linux, sled's flush does not wait for the disk, so sync its files here. Large rows are
-        // stored as separate files in `blobs`.
+        // On Linux, sled's flush does not wait for the disk, so sync its files here. Earlier
+        // versions have left large pages in `blobs`.
         for directory in [&self.directory, &self.directory.join("blobs")] {
             for entry in fs::read_dir(directory)? {
                 match platform::sync_path(&entry?.path()) {
@@ -300,23 +209,150 @@ impl Index for SledIndex {
         platform::sync_directory(&self.directory)
     }
 
+    fn check(&self) -> io::Result<()> {
+        self.table()?.database.check()
+    }
+
     fn clear(&self) -> io::Result<()> {
-        let mut db = self.db.write().unwrap_or_else(PoisonError::into_inner);
-        drop(db.take());
-        *db = Some(open_empty(&self.directory)?);
-        Ok(())
+        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
+        *table = Err(io::Error::other("index: closed"));
+        *table = open_empty(&self.directory).map(Arc::new);
+        table.as_ref().map(drop).map_err(copy_error)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc::channel;
+    use std::thread;
+
+    use super::super::rows::{ACTIVE_CHECKSUM, SLED_SNAPSHOT};
     use super::*;
+
+    /// Opens sled as earlier versions do, which store every value in one piece.
+    fn open_raw(directory: &Path) -> Database {
+        SledIndex::wait_until_unlocked(directory);
+        let config = sled::Config::new().path(directory).flush_every_ms(None);
+        Database::open(&config).unwrap()
+    }
+
+    /// Encodes a row as earlier versions do.
+    fn whole_row(key: &[u8], value: &[u8]) -> Vec<u8> {
+        let checksum = crc32fast::hash(&[key, value].concat());
+        [value, &checksum.to_le_bytes()].concat()
+    }
+
+    fn value(seed: u8, length: usize) -> Vec<u8> {
+        (seed..251).cycle().take(length).collect()
+    }
+
+    #[test]
+    fn large_values_need_no_blobs_and_leave_no_parts_behind() {
+        let directory = tempfile::tempdir().unwrap();
+        let table = open(directory.path()).unwrap();
+        let lengths = [0, 4096, 4097, 30_000, 30_000, 200_000, 20];
+        for length in lengths {
+            for key in 0..20 {
+                table.set(&[2, key], Some(&value(key, length))).unwrap();
+            }
+
+            let mut count = 0;
+            let mut visit = |key: &[u8], actual: &[u8]| {
+                count += usize::from(actual == value(key[1], length));
+                Ok(true)
+            };
+            table.scan(&[2], &[], &mut visit).unwrap();
+            assert_eq!(count, 20, "{length}");
+            let blobs = fs::read_dir(directory.path().join("blobs")).unwrap();
+            assert_eq!(blobs.count(), 0, "{length}");
+        }
+
+        table.set(&[2, 0], Some(&value(0, 9000))).unwrap();
+        table.set(&[2, 0], None).unwrap();
+        let parts = table.database.run(|db| db.open_tree("parts")).unwrap();
+        assert_eq!(parts.scan_prefix([2]).count(), 0);
+    }
+
+    #[test]
+    fn a_large_value_is_readable_while_it_is_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let table = open(directory.path()).unwrap();
+        let values = [value(0, 20_000), value(1, 30_000)];
+        table.set(&[2], Some(&values[0])).unwrap();
+        thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                for value in values.iter().cycle().take(200) {
+                    table.set(&[2], Some(value)).unwrap();
+                }
+            });
+            while !writer.is_finished() {
+                assert!(values.contains(&table.get(&[2]).unwrap().unwrap()));
+            }
+        });
+    }
+
+    #[test]
+    fn an_index_of_an_earlier_version_is_kept_unless_it_has_a_large_value() {
+        for (length, is_kept) in [(100, true), (30_000, false)] {
+            let directory = tempfile::tempdir().unwrap();
+            drop(open(directory.path()).unwrap());
+
+            let database = open_raw(directory.path());
+            let snapshot = snapshot_hash(directory.path()).unwrap();
+            for (key, value) in [
+                (SLED_SNAPSHOT, snapshot.as_bytes().to_vec()),
+                (ACTIVE_CHECKSUM, vec![1]),
+                (&[2], value(0, length)),
+            ] {
+                let row = whole_row(key, &value);
+                database.run(|db| db.insert(key, row)).unwrap();
+            }
+            drop(database);
+
+            let table = open_with_retry(directory.path()).unwrap();
+            assert_eq!(table.get(ACTIVE_CHECKSUM).unwrap().is_some(), is_kept);
+            assert_eq!(table.get(&[2]).unwrap(), Some(value(0, length)));
+        }
+    }
+
+    #[test]
+    fn only_earlier_versions_rebuild_an_index_that_has_parts() {
+        for (length, is_usable) in [(100, true), (30_000, false)] {
+            let directory = tempfile::tempdir().unwrap();
+            let table = open(directory.path()).unwrap();
+            table.set(ACTIVE_CHECKSUM, Some(&[1])).unwrap();
+            table.set(&[2], Some(&value(0, length))).unwrap();
+            drop(table);
+
+            let table = open_with_retry(directory.path()).unwrap();
+            assert!(table.get(ACTIVE_CHECKSUM).unwrap().is_some());
+            let snapshot = snapshot_hash(directory.path()).unwrap();
+            let recorded = table.get(SLED_SNAPSHOT).unwrap().unwrap();
+            assert_eq!(recorded == snapshot.as_bytes(), is_usable);
+        }
+    }
+
+    #[test]
+    fn no_call_waits_for_a_blob_that_could_not_be_written() {
+        let (sender, outcome) = channel();
+        thread::spawn(move || {
+            let directory = tempfile::tempdir().unwrap();
+            let database = open_raw(directory.path());
+            fs::remove_dir(directory.path().join("blobs")).unwrap();
+            let inserted = database.run(|db| db.insert([2], value(0, 200_000)));
+            let flushed = database.run(|db| db.flush());
+            let has_failed = inserted.is_err() && flushed.is_err() && database.check().is_err();
+            drop(database);
+            sender.send(has_failed)
+        });
+        assert_eq!(outcome.recv_timeout(Duration::from_secs(120)), Ok(true));
+    }
 
     #[test]
     fn a_locked_index_is_not_mistaken_for_a_damaged_one() {
         let directory = tempfile::tempdir().unwrap();
         let _first = open(directory.path()).unwrap();
-        let error = open(directory.path()).unwrap_err();
+        let error = open(directory.path()).err().unwrap();
         assert_eq!(error.kind(), io::ErrorKind::WouldBlock, "{error}");
     }
 }

@@ -180,12 +180,7 @@ impl SpaceStorage {
 impl Storage for SpaceStorage {
     fn append(&mut self, record: &Arc<Record>) -> io::Result<Position> {
         let mut disk = lock(&self.disk);
-        let current = disk.reader.files.format();
-        let needed = record.format();
-        if needed > current {
-            disk.reader.files.raise_format(needed)?;
-        }
-
+        disk.require_format(record.format())?;
         disk.append(self.number, &encode(&**record))
     }
 

@@ -109,7 +109,7 @@ impl Writer {
     pub fn next_changes(&self, view: &View, cursor: Option<Cursor>) -> Result<Changes> {
         let log = self.identity().log;
         let at = |position| Cursor { log, position };
-        let unknown_changes = Changes {
+        let unknown_changes = || Changes {
             patterns: None,
             cursor: at(view.end),
         };
@@ -120,18 +120,22 @@ impl Writer {
         let position = match valid_cursor {
             Some(cursor) if cursor.position >= view.unchanged_since => view.end,
             Some(cursor) => cursor.position,
-            None => return Ok(unknown_changes),
+            None => return Ok(unknown_changes()),
         };
 
-        match self.changed_between(view.number, position, view.end) {
-            Ok((patterns, next)) => Ok(Changes {
-                patterns: Some(patterns.into_iter().collect()),
-                cursor: at(next),
-            }),
-            // The log has been truncated, or a record is damaged.
-            Err(error) if matches!(error.kind(), NotFound | InvalidData) => Ok(unknown_changes),
-            Err(error) => Err(error.into()),
-        }
+        self.read_index(
+            || match self.changed_between(view.number, position, view.end) {
+                Ok((patterns, next)) => Ok(Changes {
+                    patterns: Some(patterns.into_iter().collect()),
+                    cursor: at(next),
+                }),
+                // The log has been truncated, or a record is damaged.
+                Err(error) if matches!(error.kind(), NotFound | InvalidData) => {
+                    Ok(unknown_changes())
+                }
+                Err(error) => Err(error.into()),
+            },
+        )
     }
 
     /// Scans one batch of records from `position`. Returns the patterns they change and the

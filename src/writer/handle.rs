@@ -227,7 +227,8 @@ impl Writer {
         since: u64,
     ) -> Result<Self> {
         let mut writer = WriterThread::open(files, index, identity, since)?;
-        let is_readable = writer.is_fast_path() || lock(&writer.disk).is_index_complete()?;
+        let is_readable =
+            writer.is_fast_path() || lock(&writer.disk).is_index_complete().unwrap_or(false);
         if !is_readable {
             writer.open_trees()?;
         }
@@ -403,7 +404,7 @@ impl Writer {
     }
 
     pub fn log_size(&self) -> Result<u64> {
-        self.wait(GROUP_COMMIT, |writer| Ok(lock(&writer.disk).log().size()))
+        self.inspect_store(|writer| Ok(lock(&writer.disk).log().size()))
     }
 }
 

@@ -65,7 +65,7 @@ impl Writer {
         include_partial: bool,
     ) -> Result<Vec<PastChange>> {
         let log_start = |replica: &mut SpaceReplica| Ok(replica.storage().log_start());
-        let mut position = self.run(space, log_start)?;
+        let mut position = self.inspect(space, log_start)?;
         let view = self.existing(space)?;
         let mut history = History::default();
         let reader = self.reader().clone();
@@ -74,11 +74,11 @@ impl Writer {
             (record, position) = match reader.record(view.number, position) {
                 // The log was truncated concurrently.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    (None, self.run(space, log_start)?)
+                    (None, self.inspect(space, log_start)?)
                 }
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => (
                     None,
-                    self.run(space, move |replica| {
+                    self.inspect(space, move |replica| {
                         Ok(replica.storage().after_damage(position)?)
                     })?,
                 ),
@@ -111,7 +111,9 @@ impl Writer {
             }
         }
 
-        let stored = reader.pattern(view.number, &key(space.as_str(), id))?;
+        // The index may have been replaced since `reader` was cloned.
+        let key = key(space.as_str(), id);
+        let stored = self.read_index(|| Ok(self.reader().pattern(view.number, &key)?))?;
         self.check_same_replica(space, &view)?;
         let (entries, contents) = stored
             .map(|stored| (stored.entries, stored.contents))

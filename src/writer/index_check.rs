@@ -31,7 +31,7 @@ impl Writer {
         if self.damaged_records()? > 0 {
             return Ok(IndexCheck::default());
         }
-        self.wait(OWN_COMMIT, WriterThread::check_index)
+        self.inspect_store(WriterThread::check_index)
     }
 
     /// Discards the index, and rebuilds it from the log.

@@ -1,22 +1,24 @@
-//! Reads that bypass the writer thread, and integrity checks.
+//! Reads, most of which bypass the writer thread, and integrity checks.
 //!
 //! A read looks a pattern up in the index and fetches its embeddings and texts from the log. It is
 //! retried if compaction moves that data concurrently, or after the writer thread has rebuilt a
-//! damaged index.
+//! damaged or failed index. No read fails because a write has failed.
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::mpsc::sync_channel;
 use std::thread::sleep;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::drops::unless_dropped;
-use super::handle::{GROUP_COMMIT, SpaceReplica, View, Writer};
+use super::handle::{Completion, Job, OWN_COMMIT, SpaceReplica, View, Writer, closed};
+use super::thread::WriterThread;
 use super::{Error, ErrorKind, Result, lock};
 use crate::model::codec::key;
 use crate::model::{Digest, Dot, Hash4, Key, Pattern, PatternId, SpaceName, Versions};
-use crate::replica::{self, Place, Position, State, Storage, Stored};
+use crate::replica::{self, Position, State, Storage, Stored};
 use crate::storage::Reader;
 
 /// Approximate size of a page of patterns or states, in bytes.
@@ -24,7 +26,7 @@ const PAGE_BYTES: usize = 1024 * 1024;
 /// Estimated sizes in bytes of a pattern without its embeddings and texts, and of an id.
 const ROW_BYTES: usize = 1000;
 const ID_BYTES: usize = 100;
-/// Attempts for a read that races with log truncation, which is rare.
+/// Attempts for a read that races with log truncation or a failure of the index. Both are rare.
 const READ_TRIES: usize = 5;
 
 /// A page of values in key order, and the key at which the next page starts.
@@ -88,6 +90,60 @@ impl Writer {
         }
     }
 
+    /// Runs `read` on the writer thread with the committed state of a space. Unlike with
+    /// [`Writer::run`], the result does not depend on the commit of other jobs. `read` is repeated
+    /// if the index has to be rebuilt. What it changes, such as finishing a merge, is committed.
+    pub fn inspect<T: Send + 'static>(
+        &self,
+        space: &SpaceName,
+        read: impl Fn(&mut SpaceReplica) -> Result<T, replica::Error> + Send + 'static,
+    ) -> Result<T> {
+        let space = space.clone();
+        self.inspect_store(move |writer| Ok(read(writer.replica(&space)?)?))
+    }
+
+    /// Like [`Writer::inspect`], for the whole store.
+    pub(super) fn inspect_store<T: Send + 'static>(
+        &self,
+        read: impl Fn(&mut WriterThread) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
+        let (sender, receiver) = sync_channel(1);
+        let run = move |writer: &mut WriterThread| -> Completion {
+            let mut result = read(writer);
+            for _ in 1..READ_TRIES {
+                if result.is_ok() || !lock(&writer.disk).must_rebuild() {
+                    break;
+                }
+                writer.recover();
+                result = read(writer);
+            }
+
+            // The commit that follows this job also covers the merges of other spaces.
+            let result = result.and_then(|value| writer.commit().map(|()| value));
+            Box::new(move |_| drop(sender.send(result)))
+        };
+
+        self.send(Job {
+            run: Box::new(run),
+            kind: OWN_COMMIT,
+        });
+        receiver.recv().map_err(|_| closed())?
+    }
+
+    /// Runs `read` on the caller's thread. sled has to write before it can read some rows, so after
+    /// an I/O error, this waits for the writer thread to replace a failed index, and tries again.
+    pub(super) fn read_index<T>(&self, read: impl Fn() -> Result<T>) -> Result<T> {
+        for _ in 1..READ_TRIES {
+            match read() {
+                Err(error) if error.kind() == ErrorKind::Storage => {
+                    self.inspect_store(|_| Ok(()))?;
+                }
+                result => return result,
+            }
+        }
+        read()
+    }
+
     /// Returns the Merkle root and pattern count of a space. Blocks until its tree is built.
     pub fn totals(&self, space: &SpaceName) -> Result<(Digest, usize)> {
         self.commits()?;
@@ -97,7 +153,7 @@ impl Writer {
 
     /// Returns the digest of each readable pattern.
     pub fn digests(&self, space: &SpaceName) -> Result<BTreeMap<Key, Digest>> {
-        self.run(space, |replica| {
+        self.inspect(space, |replica| {
             let mut digests = replica.digests();
             digests.retain(|key, _| !replica.lost().contains_key(key));
             Ok(digests)
@@ -105,7 +161,7 @@ impl Writer {
     }
 
     pub fn hashes(&self, space: &SpaceName, dots: Vec<Dot>) -> Result<Vec<Hash4>> {
-        self.run(space, move |replica| {
+        self.inspect(space, move |replica| {
             let hashes = dots.iter().map(|dot| replica.storage().hash(dot));
             Ok(hashes.collect::<io::Result<_>>()?)
         })
@@ -152,10 +208,11 @@ impl Writer {
         read: impl Fn() -> io::Result<T>,
         check: impl FnOnce(&mut SpaceReplica) -> Result<(), replica::Error> + Send + 'static,
     ) -> Result<T> {
-        let result = match retry(&read) {
+        let read = || self.read_index(|| retry(&read));
+        let result = match read() {
             Err(error) if error.kind() == ErrorKind::Damaged => {
                 drop(self.run(space, check));
-                retry(read)
+                read()
             }
             result => result,
         };
@@ -241,7 +298,7 @@ impl Writer {
     /// Finishes any pending merge in the space, and returns the end position of the log. Fails if
     /// patterns are lost, because loading a dump without them would remove them from other stores.
     pub fn end(&self, space: &SpaceName) -> Result<Position> {
-        let (lost, end) = self.run(space, |replica| {
+        let (lost, end) = self.inspect(space, |replica| {
             replica.merge_all()?;
             Ok((replica.lost().len(), replica.storage().log_end()))
         })?;
@@ -260,7 +317,7 @@ impl Writer {
     /// Returns a consistent snapshot of the changes after `since`. Fails if the log was compacted
     /// past that position, or the space was dropped after it.
     pub fn changes_since(&self, space: &SpaceName, since: Position) -> Result<DumpEnd> {
-        let snapshot = self.run(space, move |replica| {
+        let snapshot = self.inspect(space, move |replica| {
             replica.merge_all()?;
             if since < replica.storage().log_start() || since < replica.storage().valid_from() {
                 return Ok(None);
@@ -283,7 +340,7 @@ impl Writer {
 
     /// Reads the whole log. Returns how many records are damaged.
     pub(super) fn damaged_records(&self) -> Result<usize> {
-        self.wait(GROUP_COMMIT, |writer| {
+        self.inspect_store(|writer| {
             let mut disk = lock(&writer.disk);
             let damaged = disk.log().verify()?;
             if let Some(last) = damaged.last() {
@@ -301,46 +358,54 @@ impl Writer {
             ..Damage::default()
         };
 
-        // Clone the reader instead of holding its lock, because the writer thread may need to
-        // replace it during the scan.
-        let reader = self.reader().clone();
         for name in self.spaces() {
-            let Some(view) = unless_dropped(self.existing(&name))? else {
-                continue;
-            };
-            reader.patterns(view.number, &Key::default(), |key, stored| {
-                // Compaction moves contents, so a missing value is only damage if the index still
-                // points at it.
-                let is_still_at = |place: &Place| {
-                    let current = reader.pattern(view.number, &key).ok().flatten();
-                    current
-                        .is_some_and(|stored| stored.contents.values().any(|other| other == place))
-                };
-
-                let is_damaged = |(digest, place): (&Digest, &Place)| match reader.content(
-                    &stored.pattern,
-                    digest,
-                    *place,
-                ) {
-                    Err(error) => error.kind() == io::ErrorKind::InvalidData,
-                    Ok(content) => content.is_none() && is_still_at(place),
-                };
-
-                if stored.contents.iter().any(is_damaged) {
-                    damage.lost.push((name.clone(), Some(stored.pattern)));
-                }
-
-                Ok(true)
-            })?;
+            let unreadable = unless_dropped(self.unreadable(&name))?.unwrap_or_default();
+            let lost = unreadable.into_iter().map(|id| (name.clone(), Some(id)));
+            damage.lost.extend(lost);
         }
 
         Ok(damage)
     }
 
+    /// The patterns with an embedding or text that is damaged, or missing from the log.
+    fn unreadable(&self, space: &SpaceName) -> Result<Vec<PatternId>> {
+        let number = self.existing(space)?.number;
+        let check = |reader: &Reader, stored: Stored| {
+            let key = key(space.as_str(), &stored.pattern);
+            for (digest, place) in &stored.contents {
+                let is_damaged = match reader.content(&stored.pattern, digest, *place) {
+                    Err(error) if error.kind() == io::ErrorKind::InvalidData => true,
+                    Err(error) => return Err(error),
+                    Ok(Some(_)) => false,
+                    // Compaction moves contents, so a missing value is only damage if the index
+                    // still points at it.
+                    Ok(None) => reader.pattern(number, &key)?.is_some_and(|current| {
+                        current.contents.values().any(|other| other == place)
+                    }),
+                };
+                if is_damaged {
+                    return Ok(Some(stored.pattern));
+                }
+            }
+            Ok(None)
+        };
+
+        let mut unreadable = Vec::new();
+        let mut next_key = Some(Key::default());
+        while let Some(from) = next_key {
+            let page;
+            (page, next_key) = self.read_page(space, from, estimated_size, check)?;
+            for checked in page {
+                unreadable.extend(checked?);
+            }
+        }
+        Ok(unreadable)
+    }
+
     fn lost(&self) -> Result<Vec<(SpaceName, Option<PatternId>)>> {
         let mut lost_patterns = Vec::new();
         for name in self.spaces() {
-            let lost = self.run(&name, |replica| Ok(replica.lost().clone()));
+            let lost = self.inspect(&name, |replica| Ok(replica.lost().clone()));
             let lost = unless_dropped(lost)?.unwrap_or_default();
             lost_patterns.extend(lost.into_values().map(|lost| (name.clone(), lost.pattern)));
         }

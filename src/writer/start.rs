@@ -71,7 +71,7 @@ impl IndexSource {
                 match SledIndex::open(path) {
                     Ok(index) => Arc::new(BufferedIndex::new(index)),
                     Err(error) => {
-                        tracing::warn!(%error, "cannot write the index; using an in-memory index, so every open replays the whole log");
+                        tracing::warn!(%error, "cannot write the index; keeping it in memory until it can be written");
                         Arc::new(MemoryIndex::default())
                     }
                 }
@@ -293,7 +293,7 @@ impl WriterThread {
             disk.unmark_end();
         }
 
-        if disk.is_index_complete()? {
+        if disk.is_index_complete().unwrap_or(false) {
             disk.replace_checkpoint(checkpoint.map(|checkpoint| checkpoint as Arc<dyn Index>));
         }
 
@@ -302,7 +302,7 @@ impl WriterThread {
         Ok(())
     }
 
-    fn publish_reader(&self) {
+    pub(super) fn publish_reader(&self) {
         let reader = lock(&self.disk).reader();
         *self
             .shared

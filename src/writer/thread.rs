@@ -6,6 +6,7 @@
 //! commit, the replicas are reopened from the durable state.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -14,6 +15,7 @@ use std::time::Duration;
 
 use super::compaction::Compaction;
 use super::expiry::Sweep;
+use super::fallback::Fallback;
 use super::handle::{Commit, Completion, Job, Shared, SpaceReplica, View, closed};
 use super::start::IndexSource;
 use super::{Error, ErrorKind, Result, lock};
@@ -59,15 +61,18 @@ impl WriterThread {
     /// Runs `next`, if given, and then jobs from `queue` until all handles are dropped.
     pub fn run(mut self, mut next: Option<Job>, queue: &Receiver<Job>) {
         let mut sweep = Sweep::new(&self.index_source);
+        let mut fallback = Fallback::new();
         loop {
+            let idle_time = sweep.time_left().min(self.fallback_time_left(&fallback));
             let is_merging = self.replicas.values().any(Replica::is_merging);
             let first = match next.take() {
                 Some(job) => Ok(job),
                 None if is_merging || self.is_reclaiming => queue.recv_timeout(Duration::ZERO),
-                None => queue.recv_timeout(sweep.time_left()),
+                None => queue.recv_timeout(idle_time),
             };
 
-            if self.failure.is_some() {
+            // The index can also fail in the background.
+            if self.failure.is_some() || lock(&self.disk).must_rebuild() {
                 self.recover();
             }
 
@@ -105,6 +110,7 @@ impl WriterThread {
             }
 
             self.continue_sweep(&mut sweep);
+            self.leave_fallback(&mut fallback);
         }
     }
 
@@ -224,18 +230,8 @@ impl WriterThread {
     /// Makes all changes durable, and then visible to readers. After an error, call
     /// [`WriterThread::recover`].
     pub fn commit(&mut self) -> Result<()> {
-        if self.replicas.values().any(Replica::has_failed) {
-            let message = "the stored data is damaged and will be rebuilt";
-            return Err(Error::new(ErrorKind::Storage, message).context(NOTHING_WRITTEN));
-        }
-
-        let is_write = lock(&self.disk).log().unsynced() > 0;
-        let result = lock(&self.disk).commit();
-        if is_write {
-            *lock(&self.shared.write_failure) = result.as_ref().err().map(ToString::to_string);
-        }
-
-        result.map_err(|error| Error::from(error).context(NOTHING_WRITTEN))?;
+        self.commit_log()
+            .map_err(|error| error.context(NOTHING_WRITTEN))?;
         if lock(&self.disk).must_rebuild() {
             // The changes are in the log, so the rebuilt index will include them.
             self.recover();
@@ -243,6 +239,26 @@ impl WriterThread {
 
         self.publish();
         Ok(())
+    }
+
+    /// Writes the staged records, unless one of the changes has failed halfway.
+    fn commit_log(&self) -> Result<()> {
+        let mut disk = lock(&self.disk);
+        let has_write_failed = disk.ensure_writable().is_err();
+        if !has_write_failed && self.replicas.values().any(Replica::has_failed) {
+            let message = "the stored data is damaged and will be rebuilt";
+            return Err(match disk.check_index() {
+                Err(cause) if cause.kind() != io::ErrorKind::InvalidData => cause.into(),
+                _ => Error::new(ErrorKind::Storage, message),
+            });
+        }
+
+        let is_write = has_write_failed || disk.log().unsynced() > 0;
+        let result = disk.commit();
+        if is_write {
+            *lock(&self.shared.write_failure) = result.as_ref().err().map(ToString::to_string);
+        }
+        Ok(result?)
     }
 
     /// Discards uncommitted changes and reopens the replicas from the durable state. If that fails,
@@ -260,7 +276,7 @@ impl WriterThread {
     }
 
     /// Reopens the replicas, rebuilding the index if necessary. Falls back to an in-memory index if
-    /// the one on disk cannot be written.
+    /// the one on disk cannot be written: see `fallback.rs`.
     pub fn reopen(&mut self) -> Result<()> {
         if self.is_fast_path() {
             return self.open_trees();
@@ -278,10 +294,12 @@ impl WriterThread {
             .unwrap_or_else(PoisonError::into_inner);
         let mut index = self.index.clone();
         if index.clear().is_err() || self.open_with(&index, &mut reader).is_err() {
+            // Leave the space of a partial rebuild to the log.
+            drop(index.clear());
             index = Arc::new(MemoryIndex::default());
             // If this fails too, the problem is not the index.
             self.open_with(&index, &mut reader)?;
-            tracing::error!("cannot write the index; switching to an in-memory index");
+            tracing::error!("cannot write the index; keeping it in memory until it can be written");
         }
 
         self.index = index;
@@ -297,11 +315,8 @@ impl WriterThread {
         *lock(&self.disk) = disk;
         self.open_replicas()?;
         // Buffered rows must not hide a full disk, or every later commit would rebuild the index.
-        index.drain()?;
-        if lock(&self.disk).must_rebuild() {
-            return Err(Error::new(ErrorKind::Storage, "cannot rebuild the index"));
-        }
-        Ok(())
+        index.sync()?;
+        Ok(lock(&self.disk).check_index()?)
     }
 
     pub fn open_replicas(&mut self) -> Result<()> {

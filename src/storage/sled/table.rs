@@ -1,0 +1,213 @@
+//! Rows of any size in one sled database, and the check that the database has its own snapshot.
+//!
+//! A row is a value followed by the CRC-32 of key and value. For a large value, the row is a
+//! [`Head`] followed by the complement of that checksum.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{PoisonError, RwLock};
+
+use super::database::Database;
+use super::parts::{Head, PART_BYTES, Parts};
+use crate::storage::index::Visit;
+use crate::storage::rows::{ACTIVE_CHECKSUM, SLED_SNAPSHOT, damaged};
+
+/// Length of the checksum that ends each row.
+const CHECKSUM: usize = 4;
+/// The name of the tree of parts.
+const PARTS: &str = "parts";
+/// A key in the tree of parts. If it holds the hash of the current snapshot, no earlier version has
+/// opened the database since this one, so all large values are in parts.
+const CHECKED_SNAPSHOT: &[u8] = &[];
+/// Follows the hash in [`SLED_SNAPSHOT`] once a value is in parts. Earlier versions cannot read
+/// such a value. They see a mismatch, and rebuild the index.
+const HAS_PARTS: &[u8] = b"parts";
+
+/// The rows of the index. Reads may run concurrently with one writer.
+pub struct Table {
+    parts: Parts,
+    /// Held for reading from the read of a head to that of its last part.
+    reading_parts: RwLock<()>,
+    snapshot: blake3::Hash,
+    has_parts: AtomicBool,
+    /// Declared last, because it must outlive every other handle to sled.
+    pub database: Database,
+}
+
+/// The content of a row.
+enum Row<'a> {
+    Whole(&'a [u8]),
+    InParts(Head),
+}
+
+impl Table {
+    /// Checks that the database was opened with its own snapshot file, and records the new one.
+    ///
+    /// sled writes a snapshot of its page table each time it opens. Given the snapshot of a clone,
+    /// it silently serves outdated pages. The stored hash also differs after a version that does
+    /// not update it has opened the database. On any mismatch the fingerprint is removed, so the
+    /// index is rebuilt unless the log is damaged. So is an index with a large value in one piece.
+    pub fn open(
+        database: Database,
+        old_snapshot: blake3::Hash,
+        new_snapshot: blake3::Hash,
+    ) -> io::Result<Self> {
+        let mut table = Self {
+            parts: Parts(database.run(|db| db.open_tree(PARTS))?),
+            reading_parts: RwLock::default(),
+            snapshot: new_snapshot,
+            has_parts: AtomicBool::new(false),
+            database,
+        };
+
+        let recorded = table.database.run(|db| db.get(SLED_SNAPSHOT))?;
+        let is_recorded = |has_parts| {
+            let row = snapshot_row(old_snapshot, has_parts);
+            recorded.as_deref() == Some(row.as_slice())
+        };
+        let is_own = is_recorded(false) || is_recorded(true);
+        if !is_own || table.has_large_rows(old_snapshot)? {
+            table.set(ACTIVE_CHECKSUM, None)?;
+        }
+
+        let has_parts = is_recorded(true);
+        *table.has_parts.get_mut() = has_parts;
+        let Self {
+            database, parts, ..
+        } = &table;
+        database.run(|db| db.insert(SLED_SNAPSHOT, snapshot_row(new_snapshot, has_parts)))?;
+        database.run(|_| parts.0.insert(CHECKED_SNAPSHOT, new_snapshot.as_bytes()))?;
+        // Flush now. If the process were killed with these rows unwritten, the next open would
+        // rebuild the index.
+        database.run(|db| db.flush())?;
+        Ok(table)
+    }
+
+    /// Whether an earlier version has stored a large value in one piece. Scans all rows if such a
+    /// version was the last to open the database.
+    fn has_large_rows(&self, snapshot: blake3::Hash) -> io::Result<bool> {
+        let checked = self.database.run(|_| self.parts.0.get(CHECKED_SNAPSHOT))?;
+        if checked.is_some_and(|checked| checked == snapshot.as_bytes()) {
+            return Ok(false);
+        }
+
+        let is_small = |row: &sled::IVec| row.len() <= PART_BYTES + CHECKSUM;
+        let large = self.database.run(|db| {
+            let mut rows = db.iter().values();
+            rows.find(|row| !row.as_ref().is_ok_and(is_small))
+                .transpose()
+        })?;
+        Ok(large.is_some())
+    }
+
+    pub fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        let _reading = self.reading_parts.read();
+        let Some(row) = self.database.run(|db| db.get(key))? else {
+            return Ok(None);
+        };
+
+        match Row::decode(key, &row)? {
+            Row::Whole(value) => Ok(Some(value.to_vec())),
+            Row::InParts(head) => self.parts.read(&self.database, key, head).map(Some),
+        }
+    }
+
+    /// See [`Index::scan`](crate::storage::Index::scan).
+    pub fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
+        let mut rows = self.database.run(|db| Ok(db.range(from.max(prefix)..)))?;
+        while let Some((key, row)) = self.database.run(|_| rows.next().transpose())?
+            && key.starts_with(prefix)
+        {
+            let has_more = match Row::decode(&key, &row)? {
+                Row::Whole(value) => visit(&key, value)?,
+                // The iterator's head may have been replaced since.
+                Row::InParts(_) => match self.get(&key)? {
+                    Some(value) => visit(&key, &value)?,
+                    None => true,
+                },
+            };
+            if !has_more {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets the value of a row. `None` deletes the row.
+    pub fn set(&self, key: &[u8], value: Option<&[u8]>) -> io::Result<()> {
+        let mut head = None;
+        let old = match value {
+            None => self.database.run(|db| db.remove(key))?,
+            Some(value) => {
+                let row = if value.len() > PART_BYTES {
+                    Row::InParts(*head.insert(self.insert_parts(key, value)?))
+                } else {
+                    Row::Whole(value)
+                };
+                self.database.run(|db| db.insert(key, row.encode(key)))?
+            }
+        };
+
+        if let Some(old) = old
+            && let Some(old_head) = Row::head(key, &old)
+            && head != Some(old_head)
+        {
+            // Wait for the readers that have seen the old head.
+            let readers = self.reading_parts.write();
+            drop(readers.unwrap_or_else(PoisonError::into_inner));
+            self.parts.remove(&self.database, key, old_head)?;
+        }
+        Ok(())
+    }
+
+    fn insert_parts(&self, key: &[u8], value: &[u8]) -> io::Result<Head> {
+        if !self.has_parts.swap(true, Ordering::Relaxed) {
+            let row = snapshot_row(self.snapshot, true);
+            self.database.run(|db| db.insert(SLED_SNAPSHOT, row))?;
+        }
+        self.parts.insert(&self.database, key, value)
+    }
+}
+
+impl<'a> Row<'a> {
+    fn encode(&self, key: &[u8]) -> Vec<u8> {
+        match self {
+            Self::Whole(value) => [*value, &checksum(key, value).to_le_bytes()].concat(),
+            Self::InParts(head) => {
+                let mut row = head.encode();
+                row.extend((!checksum(key, &row)).to_le_bytes());
+                row
+            }
+        }
+    }
+
+    /// Decodes a row, and verifies its checksum.
+    fn decode(key: &[u8], row: &'a [u8]) -> io::Result<Self> {
+        match row.split_last_chunk::<CHECKSUM>() {
+            Some((value, sum)) if checksum(key, value).to_le_bytes() == *sum => {
+                Ok(Self::Whole(value))
+            }
+            _ => Self::head(key, row)
+                .map(Self::InParts)
+                .ok_or_else(|| damaged("a row is damaged")),
+        }
+    }
+
+    /// The head in a row, if the row is an intact one of that kind.
+    fn head(key: &[u8], row: &[u8]) -> Option<Head> {
+        let (head, sum) = row.split_last_chunk::<CHECKSUM>()?;
+        Head::decode(head).filter(|_| (!checksum(key, head)).to_le_bytes() == *sum)
+    }
+}
+
+fn snapshot_row(snapshot: blake3::Hash, has_parts: bool) -> Vec<u8> {
+    let suffix = if has_parts { HAS_PARTS } else { &[] };
+    Row::Whole(&[snapshot.as_bytes().as_slice(), suffix].concat()).encode(SLED_SNAPSHOT)
+}
+
+fn checksum(key: &[u8], value: &[u8]) -> u32 {
+    let mut hasher = crc32fast::Hasher::new();
+    hasher.update(key);
+    hasher.update(value);
+    hasher.finalize()
+}

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-use consilience::{Observation, Store};
+use consilience::{Keywords, Observation, Store};
 
 #[test]
 fn questions_are_answered_in_many_languages() {
@@ -102,6 +102,34 @@ fn words_are_found_in_any_spelling_variant() {
         search(&notes, "What hat does she wear?")[0],
         "Her hat is red"
     );
+}
+
+#[test]
+fn a_keyword_that_is_a_stop_word_in_another_language_matches() {
+    let notes = ["Works on AI", "Ben likes nuts", "Owns one red van"];
+    for (question, note) in [
+        ("AI conferences", notes[0]),
+        ("AI in medicine", notes[0]),
+        ("Ben dinner", notes[1]),
+        ("van insurance", notes[2]),
+        ("rent a van", notes[2]),
+    ] {
+        assert_eq!(search(&notes, question), [note], "{question}");
+        let keywords = Keywords::new(question);
+        assert_eq!(keywords.found_in(note).len(), 1, "{question}");
+    }
+}
+
+#[test]
+fn stop_words_are_no_match_if_their_language_is_certain() {
+    for (note, question) in [
+        ("Sleeps in hotels", "AI in medicine"),
+        ("Der Hut", "Wo ist der Bahnhof?"),
+        ("Owns one red van", "Waar is de fiets van Anna?"),
+        ("Где мост", "Где вокзал?"),
+    ] {
+        assert!(search(&[note], question).is_empty(), "{question}");
+    }
 }
 
 #[test]

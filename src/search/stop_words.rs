@@ -1,7 +1,8 @@
 //! Stop words such as "when", "did" and "the", which get a low weight in queries.
 
-/// One list of stop words per language, in any spelling that [`super::words::terms`] normalizes to
-/// the same term. For languages written without spaces, the entries are parts of words.
+/// One list of stop words per language, English first, in any spelling that [`super::words::terms`]
+/// normalizes to the same term. For languages written without spaces, the entries are parts of
+/// words.
 pub const STOP_WORDS: [&str; 25] = [
     // English
     "a about all am an and any are as at be been but by can could did do does for from had has have he her him \

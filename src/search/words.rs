@@ -31,6 +31,9 @@ const PREFIX_WEIGHT: f32 = 0.2;
 const QUERY_TERMS_MAX: usize = 200;
 /// Weight of a stop word in a query.
 const STOP_WORD_WEIGHT: f32 = 0.1;
+/// A query is certainly in another language if it has this many more of its stop words than English
+/// ones. A lead of one would let a word such as "AI" vouch for itself.
+const CERTAIN_LANGUAGE_LEAD: usize = 2;
 /// Weight of a [`TermKind::Pair`], in addition to the weights of its two words.
 const PAIR_WEIGHT: f32 = 0.5;
 /// Arabic article prefixes: "the", alone or after "and", "with", "so", "like" and "for".
@@ -65,7 +68,7 @@ pub struct QueryTerm {
     pub spellings: Vec<(f32, Term)>,
     /// Weight of the term within the query.
     pub weight: f32,
-    /// Whether the term is a stop word, such as "the".
+    /// Whether the term is certainly a stop word, such as "the", and so is no match on its own.
     pub is_stop_word: bool,
 }
 
@@ -138,13 +141,19 @@ pub fn parse_query(question: &str) -> Vec<QueryTerm> {
     };
     // Guess the language from its stop words, because a stop word of one language can be a content
     // word in another.
+    let english = &STOP_WORD_SETS[0];
     let language = STOP_WORD_SETS.iter().rev().max_by_key(count);
+    let language = language.unwrap_or(english);
+    let is_certain = count(&language) >= count(&english) + CERTAIN_LANGUAGE_LEAD;
 
     let weigh = |term: Term| {
-        let is_stop_word = language.is_some_and(|stop_words| stop_words.contains(&term.text));
+        // A guess is enough to lower the weight of a word, but not to drop its matches.
+        let is_listed = language.contains(&term.text);
+        let may_be_english_keyword = term.text.is_ascii() && !english.contains(&term.text);
+        let is_stop_word = is_listed && (is_certain || !may_be_english_keyword);
         let weight = match term.kind {
             TermKind::Pair => PAIR_WEIGHT,
-            TermKind::Word if is_stop_word => STOP_WORD_WEIGHT,
+            TermKind::Word if is_listed => STOP_WORD_WEIGHT,
             TermKind::Word => 1.0,
         };
         let other = term

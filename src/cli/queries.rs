@@ -255,8 +255,9 @@ fn shortest_decimal(value: f32) -> Value {
 }
 
 pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Result<()> {
-    let filter = filters.combined()?;
     let words = words.join(" ");
+    // A blank query finds nothing. With a filter, the store would list the matching patterns.
+    let filter = filters.combined()?.filter(|_| !words.trim().is_empty());
     let count = count as usize;
     let search = |space: &Space| {
         let searcher = Searcher::new(space.clone());

@@ -268,8 +268,7 @@ impl Space {
         let filters = read_filters(metadata, filter)?;
         let dimensions = vector.len();
         let (hits, lengths) = self.wait(move |space| {
-            let query = filtered_query(space, filters);
-            let hits = query.vector(&vector).limit(count).run()?;
+            let hits = ranked(space, "", &vector, filters, count)?;
             let lengths = if hits.is_empty() {
                 space.inspect().dimensions()?
             } else {
@@ -301,10 +300,7 @@ impl Space {
     ) -> PyResult<Vec<(Pattern, f32)>> {
         let vector = vector.map(vector::read).transpose()?.unwrap_or_default();
         let filters = read_filters(metadata, filter)?;
-        let hits = self.wait(move |space| {
-            let query = filtered_query(space, filters);
-            query.text(words).vector(&vector).limit(count).run()
-        })?;
+        let hits = self.wait(move |space| ranked(space, &words, &vector, filters, count))?;
         Ok(scored(hits))
     }
 
@@ -404,14 +400,26 @@ fn read_filters(
     Ok(filters)
 }
 
-/// Adds the filters one by one, because an empty `Filter::all` would make a blank search list every
-/// pattern.
 fn filtered_query(space: &consilience::Space, filters: Vec<Filter>) -> QueryBuilder<'_> {
-    let mut query = space.query();
-    for filter in filters {
-        query = query.filter(filter);
+    filters
+        .into_iter()
+        .fold(space.query(), QueryBuilder::filter)
+}
+
+/// Returns the best `count` matches for `words` and `vector`. If both are empty, nothing matches.
+fn ranked(
+    space: &consilience::Space,
+    words: &str,
+    vector: &[f32],
+    mut filters: Vec<Filter>,
+    count: usize,
+) -> Result<Vec<Hit>, Error> {
+    if words.trim().is_empty() && vector.is_empty() {
+        // With a filter, the query would list the matching patterns.
+        filters.clear();
     }
-    query
+    let query = filtered_query(space, filters);
+    query.text(words).vector(vector).limit(count).run()
 }
 
 fn scored(hits: Vec<Hit>) -> Vec<(Pattern, f32)> {

@@ -53,6 +53,18 @@ fn found(store: &Path, command: &[&str], options: &[&str]) -> String {
 }
 
 #[test]
+fn a_blank_query_finds_nothing_with_a_filter() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = store_with_teas(directory.path());
+    for words in ["", " \t"] {
+        for option in ["--metadata", "--filter"] {
+            let error = fails(&store, 1, &["search", words, option, r#"{"user": "ada"}"#]);
+            assert!(error.contains("no id, label or text contains"), "{error}");
+        }
+    }
+}
+
+#[test]
 fn each_condition_selects_the_same_patterns_in_all_commands() {
     let directory = tempfile::tempdir().unwrap();
     let store = store_with_teas(directory.path());

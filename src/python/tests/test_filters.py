@@ -65,6 +65,18 @@ def test_every_query_applies_a_filter(space: Space, filter: Any, expected: str) 
     assert hit_ids(space.similar([1, 0], 1, filter=filter)) == expected[:1]
 
 
+@pytest.mark.parametrize(
+    "selection",
+    [{}, {"metadata": {}}, {"metadata": {"user": "ada"}}, {"filter": {"year": {"$gte": 2020}}}],
+)
+def test_an_empty_query_finds_nothing(space: Space, selection: dict[str, Any]) -> None:
+    assert space.search("", **selection) == []
+    assert space.search(" ", vector=[], **selection) == []
+    assert space.search("", vector=[1, 0], **selection) == space.similar([1, 0], **selection) != []
+    with pytest.raises(InvalidError, match="0 dimensions"):
+        space.similar([], **selection)
+
+
 def test_metadata_has_no_operators(space: Space) -> None:
     literal = {"year": {"$gte": 2020}}
     assert ids(space.matching(literal)) == "d"

@@ -9,6 +9,7 @@ use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
+use serde_json::{Map, Value};
 use unicode_normalization::UnicodeNormalization;
 
 use super::lines::Header;
@@ -16,7 +17,7 @@ use super::spool::Spool;
 use super::values::Values;
 use super::{Loaded, count_changed};
 use crate::model::codec::key;
-use crate::model::{Change, Key, Metadata, Pattern, SpaceName};
+use crate::model::{Change, Invalid, Key, Metadata, Pattern, SpaceName};
 use crate::replica::Position;
 use crate::store::{Observation, Space, Store};
 use crate::writer::Result;
@@ -62,17 +63,30 @@ struct Line {
 }
 
 /// The metadata of a line. Other programs use this field for values of any kind, so it is parsed
-/// in a second pass whose failure does not fail the load.
+/// in a second pass that ignores everything but JSON objects.
 #[derive(Deserialize)]
 struct MetadataField {
     #[serde(alias = "Metadata")]
-    metadata: Option<Metadata>,
+    metadata: Option<Map<String, Value>>,
 }
 
 impl MetadataField {
     const NAMES: [&str; 2] = ["metadata", "Metadata"];
-    /// The entry in [`Loaded::unknown_fields`] for a value that cannot be stored.
+    /// The entry in [`Loaded::unknown_fields`] for a value that is not a JSON object.
     const IGNORED: &str = "metadata (needs a JSON object of up to 16 KiB)";
+
+    /// Reads the metadata of the line `text`. Fails if it is an object above [`Metadata::MAX`].
+    fn read(text: &[u8], values: &mut Values<'_>) -> Result<Option<Metadata>> {
+        if let Ok(Self { metadata }) = serde_json::from_slice(text) {
+            match metadata.as_ref().map(Metadata::new).transpose() {
+                Ok(metadata) => return Ok(metadata),
+                Err(error @ Invalid::Length { .. }) => return Err(values.error(error)),
+                Err(_) => {}
+            }
+        }
+        values.unknown_fields.insert(Self::IGNORED.into());
+        Ok(None)
+    }
 }
 
 /// A line that has either a text, or both episodes and a confidence.
@@ -103,7 +117,8 @@ impl Store {
     /// optional fields are `last_consolidated`, `space`, `label`, `embedding`, `strength`, `text`
     /// and `metadata`. `last_consolidated` is a timestamp such as `2026-11-01T00:00:00Z`, or Unix
     /// time in seconds or milliseconds. Other fields are ignored and listed in
-    /// [`Loaded::unknown_fields`], as is `metadata` that is not a JSON object of up to 16 KiB.
+    /// [`Loaded::unknown_fields`], as is `metadata` that is not a JSON object. An object above
+    /// 16 KiB is an error.
     ///
     /// The ids of new patterns are normalized to Unicode NFC, so that an id with accents is the
     /// same on every system.
@@ -123,11 +138,7 @@ impl Store {
                 if is_dump { values.error(what) } else { error }
             })?;
             if has_metadata {
-                if let Ok(MetadataField { metadata }) = serde_json::from_slice(&text) {
-                    line.metadata = metadata;
-                } else {
-                    values.unknown_fields.insert(MetadataField::IGNORED.into());
-                }
+                line.metadata = MetadataField::read(&text, &mut values)?;
             }
 
             let name = SpaceName::new(space.or(line.space.as_deref()).unwrap_or("default"));

@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::mcp::client::Client;
-use super::{consilience, json as parse, ok, run};
+use super::{consilience, fails, json as parse, ok, run};
 
 #[test]
 fn all_options_of_observe_are_stored_or_refused() {
@@ -143,7 +143,6 @@ fn invalid_metadata_is_reported_and_the_rest_is_loaded() {
     let directory = tempfile::tempdir().unwrap();
     let store = directory.path().join("store");
     let file = directory.path().join("rows.jsonl");
-    let too_large = json!({ "a": "x".repeat(16 * 1024) }).to_string();
     let too_deep = format!(r#"{{"a":{}{}}}"#, "[".repeat(200), "]".repeat(200));
     let invalid = [
         r#""from an exporter""#,
@@ -152,7 +151,6 @@ fn invalid_metadata_is_reported_and_the_rest_is_loaded() {
         r#"{"a":1e999}"#,
         r#"{"a":"\ud800"}"#,
         r#"{},"Metadata":{}"#,
-        &too_large,
         &too_deep,
     ];
     let invalid = invalid.map(|metadata| (metadata, true));
@@ -183,4 +181,35 @@ fn invalid_metadata_is_reported_and_the_rest_is_loaded() {
             }
         );
     }
+}
+
+#[test]
+fn a_value_above_its_limit_fails_the_load_and_names_its_line() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = directory.path().join("store");
+    let file = directory.path().join("rows.jsonl");
+    let load = ["load", "--as-observations", file.to_str().unwrap()];
+    let object = |bytes: usize| json!({ "a": "x".repeat(bytes - r#"{"a":""}"#.len()) });
+    let first = json!({ "pattern": "tea", "text": "Green", "metadata": object(16 * 1024) });
+
+    for (field, value) in [
+        ("metadata", object(16 * 1024 + 1)),
+        ("Metadata", object(16 * 1024 + 1)),
+        ("text", json!("x".repeat(64 * 1024 + 1))),
+        ("label", json!("x".repeat(257))),
+        ("episodes", json!(["x".repeat(257)])),
+        ("embedding", json!(vec![1; 4097])),
+    ] {
+        let mut second = json!({ "pattern": "milk", "text": "Oat" });
+        second[field] = value;
+        fs::write(&file, format!("{first}\n{second}")).unwrap();
+        let error = fails(&store, 14, &load);
+        assert!(error.contains("line 2: "), "{field}: {error}");
+        assert!(!run(&store, &["get", "tea"]).status.success(), "{field}");
+    }
+
+    fs::write(&file, first.to_string()).unwrap();
+    ok(&store, &load);
+    let stored = parse(&ok(&store, &["get", "tea", "--json"]));
+    assert_eq!(stored["metadata"], first["metadata"]);
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use super::{Error, Feed, Observation, Result, Store, lock};
-use crate::model::{Change, Digest, Invalid, Pattern, PatternId, SpaceName};
+use crate::model::{Change, Digest, EpisodeId, Invalid, Pattern, PatternId, SpaceName};
 use crate::process::{Call, FromReply};
 use crate::writer::{Reported, Writes, milliseconds};
 
@@ -129,6 +129,19 @@ impl Space {
     ) -> Result<bool> {
         let pattern = PatternId::new(pattern.as_ref())?;
         self.change(Change::Retract(pattern, parse_ids(episodes)?))
+    }
+
+    /// Like [`Space::retract`], for several patterns in one atomic write. Returns how many of them
+    /// cited any of their episodes.
+    #[doc(hidden)]
+    pub fn retract_all<'a>(
+        &self,
+        retractions: impl IntoIterator<Item = (&'a PatternId, &'a BTreeSet<EpisodeId>)>,
+    ) -> Result<usize> {
+        let changes = retractions
+            .into_iter()
+            .map(|(pattern, episodes)| Change::Retract(pattern.clone(), episodes.clone()));
+        self.change_all(timestamped(changes))
     }
 
     /// Withdraws this replica's opinion (its confidence and strength) on a pattern. Returns `true`

@@ -266,9 +266,27 @@ impl Memory {
         mut entities: Vec<Entity>,
     ) -> Result<(Vec<Entity>, Batch)> {
         let view = self.view()?;
-        let empty_entity = EntityView::default();
         view.canonicalize_names(entities.iter_mut().map(|entity| &mut entity.name));
+        self.entity_batch(&view, entities)
+    }
 
+    /// Like [`Memory::create_entities`], but takes the names as they are spelled. `view` only needs
+    /// the stored patterns of these entities and facts.
+    pub(crate) fn create_entities_in(
+        &self,
+        view: &GraphView,
+        entities: Vec<Entity>,
+    ) -> Result<(Vec<Entity>, Vec<String>)> {
+        let (added, batch) = self.entity_batch(view, entities)?;
+        Ok((added, self.commit(batch)?))
+    }
+
+    fn entity_batch(
+        &self,
+        view: &GraphView,
+        entities: Vec<Entity>,
+    ) -> Result<(Vec<Entity>, Batch)> {
+        let empty_entity = EntityView::default();
         let mut batch = Batch::default();
         let mut added = Vec::new();
         for mut entity in entities {
@@ -311,19 +329,21 @@ impl Memory {
     /// Validates a request of [`Memory::create_relations`], and writes nothing.
     pub(crate) fn prepare_relations(
         &self,
-        mut relations: Vec<Relation>,
+        relations: Vec<Relation>,
     ) -> Result<(Vec<Relation>, Batch)> {
-        let view = self.view()?;
-        view.canonicalize_names(
-            relations
-                .iter_mut()
-                .flat_map(|relation| [&mut relation.from, &mut relation.to]),
-        );
-        let existing: BTreeSet<&Relation> = view.relations.values().collect();
-        relations.retain(|relation| !existing.contains(relation));
+        let relations = missing_relations(&*self.view()?, relations);
+        let batch = self.relation_batch(&relations)?;
+        Ok((relations, batch))
+    }
 
+    /// Writes relations atomically, whether or not they exist.
+    pub(crate) fn write_relations(&self, relations: &[Relation]) -> Result<()> {
+        self.commit(self.relation_batch(relations)?).map(drop)
+    }
+
+    fn relation_batch(&self, relations: &[Relation]) -> Result<Batch> {
         let mut batch = Batch::default();
-        for relation in &relations {
+        for relation in relations {
             check_relation(relation)?;
             refuse_relation_secrets(&self.space, relation)?;
             let from = &relation.from;
@@ -333,7 +353,7 @@ impl Memory {
                 .entry(relation_id(relation))
                 .or_insert_with_key(|id| self.build_write(id, from, &text, None));
         }
-        Ok((relations, batch))
+        Ok(batch)
     }
 
     /// Validates additions to existing entities, and writes nothing. A duplicate observation gains
@@ -619,6 +639,18 @@ fn confirm(id: &str, episodes: &[String]) -> Observation {
         .episodes(episodes)
         .confidence(1.0)
         .at(SystemTime::now())
+}
+
+/// Returns the relations that `view` lacks, with their endpoints spelled like its entities.
+pub fn missing_relations(view: &GraphView, mut relations: Vec<Relation>) -> Vec<Relation> {
+    view.canonicalize_names(
+        relations
+            .iter_mut()
+            .flat_map(|relation| [&mut relation.from, &mut relation.to]),
+    );
+    let existing: BTreeSet<&Relation> = view.relations.values().collect();
+    relations.retain(|relation| !existing.contains(relation));
+    relations
 }
 
 /// Returns the pattern ids of an entity, its observations and its relations.

@@ -16,6 +16,7 @@ from typing import NamedTuple
 COMMAND = Path(__file__).parent.parent / "target/release/consilience"
 COUNTS = [100, 100_000]
 DIMENSIONS, TIMES = 384, 9
+NOTE_LINES = 20_000
 
 
 class Cost(NamedTuple):
@@ -31,11 +32,14 @@ class Cost(NamedTuple):
     """Peak resident set size, in MB."""
 
 
-def run(store: Path, *arguments: str | Path, output: Path = Path(os.devnull)) -> Cost:
+def run(
+    store: Path, *arguments: str | Path, output: Path = Path(os.devnull), errors: int | None = None
+) -> Cost:
     """Run a command, and return its resource usage."""
     start = time.perf_counter()
     with output.open("wb") as file:
-        process = subprocess.Popen([COMMAND, "--store", store, *arguments], stdout=file)
+        command = [COMMAND, "--store", store, *arguments]
+        process = subprocess.Popen(command, stdout=file, stderr=errors)
         # Wait without reaping the process, so that its I/O counters remain readable.
         os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
         duration = time.perf_counter() - start
@@ -62,8 +66,32 @@ def write_observations(path: Path, count: int) -> None:
             )
 
 
+def measure_imports(folder: Path) -> dict[str, Cost]:
+    """Import a long note, and import it again before and after changing all of its lines."""
+    store, note = folder / "memories", folder / "log.md"
+    costs = {}
+    for name, word, options in [
+        ("dry run", "old", ["--dry-run"]),
+        ("first import", "old", []),
+        ("no line changed", "old", []),
+        ("all lines changed", "new", []),
+    ]:
+        items = (f"- item number {number} of the {word} list\n" for number in range(NOTE_LINES))
+        note.write_text("# Log\n" + "".join(items))
+        costs[name] = run(store, "mcp", "--import", note, *options, errors=subprocess.DEVNULL)
+    return costs
+
+
+def print_costs(title: str, costs: dict[str, Cost]) -> None:
+    """Print a table with one row for each long command."""
+    print(f"\n| {title} | peak memory, MB | CPU time, s | duration, s |")
+    print("|---|---:|---:|---:|")
+    for name, cost in costs.items():
+        print(f"| {name} | {cost.memory:.0f} | {cost.cpu / 1e3:.1f} | {cost.duration / 1e3:.1f} |")
+
+
 def main() -> None:
-    """Measure short commands on a small and a large store, then large loads and dumps."""
+    """Measure short commands on a small and a large store, then large loads, dumps and imports."""
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         file, dump = folder / "observations.jsonl", folder / "dump.jsonl"
@@ -88,11 +116,9 @@ def main() -> None:
             "load": run(folder / "loaded", "load", dump),
             "load --restore": run(folder / "restored", "load", "--restore", dump),
         }
-    print(f"\n| {COUNTS[-1]} patterns | peak memory, MB | CPU time, s | duration, s |")
-    print("|---|---:|---:|---:|")
-    for command, cost in large.items():
-        times = f"{cost.cpu / 1e3:.1f} | {cost.duration / 1e3:.1f}"
-        print(f"| `{command}` | {cost.memory:.0f} | {times} |")
+        imports = measure_imports(folder)
+    print_costs(f"{COUNTS[-1]} patterns", {f"`{name}`": cost for name, cost in large.items()})
+    print_costs(f"`mcp --import`, {NOTE_LINES} lines", imports)
 
 
 if __name__ == "__main__":

@@ -13,7 +13,6 @@ mod retraction;
 mod sources;
 mod trash;
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
 use itertools::Itertools;
@@ -25,11 +24,10 @@ use self::claims::Claims;
 pub use self::ledger::ImportLedger;
 use self::retraction::Changes;
 pub use self::retraction::{Outcome, Retraction};
-use self::trash::Deletions;
 use crate::error::{Context, Result};
 use crate::import::Import;
 use crate::import::source::IMPORT_PREFIX;
-use crate::memory::{Memory, relation_id};
+use crate::memory::Memory;
 use crate::secrets::{refuse_entity_secrets, refuse_relation_secrets};
 use crate::support::files::replace;
 use crate::view::{Entity, Graph, Relation};
@@ -62,13 +60,14 @@ impl Memory {
     /// started, the file name of `path` is recorded as their source.
     ///
     /// Nothing is retracted, by this call or by a later [`Memory::import_tracked`] of another file.
+    /// A large input takes several writes. After an error, repeat the call to finish the import.
     #[expect(clippy::needless_pass_by_value, reason = "part of the public API")]
     pub fn import(&self, path: &Path, parsed: Import) -> Result<Imported> {
         self.refuse_imported_secrets(&parsed)?;
         self.start_import(path);
         let view = self.view()?;
         let claims = Claims::new(&view, &parsed);
-        self.add_claims(&claims, &Changes::default(), parsed.relations.clone())
+        self.add_claims(&claims, &Changes::default())
     }
 
     /// Like [`Memory::import`], but records each file as the source of its memories, and retracts
@@ -92,7 +91,7 @@ impl Memory {
 
         // Add before retracting, so that a moved line is never missing.
         ledger.record(&changes.sources.ledger_update)?;
-        let mut imported = self.add_claims(&claims, &changes, parsed.relations.clone())?;
+        let mut imported = self.add_claims(&claims, &changes)?;
         changes.retract(self.space())?;
 
         imported.skipped.extend(changes.unattributed);
@@ -133,48 +132,13 @@ impl Memory {
         self.start_session(&format!("{IMPORT_PREFIX}{}", name.display()));
     }
 
-    fn add_claims(
-        &self,
-        claims: &Claims,
-        changes: &Changes,
-        mut candidates: Vec<Relation>,
-    ) -> Result<Imported> {
-        let view = claims.view;
-        let endpoints = candidates
-            .iter_mut()
-            .flat_map(|relation| [&mut relation.from, &mut relation.to]);
-        view.canonicalize_names(endpoints);
-
-        let deletions = Deletions::read(self.space())?;
-        let mut additions = Additions::plan(claims, changes, &deletions)?;
-        let mut relations = Vec::new();
-        for relation in candidates {
-            if deletions.contains(&relation_id(&relation))? {
-                additions.skip_deleted(&relation);
-            } else {
-                relations.push(relation);
-            }
-        }
-
-        let memory = self.citing(additions.episodes);
-        let (entities, messages) = memory.create_entities(additions.entities)?;
-        let relations = memory.create_relations(relations)?;
-        self.space().observe_all(additions.entity_updates)?;
-        additions.skipped.extend(messages);
-
-        // A file can list the same entity or relation several times.
-        let names: BTreeSet<&String> = entities.iter().map(|entity| &entity.name).collect();
+    fn add_claims(&self, claims: &Claims, changes: &Changes) -> Result<Imported> {
+        let additions = Additions::write(self, claims, changes)?;
         Ok(Imported {
-            entities: names
-                .into_iter()
-                .filter(|name| !view.entities.contains_key(*name))
-                .count(),
-            observations: entities
-                .iter()
-                .map(|entity| entity.observations.len())
-                .sum(),
-            relations: relations.iter().collect::<BTreeSet<_>>().len(),
-            skipped: additions.skipped,
+            entities: additions.entities.len(),
+            observations: additions.facts,
+            relations: additions.relations,
+            skipped: additions.messages,
             retracted: Vec::new(),
         })
     }

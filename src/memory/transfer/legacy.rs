@@ -36,7 +36,7 @@ pub struct Adopted<'a> {
     pub episode: &'a EpisodeId,
     pub file: &'a Path,
     /// The id of the fact from now on. It changes if the entity is now named after its project.
-    pub successor: &'a str,
+    pub successor: String,
 }
 
 /// The facts that one untracked import wrote.
@@ -53,14 +53,19 @@ impl<'a> Legacy<'a> {
         sources: &Sources,
         replica: &str,
     ) -> Result<Self> {
-        let statements = statements(claims, sources);
         let mut legacy = Self::default();
-        for session in sessions(claims).into_values() {
+        let sessions = sessions(claims);
+        if sessions.is_empty() {
+            return Ok(legacy);
+        }
+
+        let statements = statements(claims, sources);
+        for session in sessions.into_values() {
             let mut matches = Vec::new();
             for &(pattern, episode) in &session.facts {
                 let mut stated = statements.get(pattern.id.as_str()).into_iter().flatten();
                 let stated = stated.find(|(file, _)| is_named_after(session.name, file));
-                if let Some(&(file, successor)) = stated {
+                if let Some((file, successor)) = stated.cloned() {
                     matches.push((
                         pattern,
                         Adopted {
@@ -124,24 +129,25 @@ impl<'a> Legacy<'a> {
     }
 }
 
-/// Returns the tracked files that state each fact, with the fact's current id. A fact is listed
-/// under both its current and its former id.
+/// Returns the tracked files that state each stored fact, with the fact's current id. A fact is
+/// listed under both its current and its former id.
 fn statements<'a>(
     claims: &'a Claims,
     sources: &Sources,
-) -> BTreeMap<&'a str, Vec<(&'a Path, &'a str)>> {
+) -> BTreeMap<&'a str, Vec<(&'a Path, String)>> {
     let mut statements = BTreeMap::<_, Vec<_>>::new();
     for entity in &claims.entities {
         let path = entity.file.path.as_deref();
         let Some(path) = path.filter(|_| !sources.tags(path).is_empty()) else {
             continue;
         };
-        for fact in &entity.facts {
-            for id in fact.former_id.iter().chain([&fact.id]) {
-                statements
-                    .entry(id.as_str())
-                    .or_default()
-                    .push((path, fact.id.as_str()));
+        for fact in entity.facts {
+            let current_id = claims.fact_id(entity, fact);
+            let former_id = entity.former_id(fact);
+            let ids = former_id.iter().chain([&current_id]);
+            for id in ids.filter_map(|id| claims.stored_id(id)) {
+                let statement = (path, current_id.clone());
+                statements.entry(id).or_default().push(statement);
             }
         }
     }

@@ -66,7 +66,7 @@ pub struct Changes {
 /// The change to one pattern.
 struct Step {
     id: PatternId,
-    episodes: Vec<EpisodeId>,
+    episodes: BTreeSet<EpisodeId>,
     /// The episode that the pattern takes to the trash. `None` if the pattern stays.
     restored: Option<String>,
 }
@@ -121,17 +121,11 @@ impl Changes {
         }
 
         for batch in self.steps.chunks(BATCH_SIZE) {
-            let mut sourceless = BTreeMap::new();
-            for Step {
-                id,
-                episodes,
-                restored,
-            } in batch
-            {
-                space.retract(id, episodes)?;
-                sourceless.extend(restored.clone().map(|episode| (id.clone(), episode)));
-            }
-            remove_sourceless(space, &sourceless)?;
+            space.retract_all(batch.iter().map(|step| (&step.id, &step.episodes)))?;
+            let sourceless = batch
+                .iter()
+                .filter_map(|step| Some((step.id.clone(), step.restored.clone()?)));
+            remove_sourceless(space, &sourceless.collect())?;
         }
         Ok(())
     }
@@ -183,7 +177,7 @@ impl<'a> Planner<'a> {
         let mut stale = self.stale_episodes(fact)?;
         let is_moved = stale.is_empty();
         for adopted in self.legacy.adopted.get(id).into_iter().flatten() {
-            self.keep_time(adopted.successor, adopted.episode);
+            self.keep_time(&adopted.successor, adopted.episode);
             stale.push((adopted.episode.clone(), adopted.file));
         }
         let Some(&(_, file)) = stale.first() else {
@@ -270,6 +264,7 @@ impl<'a> Planner<'a> {
 }
 
 fn has_other_source(pattern: &Pattern, stale: &[Stale]) -> bool {
+    let stale: BTreeSet<&EpisodeId> = stale.iter().map(|(episode, _)| episode).collect();
     let mut episodes = pattern.episodes.iter();
-    episodes.any(|episode| stale.iter().all(|(stale, _)| stale != episode))
+    episodes.any(|episode| !stale.contains(episode))
 }

@@ -74,6 +74,10 @@ pub(crate) struct SourceFile {
     /// The indexes of its entities in [`Import::entities`].
     pub entities: Range<usize>,
     pub is_note: bool,
+    /// Whether the file has nothing but whitespace.
+    pub is_blank: bool,
+    /// The entity names for the outermost headings of a note, whether or not they have facts.
+    pub top_headings: Vec<String>,
     /// Whether nothing in the file was skipped or altered.
     pub is_intact: bool,
 }
@@ -175,8 +179,9 @@ impl Import {
             Err(error) => self.decode_lines(error.as_bytes(), &name),
         };
         let text = text.trim_start_matches('\u{feff}');
+        let mut top_headings = Vec::new();
         if is_note {
-            self.add_note(text, location.as_deref().unwrap_or(path), &name);
+            top_headings = self.add_note(text, location.as_deref().unwrap_or(path), &name);
         } else {
             self.add_json(text, &name);
             // JSON files in a directory have records of the official server, so they pass.
@@ -187,17 +192,20 @@ impl Import {
             path: location,
             entities: first_entity..self.entities.len(),
             is_note,
+            is_blank: text.trim().is_empty(),
+            top_headings,
             is_intact: self.problems.len() + self.warnings.len() == earlier_messages,
         });
         Ok(())
     }
 
-    fn add_note(&mut self, text: &str, path: &Path, name: &str) {
+    /// Adds the sections of a note, and returns its [`SourceFile::top_headings`].
+    fn add_note(&mut self, text: &str, path: &Path, name: &str) -> Vec<String> {
         let title = path.file_stem().unwrap_or_default().to_string_lossy();
-        let sections = notes::read(&title, text);
-        let naming = Naming::of(path, &sections);
+        let note = notes::read(&title, text);
+        let naming = Naming::of(path, &note.sections);
 
-        for section in sections {
+        for section in note.sections {
             let plain_name = section.headings.join(": ");
             let (entity_name, kind) = naming.name_and_type(&section.headings);
             let item = format!("{name}: \"{entity_name}\"");
@@ -209,6 +217,11 @@ impl Import {
                 self.former_names.insert(index, plain_name);
             }
         }
+
+        let top_headings = note.top_headings.iter();
+        top_headings
+            .map(|headings| naming.name_and_type(headings).0)
+            .collect()
     }
 
     /// Fails if the input consists of another program's objects, of which only the names were read.

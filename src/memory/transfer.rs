@@ -75,8 +75,9 @@ impl Memory {
     /// directory, this includes the files that are gone from it.
     ///
     /// A memory without another source moves to the trash. Files that were skipped or only partly
-    /// read retract nothing. Fails if `ledger` cannot be written, before changing the space. After
-    /// any other error, repeat the call to finish the import.
+    /// read retract nothing, and neither does a file that has replaced an unrelated one, unless it
+    /// is a note in the directory `path`. Fails if `ledger` cannot be written, before changing the
+    /// space. After any other error, repeat the call to finish the import.
     pub fn import_tracked(
         &self,
         path: &Path,
@@ -94,6 +95,7 @@ impl Memory {
         let mut imported = self.add_claims(&claims, &changes)?;
         changes.retract(self.space())?;
 
+        imported.skipped.extend(changes.sources.messages);
         imported.skipped.extend(changes.unattributed);
         imported.retracted = changes.retractions;
         Ok(imported)

@@ -15,15 +15,24 @@ pub struct Section {
     pub facts: Vec<String>,
 }
 
-/// Returns the sections of a note in heading order. `title` stands in for the level-1 heading until
-/// the note has one.
-pub fn read(title: &str, note: &str) -> Vec<Section> {
+/// The structure of a note.
+pub struct Note {
+    /// In heading order.
+    pub sections: Vec<Section>,
+    /// The headings that are below no other, with or without text, as in [`Section::headings`].
+    pub top_headings: Vec<Vec<String>>,
+}
+
+/// Parses a note. `title` stands in for the level-1 heading until the note has one.
+pub fn read(title: &str, note: &str) -> Note {
     let body = without_front_matter(note);
     let front_matter = &note[..note.len() - body.len()];
     let note = embeds::without_drawing(title, front_matter, body);
 
     let mut headings = vec![(HeadingLevel::H1, title.to_owned())];
+    let mut has_title = false;
     let mut sections = Vec::<Section>::new();
+    let mut top_headings = Vec::new();
     let mut depth = 0;
     let mut heading = String::new();
     let mut comments = Vec::new();
@@ -57,6 +66,10 @@ pub fn read(title: &str, note: &str) -> Vec<Section> {
                     if !heading.trim().is_empty() {
                         headings.retain(|(above, _)| *above < level);
                         headings.push((level, heading.trim().into()));
+                        has_title |= level == HeadingLevel::H1;
+                        if headings.len() == if has_title { 1 } else { 2 } {
+                            top_headings.push(texts(&headings).cloned().collect());
+                        }
                     }
                     continue;
                 }
@@ -70,11 +83,10 @@ pub fn read(title: &str, note: &str) -> Vec<Section> {
                     continue;
                 }
 
-                let headings: Vec<_> = headings.iter().map(|(_, text)| text.clone()).collect();
                 match sections.last_mut() {
-                    Some(last) if last.headings == headings => last.facts.push(text),
+                    Some(last) if texts(&headings).eq(&last.headings) => last.facts.push(text),
                     _ => sections.push(Section {
-                        headings,
+                        headings: texts(&headings).cloned().collect(),
                         facts: vec![text],
                     }),
                 }
@@ -82,7 +94,14 @@ pub fn read(title: &str, note: &str) -> Vec<Section> {
             _ => {}
         }
     }
-    sections
+    Note {
+        sections,
+        top_headings,
+    }
+}
+
+fn texts(headings: &[(HeadingLevel, String)]) -> impl Iterator<Item = &String> {
+    headings.iter().map(|(_, text)| text)
 }
 
 /// Strips YAML front matter, which is delimited by two `---` lines.

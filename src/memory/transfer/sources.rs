@@ -4,13 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use consilience::Space;
+use consilience::{Pattern, Space};
 
 use super::claims::Claims;
 use super::ledger::{ImportLedger, Update};
 use crate::error::Result;
+use crate::import::SourceFile;
 use crate::import::source::import_episodes;
-use crate::view::Kind;
+use crate::matcher::search_key;
+use crate::view::{Kind, entity_name, text};
 
 /// The files of a tracked import. The default value tracks no files.
 #[derive(Default)]
@@ -20,6 +22,8 @@ pub struct Sources {
     /// The paths, by tag, of the files that were read in full or are gone. Only these can retract.
     pub followed: BTreeMap<String, PathBuf>,
     pub ledger_update: Update,
+    /// A message for each file that has replaced an unrelated one.
+    pub messages: Vec<String>,
 }
 
 impl Sources {
@@ -44,8 +48,12 @@ impl Sources {
             }
 
             let mut tags = recorded.remove(path).unwrap_or_default();
-            if !file.is_note && file.is_intact && is_unrelated(claims, path, &tags) {
+            if is_replacement(claims, file, path, &tags) {
                 sources.ledger_update.released.extend(tags.drain(..));
+                sources.messages.push(format!(
+                    "{} has nothing in common with its last import, whose memories stay",
+                    path.display()
+                ));
             }
             if tags.is_empty() {
                 tags.push(sources.ledger_update.add(path)?);
@@ -101,16 +109,49 @@ impl Sources {
     }
 }
 
-/// Returns whether a file has no fact in common with what was imported from its path.
-/// Exports of different memories are often saved under the same name, one after the other.
-fn is_unrelated(claims: &Claims, path: &Path, tags: &[String]) -> bool {
+/// Returns whether a file has nothing in common with what was imported from its path under `tags`.
+/// Exports of different memories, and the notes of different days, are often saved under the same
+/// name, one after the other.
+///
+/// A file that was only partly read can be a replacement too. Otherwise it would take over `tags`,
+/// and the next import would retract the memories of its predecessor.
+fn is_replacement(claims: &Claims, file: &SourceFile, path: &Path, tags: &[String]) -> bool {
+    // An import mirrors a directory of notes, and emptying a note is the way to retract it.
+    let is_edit = file.is_note && (claims.parsed.directory.is_some() || file.is_blank);
+    if is_edit || tags.is_empty() {
+        return false;
+    }
+
     let tags: BTreeSet<&str> = tags.iter().map(String::as_str).collect();
-    let imported = claims.stored.iter().filter(|(_, pattern)| {
+    let imported = claims.stored.values().copied().filter(|pattern| {
         import_episodes(pattern).any(|episode| episode.tag.is_some_and(|tag| tags.contains(tag)))
     });
     // Unrelated memories have entities such as "User" in common, so facts decide if there are any.
     let (entities, facts): (Vec<_>, Vec<_>) =
-        imported.partition(|(_, pattern)| Kind::of(pattern) == Some(Kind::Entity));
+        imported.partition(|pattern| Kind::of(pattern) == Some(Kind::Entity));
     let compared = if facts.is_empty() { entities } else { facts };
-    !compared.is_empty() && !compared.iter().any(|(id, _)| claims.is_stated_in(id, path))
+
+    let is_stated = |pattern: &&Pattern| claims.is_stated_in(pattern.id.as_str(), path);
+    let is_related = compared.iter().any(is_stated)
+        || file.is_note && shares_heading_or_text(claims, file, &compared);
+    !compared.is_empty() && !is_related
+}
+
+/// Returns whether a note has a heading above one of the `earlier` memories, or the text of one
+/// under any heading.
+fn shares_heading_or_text(claims: &Claims, note: &SourceFile, earlier: &[&Pattern]) -> bool {
+    // An entity's name lists its headings from the top, in the spelling that was stored first.
+    let headings = note.top_headings.iter().map(|name| search_key(name));
+    let headings: BTreeSet<String> = headings.collect();
+    let names: BTreeSet<&str> = earlier.iter().map(|pattern| entity_name(pattern)).collect();
+    let has_heading = names.iter().any(|name| {
+        let parents = name.match_indices(": ").map(|(end, _)| &name[..end]);
+        let mut levels = parents.chain([*name]);
+        levels.any(|level| headings.contains(&search_key(level)))
+    });
+
+    let texts: BTreeSet<&str> = earlier.iter().map(|pattern| text(pattern)).collect();
+    let sections = claims.parsed.entities[note.entities.clone()].iter();
+    let mut facts = sections.flat_map(|section| &section.observations);
+    has_heading || facts.any(|fact| texts.contains(fact.as_str()))
 }

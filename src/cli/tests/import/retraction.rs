@@ -360,3 +360,87 @@ fn a_servers_file_is_followed_unless_it_is_replaced_by_an_unrelated_one() {
     import(&entity("Cleo", "person", &["Dances"]).to_string());
     assert_eq!(machine.facts().len(), 3);
 }
+
+const MONDAY: &str = "# Monday\n## Home\n- Met Anna";
+const MET_ANNA: &str = "Monday: Home: Met Anna";
+
+fn import_today(machine: &Machine, note: &str) -> String {
+    machine.write("notes/today.md", note);
+    machine.import("notes/today.md")
+}
+
+#[test]
+fn a_note_that_replaces_an_unrelated_one_retracts_nothing_then_or_later() {
+    let machine = Machine::new();
+    import_today(&machine, MONDAY);
+    machine.write("notes/today.md", "# Tuesday\n- Baked");
+    let printed = machine.run(&["mcp", "--import", "notes/today.md", "--dry-run"]);
+    assert!(!printed.contains("would retract"), "{printed}");
+    let printed = machine.import("notes/today.md");
+    assert!(printed.contains("nothing in common"), "{printed}");
+    assert_eq!(machine.facts(), [MET_ANNA, "Tuesday: Baked"]);
+
+    // From now on, the file stands for Tuesday only.
+    import_today(&machine, "# Tuesday\n- Cooked");
+    assert_eq!(machine.facts(), [MET_ANNA, "Tuesday: Cooked"]);
+    machine.delete("notes/today.md");
+    machine.write("notes/other.md", "");
+    machine.import("notes");
+    assert_eq!(machine.facts(), [MET_ANNA]);
+}
+
+#[test]
+fn a_note_on_its_own_retracts_only_if_it_is_blank_or_shares_a_heading_or_a_fact() {
+    for (before, after, is_retracted) in [
+        (MONDAY, " \n", true),
+        (MONDAY, "# Monday", true),
+        (MONDAY, "# Monday\n## Work\n- Baked", true),
+        (MONDAY, "# Tuesday\n- Met Anna", true),
+        ("## Home\n- Met Anna", "## Home\n- Baked", true),
+        (MONDAY, "# Tuesday", false),
+        (MONDAY, "# Tuesday\n## Home\n- Baked", false),
+        // The file name that stands in for a title is no heading.
+        ("- Met Anna", "- Baked", false),
+        ("## Monday\n- Met Anna", "## Tuesday\n- Baked", false),
+    ] {
+        let machine = Machine::new();
+        import_today(&machine, before);
+        let fact = machine.facts().remove(0);
+        import_today(&machine, after);
+        let is_kept = machine.facts().contains(&fact);
+        assert_eq!(is_kept, !is_retracted, "{before:?}, then {after:?}");
+    }
+}
+
+#[test]
+fn a_replacement_that_is_first_read_in_part_retracts_nothing_later() {
+    let json = |name, fact| entity(name, "note", &[fact]).to_string();
+    let long_item = format!("\n- {}", "x".repeat(65_537));
+    for (file, monday, tuesday, damage) in [
+        ("today.md", MONDAY, "# Tuesday\n- Baked", &*long_item),
+        (
+            "today.jsonl",
+            &json("Monday: Home", "Met Anna"),
+            &json("Tuesday", "Baked"),
+            "\n{",
+        ),
+    ] {
+        let machine = Machine::new();
+        machine.write(file, monday);
+        machine.import(file);
+        machine.write(file, format!("{tuesday}{damage}"));
+        machine.exits(1, &["mcp", "--import", file]);
+        machine.write(file, tuesday);
+        machine.import(file);
+        assert_eq!(machine.facts(), [MET_ANNA, "Tuesday: Baked"], "{file}");
+    }
+}
+
+#[test]
+fn a_rewritten_note_in_an_imported_directory_is_an_edit() {
+    let machine = Machine::new();
+    import_today(&machine, MONDAY);
+    machine.write("notes/today.md", "# Tuesday\n- Baked");
+    machine.import("notes");
+    assert_eq!(machine.facts(), ["Tuesday: Baked"]);
+}

@@ -264,7 +264,7 @@ pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply>
         Call::ErasePrivate(erasure) => Reply::from(local.eraser.erase_private(erasure)?),
         Call::ErasureProgress => Reply::from(Review::of_stored(&mut &*writer)?.progress()),
         Call::LoggedTexts(space, from) => {
-            Reply::from(writer.run(&space, move |replica| replica.logged_texts(from))?)
+            Reply::from(writer.inspect(&space, move |replica| replica.logged_texts(from))?)
         }
     })
 }

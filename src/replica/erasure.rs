@@ -130,7 +130,7 @@ pub trait ErasureIo {
     fn read<T: Send + 'static>(
         &mut self,
         space: &SpaceName,
-        read: impl FnOnce(&AnyReplica) -> Result<T> + Send + 'static,
+        read: impl Fn(&AnyReplica) -> Result<T> + Send + 'static,
     ) -> Result<Option<T>, Self::Error>;
     /// Applies changes atomically, and creates the space if it is missing.
     fn write(&mut self, space: &SpaceName, changes: Vec<Change>) -> Result<(), Self::Error>;

@@ -3,7 +3,7 @@
 use std::time::SystemTime;
 
 use super::drops::unless_dropped;
-use super::handle::{GROUP_COMMIT, Writer};
+use super::handle::Writer;
 use super::{Error, Result, lock, milliseconds, random};
 use crate::model::{Change, Key, SpaceName};
 use crate::replica::erasure::{ALL_PATTERNS, Erasure, ErasureIo};
@@ -34,12 +34,12 @@ impl ErasureIo for &Writer {
     fn read<T: Send + 'static>(
         &mut self,
         space: &SpaceName,
-        read: impl FnOnce(&AnyReplica) -> Result<T, replica::Error> + Send + 'static,
+        read: impl Fn(&AnyReplica) -> Result<T, replica::Error> + Send + 'static,
     ) -> Result<Option<T>> {
         if self.space(space).is_none() {
             return Ok(None);
         }
-        unless_dropped(self.run(space, |replica| read(replica)))
+        unless_dropped(self.inspect(space, move |replica| read(replica)))
     }
 
     fn write(&mut self, space: &SpaceName, changes: Vec<Change>) -> Result<()> {
@@ -51,7 +51,7 @@ impl ErasureIo for &Writer {
 
     fn find_in_dropped_spaces(&mut self, requests: &[Erasure]) -> Result<Vec<Key>> {
         let requests = requests.to_vec();
-        self.wait(GROUP_COMMIT, move |writer| {
+        self.inspect_store(move |writer| {
             let disk = lock(&writer.disk);
             let reader = disk.reader();
             let mut found = Vec::new();

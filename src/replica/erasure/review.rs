@@ -195,7 +195,7 @@ fn review<I: ErasureIo>(io: &mut I, held: Vec<Held>) -> Result<Vec<Reviewed>, I:
         let erasures = erasures.clone();
         let read = move |replica: &AnyReplica| {
             let standing = |at: usize| Ok((at, replica.standing(name, &erasures[at])?));
-            concerned.into_iter().map(standing).collect()
+            concerned.iter().copied().map(standing).collect()
         };
         let standings: Option<Vec<_>> = io.read(&space, read)?;
         for (at, standing) in standings.unwrap_or_default() {

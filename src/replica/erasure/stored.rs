@@ -46,8 +46,8 @@ pub fn add<I: ErasureIo>(io: &mut I, new: &[Erasure]) -> Result<(), I::Error> {
 
     let ids: Vec<PatternId> = new.keys().cloned().collect();
     let find_known = move |replica: &AnyReplica| {
-        let known = ids.into_iter().filter(|id| replica.has(&replica.key(id)));
-        Ok(known.collect::<Vec<_>>())
+        let known = ids.iter().filter(|id| replica.has(&replica.key(id)));
+        Ok(known.cloned().collect::<Vec<_>>())
     };
     for id in io.read(&space(), find_known)?.unwrap_or_default() {
         new.remove(&id);
@@ -99,8 +99,8 @@ pub fn read_patterns<I: ErasureIo>(
         let keys = keys.to_vec();
         let read = move |replica: &AnyReplica| {
             let mut batch = Vec::new();
-            for key in keys {
-                if let Some(stored) = replica.stored(&key)?
+            for key in &keys {
+                if let Some(stored) = replica.stored(key)?
                     && stored.pattern.as_str().starts_with(prefix)
                 {
                     batch.push((stored.pattern, stored.entries.into_episodes()));

@@ -171,7 +171,7 @@ impl ErasureIo for Node {
     fn read<T: Send + 'static>(
         &mut self,
         space: &SpaceName,
-        read: impl FnOnce(&AnyReplica) -> Result<T> + Send + 'static,
+        read: impl Fn(&AnyReplica) -> Result<T> + Send + 'static,
     ) -> Result<Option<T>> {
         let replica = self.replicas.get(space);
         replica.map(|replica| read(replica)).transpose()

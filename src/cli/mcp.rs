@@ -19,6 +19,7 @@ use consilience_memory::support::sync::lock;
 use consilience_memory::support::system::host_name;
 use consilience_memory::support::text::{preview, quoted};
 use consilience_memory::{Import, ImportLedger, Imported, Memory, Outcome, Retraction};
+use itertools::Itertools;
 use serde_json::json;
 
 use crate::client_memories::{binding_directory, client_memories};
@@ -42,6 +43,8 @@ const WEB_UI_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 /// After a signal, the process exits within this time, even if a shared folder or another process
 /// is slow. Completed writes are already durable.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(1500);
+/// A dry run starts a new table after this many rows, because a table is laid out in memory.
+const TABLE_ROWS_MAX: usize = 10_000;
 
 #[derive(clap::Args)]
 pub struct Mcp {
@@ -367,21 +370,21 @@ fn show_import(parsed: &Import, cli: &Cli) -> Result<()> {
         json!({ "about": about, "text": text })
     };
 
-    let mut rows = Vec::new();
-    for entity in parsed.entities() {
+    let entities = parsed.entities().iter().flat_map(|entity| {
         let name = &entity.name;
         let heading = if entity.kind.is_empty() {
             name.clone()
         } else {
             format!("{name} ({})", entity.kind)
         };
-        rows.push(row(name, &heading));
-        rows.extend(entity.observations.iter().map(|text| row(name, text)));
+        let facts = entity.observations.iter().map(move |text| row(name, text));
+        [row(name, &heading)].into_iter().chain(facts)
+    });
+    let relations = parsed.relations().iter();
+    let relations = relations.map(|relation| row(&relation.from, &relation.to_string()));
+    for rows in &entities.chain(relations).chunks(TABLE_ROWS_MAX) {
+        cli.rows("about text=memory", rows)?;
     }
-    for relation in parsed.relations() {
-        rows.push(row(&relation.from, &relation.to_string()));
-    }
-    cli.rows("about text=memory", rows)?;
 
     match preview_retractions(parsed, cli) {
         Ok(retractions) => {

@@ -353,3 +353,33 @@ fn invalid_bytes_in_a_record_of_the_official_server_are_replaced() {
         assert_eq!(memories, [entity("Caf\u{fffd}", "", &[])]);
     }
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_dry_run_does_not_hold_its_output_in_memory() {
+    // The rows for these 5 MB would take more than 100 MB.
+    const LINES: usize = 150_000;
+    const LIMIT_MEMORY: &str = r#"ulimit -c 0 -d 100000 && exec "$@""#;
+
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("log.md");
+    let items = (0..LINES).map(|number| format!("- item number {number} of the list"));
+    fs::write(&file, items.collect::<Vec<_>>().join("\n")).unwrap();
+
+    let output = std::process::Command::new("bash")
+        .args([
+            "-c",
+            LIMIT_MEMORY,
+            "bash",
+            env!("CARGO_BIN_EXE_consilience"),
+        ])
+        .args(["mcp", "--dry-run", "--json", "--import"])
+        .arg(&file)
+        .env("CONSILIENCE_STORE", folder.path().join("store"))
+        .output()
+        .unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{errors}");
+    let rows = String::from_utf8(output.stdout).unwrap();
+    assert_eq!(rows.lines().count(), 1 + LINES);
+}

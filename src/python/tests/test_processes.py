@@ -276,6 +276,7 @@ def test_the_first_metadata_logs_a_warning(tmp_path: Path) -> None:
     program = """
 import sys, consilience
 with consilience.open(sys.argv[1], connect=False) as store:
+    store["default"].observe("tea", text="green")
     for number in range(3):
         store["default"].observe("tea", metadata={"cups": number})
 """

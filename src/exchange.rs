@@ -5,7 +5,7 @@
 //! in `replica/exchange.rs` decides which files to read, write and delete for one space. This
 //! module performs that I/O for every replicated space in a store, either once or from a background
 //! thread. Local spaces are never exchanged. A space that was dropped or is being dropped is
-//! skipped, and its files are left as they are.
+//! skipped, and its files under the current key are left as they are.
 //!
 //! A shared store uses a subdirectory, so that one folder can serve a personal store and several
 //! shared ones.
@@ -40,6 +40,8 @@ use crate::writer::{Error, ErrorKind, Result};
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Run an exchange at least this often, even without changes, so that obsolete files are deleted.
 const IDLE_INTERVAL: Duration = Duration::from_secs(300);
+/// How often a running exchanger replaces the files of absent nodes that may hold erased data.
+const REPLACE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// The upper limit of the exponential backoff after an error.
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// How long shutdown waits for the final exchange. Bounded because a network drive can hang.
@@ -77,6 +79,8 @@ pub struct Exchanger {
     space: Option<String>,
     /// Whether the store is a shared one, which has a subdirectory of its own.
     is_shared: bool,
+    /// When an exchange was last allowed to replace the files of other nodes.
+    last_replacement: Option<Instant>,
 }
 
 impl Exchanger {
@@ -108,6 +112,7 @@ impl Exchanger {
             folder: Folder::new(path, key_file),
             space,
             is_shared: shared_key.is_some(),
+            last_replacement: None,
         })
     }
 
@@ -179,7 +184,13 @@ impl Exchanger {
     /// Fails if the directory is unreadable or only holds files for another cluster key. If one
     /// space fails, the other spaces are still exchanged and the first error is returned.
     pub fn run(&mut self) -> Result<Exchanged> {
-        let (mut outcome, progress) = self.run_once()?;
+        let is_due = |last: Instant| last.elapsed() > REPLACE_INTERVAL;
+        let may_replace_others = self.last_replacement.is_none_or(is_due);
+        if may_replace_others {
+            self.last_replacement = Some(Instant::now());
+        }
+
+        let (mut outcome, progress) = self.run_once(may_replace_others)?;
         if progress.iter().all(|request| request.is_complete) {
             return Ok(outcome);
         }
@@ -188,7 +199,7 @@ impl Exchanger {
         // be replaced. Requests that remain pending are retried by the next exchange.
         self.store.erase_due()?;
         if self.erasure_progress(&self.erasures(Vec::new())?)? != progress {
-            let (second, _) = self.run_once()?;
+            let (second, _) = self.run_once(may_replace_others)?;
             outcome.received += second.received;
             outcome.written += second.written;
             outcome.files = second.files;
@@ -198,7 +209,7 @@ impl Exchanger {
     }
 
     /// Exchanges each space. Also returns the progress of the erasure requests at the start.
-    fn run_once(&mut self) -> Result<(Exchanged, Vec<Progress>)> {
+    fn run_once(&mut self, may_replace_others: bool) -> Result<(Exchanged, Vec<Progress>)> {
         self.prepare()?;
         self.folder.set_identity(self.store.incarnations()?);
         let scan = self.folder.read().map_err(|error| self.with_path(error))?;
@@ -246,6 +257,7 @@ impl Exchanger {
                     space,
                     generation,
                     name,
+                    may_replace_others,
                     problems: Vec::new(),
                 };
                 shared_space.run(&scan, &erasures, &mut outcome)
@@ -259,7 +271,7 @@ impl Exchanger {
         }
 
         if failure.is_none() {
-            self.folder.delete_former(&scan);
+            self.folder.delete_former(&scan, self.space.is_none());
         }
 
         if let Some(first) = scan.damaged.first() {
@@ -497,6 +509,7 @@ struct SharedSpace<'a> {
     /// The generation of the space when the exchange began.
     generation: u32,
     name: Name,
+    may_replace_others: bool,
     problems: Vec<String>,
 }
 
@@ -562,6 +575,10 @@ impl ExchangeIo for SharedSpace<'_> {
 
     fn delete(&mut self, file: &SharedFile) {
         self.folder.delete(file);
+    }
+
+    fn may_replace_others(&self) -> bool {
+        self.may_replace_others
     }
 }
 

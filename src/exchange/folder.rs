@@ -210,8 +210,8 @@ pub struct Scan {
 /// whoever the rotation has excluded can write such files.
 pub struct FormerFile {
     name: OsString,
-    /// Whether this node may delete the file once it has published under the current key.
-    is_obsolete: bool,
+    is_own: bool,
+    age: Duration,
 }
 
 /// The name, size and modification time of each file, used to detect changes.
@@ -330,8 +330,7 @@ impl Folder {
                     };
                     let age = modified.elapsed().unwrap_or_default();
                     let is_own = node_of(&name) == Some(key.pseudonym(&self.replica));
-                    let is_obsolete = is_obsolete_after_rotation(is_own, age);
-                    scan.former.push(FormerFile { name, is_obsolete });
+                    scan.former.push(FormerFile { name, is_own, age });
                 }
             }
         }
@@ -470,9 +469,13 @@ impl Folder {
     }
 
     /// Deletes the obsolete files under former keys. Call this only after the spaces have been
-    /// published under the current key.
-    pub fn delete_former(&self, scan: &Scan) {
-        for file in scan.former.iter().filter(|file| file.is_obsolete) {
+    /// published under the current key. Unless that was done for `all_spaces`, the files of other
+    /// nodes stay, because they may belong to a space that this node does not have.
+    pub fn delete_former(&self, scan: &Scan, all_spaces: bool) {
+        let is_obsolete = |file: &&FormerFile| {
+            (all_spaces || file.is_own) && is_obsolete_after_rotation(file.is_own, file.age)
+        };
+        for file in scan.former.iter().filter(is_obsolete) {
             // If this fails, the next exchange tries again.
             let _ = fs::remove_file(self.path.join(&file.name));
         }

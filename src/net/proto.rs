@@ -50,6 +50,7 @@ mod ticket;
 mod time;
 pub mod wire;
 
+#[cfg(feature = "internals")]
 pub use self::context::Safeguard;
 pub use self::ids::{CallId, ConnectionId, DialId};
 pub use self::input::{
@@ -57,7 +58,6 @@ pub use self::input::{
     MemberList, Pulled, StoredSpaces,
 };
 pub use self::key::{ClusterKey, Keys};
-#[cfg(feature = "internals")]
 pub use self::membership::MEMBERS_MAX;
 pub use self::node::Setup;
 pub use self::output::{Action, DialTarget, Job, Output, Response};

@@ -67,6 +67,8 @@ impl Eraser {
             return Ok(eraser);
         }
 
+        // The previous process may have exited while a request was due.
+        lock(&eraser.signal.state).needs_review = true;
         let signal = eraser.signal.clone();
         eraser.files.writer.on_commit(move |_| {
             if !std::mem::replace(&mut lock(&signal.state).needs_review, true) {

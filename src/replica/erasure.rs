@@ -1,7 +1,7 @@
 //! Erasure: keeping the content of removed patterns out of the files of every node.
 //!
 //! An [`Erasure`] is a request that names some patterns and the events that removed them. A store
-//! keeps each request for [`RETENTION_SECS`], and upholds this invariant:
+//! upholds this invariant until the request expires, after [`RETENTION_SECS`]:
 //!
 //! > Once a store has applied the events of a request and is idle, none of its files holds an
 //! > entry that those events removed.
@@ -36,7 +36,7 @@ pub use list::{acknowledgements, share};
 pub use review::{Cleanup, Progress, Review};
 pub use stored::{add, current, parse_dot, space};
 
-/// How long a store keeps a request: 90 days. A node that is offline for longer is dropped from the
+/// How long a request is in force: 90 days. A node that is offline for longer is dropped from the
 /// roster anyway.
 pub const RETENTION_SECS: u64 = 90 * DAY_SECS;
 const DAY_SECS: u64 = 24 * 3600;
@@ -105,7 +105,9 @@ impl Erasure {
     /// Whether the request is well-formed and within the limits. Peers can send anything.
     fn is_valid(&self) -> bool {
         let id = self.id.as_str();
-        let has_valid_id = id.starts_with(ID_PREFIX) && id.len() <= ID_MAX;
+        let is_alphanumeric = |suffix: &str| suffix.chars().all(char::is_alphanumeric);
+        let has_valid_id =
+            id.len() <= ID_MAX && id.strip_prefix(ID_PREFIX).is_some_and(is_alphanumeric);
         has_valid_id && (1..=KEYS_MAX).contains(&self.keys.len()) && self.events.len() <= EVENTS_MAX
     }
 

@@ -211,6 +211,12 @@ pub trait ExchangeIo {
         since: &Versions,
     ) -> Result<Option<Shared<Self::File>>, Self::Error>;
     fn delete(&mut self, file: &Shared<Self::File>);
+    /// Whether this exchange may replace old files of other nodes because they may hold erased data.
+    /// That must not happen at every poll: a node whose clock is far ahead takes all files to be old,
+    /// and their writers would keep writing them again.
+    fn may_replace_others(&self) -> bool {
+        true
+    }
 }
 
 /// Statistics of one exchange for one space.
@@ -260,7 +266,7 @@ pub fn exchange<S: ExchangeIo>(
 }
 
 /// Whether a node deletes a file under a key that it has replaced, once it has published under the
-/// new key. Other nodes get `RETENTION` to follow the rotation and delete their own files.
+/// new key. As with superseded files, those of other nodes stay until they are `RETENTION` old.
 pub fn is_obsolete_after_rotation(is_own: bool, age: Duration) -> bool {
     is_own || age > RETENTION
 }
@@ -513,7 +519,8 @@ impl<S: ExchangeIo> Folder<'_, S> {
     /// nodes are left to their writers until `RETENTION` has passed.
     fn is_outdated(&self, Listed { file, until, .. }: &Listed<S::File>) -> bool {
         let completed = self.erasures.completed;
-        let may_delete = self.is_own(file) || file.node.is_some() && file.age > RETENTION;
+        let is_abandoned = file.node.is_some() && file.age > RETENTION;
+        let may_delete = self.is_own(file) || is_abandoned && self.io.may_replace_others();
         completed.is_some()
             && file.header.erasures.completed != completed
             && may_delete

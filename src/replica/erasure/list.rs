@@ -19,7 +19,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::stored::{self, Episodes, Held, cite, decode, fields, read_held, values};
+use super::stored::{
+    self, Episodes, Held, cite, decode, fields, plan_additions, read_held, values,
+};
 use super::{DAY_SECS, Erasure, ErasureIo, RETENTION_SECS};
 use crate::model::{Change, EpisodeId, Invalid, PatternId, SpaceName};
 use crate::replica::{self, Replica, Storage};
@@ -53,8 +55,13 @@ pub fn share<I: ErasureIo>(io: &mut I, name: &SpaceName, node: &str) -> Result<(
     let list = List::new(stored::read_patterns(io, name, COMMON_PREFIX)?);
     let done = format!("{DONE}{node}");
 
-    stored::add(io, &list.requests(&done, now))?;
-    let held = read_held(io)?;
+    let mut held = read_held(io)?;
+    let additions = plan_additions(&held, &list.requests(&held, &done, now), now)?;
+    if !additions.is_empty() {
+        io.write(&stored::space(), additions)?;
+        held = read_held(io)?;
+    }
+
     let changes = list.plan(&held, &done, now, I::NOTICES_MAX)?;
     stored::write(io, name, changes)
 }
@@ -63,7 +70,8 @@ pub fn share<I: ErasureIo>(io: &mut I, name: &SpaceName, node: &str) -> Result<(
 struct List {
     /// Includes what is left when an acknowledgement is concurrent with the removal of a notice.
     notices: BTreeMap<PatternId, Episodes>,
-    archived: BTreeMap<PatternId, Erasure>,
+    /// `None` for an invalid request. Archiving it again would not make it valid.
+    archived: BTreeMap<PatternId, Option<Erasure>>,
     /// The number of episodes in each archive, by day and number.
     archives: BTreeMap<(u64, u32), usize>,
 }
@@ -78,9 +86,7 @@ impl List {
         for (id, episodes) in patterns {
             if let Some((day, number)) = parse_archive_id(&id) {
                 list.archives.insert((day, number), episodes.len());
-                let requests = read_archive(day, &episodes);
-                list.archived
-                    .extend(requests.map(|erasure| (erasure.id.clone(), erasure)));
+                list.archived.extend(read_archive(day, &episodes));
             } else if id.as_str().starts_with(super::ID_PREFIX) {
                 list.notices.insert(id, episodes);
             }
@@ -95,16 +101,21 @@ impl List {
     }
 
     /// Returns all requests in the list. `done` is this node's acknowledgement.
-    fn requests(&self, done: &str, now: u64) -> Vec<Erasure> {
+    fn requests(&self, held: &BTreeMap<PatternId, Held>, done: &str, now: u64) -> Vec<Erasure> {
         let notices = self.notices.iter().filter_map(|(id, episodes)| {
             let mut erasure = self.notice(id, now)?;
             // A wrong clock must not keep a node from ever carrying out a request.
-            if erasure.is_expired(now) && !episodes.contains(done) {
+            if erasure.is_expired(now) && !held.contains_key(id) && !episodes.contains(done) {
                 erasure.at = now;
             }
             Some(erasure)
         });
-        self.archived.values().cloned().chain(notices).collect()
+        self.archived
+            .values()
+            .flatten()
+            .cloned()
+            .chain(notices)
+            .collect()
     }
 
     /// Plans the changes after which the list has every request that the store holds.
@@ -208,7 +219,10 @@ fn end_of(day: u64) -> u64 {
     day.saturating_mul(DAY_SECS).saturating_add(DAY_SECS - 1)
 }
 
-fn read_archive(day: u64, episodes: &Episodes) -> impl Iterator<Item = Erasure> {
+fn read_archive(
+    day: u64,
+    episodes: &Episodes,
+) -> impl Iterator<Item = (PatternId, Option<Erasure>)> {
     let mut requests = BTreeMap::<&str, Vec<&str>>::new();
     for (id, field) in episodes
         .iter()
@@ -216,7 +230,9 @@ fn read_archive(day: u64, episodes: &Episodes) -> impl Iterator<Item = Erasure> 
     {
         requests.entry(id).or_default().push(field);
     }
-    requests
-        .into_iter()
-        .filter_map(move |(id, fields)| decode(&PatternId::new(id).ok()?, end_of(day), fields))
+    requests.into_iter().filter_map(move |(id, fields)| {
+        let id = PatternId::new(id).ok()?;
+        let erasure = decode(&id, end_of(day), fields);
+        Some((id, erasure))
+    })
 }

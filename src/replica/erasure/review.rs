@@ -16,7 +16,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::stored::{Episodes, Held, cite, read_held, space, values, write};
-use super::{ALL_PATTERNS, Erasure, ErasureIo};
+use super::{ALL_PATTERNS, Erasure, ErasureIo, RETENTION_SECS};
 use crate::model::codec::{digest, encode, unique_dot};
 use crate::model::{Change, Digest, Dot, Key, PatternId};
 use crate::replica::{self, AnyReplica, Rule};
@@ -59,7 +59,8 @@ struct Reviewed {
     held: Held,
     /// The current stamp, or `None` while a replica is missing events of the request.
     stamp: Option<Digest>,
-    is_expired: bool,
+    /// The time of the review.
+    now: u64,
 }
 
 impl Held {
@@ -76,9 +77,23 @@ impl Reviewed {
             || !Rule::Stamp.holds() && self.held.was_completed()
     }
 
-    /// By the time a request expires, its events have arrived or never will.
+    fn is_expired(&self) -> bool {
+        self.held.erasure.is_expired(self.now)
+    }
+
     fn is_due(&self) -> bool {
-        !self.is_complete() && (self.stamp.is_some() || self.is_expired)
+        if self.is_expired() {
+            // By now, its events have arrived or never will.
+            return !self.held.was_completed();
+        }
+        self.stamp.is_some() && !self.is_complete()
+    }
+
+    /// An expired request is kept for another period, because other nodes can have a later time for
+    /// it and send it again.
+    fn is_obsolete(&self) -> bool {
+        let now = self.now.saturating_sub(RETENTION_SECS);
+        self.held.erasure.is_expired(now)
     }
 }
 
@@ -96,9 +111,9 @@ impl Review {
     pub fn of_private(erasure: Erasure) -> Self {
         let marks = Episodes::new();
         let request = Reviewed {
+            now: erasure.at,
             held: Held { erasure, marks },
             stamp: Some(Digest::default()),
-            is_expired: false,
         };
         Self {
             requests: vec![request],
@@ -113,13 +128,13 @@ impl Review {
 
     /// Whether a request is waiting for its events to arrive.
     pub fn is_waiting(&self) -> bool {
-        let is_waiting = |request: &Reviewed| !request.is_complete() && !request.is_due();
+        let is_waiting = |request: &Reviewed| request.stamp.is_none() && !request.is_expired();
         self.requests.iter().any(is_waiting)
     }
 
     /// Returns the progress of each request that has not expired.
     pub fn progress(&self) -> Vec<Progress> {
-        let current = self.requests.iter().filter(|request| !request.is_expired);
+        let current = self.requests.iter().filter(|request| !request.is_expired());
         let progress = current.map(|request| {
             let Held { erasure, marks } = &request.held;
             Progress {
@@ -131,7 +146,7 @@ impl Review {
         progress.collect()
     }
 
-    /// Completes the requests that are due with one call of `clean_up`, and deletes the expired
+    /// Completes the requests that are due with one call of `clean_up`, and deletes the obsolete
     /// ones. Scans the log if any request is due.
     pub fn carry_out<I: ErasureIo>(
         &self,
@@ -157,9 +172,10 @@ impl Review {
         let mut changes = Vec::new();
         for request in &self.requests {
             let Held { erasure, marks } = &request.held;
-            if request.is_expired {
+            if request.is_obsolete() {
                 changes.push(Change::Remove(erasure.id.clone()));
-            } else if let Some(stamp) = request.stamp.filter(|_| request.is_due()) {
+            } else if request.is_due() {
+                let stamp = request.stamp.unwrap_or_default();
                 let old = marks.iter().filter(|mark| mark.as_str().starts_with(STAMP));
                 changes.push(Change::Retract(erasure.id.clone(), old.cloned().collect()));
 
@@ -205,11 +221,10 @@ fn review<I: ErasureIo>(io: &mut I, held: Vec<Held>) -> Result<Vec<Reviewed>, I:
     }
 
     let now = io.now();
-    let reviewed = held.into_iter().zip(stamps).map(|(held, stamp)| Reviewed {
-        is_expired: held.erasure.is_expired(now),
-        held,
-        stamp,
-    });
+    let reviewed = held
+        .into_iter()
+        .zip(stamps)
+        .map(|(held, stamp)| Reviewed { held, stamp, now });
     Ok(reviewed.collect())
 }
 

@@ -37,29 +37,31 @@ pub fn space() -> SpaceName {
 
 /// Stores the given requests, skipping those that are already known, invalid or expired.
 pub fn add<I: ErasureIo>(io: &mut I, new: &[Erasure]) -> Result<(), I::Error> {
-    let now = io.now();
-    let mut new: BTreeMap<PatternId, &Erasure> = new
-        .iter()
-        .filter(|erasure| erasure.is_valid() && !erasure.is_expired(now))
-        .map(|erasure| (erasure.id.clone(), erasure))
-        .collect();
-
-    let ids: Vec<PatternId> = new.keys().cloned().collect();
-    let find_known = move |replica: &AnyReplica| {
-        let known = ids.iter().filter(|id| replica.has(&replica.key(id)));
-        Ok(known.cloned().collect::<Vec<_>>())
-    };
-    for id in io.read(&space(), find_known)?.unwrap_or_default() {
-        new.remove(&id);
-    }
-
-    let mut changes = Vec::new();
-    for erasure in new.into_values() {
-        // Another node's clock may be ahead.
-        let time = format!("{AT}{}", erasure.at.min(now));
-        changes.push(cite(&erasure.id, fields(erasure).chain([time]))?);
-    }
+    let changes = plan_additions(&read_held(io)?, new, io.now())?;
     write(io, &space(), changes)
+}
+
+/// Plans the changes for [`add`].
+///
+/// Nodes can disagree on the time of a request. If it has expired only here, it takes the later time
+/// and keeps its marks, so that it is not carried out again.
+pub fn plan_additions(
+    held: &BTreeMap<PatternId, Held>,
+    new: &[Erasure],
+    now: u64,
+) -> Result<Vec<Change>, Invalid> {
+    let mut changes = Vec::new();
+    for erasure in new {
+        let known = held.get(&erasure.id).map(|known| &known.erasure);
+        let is_new = known.is_none_or(|known| known.is_expired(now));
+        if is_new && erasure.is_valid() && !erasure.is_expired(now) {
+            // Another node's clock may be ahead.
+            let time = format!("{AT}{}", erasure.at.min(now));
+            let fields = fields(known.unwrap_or(erasure));
+            changes.push(cite(&erasure.id, fields.chain([time]))?);
+        }
+    }
+    Ok(changes)
 }
 
 /// Returns the requests of the last 90 days, including those from other nodes.
@@ -178,10 +180,10 @@ pub fn values<'a>(episodes: &'a Episodes, prefix: &'a str) -> impl Iterator<Item
         .filter_map(move |episode| episode.as_str().strip_prefix(prefix))
 }
 
-/// Returns the earliest time that follows `prefix` in an episode.
+/// Returns the latest time that follows `prefix` in an episode.
 pub fn time(episodes: &Episodes, prefix: &str) -> Option<u64> {
     let times = values(episodes, prefix).filter_map(|time| time.parse().ok());
-    times.min()
+    times.max()
 }
 
 /// Parses a dot written as `ACTOR-COUNTER`, with the actor in hexadecimal.

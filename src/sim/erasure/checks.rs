@@ -9,7 +9,7 @@ use super::node::Node;
 use super::{HOUR_SECS, History, Marker, PATTERNS, Result, SPACES, member_list, space};
 use crate::model::PatternId;
 use crate::model::codec::encode;
-use crate::replica::erasure::{self, ErasureIo};
+use crate::replica::erasure::{self, ErasureIo, RETENTION_SECS};
 use crate::replica::{Record, Storage};
 use crate::sim::cluster::pattern;
 use crate::sim::disk::Disk;
@@ -108,7 +108,11 @@ impl History {
             self.pass_time(8 * 24 * HOUR_SECS);
             self.sync_all(false)?;
         }
-        self.check_folder()
+        self.check_folder()?;
+        if uses_network {
+            self.check_expiry()?;
+        }
+        Ok(())
     }
 
     fn sync_all(&mut self, uses_network: bool) -> Result<()> {
@@ -195,8 +199,7 @@ impl History {
 
     /// Checks that writing the erased patterns again causes no rewrite, even through catch-ups.
     fn check_later_writes(&mut self) -> Result<()> {
-        let rewrites = |nodes: &[Node]| nodes.iter().map(|node| node.rewrites).sum::<usize>();
-        let before = rewrites(&self.nodes);
+        let before = self.rewrites();
         for _ in 0..4 {
             let space = space(self.random.below(SPACES));
             let pattern = pattern(self.random.below(PATTERNS));
@@ -208,10 +211,39 @@ impl History {
         }
 
         self.sync_all(true)?;
-        if rewrites(&self.nodes) != before {
+        if self.rewrites() != before {
             return Err("a later write has caused a rewrite".into());
         }
         Ok(())
+    }
+
+    /// Checks that requests expire without a rewrite, and then leave no notice behind.
+    fn check_expiry(&mut self) -> Result<()> {
+        let before = self.rewrites();
+        let requests = erasure::current(&mut self.nodes[0])?;
+        let Some(oldest) = requests.iter().map(|request| request.at).min() else {
+            return Ok(());
+        };
+
+        for pause in [oldest + RETENTION_SECS + 1 - self.now, RETENTION_SECS] {
+            self.pass_time(pause);
+            self.sync_all(true)?;
+        }
+        let list = &self.nodes[0].replicas[&member_list(self.key)];
+        if requests
+            .iter()
+            .any(|request| list.has(&list.key(&request.id)))
+        {
+            return Err("the member list has an expired notice".into());
+        }
+        if self.rewrites() != before {
+            return Err("an expiry has caused a rewrite".into());
+        }
+        Ok(())
+    }
+
+    fn rewrites(&self) -> usize {
+        self.nodes.iter().map(|node| node.rewrites).sum()
     }
 
     fn check_folder(&self) -> Result<()> {

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use crdts::{CmRDT, CvRDT};
 use serde::{Deserialize, Serialize};
 
-use super::{Error, ErrorKind, Result, Space};
-use crate::model::codec::Sequence;
-use crate::model::{self, Digest, Event, Key};
+use super::{Error, ErrorKind, Observation, Result, Space};
+use crate::model::codec::{Sequence, digest, encode};
+use crate::model::{self, Digest, Event, Key, ReplicaId};
 use crate::process::Call;
-use crate::replica::{BatchOutcome, Outcome, Replica, Storage, VersionRow};
+use crate::replica::{BatchOutcome, Memory, Outcome, Replica, Storage, VersionRow};
 use crate::writer::removed::space_of;
 
 /// How long loading a dump waits for the store to finish a catch-up with a peer.
@@ -160,6 +160,28 @@ impl Replication<'_> {
         let message = "earlier changes are missing; request the changes since this replica's \
                        current versions, or exchange a dump";
         Err(Error::new(ErrorKind::NotFound, message))
+    }
+
+    /// Writes observations to an empty space, with events that depend on nothing else: their actor
+    /// is a hash of the observations, and their time is 0. Equal input gives byte-identical dumps.
+    #[doc(hidden)]
+    pub fn observe_reproducibly(
+        &self,
+        observations: impl IntoIterator<Item = Observation>,
+    ) -> Result<()> {
+        let writes = Observation::into_changes(observations)?;
+        let changes: Vec<&model::Change> = writes.iter().map(|(change, _)| change).collect();
+        let [seed @ .., _, _, _, _, _, _, _, _] = digest(&encode(&changes)).0;
+        let seed = u64::from_le_bytes(seed);
+
+        let storage = Memory::default();
+        let name = self.space.name();
+        let mut replica = Replica::open(name, ReplicaId(seed), storage, Box::new(move || seed))?;
+        let mut events = Vec::new();
+        for change in changes {
+            events.extend(replica.write(change, 0)?.iter().flat_map(encode));
+        }
+        self.apply(&events)
     }
 
     /// Returns the Merkle root of the space. Replicas with equal roots have the same patterns.

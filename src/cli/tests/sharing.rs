@@ -627,6 +627,9 @@ fn a_backup_keeps_the_authors_without_making_them_members() {
     team.sync();
     let file = team.directory.path().join("backup.jsonl");
 
+    let dump = |store| ok(store, &["--memory", "team", "dump", "--all"]);
+    assert_eq!(dump(&team.anna), dump(&team.anna));
+
     // Each store loads the backup of the one before it.
     let mut store = team.anna.clone();
     for (number, options) in [&[][..], &["--restore"], &["--space", "default"]]

@@ -19,24 +19,28 @@ pub fn dump_authors(store: &Store, output: &mut dyn Write) -> Result<()> {
         return Ok(());
     }
 
-    let names = Store::in_memory()?;
-    add_missing(&membership, &names)?;
-    Ok(names.cluster().settings()?.dump(output)?)
+    // Equal replicas must produce equal dumps.
+    let names = Store::in_memory()?.cluster().settings()?;
+    let records = membership.owners().iter().map(record);
+    names.replication().observe_reproducibly(records)?;
+    Ok(names.dump(output)?)
 }
 
 /// Adds the names of the authors in `dump` to `store`. [`Store::restore`] skips them, and so does a
 /// load of one space.
 pub fn restore_authors(mut dump: &[u8], store: &Store) -> Result<()> {
     let dump = Store::from_dump(&mut dump)?;
-    add_missing(&Membership::read(&dump, None)?, store)
-}
-
-fn add_missing(source: &Membership, store: &Store) -> Result<()> {
+    let source = Membership::read(&dump, None)?;
     let known = Membership::read(store, None)?;
     let owners = source.owners().iter();
     let missing = owners.filter(|(replica, _)| !known.owners().contains_key(*replica));
-    let records = missing
-        .map(|(replica, name)| Observation::new(format!("{WRITER}{replica}")).text(name.as_str()));
-    store.cluster().settings()?.observe_all(records)?;
+    store
+        .cluster()
+        .settings()?
+        .observe_all(missing.map(record))?;
     Ok(())
+}
+
+fn record((replica, name): (&String, &String)) -> Observation {
+    Observation::new(format!("{WRITER}{replica}")).text(name.as_str())
 }

@@ -416,6 +416,9 @@ pub fn report_erasure(
     cli.rows("node state", nodes.iter().map(row))?;
     if found == Found::Something {
         say!("backups are not affected and may still contain the data");
+        if space.inspect().is_shared().unwrap_or_default() {
+            say!("members who were removed keep what they have received");
+        }
     }
 
     let is_done = nodes.iter().all(|node| node.is_done);

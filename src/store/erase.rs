@@ -113,7 +113,9 @@ impl Space {
             erasure.keys.truncate(KEYS_MAX);
         }
 
-        let requests = self.submit(erasure)?;
+        let requests = self
+            .submit(erasure)
+            .map_err(|error| error.context("the patterns are removed, but not erased yet"))?;
         if requests.is_empty() {
             return Ok(vec![ErasedNode::only()]);
         }

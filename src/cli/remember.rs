@@ -10,7 +10,7 @@ use consilience_memory::{COMMAND_LINE, Memory, NewFact};
 use serde_json::json;
 
 use crate::client_memories::{binding_directory, selected_memory};
-use crate::failure::{Context, Result};
+use crate::failure::{Code, Context, Result};
 use crate::input::read_stdin;
 use crate::options::Cli;
 use crate::output::printable;
@@ -137,6 +137,10 @@ fn stays_personal(fact: &NewFact, bound: &SharedMemory, store: &Store, cli: &Cli
         return Ok(true);
     }
     // A user who has only joined a shared memory has no space.
-    let personal = space(cli, store).ok().map(Memory::new);
+    let personal = match space(cli, store) {
+        Ok(space) => Some(Memory::new(space)),
+        Err(failure) if matches!(failure.code, Code::Io | Code::Locked) => return Err(failure),
+        Err(_) => None,
+    };
     Ok(fact.stays_personal(personal.as_ref(), bound)?)
 }

@@ -10,14 +10,40 @@ use crate::matcher::search_key;
 use crate::view::{GraphView, is_person_type, names_preferences};
 
 /// The names that assistants give to the user's entity, as [search keys](search_key).
-const USER_NAMES: [&str; 5] = ["default user", "developer", "me", "the user", "user"];
+const USER_NAMES: [&str; 8] = [
+    "current user",
+    "default user",
+    "developer",
+    "i",
+    "me",
+    "myself",
+    "the user",
+    "user",
+];
 /// Words that follow a name of the user in an entity about them, such as "User profile".
-const ASPECTS: [&str; 5] = ["background", "details", "info", "information", "profile"];
+const ASPECTS: [&str; 14] = [
+    "background",
+    "context",
+    "details",
+    "facts",
+    "goals",
+    "habits",
+    "health",
+    "identity",
+    "info",
+    "information",
+    "interests",
+    "notes",
+    "profile",
+    "settings",
+];
 /// Types that describe a person by their role, or by another word than "person".
-const ROLES: [&str; 14] = [
+const ROLES: [&str; 20] = [
+    "child",
     "colleague",
     "contact",
     "coworker",
+    "customer",
     "developer",
     "employee",
     "engineer",
@@ -27,19 +53,24 @@ const ROLES: [&str; 14] = [
     "individual",
     "manager",
     "member",
+    "patient",
     "people",
+    "relative",
+    "self",
+    "spouse",
     "teammate",
 ];
 
 /// Returns whether an entity name stands for the user or their preferences. `member` is the user's
-/// name in a shared memory.
+/// name in a shared memory, whose first word also stands for them.
 ///
 /// Case, accents and punctuation are ignored, as in the most lenient lookup of an entity.
 pub fn is_user(name: &str, member: Option<&str>) -> bool {
     let key = search_key(name);
+    let is_member = |member: String| member == key || member.split(' ').next() == Some(&key);
     USER_NAMES.contains(&key.as_str())
         || names_preferences(&key)
-        || member.is_some_and(|member| search_key(member) == key)
+        || member.map(search_key).is_some_and(is_member)
 }
 
 /// The rule for a write that names no memory, in a directory that is bound to a shared one.
@@ -86,13 +117,24 @@ impl<'a> Privacy<'a> {
     /// the user, or it is a person whom the shared memory does not have.
     pub fn keeps_personal(&self, name: &str) -> bool {
         let key = search_key(name);
-        if is_user(name, self.member) || self.preferences.contains(&key) {
+        if self.preferences.contains(&key) {
             return true;
         }
 
         let is_person = self.people.contains(&key);
         // A write creates the entity unless this strict lookup finds it.
-        if is_person && self.shared.resolve(name).is_err() {
+        let shared_kind = self.shared.resolve(name).map(|(_, entity)| entity.kind());
+        if is_person && !shared_kind.is_ok_and(|kind| kind.is_empty() || describes_person(kind)) {
+            return true;
+        }
+
+        let is_person = is_person || self.is_shared_person(name);
+        self.belongs_to_user(&key, is_person) || self.belongs_to_user(&words(name), is_person)
+    }
+
+    /// Returns whether the name with this search key refers to the user, or to something of theirs.
+    fn belongs_to_user(&self, key: &str, is_person: bool) -> bool {
+        if is_user(key, self.member) || key.starts_with("my ") {
             return true;
         }
 
@@ -103,8 +145,7 @@ impl<'a> Privacy<'a> {
                 && (rest.starts_with("s ")
                     || ASPECTS.contains(&rest)
                     || is_user(rest, self.member)
-                    || is_person
-                    || self.is_shared_person(name))
+                    || is_person)
         })
     }
 
@@ -117,7 +158,19 @@ impl<'a> Privacy<'a> {
 
 fn describes_person(kind: &str) -> bool {
     // The last word decides: a "team member" is a person, and a "contact form" is not.
-    let key = search_key(kind);
+    let key = words(kind).replace("co worker", "coworker");
     let last_word = key.rsplit(' ').next().unwrap_or_default();
     is_person_type(kind) || ROLES.contains(&last_word)
+}
+
+/// Returns the search key of a name, with a space between the words of `CamelCase`.
+fn words(name: &str) -> String {
+    let mut spaced = String::new();
+    for letter in name.chars() {
+        if letter.is_uppercase() && spaced.ends_with(char::is_lowercase) {
+            spaced.push(' ');
+        }
+        spaced.push(letter);
+    }
+    search_key(&spaced)
 }

@@ -52,6 +52,12 @@ fn every_tool_keeps_the_user_and_new_people_personal_and_says_so() {
         ("User (Anna)", "thing"),
         ("Carol", "Person"),
         ("Dave", "team member"),
+        ("I", "thing"),
+        ("UserGoals", "thing"),
+        ("current_user", "thing"),
+        ("My health", "thing"),
+        ("Erin", "FamilyMember"),
+        ("Frank", "co-worker"),
     ];
     for (name, kind) in private {
         let relations = [
@@ -138,6 +144,18 @@ fn a_fact_about_the_user_stays_personal_if_only_the_team_has_the_entity() {
     }
     let personal = dump(&team.anna, "personal");
     assert!(personal.contains("PRIVATE") && !personal.contains("COLLEAGUE"));
+    assert!(!dump(&team.anna, "team").contains("PRIVATE"));
+}
+
+#[test]
+fn a_person_stays_personal_if_the_team_has_a_project_of_that_name() {
+    let team = Team::new();
+    let mut client = assistant_in(&bound_directory(&team), &team);
+    let project = entities(&[("Phoenix", "project", "Ships in May")]);
+    client.data("create_entities", &project);
+
+    let person = entities(&[("Phoenix", "person", "PRIVATE")]);
+    assert_stayed_personal(&checked(&mut client, "create_entities", &person), "Phoenix");
     assert!(!dump(&team.anna, "team").contains("PRIVATE"));
 }
 

@@ -641,7 +641,8 @@ fn confirm(id: &str, episodes: &[String]) -> Observation {
         .at(SystemTime::now())
 }
 
-/// Returns the relations that `view` lacks, with their endpoints spelled like its entities.
+/// Returns the relations that are missing from `view`, with their endpoints spelled like its
+/// entities.
 pub fn missing_relations(view: &GraphView, mut relations: Vec<Relation>) -> Vec<Relation> {
     view.canonicalize_names(
         relations

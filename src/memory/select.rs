@@ -166,8 +166,8 @@ impl Memory {
     }
 }
 
-/// Returns whether `name` occurs in a field that erasing the pattern would delete: its text or type,
-/// a conflicting version of that, or its metadata.
+/// Returns whether `name` occurs in a field that erasing the pattern would delete: its text or
+/// type, a conflicting version of that, or its metadata.
 fn holds(pattern: &Pattern, name: &Phrase) -> bool {
     let other_texts = pattern.other_texts.iter().map(Text::as_str);
     let mut texts = [text(pattern)].into_iter().chain(other_texts);

@@ -122,9 +122,9 @@ impl Call {
             | Self::History(..)
             | Self::FullHistory(..)
             | Self::ErasureProgress
-            | Self::LoggedTexts(..) => LONG_TIMEOUT,
+            | Self::LoggedTexts(..)
             // These may have to build the search index.
-            Self::Search(..)
+            | Self::Search(..)
             | Self::SearchAmong(..)
             | Self::SearchWhere(..)
             | Self::Similar(..)

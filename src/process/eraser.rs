@@ -16,8 +16,8 @@ use crate::writer::{Result, Writer, lock};
 const BACKOFF_FACTOR: u32 = 10;
 /// Minimum backoff after a failed cleanup, for example on a full disk.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
-/// The bounds of the time between two reviews that find nothing to do. A review gets slower with the
-/// number of requests.
+/// The bounds of the time between two reviews that find nothing to do. A review gets slower with
+/// the number of requests.
 const REVIEW_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const REVIEW_INTERVAL_MAX: Duration = Duration::from_secs(2);
 
@@ -146,7 +146,7 @@ impl Files {
         })
     }
 
-    /// Carries out the requests that are due. Returns how long to pause, and whether it succeeded.
+    /// Carries out the requests that are due. Returns how long to pause, and the result.
     fn review(&self) -> (Duration, Result<()>) {
         // A process on the fast open path has only written patterns, which makes no request due.
         if self.writer.is_fast_path() {

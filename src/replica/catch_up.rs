@@ -358,8 +358,8 @@ impl CatchUpClient {
             replica.mark_if_foreign(dot, entry)?;
         }
 
-        // What this replica has removed may have been erased. A peer that reports damage has
-        // applied the same removals, and the repair needs its whole state.
+        // Removed entries may have been erased. A peer that reports damage has applied the same
+        // removals, and the repair needs its whole state.
         if !self.is_damaged && Rule::SkipRemoved.holds() {
             state = replica.without_removed(state)?;
             if state.entries.is_empty() {

@@ -211,9 +211,9 @@ pub trait ExchangeIo {
         since: &Versions,
     ) -> Result<Option<Shared<Self::File>>, Self::Error>;
     fn delete(&mut self, file: &Shared<Self::File>);
-    /// Whether this exchange may replace old files of other nodes because they may hold erased data.
-    /// That must not happen at every poll: a node whose clock is far ahead takes all files to be old,
-    /// and their writers would keep writing them again.
+    /// Whether this exchange may replace old files of other nodes because they may hold erased
+    /// data. That must not happen at every poll: a node whose clock is far ahead takes all files to
+    /// be old, and their writers would keep writing them again.
     fn may_replace_others(&self) -> bool {
         true
     }

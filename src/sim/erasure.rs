@@ -281,7 +281,8 @@ impl History {
         self.idle(node)
     }
 
-    /// Adds a space to a node, which pulls it from `peer`, or drops it once node 0 has everything from it.
+    /// Adds a space to a node, which pulls it from `peer`, or drops it once node 0 has everything
+    /// from it.
     fn move_space(&mut self, node: usize, peer: usize, space: &SpaceName) -> Result<()> {
         if !self.nodes[node].replicas.contains_key(space) {
             self.totals.count("spaces added");

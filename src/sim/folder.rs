@@ -30,8 +30,8 @@ pub enum Content {
 }
 
 impl Content {
-    /// Reads the body of a file with this header from a replica. Returns `None` if the log no longer
-    /// has all events after `since`.
+    /// Reads the body of a file with this header from a replica. Returns `None` if the log no
+    /// longer has all events after `since`.
     pub fn read<M: Medium>(
         replica: &mut Replica<M>,
         header: &Header,

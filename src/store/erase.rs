@@ -17,7 +17,7 @@ use crate::replica::erasure::{ALL_PATTERNS, EVENTS_MAX, Erasure, KEYS_MAX, PATTE
 /// How often [`Space::erase`] polls for nodes that have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// What an erasure covers.
+/// The scope of an erasure.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Extent {
     /// The named patterns.

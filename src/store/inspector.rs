@@ -99,7 +99,9 @@ impl Inspector<'_> {
             while let Some(from) = next {
                 let texts: Vec<String>;
                 (texts, next) = space.call(|space| Call::LoggedTexts(space, from))?;
-                texts.iter().for_each(|text| visit(text));
+                for text in &texts {
+                    visit(text);
+                }
             }
         }
         Ok(())

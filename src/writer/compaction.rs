@@ -52,8 +52,8 @@ impl Writer {
         self.rewrite()
     }
 
-    /// Deletes the files that are derived from the log, and rebuilds the index. Fails if the log has
-    /// damaged records, because only the index shows which patterns they affect.
+    /// Deletes the files that are derived from the log, and rebuilds the index. Fails if the log
+    /// has damaged records, because only the index shows which patterns they affect.
     pub fn purge_derived_files(&self) -> Result<()> {
         self.check_no_damaged_records()?;
         self.wait(OWN_COMMIT, WriterThread::discard_index)

@@ -17,7 +17,7 @@ use crate::support::json::well_formed;
 const MAX_LINE_BYTES: u64 = 16 * 1024 * 1024;
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// What the server does about one line.
+/// The server's reaction to one line.
 pub enum Line {
     /// Handle this message.
     Message(Box<ClientJsonRpcMessage>),

@@ -26,7 +26,7 @@ use crate::view::{Entity, EntityView, GraphView, entity_name, is_memory, text};
 /// About this many memories are written at once. A write takes a few kilobytes for each.
 const BATCH_SIZE: usize = 1024;
 
-/// What an import has added.
+/// The additions of an import.
 #[derive(Default)]
 pub struct Additions {
     /// The names of the new entities.
@@ -265,7 +265,7 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Returns whether to write a fact that the space lacks, and adds a message if not.
+    /// Returns whether to write a fact that is missing from the space, and adds a message if not.
     fn should_create(&mut self, entity: &EntityClaim, id: &str, fact: &str) -> Result<bool> {
         let mut is_deleted = self.deletions.contains(id)?;
         if let Some(former_id) = entity.former_id(fact)

@@ -4,10 +4,10 @@
 //! A request stays in the list until it expires, because no node knows all the members that are
 //! offline. The list holds it in one of two forms:
 //!
-//! | form | pattern id | episodes |
-//! |---|---|---|
-//! | **notice** | the id of the request | its fields, `since-TIME`, and `done-PEER` for each node that has completed it |
-//! | **archive** | `erasures-DAY-NUMBER` | `ID/FIELD`, for many requests of that day |
+//! - A **notice** is a pattern with the id of the request. Its episodes are the fields of the
+//!   request, `since-TIME`, and `done-PEER` for each node that has completed it.
+//! - An **archive** is a pattern named `erasures-DAY-NUMBER`, for many requests of that day. Its
+//!   episodes have the form `ID/FIELD`.
 //!
 //! The newest [`ErasureIo::NOTICES_MAX`] requests are notices, and the others are archived. That
 //! bounds the number of patterns. Earlier versions only read notices, and withdraw their own once

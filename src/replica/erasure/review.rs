@@ -28,7 +28,7 @@ const FOUND: &str = "found";
 /// Marks a request that an earlier version has completed.
 const DONE_BY_EARLIER_VERSION: &str = "done-here";
 
-/// What a store must do to its files.
+/// The work that a due request causes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Cleanup {
     /// Delete the files that are derived from the log, which can outlast its records.
@@ -241,7 +241,7 @@ fn find_traces<I: ErasureIo>(io: &mut I, requests: &[Erasure]) -> Result<BTreeSe
     Ok(found)
 }
 
-/// What one replica contributes to the stamp of a request.
+/// The contribution of one replica to the stamp of a request.
 #[derive(Serialize)]
 struct Standing {
     generation: u32,

@@ -16,7 +16,7 @@ const KEY: &str = "key-";
 const EVENT: &str = "event-";
 /// Prefix of the request's time in the local space, in seconds since the Unix epoch.
 const AT: &str = "at-";
-/// Number of patterns read at once. Other jobs wait for the writer thread meanwhile.
+/// Number of patterns read at once. Other jobs of the writer thread wait for each batch.
 const READ_BATCH: usize = 256;
 
 /// The episodes of one pattern.
@@ -43,8 +43,8 @@ pub fn add<I: ErasureIo>(io: &mut I, new: &[Erasure]) -> Result<(), I::Error> {
 
 /// Plans the changes for [`add`].
 ///
-/// Nodes can disagree on the time of a request. If it has expired only here, it takes the later time
-/// and keeps its marks, so that it is not carried out again.
+/// Nodes can disagree on the time of a request. If it has expired only here, it takes the later
+/// time and keeps its marks, so that it is not carried out again.
 pub fn plan_additions(
     held: &BTreeMap<PatternId, Held>,
     new: &[Erasure],

@@ -98,7 +98,8 @@ impl History {
         })
     }
 
-    /// Delivers one response, and lets the server send the next. Returns `None` if the pull is over.
+    /// Delivers one response, and lets the server send the next. Returns `None` if the pull is
+    /// over.
     fn deliver(&mut self, mut pull: Pull) -> Result<Option<Pull>> {
         let replica = self.nodes[pull.node].replica(&pull.space)?;
         let next = match pull.in_flight.take() {

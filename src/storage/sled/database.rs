@@ -8,7 +8,7 @@
 //!   written. `parts.rs` keeps pages below that size. Earlier versions did not, so after an error
 //!   that sled has not recorded, the database is neither called again nor dropped.
 //! - If one thread seals the buffer while another is filling it, sled records a failure to write
-//!   the buffer, but wakes nobody. A watchdog thread does that.
+//!   the buffer, but wakes no waiter. A watchdog thread does that.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;

@@ -232,7 +232,7 @@ fn assert_is_noticed(bug: PlantedBug, scenario: fn(u64) -> Rebalancing, symptom:
             .is_err_and(|failure| failure.what.contains(symptom))
     };
 
-    let seed = (1..=20).find(fails);
+    let seed = (1..=SEARCH_SEEDS).find(fails);
     let seed = seed.unwrap_or_else(|| panic!("no history fails with {bug:?}"));
     println!("seed {seed} fails with {bug:?}");
     assert_rebalances(scenario(seed));

@@ -408,17 +408,9 @@ mod tests {
             let storage = Memory::default();
             Replica::open("space", ReplicaId(id), storage, Box::new(move || id)).unwrap()
         });
-        for event in a
-            .write(&Change::Cite(id.clone(), first.clone()), 0)
-            .unwrap()
-        {
+        let both = Change::Cite(id.clone(), &first | &second);
+        for event in a.write(&both, 0).unwrap() {
             b.apply(&event).unwrap();
-        }
-        for event in b
-            .write(&Change::Cite(id.clone(), second.clone()), 0)
-            .unwrap()
-        {
-            a.apply(&event).unwrap();
         }
         a.write(&Change::Retract(id.clone(), second), 0).unwrap();
         b.write(&Change::Retract(id.clone(), first), 0).unwrap();

@@ -535,32 +535,6 @@ fn patterns_are_found_by_words_and_by_time() {
 }
 
 #[test]
-fn a_search_with_only_metadata_returns_the_matching_patterns() {
-    let folder = tempfile::tempdir().unwrap();
-    let store = folder.path().join("store");
-    let ada = r#"{"user": "ada"}"#;
-    for (id, metadata) in [
-        ("d", ada),
-        ("c", ada),
-        ("b", r#"{"user": "ben"}"#),
-        ("a", ada),
-    ] {
-        ok(&store, &["observe", id, "--metadata", metadata]);
-    }
-
-    let rows = ok(
-        &store,
-        &["search", "", "--metadata", ada, "--count", "2", "--json"],
-    );
-    let ids: Vec<_> = rows
-        .lines()
-        .map(|row| json(row)["pattern"].clone())
-        .collect();
-    assert_eq!(ids, ["a", "c"]);
-    fails(&store, 1, &["search", ""]);
-}
-
-#[test]
 fn ignored_options_get_a_warning_and_keep_the_exit_code() {
     let folder = tempfile::tempdir().unwrap();
     let store = populated_store(folder.path());

@@ -753,10 +753,16 @@ fn a_running_exchange_stops_using_a_rotated_personal_key() {
 
     ok(&desk, &["invite", "--rotate"]);
     ok(&desk, &["cite", "after", "episode"]);
-    until("the exchange notices the new key", || {
-        ok(&lost, &["exchange", text(&folder)]);
+    let new = directory.path().join("new");
+    until("the exchange publishes under the new key", || {
+        // Each fails while the folder has no file under its key.
+        run(
+            &new,
+            &["exchange", text(&folder), "--cluster-key", text(&key)],
+        );
+        let is_published = run(&new, &["get", "after"]).status.success();
+        run(&lost, &["exchange", text(&folder)]);
         assert!(!run(&lost, &["get", "after"]).status.success());
-        let log = fs::read_to_string(desk.with_extension("log")).unwrap();
-        log.contains("encrypted with another cluster key")
+        is_published
     });
 }

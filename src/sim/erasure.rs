@@ -296,8 +296,16 @@ impl History {
         self.disconnect(node);
         self.nodes[node].share()?;
         self.connect(0, node)?;
+        self.nodes[0].share()?;
+
+        // A node publishes a request in the folder only as long as it has the space.
+        let known = erasure::current(&mut self.nodes[0])?;
+        let is_known = |request: &Erasure| known.iter().any(|other| other.id == request.id);
+        let has_requests = erasure::current(&mut self.nodes[node])?
+            .iter()
+            .all(is_known);
         let rows = self.nodes[node].replica(space)?.compare(&[])?;
-        if self.nodes[0].replica(space)?.has_events(&rows)? {
+        if has_requests && self.nodes[0].replica(space)?.has_events(&rows)? {
             self.nodes[node].drop_space(space);
             self.totals.count("spaces dropped");
         }

@@ -1,29 +1,17 @@
-//! Deprecated methods and types, kept for backward compatibility.
+//! What is kept for backward compatibility. Nothing else in the library uses it.
 //!
-//! Each is a thin wrapper that keeps its signature and results, is hidden from the documentation,
-//! and names its replacement in a deprecation note. Nothing else in the library uses them.
+//! Each deprecated method is a thin wrapper that keeps its signature and results, is hidden from
+//! the documentation, and names its replacement in a deprecation note. The groups and conflicts of
+//! [`Inspector`](crate::Inspector) are here because they keep the results of earlier versions.
 
 #![allow(deprecated)]
 
+mod conflicts;
+mod groups;
 mod space;
 mod store;
+mod types;
 
-use crate::{Metadata, PatternGroup};
-
-/// The argument of `Space::find`. Empty fields are ignored.
-#[doc(hidden)]
-#[deprecated(note = "use `Space::query`")]
-#[derive(Clone, PartialEq, Debug, Default)]
-pub struct Query<'a> {
-    /// Text for full-text search.
-    pub question: &'a str,
-    /// An embedding for vector search.
-    pub vector: &'a [f32],
-    /// Fields that the results must have, as in `Filter::fields`.
-    pub metadata: Option<Metadata>,
-}
-
-/// The result of `Space::beliefs`.
-#[doc(hidden)]
-#[deprecated(note = "use `CurrentBelief`, or `PatternGroup` for `Inspector::groups`")]
-pub type Belief = PatternGroup;
+pub use self::conflicts::Conflict;
+pub use self::groups::PatternGroup;
+pub use self::types::{Belief, Query};

@@ -163,6 +163,7 @@ mod beliefs;
 mod compat;
 #[cfg(feature = "exchange")]
 pub mod exchange;
+mod feed;
 #[cfg(not(feature = "internals"))]
 mod model;
 #[cfg(feature = "internals")]
@@ -192,6 +193,11 @@ mod storage;
 #[doc(hidden)]
 pub mod storage;
 mod store;
+#[cfg(not(feature = "internals"))]
+mod tombstone;
+#[cfg(feature = "internals")]
+#[doc(hidden)]
+pub mod tombstone;
 mod transfer;
 #[cfg(not(feature = "internals"))]
 mod writer;
@@ -199,10 +205,14 @@ mod writer;
 #[doc(hidden)]
 pub mod writer;
 
-pub use beliefs::{Conflict, PatternGroup};
+pub use beliefs::{Beliefs, CurrentBelief};
 #[allow(deprecated)]
 pub use compat::{Belief, Query};
-pub use model::{Digest, EpisodeId, Label, Metadata, Pattern, PatternId, SpaceName, Summary, Text};
+pub use compat::{Conflict, PatternGroup};
+pub use feed::{CachedFeed, Feed, FeedSnapshot, Report};
+pub use model::{
+    Digest, EpisodeId, Label, Metadata, Pattern, PatternId, Snapshot, SpaceName, Summary, Text,
+};
 pub use monitor::Monitor;
 #[cfg(feature = "net")]
 pub use net::Config;
@@ -215,10 +225,9 @@ pub use search::{Filter, Keywords, excerpt};
 #[doc(hidden)]
 pub use platform::make_durable;
 pub use store::{
-    Beliefs, CachedFeed, Change, Cluster, CurrentBelief, Feed, FeedCounters, FeedSnapshot,
-    Forgotten, HeldBack, Hit, Inspector, Maintenance, Observation, OpenOptions, Overlaps, Patterns,
-    PeerId, QueryBuilder, Replication, Report, Snapshot, Space, Store, Ticket, Trash, Versions,
-    Watch,
+    Change, Cluster, FeedCounters, Forgotten, HeldBack, Hit, Inspector, Maintenance, Observation,
+    OpenOptions, Overlaps, Patterns, PeerId, QueryBuilder, Replication, Space, Store, Ticket,
+    Trash, Versions, Watch,
 };
 pub use transfer::Loaded;
 pub use writer::{Cursor, Damage, Error, ErrorKind, ErrorReason, PastChange};

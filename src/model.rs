@@ -8,6 +8,7 @@
 //! Replicas that have applied the same events hold the same entries and read the same [`Pattern`].
 //! Means and similarities use fixed-point arithmetic, so they do not depend on the platform.
 
+mod additions;
 mod change;
 pub mod codec;
 mod description;
@@ -20,7 +21,9 @@ mod metadata;
 mod observation;
 mod opinion;
 mod pattern;
+pub mod similarity;
 
+pub use additions::{drop_excess_episodes, without_opinion};
 pub use change::{Change, EPISODES_MAX, Planned};
 pub use description::{Content, Description, DescriptionParts, NewDescription, Stamp};
 pub use embedding::{DIMENSIONS_MAX, Embedding};
@@ -33,4 +36,4 @@ pub use ids::{
 pub use metadata::Metadata;
 pub use observation::Observation;
 pub use opinion::{Author, Opinion, Ratio, Summary, TIME_MAX};
-pub use pattern::Pattern;
+pub use pattern::{Pattern, Snapshot};

@@ -8,7 +8,6 @@ mod access;
 mod calls;
 mod conflicted;
 mod control;
-mod covering;
 mod eraser;
 mod former_keys;
 mod local;
@@ -19,6 +18,7 @@ mod reply;
 mod response;
 mod shared_key;
 mod store_dir;
+mod survivors;
 
 pub use self::access::Access;
 pub use self::calls::Call;

@@ -5,44 +5,26 @@
 //! all earlier writes. The index is saved to a file for the next process. That file is derived
 //! data: if it is missing or damaged, the index is rebuilt from the patterns.
 
-mod background;
-mod document;
-mod excerpt;
-mod files;
 mod filter;
-pub mod groups;
 mod index;
-mod indexes;
-mod inverter;
-mod keys;
-mod keywords;
-pub mod matrix;
-mod posting_list;
-mod postings;
-mod rank;
-mod runs;
-mod scan;
-mod selection;
-mod sketches;
-mod stop_words;
+mod text;
 mod threads;
-mod update;
 mod vectors;
-mod words;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
-use self::background::Background;
-pub use self::excerpt::excerpt;
-pub use self::files::cache_directory;
 pub use self::filter::Filter;
+pub use self::filter::selection::{Selection, over_fetch};
 use self::index::SearchIndex;
-use self::indexes::Indexes;
-pub use self::keywords::Keywords;
-pub use self::selection::{Selection, over_fetch};
+use self::index::background::Background;
+pub use self::index::files::cache_directory;
+use self::index::indexes::Indexes;
+pub use self::text::excerpt::excerpt;
+pub use self::text::keywords::Keywords;
+pub use self::threads::{THREADS, in_parallel};
 pub use self::vectors::SearchHit;
 use crate::model::codec::digest;
 use crate::model::{EpisodeId, Invalid, Metadata, Pattern, PatternId, SpaceName};
@@ -162,6 +144,66 @@ impl Search {
             }
             Ok(results)
         })
+    }
+
+    /// Like [`Search::similar`], restricted to `selection`.
+    pub fn similar_where(
+        &self,
+        space: &SpaceName,
+        query: &[f32],
+        count: usize,
+        selection: &Selection,
+    ) -> Result<Vec<SearchHit>> {
+        let among = |index: &SearchIndex| selection.candidates(index);
+        self.similar_by(space, query, count, among, |id| {
+            self.read_selected(space, id, selection)
+        })
+    }
+
+    /// Like [`Search::full_text`], restricted to `selection`.
+    pub fn full_text_where(
+        &self,
+        space: &SpaceName,
+        words: &str,
+        count: usize,
+        selection: &Selection,
+    ) -> Result<Vec<SearchHit>> {
+        let fields = selection.filter.indexed_part().fields;
+        self.search(space, false, |index| {
+            // Only the required fields restrict the ranking itself. A pattern that the rest of the
+            // selection rules out can still boost another one.
+            let ranked = fields.as_ref().map(|fields| index.matching(fields));
+            let ranked = ranked.transpose()?;
+            let citing = selection.episodes.first().map(|episode| {
+                index.sorted_ids(index.with_episode(digest(episode.as_str().as_bytes()))?)
+            });
+            let citing = citing.transpose()?;
+
+            over_fetch(
+                count,
+                |limit| Ok(index.top_matches(words, limit, ranked.as_deref())?),
+                |(id, score)| {
+                    if citing
+                        .as_ref()
+                        .is_some_and(|ids| ids.binary_search(&id).is_err())
+                    {
+                        return Ok(None);
+                    }
+                    let pattern = self.read_selected(space, &id, selection)?;
+                    Ok(pattern.map(|pattern| (pattern, score)))
+                },
+            )
+        })
+    }
+
+    fn read_selected(
+        &self,
+        space: &SpaceName,
+        id: &PatternId,
+        selection: &Selection,
+    ) -> Result<Option<Pattern>> {
+        let pattern = self.writer.get_readable(space, id)?;
+        Ok(pattern.filter(|pattern| selection.includes(pattern)))
     }
 
     /// Returns the sorted ids of the patterns that cite `episode`.

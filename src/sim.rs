@@ -26,7 +26,8 @@ use std::collections::BTreeMap;
 
 use crate::process::{Access, Local};
 use crate::storage::TemporaryFiles;
-use crate::store::{Error, Mode, Store};
+use crate::store::{Mode, Store};
+use crate::writer::Error;
 
 pub use cluster::Cluster;
 pub use disk::{Disk, Keep, Medium};

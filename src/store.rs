@@ -5,19 +5,16 @@
 //! forwards it over the control socket. Only one process has a store open at a time.
 //!
 //! `Store` and `Space` have at most 25 documented methods each. The rest is grouped into handles
-//! that borrow them, such as [`Cluster`] and [`Trash`].
+//! that borrow them, such as [`Cluster`] and [`Trash`]. Each file holds one handle, or one group of
+//! methods, together with the methods of `Store` or `Space` that lead to it.
 
-mod belief_filter;
 mod beliefs;
-mod by_meaning;
-mod cached_feed;
+mod cached;
 mod cluster;
-mod coverage;
 mod drops;
 mod erase;
-mod evidence;
-mod feed;
 mod format0;
+mod handle;
 mod inspector;
 mod maintenance;
 mod observation;
@@ -25,322 +22,30 @@ mod options;
 mod patterns;
 mod peer_id;
 mod query;
-mod reconcile;
 mod snapshot;
 mod space;
 mod threshold;
 mod ticket;
-mod tombstones;
 mod transport;
 mod trash;
-mod unsuppressed;
 mod watch;
 
-use std::collections::BTreeMap;
-use std::path::Path;
-use std::sync::{Arc, Mutex, Weak};
-use std::thread;
-use std::time::Duration;
-
-use serde::de::DeserializeOwned;
-
-use self::snapshot::Views;
-use crate::model::{Pattern, SpaceName};
-use crate::process::{self, Access, Call, Decoded, ErasedNode, Local, NetworkCall, Status};
-use crate::writer::Cursor;
-pub(crate) use crate::writer::{Error, ErrorKind, Result, lock};
-
-pub use self::beliefs::{Beliefs, CurrentBelief, Overlaps};
-pub use self::cached_feed::{CachedFeed, FeedCounters, FeedSnapshot};
+pub use self::beliefs::Overlaps;
+pub use self::cached::FeedCounters;
 pub use self::cluster::Cluster;
-pub use self::feed::{Feed, Report};
+pub(crate) use self::handle::Mode;
+pub use self::handle::Store;
 pub use self::inspector::Inspector;
 pub use self::maintenance::Maintenance;
 pub use self::observation::Observation;
-pub(crate) use self::options::Mode;
+pub(crate) use self::observation::warn_about_dropped_fields;
 pub use self::options::OpenOptions;
 pub use self::patterns::Patterns;
 pub use self::peer_id::PeerId;
 pub use self::query::{Hit, QueryBuilder};
-pub use self::snapshot::Snapshot;
 pub use self::space::Space;
-pub(crate) use self::space::parse_ids;
+pub(crate) use self::space::{parse_ids, timestamped};
 pub use self::ticket::Ticket;
 pub use self::transport::{Replication, Versions};
 pub use self::trash::{Forgotten, HeldBack, Trash};
 pub use self::watch::{Change, Watch};
-
-/// How often an attached process checks whether the process that has the store open has exited.
-const OWNER_POLL_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The stores of this process, for [`Store::hand_over_all`].
-static STORES: Mutex<Vec<Weak<Inner>>> = Mutex::new(Vec::new());
-
-/// A handle to a replicated store of patterns.
-///
-/// Clones are cheap and refer to the same store, which closes when the last one is dropped. A
-/// [`Space`], [`Feed`], [`Watch`] or [`Monitor`](crate::Monitor) also keeps the store open, unless
-/// you call [`Store::close`]. Closing waits up to 1 s for calls from other processes.
-///
-/// Patterns are read and written through a [`Space`]. [`Store::cluster`] connects the store to
-/// other nodes, and [`Store::maintenance`] verifies, repairs and compacts it.
-#[derive(Clone)]
-pub struct Store(Arc<Inner>);
-
-struct Inner {
-    access: Access,
-    mode: Mode,
-    /// Callback to run when this process reopens the store. See [`Store::after_hand_over`].
-    on_reopen: Mutex<Option<OpenCallback>>,
-    views: Arc<Views>,
-    /// The counters of each space that has a [`CachedFeed`].
-    feed_counters: Mutex<BTreeMap<SpaceName, FeedCounters>>,
-}
-
-type OpenCallback = Box<dyn FnOnce(&Store) + Send>;
-
-impl Store {
-    /// Opens the store in a directory, creating it if necessary.
-    ///
-    /// Only one process can have a store open at a time; to share it, see [`Store::options`]. A
-    /// store in a read-only directory can still be read. After a `fork`, only the parent process
-    /// can use the store. Do not move the directory while the store is open.
-    ///
-    /// A directory that was moved or restored from a backup keeps its node identity. If you copy
-    /// the directory and use both, the two become separate nodes when they connect to each other,
-    /// or when you call [`Maintenance::separate`] on one of them.
-    pub fn open(folder: impl AsRef<Path>) -> Result<Self> {
-        Self::options().open(folder)
-    }
-
-    /// Creates an empty in-memory store. Its contents are lost when it is closed.
-    pub fn in_memory() -> Result<Self> {
-        Ok(Self::new(
-            Access::private(Local::in_memory()?),
-            Mode::ReadWrite,
-        ))
-    }
-
-    pub(crate) fn new(access: Access, mode: Mode) -> Self {
-        if let Some(directory) = access.folder() {
-            process::warn_about_conflicted_copies(&directory);
-        }
-
-        let views = Arc::<Views>::default();
-        if let Some(local) = access.local() {
-            let views = views.clone();
-            local
-                .writer
-                .on_drop(move |space| drop(lock(&views).remove(space)));
-        }
-
-        let store = Arc::new(Inner {
-            access,
-            mode,
-            on_reopen: Mutex::default(),
-            views,
-            feed_counters: Mutex::default(),
-        });
-
-        let mut stores = lock(&STORES);
-        stores.retain(|store| store.strong_count() > 0);
-        stores.push(Arc::downgrade(&store));
-        Self(store)
-    }
-
-    /// Releases all stores of this process while `suspended` runs, so that other processes can open
-    /// them, for example while this one is suspended by Ctrl-Z.
-    ///
-    /// Other threads that use the stores block during that time. Afterwards the stores behave as if
-    /// opened with [`OpenOptions::shared`], and those that were connected to peers reconnect.
-    ///
-    /// A store stays open if a call in progress takes more than 2 s.
-    pub fn hand_over_all(suspended: impl FnOnce()) {
-        let stores: Vec<Self> = lock(&STORES)
-            .iter()
-            .filter_map(Weak::upgrade)
-            .map(Self)
-            .collect();
-        let released: Vec<_> = stores
-            .iter()
-            .filter_map(|store| Some((store, store.0.access.hand_over()?)))
-            .collect();
-
-        suspended();
-
-        for (store, guard) in released {
-            drop(guard);
-            let on_reopen = lock(&store.0.on_reopen).take();
-            if let Some(callback) = on_reopen {
-                store.when_opened(callback);
-            }
-        }
-    }
-
-    /// Registers a callback to run when this process reopens the store after
-    /// [`Store::hand_over_all`].
-    #[cfg(feature = "net")]
-    pub(crate) fn after_hand_over(&self, call: impl FnOnce(&Self) + Send + 'static) {
-        *lock(&self.0.on_reopen) = Some(Box::new(call));
-    }
-
-    /// Returns `true` if this handle forwards its calls to another process that has the store open.
-    pub fn is_attached(&self) -> bool {
-        self.0.access.is_attached()
-    }
-
-    /// Returns the local store if this process has it open.
-    pub(crate) fn local(&self) -> Option<Arc<Local>> {
-        self.0.access.local()
-    }
-
-    pub(crate) fn access(&self) -> &Access {
-        &self.0.access
-    }
-
-    /// Runs `call` as soon as this process has the store open.
-    ///
-    /// If it already does, `call` runs immediately. For a shared store, `call` runs on a background
-    /// thread after this process has taken over. It never runs if the store is closed first.
-    pub fn when_opened(&self, call: impl FnOnce(&Self) + Send + 'static) {
-        if self.local().is_some() {
-            return call(self);
-        }
-
-        let store = Arc::downgrade(&self.0);
-        let wait = move || {
-            while let Some(store) = Weak::upgrade(&store).map(Self) {
-                // Any call takes over the store if the other process has exited.
-                let is_closed = store
-                    .spaces()
-                    .is_err_and(|error| error.kind() == ErrorKind::Closed);
-                if store.local().is_some() {
-                    return call(&store);
-                }
-                if is_closed {
-                    return;
-                }
-                drop(store);
-                thread::sleep(OWNER_POLL_INTERVAL);
-            }
-        };
-
-        if let Err(error) = thread::Builder::new()
-            .name("consilience-wait".into())
-            .spawn(wait)
-        {
-            tracing::warn!(%error, "cannot wait for the process that has the store open");
-        }
-    }
-
-    /// Closes the store, including all clones and every other handle that uses it.
-    ///
-    /// Calls in progress on other threads finish first, except that those waiting for changes fail
-    /// with [`ErrorKind::Closed`]. All later calls fail too.
-    pub fn close(&self) {
-        self.0.access.close();
-    }
-
-    /// Returns the space with this name, creating it if necessary. Fails if the name is invalid,
-    /// if the space is missing and the store is read-only, or if it was dropped from this node.
-    ///
-    /// Spaces are replicated to peers, except those whose name starts with a dot.
-    pub fn space(&self, name: impl AsRef<str>) -> Result<Space> {
-        let name = SpaceName::new(name.as_ref())?;
-        let space = Space {
-            store: self.clone(),
-            name,
-            queued_error: Arc::default(),
-        };
-
-        match self.check_mode() {
-            Ok(()) => space.call::<()>(Call::CreateSpace)?,
-            Err(read_only) => {
-                space.len().map_err(|error| match error.kind() {
-                    ErrorKind::NotFound => {
-                        read_only.context(&format!("cannot create space \"{}\"", space.name))
-                    }
-                    _ => error,
-                })?;
-            }
-        }
-        Ok(space)
-    }
-
-    /// Like [`Store::space`], but fails if the space does not exist.
-    pub fn existing_space(&self, name: impl AsRef<str>) -> Result<Space> {
-        let name = SpaceName::new(name.as_ref())?;
-        let existing = self.spaces()?;
-        if !existing.contains(&name) {
-            self.check_not_dropping(&name)?;
-            return Err(Error::no_space(&name, &existing));
-        }
-
-        Ok(Space {
-            store: self.clone(),
-            name,
-            queued_error: Arc::default(),
-        })
-    }
-
-    /// Returns the names of all spaces.
-    pub fn spaces(&self) -> Result<Vec<SpaceName>> {
-        self.call(&Call::Spaces)
-    }
-
-    /// Returns a summary of the store's contents and health.
-    pub fn status(&self) -> Result<Status> {
-        let mut status: Status = self.call(&Call::Status)?;
-        status.is_read_only |= self.0.mode == Mode::ReadOnly;
-        Ok(status)
-    }
-
-    /// Runs a call in the process that has the store open, which may be this one.
-    pub(crate) fn call<T: process::FromReply>(&self, call: &Call) -> Result<T> {
-        if changes_store(call) {
-            self.check_mode()?;
-        }
-        self.0.access.call(call)
-    }
-
-    /// Like [`Store::call`], for a call that the network handles.
-    pub(crate) fn network<T: DeserializeOwned + 'static>(&self, call: &NetworkCall) -> Result<T> {
-        self.call(&Call::Network(call.clone()))
-            .map(|Decoded(value)| value)
-    }
-
-    /// Fails if this handle was opened with [`OpenOptions::read_only`].
-    pub(crate) fn check_mode(&self) -> Result<()> {
-        match self.0.mode {
-            Mode::ReadWrite => Ok(()),
-            Mode::ReadOnly => Err(Error::new(
-                ErrorKind::ReadOnly,
-                "the store was opened as read-only",
-            )),
-        }
-    }
-}
-
-/// Whether a read-only handle must refuse the call.
-fn changes_store(call: &Call) -> bool {
-    match call {
-        // A ticket grants write access, so `Invite` is refused too.
-        Call::Network(call) => !matches!(
-            call,
-            NetworkCall::Addresses
-                | NetworkCall::Admission
-                | NetworkCall::Decisions
-                | NetworkCall::Erased(_)
-                | NetworkCall::FindPeer(_)
-                | NetworkCall::PeerId
-                | NetworkCall::Peers
-                | NetworkCall::Placement
-                | NetworkCall::Replicas
-                | NetworkCall::SpaceFilter
-                | NetworkCall::WaitInSync(_)
-        ),
-        Call::Compare(_, rows) => !rows.is_empty(),
-        Call::Erasures => false,
-        _ => call.is_write(),
-    }
-}

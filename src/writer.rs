@@ -18,11 +18,9 @@ mod handle;
 mod history;
 mod index_check;
 mod reads;
-pub mod removed;
 mod replica_check;
 mod start;
 mod thread;
-pub mod threshold;
 mod writes;
 
 use std::io;

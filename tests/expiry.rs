@@ -4,8 +4,8 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use consilience::tombstone::space_of;
 use consilience::writer::milliseconds;
-use consilience::writer::removed::space_of;
 use consilience::{Metadata, Observation, Space, Store};
 
 const EMBEDDING: [f32; 2] = [1.0, 0.5];

@@ -20,7 +20,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use consilience::writer::removed::space_of;
+use consilience::tombstone::space_of;
 use consilience::{Config, ErrorKind, Observation, PeerState, PeerStatus, Store};
 
 /// Timeout for reaching any state, long enough for a busy machine.

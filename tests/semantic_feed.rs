@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use consilience::sim::Random;
-use consilience::writer::removed::Tombstone;
+use consilience::tombstone::Tombstone;
 use consilience::{CurrentBelief, Feed, Observation, Pattern, Space, Store};
 
 use super::support::budget;

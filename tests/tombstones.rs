@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use consilience::sim::Random;
-use consilience::writer::removed::{Tombstone, space_of};
+use consilience::tombstone::{Tombstone, space_of};
 use consilience::{EpisodeId, Feed, Observation, Space, Store};
 
 use super::support::{budget, pull};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Belief, Query};
+use super::types::{Belief, Query};
 use crate::search::over_fetch;
 use crate::store::parse_ids;
 use crate::writer::Result;

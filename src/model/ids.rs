@@ -281,7 +281,7 @@ impl SpaceName {
         Self(format!("{MEMBERS}{cluster}").into())
     }
 
-    /// Returns the name of this space's tombstone space; see `writer/removed.rs`. `digest` is the
+    /// Returns the name of this space's tombstone space; see `tombstone/record.rs`. `digest` is the
     /// digest of this space's name.
     pub(crate) fn tombstone_space(&self, digest: Digest) -> Self {
         // An extra dot marks the tombstones of a local space, which are not replicated.

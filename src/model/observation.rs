@@ -45,6 +45,16 @@ struct Context<'a> {
 }
 
 impl Observation {
+    /// Returns the observed embedding, if there is one.
+    pub fn embedding(&self) -> Option<Vec<f32>> {
+        Some(self.description.as_ref()?.embedding.as_ref()?.to_f32())
+    }
+
+    /// Returns the observed label, if there is one.
+    pub fn label(&self) -> Option<&super::ids::Label> {
+        self.description.as_ref()?.label.as_ref()
+    }
+
     /// Plans the writes and removals for this observation.
     ///
     /// If the observation contains nothing new, the plan is empty. Otherwise the whole observation

@@ -5,6 +5,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +15,10 @@ use super::{
     Content, Description, Digest, Embedding, Entries, EpisodeId, Label, Metadata, Observation,
     Opinion, PatternId, ReplicaId, Summary, Text,
 };
+
+/// An immutable map of all patterns in a space by id, returned by
+/// [`Space::snapshot`](crate::Space::snapshot).
+pub type Snapshot = Arc<BTreeMap<PatternId, Arc<Pattern>>>;
 
 /// A pattern as seen by applications. Identical on all replicas that have the same events.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

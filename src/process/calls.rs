@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::local::Local;
 use super::network::NetworkCall;
 use super::reply::Reply;
+use super::survivors::record_survivors;
 use crate::model::{Change, Dot, EpisodeId, Key, Metadata, PatternId, SpaceName, Versions};
 use crate::replica::erasure::{self, Erasure, Review};
 use crate::replica::{BatchOutcome, Client, Position, Response, State, VersionRow};
@@ -209,7 +210,7 @@ pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply>
             Reply::from(writer.inspect(&space, move |replica| replica.compare(&theirs))?)
         }
         Call::Write(space, changes) => {
-            local.record_survivors(&space, &changes)?;
+            record_survivors(&local.writer, &local.search, &space, &changes)?;
             Reply::from(writer.write(&space, changes)?)
         }
         Call::Forget(space, ids, by) => {
@@ -217,7 +218,7 @@ pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply>
                 .iter()
                 .map(|id| (Change::Remove(id.clone()), 0))
                 .collect();
-            local.record_survivors(&space, &removals)?;
+            record_survivors(&local.writer, &local.search, &space, &removals)?;
             Reply::from(writer.forget(space, ids, by)?)
         }
         Call::Report(space, changes) => Reply::from(writer.report(space, changes)?),

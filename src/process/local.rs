@@ -4,7 +4,6 @@
 //! implements the operations that span several of them. Its fields are declared in the order in
 //! which they must be dropped.
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -12,25 +11,16 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use serde::{Deserialize, Serialize};
 
-use super::covering::ActiveTombstones;
 use super::eraser::Eraser;
 use super::network::{NETWORK_KEY, Network, NetworkCall, no_network};
 use super::shared_key::{CLUSTER_KEY, SharedKey};
 use super::store_dir::{Incarnation, StoreDir, read_only};
-use crate::model::{Change, Digest, PatternId, ReplicaId, SpaceName};
+use crate::model::{Digest, ReplicaId, SpaceName};
 use crate::search::Search;
 use crate::storage::{Files, LogDirectory, MemoryIndex, TemporaryFiles};
-use crate::writer::threshold::{SETTING, Threshold};
 use crate::writer::{
-    Erasure, Error, ErrorKind, Identity, IndexSource, Own, Result, Writer, lock, removed,
-    unless_dropped,
+    Erasure, Error, ErrorKind, Identity, IndexSource, Own, Result, Writer, lock, unless_dropped,
 };
-
-/// The most removals per write for which surviving neighbors are recorded, and the most neighbors
-/// looked up per removal.
-const SURVIVORS_MAX: usize = 100;
-/// An upper bound on the rounding error of a cosine.
-const COSINE_TOLERANCE: f64 = 0.01;
 
 /// Starts the network of a store, given its directory.
 pub type StartNetwork = Box<dyn Fn(Option<&Path>) -> Result<Arc<dyn Network>> + Send>;
@@ -277,93 +267,6 @@ impl Local {
             self.eraser.erase_private(erasure)?;
         }
         Ok(has_peers)
-    }
-
-    /// Before a removal or retraction, records which similar patterns survive it, so that engines
-    /// do not treat them as removed too. A removal also starts a new round in the other tombstones
-    /// that cover the pattern. Only applies to spaces where reports are matched by embedding
-    /// similarity.
-    pub fn record_survivors(&self, space: &SpaceName, changes: &[(Change, u64)]) -> Result<()> {
-        let changes: Vec<&Change> = changes
-            .iter()
-            .map(|(change, _)| change)
-            .filter(|change| matches!(change, Change::Remove(_) | Change::Retract(..)))
-            .collect();
-        let tombstones = removed::space_of(space);
-        // A bulk removal does not imply that the survivors were reviewed.
-        let should_record = (1..=SURVIVORS_MAX).contains(&changes.len());
-        if !should_record
-            || self.writer.space(&tombstones).is_none()
-            || self
-                .writer
-                .get_readable(&tombstones, &PatternId::new(removed::BY_MEANING)?)?
-                .is_none()
-        {
-            return Ok(());
-        }
-
-        let ids: BTreeSet<&PatternId> = changes.iter().map(|change| change.pattern()).collect();
-        let setting = self
-            .writer
-            .get_readable(&tombstones, &PatternId::new(SETTING)?)?;
-        let threshold = Threshold::read(setting.as_ref());
-        let active = ActiveTombstones::read(&self.writer, &tombstones, threshold)?;
-        let mut updates = Vec::new();
-        for change in changes {
-            let Some(pattern) = self.writer.get_readable(space, change.pattern())? else {
-                continue;
-            };
-            if matches!(change, Change::Remove(_)) {
-                updates.extend(active.start_rounds(&pattern));
-            }
-            let Some(embedding) = pattern.meaning() else {
-                continue;
-            };
-
-            let mut survivors =
-                self.search
-                    .similar(space, embedding, SURVIVORS_MAX, None, |id| {
-                        !ids.contains(id)
-                    })?;
-            survivors
-                .retain(|(_, cosine)| f64::from(*cosine) > threshold.cosine() - COSINE_TOLERANCE);
-            // The result may be truncated, so the survivors are unknown.
-            if survivors.len() == SURVIVORS_MAX {
-                continue;
-            }
-
-            // The user cannot have chosen to keep a pattern that is hidden.
-            let mut group = vec![&pattern];
-            group.extend(survivors.iter().map(|(survivor, _)| survivor));
-            let hidden = active.hidden(&group);
-            survivors.retain(|(survivor, _)| !hidden.contains(&survivor.id));
-            if let Change::Retract(_, episodes) = change {
-                survivors.retain(|(pattern, _)| !pattern.episodes.is_disjoint(episodes));
-            }
-
-            // The survivors are only complete down to this threshold: see `Tombstone::threshold`.
-            let tombstone = self.writer.get_readable(&tombstones, &pattern.id)?;
-            let required = tombstone.as_ref().map_or(threshold, |tombstone| {
-                removed::Tombstone::read(tombstone).threshold(tombstone, threshold)
-            });
-            if Threshold::read(tombstone.as_ref()) != required {
-                updates.extend(required.write(&pattern.id, tombstone.as_ref())?);
-            }
-            let survivors = survivors.iter().map(|(pattern, _)| &pattern.id);
-            updates.push(removed::record_survivors(change, survivors));
-        }
-        if updates.is_empty() {
-            return Ok(());
-        }
-        let updates: Vec<_> = updates.into_iter().map(|update| (update, 0)).collect();
-        match self.writer.write(&tombstones, updates) {
-            // A full tombstone must not prevent the removal.
-            Err(error) if error.is_about_one_pattern() => {
-                tracing::warn!(%error, "cannot record the patterns that survive a removal");
-                Ok(())
-            }
-            result => result.map(drop),
-        }
     }
 
     /// The application's spaces, excluding hidden ones.

@@ -6,6 +6,7 @@
 
 mod candidates;
 mod json;
+pub mod selection;
 mod unique_keys;
 
 use std::cmp::Ordering;

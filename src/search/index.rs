@@ -8,6 +8,18 @@
 //!
 //! The file is derived data, like the pattern index, and is deleted with it.
 
+pub mod background;
+pub mod document;
+pub mod files;
+pub mod indexes;
+pub mod inverter;
+pub mod keys;
+pub mod posting_list;
+pub mod postings;
+pub mod runs;
+pub mod scan;
+pub mod update;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Bound;
@@ -16,13 +28,13 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
-use super::document::{Document, Row};
-use super::keys::{self, kind};
-use super::posting_list::{self, PostingList};
-use super::postings::intersect;
-use super::runs::{Run, Runs, Sorter};
+use self::document::{Document, Row};
+use self::keys::kind;
+use self::posting_list::PostingList;
+use self::postings::intersect;
+use self::runs::{Run, Runs, Sorter};
+use super::text::words::Term;
 use super::vectors::Vectors;
-use super::words::Term;
 use crate::model::codec::{encode, read};
 use crate::model::{Digest, Metadata, PatternId};
 use crate::storage::{

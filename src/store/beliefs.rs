@@ -1,41 +1,14 @@
-//! Beliefs: groups of patterns with similar embeddings, each read as a single pattern.
-//!
-//! The grouping is derived from the in-memory view of a space and is never stored. It is updated
-//! incrementally: only groups affected by changed patterns are rebuilt. Each group has a leader,
-//! whose id is the id of the belief. Patterns that tombstones hide are in no group; see
-//! `belief_filter.rs`. A change of the belief threshold discards the whole grouping.
+//! Reading the beliefs of a space, and applying tombstones to its stored patterns.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::ops::RangeInclusive;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::belief_filter::BeliefFilter;
-use super::threshold::threshold_in;
-use super::{Inspector, Pattern, Result, Snapshot, Space};
-use crate::model::{EpisodeId, PatternId};
-use crate::search::groups::Groups;
-use crate::writer::threshold::Threshold;
-
-/// A belief: a group of patterns with similar embeddings, from any node. Returned by
-/// [`Space::current_beliefs`].
-#[derive(Clone, PartialEq, Debug)]
-#[non_exhaustive]
-pub struct CurrentBelief {
-    /// The members, combined into one pattern.
-    pub pattern: Arc<Pattern>,
-    /// The ids of the members. The first is the id of the belief.
-    pub members: Vec<PatternId>,
-}
-
-/// A snapshot of all beliefs in a space, returned by [`Space::current_beliefs`].
-#[derive(Clone, Default, Debug)]
-pub struct Beliefs {
-    by_id: BTreeMap<PatternId, CurrentBelief>,
-    /// Maps each member other than a leader to the id of its belief.
-    leader_by_follower: HashMap<PatternId, PatternId>,
-    /// The threshold at which the patterns were grouped.
-    pub(super) threshold: Threshold,
-}
+use super::inspector::Inspector;
+use super::space::Space;
+use crate::beliefs::{BeliefCache, Beliefs};
+use crate::model::{EpisodeId, Pattern, PatternId, Snapshot};
+use crate::tombstone::{Related, Threshold, TombstoneIndex};
+use crate::writer::{ErrorKind, Result};
 
 /// Counts of the ways in which the patterns of a space overlap. See [`Inspector::overlaps`].
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -50,58 +23,6 @@ pub struct Overlaps {
     pub same_pattern: usize,
     /// Patterns that nodes describe differently: see [`Inspector::conflicts`].
     pub descriptions: usize,
-}
-
-impl Beliefs {
-    /// The values that [`Inspector::set_belief_threshold`] accepts: 0.5 to 0.99.
-    pub const THRESHOLD_RANGE: RangeInclusive<f64> = Threshold::RANGE;
-
-    /// Returns the belief that contains the pattern with this id.
-    pub fn get(&self, pattern: &str) -> Option<&CurrentBelief> {
-        let id = self
-            .leader_by_follower
-            .get(pattern)
-            .map_or(pattern, PatternId::as_str);
-        self.by_id.get(id)
-    }
-
-    /// Iterates over the beliefs in order of id.
-    pub fn iter(&self) -> impl Iterator<Item = &CurrentBelief> {
-        self.by_id.values()
-    }
-
-    /// The number of beliefs.
-    pub fn len(&self) -> usize {
-        self.by_id.len()
-    }
-
-    /// Returns `true` if there are no beliefs.
-    pub fn is_empty(&self) -> bool {
-        self.by_id.is_empty()
-    }
-
-    /// Sets or removes a belief, and returns the old one.
-    fn replace(&mut self, id: &PatternId, new: Option<CurrentBelief>) -> Option<CurrentBelief> {
-        let Some(new) = new else {
-            return self.by_id.remove(id);
-        };
-        self.leader_by_follower.remove(id);
-        let followers = new.members.iter().filter(|member| *member != id);
-        self.leader_by_follower
-            .extend(followers.map(|follower| (follower.clone(), id.clone())));
-        self.by_id.insert(id.clone(), new)
-    }
-}
-
-/// The beliefs derived from a view, and the pending work to bring them up to date.
-pub struct BeliefCache {
-    pub groups: Groups,
-    beliefs: Arc<Beliefs>,
-    pub filter: BeliefFilter,
-    /// Patterns that have changed since the last update. Initially all patterns.
-    pub changed: BTreeSet<PatternId>,
-    /// Leaders whose group has changed since the last update.
-    pub dirty_leaders: BTreeSet<PatternId>,
 }
 
 impl Space {
@@ -126,14 +47,14 @@ impl Space {
 
     /// Brings the beliefs up to date, and calls `read` with the stored patterns and the cache while
     /// holding the lock of the view.
-    pub(super) fn with_beliefs<T>(
+    pub(crate) fn with_beliefs<T>(
         &self,
         read: impl FnOnce(&Snapshot, &mut BeliefCache) -> T,
     ) -> Result<T> {
         self.with_view(|view| {
             // Feeds write tombstones before patterns, so readers take them in the opposite order.
             let tombstones = self.tombstone_snapshot()?;
-            let threshold = threshold_in(tombstones.as_ref());
+            let threshold = Threshold::of_space(tombstones.as_ref());
             let cache = &mut view.belief_cache;
             cache.take_if(|cache| cache.beliefs.threshold != threshold);
 
@@ -141,6 +62,57 @@ impl Space {
             cache.update(&view.patterns, tombstones);
             Ok(read(&view.patterns, cache))
         })?
+    }
+
+    /// Returns a snapshot of this space's tombstones, or `None` if it has no tombstone space.
+    fn tombstone_snapshot(&self) -> Result<Option<Snapshot>> {
+        // `Replication::tombstones` would leave the fast open path to compute the root.
+        match self.tombstone_space().snapshot() {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            snapshot => snapshot.map(Some),
+        }
+    }
+
+    /// Reads the tombstones of this space, of which there may be none.
+    pub(crate) fn tombstone_index(&self) -> Result<TombstoneIndex> {
+        Ok(TombstoneIndex::new(self.tombstone_snapshot()?))
+    }
+
+    /// Reads the pattern with the id of each of the given tombstones.
+    pub(crate) fn related_by_id(
+        &self,
+        tombstones: &TombstoneIndex,
+        indices: impl IntoIterator<Item = usize>,
+    ) -> Result<Related> {
+        let with_pattern = |index: usize| match self.get(&tombstones.all()[index].pattern.id) {
+            Err(error) if error.kind() == ErrorKind::Damaged => Ok((index, Vec::new())),
+            pattern => Ok((index, pattern?.map(Arc::new).into_iter().collect())),
+        };
+        indices.into_iter().map(with_pattern).collect()
+    }
+
+    /// Finds the related patterns of every tombstone: by id and, if the space has a feed that
+    /// matches by meaning, by embedding. The latter loads all patterns into memory.
+    pub(crate) fn related(&self, tombstones: &TombstoneIndex) -> Result<Related> {
+        if tombstones.is_by_meaning() {
+            self.with_beliefs(|patterns, cache| cache.filter.related(patterns, tombstones))
+        } else {
+            self.related_by_id(tombstones, 0..tombstones.all().len())
+        }
+    }
+
+    /// Reads all patterns, without the automatic writes that tombstones suppress.
+    pub(crate) fn visible_patterns(&self) -> Result<Vec<Pattern>> {
+        let patterns = self.iter().collect::<Result<Vec<_>>>()?;
+        let tombstones = self.tombstone_index()?;
+        let related = self.related(&tombstones)?;
+        let mut overrides = tombstones.overrides(&related, &tombstones.suspects(&related));
+
+        let visible = |pattern: Pattern| match overrides.remove(&pattern.id) {
+            Some(replacement) => replacement.map(Arc::unwrap_or_clone),
+            None => Some(pattern),
+        };
+        Ok(patterns.into_iter().filter_map(visible).collect())
     }
 }
 
@@ -177,93 +149,4 @@ impl Inspector<'_> {
             overlaps
         })
     }
-}
-
-impl BeliefCache {
-    /// Creates a cache in which all patterns are yet to be grouped.
-    fn new(patterns: &Snapshot, threshold: Threshold) -> Self {
-        Self {
-            groups: Groups::new(threshold),
-            beliefs: Arc::new(Beliefs {
-                threshold,
-                ..Beliefs::default()
-            }),
-            filter: BeliefFilter::default(),
-            changed: patterns.keys().cloned().collect(),
-            dirty_leaders: BTreeSet::new(),
-        }
-    }
-
-    fn update(&mut self, patterns: &Snapshot, tombstones: Option<Snapshot>) {
-        let has_new_tombstones = self.filter.set_tombstones(tombstones);
-        if !has_new_tombstones && self.changed.is_empty() && self.dirty_leaders.is_empty() {
-            return;
-        }
-
-        let mut changed = std::mem::take(&mut self.changed);
-        let mut dirty_leaders = std::mem::take(&mut self.dirty_leaders);
-        dirty_leaders.extend(regroup(&mut self.groups, &changed, |id| patterns.get(id)));
-
-        let filtered = self.filter.update(patterns, &changed, &mut self.groups);
-        let visible = |id: &PatternId| self.filter.get(patterns, id);
-        dirty_leaders.extend(regroup(&mut self.groups, &filtered, visible));
-        changed.extend(filtered);
-
-        for id in &changed {
-            dirty_leaders.extend(self.groups.leader(id).cloned());
-            // A pattern without an embedding is a belief by itself, and may have just got one.
-            dirty_leaders.insert(id.clone());
-        }
-
-        let is_initial_build = self.beliefs.is_empty();
-        let beliefs = Arc::make_mut(&mut self.beliefs);
-        for id in &changed {
-            beliefs.leader_by_follower.remove(id);
-        }
-
-        for id in dirty_leaders {
-            let mut members = self.groups.members(&id);
-            if members.is_empty() && self.groups.leader(&id).is_none() {
-                members.push(id.clone()); // The pattern has no embedding.
-            }
-            members.retain(|member| visible(member).is_some());
-
-            let member_patterns = members.iter().filter_map(visible).map(Arc::as_ref);
-            let with_id = |pattern| {
-                Arc::new(Pattern {
-                    id: id.clone(),
-                    ..pattern
-                })
-            };
-            let pattern = match &members[..] {
-                [only] if *only == id => visible(only).cloned(),
-                _ => Pattern::combine(member_patterns).map(with_id),
-            };
-            let new = pattern.map(|pattern| CurrentBelief {
-                pattern,
-                members: members.clone(),
-            });
-
-            let old = beliefs.replace(&id, new);
-            let has_changed = old.map_or(members.len() > 1, |old| old.members != members);
-            if !is_initial_build && has_changed {
-                let opinions = beliefs.by_id.get(&id).into_iter();
-                let opinions = opinions.flat_map(|new| &new.pattern.sources.opinions);
-                let nodes: Vec<_> = opinions
-                    .map(|opinion| opinion.replica.to_string())
-                    .collect();
-                tracing::info!(belief = %id, ?members, ?nodes, "belief membership changed");
-            }
-        }
-    }
-}
-
-/// Sets the embeddings of the patterns `ids`. Returns the leaders whose group may have changed.
-fn regroup<'a>(
-    groups: &mut Groups,
-    ids: &BTreeSet<PatternId>,
-    pattern: impl Fn(&PatternId) -> Option<&'a Arc<Pattern>>,
-) -> BTreeSet<PatternId> {
-    let with_embedding = |id: &PatternId| (id.clone(), pattern(id).and_then(|new| new.meaning()));
-    groups.set(&ids.iter().map(with_embedding).collect::<Vec<_>>())
 }

@@ -7,12 +7,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{ErrorKind, PeerId, Result, Space, Store, Ticket};
+use super::handle::Store;
+use super::peer_id::PeerId;
+use super::space::Space;
+use super::ticket::Ticket;
 use crate::model::SpaceName;
 use crate::model::codec::digest;
 use crate::process::{
     Admission, Decision, NetworkCall, PeerStatus, SharedKey, SpacePlacement, Synced,
 };
+use crate::writer::{ErrorKind, Result};
 
 /// The longest that a single call waits for peers. Longer waits are split into several calls.
 const WAIT_MAX: Duration = Duration::from_secs(30);

@@ -1,11 +1,10 @@
 //! How handles notice that their space is being dropped, or was dropped and added again. The drop
 //! itself is in `writer/drops.rs`.
 
-use super::tombstones::TombstoneIndex;
-use super::{Feed, Result, Store, lock};
+use super::handle::Store;
 use crate::model::SpaceName;
 use crate::process::Call;
-use crate::writer::unless_dropped;
+use crate::writer::Result;
 
 impl Store {
     /// Returns a number that changes when the space is dropped and added again. Fails if the space
@@ -34,23 +33,5 @@ impl Store {
     /// a network. Drop it before the store.
     pub fn writer(&self) -> Option<crate::writer::Writer> {
         Some(self.local()?.writer.clone())
-    }
-}
-
-impl Feed {
-    /// Resets `tombstone_index` if it was built for a replica that has been dropped since. Fails if
-    /// the space accepts no reports because of a drop.
-    pub(super) fn discard_state_of_dropped(
-        &self,
-        tombstone_index: &mut TombstoneIndex,
-    ) -> Result<()> {
-        let current = unless_dropped(self.space.store.generation(&self.space.name))?;
-        if std::mem::replace(&mut *lock(&self.generation), current) != current {
-            *tombstone_index = TombstoneIndex::default();
-        }
-        match current {
-            Some(_) => Ok(()),
-            None => self.space.store.check_not_dropping(&self.space.name),
-        }
     }
 }

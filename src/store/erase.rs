@@ -7,12 +7,16 @@ use std::collections::BTreeSet;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use super::handle::Store;
+use super::space::Space;
 use super::space::parse_ids;
-use super::{ErasedNode, Error, ErrorKind, Result, Space, Store, Versions};
+use super::transport::Versions;
 use crate::model::codec::key;
 use crate::model::{Dot, PatternId};
+use crate::process::ErasedNode;
 use crate::process::{Call, NetworkCall};
 use crate::replica::erasure::{ALL_PATTERNS, EVENTS_MAX, Erasure, KEYS_MAX, PATTERNS_MAX};
+use crate::writer::{Error, ErrorKind, Result};
 
 /// How often [`Space::erase`] polls for nodes that have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

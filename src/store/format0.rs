@@ -10,6 +10,7 @@
 //! The old files are not modified until `FORMAT` is replaced, so an interrupted migration starts
 //! over. Afterwards they are deleted, or kept in `format-0` if some data could not be migrated.
 
+mod files;
 mod members;
 mod record;
 mod rows;
@@ -20,11 +21,13 @@ use std::io::{self, ErrorKind as Io};
 use std::iter;
 use std::path::{Path, PathBuf};
 
+use self::files::if_found;
 use self::rows::Rows;
-use super::{Error, ErrorKind, Mode, Result, Store};
+use super::handle::{Mode, Store};
 use crate::model::ReplicaId;
 use crate::platform::{self, sync_directory};
 use crate::process::{self, Access, Local, NETWORK_KEY, StoreDir};
+use crate::writer::{Error, ErrorKind, Result};
 
 /// The first line of the old `FORMAT` file. The current format has a space character instead of the
 /// hyphen.
@@ -281,13 +284,6 @@ fn delete(path: &Path) -> io::Result<()> {
         platform::remove_file(path)
     })
     .map(drop)
-}
-
-fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == Io::NotFound => Ok(None),
-        result => result.map(Some),
-    }
 }
 
 fn copy_files(from: &Path, to: &Path) -> io::Result<()> {

@@ -1,18 +1,19 @@
 //! [`Inspector`]: the history of a pattern, and facts about a space as a whole.
 //!
-//! The methods that compare patterns with each other are in `store/beliefs.rs` and `beliefs.rs`.
+//! The methods that compare patterns with each other are in `store/beliefs.rs` and `compat/groups.rs`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::patterns::Partition;
-use super::{Result, Space};
+use super::space::Space;
 use crate::model::codec::key;
 use crate::model::{Key, Pattern, PatternId};
 use crate::process::Call;
 use crate::replica::erasure::Progress;
 use crate::search::cache_directory;
 use crate::writer::PastChange;
+use crate::writer::Result;
 
 /// Diagnostics for a space, and its belief threshold. Returned by [`Space::inspect`]. Most
 /// diagnostics read the whole space or the whole log.

@@ -5,10 +5,13 @@
 use std::path::Path;
 use std::time::SystemTime;
 
-use super::{ErrorKind, PeerId, Result, Store, format0};
+use super::format0;
+use super::handle::Store;
+use super::peer_id::PeerId;
 use crate::model::SpaceName;
 use crate::process::{self, Call, Incarnations};
 use crate::writer::{Damage, milliseconds, time};
+use crate::writer::{ErrorKind, Result};
 
 /// The operations that keep a store healthy, returned by [`Store::maintenance`].
 #[derive(Clone)]

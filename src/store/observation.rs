@@ -9,11 +9,11 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Error, Result};
 use crate::model::{
     self, Embedding, EpisodeId, Invalid, Label, Metadata, NewDescription, Pattern, PatternId,
     Ratio, Text,
 };
+use crate::writer::{Error, Result};
 use crate::writer::{Writes, milliseconds, time};
 
 /// A write to one pattern, typically the result of a consolidation run.
@@ -188,7 +188,7 @@ impl Observation {
     }
 
     /// Validates all fields. Errors for invalid values include the pattern id.
-    pub(super) fn validate(self) -> Result<model::Observation> {
+    pub(crate) fn validate(self) -> Result<model::Observation> {
         let id = PatternId::new(&self.pattern)?;
         let checked = self.validate_values(id.clone());
         checked.map_err(|error| Error::from(error).context(&format!("pattern \"{id}\"")))
@@ -234,7 +234,7 @@ impl Observation {
 }
 
 /// Logs a warning about dropped fields. See [`Observation::dropped_fields`].
-pub(super) fn warn_about_dropped_fields(dropped: &BTreeSet<&str>) {
+pub(crate) fn warn_about_dropped_fields(dropped: &BTreeSet<&str>) {
     if !dropped.is_empty() {
         let fields = dropped.iter().copied().collect::<Vec<_>>().join(", ");
         tracing::warn!("ignored observation fields: {fields}");

@@ -2,8 +2,10 @@
 
 use std::path::Path;
 
-use super::{Result, Store, format0};
+use super::format0;
+use super::handle::{Mode, Store};
 use crate::process::Access;
+use crate::writer::Result;
 
 /// Options for opening a store, returned by [`Store::options`].
 ///
@@ -36,14 +38,20 @@ enum Sharing {
     Attached,
 }
 
-/// Whether a handle may change the store.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Mode {
-    ReadWrite,
-    ReadOnly,
-}
-
 impl Store {
+    /// Opens the store in a directory, creating it if necessary.
+    ///
+    /// Only one process can have a store open at a time; to share it, see [`Store::options`]. A
+    /// store in a read-only directory can still be read. After a `fork`, only the parent process
+    /// can use the store. Do not move the directory while the store is open.
+    ///
+    /// A directory that was moved or restored from a backup keeps its node identity. If you copy
+    /// the directory and use both, the two become separate nodes when they connect to each other,
+    /// or when you call [`Maintenance::separate`](crate::Maintenance::separate) on one of them.
+    pub fn open(folder: impl AsRef<Path>) -> Result<Self> {
+        Self::options().open(folder)
+    }
+
     /// Returns a builder for opening a store, with the defaults of [`Store::open`].
     pub fn options() -> OpenOptions {
         OpenOptions {

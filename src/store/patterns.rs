@@ -4,11 +4,12 @@
 use std::panic::resume_unwind;
 use std::thread::{self, JoinHandle};
 
-use super::{Result, Space};
+use super::space::Space;
 use crate::model::codec::key;
 use crate::model::{Key, Pattern};
 use crate::process::Call;
 use crate::writer::Page;
+use crate::writer::Result;
 
 /// An iterator over the patterns of a space, returned by [`Space::iter`].
 pub struct Patterns {

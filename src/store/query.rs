@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::space::Space;
 use super::space::parse_ids;
-use super::{ErrorKind, Result, Space};
 use crate::model::{Metadata, Pattern, PatternId};
 use crate::process::Call;
 use crate::search::{Filter, SearchHit, Selection, over_fetch};
+use crate::writer::{ErrorKind, Result};
 
 /// The minimum number of candidates that a hybrid query requests from each of the two searches.
 const CANDIDATES: usize = 100;

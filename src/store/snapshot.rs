@@ -3,28 +3,12 @@
 //! A view is loaded on first use and then updated incrementally from a change cursor. Updates are
 //! copy-on-write, so a snapshot never changes after it has been returned.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
-use super::beliefs::BeliefCache;
-use super::{Cursor, ErrorKind, Result, Space, lock};
-use crate::model::{Pattern, PatternId, SpaceName};
-
-/// An immutable map of all patterns in a space by id, returned by [`Space::snapshot`].
-pub type Snapshot = Arc<BTreeMap<PatternId, Arc<Pattern>>>;
-
-/// The cached view of each space, empty until the first snapshot.
-pub type Views = Mutex<BTreeMap<SpaceName, Arc<Mutex<View>>>>;
-
-/// The cached patterns of one space.
-#[derive(Default)]
-pub struct View {
-    /// `patterns` reflects all changes before this cursor.
-    cursor: Option<Cursor>,
-    pub patterns: Snapshot,
-    /// The beliefs derived from `patterns`, built on first use.
-    pub belief_cache: Option<BeliefCache>,
-}
+use super::cached::View;
+use super::space::Space;
+use crate::model::Snapshot;
+use crate::writer::{ErrorKind, Result, lock};
 
 impl Space {
     /// Returns an in-memory snapshot of all patterns, shared between callers.
@@ -40,7 +24,7 @@ impl Space {
 
     /// Updates the cached view and calls `read` on it while holding its lock.
     pub(super) fn with_view<T>(&self, read: impl FnOnce(&mut View) -> T) -> Result<T> {
-        let view = lock(&self.store.0.views)
+        let view = lock(self.store.views())
             .entry(self.name.clone())
             .or_default()
             .clone();

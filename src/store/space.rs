@@ -7,10 +7,12 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
-use super::{Error, Feed, Observation, Result, Store, lock};
+use super::handle::Store;
+use super::observation::Observation;
 use crate::model::{Change, Digest, EpisodeId, Invalid, Pattern, PatternId, SpaceName};
 use crate::process::{Call, FromReply};
-use crate::writer::{Reported, Writes, milliseconds};
+use crate::tombstone::space_of;
+use crate::writer::{Error, ErrorKind, Reported, Result, Writes, lock, milliseconds};
 
 /// A named set of patterns, and the unit of replication. Cheap to clone.
 ///
@@ -23,6 +25,50 @@ pub struct Space {
     pub(crate) name: SpaceName,
     /// The first error from a queued write since the last flush.
     pub(super) queued_error: Arc<Mutex<Option<Error>>>,
+}
+
+impl Store {
+    /// Returns the space with this name, creating it if necessary. Fails if the name is invalid,
+    /// if the space is missing and the store is read-only, or if it was dropped from this node.
+    ///
+    /// Spaces are replicated to peers, except those whose name starts with a dot.
+    pub fn space(&self, name: impl AsRef<str>) -> Result<Space> {
+        let name = SpaceName::new(name.as_ref())?;
+        let space = Space {
+            store: self.clone(),
+            name,
+            queued_error: Arc::default(),
+        };
+
+        match self.check_mode() {
+            Ok(()) => space.call::<()>(Call::CreateSpace)?,
+            Err(read_only) => {
+                space.len().map_err(|error| match error.kind() {
+                    ErrorKind::NotFound => {
+                        read_only.context(&format!("cannot create space \"{}\"", space.name))
+                    }
+                    _ => error,
+                })?;
+            }
+        }
+        Ok(space)
+    }
+
+    /// Like [`Store::space`], but fails if the space does not exist.
+    pub fn existing_space(&self, name: impl AsRef<str>) -> Result<Space> {
+        let name = SpaceName::new(name.as_ref())?;
+        let existing = self.spaces()?;
+        if !existing.contains(&name) {
+            self.check_not_dropping(&name)?;
+            return Err(Error::no_space(&name, &existing));
+        }
+
+        Ok(Space {
+            store: self.clone(),
+            name,
+            queued_error: Arc::default(),
+        })
+    }
 }
 
 impl Space {
@@ -47,29 +93,6 @@ impl Space {
         observations: impl IntoIterator<Item = Observation>,
     ) -> Result<usize> {
         self.change_all(Observation::into_changes(observations)?)
-    }
-
-    /// Returns a [`Feed`] for an engine that reports all of its patterns after each run.
-    ///
-    /// The store records what each engine has reported, so repeating a report changes nothing, even
-    /// after a restart. That state is not replicated. Fails with
-    /// [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) if `engine` contains a `/`.
-    ///
-    /// ```
-    /// # use consilience::{Observation, Store};
-    /// # fn main() -> Result<(), consilience::Error> {
-    /// let space = Store::in_memory()?.space("default")?;
-    /// let feed = space.feed("engine-1")?;
-    /// let rain = Observation::new("walks-after-rain").episodes(["ep-17"]);
-    /// assert_eq!(feed.report([rain.clone()])?.changed, 1);
-    /// space.remove("walks-after-rain")?;
-    /// assert_eq!(feed.report([rain])?.changed, 0);
-    /// assert!(space.is_empty()?);
-    /// # Ok(())
-    /// # }
-    /// ```
-    pub fn feed(&self, engine: impl AsRef<str>) -> Result<Feed> {
-        Feed::new(self, engine.as_ref())
     }
 
     /// Like [`Space::observe`], but returns without waiting for the disk, unless another process
@@ -169,12 +192,20 @@ impl Space {
         ))
     }
 
+    /// Returns a handle to this space's tombstone space, which may not exist.
+    pub(super) fn tombstone_space(&self) -> Self {
+        Self {
+            name: space_of(&self.name),
+            ..self.clone()
+        }
+    }
+
     /// Like [`Store::call`], for a call that takes the name of this space.
     pub(crate) fn call<T: FromReply>(&self, call: impl FnOnce(SpaceName) -> Call) -> Result<T> {
         self.store.call(&call(self.name.clone()))
     }
 
-    pub(super) fn change(&self, change: Change) -> Result<bool> {
+    pub(crate) fn change(&self, change: Change) -> Result<bool> {
         Ok(self.change_all(timestamped([change]))? > 0)
     }
 
@@ -184,7 +215,7 @@ impl Space {
 
     /// Applies automatic writes from an engine, skipping any that the store rejects. Returns one
     /// result per change.
-    pub(super) fn report_all(&self, changes: Writes) -> Result<Vec<Reported>> {
+    pub(crate) fn report_all(&self, changes: Writes) -> Result<Vec<Reported>> {
         if changes.is_empty() {
             return Ok(Vec::new());
         }
@@ -209,7 +240,7 @@ impl Space {
         Ok(self.len()? == 0)
     }
 
-    pub(super) fn root_and_len(&self) -> Result<(Digest, usize)> {
+    pub(crate) fn root_and_len(&self) -> Result<(Digest, usize)> {
         self.call(Call::View)
     }
 }
@@ -227,7 +258,7 @@ where
 }
 
 /// Timestamps changes with the current time.
-pub(super) fn timestamped(changes: impl IntoIterator<Item = Change>) -> Writes {
+pub(crate) fn timestamped(changes: impl IntoIterator<Item = Change>) -> Writes {
     let now = milliseconds(SystemTime::now());
     Arc::new(changes.into_iter().map(|change| (change, now)).collect())
 }

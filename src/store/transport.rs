@@ -10,12 +10,13 @@ use std::time::{Duration, Instant};
 use crdts::{CmRDT, CvRDT};
 use serde::{Deserialize, Serialize};
 
-use super::{Error, ErrorKind, Observation, Result, Space};
+use super::observation::Observation;
+use super::space::Space;
 use crate::model::codec::{Sequence, digest, encode};
 use crate::model::{self, Digest, Event, Key, ReplicaId};
 use crate::process::Call;
 use crate::replica::{BatchOutcome, Memory, Outcome, Replica, Storage, VersionRow};
-use crate::writer::removed::space_of;
+use crate::writer::{Error, ErrorKind, Result};
 
 /// How long loading a dump waits for the store to finish a catch-up with a peer.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
@@ -196,10 +197,7 @@ impl Replication<'_> {
     ///
     /// An application that replicates over its own transport must replicate that space too.
     pub fn tombstones(&self) -> Result<Option<Space>> {
-        let space = Space {
-            name: space_of(&self.space.name),
-            ..self.space.clone()
-        };
+        let space = self.space.tombstone_space();
         match space.root_and_len() {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             result => result.map(|_| Some(space)),

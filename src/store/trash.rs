@@ -1,21 +1,18 @@
 //! [`Trash`]: removing patterns reversibly, listing removed ones, and restoring them.
 //!
-//! Each removed pattern has a tombstone in a companion space; see `writer/removed.rs`. The
+//! Each removed pattern has a tombstone in a companion space; see `tombstone.rs`. The
 //! tombstone of a pattern in the trash keeps its content for 90 days. Expired content is never
 //! returned, even if the sweep has not deleted it yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
-use super::coverage::Verdict;
-use super::feed::drop_excess_episodes;
-use super::space::{parse_ids, timestamped};
-use super::tombstones::TombstoneIndex;
-use super::{Error, ErrorKind, Observation, Result, Space};
-use crate::model::{EPISODES_MAX, EpisodeId, Label, Pattern, PatternId};
+use super::observation::Observation;
+use super::space::{Space, parse_ids, timestamped};
+use crate::model::{EPISODES_MAX, EpisodeId, Label, Pattern, PatternId, drop_excess_episodes};
 use crate::process::Call;
-use crate::writer::removed::{Tombstone, real_embedding, real_label, without_text};
-use crate::writer::time;
+use crate::tombstone::{Tombstone, TombstoneIndex, real_embedding, real_label, without_text};
+use crate::writer::{Error, ErrorKind, Result, milliseconds, time};
 
 /// The most episodes that a pattern in the trash can have. The rest of the limit is reserved for
 /// the tombstone's marker episodes: a few for the removal, and one for each of up to 100 similar
@@ -155,7 +152,7 @@ impl Trash<'_> {
                 continue;
             };
             // Older versions leave the text in the tombstone when they restore a pattern.
-            if !record.is_active() || record.is_expired(SystemTime::now()) {
+            if !record.is_active() || record.is_expired(milliseconds(SystemTime::now())) {
                 cleanups.extend(without_text(tombstone));
                 continue;
             }
@@ -221,15 +218,15 @@ impl Trash<'_> {
             return Ok(statuses);
         }
 
-        let candidates = self.space.candidates(index)?;
-        let suspects = index.suspects(&candidates);
-        for (position, patterns) in &candidates {
+        let related = self.space.related(index)?;
+        let suspects = index.suspects(&related);
+        for (position, patterns) in &related {
             let tombstone = &index.all()[*position];
             let covered = tombstone.covered(patterns);
             let has_returned = covered.iter().any(|pattern| {
                 suspects
                     .get(&pattern.id)
-                    .is_none_or(|suspect| suspect.verdict == Verdict::Returned)
+                    .is_none_or(|suspect| !suspect.verdict.hides())
             });
             let status = match covered.first() {
                 _ if has_returned || tombstone.record.is_renamed => Status::Returned,
@@ -243,15 +240,15 @@ impl Trash<'_> {
 
     /// Returns the ids of the stored patterns that tombstones hide. May load all patterns.
     fn hidden_ids(&self) -> Result<BTreeSet<PatternId>> {
-        let index = TombstoneIndex::of(self.space)?;
-        let mut suspects = index.suspects(&self.space.candidates(&index)?);
-        suspects.retain(|_, suspect| suspect.verdict != Verdict::Returned);
+        let index = self.space.tombstone_index()?;
+        let mut suspects = index.suspects(&self.space.related(&index)?);
+        suspects.retain(|_, suspect| suspect.verdict.hides());
         Ok(suspects.into_keys().collect())
     }
 
     /// Returns `true` if the tombstone with this id hides a stored pattern, under any id.
     fn hides_any(&self, id: &PatternId) -> Result<bool> {
-        let statuses = self.statuses(&TombstoneIndex::of(self.space)?)?;
+        let statuses = self.statuses(&self.space.tombstone_index()?)?;
         Ok(matches!(statuses.get(id), Some(Status::Hidden(_))))
     }
 
@@ -259,7 +256,7 @@ impl Trash<'_> {
     /// largest first. They stay suppressed until most of their evidence is new. Patterns that have
     /// returned, under any id, are not included.
     pub fn suppressed(&self) -> Result<Vec<HeldBack>> {
-        let index = TombstoneIndex::of(self.space)?;
+        let index = self.space.tombstone_index()?;
         let mut statuses = self.statuses(&index)?;
         let mut suppressed = Vec::new();
         for tombstone in index.all() {
@@ -267,13 +264,13 @@ impl Trash<'_> {
             let (is_reported, reported_label) = match statuses.remove(&pattern.id) {
                 Some(Status::Returned) => (false, None),
                 Some(Status::Hidden(label)) => (true, label),
-                None => (!record.suppressed.is_empty(), None),
+                None => (!record.reported.is_empty(), None),
             };
             if record.is_active() && is_reported {
                 let label = real_label(&pattern).cloned().or(reported_label);
                 let removed = record.removed.len();
                 let episodes = record
-                    .suppressed
+                    .reported
                     .difference(&record.removed)
                     .cloned()
                     .collect();
@@ -305,13 +302,13 @@ impl Trash<'_> {
         // A pattern that was removed without `put` can only be restored if an engine has reported
         // it since.
         let stored = self.space.get(&id)?;
-        let is_listed = record.kept.is_some() || !record.suppressed.is_empty();
+        let is_listed = record.kept.is_some() || !record.reported.is_empty();
         if !is_listed && !self.hides_any(&id)? {
             return Ok(false);
         }
         let is_hidden = stored.is_some() && self.hidden_ids()?.contains(&id);
 
-        let mut episodes = &record.removed | &record.suppressed;
+        let mut episodes = &record.removed | &record.reported;
         episodes.retain(|episode| record.is_restorable(episode));
         drop_excess_episodes(&mut episodes, stored.as_ref());
         let mut restored = Observation::new(&id).episodes(episodes);
@@ -343,7 +340,7 @@ impl Trash<'_> {
 /// Reads a tombstone, and hides content that has expired but has not been swept yet.
 fn read_unexpired(mut tombstone: Pattern) -> (Tombstone, Pattern) {
     let mut record = Tombstone::read(&tombstone);
-    if record.is_expired(SystemTime::now()) {
+    if record.is_expired(milliseconds(SystemTime::now())) {
         record.kept = None;
         tombstone.label = None;
         tombstone.text = None;

@@ -7,10 +7,12 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
-use super::{Cursor, ErrorKind, Pattern, Result, Space};
+use super::space::Space;
+use crate::model::Pattern;
 use crate::model::{Key, PatternId};
 use crate::process::Call;
 use crate::writer::Changes;
+use crate::writer::{Cursor, ErrorKind, Result};
 
 /// The timeout of a single long poll.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
@@ -91,7 +93,7 @@ impl Space {
 
     /// Advances `cursor` to the latest change and returns the ids of the patterns changed in
     /// between, or `None` if any pattern may have changed.
-    pub(super) fn changed_since(
+    pub(crate) fn changed_since(
         &self,
         cursor: &mut Option<Cursor>,
     ) -> Result<Option<BTreeSet<PatternId>>> {

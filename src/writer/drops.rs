@@ -14,12 +14,12 @@ use std::sync::atomic::Ordering;
 use serde::{Deserialize, Serialize};
 
 use super::handle::{GROUP_COMMIT, Job, OWN_COMMIT, Writer};
-use super::removed::space_of;
 use super::thread::WriterThread;
 use super::{Error, ErrorKind, ErrorReason, Result, lock};
 use crate::model::SpaceName;
 use crate::replica::VersionRow;
 use crate::storage::DroppedSpace;
+use crate::tombstone::space_of;
 
 /// Name prefix of the space with the state of a feed, followed by `SPACE/ENGINE`.
 const FEED_PREFIX: &str = ".feed/";

@@ -8,16 +8,15 @@
 //! log, because that blocks writes and drops the history of every pattern. Readers check
 //! [`Tombstone::is_expired`] themselves, so what they return does not depend on when a sweep ran.
 
-use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime};
 
 use super::handle::{OWN_COMMIT, SpaceReplica, Writer};
-use super::removed::{self, Tombstone};
 use super::start::IndexSource;
 use super::thread::WriterThread;
 use super::{Result, milliseconds};
 use crate::model::{Change, Key, SpaceName};
 use crate::replica::Storage;
+use crate::tombstone::{Tombstone, expire};
 
 /// Delay before the first sweep. Most commands exit sooner, and so do not pay for one.
 const FIRST_SWEEP: Duration = Duration::from_secs(2);
@@ -144,9 +143,6 @@ impl WriterThread {
 }
 
 /// The changes that remove expired text from one tombstone. Empty if there is none.
-///
-/// Only the entries that hold the text are undone. Rewriting the whole tombstone would recreate it
-/// if another node has concurrently erased it.
 fn expiry_changes(tombstones: &SpaceReplica, key: &Key, now: SystemTime) -> Result<Vec<Change>> {
     if tombstones.lost().contains_key(key) {
         return Ok(Vec::new());
@@ -155,35 +151,11 @@ fn expiry_changes(tombstones: &SpaceReplica, key: &Key, now: SystemTime) -> Resu
     let Some(stored) = tombstones.storage().pattern(key)? else {
         return Ok(Vec::new());
     };
-    if !Tombstone::from_episodes(&stored.entries.episodes()).is_expired(now) {
+    if !Tombstone::from_episodes(&stored.entries.episodes()).is_expired(milliseconds(now)) {
         return Ok(Vec::new());
     }
 
-    let mut dots = BTreeSet::new();
-    let mut episodes = BTreeSet::new();
-    for (dot, entry) in stored.entries.iter() {
-        let has_content = entry.description.is_some() || entry.opinion.is_some();
-        if has_content || entry.episodes.iter().any(removed::is_kept_marker) {
-            dots.insert(dot.clone());
-            episodes.extend(
-                entry
-                    .episodes
-                    .iter()
-                    .filter(|id| !removed::is_kept_marker(id))
-                    .cloned(),
-            );
-        }
-    }
-
-    let mut changes = vec![Change::Undo(stored.pattern.clone(), dots)];
-    // The undo also drops the episodes and the embedding in those entries. Write them back, except
-    // for the `KEPT` marker, because feeds need them to suppress the pattern.
-    changes.push(match tombstones.get(&stored.pattern) {
-        Ok(Some(tombstone)) => {
-            Change::Observe(removed::tombstone_observation(&tombstone, episodes, None))
-        }
-        // If the tombstone cannot be read, drop its embedding so that the text still expires.
-        Ok(None) | Err(_) => Change::Cite(stored.pattern, episodes),
-    });
-    Ok(changes)
+    // If the tombstone cannot be read, it loses its embedding, so that the text still expires.
+    let tombstone = tombstones.get(&stored.pattern).ok().flatten();
+    Ok(expire(&stored.pattern, &stored.entries, tombstone.as_ref()).into())
 }

@@ -13,12 +13,12 @@ use serde::{Deserialize, Serialize};
 
 use super::drops::SpaceVersions;
 use super::handle::{FollowUps, Job, OWN_COMMIT, Writer, closed};
-use super::removed::space_of;
 use super::thread::WriterThread;
 use super::{Error, ErrorKind, Result, lock};
 use crate::model::{Key, SpaceName};
 use crate::replica::{Stored, VersionRow};
 use crate::storage::Reader;
+use crate::tombstone::space_of;
 
 /// One job of the scan reads up to this many patterns, and stops early after this many bytes.
 const STEP_PATTERNS: usize = 256;

@@ -1,8 +1,7 @@
 //! The writer jobs that change patterns.
 //!
 //! A batch of changes is atomic: it gets a commit of its own, and is rolled back if any change
-//! fails. Manual writes also update the tombstones of the space in the same commit: see
-//! `removed.rs`.
+//! fails. Manual writes also update the tombstones of the space in the same commit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,9 +11,10 @@ use super::handle::{
     Commit, GROUP_COMMIT, Identity, JobKind, OWN_COMMIT, SpaceReplica, Writer, closed,
 };
 use super::thread::{NOTHING_WRITTEN, WriterThread};
-use super::{Error, ErrorKind, Result, lock, milliseconds, removed};
-use crate::model::{Change, Dot, Event, PatternId, ReplicaId, SpaceName};
+use super::{Error, ErrorKind, Result, lock, milliseconds, random};
+use crate::model::{Change, Dot, Event, Pattern, PatternId, ReplicaId, SpaceName};
 use crate::replica::{self, BatchOutcome, Client, Next, Response, State, VersionRow};
+use crate::tombstone;
 
 /// Maximum number of queued non-blocking writes.
 const MAX_QUEUED_WRITES: usize = 4096;
@@ -101,17 +101,17 @@ impl Writer {
     }
 
     /// Removes patterns. Each tombstone keeps the content of its pattern until that content expires
-    /// or the pattern is written again: see `removed.rs`.
+    /// or the pattern is written again.
     pub fn forget(&self, space: SpaceName, ids: Vec<PatternId>, by: String) -> Result<usize> {
-        let tombstone_space = removed::space_of(&space);
+        let tombstone_space = tombstone::space_of(&space);
         let at = milliseconds(SystemTime::now());
         self.wait(OWN_COMMIT, move |writer| {
             writer.check_not_fenced(&space)?;
             writer.create_space(&tombstone_space)?;
             let replica = writer.replica(&space)?;
-            let patterns = ids.iter().filter_map(|id| replica.get(id).ok().flatten());
+            let patterns = ids.iter().filter_map(|id| readable(replica, id));
             let updates =
-                patterns.map(|pattern| Ok((removed::keep_content(&pattern, at, &by)?, at)));
+                patterns.map(|pattern| Ok((tombstone::keep_content(&pattern, at, &by)?, at)));
             let updates = updates.collect::<Result<_>>()?;
             let removals: Vec<_> = ids.into_iter().map(|id| (Change::Remove(id), at)).collect();
             let count = writer.write(&space, &removals)?;
@@ -148,9 +148,13 @@ impl Writer {
     pub fn bring_back(&self, space: SpaceName, states: Arc<Vec<State>>) -> Result<usize> {
         self.wait(OWN_COMMIT, move |writer| {
             let count = writer.write_each(&space, &states, SpaceReplica::bring_back)?;
-            let tombstone_space = removed::space_of(&space);
+            let tombstone_space = tombstone::space_of(&space);
             if let Some(replica) = writer.replicas.get(&tombstone_space) {
-                let restore = |state: &State| Some((removed::restore(replica, &state.pattern)?, 0));
+                let nonce = random()?;
+                let restore = |state: &State| {
+                    let tombstone = readable(replica, &state.pattern)?;
+                    Some((tombstone::restore(&tombstone, nonce)?, 0))
+                };
                 let updates = states.iter().filter_map(restore).collect();
                 writer.update_tombstones(&tombstone_space, updates);
             }
@@ -248,22 +252,22 @@ impl Writer {
 }
 
 impl WriterThread {
-    /// Applies `changes`, and updates the tombstones of the patterns they remove or restore: see
-    /// `removed.rs`.
+    /// Applies `changes`, and updates the tombstones of the patterns they remove or restore.
     pub(super) fn write(&mut self, space: &SpaceName, changes: &[(Change, u64)]) -> Result<usize> {
-        let tombstone_space = removed::space_of(space);
+        let tombstone_space = tombstone::space_of(space);
         let mut updates = Vec::new();
         if let Some((replica, tombstones)) = self
             .replicas
             .get(space)
             .zip(self.replicas.get(&tombstone_space))
         {
+            let nonce = random()?;
             for (change, at) in changes {
-                updates.extend(
-                    removed::updates_for(replica, tombstones, change)
-                        .into_iter()
-                        .map(|update| (update, *at)),
-                );
+                // An unreadable pattern needs no update, because the change itself will fail.
+                let pattern = || readable(replica, change.pattern());
+                let tombstone = readable(tombstones, change.pattern());
+                let implied = tombstone::updates_for(change, pattern, tombstone.as_ref(), nonce);
+                updates.extend(implied.into_iter().map(|update| (update, *at)));
             }
         }
 
@@ -353,4 +357,9 @@ impl WriterThread {
         }
         Ok(())
     }
+}
+
+/// Returns a pattern or tombstone, or `None` if it is missing or unreadable.
+fn readable(space: &SpaceReplica, id: &PatternId) -> Option<Pattern> {
+    space.get(id).ok().flatten()
 }

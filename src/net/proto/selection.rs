@@ -6,7 +6,7 @@ use super::saved::SpaceOverrides;
 use super::wire::{SET_KEYS_MAX, SpaceSet, hash64, space_key};
 use crate::model::SpaceName;
 use crate::model::codec::encode;
-use crate::writer::removed;
+use crate::tombstone;
 
 /// The configured and the added spaces, minus the paused and the dropped ones.
 pub struct Selection {
@@ -128,7 +128,7 @@ impl Selection {
             }
         };
 
-        let tombstones = self.listed.iter().map(removed::space_of);
+        let tombstones = self.listed.iter().map(tombstone::space_of);
         self.lookup = tombstones.chain(self.listed.iter().cloned()).collect();
     }
 }
@@ -145,7 +145,7 @@ mod tests {
         let mut names = String::new();
         for space in ["a", "b", "c"] {
             let is_selected = selection.contains(&name(space));
-            let tombstones = removed::space_of(&name(space));
+            let tombstones = tombstone::space_of(&name(space));
             assert_eq!(selection.contains(&tombstones), is_selected);
             assert_eq!(
                 selection.to_set().contains(space_key(&tombstones)),

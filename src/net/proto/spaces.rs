@@ -23,7 +23,7 @@ use super::wire::{
 };
 use crate::model::SpaceName;
 use crate::replica::Outcome;
-use crate::writer::removed;
+use crate::tombstone;
 
 /// A neighbor announces its gossip topics within this time.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -113,7 +113,7 @@ impl Spaces {
     /// Sets the application spaces that are being dropped. Returns whether that has changed, in
     /// which case [`Self::refresh`] must be called.
     pub fn set_draining<'a>(&mut self, spaces: impl Iterator<Item = &'a SpaceName>) -> bool {
-        let draining = spaces.flat_map(|space| [space.clone(), removed::space_of(space)]);
+        let draining = spaces.flat_map(|space| [space.clone(), tombstone::space_of(space)]);
         let previous = mem::replace(&mut self.draining, draining.collect());
         previous != self.draining
     }

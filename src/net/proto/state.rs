@@ -26,7 +26,8 @@ use super::time::Now;
 use super::wire::{ControlMessage, INFO_ADDRESSES_MAX};
 use crate::model::SpaceName;
 use crate::process::{PeerStatus, SpacePlacement};
-use crate::writer::{ReplicaCheck, Result, milliseconds, removed};
+use crate::tombstone;
+use crate::writer::{ReplicaCheck, Result, milliseconds};
 
 /// The interval between two [`Input::Tick`]s, which is the resolution of all timeouts.
 pub const TICK: Duration = Duration::from_millis(100);
@@ -417,7 +418,7 @@ impl State {
                 versions,
             } => {
                 // The sender no longer pulls, so nothing else would show that it has new events.
-                for name in [&space, &removed::space_of(&space)] {
+                for name in [&space, &tombstone::space_of(&space)] {
                     node.spaces.request_pull(from, name, cx.now.instant);
                 }
                 node.handoffs.on_request(from, id, space, versions, cx);

@@ -15,7 +15,8 @@ use super::roster::Heartbeat;
 use crate::model::codec::{digest, encode};
 use crate::model::{ReplicaId, SpaceName};
 use crate::replica::Request;
-use crate::writer::{ReplicaCheck, SpaceVersions, removed};
+use crate::tombstone;
+use crate::writer::{ReplicaCheck, SpaceVersions};
 
 /// The longest node name, in bytes.
 pub const NAME_MAX: usize = 256;
@@ -202,7 +203,7 @@ pub fn space_key(space: &SpaceName) -> SpaceKey {
     if space.is_of_removed() {
         hash64(space.as_str().as_bytes())
     } else {
-        hash64(removed::space_of(space).as_str().as_bytes())
+        hash64(tombstone::space_of(space).as_str().as_bytes())
     }
 }
 

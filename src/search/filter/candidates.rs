@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use super::{Condition, Filter, Operator};
-use crate::search::postings::{intersect, unite};
+use crate::search::index::postings::{intersect, unite};
 
 /// Returns the posting list of a metadata term.
 type Lookup<'a> = &'a dyn Fn(&str) -> io::Result<Vec<u32>>;

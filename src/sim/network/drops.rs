@@ -6,7 +6,8 @@ use super::Simulation;
 use super::store::Store;
 use crate::model::{Actor, Hash4, SpaceName, Versions};
 use crate::replica::VersionRow;
-use crate::writer::{ReplicaCheck, Result, SpaceVersions, changed_during_drop, removed};
+use crate::tombstone;
+use crate::writer::{ReplicaCheck, Result, SpaceVersions, changed_during_drop};
 
 impl Simulation {
     pub(super) fn add_space(&mut self, node: usize, space: SpaceName) -> Result<()> {
@@ -75,13 +76,14 @@ pub fn has_events(store: &Store, space: &SpaceName, versions: &SpaceVersions) ->
         let stored = store.versions(name);
         rows.iter().all(|row| stored.get(&row.actor) >= row.events)
     };
-    includes(space, &versions.patterns) && includes(&removed::space_of(space), &versions.tombstones)
+    includes(space, &versions.patterns)
+        && includes(&tombstone::space_of(space), &versions.tombstones)
 }
 
 fn space_versions(store: &Store, space: &SpaceName) -> SpaceVersions {
     SpaceVersions {
         patterns: to_rows(&store.versions(space)),
-        tombstones: to_rows(&store.versions(&removed::space_of(space))),
+        tombstones: to_rows(&store.versions(&tombstone::space_of(space))),
     }
 }
 

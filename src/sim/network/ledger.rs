@@ -13,7 +13,8 @@ use super::store::includes;
 use crate::model::{SpaceName, Versions};
 use crate::net::proto::Command;
 use crate::process::PlacementState;
-use crate::writer::{SpaceVersions, removed};
+use crate::tombstone;
+use crate::writer::SpaceVersions;
 
 /// The share of writes that are removals, in percent.
 const REMOVALS: u64 = 10;
@@ -63,7 +64,7 @@ impl Simulation {
 
         let actor = *process.new_actors.get(space).unwrap_or(&process.actor);
         let name = if self.random.percent(REMOVALS) {
-            removed::space_of(space)
+            tombstone::space_of(space)
         } else {
             space.clone()
         };
@@ -107,7 +108,7 @@ impl Simulation {
 
         let stores = self.machines.iter().map(|machine| &machine.store);
         let stores: Vec<_> = stores.filter(|store| store.contains(space)).collect();
-        let is_complete = [space, &removed::space_of(space)].iter().all(|name| {
+        let is_complete = [space, &tombstone::space_of(space)].iter().all(|name| {
             let mut remaining = Versions::new();
             for store in &stores {
                 remaining.merge(store.versions(name));
@@ -190,7 +191,7 @@ impl Simulation {
     pub(super) fn compare_with_ledger(&self) -> Result<(), String> {
         let mut assigned = vec![BTreeSet::new(); self.machines.len()];
         for (space, nodes) in &self.ledger.replicas {
-            for name in [space, &removed::space_of(space)] {
+            for name in [space, &tombstone::space_of(space)] {
                 let acknowledged = self.ledger.acknowledged(name);
                 for &node in nodes.keys() {
                     if self.machines[node].store.versions(name) != acknowledged {

@@ -14,7 +14,7 @@ use crate::net::proto::{Comparison, MemberList, StoredSpaces};
 use crate::process::Decision;
 use crate::replica::{Memory, Replica};
 use crate::sim::Random;
-use crate::writer::removed;
+use crate::tombstone;
 
 const INFALLIBLE: &str = "a replica in memory does not fail";
 
@@ -70,12 +70,12 @@ impl Store {
     /// Whether `name` is a dropped application space, or would hold the tombstones of one.
     pub fn is_dropped(&self, name: &SpaceName) -> bool {
         let mut dropped = self.dropped.iter();
-        dropped.any(|space| space == name || removed::space_of(space) == *name)
+        dropped.any(|space| space == name || tombstone::space_of(space) == *name)
     }
 
     /// Deletes an application's space with its tombstones, and marks it as dropped.
     pub fn drop_space(&mut self, name: &SpaceName) {
-        for name in [name, &removed::space_of(name)] {
+        for name in [name, &tombstone::space_of(name)] {
             self.deletions += u64::from(self.spaces.remove(name).is_some());
         }
         self.damaged.remove(name);

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 
-use super::if_found;
+use super::files::if_found;
 use crate::platform::Visibility;
 use crate::process::{NETWORK_KEY, replace_file};
 

@@ -1,0 +1,175 @@
+//! The beliefs of a space, and their incremental update.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use super::filter::BeliefFilter;
+use super::groups::Groups;
+use crate::model::{Pattern, PatternId, Snapshot};
+use crate::tombstone::Threshold;
+
+/// A belief: a group of patterns with similar embeddings, from any node. Returned by
+/// [`Space::current_beliefs`](crate::Space::current_beliefs).
+#[derive(Clone, PartialEq, Debug)]
+#[non_exhaustive]
+pub struct CurrentBelief {
+    /// The members, combined into one pattern.
+    pub pattern: Arc<Pattern>,
+    /// The ids of the members. The first is the id of the belief.
+    pub members: Vec<PatternId>,
+}
+
+/// A snapshot of all beliefs in a space, returned by
+/// [`Space::current_beliefs`](crate::Space::current_beliefs).
+#[derive(Clone, Default, Debug)]
+pub struct Beliefs {
+    by_id: BTreeMap<PatternId, CurrentBelief>,
+    /// Maps each member other than a leader to the id of its belief.
+    leader_by_follower: HashMap<PatternId, PatternId>,
+    /// The threshold at which the patterns were grouped.
+    pub(crate) threshold: Threshold,
+}
+
+impl Beliefs {
+    /// The values that
+    /// [`Inspector::set_belief_threshold`](crate::Inspector::set_belief_threshold) accepts: 0.5 to 0.99.
+    pub const THRESHOLD_RANGE: RangeInclusive<f64> = Threshold::RANGE;
+
+    /// Returns the belief that contains the pattern with this id.
+    pub fn get(&self, pattern: &str) -> Option<&CurrentBelief> {
+        let id = self
+            .leader_by_follower
+            .get(pattern)
+            .map_or(pattern, PatternId::as_str);
+        self.by_id.get(id)
+    }
+
+    /// Iterates over the beliefs in order of id.
+    pub fn iter(&self) -> impl Iterator<Item = &CurrentBelief> {
+        self.by_id.values()
+    }
+
+    /// The number of beliefs.
+    pub fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
+    /// Returns `true` if there are no beliefs.
+    pub fn is_empty(&self) -> bool {
+        self.by_id.is_empty()
+    }
+
+    /// Sets or removes a belief, and returns the old one.
+    fn replace(&mut self, id: &PatternId, new: Option<CurrentBelief>) -> Option<CurrentBelief> {
+        let Some(new) = new else {
+            return self.by_id.remove(id);
+        };
+        self.leader_by_follower.remove(id);
+        let followers = new.members.iter().filter(|member| *member != id);
+        self.leader_by_follower
+            .extend(followers.map(|follower| (follower.clone(), id.clone())));
+        self.by_id.insert(id.clone(), new)
+    }
+}
+
+/// The beliefs derived from a view, and the pending work to bring them up to date.
+pub struct BeliefCache {
+    pub groups: Groups,
+    pub beliefs: Arc<Beliefs>,
+    pub filter: BeliefFilter,
+    /// Patterns that have changed since the last update. Initially all patterns.
+    pub changed: BTreeSet<PatternId>,
+    /// Leaders whose group has changed since the last update.
+    pub dirty_leaders: BTreeSet<PatternId>,
+}
+
+impl BeliefCache {
+    /// Creates a cache in which all patterns are yet to be grouped.
+    pub fn new(patterns: &Snapshot, threshold: Threshold) -> Self {
+        Self {
+            groups: Groups::new(threshold),
+            beliefs: Arc::new(Beliefs {
+                threshold,
+                ..Beliefs::default()
+            }),
+            filter: BeliefFilter::default(),
+            changed: patterns.keys().cloned().collect(),
+            dirty_leaders: BTreeSet::new(),
+        }
+    }
+
+    /// Regroups the changed patterns, and applies the tombstones.
+    pub fn update(&mut self, patterns: &Snapshot, tombstones: Option<Snapshot>) {
+        let has_new_tombstones = self.filter.set_tombstones(tombstones);
+        if !has_new_tombstones && self.changed.is_empty() && self.dirty_leaders.is_empty() {
+            return;
+        }
+
+        let mut changed = std::mem::take(&mut self.changed);
+        let mut dirty_leaders = std::mem::take(&mut self.dirty_leaders);
+        dirty_leaders.extend(regroup(&mut self.groups, &changed, |id| patterns.get(id)));
+
+        let filtered = self.filter.update(patterns, &changed, &mut self.groups);
+        let visible = |id: &PatternId| self.filter.get(patterns, id);
+        dirty_leaders.extend(regroup(&mut self.groups, &filtered, visible));
+        changed.extend(filtered);
+
+        for id in &changed {
+            dirty_leaders.extend(self.groups.leader(id).cloned());
+            // A pattern without an embedding is a belief by itself, and may have just got one.
+            dirty_leaders.insert(id.clone());
+        }
+
+        let is_initial_build = self.beliefs.is_empty();
+        let beliefs = Arc::make_mut(&mut self.beliefs);
+        for id in &changed {
+            beliefs.leader_by_follower.remove(id);
+        }
+
+        for id in dirty_leaders {
+            let mut members = self.groups.members(&id);
+            if members.is_empty() && self.groups.leader(&id).is_none() {
+                members.push(id.clone()); // The pattern has no embedding.
+            }
+            members.retain(|member| visible(member).is_some());
+
+            let member_patterns = members.iter().filter_map(visible).map(Arc::as_ref);
+            let with_id = |pattern| {
+                Arc::new(Pattern {
+                    id: id.clone(),
+                    ..pattern
+                })
+            };
+            let pattern = match &members[..] {
+                [only] if *only == id => visible(only).cloned(),
+                _ => Pattern::combine(member_patterns).map(with_id),
+            };
+            let new = pattern.map(|pattern| CurrentBelief {
+                pattern,
+                members: members.clone(),
+            });
+
+            let old = beliefs.replace(&id, new);
+            let has_changed = old.map_or(members.len() > 1, |old| old.members != members);
+            if !is_initial_build && has_changed {
+                let opinions = beliefs.by_id.get(&id).into_iter();
+                let opinions = opinions.flat_map(|new| &new.pattern.sources.opinions);
+                let nodes: Vec<_> = opinions
+                    .map(|opinion| opinion.replica.to_string())
+                    .collect();
+                tracing::info!(belief = %id, ?members, ?nodes, "belief membership changed");
+            }
+        }
+    }
+}
+
+/// Sets the embeddings of the patterns `ids`. Returns the leaders whose group may have changed.
+fn regroup<'a>(
+    groups: &mut Groups,
+    ids: &BTreeSet<PatternId>,
+    pattern: impl Fn(&PatternId) -> Option<&'a Arc<Pattern>>,
+) -> BTreeSet<PatternId> {
+    let with_embedding = |id: &PatternId| (id.clone(), pattern(id).and_then(|new| new.meaning()));
+    groups.set(&ids.iter().map(with_embedding).collect::<Vec<_>>())
+}

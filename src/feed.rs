@@ -1,0 +1,21 @@
+//! Feeds: ingestion for consolidation engines that report their entire state after each run.
+//!
+//! A [`Feed`] writes only what is new in a report. It finds the pattern that each observation
+//! belongs to, either by id or by meaning, and asks [`crate::tombstone`] what may be stored. Before
+//! each report, it reconciles the space with the tombstones that have arrived since the last one.
+//! [`CachedFeed`] also serves the beliefs of all nodes back to the engine.
+//!
+//! Tombstone updates are always written before the pattern changes that depend on them.
+
+mod by_id;
+mod by_meaning;
+mod cached;
+mod handle;
+mod legacy;
+mod reconcile;
+mod run;
+mod unsaved;
+
+pub use self::cached::{CachedFeed, FeedSnapshot};
+pub use self::handle::Feed;
+pub use self::run::Report;

@@ -1,0 +1,224 @@
+//! Feeds that match patterns by embedding similarity, for engines whose pattern ids are not stable.
+//! Two patterns have the "same meaning" if their cosine similarity reaches the belief threshold.
+//!
+//! Each observation is assigned to the nearest pattern with the same meaning, or becomes a new
+//! pattern. Observations assigned to the same pattern are merged, and the result is diffed against
+//! the stored pattern so that only new information is written.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::sync::Arc;
+
+use super::run::{BATCH_SIZE, Run};
+use crate::beliefs::BeliefFilter;
+use crate::model::codec::{digest, encode};
+use crate::model::similarity::Neighbor;
+use crate::model::{
+    self, Change, NewDescription, Pattern, PatternId, ReplicaId, Snapshot, drop_excess_episodes,
+};
+use crate::store::Observation;
+use crate::tombstone::{Admission, Related, TombstoneIndex};
+use crate::writer::Result;
+
+/// The number of characters kept when a suffix is added to an id that is already taken. Each
+/// character takes up to four bytes.
+const ID_PREFIX_CHARS: usize = 60;
+
+impl Run<'_> {
+    /// Writes what the observations add to the patterns with the same meaning.
+    pub fn report_by_meaning(
+        &mut self,
+        observations: &mut dyn Iterator<Item = Observation>,
+    ) -> Result<()> {
+        let mut checked = Vec::new();
+        for observation in observations {
+            let id = observation.pattern.clone();
+            match observation.validate() {
+                Ok(observation) => checked.push(observation),
+                Err(error) => self.report.refuse(id, error)?,
+            }
+        }
+
+        let space = &self.spaces.patterns;
+        let tombstone_index = &mut self.state.tombstones;
+        let own_replica = space.store.incarnations()?.replica;
+        let changes = space.with_beliefs(|patterns, belief_cache| {
+            let mut assignments = Assignments {
+                patterns,
+                filter: &belief_cache.filter,
+                related: belief_cache.filter.related(patterns, tombstone_index),
+                tombstone_index,
+                by_pattern: BTreeMap::new(),
+            };
+
+            let mut unassigned = Vec::new();
+            for observation in checked {
+                let Some(embedding) = observation.embedding() else {
+                    assignments.assign(observation, &[], &[]);
+                    continue;
+                };
+                // Fast path: most of a report repeats the previous one.
+                let id = &observation.pattern;
+                if assignments.tombstone_index.active_position(id).is_none()
+                    && belief_cache.filter.returned_against(id).is_empty()
+                    && belief_cache.groups.contains(id, &embedding)
+                {
+                    assignments.add(observation.pattern.clone(), observation);
+                } else {
+                    unassigned.push(Some(observation));
+                }
+            }
+
+            for unassigned in unassigned.chunks_mut(BATCH_SIZE) {
+                let embeddings: Vec<_> = unassigned
+                    .iter()
+                    .flatten()
+                    .filter_map(model::Observation::embedding)
+                    .collect();
+                let queries = embeddings.iter().map(Vec::as_slice);
+                let dirty_leaders = belief_cache.groups.match_or_insert(queries, |at, near| {
+                    assignments.assign(unassigned[at].take()?, &embeddings[at], near)
+                });
+                belief_cache.dirty_leaders.extend(dirty_leaders);
+            }
+
+            let changes = assignments.changes(own_replica);
+            // The groups already contain the new patterns, but the store may still reject them.
+            // Mark them as changed so that the next cache update drops any that were not stored.
+            belief_cache
+                .changed
+                .extend(changes.iter().map(|change| change.pattern().clone()));
+            changes
+        })?;
+
+        // Readers hide a pattern that returns until its tombstone records the new evidence.
+        self.flush_tombstone_updates()?;
+        let mut changes = changes.into_iter().peekable();
+        while changes.peek().is_some() {
+            self.apply_changes(changes.by_ref().take(BATCH_SIZE).collect())?;
+        }
+        Ok(())
+    }
+}
+
+/// The observations of one report, merged by the pattern to which they are assigned.
+struct Assignments<'a> {
+    patterns: &'a Snapshot,
+    filter: &'a BeliefFilter,
+    tombstone_index: &'a mut TombstoneIndex,
+    related: Related,
+    by_pattern: BTreeMap<PatternId, model::Observation>,
+}
+
+impl Assignments<'_> {
+    /// Assigns an observation to a pattern, unless a tombstone suppresses it. Returns the id if
+    /// this creates a new pattern with an embedding.
+    fn assign(
+        &mut self,
+        mut new: model::Observation,
+        embedding: &[f32],
+        near: &[Neighbor],
+    ) -> Option<PatternId> {
+        let nearest = near.first();
+        let returned_against = |id: &PatternId| self.filter.returned_against(id);
+        let index = &mut *self.tombstone_index;
+        let tombstones =
+            index.applicable_by_meaning(&new.pattern, embedding, nearest, returned_against);
+        let label = new
+            .label()
+            .filter(|label| label.as_str() != new.pattern.as_str());
+        let target = nearest.map_or(&new.pattern, |(_, id)| id);
+        match index.admit(&tombstones, &self.related, &new.episodes, label) {
+            Admission::All => {}
+            // The pattern returns now, with the evidence of earlier reports.
+            Admission::Only(episodes) if returned_against(target).is_empty() => {
+                new.episodes = episodes;
+            }
+            Admission::Only(episodes) => new.episodes.retain(|episode| episodes.contains(episode)),
+            Admission::Nothing => return None,
+        }
+
+        if embedding.is_empty() || nearest.is_some() {
+            let id = nearest.map_or(&new.pattern, |(_, id)| id).clone();
+            self.add(id, new);
+            return None;
+        }
+
+        let mut id = new.pattern.clone();
+        let has_embedding = |stored: &Arc<Pattern>| stored.embedding.is_some();
+        if self.patterns.get(&id).is_some_and(has_embedding) || self.by_pattern.contains_key(&id) {
+            // The id is taken by a pattern with a different meaning, so derive a new one.
+            let prefix: String = id.as_str().chars().take(ID_PREFIX_CHARS).collect();
+            let suffix = digest(&encode(&new.description)).to_string();
+            id = PatternId::new(&format!("{prefix}~{}", &suffix[..8])).ok()?;
+        }
+        self.add(id.clone(), new);
+        Some(id)
+    }
+
+    /// Merges an observation into the pattern `id`, keeping the opinion with the most weight.
+    fn add(&mut self, id: PatternId, mut new: model::Observation) {
+        new.weight
+            .get_or_insert(u32::try_from(new.episodes.len()).unwrap_or(u32::MAX));
+        new.pattern = id.clone();
+        match self.by_pattern.entry(id) {
+            Entry::Vacant(entry) => drop(entry.insert(new)),
+            Entry::Occupied(mut entry) => {
+                let merged = entry.get_mut();
+                merged.episodes.append(&mut new.episodes);
+                let is_better = (new.weight, new.opinion) > (merged.weight, merged.opinion);
+                if new.opinion.is_some() && (is_better || merged.opinion.is_none()) {
+                    merged.opinion = new.opinion;
+                    merged.weight = new.weight;
+                    merged.at = new.at;
+                }
+                if let (Some(merged), Some(new)) = (&mut merged.description, new.description) {
+                    merged.text = merged.text.take().or(new.text);
+                }
+            }
+        }
+    }
+
+    /// Diffs the observations against the stored patterns. `own` is this store's replica id.
+    fn changes(self, own: ReplicaId) -> Vec<Change> {
+        let mut changes = Vec::new();
+        for (id, mut new) in self.by_pattern {
+            let stored = self.patterns.get(&id);
+            let reported_embedding = new.embedding();
+            let embedding = stored
+                .and_then(|stored| stored.meaning())
+                .or(reported_embedding.as_deref());
+            new.episodes.retain(|episode| {
+                stored.is_none_or(|stored| !stored.episodes.contains(episode))
+                    && !self.tombstone_index.is_retracted(episode, &id, embedding)
+            });
+            drop_excess_episodes(&mut new.episodes, stored.map(Arc::as_ref));
+            if let Some(stored) = stored {
+                let old = stored
+                    .sources
+                    .opinions
+                    .iter()
+                    .find(|old| old.replica == own);
+                let is_known = old.is_some_and(|old| {
+                    Some(old.weight) >= new.weight
+                        && Some((old.confidence, old.strength)) == new.opinion
+                });
+                new.opinion = new.opinion.filter(|_| !is_known);
+                new.weight = new.weight.max(old.map(|old| old.weight));
+                if stored.embedding.is_some() {
+                    let text = new.description.and_then(|new| new.text);
+                    let text = text.filter(|_| stored.text.is_none());
+                    new.description = text.map(|text| NewDescription {
+                        text: Some(text),
+                        ..Default::default()
+                    });
+                }
+                if new.episodes.is_empty() && new.opinion.is_none() && new.description.is_none() {
+                    continue;
+                }
+            }
+            changes.push(Change::Observe(new));
+        }
+        changes
+    }
+}

@@ -1,0 +1,354 @@
+//! [`CachedFeed`]: a feed, and a cache of the space's beliefs in the engine's own pattern type.
+//!
+//! The cache is rebuilt when [`Space::current_beliefs`](crate::Space::current_beliefs) returns a
+//! new value. A report that cannot be stored is kept in memory and overlaid on the stored beliefs.
+//! The overlay is filtered against the tombstones at each rebuild, and is left out if that fails,
+//! so a storage error never reveals a removed pattern.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::{Arc, Mutex};
+use std::time::SystemTime;
+
+use super::handle::Feed;
+use super::run::Report;
+use crate::beliefs::{Beliefs, Groups};
+use crate::model::{Pattern, PatternId};
+use crate::store::{FeedCounters, Observation};
+use crate::writer::{ErrorKind, ErrorReason, Result, lock, milliseconds};
+
+/// Connects a consolidation engine to a space: stores its reports, and serves the beliefs of all
+/// nodes in the engine's pattern type `P`. `S` holds the engine's statistics about a run.
+///
+/// Reading never fails, and the engine's results stay visible while the disk is full. Errors are
+/// logged through `tracing`, and [`Monitor`](crate::Monitor) exports the [counters](FeedCounters).
+///
+/// ```
+/// use consilience::{CachedFeed, Observation, Pattern, Store};
+///
+/// struct Topic {
+///     name: String,
+///     evidence: usize,
+/// }
+///
+/// fn to_topic(belief: &Pattern) -> Option<Topic> {
+///     let name = belief.label.as_ref()?.to_string();
+///     Some(Topic { name, evidence: belief.episodes.len() })
+/// }
+///
+/// let space = Store::in_memory()?.space("default")?;
+/// let feed = CachedFeed::new(space.feed("my-engine")?.by_meaning()?, to_topic);
+///
+/// // After each run, report the engine's entire state.
+/// let rain = Observation::new("p1").episodes(["ep-1", "ep-2"]).embedding("rain", &[1.0, 0.0]);
+/// let report = feed.report([rain], ())?;
+/// assert!(report.refused.is_empty());
+///
+/// let topics = feed.snapshot().beliefs;
+/// assert_eq!((topics[0].name.as_str(), topics[0].evidence), ("rain", 2));
+/// # Ok::<(), consilience::Error>(())
+/// ```
+pub struct CachedFeed<P, S = ()> {
+    feed: Feed,
+    convert: fn(&Pattern) -> Option<P>,
+    is_int8: bool,
+    /// Held during a report, so that a retry of an earlier report cannot overtake it.
+    reporting: Mutex<()>,
+    cache: Mutex<Cache<P, S>>,
+}
+
+/// The beliefs of a space as an engine sees them. Returned by [`CachedFeed::snapshot`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct FeedSnapshot<P, S = ()> {
+    /// The beliefs of all nodes, in order of id.
+    pub beliefs: Arc<[P]>,
+    /// The time of the latest report. Before the first report, this is the latest time at which a
+    /// belief was observed, or the current time if there is none.
+    pub updated_at: SystemTime,
+    /// The statistics of the latest report, or the default value before the first report.
+    pub stats: S,
+}
+
+struct Cache<P, S> {
+    /// The stored beliefs that `converted` was built from.
+    stored: Arc<Beliefs>,
+    /// The latest report, if it could not be stored.
+    unsaved: Vec<Observation>,
+    converted: Arc<[P]>,
+    /// Whether `unsaved` has changed since `converted` was built.
+    is_stale: bool,
+    /// Whether the latest read failed, so that an outage is logged only once.
+    is_failing: bool,
+    last_observed: Option<SystemTime>,
+    reported_at: Option<SystemTime>,
+    stats: S,
+}
+
+impl<P, S: Clone + Default> CachedFeed<P, S> {
+    /// Wraps `feed`. `convert` turns a belief into the engine's type, or returns `None` to leave it
+    /// out, for example because its embedding has other dimensions.
+    pub fn new(feed: Feed, convert: fn(&Pattern) -> Option<P>) -> Self {
+        let space = &feed.spaces.patterns;
+        // The monitor shows the counters from now on.
+        space.store.count(&space.name, |_| {});
+
+        let cache = Cache {
+            stored: Arc::default(),
+            unsaved: Vec::new(),
+            converted: Arc::default(),
+            is_stale: false,
+            is_failing: false,
+            last_observed: None,
+            reported_at: None,
+            stats: S::default(),
+        };
+        Self {
+            feed,
+            convert,
+            is_int8: false,
+            reporting: Mutex::default(),
+            cache: Mutex::new(cache),
+        }
+    }
+
+    /// Applies [`Observation::int8`] to every reported pattern, which stores and sends embeddings
+    /// at a quarter of their size.
+    #[must_use]
+    pub fn int8(self) -> Self {
+        Self {
+            is_int8: true,
+            ..self
+        }
+    }
+
+    /// Stores the result of a run with [`Feed::report`], and records the run's statistics. Blocks
+    /// until the changes are durable. Failures are logged and counted, so the caller may ignore
+    /// the result.
+    ///
+    /// If the report fails, `observations` is iterated a second time and kept in memory until it
+    /// has been stored or the next report replaces it. Nothing is kept after [`ErrorKind::Closed`].
+    pub fn report<I>(&self, observations: I, stats: S) -> Result<Report>
+    where
+        I: IntoIterator<Item = Observation> + Clone,
+    {
+        let _reporting = lock(&self.reporting);
+        let result = self.store(observations.clone());
+        self.count(&result);
+
+        let mut cache = lock(&self.cache);
+        let unsaved = if should_retry(&result) {
+            observations.into_iter().collect()
+        } else {
+            Vec::new()
+        };
+        cache.set_unsaved(unsaved);
+        cache.reported_at = Some(SystemTime::now());
+        cache.stats = stats;
+
+        // A failed report may have stored some patterns. Reading them now keeps `snapshot` from
+        // taking them for a sign that writes work again.
+        if !cache.unsaved.is_empty() {
+            self.refresh(&mut cache);
+        }
+        result
+    }
+
+    /// Returns the current beliefs of all nodes. The result may be empty; do not substitute the
+    /// engine's own patterns for it, because they include those that were removed.
+    ///
+    /// If the latest report could not be stored, its patterns that cite new episodes are combined
+    /// with the stored beliefs, except for removed patterns and retracted episodes. If the store
+    /// cannot be read, this returns the beliefs that were read last. A dropped space has none.
+    ///
+    /// The first call reads the whole space, and the first call after a change converts every
+    /// belief. This only waits for a write to retry a failed report after the space has changed.
+    pub fn snapshot(&self) -> FeedSnapshot<P, S> {
+        let mut cache = lock(&self.cache);
+        self.retry(&mut cache);
+        self.refresh(&mut cache);
+
+        let updated_at = cache.reported_at.or(cache.last_observed);
+        FeedSnapshot {
+            beliefs: cache.converted.clone(),
+            updated_at: updated_at.unwrap_or_else(SystemTime::now),
+            stats: cache.stats.clone(),
+        }
+    }
+
+    /// Returns the counters of this feed's space.
+    pub fn counters(&self) -> FeedCounters {
+        let space = &self.feed.spaces.patterns;
+        space.store.feed_counters(&space.name).unwrap_or_default()
+    }
+
+    fn store(&self, observations: impl IntoIterator<Item = Observation>) -> Result<Report> {
+        let quantize = |mut observation: Observation| {
+            observation.is_int8 |= self.is_int8;
+            observation
+        };
+        let result = self.feed.report(observations.into_iter().map(quantize));
+
+        let space = self.feed.spaces.patterns.name();
+        match &result {
+            Ok(report) => {
+                for (pattern, error) in &report.refused {
+                    tracing::warn!(space, pattern, %error, "cannot store a pattern");
+                }
+            }
+            Err(error) => tracing::error!(space, %error, "cannot store a consolidation run"),
+        }
+        result
+    }
+
+    fn count(&self, result: &Result<Report>) {
+        let space = &self.feed.spaces.patterns;
+        let refused = result.as_ref().map_or(0, |report| report.refused.len());
+        space.store.count(&space.name, |counters| {
+            counters.reports += 1;
+            counters.failures += u64::from(result.is_err() || refused > 0);
+            counters.refused_patterns += refused as u64;
+        });
+    }
+
+    /// Retries a failed report if the space has changed since. That suggests that the disk has room
+    /// again.
+    fn retry(&self, cache: &mut Cache<P, S>) {
+        let has_changed = |current| !Arc::ptr_eq(&current, &cache.stored);
+        if cache.unsaved.is_empty()
+            || !self
+                .feed
+                .spaces
+                .patterns
+                .current_beliefs()
+                .is_ok_and(has_changed)
+        {
+            return;
+        }
+        // A report that is in progress replaces the failed one.
+        let Ok(_reporting) = self.reporting.try_lock() else {
+            return;
+        };
+        if !should_retry(&self.store(cache.unsaved.iter().cloned())) {
+            cache.set_unsaved(Vec::new());
+        }
+    }
+
+    /// Rebuilds the converted beliefs if they are out of date.
+    fn refresh(&self, cache: &mut Cache<P, S>) {
+        let space = self.feed.spaces.patterns.name();
+        let mut current = self.feed.spaces.patterns.current_beliefs();
+        if current
+            .as_ref()
+            .is_err_and(|error| error.reason() == Some(ErrorReason::SpaceDropped))
+        {
+            // This node no longer learns of removals, so the cached beliefs must not be served.
+            cache.set_unsaved(Vec::new());
+            current = Ok(Arc::default());
+        }
+        if let (Err(error), false) = (&current, cache.is_failing) {
+            tracing::error!(space, %error, "cannot read the beliefs; serving the cached ones");
+        }
+        cache.is_failing = current.is_err();
+
+        let stored = current.unwrap_or_else(|_| cache.stored.clone());
+        if Arc::ptr_eq(&stored, &cache.stored) && !cache.is_stale {
+            return;
+        }
+
+        let unsaved = self.visible(&cache.unsaved).unwrap_or_else(|error| {
+            tracing::warn!(space, %error, "cannot read the tombstones; hiding unsaved patterns");
+            Vec::new()
+        });
+        let beliefs = overlay(&stored, unsaved);
+        cache.last_observed = beliefs
+            .iter()
+            .filter_map(|belief| belief.last_observed())
+            .max();
+        cache.converted = beliefs
+            .iter()
+            .filter_map(|belief| (self.convert)(belief))
+            .collect();
+        cache.stored = stored;
+        cache.is_stale = false;
+    }
+
+    /// Converts the valid observations that no tombstone suppresses to patterns.
+    fn visible(&self, unsaved: &[Observation]) -> Result<Vec<Pattern>> {
+        if unsaved.is_empty() {
+            return Ok(Vec::new());
+        }
+        let replica = self.feed.spaces.patterns.store.incarnations()?.replica;
+        let now = milliseconds(SystemTime::now());
+        let unsuppressed = self.feed.unsuppressed(unsaved.to_vec())?;
+        Ok(unsuppressed
+            .into_iter()
+            .filter_map(|observation| observation.validate().ok())
+            .map(|observation| Pattern::from_observation(observation, replica, now))
+            .collect())
+    }
+}
+
+impl<P, S> Cache<P, S> {
+    fn set_unsaved(&mut self, unsaved: Vec<Observation>) {
+        self.is_stale |= !self.unsaved.is_empty() || !unsaved.is_empty();
+        self.unsaved = unsaved;
+    }
+}
+
+/// Whether a report failed for a reason that may pass, such as a full disk.
+fn should_retry(result: &Result<Report>) -> bool {
+    result
+        .as_ref()
+        .is_err_and(|error| error.kind() != ErrorKind::Closed)
+}
+
+/// Returns the stored beliefs in order of id, with the unsaved patterns that cite new episodes.
+/// Each of those joins the belief with the same id or meaning, or else forms a new one.
+fn overlay(stored: &Beliefs, mut unsaved: Vec<Pattern>) -> Vec<Arc<Pattern>> {
+    let stored_patterns = || stored.iter().map(|belief| &belief.pattern);
+    if !unsaved.is_empty() {
+        let cited: HashSet<_> = stored_patterns()
+            .flat_map(|pattern| &pattern.episodes)
+            .collect();
+        unsaved.retain(|pattern| pattern.episodes.iter().any(|id| !cited.contains(id)));
+    }
+    if unsaved.is_empty() {
+        return stored_patterns().cloned().collect();
+    }
+
+    let mut groups = Groups::new(stored.threshold);
+    let meanings: Vec<_> = stored_patterns()
+        .map(|pattern| (pattern.id.clone(), pattern.meaning()))
+        .collect();
+    groups.set(&meanings);
+
+    let mut members: BTreeMap<&PatternId, Vec<&Pattern>> = stored_patterns()
+        .map(|pattern| (&pattern.id, vec![pattern.as_ref()]))
+        .collect();
+    let mut by_meaning = Vec::new();
+    for pattern in &unsaved {
+        match (stored.get(pattern.id.as_str()), pattern.meaning()) {
+            (Some(belief), _) => members.entry(&belief.pattern.id).or_default().push(pattern),
+            (None, Some(meaning)) => by_meaning.push((pattern, meaning)),
+            (None, None) => members.entry(&pattern.id).or_default().push(pattern),
+        }
+    }
+
+    let mut assigned = Vec::new();
+    let queries = by_meaning.iter().map(|(_, meaning)| *meaning);
+    groups.match_or_insert(queries, |index, neighbors| {
+        let (pattern, _) = by_meaning[index];
+        let nearest = neighbors.first().map(|(_, id)| id);
+        assigned.push((nearest.unwrap_or(&pattern.id).clone(), pattern));
+        nearest.is_none().then(|| pattern.id.clone())
+    });
+    for (id, pattern) in &assigned {
+        members.entry(id).or_default().push(pattern);
+    }
+
+    members
+        .into_values()
+        .filter_map(|patterns| Pattern::combine(patterns.into_iter()))
+        .map(Arc::new)
+        .collect()
+}

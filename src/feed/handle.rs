@@ -1,0 +1,164 @@
+//! [`Feed`]: the handle through which an engine reports.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use super::run::{Report, Run, Spaces, State};
+use crate::store::{Observation, Space, warn_about_dropped_fields};
+use crate::tombstone::{BY_MEANING, space_of};
+use crate::writer::{Error, ErrorKind, Result, lock, unless_dropped};
+
+/// Accepts the reports of one consolidation engine. Created by [`Space::feed`].
+#[derive(Clone)]
+pub struct Feed {
+    pub(super) spaces: Spaces,
+    state: Arc<Mutex<State>>,
+    /// See [`Feed::by_meaning`].
+    pub(super) is_by_meaning: bool,
+}
+
+impl Space {
+    /// Returns a [`Feed`] for an engine that reports all of its patterns after each run.
+    ///
+    /// The store records what each engine has reported, so repeating a report changes nothing, even
+    /// after a restart. That state is not replicated. Fails with
+    /// [`ErrorKind::Invalid`] if `engine` contains a `/`.
+    ///
+    /// ```
+    /// # use consilience::{Observation, Store};
+    /// # fn main() -> Result<(), consilience::Error> {
+    /// let space = Store::in_memory()?.space("default")?;
+    /// let feed = space.feed("engine-1")?;
+    /// let rain = Observation::new("walks-after-rain").episodes(["ep-17"]);
+    /// assert_eq!(feed.report([rain.clone()])?.changed, 1);
+    /// space.remove("walks-after-rain")?;
+    /// assert_eq!(feed.report([rain])?.changed, 0);
+    /// assert!(space.is_empty()?);
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn feed(&self, engine: impl AsRef<str>) -> Result<Feed> {
+        Feed::new(self, engine.as_ref())
+    }
+}
+
+impl Feed {
+    fn new(space: &Space, engine: &str) -> Result<Self> {
+        if engine.contains('/') {
+            let message = format!("engine name \"{engine}\" must not contain \"/\"");
+            return Err(Error::new(ErrorKind::Invalid, message));
+        }
+
+        let store = &space.store;
+        let spaces = Spaces {
+            patterns: space.clone(),
+            reported: store.space(format!(".feed/{}/{engine}", space.name()))?,
+            tombstones: store.space(space_of(&space.name))?,
+        };
+        spaces.migrate_legacy_writes()?;
+        Ok(Self {
+            spaces,
+            state: Arc::default(),
+            is_by_meaning: false,
+        })
+    }
+
+    /// Matches reported patterns by embedding instead of by id, for engines whose ids are not
+    /// stable.
+    ///
+    /// Evidence goes to the most similar pattern with the same meaning (as defined by
+    /// [`Space::current_beliefs`]), regardless of who wrote it. The engine's id is used only if
+    /// there is no such pattern. The embedding of an existing pattern is never changed.
+    ///
+    /// A removed pattern stays suppressed under any id until most of its evidence is new; see
+    /// [`Trash::suppressed`](crate::Trash::suppressed). The first report loads all patterns into
+    /// memory.
+    pub fn by_meaning(self) -> Result<Self> {
+        self.spaces.tombstones.cite(BY_MEANING, [BY_MEANING])?;
+        Ok(Self {
+            is_by_meaning: true,
+            ..self
+        })
+    }
+
+    /// Writes whatever the engine has not reported before.
+    ///
+    /// Reports only add: patterns that are absent from a report are kept, and so are manual writes.
+    /// A pattern that cannot be stored is listed in [`Report::refused`] and retried with the next
+    /// report.
+    ///
+    /// A pattern that has 65,536 episodes takes no more, but its other fields are still updated.
+    /// The episodes that do not fit are ignored, and the pattern is not refused.
+    ///
+    /// # Removed patterns
+    ///
+    /// A pattern that was removed on any node is suppressed until more than half of its episodes
+    /// are new. It is then restored with only the new episodes. The same applies to a pattern with
+    /// a different id if it shares an episode with the removed pattern and their embeddings have a
+    /// cosine similarity of at least the [belief threshold](crate::Inspector::belief_threshold). If
+    /// the application rewrites the pattern itself, engines can add to it again.
+    ///
+    /// Reports on all nodes count, but only from the time each node has received the removal. The
+    /// episodes that a node wrote before then are old, like those of the removed pattern.
+    ///
+    /// Episodes that were retracted on any node are never restored. Nodes keep tombstones from the
+    /// time the first feed is created.
+    pub fn report(&self, observations: impl IntoIterator<Item = Observation>) -> Result<Report> {
+        let mut state = lock(&self.state);
+        self.discard_state_of_dropped(&mut state)?;
+        let result = self.report_with(&mut observations.into_iter(), &mut state);
+        if result.is_err() {
+            // The index may contain updates that were never written.
+            *state = State::default();
+        }
+        result
+    }
+
+    fn report_with(
+        &self,
+        observations: &mut dyn Iterator<Item = Observation>,
+        state: &mut State,
+    ) -> Result<Report> {
+        let mut run = Run {
+            spaces: &self.spaces,
+            state,
+            is_by_meaning: self.is_by_meaning,
+            report: Report::default(),
+        };
+        run.reconcile()?;
+
+        let mut dropped = BTreeSet::new();
+        let mut observations = observations.inspect(|observation| {
+            dropped.extend(observation.dropped_fields());
+            // A description written by an engine has no weight.
+            let has_opinion = observation.confidence.or(observation.strength).is_some();
+            let has_only_weight = observation.weight.is_some() && !has_opinion;
+            dropped.extend(has_only_weight.then_some("weight (needs confidence)"));
+        });
+        if self.is_by_meaning {
+            run.report_by_meaning(&mut observations)?;
+        } else {
+            run.report_by_id(&mut observations)?;
+        }
+
+        warn_about_dropped_fields(&dropped);
+        Ok(run.report)
+    }
+
+    /// Resets `state` if it was built for a replica that has been dropped since. Fails if the space
+    /// accepts no reports because of a drop.
+    fn discard_state_of_dropped(&self, state: &mut State) -> Result<()> {
+        let Space { store, name, .. } = &self.spaces.patterns;
+        let generation = unless_dropped(store.generation(name))?;
+        if state.generation != generation {
+            *state = State {
+                generation,
+                ..State::default()
+            };
+        }
+        match generation {
+            Some(_) => Ok(()),
+            None => store.check_not_dropping(name),
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! Migrates what the feeds of earlier versions wrote. They did not use engine actors, so their
+//! writes would otherwise count as manual.
+
+use super::run::{BATCH_SIZE, Spaces};
+use crate::model::{Change, Dot, Embedding, EpisodeId, NewDescription, Pattern, without_opinion};
+use crate::replica::erasure::parse_dot;
+use crate::store::timestamped;
+use crate::tombstone::retracted;
+use crate::writer::Result;
+
+/// Prefix of the marker episodes in which earlier versions recorded the events of a feed.
+const EVENT_PREFIX: &str = "\0event-";
+
+impl Spaces {
+    /// Rewrites the data that earlier versions wrote for this feed, if there is any.
+    pub fn migrate_legacy_writes(&self) -> Result<()> {
+        // Only earlier versions write event markers.
+        let is_legacy = |previous: &Pattern| {
+            previous
+                .episodes
+                .iter()
+                .any(|episode| parse_event_marker(episode).is_some())
+        };
+        if !self
+            .reported
+            .iter()
+            .next()
+            .transpose()?
+            .is_some_and(|first| is_legacy(&first))
+        {
+            return Ok(());
+        }
+
+        let reports = self.reported.iter().collect::<Result<Vec<_>, _>>()?;
+        for batch in reports.chunks(BATCH_SIZE) {
+            let mut changes = Vec::new();
+            let mut tombstone_updates = Vec::new();
+            for previous in batch {
+                let Some(stored) = self.patterns.get(&previous.id)? else {
+                    continue;
+                };
+
+                let events = previous
+                    .episodes
+                    .iter()
+                    .filter_map(parse_event_marker)
+                    .collect();
+                let episodes = previous
+                    .episodes
+                    .intersection(&stored.episodes)
+                    .cloned()
+                    .collect();
+                let missing = previous.episodes.difference(&stored.episodes);
+                let missing = missing
+                    .filter(|episode| parse_event_marker(episode).is_none())
+                    .cloned()
+                    .collect();
+                tombstone_updates.extend(retracted(&stored, &missing));
+
+                let embedding = stored
+                    .embedding
+                    .as_deref()
+                    .map(Embedding::f32)
+                    .transpose()?;
+                let description = NewDescription {
+                    label: stored.label,
+                    embedding,
+                    text: stored.text,
+                    metadata: stored.metadata,
+                };
+                let description = Some(description).filter(|new| *new != NewDescription::default());
+                changes.push(Change::Undo(previous.id.clone(), events));
+                changes.push(without_opinion(previous.id.clone(), episodes, description));
+            }
+
+            self.tombstones.change_all(timestamped(tombstone_updates))?;
+            self.patterns.report_all(timestamped(changes))?;
+            // The next report rewrites the remaining fields.
+            self.reported
+                .remove_all(batch.iter().map(|previous| &previous.id))?;
+        }
+        Ok(())
+    }
+}
+
+/// Parses a legacy event marker. Returns `None` for ordinary episodes.
+pub fn parse_event_marker(episode: &EpisodeId) -> Option<Dot> {
+    parse_dot(episode.as_str().strip_prefix(EVENT_PREFIX)?)
+}

@@ -1,0 +1,146 @@
+//! Reconciles tombstones with concurrent automatic writes.
+//!
+//! An engine can write to a pattern before its node learns of a removal. Readers of beliefs do not
+//! see such writes. Before each report, a feed adds them to the old evidence of the tombstone and
+//! undoes them. It also restores suppressed evidence once a tombstone no longer applies.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
+
+use super::run::Run;
+use crate::model::{Change, Pattern, PatternId};
+use crate::tombstone::{Related, Suspect, Verdict};
+use crate::writer::{ErrorKind, Result, milliseconds, random};
+
+/// Updating a tombstone can change the verdict on other patterns, so a feed reconciles again. The
+/// limit keeps a stream of changes from other nodes from delaying the report.
+const ROUNDS_MAX: usize = 3;
+
+impl Run<'_> {
+    /// Refreshes the index, undoes automatic writes that recreate removed patterns or re-add
+    /// retracted episodes, and restores evidence that no longer needs to be suppressed.
+    ///
+    /// The index must not be refreshed in any other way. A tombstone that has not been reconciled
+    /// would record this node's earlier writes as new evidence.
+    pub fn reconcile(&mut self) -> Result<()> {
+        for _ in 0..ROUNDS_MAX {
+            let related = self.refresh()?;
+            let tombstones = &mut self.state.tombstones;
+            for index in related.keys() {
+                tombstones.start_reconciling(*index);
+            }
+
+            let now = milliseconds(SystemTime::now());
+            let suspects = tombstones.suspects(&related);
+            let mut changes = tombstones.retractions(&related);
+            changes.extend(tombstones.restore_rewritten(&related, now, random()?));
+            changes.extend(tombstones.restore_returned(
+                &related,
+                &suspects,
+                self.is_by_meaning,
+                now,
+            ));
+            changes.extend(self.undo_suspects(&suspects)?);
+
+            // Tombstones come first, because an undo destroys the evidence that they record.
+            let had_updates = self.flush_tombstone_updates()?;
+            self.apply_changes(changes)?;
+            if !had_updates {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Refreshes the index, and returns the tombstones that need reconciling, with their patterns.
+    /// There are none if neither the space nor its tombstones have changed since the last call.
+    fn refresh(&mut self) -> Result<Related> {
+        let (space, tombstone_space) = (&self.spaces.patterns, &self.spaces.tombstones);
+        let [pattern_cursor, tombstone_cursor] = &mut self.state.reconciled;
+        let changed = space
+            .changed_since(pattern_cursor)?
+            .zip(tombstone_space.changed_since(tombstone_cursor)?)
+            .map(|(patterns, tombstones)| &patterns | &tombstones);
+        if changed.as_ref().is_some_and(BTreeSet::is_empty) {
+            return Ok(Related::new());
+        }
+
+        let tombstones = &mut self.state.tombstones;
+        tombstones.rebuild(Some(tombstone_space.snapshot()?));
+        // The index may now be ahead of the cursor, so those changes are reconciled too. The cursor
+        // does not advance, because the index may not have all of them.
+        let mut cursor = *tombstone_cursor;
+        let changed = changed
+            .zip(tombstone_space.changed_since(&mut cursor)?)
+            .map(|(changed, later)| &changed | &later);
+
+        match changed {
+            _ if self.is_by_meaning => space.related(tombstones),
+            Some(changed) => {
+                let indices = changed.iter().filter_map(|id| tombstones.position(id));
+                space.related_by_id(tombstones, indices)
+            }
+            None => space.related_by_id(tombstones, 0..tombstones.all().len()),
+        }
+    }
+
+    /// Returns the changes that undo the suspects that were written without knowledge of the
+    /// removal, and adds their episodes to the old evidence.
+    ///
+    /// An unconfirmed pattern is left to the nodes that wrote it. To other nodes it looks the same
+    /// as a pattern that has returned and whose tombstone update has not arrived yet.
+    fn undo_suspects(&mut self, suspects: &BTreeMap<PatternId, Suspect>) -> Result<Vec<Change>> {
+        let mut changes = Vec::new();
+        for suspect in suspects.values().filter(|suspect| suspect.verdict.hides()) {
+            if suspect.verdict == Verdict::Unconfirmed && !self.has_written(&suspect.pattern)? {
+                self.state.tombstones.defer(suspect);
+            } else {
+                changes.push(self.state.tombstones.undo(suspect));
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Returns `true` if this node is known to have written to a pattern: the pattern has its
+    /// opinion, or this feed has reported one of its episodes by id. The record of a report
+    /// outlasts a removal, so its mere existence proves nothing.
+    fn has_written(&self, pattern: &Pattern) -> Result<bool> {
+        let own = self.spaces.patterns.store.incarnations()?.replica;
+        let mut opinions = pattern.sources.opinions.iter();
+        if opinions.any(|opinion| opinion.replica == own) {
+            return Ok(true);
+        }
+        match self.spaces.reported.get(&pattern.id) {
+            Err(error) if error.kind() == ErrorKind::Damaged => Ok(true),
+            previous => {
+                Ok(previous?
+                    .is_some_and(|previous| !previous.episodes.is_disjoint(&pattern.episodes)))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{EpisodeId, Observation, Store};
+
+    #[test]
+    fn an_episode_is_retracted_again_if_the_process_does_not_list_manual_episodes() {
+        let space = Store::in_memory().unwrap().space("s").unwrap();
+        let _feed = space.feed("engine").unwrap();
+        space
+            .observe(Observation::new("p").episodes(["1", "2"]))
+            .unwrap();
+        space.retract("p", ["1"]).unwrap();
+
+        let readded = BTreeSet::from([EpisodeId::new("1").unwrap()]);
+        let mut pattern = space.get("p").unwrap().unwrap();
+        pattern.episodes.extend(readded.clone());
+        assert!(pattern.sources.has_manual_writes && pattern.sources.manual_episodes.is_none());
+
+        let related = Related::from([(0, vec![pattern.into()])]);
+        let changes = space.tombstone_index().unwrap().retractions(&related);
+        assert!(matches!(&changes[..], [Change::Retract(_, episodes)] if *episodes == readded));
+    }
+}

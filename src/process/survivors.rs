@@ -1,0 +1,159 @@
+//! Finds the patterns that survive a removal, so that engines do not treat them as removed too.
+//! `tombstone/survivors.rs` decides what is recorded.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::model::{Change, Key, Pattern, PatternId, SpaceName};
+use crate::search::Search;
+use crate::tombstone::{BY_MEANING, Related, TombstoneIndex, space_of};
+use crate::writer::{Result, Writer, random};
+
+/// The most removals per write for which survivors are recorded, and the most neighbors that are
+/// looked up for one embedding.
+const SURVIVORS_MAX: usize = 100;
+/// An upper bound on the rounding error of a cosine.
+const COSINE_TOLERANCE: f64 = 0.01;
+
+/// A space whose reports are matched by meaning, and its tombstones.
+struct Lookup<'a> {
+    writer: &'a Writer,
+    search: &'a Search,
+    space: &'a SpaceName,
+    tombstones: TombstoneIndex,
+}
+
+/// Before the removals and retractions among `changes`, records which similar patterns survive
+/// them. A removal also starts a new round in the other tombstones that cover the pattern. Only
+/// applies to spaces where reports are matched by meaning.
+pub fn record_survivors(
+    writer: &Writer,
+    search: &Search,
+    space: &SpaceName,
+    changes: &[(Change, u64)],
+) -> Result<()> {
+    let changes: Vec<&Change> = changes
+        .iter()
+        .map(|(change, _)| change)
+        .filter(|change| matches!(change, Change::Remove(_) | Change::Retract(..)))
+        .collect();
+    // A bulk removal does not imply that the survivors were reviewed.
+    if !(1..=SURVIVORS_MAX).contains(&changes.len()) {
+        return Ok(());
+    }
+    let tombstone_space = space_of(space);
+    if writer.space(&tombstone_space).is_none()
+        || writer
+            .get_readable(&tombstone_space, &PatternId::new(BY_MEANING)?)?
+            .is_none()
+    {
+        return Ok(());
+    }
+
+    let lookup = Lookup {
+        writer,
+        search,
+        space,
+        tombstones: read_tombstones(writer, &tombstone_space)?,
+    };
+    let updates = lookup.updates(&changes)?;
+    if updates.is_empty() {
+        return Ok(());
+    }
+    let updates: Vec<_> = updates.into_iter().map(|update| (update, 0)).collect();
+    match writer.write(&tombstone_space, updates) {
+        // A full tombstone must not prevent the removal.
+        Err(error) if error.is_about_one_pattern() => {
+            tracing::warn!(%error, "cannot record the patterns that survive a removal");
+            Ok(())
+        }
+        result => result.map(drop),
+    }
+}
+
+/// Reads the tombstone space `name`, skipping unreadable tombstones.
+fn read_tombstones(writer: &Writer, name: &SpaceName) -> Result<TombstoneIndex> {
+    let mut tombstones = BTreeMap::new();
+    let mut next = Some(Key::default());
+    while let Some(from) = next {
+        let (patterns, next_key) = writer.page(name, from)?;
+        next = next_key;
+        for pattern in patterns {
+            tombstones.insert(pattern.id.clone(), Arc::new(pattern));
+        }
+    }
+    Ok(TombstoneIndex::new(Some(Arc::new(tombstones))))
+}
+
+impl Lookup<'_> {
+    /// Returns the tombstone updates for removals and retractions.
+    fn updates(&self, changes: &[&Change]) -> Result<Vec<Change>> {
+        let affected: BTreeSet<&PatternId> =
+            changes.iter().map(|change| change.pattern()).collect();
+        let mut related = Related::new();
+        let mut updates = Vec::new();
+        for change in changes {
+            let Some(pattern) = self.writer.get_readable(self.space, change.pattern())? else {
+                continue;
+            };
+            if matches!(change, Change::Remove(_)) {
+                updates.extend(self.tombstones.start_rounds(&pattern));
+            }
+            let Some(embedding) = pattern.meaning() else {
+                continue;
+            };
+
+            let similar = self.similar(embedding, &affected)?;
+            // The result may be truncated, so the survivors are unknown.
+            if similar.len() == SURVIVORS_MAX {
+                continue;
+            }
+            for pattern in &similar {
+                self.add_covering(pattern, &mut related)?;
+            }
+            let tombstones = &self.tombstones;
+            updates.extend(tombstones.record_survivors(change, similar, &related, random()?));
+        }
+        Ok(updates)
+    }
+
+    /// Returns the patterns that may have the same meaning as `embedding`, except for `excluded`.
+    fn similar(
+        &self,
+        embedding: &[f32],
+        excluded: &BTreeSet<&PatternId>,
+    ) -> Result<Vec<Arc<Pattern>>> {
+        let is_included = |id: &PatternId| !excluded.contains(id);
+        let mut hits =
+            self.search
+                .similar(self.space, embedding, SURVIVORS_MAX, None, is_included)?;
+        let cosine_min = self.tombstones.threshold().cosine() - COSINE_TOLERANCE;
+        hits.retain(|(_, cosine)| f64::from(*cosine) > cosine_min);
+        Ok(hits.into_iter().map(|(hit, _)| Arc::new(hit)).collect())
+    }
+
+    /// Adds the tombstones that cover `pattern` to `related`. The verdict on `pattern` depends on
+    /// the other patterns that they cover, so those are looked up too.
+    fn add_covering(&self, pattern: &Arc<Pattern>, related: &mut Related) -> Result<()> {
+        for index in self.tombstones.covering(pattern) {
+            let mut found = vec![pattern.clone()];
+            if !related.contains_key(&index) {
+                let tombstone = &self.tombstones.all()[index].pattern;
+                let own = self.writer.get_readable(self.space, &tombstone.id)?;
+                found.extend(own.map(Arc::new));
+                if let Some(embedding) = &tombstone.embedding {
+                    found.extend(self.similar(embedding, &BTreeSet::new())?);
+                }
+            }
+
+            let patterns = related.entry(index).or_default();
+            for other in found {
+                let is_known = patterns.iter().any(|known| known.id == other.id);
+                if !is_known && self.tombstones.related(&other).contains(&index) {
+                    patterns.push(other);
+                }
+            }
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,118 @@
+//! Turns a pattern into what the search index stores about it. This step does not depend on the
+//! index, so it runs on many threads.
+
+use std::iter;
+
+use serde::{Deserialize, Serialize};
+
+use super::keys;
+use crate::model::codec::{digest, encode};
+use crate::model::{Digest, Metadata, Pattern, PatternId};
+use crate::search::text::words::{TermKind, visit_terms};
+
+/// The most episodes per pattern that are used for ranking. A pattern can cite thousands.
+const EPISODES_MAX: usize = 64;
+/// The shortest id suffix that is recognized as a hash: the length of a UUID's last group.
+const HASH_MIN: usize = 12;
+
+/// A tokenized pattern that has no document number yet.
+pub struct Document {
+    /// The keys of its posting lists, each preceded by its length in one byte.
+    keys: Vec<u8>,
+    /// Its encoded [`Row`].
+    pub row: Vec<u8>,
+    /// The word count plus 1, capped at 255.
+    pub length: u8,
+    pub embedding: Option<Vec<f32>>,
+}
+
+/// The stored fields of a document.
+#[derive(Serialize, Deserialize)]
+pub struct Row {
+    pub pattern: PatternId,
+    /// Digests of up to [`EPISODES_MAX`] episodes that the pattern cites.
+    pub episodes: Vec<Digest>,
+}
+
+impl Document {
+    pub fn new(pattern: Pattern) -> Self {
+        let text = searchable_text(&pattern);
+        let mut packed = Vec::with_capacity(2 * text.len());
+        let mut add_key = |prefix: &[u8], rest: &[u8]| {
+            let length = u8::try_from(prefix.len() + rest.len());
+            packed.push(length.expect("the longest key is a pair of truncated words"));
+            packed.extend_from_slice(prefix);
+            packed.extend_from_slice(rest);
+        };
+
+        add_key(&keys::pattern(&pattern.id), &[]);
+        let mut episodes = Vec::new();
+        for episode in &pattern.episodes {
+            let episode = digest(episode.as_str().as_bytes());
+            add_key(&keys::episode(episode), &[]);
+            if episodes.len() < EPISODES_MAX {
+                episodes.push(episode);
+            }
+        }
+        for field in pattern.metadata.iter().flat_map(Metadata::terms) {
+            add_key(&keys::metadata(&field), &[]);
+        }
+
+        let mut length = 1_u8;
+        visit_terms(&text, |kind, term| {
+            length = length.saturating_add(u8::from(kind == TermKind::Word));
+            add_key(&[keys::term_prefix(kind)], term.as_bytes());
+        });
+
+        Self {
+            keys: packed,
+            row: encode(&Row {
+                pattern: pattern.id,
+                episodes,
+            }),
+            length,
+            embedding: pattern.embedding,
+        }
+    }
+
+    /// Returns the keys of the posting lists that the document belongs in. Keys may repeat.
+    pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        let mut packed = self.keys.as_slice();
+        iter::from_fn(move || {
+            let length = packed.split_off_first()?;
+            packed.split_off(..usize::from(*length))
+        })
+    }
+}
+
+/// The text indexed for a pattern: its id (unless it ends in a hash), label and texts.
+fn searchable_text(pattern: &Pattern) -> String {
+    let label = pattern.label.as_ref().map_or("", |label| label.as_str());
+    let id = if is_hashed(&pattern.id) {
+        ""
+    } else {
+        pattern.id.as_str()
+    };
+
+    let mut combined = format!("{id} {label}");
+    for text in pattern.text.iter().chain(&pattern.other_texts) {
+        combined.push('\n');
+        combined.push_str(text.as_str());
+    }
+    combined
+}
+
+/// Whether `id` ends in a hexadecimal hash, which makes it useless as search text.
+fn is_hashed(id: &PatternId) -> bool {
+    let suffix = id
+        .as_str()
+        .rsplit(|c: char| !c.is_ascii_alphanumeric())
+        .next()
+        .unwrap_or_default();
+    let contains = |class: fn(&u8) -> bool| suffix.as_bytes().iter().any(class);
+    let is_hex = suffix.bytes().all(|byte| byte.is_ascii_hexdigit());
+    suffix.len() >= HASH_MIN
+        && is_hex
+        && contains(u8::is_ascii_digit)
+        && contains(u8::is_ascii_alphabetic)
+}

@@ -1,0 +1,34 @@
+//! What a store handle keeps in memory for each space: its view, and the counters of its feeds.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use crate::beliefs::BeliefCache;
+use crate::model::{Snapshot, SpaceName};
+use crate::writer::Cursor;
+
+/// The cached view of each space, empty until the first snapshot.
+pub type Views = Mutex<BTreeMap<SpaceName, Arc<Mutex<View>>>>;
+
+/// The cached patterns of one space.
+#[derive(Default)]
+pub struct View {
+    /// `patterns` reflects all changes before this cursor.
+    pub cursor: Option<Cursor>,
+    pub patterns: Snapshot,
+    /// The beliefs derived from `patterns`, built on first use.
+    pub belief_cache: Option<BeliefCache>,
+}
+
+/// Totals over the cached feeds of one space since this process opened the store. Returned by
+/// [`CachedFeed::counters`](crate::CachedFeed::counters).
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[non_exhaustive]
+pub struct FeedCounters {
+    /// Calls of [`CachedFeed::report`](crate::CachedFeed::report).
+    pub reports: u64,
+    /// Reports that failed, or in which a pattern was refused.
+    pub failures: u64,
+    /// Refused patterns, counted once per report.
+    pub refused_patterns: u64,
+}

@@ -1,0 +1,261 @@
+//! [`Store`]: a handle to a store that either this process or another one has open.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+use std::thread;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+
+use super::cached::{FeedCounters, Views};
+use crate::model::SpaceName;
+use crate::process::{self, Access, Call, Decoded, Local, NetworkCall, Status};
+use crate::writer::{Error, ErrorKind, Result, lock};
+
+/// Whether a handle may change the store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Mode {
+    ReadWrite,
+    ReadOnly,
+}
+
+/// How often an attached process checks whether the process that has the store open has exited.
+const OWNER_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The stores of this process, for [`Store::hand_over_all`].
+static STORES: Mutex<Vec<Weak<Inner>>> = Mutex::new(Vec::new());
+
+/// A handle to a replicated store of patterns.
+///
+/// Clones are cheap and refer to the same store, which closes when the last one is dropped. A
+/// [`Space`](crate::Space), [`Feed`](crate::Feed), [`Watch`](crate::Watch) or
+/// [`Monitor`](crate::Monitor) also keeps the store open, unless
+/// you call [`Store::close`]. Closing waits up to 1 s for calls from other processes.
+///
+/// Patterns are read and written through a [`Space`](crate::Space). [`Store::cluster`]
+/// connects the store to other nodes, and [`Store::maintenance`] verifies, repairs and compacts it.
+#[derive(Clone)]
+pub struct Store(Arc<Inner>);
+
+struct Inner {
+    access: Access,
+    mode: Mode,
+    /// Callback to run when this process reopens the store. See [`Store::after_hand_over`].
+    on_reopen: Mutex<Option<OpenCallback>>,
+    views: Arc<Views>,
+    feed_counters: Mutex<BTreeMap<SpaceName, FeedCounters>>,
+}
+
+type OpenCallback = Box<dyn FnOnce(&Store) + Send>;
+
+impl Store {
+    /// Creates an empty in-memory store. Its contents are lost when it is closed.
+    pub fn in_memory() -> Result<Self> {
+        Ok(Self::new(
+            Access::private(Local::in_memory()?),
+            Mode::ReadWrite,
+        ))
+    }
+
+    pub(crate) fn new(access: Access, mode: Mode) -> Self {
+        if let Some(directory) = access.folder() {
+            process::warn_about_conflicted_copies(&directory);
+        }
+
+        let views = Arc::<Views>::default();
+        if let Some(local) = access.local() {
+            let views = views.clone();
+            local
+                .writer
+                .on_drop(move |space| drop(lock(&views).remove(space)));
+        }
+
+        let store = Arc::new(Inner {
+            access,
+            mode,
+            on_reopen: Mutex::default(),
+            views,
+            feed_counters: Mutex::default(),
+        });
+
+        let mut stores = lock(&STORES);
+        stores.retain(|store| store.strong_count() > 0);
+        stores.push(Arc::downgrade(&store));
+        Self(store)
+    }
+
+    /// Releases all stores of this process while `suspended` runs, so that other processes can open
+    /// them, for example while this one is suspended by Ctrl-Z.
+    ///
+    /// Other threads that use the stores block during that time. Afterwards the stores behave as if
+    /// opened with [`OpenOptions::shared`](crate::OpenOptions::shared), and those that were
+    /// connected to peers reconnect.
+    ///
+    /// A store stays open if a call in progress takes more than 2 s.
+    pub fn hand_over_all(suspended: impl FnOnce()) {
+        let stores: Vec<Self> = lock(&STORES)
+            .iter()
+            .filter_map(Weak::upgrade)
+            .map(Self)
+            .collect();
+        let released: Vec<_> = stores
+            .iter()
+            .filter_map(|store| Some((store, store.0.access.hand_over()?)))
+            .collect();
+
+        suspended();
+
+        for (store, guard) in released {
+            drop(guard);
+            let on_reopen = lock(&store.0.on_reopen).take();
+            if let Some(callback) = on_reopen {
+                store.when_opened(callback);
+            }
+        }
+    }
+
+    /// Registers a callback to run when this process reopens the store after
+    /// [`Store::hand_over_all`].
+    #[cfg(feature = "net")]
+    pub(crate) fn after_hand_over(&self, call: impl FnOnce(&Self) + Send + 'static) {
+        *lock(&self.0.on_reopen) = Some(Box::new(call));
+    }
+
+    /// Returns `true` if this handle forwards its calls to another process that has the store open.
+    pub fn is_attached(&self) -> bool {
+        self.0.access.is_attached()
+    }
+
+    /// Returns the cached views of the spaces.
+    pub(super) fn views(&self) -> &Views {
+        &self.0.views
+    }
+
+    /// Returns the counters of a space, if this process has created a
+    /// [`CachedFeed`](crate::CachedFeed) for it.
+    pub(crate) fn feed_counters(&self, space: &SpaceName) -> Option<FeedCounters> {
+        lock(&self.0.feed_counters).get(space).copied()
+    }
+
+    /// Changes the counters of a space, which start at zero.
+    pub(crate) fn count(&self, space: &SpaceName, update: impl FnOnce(&mut FeedCounters)) {
+        update(
+            lock(&self.0.feed_counters)
+                .entry(space.clone())
+                .or_default(),
+        );
+    }
+
+    /// Returns the local store if this process has it open.
+    pub(crate) fn local(&self) -> Option<Arc<Local>> {
+        self.0.access.local()
+    }
+
+    pub(crate) fn access(&self) -> &Access {
+        &self.0.access
+    }
+
+    /// Runs `call` as soon as this process has the store open.
+    ///
+    /// If it already does, `call` runs immediately. For a shared store, `call` runs on a background
+    /// thread after this process has taken over. It never runs if the store is closed first.
+    pub fn when_opened(&self, call: impl FnOnce(&Self) + Send + 'static) {
+        if self.local().is_some() {
+            return call(self);
+        }
+
+        let store = Arc::downgrade(&self.0);
+        let wait = move || {
+            while let Some(store) = Weak::upgrade(&store).map(Self) {
+                // Any call takes over the store if the other process has exited.
+                let is_closed = store
+                    .spaces()
+                    .is_err_and(|error| error.kind() == ErrorKind::Closed);
+                if store.local().is_some() {
+                    return call(&store);
+                }
+                if is_closed {
+                    return;
+                }
+                drop(store);
+                thread::sleep(OWNER_POLL_INTERVAL);
+            }
+        };
+
+        if let Err(error) = thread::Builder::new()
+            .name("consilience-wait".into())
+            .spawn(wait)
+        {
+            tracing::warn!(%error, "cannot wait for the process that has the store open");
+        }
+    }
+
+    /// Closes the store, including all clones and every other handle that uses it.
+    ///
+    /// Calls in progress on other threads finish first, except that those waiting for changes fail
+    /// with [`ErrorKind::Closed`]. All later calls fail too.
+    pub fn close(&self) {
+        self.0.access.close();
+    }
+
+    /// Returns the names of all spaces.
+    pub fn spaces(&self) -> Result<Vec<SpaceName>> {
+        self.call(&Call::Spaces)
+    }
+
+    /// Returns a summary of the store's contents and health.
+    pub fn status(&self) -> Result<Status> {
+        let mut status: Status = self.call(&Call::Status)?;
+        status.is_read_only |= self.0.mode == Mode::ReadOnly;
+        Ok(status)
+    }
+
+    /// Runs a call in the process that has the store open, which may be this one.
+    pub(crate) fn call<T: process::FromReply>(&self, call: &Call) -> Result<T> {
+        if changes_store(call) {
+            self.check_mode()?;
+        }
+        self.0.access.call(call)
+    }
+
+    /// Like [`Store::call`], for a call that the network handles.
+    pub(crate) fn network<T: DeserializeOwned + 'static>(&self, call: &NetworkCall) -> Result<T> {
+        self.call(&Call::Network(call.clone()))
+            .map(|Decoded(value)| value)
+    }
+
+    /// Fails if this handle was opened with [`OpenOptions::read_only`](crate::OpenOptions::read_only).
+    pub(crate) fn check_mode(&self) -> Result<()> {
+        match self.0.mode {
+            Mode::ReadWrite => Ok(()),
+            Mode::ReadOnly => Err(Error::new(
+                ErrorKind::ReadOnly,
+                "the store was opened as read-only",
+            )),
+        }
+    }
+}
+
+/// Whether a read-only handle must refuse the call.
+fn changes_store(call: &Call) -> bool {
+    match call {
+        // A ticket grants write access, so `Invite` is refused too.
+        Call::Network(call) => !matches!(
+            call,
+            NetworkCall::Addresses
+                | NetworkCall::Admission
+                | NetworkCall::Decisions
+                | NetworkCall::Erased(_)
+                | NetworkCall::FindPeer(_)
+                | NetworkCall::PeerId
+                | NetworkCall::Peers
+                | NetworkCall::Placement
+                | NetworkCall::Replicas
+                | NetworkCall::SpaceFilter
+                | NetworkCall::WaitInSync(_)
+        ),
+        Call::Compare(_, rows) => !rows.is_empty(),
+        Call::Erasures => false,
+        _ => call.is_write(),
+    }
+}

@@ -1,0 +1,169 @@
+//! The content that a tombstone holds: the embedding of the removed pattern and, after
+//! [`Trash::put`](crate::Trash::put), its label, text and metadata.
+//!
+//! The kept content lasts until the pattern is written again, or until it expires after 90 days.
+
+use std::collections::BTreeSet;
+
+use super::marker::{Family, Marker};
+use crate::model::{
+    Change, Embedding, Entries, EpisodeId, Invalid, Label, NewDescription, Observation, Pattern,
+    PatternId, Ratio, Summary,
+};
+
+/// The most episodes per tombstone update. Even the longest ids then fit into one event. The number
+/// is even, so that a reported episode and its round are never split.
+const UPDATE_SIZE: usize = 8192;
+
+/// Placeholder label of a tombstone that has no real one. Omitting the label would require disk
+/// format 2.
+const PLACEHOLDER_LABEL: &str = "removed";
+
+/// The label of a tombstone, unless it is the placeholder.
+pub fn real_label(tombstone: &Pattern) -> Option<&Label> {
+    tombstone
+        .label
+        .as_ref()
+        .filter(|label| **label != PLACEHOLDER_LABEL || has_marker(tombstone, Marker::KeptLabel))
+}
+
+/// The embedding of the removed pattern. The tombstone of a kept pattern that had none can still
+/// hold one from an earlier removal.
+pub fn real_embedding(tombstone: &Pattern) -> Option<&Vec<f32>> {
+    let is_from_earlier = has_marker(tombstone, Marker::KeptWithoutEmbedding);
+    tombstone.embedding.as_ref().filter(|_| !is_from_earlier)
+}
+
+/// Returns the tombstone update that keeps the content of a pattern, along with when and by whom it
+/// was removed.
+pub fn keep_content(pattern: &Pattern, at: u64, by: &str) -> Result<Change, Invalid> {
+    let mut markers = BTreeSet::from([Marker::Kept { at, by }.to_episode()?]);
+    if pattern.embedding.is_none() {
+        markers.insert(Marker::KeptWithoutEmbedding.to_episode()?);
+    }
+    if pattern.label.as_ref().map(Label::as_str) == Some(PLACEHOLDER_LABEL) {
+        markers.insert(Marker::KeptLabel.to_episode()?);
+    }
+
+    let mut observation = tombstone_observation(pattern, markers, pattern.label.clone());
+    if pattern.label.is_some() || pattern.text.is_some() || pattern.metadata.is_some() {
+        let description = observation.description.get_or_insert_default();
+        description.label = pattern.label.clone().or(Label::new(PLACEHOLDER_LABEL).ok());
+        description.text.clone_from(&pattern.text);
+        description.metadata.clone_from(&pattern.metadata);
+    }
+
+    if let Some((description, values)) = observation.description.as_mut().zip(pattern.meaning()) {
+        // Keep full precision for an exact restore. Other tombstones quantize the embedding to a
+        // quarter of the size.
+        description.embedding = Some(Embedding::f32(values)?);
+    }
+
+    let mean = |summary: Option<Summary>| Ratio::new(summary?.mean).ok();
+    observation.opinion =
+        mean(pattern.strength).map(|strength| (mean(pattern.confidence), strength));
+    Ok(Change::Observe(observation))
+}
+
+/// Returns the changes that rewrite a tombstone without the kept label and text. Empty if it keeps
+/// none.
+pub fn without_text(tombstone: &Pattern) -> Vec<Change> {
+    let mut episodes = tombstone.episodes.clone();
+    episodes.retain(|episode| !Family::Kept.contains(episode));
+    if episodes.len() == tombstone.episodes.len() {
+        return Vec::new();
+    }
+
+    let mut updates = vec![Change::Remove(tombstone.id.clone())];
+    updates.extend(observe(tombstone, episodes));
+    updates
+}
+
+/// Builds an observation that adds `episodes` to the tombstone of `pattern`. If the pattern has an
+/// embedding, it is included in quantized form, with `label`.
+pub fn tombstone_observation(
+    pattern: &Pattern,
+    episodes: BTreeSet<EpisodeId>,
+    label: Option<Label>,
+) -> Observation {
+    let embedding = pattern
+        .meaning()
+        .and_then(|values| Embedding::int8(values).ok());
+    let description = embedding.map(|embedding| NewDescription {
+        label: label.or(Label::new(PLACEHOLDER_LABEL).ok()),
+        embedding: Some(embedding),
+        ..NewDescription::default()
+    });
+
+    let pattern = pattern.id.clone();
+    Observation {
+        pattern,
+        episodes,
+        description,
+        opinion: None,
+        weight: None,
+        at: None,
+    }
+}
+
+/// Like [`cite`], but also writes the embedding of `pattern` to its tombstone.
+pub fn observe(pattern: &Pattern, episodes: impl IntoIterator<Item = EpisodeId>) -> Vec<Change> {
+    let mut episodes = episodes.into_iter();
+    let first = episodes.by_ref().take(UPDATE_SIZE).collect();
+    let mut updates = vec![Change::Observe(tombstone_observation(pattern, first, None))];
+    updates.extend(cite(&pattern.id, episodes));
+    updates
+}
+
+/// Returns the updates that add old episodes or markers to a tombstone.
+pub fn cite(id: &PatternId, episodes: impl IntoIterator<Item = EpisodeId>) -> Vec<Change> {
+    let episodes = Vec::from_iter(episodes);
+    let update = |chunk: &[EpisodeId]| Change::Cite(id.clone(), chunk.iter().cloned().collect());
+    episodes.chunks(UPDATE_SIZE).map(update).collect()
+}
+
+/// Returns the changes that delete the kept content from the tombstone `id`, which has these
+/// `entries`. `tombstone` is `None` if it cannot be read.
+///
+/// Only the entries that hold the content are undone. Rewriting the whole tombstone would recreate
+/// it if another node has concurrently erased it.
+pub fn expire(id: &PatternId, entries: &Entries, tombstone: Option<&Pattern>) -> [Change; 2] {
+    let is_kept = |episode: &EpisodeId| Family::Kept.contains(episode);
+    let mut dots = BTreeSet::new();
+    let mut episodes = BTreeSet::new();
+    for (dot, entry) in entries.iter() {
+        let has_content = entry.description.is_some() || entry.opinion.is_some();
+        if has_content || entry.episodes.iter().any(is_kept) {
+            dots.insert(dot.clone());
+            episodes.extend(entry.episodes.iter().filter(|id| !is_kept(id)).cloned());
+        }
+    }
+
+    // The undo also drops the episodes and the embedding in those entries. Write them back, because
+    // feeds need them to suppress the pattern.
+    let rewrite = match tombstone {
+        Some(tombstone) => Change::Observe(tombstone_observation(tombstone, episodes, None)),
+        None => Change::Cite(id.clone(), episodes),
+    };
+    [Change::Undo(id.clone(), dots), rewrite]
+}
+
+/// Returns the update that gives a tombstone the label that an engine has reported, or `None` if
+/// the tombstone needs no label.
+pub fn add_label(tombstone: &Pattern, label: &Label) -> Option<Change> {
+    // Undoing `Trash::put` must restore the pattern unchanged, so its label is never replaced.
+    let is_kept = || {
+        tombstone
+            .episodes
+            .iter()
+            .any(|id| Family::Kept.contains(id))
+    };
+    let needs_label =
+        tombstone.embedding.is_some() && real_label(tombstone).is_none() && !is_kept();
+    let observation = || tombstone_observation(tombstone, BTreeSet::new(), Some(label.clone()));
+    needs_label.then(|| Change::Observe(observation()))
+}
+
+fn has_marker(tombstone: &Pattern, marker: Marker) -> bool {
+    tombstone.episodes.contains(marker.to_string().as_str())
+}

@@ -1,0 +1,185 @@
+//! What the verdicts mean for stored patterns, and how those patterns appear to readers.
+//!
+//! Everything here is a function of the patterns and the tombstones, so all nodes that have the
+//! same data agree.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::index::{Entry, TombstoneIndex};
+use super::marker::id_digest;
+use super::verdict::{Candidate, Cover, Judgement, Verdict, judge};
+use crate::model::{EpisodeId, Pattern, PatternId};
+
+/// The stored patterns that are [related](TombstoneIndex::related) to each tombstone, keyed by the
+/// tombstone's index. The pattern with the id of the tombstone comes first.
+pub type Related = BTreeMap<usize, Vec<Arc<Pattern>>>;
+
+/// The patterns that readers do not see as stored. `None` hides a pattern.
+pub type Overrides = BTreeMap<PatternId, Option<Arc<Pattern>>>;
+
+/// A stored pattern that tombstones count against.
+pub struct Suspect {
+    /// The pattern.
+    pub pattern: Arc<Pattern>,
+    /// The indices of the tombstones.
+    pub tombstones: Vec<usize>,
+    /// Never [`Verdict::Unaffected`].
+    pub verdict: Verdict,
+}
+
+impl TombstoneIndex {
+    /// Calls [`judge`] with the tombstones at these indices, and the patterns in `related` that
+    /// they cover.
+    pub fn judge<'a>(
+        &'a self,
+        tombstones: &[usize],
+        related: &'a Related,
+        candidate: Candidate<'a>,
+    ) -> Judgement<'a> {
+        let covers = tombstones.iter().map(|index| self.cover(*index, related));
+        judge(&covers.collect::<Vec<_>>(), candidate)
+    }
+
+    /// Like [`TombstoneIndex::judge`], but only with the evidence that the tombstones record.
+    pub(super) fn judge_recorded(&self, tombstones: &[usize]) -> Judgement<'_> {
+        static NONE: Related = Related::new();
+        self.judge(tombstones, &NONE, Candidate::WithoutEvidence)
+    }
+
+    pub(super) fn cover<'a>(&'a self, index: usize, related: &'a Related) -> Cover<'a> {
+        let entry = &self.all()[index];
+        let covered = entry.covered(related.get(&index).map_or(&[], Vec::as_slice));
+        Cover {
+            id: &entry.pattern.id,
+            tombstone: &entry.record,
+            patterns: covered.into_iter().map(Arc::as_ref).collect(),
+        }
+    }
+
+    /// Judges the patterns in `related`, and returns those that are not unaffected.
+    pub fn suspects(&self, related: &Related) -> BTreeMap<PatternId, Suspect> {
+        let mut covering = BTreeMap::<&PatternId, (&Arc<Pattern>, Vec<usize>)>::new();
+        for (index, patterns) in related {
+            if !self.cover(*index, related).is_in_force() {
+                continue;
+            }
+            for pattern in self.all()[*index].covered(patterns) {
+                let (_, tombstones) = covering.entry(&pattern.id).or_insert((pattern, Vec::new()));
+                tombstones.push(*index);
+            }
+        }
+
+        let mut suspects = BTreeMap::new();
+        for (id, (pattern, tombstones)) in covering {
+            let candidate = Candidate::Stored(&pattern.episodes);
+            let suspect = Suspect {
+                pattern: pattern.clone(),
+                verdict: self.judge(&tombstones, related, candidate).verdict,
+                tombstones,
+            };
+            suspects.insert(id.clone(), suspect);
+        }
+        suspects
+    }
+
+    /// Returns the patterns as they would be after undoing the automatic writes that recreate a
+    /// removed pattern or re-add a retracted episode. Omits those that would not change.
+    pub fn overrides(
+        &self,
+        related: &Related,
+        suspects: &BTreeMap<PatternId, Suspect>,
+    ) -> Overrides {
+        let mut overrides = Overrides::new();
+        for (id, suspect) in suspects {
+            if suspect.verdict.hides() {
+                overrides.insert(id.clone(), manual_opinion(&suspect.pattern));
+            }
+        }
+
+        for (index, patterns) in related {
+            for pattern in patterns {
+                let readded = self.all()[*index].readded(pattern);
+                if readded.is_empty() {
+                    continue;
+                }
+                let visible = overrides
+                    .entry(pattern.id.clone())
+                    .or_insert_with(|| Some(pattern.clone()));
+                if let Some(visible) = visible {
+                    let episodes = &mut Arc::make_mut(visible).episodes;
+                    episodes.retain(|episode| !readded.contains(episode));
+                }
+                visible.take_if(|visible| is_empty(visible));
+            }
+        }
+        overrides
+    }
+}
+
+impl Entry {
+    /// Returns the patterns that the tombstone covers, among those that are related to it.
+    pub fn covered<'a>(&self, related: &'a [Arc<Pattern>]) -> Vec<&'a Arc<Pattern>> {
+        related
+            .iter()
+            .filter(|pattern| self.covers(pattern))
+            .collect()
+    }
+
+    /// Returns the retracted episodes that engines have added to a related pattern.
+    fn readded(&self, pattern: &Pattern) -> BTreeSet<EpisodeId> {
+        let mut episodes = self.retracted_in(pattern);
+        episodes.retain(|episode| !pattern.sources.is_cited_manually(episode));
+        episodes
+    }
+
+    /// Returns the retracted episodes that a related pattern cites, whoever added them.
+    pub(super) fn retracted_in(&self, pattern: &Pattern) -> BTreeSet<EpisodeId> {
+        let record = &self.record;
+        let is_exempt = || {
+            let survivors = &record.citing_survivors;
+            survivors.is_empty() || survivors.contains(&id_digest(&pattern.id))
+        };
+        if record.retracted.is_empty() || (self.pattern.id != pattern.id && is_exempt()) {
+            return BTreeSet::new();
+        }
+
+        pattern
+            .episodes
+            .iter()
+            .filter(|episode| record.is_retracted(episode))
+            .cloned()
+            .collect()
+    }
+}
+
+/// Returns what remains of a suppressed pattern: its opinions, if any of them is manual.
+fn manual_opinion(pattern: &Pattern) -> Option<Arc<Pattern>> {
+    pattern.sources.manual_episodes.as_ref()?;
+    let mut remainder = Pattern {
+        id: pattern.id.clone(),
+        episodes: BTreeSet::new(),
+        confidence: pattern.confidence,
+        strength: pattern.strength,
+        label: None,
+        embedding: None,
+        is_conflict: false,
+        observed_at: pattern.observed_at,
+        text: None,
+        other_texts: Vec::new(),
+        metadata: None,
+        sources: Box::default(),
+    };
+    let opinions = &pattern.sources.opinions;
+    remainder.sources.opinions.clone_from(opinions);
+    Some(Arc::new(remainder))
+}
+
+fn is_empty(pattern: &Pattern) -> bool {
+    pattern.episodes.is_empty()
+        && pattern.sources.opinions.is_empty()
+        && pattern.label.is_none()
+        && pattern.embedding.is_none()
+        && pattern.text.is_none()
+        && pattern.metadata.is_none()
+}

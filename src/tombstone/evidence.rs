@@ -1,0 +1,284 @@
+//! How feeds record evidence in tombstones.
+//!
+//! An episode is new only if a tombstone records it as such, and only a node that holds the
+//! tombstone can record it. What engines wrote before their node knew of the removal is added to
+//! the old evidence. Each method changes the index, and queues the matching updates for
+//! [`TombstoneIndex::take_updates`].
+
+use std::collections::BTreeSet;
+
+use super::content::{add_label, cite};
+use super::coverage::{Related, Suspect};
+use super::index::TombstoneIndex;
+use super::marker::{Marker, id_digest, is_marker};
+use super::updates::markers;
+use super::verdict::{Candidate, Verdict};
+use crate::model::{Change, EPISODES_MAX, EpisodeId, Label, Observation, PatternId};
+
+/// Feeds let a tombstone grow to this many episodes and markers. The rest is left for manual
+/// changes, and for what other nodes record concurrently.
+const SIZE_MAX: usize = EPISODES_MAX - 1024;
+/// Repeated reports of old episodes are recorded only up to this size, so that they do not take
+/// the capacity that new evidence needs.
+const SIZE_MAX_FOR_REPEATS: usize = EPISODES_MAX / 4;
+/// Even a full tombstone records this many reported episodes, so that its pattern is listed as
+/// suppressed and can be restored.
+const SAMPLE_SIZE: usize = 8;
+
+/// What a feed stores of a report.
+pub enum Admission {
+    /// Everything, because no tombstone counts against the report.
+    All,
+    /// Only these episodes: all new evidence, including that of earlier reports.
+    Only(BTreeSet<EpisodeId>),
+    /// Nothing.
+    Nothing,
+}
+
+impl TombstoneIndex {
+    /// Judges a report, and records its episodes in the first of the tombstones that count against
+    /// it. A tombstone without a label takes `label`, unless the pattern returns.
+    pub fn admit(
+        &mut self,
+        tombstones: &[usize],
+        related: &Related,
+        reported: &BTreeSet<EpisodeId>,
+        label: Option<&Label>,
+    ) -> Admission {
+        let mut tombstones = tombstones.to_vec();
+        tombstones.retain(|index| self.cover(*index, related).is_in_force());
+        let Some(&first) = tombstones.first() else {
+            return Admission::All;
+        };
+
+        let reported = self.without_unconfirmed(&tombstones, reported);
+        let judgement = self.judge(&tombstones, related, Candidate::Reported(&reported));
+        let verdict = judgement.verdict;
+        let new: BTreeSet<EpisodeId> = judgement.new.into_iter().cloned().collect();
+
+        let is_unrecorded = |episode: &&EpisodeId| {
+            let is_recorded = |index: &usize| self.all()[*index].record.reported.contains(*episode);
+            !tombstones.iter().any(is_recorded)
+        };
+        let unrecorded: Vec<_> = new.iter().filter(is_unrecorded).collect();
+        if verdict.hides() {
+            let repeats: Vec<_> = reported.difference(&new).filter(is_unrecorded).collect();
+            self.record(first, unrecorded, SIZE_MAX, label);
+            self.record(first, repeats, SIZE_MAX_FOR_REPEATS, label);
+            return Admission::Nothing;
+        }
+
+        // Recording continues after the return, because old evidence can still arrive.
+        self.record(first, unrecorded, SIZE_MAX, None);
+        if self.judge_recorded(&[first]).verdict.hides() {
+            // The other tombstones may not cover the pattern that returns.
+            self.record(first, &new, SIZE_MAX, None);
+        }
+        // Readers only count what the tombstones could hold.
+        let as_stored = self.judge(&tombstones, related, Candidate::Stored(&new));
+        if as_stored.verdict.hides() {
+            Admission::Nothing
+        } else {
+            Admission::Only(new)
+        }
+    }
+
+    /// Like [`TombstoneIndex::admit`], for a feed that matches by id.
+    pub fn admit_by_id(
+        &mut self,
+        tombstones: &[usize],
+        related: &Related,
+        report: &Observation,
+    ) -> Admission {
+        // The tombstones do not cover a pattern that returns under another id. If they recorded its
+        // evidence, the removed pattern would return too.
+        if self.active_position(&report.pattern).is_none() && !self.is_by_meaning() {
+            let judgement = self.judge(tombstones, related, Candidate::Reported(&report.episodes));
+            if judgement.verdict == Verdict::Returned {
+                let new = judgement.new.into_iter().cloned().collect();
+                for index in tombstones {
+                    let id = &self.all()[*index].pattern.id;
+                    let updates = cite(id, Marker::Renamed.to_episode());
+                    self.pending_updates.extend(updates);
+                }
+                return Admission::Only(new);
+            }
+        }
+        self.admit(tombstones, related, &report.episodes, report.label())
+    }
+
+    /// Returns the change that undoes a hidden pattern, and adds its episodes to the old evidence.
+    pub fn undo(&mut self, suspect: &Suspect) -> Change {
+        let pattern = &suspect.pattern;
+        self.add_old_evidence(
+            &suspect.tombstones,
+            &pattern.episodes,
+            pattern.label.as_ref(),
+        );
+        self.record_undo(&suspect.tombstones, &pattern.id);
+        Change::Undo(pattern.id.clone(), BTreeSet::new())
+    }
+
+    /// Leaves an unconfirmed pattern to the nodes that wrote it. Until its tombstones are
+    /// reconciled again, reports of its episodes are not recorded.
+    pub fn defer(&mut self, suspect: &Suspect) {
+        for index in &suspect.tombstones {
+            let tombstone = self.all()[*index].pattern.id.clone();
+            let unconfirmed = self.unconfirmed.entry(tombstone).or_default();
+            unconfirmed.push(suspect.pattern.clone());
+        }
+    }
+
+    /// Whether the pattern `id` was [deferred](TombstoneIndex::defer).
+    pub fn is_deferred(&self, id: &PatternId) -> bool {
+        let mut unconfirmed = self.unconfirmed.values().flatten();
+        unconfirmed.any(|pattern| pattern.id == *id)
+    }
+
+    /// Prepares a tombstone for being reconciled again.
+    pub fn start_reconciling(&mut self, index: usize) {
+        let id = self.all()[index].pattern.id.clone();
+        self.unconfirmed.remove(&id);
+        self.hand_over_outdated(index);
+    }
+
+    /// Adds episodes that were written without knowledge of the removal to the old evidence of the
+    /// first tombstone, except for those that are already recorded.
+    fn add_old_evidence(
+        &mut self,
+        tombstones: &[usize],
+        episodes: &BTreeSet<EpisodeId>,
+        label: Option<&Label>,
+    ) {
+        let Some(&first) = tombstones.first() else {
+            return;
+        };
+        let is_unknown = |episode: &&EpisodeId| {
+            let mut records = tombstones.iter().map(|index| &self.all()[*index].record);
+            !is_marker(episode)
+                && !records.any(|record| {
+                    record.removed.contains(*episode) || record.reported.contains(*episode)
+                })
+        };
+        let available = SIZE_MAX.saturating_sub(self.all()[first].size);
+        let unknown = episodes.iter().filter(is_unknown).take(available);
+        let unknown: BTreeSet<EpisodeId> = unknown.cloned().collect();
+
+        let tombstone = self.entry_mut(first);
+        tombstone.size += unknown.len();
+        tombstone.record.removed.extend(unknown.iter().cloned());
+        let updates = cite(&tombstone.pattern.id, unknown);
+        self.pending_updates.extend(updates);
+
+        let removed = &self.all()[first].record.removed;
+        let repeats = episodes & removed;
+        self.record(first, &repeats, SIZE_MAX_FOR_REPEATS, label);
+    }
+
+    /// Records in the first of the tombstones that the pattern `id` is about to be undone, unless
+    /// the pattern has a tombstone of its own.
+    fn record_undo(&mut self, tombstones: &[usize], id: &PatternId) {
+        let Some(&first) = tombstones
+            .first()
+            .filter(|_| self.active_position(id).is_none())
+        else {
+            return;
+        };
+        let tombstone = self.entry_mut(first);
+        let id = id_digest(id);
+        if tombstone.size < SIZE_MAX && tombstone.record.undone.insert(id) {
+            tombstone.size += 1;
+            let updates = cite(&tombstone.pattern.id, Marker::Undone(id).to_episode());
+            self.pending_updates.extend(updates);
+        }
+    }
+
+    /// Adds what a tombstone recorded without knowledge of a later removal under another id to the
+    /// old evidence of that removal, so that it stays old whichever tombstones are pooled.
+    fn hand_over_outdated(&mut self, index: usize) {
+        let record = &self.all()[index].record;
+        if !record.is_active() || !record.has_successors() {
+            return;
+        }
+
+        for successor in 0..self.all().len() {
+            let tombstone = &self.all()[successor];
+            if !tombstone.record.is_active() {
+                continue;
+            }
+            let outdated = self.all()[index].record.outdated_by(&tombstone.pattern.id);
+            let unknown = outdated.filter(|episode| {
+                !is_marker(episode) && !tombstone.record.removed.contains(*episode)
+            });
+            let available = SIZE_MAX.saturating_sub(tombstone.size) / 2;
+            let unknown: BTreeSet<EpisodeId> = unknown.take(available).cloned().collect();
+
+            let tombstone = self.entry_mut(successor);
+            // These episodes are not restored along with the pattern.
+            let earlier = markers(Marker::Earlier, &unknown).into_iter();
+            let updates = cite(
+                &tombstone.pattern.id,
+                earlier.chain(unknown.iter().cloned()),
+            );
+            tombstone.size += 2 * unknown.len();
+            tombstone.record.removed.extend(unknown);
+            self.pending_updates.extend(updates);
+        }
+    }
+
+    /// Skips the episodes of unconfirmed patterns, whose authors may yet declare them old.
+    fn without_unconfirmed(
+        &self,
+        tombstones: &[usize],
+        episodes: &BTreeSet<EpisodeId>,
+    ) -> BTreeSet<EpisodeId> {
+        let unconfirmed: Vec<_> = tombstones
+            .iter()
+            .filter_map(|index| self.unconfirmed.get(&self.all()[*index].pattern.id))
+            .flatten()
+            .collect();
+        let is_unconfirmed = |episode| {
+            unconfirmed
+                .iter()
+                .any(|pattern| pattern.episodes.contains(episode))
+        };
+        episodes
+            .iter()
+            .filter(|episode| !is_unconfirmed(*episode))
+            .cloned()
+            .collect()
+    }
+
+    /// Records episodes as reported, until the tombstone has `size_max` episodes and markers.
+    fn record<'a>(
+        &mut self,
+        index: usize,
+        episodes: impl IntoIterator<Item = &'a EpisodeId>,
+        size_max: usize,
+        label: Option<&Label>,
+    ) {
+        let tombstone = self.entry_mut(index);
+        let cost = tombstone.record.markers_per_episode();
+        let recorded = &tombstone.record.reported;
+        let sample = SAMPLE_SIZE
+            .saturating_sub(recorded.len())
+            .min(EPISODES_MAX.saturating_sub(tombstone.size) / cost);
+        let available = (size_max.saturating_sub(tombstone.size) / cost).max(sample);
+        // The longest ids do not fit into a marker.
+        let can_record =
+            |episode: &EpisodeId| Marker::Reported(episode.as_str()).to_episode().is_ok();
+        let episodes = episodes
+            .into_iter()
+            .filter(|episode| can_record(episode) && !recorded.contains(*episode));
+        let episodes: Vec<EpisodeId> = episodes.take(available).cloned().collect();
+        if episodes.is_empty() {
+            return;
+        }
+
+        tombstone.size += cost * episodes.len();
+        let added = tombstone.record.add_reported(episodes);
+        let mut updates = cite(&tombstone.pattern.id, added);
+        updates.extend(label.and_then(|label| add_label(&tombstone.pattern, label)));
+        self.pending_updates.extend(updates);
+    }
+}

@@ -1,0 +1,285 @@
+//! [`TombstoneIndex`]: the tombstones of a space in memory, and which of them apply to a pattern or
+//! a report (rules 2 to 4 of the [parent module](super)).
+//!
+//! Lookups return indices into [`TombstoneIndex::all`], which stay valid until the next rebuild.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::marker::{BY_MEANING, id_digest};
+use super::record::Tombstone;
+use super::threshold::Threshold;
+use crate::model::similarity::{Neighbor, cosine_to_dot, quantize, similarity};
+use crate::model::{self, Change, Digest, EpisodeId, Pattern, PatternId, Snapshot};
+
+/// An upper bound on the error that quantizing an embedding to bytes adds to a similarity.
+const QUANTIZATION_ERROR: i32 = 1 << 20;
+
+/// The tombstones of one space.
+#[derive(Default)]
+pub struct TombstoneIndex {
+    /// The snapshot from which the index was built, or `None` if there is no tombstone space.
+    snapshot: Option<Snapshot>,
+    /// Ordered by id.
+    all: Vec<Entry>,
+    by_episode: BTreeMap<EpisodeId, Vec<usize>>,
+    by_retracted: BTreeMap<Digest, Vec<usize>>,
+    /// Updates that are applied to the index, but have not been written yet.
+    pub(super) pending_updates: Vec<Change>,
+    /// The unconfirmed patterns of other nodes that each tombstone covered when it was reconciled.
+    pub(super) unconfirmed: BTreeMap<PatternId, Vec<Arc<Pattern>>>,
+}
+
+/// The tombstone of one pattern.
+pub struct Entry {
+    /// The tombstone as it is stored.
+    pub pattern: Arc<Pattern>,
+    /// The decoded episodes and markers.
+    pub record: Tombstone,
+    /// The number of episodes and markers, including those in pending updates.
+    pub(super) size: usize,
+    /// The quantized embedding, or empty if there is none.
+    embedding: Vec<i16>,
+    /// See [`Tombstone::threshold`]. Never lower than the threshold of the space.
+    pub(super) threshold: Threshold,
+}
+
+impl TombstoneIndex {
+    /// Indexes a snapshot of the tombstone space, which may not exist.
+    pub fn new(snapshot: Option<Snapshot>) -> Self {
+        let mut index = Self::default();
+        index.rebuild(snapshot);
+        index
+    }
+
+    /// Rebuilds the index from a snapshot of the tombstone space. Returns `false` if the index was
+    /// already built from that snapshot.
+    pub fn rebuild(&mut self, snapshot: Option<Snapshot>) -> bool {
+        if snapshot.as_ref().map(Arc::as_ptr) == self.snapshot.as_ref().map(Arc::as_ptr) {
+            return false;
+        }
+
+        self.all.clear();
+        self.by_episode.clear();
+        self.by_retracted.clear();
+        let threshold = Threshold::of_space(snapshot.as_ref());
+        let patterns = snapshot.iter().flat_map(|snapshot| snapshot.values());
+        for (index, pattern) in patterns.enumerate() {
+            let record = Tombstone::read(pattern);
+            for episode in record.removed.iter().filter(|_| record.is_active()) {
+                self.by_episode
+                    .entry(episode.clone())
+                    .or_default()
+                    .push(index);
+            }
+            for episode in &record.retracted {
+                self.by_retracted.entry(*episode).or_default().push(index);
+            }
+            let embedding = pattern
+                .embedding
+                .as_deref()
+                .map(quantize)
+                .unwrap_or_default();
+            self.all.push(Entry {
+                pattern: pattern.clone(),
+                threshold: record.threshold(pattern, threshold),
+                record,
+                size: pattern.episodes.len(),
+                embedding,
+            });
+        }
+        self.snapshot = snapshot;
+        true
+    }
+
+    /// Returns all tombstones. The other methods return indices into this slice.
+    pub fn all(&self) -> &[Entry] {
+        &self.all
+    }
+
+    /// Returns a tombstone, in order to apply a pending update to it.
+    pub(super) fn entry_mut(&mut self, index: usize) -> &mut Entry {
+        &mut self.all[index]
+    }
+
+    /// Returns the updates that have not been written yet. The caller must write them, or discard
+    /// the index.
+    pub fn take_updates(&mut self) -> Vec<Change> {
+        std::mem::take(&mut self.pending_updates)
+    }
+
+    /// Returns the belief threshold of the space.
+    pub fn threshold(&self) -> Threshold {
+        Threshold::of_space(self.snapshot.as_ref())
+    }
+
+    /// Returns `true` if any node has a feed that matches this space's patterns by meaning.
+    pub fn is_by_meaning(&self) -> bool {
+        self.snapshot
+            .as_ref()
+            .is_some_and(|snapshot| snapshot.contains_key(BY_MEANING))
+    }
+
+    /// Returns the markers that record each time an application restored the pattern.
+    pub fn restored(&self, id: &PatternId) -> BTreeSet<EpisodeId> {
+        self.position(id)
+            .map(|index| self.all[index].record.restored.clone())
+            .unwrap_or_default()
+    }
+
+    /// Returns the index of a pattern's tombstone, whether active or not.
+    pub fn position(&self, id: &PatternId) -> Option<usize> {
+        self.all
+            .binary_search_by(|tombstone| tombstone.pattern.id.cmp(id))
+            .ok()
+    }
+
+    /// Returns the index of a pattern's tombstone if it is active.
+    pub fn active_position(&self, id: &PatternId) -> Option<usize> {
+        self.position(id)
+            .filter(|index| self.all[*index].record.is_active())
+    }
+
+    /// Returns the tombstones that apply to an observation in a feed that matches by id: its own,
+    /// followed by the active ones that cite one of its episodes and have the same meaning. A
+    /// pattern that exists is only subject to its own.
+    pub fn applicable_by_id(&self, new: &model::Observation, exists: bool) -> Vec<usize> {
+        let own = self.active_position(&new.pattern);
+        let sharing = new
+            .episodes
+            .iter()
+            .filter_map(|episode| self.by_episode.get(episode));
+        let mut sharing: BTreeSet<usize> = sharing.flatten().copied().collect();
+        sharing.retain(|index| !exists && Some(*index) != own);
+        if !sharing.is_empty() {
+            let embedding = quantize(&new.embedding().unwrap_or_default());
+            sharing.retain(|index| self.all[*index].similarity(&embedding).is_some());
+        }
+        own.into_iter().chain(sharing).collect()
+    }
+
+    /// Returns the similarity and index of each active tombstone with the same meaning.
+    pub fn similar(&self, embedding: &[f32]) -> Vec<(i32, usize)> {
+        let active = self
+            .all
+            .iter()
+            .enumerate()
+            .filter(|(_, tombstone)| tombstone.record.is_active());
+        let mut active = active.peekable();
+        let embedding = if active.peek().is_some() {
+            quantize(embedding)
+        } else {
+            Vec::new()
+        };
+        active
+            .filter_map(|(index, tombstone)| Some((tombstone.similarity(&embedding)?, index)))
+            .collect()
+    }
+
+    /// Returns the tombstones, active or not, that may cover a stored pattern: those with its id
+    /// or its meaning.
+    pub fn related(&self, pattern: &Pattern) -> BTreeSet<usize> {
+        let own = self.position(&pattern.id);
+        let mut related = BTreeSet::from_iter(own);
+        if !self.is_by_meaning() {
+            return related;
+        }
+
+        if let Some(embedding) = pattern.meaning().map(quantize) {
+            let is_similar = |index: &usize| self.all[*index].similarity(&embedding).is_some();
+            related.extend((0..self.all.len()).filter(is_similar));
+            return related;
+        }
+
+        // A concurrent automatic write can keep a removed or undone pattern alive without its
+        // embedding. Match it by the embedding in the tombstone that names it instead.
+        let is_remainder = |index: &usize| self.all[*index].record.is_remainder(pattern);
+        related.extend((0..self.all.len()).filter(is_remainder));
+        for index in related.clone() {
+            if let Some(embedding) = &self.all[index].pattern.embedding {
+                related.extend(self.similar(embedding).into_iter().map(|(_, index)| index));
+            }
+        }
+        related
+    }
+
+    /// Returns the tombstones that apply to an observation, most similar first.
+    ///
+    /// Similar tombstones apply only if the closest of them is closer to the observation than any
+    /// existing pattern, or if the nearest pattern has an active tombstone itself. Otherwise, if
+    /// the nearest pattern has returned after a removal, the tombstones that cover it apply.
+    /// `returned_against` returns their ids.
+    pub fn applicable_by_meaning<'a>(
+        &self,
+        id: &PatternId,
+        embedding: &[f32],
+        nearest: Option<&Neighbor>,
+        returned_against: impl FnOnce(&PatternId) -> &'a [PatternId],
+    ) -> Vec<usize> {
+        let mut similar = self.similar(embedding);
+        similar.sort_by(|a, b| b.cmp(a));
+        let applies = match (nearest, similar.first()) {
+            (Some((_, nearest)), _) if self.active_position(nearest).is_some() => true,
+            (Some((similarity, nearest)), Some((closest, index))) => {
+                // If the nearest pattern survived the removal, the tombstone must be closer by more
+                // than its quantization error.
+                let is_survivor = self.all[*index]
+                    .record
+                    .survivors
+                    .contains(&id_digest(nearest));
+                *closest > similarity + if is_survivor { QUANTIZATION_ERROR } else { 0 }
+            }
+            (Some(_), None) => false,
+            (None, _) => true,
+        };
+
+        let target = nearest.map_or(id, |(_, id)| id);
+        if !applies {
+            let covering = returned_against(target).iter();
+            return covering.filter_map(|id| self.active_position(id)).collect();
+        }
+
+        let own = self.active_position(target);
+        let mut similar: Vec<usize> = similar.into_iter().map(|(_, index)| index).collect();
+        similar.extend(own.filter(|own| !similar.contains(own)));
+        similar
+    }
+
+    /// Returns `true` if the episode was retracted from this pattern or one with the same meaning.
+    pub fn is_retracted(
+        &self,
+        episode: &EpisodeId,
+        id: &PatternId,
+        embedding: Option<&[f32]>,
+    ) -> bool {
+        if self.by_retracted.is_empty() {
+            return false;
+        }
+        let tombstones = self
+            .by_retracted
+            .get(&id_digest(episode))
+            .into_iter()
+            .flatten();
+        tombstones.map(|index| &self.all[*index]).any(|tombstone| {
+            let is_similar = |embedding| tombstone.similarity(&quantize(embedding)).is_some();
+            tombstone.pattern.id == *id || embedding.is_some_and(is_similar)
+        })
+    }
+}
+
+impl Entry {
+    /// Whether the tombstone covers a pattern that is [related](TombstoneIndex::related) to it.
+    pub fn covers(&self, pattern: &Pattern) -> bool {
+        self.pattern.id == pattern.id || self.record.covers_similar(pattern)
+    }
+
+    /// Whether a neighbor of the tombstone's embedding is close enough to have the same meaning.
+    pub fn is_similar_to(&self, (similarity, _): &Neighbor) -> bool {
+        *similarity >= cosine_to_dot(self.threshold.cosine())
+    }
+
+    fn similarity(&self, embedding: &[i16]) -> Option<i32> {
+        similarity(&self.embedding, embedding, self.threshold.cosine())
+            .filter(|_| !embedding.is_empty())
+    }
+}

@@ -1,0 +1,277 @@
+//! How tombstones are stored: the name of their space, and the text of their markers.
+//!
+//! All of this is replicated data, so no text may change. A version that does not know a marker
+//! ignores it and replicates it.
+
+use std::fmt;
+
+use crate::model::codec::digest;
+use crate::model::{Digest, EpisodeId, Invalid, SpaceName};
+
+/// The id of a sentinel pattern in the tombstone space. It exists if a feed for the main space
+/// matches patterns by embedding similarity: see [`Feed::by_meaning`](crate::Feed).
+pub const BY_MEANING: &str = "\0by-meaning";
+
+/// The id of the sentinel pattern that holds the belief threshold.
+pub const THRESHOLD_SETTING: &str = "\0belief-threshold";
+
+/// The name of the tombstone space for the space `name`.
+pub fn space_of(name: &SpaceName) -> SpaceName {
+    name.tombstone_space(id_digest(name))
+}
+
+/// The digest by which tombstones refer to an id or a space name.
+pub fn id_digest(id: &impl AsRef<str>) -> Digest {
+    digest(id.as_ref().as_bytes())
+}
+
+/// An episode of a tombstone that is no evidence, but records something about the removal. Its id
+/// starts with NUL, which applications are unlikely to use.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Marker<'a> {
+    /// The pattern was removed, as opposed to some of its episodes.
+    Removed,
+    /// The version that removed the pattern records all new evidence.
+    Tracked,
+    /// A feed that matches by id has let the pattern return under another id.
+    Renamed,
+    /// This episode belongs to an earlier removal, so it is not restored with the pattern.
+    Earlier(Digest),
+    /// The pattern was restored or written again manually. A random text makes the marker unique,
+    /// so that it wins over a concurrent removal.
+    Restored(&'a str),
+    /// An engine reported this episode on a node that knew of the removal.
+    Reported(&'a str),
+    /// A further removal has started a round of evidence.
+    Round {
+        /// The number of the round, from 1.
+        number: u32,
+        /// The removed pattern, unless it is the tombstone's own.
+        pattern: Option<Digest>,
+    },
+    /// The round in which an episode was reported. Not written for round 0.
+    ReportedIn {
+        /// The number of the round.
+        round: u32,
+        /// The episode.
+        episode: Digest,
+    },
+    /// This episode was retracted.
+    Retracted(Digest),
+    /// This similar pattern remained when the tombstone's pattern was removed.
+    Survivor(Digest),
+    /// This similar pattern kept citing a retracted episode.
+    CitingSurvivor(Digest),
+    /// A feed has undone this similar pattern because of the tombstone.
+    Undone(Digest),
+    /// The tombstone keeps the content of the pattern.
+    Kept {
+        /// The time of the removal, in milliseconds since the Unix epoch.
+        at: u64,
+        /// Who removed the pattern.
+        by: &'a str,
+    },
+    /// The kept pattern had no embedding.
+    KeptWithoutEmbedding,
+    /// The label of the kept pattern happens to equal the placeholder label.
+    KeptLabel,
+    /// A value of the belief threshold.
+    Threshold {
+        /// The cosine in decimal.
+        cosine: &'a str,
+        /// A random text that makes the marker unique.
+        nonce: &'a str,
+    },
+    /// A marker of a later version, or a malformed one. Holds the text after the NUL.
+    Unknown(&'a str),
+}
+
+/// Markers that are deleted together. Unknown markers can be members, so that this version deletes
+/// what a later one adds to a family.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Family {
+    /// Deleted with the kept content.
+    Kept,
+    /// Deleted by the next removal, and first when a tombstone is full.
+    Reports,
+    /// Deleted by the next removal.
+    Rounds,
+    /// Replaced by the next value of the threshold.
+    Threshold,
+}
+
+impl<'a> Marker<'a> {
+    /// Parses an episode of a tombstone. Returns `None` for an ordinary episode.
+    pub fn parse(episode: &'a EpisodeId) -> Option<Self> {
+        let text = episode.as_str().strip_prefix('\0')?;
+        Some(Self::parse_known(text).unwrap_or(Self::Unknown(text)))
+    }
+
+    fn parse_known(text: &'a str) -> Option<Self> {
+        let Some((kind, value)) = text.split_once('-') else {
+            return match text {
+                "removed" => Some(Self::Removed),
+                "tracked" => Some(Self::Tracked),
+                "renamed" => Some(Self::Renamed),
+                _ => None,
+            };
+        };
+
+        Some(match (kind, value) {
+            ("earlier", _) => Self::Earlier(value.parse().ok()?),
+            ("restored", _) => Self::Restored(value),
+            ("held", _) => Self::Reported(value),
+            ("round", _) => {
+                let (number, pattern) = value.split_once('-')?;
+                Self::Round {
+                    number: number.parse().ok()?,
+                    pattern: pattern.parse().ok(),
+                }
+            }
+            ("in", _) => {
+                let (round, episode) = value.split_once('-')?;
+                Self::ReportedIn {
+                    round: round.parse().ok()?,
+                    episode: episode.parse().ok()?,
+                }
+            }
+            ("retracted", _) => Self::Retracted(value.parse().ok()?),
+            ("left", _) => Self::Survivor(value.parse().ok()?),
+            ("citing", _) => Self::CitingSurvivor(value.parse().ok()?),
+            ("undone", _) => Self::Undone(value.parse().ok()?),
+            ("kept", "without-embedding") => Self::KeptWithoutEmbedding,
+            ("kept", "label") => Self::KeptLabel,
+            ("kept", _) => {
+                let (at, by) = value.split_once(' ')?;
+                let at = at.parse().ok()?;
+                Self::Kept { at, by }
+            }
+            ("threshold", _) => {
+                let (cosine, nonce) = value.split_once(' ')?;
+                Self::Threshold { cosine, nonce }
+            }
+            _ => return None,
+        })
+    }
+
+    /// Returns the marker as an episode. Fails if a text in it makes the id too long.
+    pub fn to_episode(self) -> Result<EpisodeId, Invalid> {
+        EpisodeId::new(&self.to_string())
+    }
+}
+
+impl Family {
+    /// Whether `episode` is a marker of this family.
+    pub fn contains(self, episode: &EpisodeId) -> bool {
+        let text = episode.as_str().strip_prefix('\0');
+        let family = match text.and_then(|text| text.split_once('-')) {
+            Some(("kept", _)) => Self::Kept,
+            Some(("held" | "in", _)) => Self::Reports,
+            Some(("round", _)) => Self::Rounds,
+            Some(("threshold", _)) => Self::Threshold,
+            _ => return false,
+        };
+        family == self
+    }
+}
+
+impl fmt::Display for Marker<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("\0")?;
+        match self {
+            Self::Removed => write!(f, "removed"),
+            Self::Tracked => write!(f, "tracked"),
+            Self::Renamed => write!(f, "renamed"),
+            Self::Earlier(episode) => write!(f, "earlier-{episode}"),
+            Self::Restored(nonce) => write!(f, "restored-{nonce}"),
+            Self::Reported(episode) => write!(f, "held-{episode}"),
+            Self::Round { number, pattern } => match pattern {
+                Some(pattern) => write!(f, "round-{number}-{pattern}"),
+                None => write!(f, "round-{number}-"),
+            },
+            Self::ReportedIn { round, episode } => write!(f, "in-{round}-{episode}"),
+            Self::Retracted(episode) => write!(f, "retracted-{episode}"),
+            Self::Survivor(pattern) => write!(f, "left-{pattern}"),
+            Self::CitingSurvivor(pattern) => write!(f, "citing-{pattern}"),
+            Self::Undone(pattern) => write!(f, "undone-{pattern}"),
+            Self::Kept { at, by } => write!(f, "kept-{at} {by}"),
+            Self::KeptWithoutEmbedding => write!(f, "kept-without-embedding"),
+            Self::KeptLabel => write!(f, "kept-label"),
+            Self::Threshold { cosine, nonce } => write!(f, "threshold-{cosine} {nonce}"),
+            Self::Unknown(text) => write!(f, "{text}"),
+        }
+    }
+}
+
+/// Whether a tombstone would read this id as a marker.
+pub fn is_marker(episode: &EpisodeId) -> bool {
+    Marker::parse(episode).is_some()
+}
+
+/// Returns markers as episodes, without those that are too long.
+pub fn to_episodes<'a>(
+    markers: impl IntoIterator<Item = Marker<'a>>,
+) -> impl Iterator<Item = EpisodeId> {
+    markers.into_iter().flat_map(Marker::to_episode)
+}
+
+/// Formats a random number as the text that makes a marker unique.
+pub fn nonce_text(nonce: u64) -> String {
+    format!("{nonce:016x}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn episode(text: &str) -> EpisodeId {
+        EpisodeId::new(text).unwrap()
+    }
+
+    #[test]
+    fn every_marker_has_the_text_that_earlier_versions_wrote() {
+        let id = id_digest(&"id");
+        let round = |pattern| Marker::Round { number: 2, pattern };
+        let reported_in = Marker::ReportedIn {
+            round: 3,
+            episode: id,
+        };
+        let threshold = Marker::Threshold {
+            cosine: "0.9",
+            nonce: "0f",
+        };
+        for (marker, text) in [
+            (Marker::Removed, "removed"),
+            (Marker::Tracked, "tracked"),
+            (Marker::Renamed, "renamed"),
+            (Marker::Earlier(id), "earlier-ID"),
+            (Marker::Restored("0f"), "restored-0f"),
+            (Marker::Reported("ep-1 a"), "held-ep-1 a"),
+            (round(None), "round-2-"),
+            (round(Some(id)), "round-2-ID"),
+            (reported_in, "in-3-ID"),
+            (Marker::Retracted(id), "retracted-ID"),
+            (Marker::Survivor(id), "left-ID"),
+            (Marker::CitingSurvivor(id), "citing-ID"),
+            (Marker::Undone(id), "undone-ID"),
+            (Marker::Kept { at: 7, by: "a-b c" }, "kept-7 a-b c"),
+            (Marker::KeptWithoutEmbedding, "kept-without-embedding"),
+            (Marker::KeptLabel, "kept-label"),
+            (threshold, "threshold-0.9 0f"),
+            (Marker::Unknown("left-x"), "left-x"),
+            (Marker::Unknown("later"), "later"),
+        ] {
+            let stored = episode(&format!("\0{}", text.replace("ID", &id.to_string())));
+            assert_eq!(marker.to_episode().unwrap(), stored);
+            assert_eq!(Marker::parse(&stored), Some(marker));
+        }
+        assert_eq!(Marker::parse(&episode("removed")), None);
+    }
+
+    #[test]
+    fn a_family_includes_the_markers_of_later_versions() {
+        assert!(Family::Kept.contains(&episode("\0kept-later")));
+        assert!(!Family::Kept.contains(&episode("kept-later")));
+        assert!(!Family::Kept.contains(&episode("\0held-kept-1")));
+    }
+}

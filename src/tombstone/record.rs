@@ -1,0 +1,212 @@
+//! [`Tombstone`]: what the episodes and markers of one tombstone say.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::marker::{Marker, id_digest};
+use super::threshold::Threshold;
+use crate::model::{Digest, EpisodeId, Pattern, PatternId};
+
+/// How long [`Trash::put`](crate::Trash::put) can be undone.
+const RETENTION: Duration = Duration::from_secs(90 * 24 * 3600);
+
+/// A decoded tombstone: the manual removals from one pattern, and the activity since.
+#[derive(Default, Debug)]
+pub struct Tombstone {
+    /// The old evidence: the episodes of the removed pattern, and those that engines wrote before
+    /// their node knew of the removal.
+    pub removed: BTreeSet<EpisodeId>,
+    /// Whether the pattern was removed. Otherwise, only episodes were.
+    pub(super) is_removed: bool,
+    /// Whether only `reported` counts as new evidence. Earlier versions do not set this.
+    pub is_tracked: bool,
+    /// Whether a feed that matches by id has let the pattern return under another id.
+    pub is_renamed: bool,
+    /// Digests of the episodes that belong to an earlier removal of the same id.
+    earlier: BTreeSet<Digest>,
+    /// The episodes that engines reported on nodes that knew of the removal. May overlap with
+    /// `removed`.
+    pub reported: BTreeSet<EpisodeId>,
+    /// The current round of evidence. Each further removal of a pattern that the tombstone covers
+    /// starts a new round, and only what is reported from then on counts against that removal.
+    pub round: u32,
+    /// The round that the last removal of each other covered pattern started, by id digest.
+    rounds: BTreeMap<Digest, u32>,
+    /// The round in which each of `reported` was reported, by digest. Round 0 is omitted.
+    reported_in: BTreeMap<Digest, u32>,
+    /// Digests of episodes that were retracted.
+    pub retracted: BTreeSet<Digest>,
+    /// Id digests of the similar patterns that remained when this pattern was removed. This
+    /// pattern's own digest is included as a sentinel, to distinguish "no survivors" from "not
+    /// recorded" (an empty set).
+    pub survivors: BTreeSet<Digest>,
+    /// Like `survivors`, for the similar patterns that kept citing the retracted episodes.
+    pub citing_survivors: BTreeSet<Digest>,
+    /// Id digests of the similar patterns that feeds have undone because of this tombstone. A
+    /// concurrent write can keep such a pattern alive without its embedding, and then only its id
+    /// shows that it is covered.
+    pub undone: BTreeSet<Digest>,
+    /// One random marker for each time the removed pattern was restored or manually written again.
+    /// A marker wins over a concurrent removal, and lasts until the next removal.
+    pub restored: BTreeSet<EpisodeId>,
+    /// When and by whom the pattern was removed, if the tombstone keeps its label and text.
+    pub kept: Option<(u64, String)>,
+}
+
+impl Tombstone {
+    /// Decodes a pattern of the tombstone space.
+    pub fn read(pattern: &Pattern) -> Self {
+        Self::from_episodes(&pattern.episodes)
+    }
+
+    /// Reads a tombstone from its episodes.
+    pub fn from_episodes(episodes: &BTreeSet<EpisodeId>) -> Self {
+        // Earlier versions write no `REMOVED` marker.
+        let mut tombstone = Self {
+            is_removed: episodes.is_empty(),
+            ..Self::default()
+        };
+
+        let mut own_round = 0;
+        for episode in episodes {
+            let Some(marker) = Marker::parse(episode) else {
+                tombstone.removed.insert(episode.clone());
+                continue;
+            };
+            match marker {
+                Marker::Removed => tombstone.is_removed = true,
+                Marker::Tracked => tombstone.is_tracked = true,
+                Marker::Renamed => tombstone.is_renamed = true,
+                Marker::Earlier(episode) => tombstone.earlier.extend([episode]),
+                Marker::Restored(_) => tombstone.restored.extend([episode.clone()]),
+                Marker::Reported(episode) => tombstone.reported.extend(EpisodeId::new(episode)),
+                Marker::Round { number, pattern } => {
+                    tombstone.round = tombstone.round.max(number);
+                    let started = match pattern {
+                        Some(pattern) => tombstone.rounds.entry(pattern).or_default(),
+                        None => &mut own_round,
+                    };
+                    *started = number.max(*started);
+                }
+                Marker::ReportedIn { round, episode } => {
+                    let latest = tombstone.reported_in.entry(episode).or_default();
+                    *latest = round.max(*latest);
+                }
+                Marker::Retracted(episode) => tombstone.retracted.extend([episode]),
+                Marker::Survivor(pattern) => tombstone.survivors.extend([pattern]),
+                Marker::CitingSurvivor(pattern) => tombstone.citing_survivors.extend([pattern]),
+                Marker::Undone(pattern) => tombstone.undone.extend([pattern]),
+                Marker::Kept { at, by } => {
+                    tombstone.kept = tombstone.kept.take().max(Some((at, by.into())));
+                }
+                Marker::KeptWithoutEmbedding
+                | Marker::KeptLabel
+                | Marker::Threshold { .. }
+                | Marker::Unknown(_) => {}
+            }
+        }
+
+        tombstone.is_removed |= !tombstone.removed.is_empty();
+        let outdated: Vec<_> = tombstone.reported_before(own_round).cloned().collect();
+        tombstone.removed.extend(outdated);
+        tombstone
+    }
+
+    /// Returns the episodes that were reported without knowledge of the last removal of `other`, a
+    /// pattern with another id that this tombstone covered at the time.
+    pub fn outdated_by(&self, other: &PatternId) -> impl Iterator<Item = &EpisodeId> + use<'_> {
+        let round = self.rounds.get(&id_digest(other));
+        self.reported_before(round.copied().unwrap_or(0))
+    }
+
+    /// Returns the episodes that were reported before `round`, except for retracted ones.
+    fn reported_before(&self, round: u32) -> impl Iterator<Item = &EpisodeId> {
+        let reported = self.reported.iter().take_while(move |_| round > 0);
+        reported.filter(move |episode| {
+            let reported_in = self.reported_in.get(&id_digest(episode));
+            reported_in.is_none_or(|reported_in| *reported_in < round)
+                && !self.is_retracted(episode)
+        })
+    }
+
+    /// Whether the tombstone has ever covered a pattern with another id when that was removed.
+    pub fn has_successors(&self) -> bool {
+        !self.rounds.is_empty()
+    }
+
+    /// The number of markers that it takes to record one reported episode.
+    pub fn markers_per_episode(&self) -> usize {
+        if self.round == 0 { 1 } else { 2 }
+    }
+
+    /// Adds episodes that were reported in the current round, and returns their markers.
+    pub(super) fn add_reported(&mut self, episodes: Vec<EpisodeId>) -> Vec<EpisodeId> {
+        let mut added = Vec::new();
+        for episode in episodes {
+            added.extend(Marker::Reported(episode.as_str()).to_episode());
+            if self.round > 0 {
+                let (round, episode) = (self.round, id_digest(&episode));
+                added.extend(Marker::ReportedIn { round, episode }.to_episode());
+                self.reported_in.insert(episode, round);
+            }
+            self.reported.insert(episode);
+        }
+        added
+    }
+
+    /// Whether the tombstone covers a similar pattern with another id (rule 2).
+    pub fn covers_similar(&self, pattern: &Pattern) -> bool {
+        if self.is_remainder(pattern) {
+            true
+        } else if self.survivors.is_empty() {
+            let is_shared =
+                |episode| self.removed.contains(episode) || self.reported.contains(episode);
+            pattern.episodes.iter().any(is_shared)
+        } else {
+            !self.survivors.contains(&id_digest(&pattern.id))
+        }
+    }
+
+    /// Returns the threshold at which a pattern is similar to this tombstone, which was read from
+    /// `pattern`. `current` is the threshold of the space.
+    ///
+    /// Survivors are only recorded down to the threshold at the time of the removal. With a lower
+    /// one, the tombstone would cover patterns that the user has kept, and feeds would undo them.
+    pub fn threshold(&self, pattern: &Pattern, current: Threshold) -> Threshold {
+        if self.survivors.is_empty() && self.citing_survivors.is_empty() {
+            return current;
+        }
+        current.max(Threshold::read(Some(pattern)))
+    }
+
+    /// Whether `pattern` is what a concurrent write has left of a pattern that a feed undid.
+    pub fn is_remainder(&self, pattern: &Pattern) -> bool {
+        !self.undone.is_empty()
+            && pattern.embedding.is_none()
+            && self.undone.contains(&id_digest(&pattern.id))
+    }
+
+    /// Whether `episode` was retracted from the pattern.
+    pub fn is_retracted(&self, episode: &EpisodeId) -> bool {
+        !self.retracted.is_empty() && self.retracted.contains(&id_digest(episode))
+    }
+
+    /// Whether restoring the pattern restores this episode of the tombstone.
+    pub fn is_restorable(&self, episode: &EpisodeId) -> bool {
+        let is_earlier = !self.earlier.is_empty() && self.earlier.contains(&id_digest(episode));
+        !is_earlier && !self.is_retracted(episode)
+    }
+
+    /// Whether the tombstone still holds text that was deleted more than 90 days before `now`, in
+    /// milliseconds since the Unix epoch.
+    pub fn is_expired(&self, now: u64) -> bool {
+        self.kept.as_ref().is_some_and(|(deleted_at, _)| {
+            Duration::from_millis(now.saturating_sub(*deleted_at)) > RETENTION
+        })
+    }
+
+    /// Whether the tombstone keeps engines from restoring the pattern (rule 1).
+    pub fn is_active(&self) -> bool {
+        self.restored.is_empty() && self.is_removed
+    }
+}

@@ -1,0 +1,171 @@
+//! The tombstone updates that manual changes imply: removals, retractions and new writes.
+//!
+//! A tombstone is subject to the episode limit, so it may keep only some of the episodes of a very
+//! large pattern. An update first frees the capacity that its markers need.
+
+use std::collections::BTreeSet;
+
+use super::content::{cite, observe, tombstone_observation, without_text};
+use super::marker::{Family, Marker, id_digest, is_marker, nonce_text, to_episodes};
+use super::record::Tombstone;
+use crate::model::{Change, Digest, EPISODES_MAX, EpisodeId, Observation, Pattern, PatternId};
+
+/// The number of markers for which a removal reserves capacity in the tombstone.
+const RESERVED_MARKERS: usize = 24;
+
+/// Returns the tombstone updates that `change` implies. Call it before applying the change.
+///
+/// `pattern` reads the changed pattern, and is only called if it is needed. `nonce` is a random
+/// number.
+pub fn updates_for(
+    change: &Change,
+    pattern: impl FnOnce() -> Option<Pattern>,
+    tombstone: Option<&Pattern>,
+    nonce: u64,
+) -> Vec<Change> {
+    let mut updates = Vec::new();
+    match (change, tombstone) {
+        (Change::Remove(_), _) => {
+            if let Some(pattern) = pattern() {
+                updates = removal_updates(&pattern, tombstone);
+            }
+        }
+        (Change::Retract(_, episodes), _) => {
+            if let Some(pattern) = pattern() {
+                let episodes = &pattern.episodes & episodes;
+                let free = |tombstone| free_capacity(tombstone, episodes.len());
+                updates.extend(tombstone.and_then(free));
+                updates.extend(retracted(&pattern, &episodes));
+            }
+        }
+        (
+            Change::Observe(Observation { episodes, .. }) | Change::Cite(_, episodes),
+            Some(tombstone),
+        ) => {
+            updates = without_text(tombstone);
+            if Tombstone::read(tombstone).is_active() {
+                updates.extend(deactivate(tombstone, nonce));
+            }
+            let cited_again = &tombstone.episodes & &markers(Marker::Retracted, episodes);
+            if !cited_again.is_empty() {
+                updates.push(Change::Retract(tombstone.id.clone(), cited_again));
+            }
+        }
+        (Change::Observe(_) | Change::Cite(..) | Change::Withdraw(_) | Change::Undo(..), _) => {}
+    }
+    updates
+}
+
+/// Returns the tombstone updates for removing `pattern`, given its tombstone from earlier changes.
+fn removal_updates(pattern: &Pattern, tombstone: Option<&Pattern>) -> Vec<Change> {
+    let mut updates = Vec::new();
+    let mut remaining = BTreeSet::new();
+    let mut flags = vec![Marker::Removed, Marker::Tracked];
+    let mut earlier = BTreeSet::new();
+    let mut reported = BTreeSet::new();
+    if let Some(tombstone) = tombstone {
+        let record = Tombstone::read(tombstone);
+        let evidence = &record.removed | &record.reported;
+        earlier = markers(Marker::Earlier, evidence.difference(&pattern.episodes));
+        if record.is_removed {
+            flags.push(Marker::Round {
+                number: record.round.saturating_add(1),
+                pattern: None,
+            });
+        }
+
+        // All evidence that was reported so far becomes old.
+        reported = &record.reported - &pattern.episodes;
+        reported.retain(|episode| !is_marker(episode) && !record.is_retracted(episode));
+        let mut obsolete = record.restored;
+        obsolete.extend(Marker::Renamed.to_episode());
+        obsolete.extend(markers(
+            Marker::Earlier,
+            evidence.intersection(&pattern.episodes),
+        ));
+        let is_from_past_round = |episode: &&EpisodeId| {
+            Family::Reports.contains(episode) || Family::Rounds.contains(episode)
+        };
+        obsolete.extend(
+            tombstone
+                .episodes
+                .iter()
+                .filter(is_from_past_round)
+                .cloned(),
+        );
+        remaining = &tombstone.episodes - &obsolete;
+        for episode in excess(&remaining, RESERVED_MARKERS) {
+            remaining.remove(&episode);
+            obsolete.insert(episode);
+        }
+
+        updates = without_text(tombstone);
+        updates.push(Change::Retract(pattern.id.clone(), obsolete));
+    }
+
+    let available = EPISODES_MAX.saturating_sub(remaining.len() + RESERVED_MARKERS);
+    let missing = pattern.episodes.iter().chain(&earlier).chain(&reported);
+    let missing = missing.filter(|episode| !remaining.contains(*episode));
+    let episodes = to_episodes(flags).chain(missing.take(available).cloned());
+    updates.extend(observe(pattern, episodes));
+    updates
+}
+
+/// Returns the updates that start a new round in a tombstone, because `removed`, a pattern with
+/// another id that it covers, is about to be removed.
+pub fn start_round(tombstone: &Pattern, round: u32, removed: &PatternId) -> Vec<Change> {
+    let marker = Marker::Round {
+        number: round,
+        pattern: Some(id_digest(removed)),
+    };
+    let mut updates = Vec::from_iter(free_capacity(tombstone, 1));
+    updates.extend(cite(&tombstone.id, marker.to_episode()));
+    updates
+}
+
+/// Returns the evidence that a tombstone must drop to fit `needed` more markers. Reported
+/// episodes go first, because losing them cannot make the pattern return.
+fn excess(episodes: &BTreeSet<EpisodeId>, needed: usize) -> BTreeSet<EpisodeId> {
+    let count = (episodes.len() + needed).saturating_sub(EPISODES_MAX);
+    let reported = episodes.iter().filter(|id| Family::Reports.contains(id));
+    let old = episodes.iter().filter(|episode| !is_marker(episode));
+    reported.chain(old).take(count).cloned().collect()
+}
+
+/// Returns the update that frees capacity for `needed` more markers, or `None` if they fit.
+fn free_capacity(tombstone: &Pattern, needed: usize) -> Option<Change> {
+    let excess = excess(&tombstone.episodes, needed);
+    (!excess.is_empty()).then(|| Change::Retract(tombstone.id.clone(), excess))
+}
+
+/// Returns the tombstone update for retracting `episodes`, or `None` if the set is empty.
+pub fn retracted(pattern: &Pattern, episodes: &BTreeSet<EpisodeId>) -> Option<Change> {
+    let markers = markers(Marker::Retracted, episodes);
+    (!markers.is_empty()).then(|| Change::Observe(tombstone_observation(pattern, markers, None)))
+}
+
+/// Builds one marker of a kind for each id.
+pub fn markers<'a, Id: AsRef<str> + 'a>(
+    kind: fn(Digest) -> Marker<'static>,
+    ids: impl IntoIterator<Item = &'a Id>,
+) -> BTreeSet<EpisodeId> {
+    to_episodes(ids.into_iter().map(id_digest).map(kind)).collect()
+}
+
+/// Returns the update that marks the pattern of a tombstone as restored, or `None` if the tombstone
+/// is not active. `nonce` is a random number.
+pub fn restore(tombstone: &Pattern, nonce: u64) -> Option<Change> {
+    restored(&tombstone.id, nonce).filter(|_| Tombstone::read(tombstone).is_active())
+}
+
+/// Returns the updates that deactivate a tombstone, even if it is full.
+pub fn deactivate(tombstone: &Pattern, nonce: u64) -> impl Iterator<Item = Change> + use<> {
+    free_capacity(tombstone, 1)
+        .into_iter()
+        .chain(restored(&tombstone.id, nonce))
+}
+
+fn restored(id: &PatternId, nonce: u64) -> Option<Change> {
+    let marker = Marker::Restored(&nonce_text(nonce)).to_episode().ok()?;
+    Some(Change::Cite(id.clone(), [marker].into()))
+}

@@ -1,0 +1,121 @@
+//! The verdict on a candidate: rules 5 to 9 of the [parent module](super).
+
+use std::collections::BTreeSet;
+
+use super::record::Tombstone;
+use crate::model::{EpisodeId, Pattern, PatternId};
+
+/// A tombstone that applies to a candidate, and the stored patterns that it covers.
+pub struct Cover<'a> {
+    /// The id of the tombstone.
+    pub id: &'a PatternId,
+    /// The tombstone.
+    pub tombstone: &'a Tombstone,
+    /// The covered patterns. One removed belief can reappear as several of them.
+    pub patterns: Vec<&'a Pattern>,
+}
+
+/// What is judged.
+#[derive(Clone, Copy)]
+pub enum Candidate<'a> {
+    /// The episodes of a pattern that is stored, or is about to be.
+    Stored(&'a BTreeSet<EpisodeId>),
+    /// The episodes of a report, which the caller is about to record in a tombstone.
+    Reported(&'a BTreeSet<EpisodeId>),
+    /// Something that brings no evidence of its own: the removed pattern itself, or a report that
+    /// cannot be recorded.
+    WithoutEvidence,
+}
+
+/// What the tombstones mean for a candidate.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Verdict {
+    /// No tombstone counts against the candidate.
+    Unaffected,
+    /// There is more new evidence than old.
+    Returned,
+    /// The stored patterns cite enough other episodes, but the tombstones do not record them as
+    /// new. Either their author did not know of the removal, or a tombstone update is in transit.
+    Unconfirmed,
+    /// There is too little new evidence, even with the episodes of the stored patterns.
+    Suppressed,
+}
+
+impl Verdict {
+    /// Whether readers of beliefs do not see the candidate.
+    pub fn hides(self) -> bool {
+        matches!(self, Self::Unconfirmed | Self::Suppressed)
+    }
+}
+
+/// The result of [`judge`].
+pub struct Judgement<'a> {
+    /// The verdict.
+    pub verdict: Verdict,
+    /// The new evidence. Empty for an unaffected candidate.
+    pub new: BTreeSet<&'a EpisodeId>,
+}
+
+impl Cover<'_> {
+    /// Whether the tombstone counts against candidates (rule 5).
+    pub fn is_in_force(&self) -> bool {
+        let is_manual = |pattern: &&Pattern| pattern.sources.has_manual_writes;
+        self.tombstone.is_active() && !self.patterns.iter().any(is_manual)
+    }
+}
+
+/// Judges a candidate against the tombstones that apply to it.
+pub fn judge<'a>(covers: &[Cover<'a>], candidate: Candidate<'a>) -> Judgement<'a> {
+    // Rule 5.
+    let covers: Vec<&Cover<'a>> = covers.iter().filter(|cover| cover.is_in_force()).collect();
+    let tombstones = || covers.iter().map(|cover| cover.tombstone);
+    if covers.is_empty() {
+        return Judgement {
+            verdict: Verdict::Unaffected,
+            new: BTreeSet::new(),
+        };
+    }
+
+    // Rule 6.
+    let mut old: BTreeSet<&EpisodeId> = tombstones().flat_map(|each| &each.removed).collect();
+    for tombstone in tombstones().filter(|tombstone| tombstone.has_successors()) {
+        for cover in &covers {
+            old.extend(tombstone.outdated_by(cover.id));
+        }
+    }
+
+    // Rule 7.
+    let (reported, stored) = match candidate {
+        Candidate::Stored(episodes) => (None, Some(episodes)),
+        Candidate::Reported(episodes) => (Some(episodes), None),
+        Candidate::WithoutEvidence => (None, None),
+    };
+    let can_be_new = |episode: &&EpisodeId| {
+        !old.contains(*episode) && !tombstones().any(|each| each.is_retracted(episode))
+    };
+    let recorded = tombstones().map(|tombstone| &tombstone.reported);
+    let mut new: BTreeSet<&EpisodeId> = recorded
+        .chain(reported)
+        .flatten()
+        .filter(can_be_new)
+        .collect();
+
+    // Rule 8. The iterator is lazy, because most returned patterns do not need it.
+    let covered = covers.iter().flat_map(|cover| &cover.patterns);
+    let cited = covered.map(|pattern| &pattern.episodes).chain(stored);
+    let cited = cited.flatten().filter(can_be_new);
+    if !tombstones().any(|tombstone| tombstone.is_tracked) {
+        new.extend(cited.clone());
+    }
+
+    // Rule 9.
+    let unconfirmed = cited.filter(|episode| !new.contains(*episode));
+    let verdict = if new.len() > old.len() {
+        Verdict::Returned
+    } else if new.len() + unconfirmed.collect::<BTreeSet<_>>().len() > old.len() {
+        Verdict::Unconfirmed
+    } else {
+        Verdict::Suppressed
+    };
+    Judgement { verdict, new }
+}

@@ -13,8 +13,6 @@
 //! [`Rule`] at a time; everywhere else, `Rule::holds` is true.
 
 mod apply;
-mod catch_up;
-mod client;
 mod clones;
 pub mod erasure;
 mod events;
@@ -23,10 +21,9 @@ pub mod exchange;
 mod forks;
 mod memory;
 mod merge;
-mod message;
+mod pull;
 mod repair;
 mod rules;
-mod server;
 #[cfg(feature = "internals")]
 mod sim;
 mod storage;
@@ -44,18 +41,18 @@ use crate::model::{
 };
 
 pub use apply::Applied;
-pub use client::Client;
 pub use events::BatchOutcome;
 #[cfg(feature = "internals")]
 pub use memory::Index;
 pub use memory::{Archive, Memory};
+pub use pull::client::Client;
 #[cfg(feature = "internals")]
-pub use message::{Listing, Piece};
-pub use message::{Next, Outcome, Request, Response, VersionRow};
+pub use pull::message::{Listing, Piece};
+pub use pull::message::{Next, Outcome, Request, Response, VersionRow};
+pub use pull::server::{Server, pull_with};
 pub use rules::Rule;
 #[cfg(feature = "internals")]
 pub use rules::without;
-pub use server::{Server, pull_with};
 #[cfg(feature = "internals")]
 pub use storage::CatchUp;
 pub use storage::{

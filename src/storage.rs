@@ -5,46 +5,36 @@
 //! sled. Short-lived processes read a checkpoint of it instead.
 
 mod binding;
-mod buffered;
-mod checkpoint;
 mod disk;
 mod drops;
-mod files;
-mod fingerprint;
 mod format;
 mod index;
 mod log;
-mod packed;
-mod read_only;
 mod reader;
-mod rows;
-mod segments;
 #[cfg(feature = "internals")]
 mod sim;
-mod sled;
-mod sorted;
 mod space;
 
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-pub use buffered::BufferedIndex;
-pub use checkpoint::Checkpoint;
 pub use disk::Disk;
 pub use drops::{DROPS_FORMAT, DroppedSpace};
-pub use files::{Files, LogDirectory, TemporaryFiles};
-pub use fingerprint::Fingerprint;
 pub use format::{FormatScan, has_write_before_format};
+pub use index::buffered::BufferedIndex;
+pub use index::checkpoint::Checkpoint;
+pub use index::sled::SledIndex;
+pub use index::sorted::{SortedFile, SortedWriter};
 #[cfg(feature = "internals")]
 pub use index::{Batch, Visit};
 pub use index::{Index, MemoryIndex, copy_rows};
 pub use log::FILE_MAX;
 #[cfg(feature = "internals")]
 pub use log::Log;
-pub use read_only::ReadOnlyFiles;
+pub use log::files::{Files, LogDirectory, TemporaryFiles};
+pub use log::fingerprint::Fingerprint;
+pub use log::read_only::ReadOnlyFiles;
 pub use reader::Reader;
-pub use sled::SledIndex;
-pub use sorted::{SortedFile, SortedWriter};
 pub use space::SpaceStorage;
 
 /// Locks `mutex`, ignoring poisoning.

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crdts::{CmRDT, CvRDT};
 
-use super::server::FORKS_MAX;
+use super::pull::server::FORKS_MAX;
 use super::{
     Batch, EventHashes, IndexChange, Position, Record, Replica, Result, Storage, Stored, VersionRow,
 };

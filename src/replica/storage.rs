@@ -427,7 +427,7 @@ pub trait Storage {
     fn hash(&self, dot: &Dot) -> io::Result<Hash4>;
     fn pattern(&self, key: &Key) -> io::Result<Option<Stored>>;
     /// Applies changes to the index. The changes are written in order of row kind, and a crash
-    /// preserves a prefix of that order: see `storage/rows.rs`.
+    /// preserves a prefix of that order: see `storage/index/rows.rs`.
     fn apply(&mut self, rows: Vec<IndexChange>) -> io::Result<()>;
     /// Blocks until all earlier index changes are durable.
     fn sync_index(&mut self) -> io::Result<()>;

@@ -10,12 +10,13 @@
 use std::io;
 
 use super::drops::Drops;
-use super::files::Files;
-use super::fingerprint::{Fingerprint, RangeChecksum, sealed_checksums};
+use super::index::rows;
+use super::index::rows::{ACTIVE_CHECKSUM, Events, Kind, POSITION, SEALED_CHECKSUMS, events_key};
 use super::index::{Batch, Index};
+use super::log::files::Files;
+use super::log::fingerprint::{Fingerprint, RangeChecksum, sealed_checksums};
 use super::log::{END, Log, read_around_damage};
 use super::reader::record;
-use super::rows::{self, ACTIVE_CHECKSUM, Events, Kind, POSITION, SEALED_CHECKSUMS, events_key};
 use crate::model::Dot;
 use crate::model::codec::{encode, read};
 use crate::replica::{Position, Record};

@@ -12,9 +12,10 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
+use super::index::rows;
+use super::index::rows::{DROPS, Kind, damaged};
 use super::index::{Batch, Index};
 use super::log::{END, Log, RawRecord};
-use super::rows::{self, DROPS, Kind, damaged};
 use crate::model::codec::{encode, read};
 use crate::model::{SpaceName, Versions};
 use crate::replica::Position;

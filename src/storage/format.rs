@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::drops::Drops;
-use super::files::{Files, LogDirectory};
 use super::log::Log;
+use super::log::files::{Files, LogDirectory};
 use crate::model::Content;
 use crate::model::codec::read;
 use crate::replica::Record;

@@ -1,6 +1,13 @@
 //! The index interface, an ordered key-value store of small rows, and its in-memory implementation.
 //! The index can always be rebuilt from the log.
 
+pub(super) mod buffered;
+pub(super) mod checkpoint;
+mod packed;
+pub(super) mod rows;
+pub(super) mod sled;
+pub(super) mod sorted;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};

@@ -18,12 +18,17 @@
 //! are seeded with the record's position, so that stale bytes at another position are not mistaken
 //! for a record.
 
+pub(super) mod files;
+pub(super) mod fingerprint;
+pub(super) mod read_only;
+mod segments;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::files::Files;
+use self::files::Files;
 use crate::platform::is_bad_sector;
 use crate::replica::Position;
 
@@ -501,7 +506,7 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
-    use super::super::files::LogDirectory;
+    use super::files::LogDirectory;
     use super::*;
 
     fn open(directory: &Path) -> Log {

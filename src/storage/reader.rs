@@ -10,11 +10,12 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde::de::IgnoredAny as Skipped;
 
-use super::files::Files;
-use super::fingerprint::Fingerprint;
 use super::index::Index;
+use super::index::rows;
+use super::index::rows::{Kind, damaged, decode_pattern, digest_of};
+use super::log::files::Files;
+use super::log::fingerprint::Fingerprint;
 use super::log::{self, RawRecord};
-use super::rows::{self, Kind, damaged, decode_pattern, digest_of};
 use crate::model::codec::read;
 use crate::model::{Content, Digest, Key, PatternId};
 use crate::replica::{Place, Places, Position, Record, Stored, check_content};

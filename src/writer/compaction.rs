@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use super::drops::unless_dropped;
 use super::handle::{Commit, OWN_COMMIT, SpaceReplica, Writer};
-use super::start::IndexSource;
+use super::thread::start::IndexSource;
 use super::thread::{NOTHING_WRITTEN, WriterThread};
 use super::{Error, ErrorKind, ErrorReason, Result, lock};
 use crate::platform;

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use super::handle::{OWN_COMMIT, SpaceReplica, Writer};
 use super::removed::{self, Tombstone};
-use super::start::IndexSource;
 use super::thread::WriterThread;
+use super::thread::start::IndexSource;
 use super::{Result, milliseconds};
 use crate::model::{Change, Key, SpaceName};
 use crate::replica::Storage;

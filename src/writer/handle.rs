@@ -13,8 +13,8 @@ use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
 use super::drops::Restrictions;
-use super::start::IndexSource;
 use super::thread::WriterThread;
+use super::thread::start::IndexSource;
 use super::{Error, ErrorKind, Result, lock, random};
 use crate::model::{Digest, Event, Key, ReplicaId, SpaceName};
 use crate::replica::{self, Position, Replica};

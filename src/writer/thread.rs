@@ -5,6 +5,9 @@
 //! listeners and callers. Compaction and tombstone expiry run between groups. After a failed
 //! commit, the replicas are reopened from the durable state.
 
+pub(super) mod fallback;
+pub(super) mod start;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::Ordering;
@@ -13,11 +16,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use self::fallback::Fallback;
+use self::start::IndexSource;
 use super::compaction::Compaction;
 use super::expiry::Sweep;
-use super::fallback::Fallback;
 use super::handle::{Commit, Completion, Job, Shared, SpaceReplica, View, closed};
-use super::start::IndexSource;
 use super::{Error, ErrorKind, Result, lock};
 use crate::model::codec::{encode, read};
 use crate::model::{Author, Dot, SpaceName};

@@ -14,14 +14,14 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use super::compaction::{Compaction, LOG_SLACK};
-use super::handle::{Identity, Job, Shared};
-use super::thread::WriterThread;
-use super::{Result, lock};
+use super::WriterThread;
 use crate::model::Author;
 use crate::storage::{
     BufferedIndex, Checkpoint, Disk, FILE_MAX, Files, Index, MemoryIndex, SledIndex,
 };
+use crate::writer::compaction::{Compaction, LOG_SLACK};
+use crate::writer::handle::{Identity, Job, Shared};
+use crate::writer::{Result, lock};
 
 /// After this long, the process is treated as long-running and opens the full index.
 const FAST_PATH_TIME: Duration = Duration::from_millis(250);
@@ -44,7 +44,7 @@ pub enum IndexSource {
 impl IndexSource {
     /// Deletes an unusable checkpoint, so that the next long-running process writes a new one on
     /// exit.
-    pub(super) fn delete_checkpoint(&self) {
+    pub(in crate::writer) fn delete_checkpoint(&self) {
         if let Self::Directory {
             path,
             is_read_only: false,

@@ -12,14 +12,14 @@ use std::ops::Range;
 use crdts::CmRDT;
 
 use super::message::{Listing, Next, Outcome, Piece, Request, Response, VersionRow};
-use super::storage::Places;
-use super::{
-    AnyReplica, DAMAGED_LOG, Error, EventHashes, Position, Record, Result, Rule, State, Stored,
-    includes, unless_damaged,
-};
 use crate::model::codec::{EVENT_MAX, FRAME_MAX, encode};
 use crate::model::merkle::Prefix;
 use crate::model::{Actor, Content, Digest, Dot, Entries, Hash4, Key, Versions};
+use crate::replica::storage::Places;
+use crate::replica::{
+    AnyReplica, DAMAGED_LOG, Error, EventHashes, Position, Record, Result, Rule, State, Stored,
+    includes, unless_damaged,
+};
 
 /// Limit on how many more rows a peer's version vector may have than the local one. That many rows
 /// take about 23 MB.
@@ -27,7 +27,7 @@ const ROWS_MAX: usize = 1 << 19;
 /// Limit on the forked actors learned over one connection. If a hostile peer has reported more,
 /// honest peers relay them over several connections, so exceeding the limit is not treated as
 /// misbehavior.
-pub(super) const FORKS_MAX: usize = 1 << 16;
+pub(in crate::replica) const FORKS_MAX: usize = 1 << 16;
 /// The states for a `Finish` request are read atomically up to this many bytes. Beyond that, the
 /// server answers `Again`.
 const FINISH_MAX: usize = 1024 * 1024;
@@ -52,7 +52,7 @@ pub struct Server {
     /// The number of forks reported by the client that were new to this replica.
     new_forks: usize,
     /// The hashes of the client's newest events, if this replica could not check them yet.
-    pub(super) unchecked: BTreeMap<Actor, Hash4>,
+    pub(in crate::replica) unchecked: BTreeMap<Actor, Hash4>,
     /// The position of the last `Again`, and how many there were in a row.
     again: (Position, u32),
     pending: PendingResponse,

@@ -17,9 +17,9 @@ use std::collections::BTreeMap;
 use super::catch_up::CatchUpClient;
 use super::message::{Next, Outcome, Piece, Request, Response, UNEXPECTED, VersionRow};
 use super::server::{CONTENTS_MAX, LIST_MAX, check_new_forks};
-use super::{AnyReplica, Applied, DAMAGED_LOG, Error, Position, Result, State};
 use crate::model::codec::{Sequence, content_digest};
 use crate::model::{Content, Digest, Entries, Entry, EpisodeId, Event, Key, PatternId};
+use crate::replica::{AnyReplica, Applied, DAMAGED_LOG, Error, Position, Result, State};
 
 /// Maximum number of lost patterns that one pull tries to restore.
 const RESTORE_MAX: usize = 1024;

@@ -18,7 +18,7 @@ use std::time::Duration;
 use std::{io, mem};
 
 use crate::storage::copy_error;
-use crate::storage::rows::damaged;
+use crate::storage::index::rows::damaged;
 
 /// How often the watchdog looks for a failure. sled's own threads wake up as often.
 const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);

@@ -14,13 +14,13 @@ use std::sync::{Arc, Mutex};
 use serde::{Deserialize, Serialize};
 use tempfile::SpooledTempFile;
 
-use super::drops::DROPS_FORMAT;
-use super::lock;
-use super::log::FILE_MAX;
+use super::FILE_MAX;
 use super::segments::Segments;
 use crate::model::codec::{encode, read};
 use crate::platform::{self, Visibility};
 use crate::replica::Position;
+use crate::storage::drops::DROPS_FORMAT;
+use crate::storage::lock;
 
 /// An append-only byte sequence, stored in segment files that are deleted oldest first. Readers on
 /// other threads do not block on writes.
@@ -352,7 +352,7 @@ impl Drop for LogDirectory {
 
 /// Log files that are discarded on close, kept in memory by default. Clones share the same files.
 #[derive(Clone, Debug, Default)]
-pub struct TemporaryFiles(pub(super) Arc<Mutex<Memory>>);
+pub struct TemporaryFiles(pub(in crate::storage) Arc<Mutex<Memory>>);
 
 #[derive(Debug, Default)]
 pub(super) struct Memory {

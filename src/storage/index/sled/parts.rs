@@ -8,7 +8,7 @@
 use std::io;
 
 use super::database::Database;
-use crate::storage::rows::damaged;
+use crate::storage::index::rows::damaged;
 
 /// The maximum size of a part, and of a value that is stored whole. A page has at most 20 rows, and
 /// becomes a blob at 128 KiB.

@@ -5,9 +5,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Error, EventHashes, Position, State};
 use crate::model::merkle::Prefix;
 use crate::model::{Actor, Content, Digest, Dot, Hash4, Key};
+use crate::replica::{Error, EventHashes, Position, State};
 
 /// A peer sent a response that does not belong to the last request.
 pub(super) const UNEXPECTED: Error = Error::Unexpected("a response to another request");
@@ -25,7 +25,7 @@ pub struct VersionRow {
 
 impl VersionRow {
     /// The dot of the actor's last applied event.
-    pub(super) fn dot(&self) -> Dot {
+    pub(in crate::replica) fn dot(&self) -> Dot {
         Dot {
             actor: self.actor,
             counter: self.events,

@@ -16,10 +16,10 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::index::{Batch, Index, Visit, scan_with_changes};
 use super::packed::{KEY_MAX, PackedRows};
 use super::rows::{ACTIVE_CHECKSUM, Kind, POSITION, SEALED_CHECKSUMS};
-use super::{copy_error, lock};
+use super::{Batch, Index, Visit, scan_with_changes};
+use crate::storage::{copy_error, lock};
 
 /// A batch with at least this many rows starts buffering. One message of a pull has about 80
 /// embeddings of 768 dimensions.
@@ -327,8 +327,8 @@ mod tests {
     use std::ops::Range;
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    use super::super::index::MemoryIndex;
     use super::*;
+    use crate::storage::index::MemoryIndex;
 
     const NEVER: Duration = Duration::from_secs(3600);
 

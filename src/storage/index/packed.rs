@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::index::Update;
+use super::Update;
 
 /// The maximum length of a key in bytes, which is that of the rows of patterns and events.
 pub const KEY_MAX: usize = 19;

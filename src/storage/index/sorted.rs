@@ -16,7 +16,7 @@ use std::path::Path;
 
 use serde_bytes::ByteBuf;
 
-use super::index::Visit;
+use super::Visit;
 use super::rows::damaged;
 use crate::model::codec::{encode, read};
 use crate::platform::{self, Visibility};

@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use self::database::Database;
 use self::table::Table;
-use super::copy_error;
-use super::index::{Batch, Index, Visit};
+use super::{Batch, Index, Visit};
 use crate::platform::{self, Lock};
+use crate::storage::copy_error;
 
 /// The index is synced after this many bytes of batches, so that a crash costs a replay of the log
 /// tail rather than a full rebuild.
@@ -226,8 +226,8 @@ mod tests {
     use std::sync::mpsc::channel;
     use std::thread;
 
-    use super::super::rows::{ACTIVE_CHECKSUM, SLED_SNAPSHOT};
     use super::*;
+    use crate::storage::index::rows::{ACTIVE_CHECKSUM, SLED_SNAPSHOT};
 
     /// Opens sled as earlier versions do, which store every value in one piece.
     fn open_raw(directory: &Path) -> Database {

@@ -19,11 +19,13 @@ use super::message::{Listing, Next, Outcome, Request, Response, UNEXPECTED, Vers
 use super::server::{
     CONTENTS_MAX, LIST_MAX, REPETITIONS_MAX, check_rows, descendants, digest_prefix, take_list,
 };
-use super::storage::{CatchUp, Theirs};
-use super::{AnyReplica, Error, EventHashes, Key, Position, Record, Result, Rule, State, includes};
 use crate::model::codec::content_digest;
 use crate::model::merkle::{Prefix, Tree};
 use crate::model::{Actor, Content, Digest, Dot, Event, PatternId, Versions};
+use crate::replica::storage::{CatchUp, Theirs};
+use crate::replica::{
+    AnyReplica, Error, EventHashes, Key, Position, Record, Result, Rule, State, includes,
+};
 
 /// The most patterns that a peer may report as lost. They take about 45 MB.
 const LOST_MAX: usize = 1 << 20;

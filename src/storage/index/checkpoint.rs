@@ -9,14 +9,14 @@ use std::ops::Bound;
 use std::path::Path;
 use std::sync::Mutex;
 
-use super::binding::Binding;
-use super::files::Files;
-use super::index::{Batch, Index, Visit, scan_with_changes};
-use super::lock;
 use super::rows::{Kind, LAST_FULL_POSITION, POSITION, damaged, position};
 use super::sorted::{SortedFile, SortedWriter};
+use super::{Batch, Index, Visit, scan_with_changes};
 use crate::platform;
 use crate::replica::Position;
+use crate::storage::binding::Binding;
+use crate::storage::lock;
+use crate::storage::log::files::Files;
 
 /// File name of the checkpoint, in the index directory.
 const NAME: &str = "table";
@@ -159,8 +159,8 @@ mod tests {
 
     use std::sync::Arc;
 
-    use super::super::index::MemoryIndex;
     use super::*;
+    use crate::storage::index::MemoryIndex;
 
     fn scan_rows(index: &dyn Index, prefix: &[u8], from: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut rows = Vec::new();

@@ -13,7 +13,7 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 use super::files::Files;
-use super::log::{FILE_MAX, read_around_damage};
+use super::{FILE_MAX, read_around_damage};
 use crate::replica::Position;
 
 /// Bytes covered at the end of each full log file: one page, so one disk read per file.

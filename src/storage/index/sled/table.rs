@@ -10,7 +10,7 @@ use std::sync::{PoisonError, RwLock};
 use super::database::Database;
 use super::parts::{Head, PART_BYTES, Parts};
 use crate::storage::index::Visit;
-use crate::storage::rows::{ACTIVE_CHECKSUM, SLED_SNAPSHOT, damaged};
+use crate::storage::index::rows::{ACTIVE_CHECKSUM, SLED_SNAPSHOT, damaged};
 
 /// Length of the checksum that ends each row.
 const CHECKSUM: usize = 4;

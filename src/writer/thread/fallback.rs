@@ -9,10 +9,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::lock;
+use super::WriterThread;
 use super::start::IndexSource;
-use super::thread::WriterThread;
 use crate::storage::{BufferedIndex, Index, SledIndex, copy_rows};
+use crate::writer::lock;
 
 /// How often the free space is checked, and the delay after the first failed attempt.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

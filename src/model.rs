@@ -15,22 +15,26 @@ mod embedding;
 mod entries;
 mod event;
 mod ids;
+mod invalid;
 pub mod merkle;
 mod metadata;
 mod observation;
 mod opinion;
 mod pattern;
+mod planned;
 
-pub use change::{Change, EPISODES_MAX, Planned};
+pub use change::Change;
 pub use description::{Content, Description, DescriptionParts, NewDescription, Stamp};
-pub use embedding::{DIMENSIONS_MAX, Embedding};
+pub use embedding::Embedding;
 pub use entries::Entries;
 pub use event::{Entry, Event, Parts, Removed};
 pub use ids::{
-    Actor, Digest, Dot, EpisodeId, Hash4, Invalid, Key, Label, PatternId, ReplicaId, SpaceName,
-    Text, Versions,
+    Actor, Digest, Dot, EpisodeId, Hash4, Key, Label, PatternId, ReplicaId, SpaceName, Text,
+    Versions,
 };
+pub use invalid::{DIMENSIONS_MAX, EPISODES_MAX, Invalid};
 pub use metadata::Metadata;
 pub use observation::Observation;
 pub use opinion::{Author, Opinion, Ratio, Summary, TIME_MAX};
 pub use pattern::Pattern;
+pub use planned::Planned;

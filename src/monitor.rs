@@ -5,6 +5,7 @@
 //! stuck store cannot block a health check.
 
 mod metrics;
+mod reading;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, Weak};
@@ -12,7 +13,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Value, json};
 
-use self::metrics::FeedReading;
+use self::reading::{FeedReading, Reading, is_only_alive};
 use crate::writer::{Result, lock};
 use crate::{
     Beliefs, Change, Cursor, Error, ErrorKind, ErrorReason, Overlaps, PeerState, PeerStatus, Space,
@@ -125,18 +126,6 @@ struct Reader {
     overlaps: BTreeMap<SpaceName, (Weak<Beliefs>, Overlaps)>,
 }
 
-/// The result of polling the store once.
-struct Reading {
-    is_connected: bool,
-    status: Status,
-    peers: Vec<PeerStatus>,
-    /// Empty if the store is not connected, or is open in a process of an older version.
-    placements: BTreeMap<SpaceName, SpacePlacement>,
-    feeds: Vec<FeedReading>,
-    /// Changes since the previous reading, oldest first.
-    changes: Vec<Value>,
-}
-
 impl Reader {
     fn read(&mut self) -> Result<Reading> {
         let status = self.store.status()?;
@@ -222,13 +211,6 @@ impl Reader {
             Some(previous) => read_changes(&space, previous.get(name).copied(), changes),
         }
     }
-}
-
-/// Whether all that is known about a peer is that it is running. Its heartbeats are relayed, and
-/// its event count cannot be compared because it replicates other spaces. This state is permanent
-/// and healthy in a large cluster with placed spaces.
-fn is_only_alive(peer: &PeerStatus) -> bool {
-    peer.through_others && peer.state == PeerState::Connecting
 }
 
 /// Appends a space's changes after `cursor` to `changes`, and returns the next cursor.

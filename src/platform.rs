@@ -6,8 +6,10 @@
 //!
 //! The other packages of this workspace use this module too. It is not a stable API.
 
+mod retry;
 #[cfg(test)]
 mod tests;
+mod types;
 #[cfg(unix)]
 mod unix;
 #[cfg(windows)]
@@ -16,18 +18,18 @@ mod windows;
 use std::fs::{self, File};
 use std::io;
 use std::path::Path;
-use std::thread::sleep;
-use std::time::Duration;
 
 use tempfile::NamedTempFile;
 
+use self::retry::retry;
+pub use self::types::{FileInfo, Lock, Visibility};
 #[cfg(unix)]
 use self::unix as system;
 #[cfg(windows)]
 use self::windows as system;
 pub use system::{
     Directory, Listener, Stream, bad_sector_error, boot_id, create_file, create_private_directory,
-    file_info, free_space, is_bad_sector, is_private, is_suspended, locking_process,
+    file_info, free_space, is_bad_sector, is_private, is_suspended, locking_process, open,
     open_files_max, path_info, pin_change_time, read_at, sync_data, sync_file, sync_path, try_lock,
     unlock, write_at,
 };
@@ -35,49 +37,6 @@ pub use system::{
 /// Whether an outbound connection can use the port on which the process listens, which helps peers
 /// to learn the address of a node behind NAT. Wine refuses to bind such a socket.
 pub const CAN_DIAL_FROM_LISTEN_PORT: bool = cfg!(unix);
-
-/// The delays between the attempts to rename or delete a file that another program has open. They
-/// add up to about 2 s.
-const RETRY_DELAYS_MS: [u64; 9] = [1, 5, 10, 25, 50, 100, 250, 500, 1000];
-
-/// Who may read a new file.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Visibility {
-    /// Only the current user.
-    Private,
-    /// Whoever the umask allows, or on Windows, the permissions of the directory.
-    Default,
-}
-
-/// The kind of a file lock. Locks are held by an open file, and end when it is closed. They do not
-/// keep anyone from reading or writing the file.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Lock {
-    /// Can be held through several open files at once.
-    Shared,
-    /// Excludes all other locks.
-    Exclusive,
-}
-
-/// The properties that tell a file from its copies and from its earlier states.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct FileInfo {
-    /// Identifies the volume. May change after a reboot.
-    pub device: u64,
-    /// Identifies the file within its volume.
-    pub inode: u64,
-    /// The creation time in nanoseconds since the Unix epoch, or 0 if it is unknown or unreliable.
-    pub created: u128,
-    /// The time of the last change to the data or metadata, as seconds and a fraction.
-    pub changed: (i64, i64),
-}
-
-impl FileInfo {
-    /// Whether both describe the same file, at a time when that file exists.
-    pub fn is_same_file(&self, other: &Self) -> bool {
-        self.device == other.device && self.inode == other.inode
-    }
-}
 
 /// Fills `buffer` from a position of the file.
 pub fn read_exact_at(file: &File, mut buffer: &mut [u8], mut position: u64) -> io::Result<()> {
@@ -197,26 +156,4 @@ pub fn remove_dir_all(path: &Path) -> io::Result<()> {
         system::is_in_use(error) || error.kind() == io::ErrorKind::DirectoryNotEmpty
     };
     retry(is_transient, || fs::remove_dir_all(path))
-}
-
-/// Opens a file, and retries while another program has it open without sharing it.
-pub fn open(options: &fs::OpenOptions, path: &Path) -> io::Result<File> {
-    retry(system::is_sharing_violation, || options.open(path))
-}
-
-/// Repeats an operation while it fails with a transient error.
-///
-/// On Windows, virus scanners and indexers open new files for a moment, and block renames and
-/// deletions in the meantime.
-fn retry<T>(
-    is_transient: fn(&io::Error) -> bool,
-    mut operation: impl FnMut() -> io::Result<T>,
-) -> io::Result<T> {
-    for delay in RETRY_DELAYS_MS {
-        match operation() {
-            Err(error) if is_transient(&error) => sleep(Duration::from_millis(delay)),
-            result => return result,
-        }
-    }
-    operation()
 }

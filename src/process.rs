@@ -18,17 +18,19 @@ mod remote;
 mod reply;
 mod response;
 mod shared_key;
+mod status;
 mod store_dir;
 
 pub use self::access::Access;
 pub use self::calls::Call;
 pub use self::conflicted::warn_about_conflicted_copies;
 pub use self::former_keys::{FolderKey, FormerKeys};
-pub use self::local::{Incarnations, Local, SpaceStatus, StartNetwork, Status};
+pub use self::local::{Local, StartNetwork};
 pub use self::network::{
     Admission, Decision, ErasedNode, Joined, NETWORK_KEY, Network, NetworkCall, PeerState,
     PeerStatus, PlacementState, SpacePlacement, Synced, Traffic,
 };
 pub use self::reply::{Decoded, FromReply, decode};
 pub use self::shared_key::{CLUSTER_KEY, SharedKey};
+pub use self::status::{Incarnations, SpaceStatus, Status};
 pub use self::store_dir::{Incarnation, StoreDir, lock, repair, replace_file};

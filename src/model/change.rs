@@ -4,18 +4,18 @@
 //! the dots that this replica has observed, so concurrent writes survive. A change with no effect
 //! produces no event.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    Author, Content, DescriptionParts, Dot, Entries, Entry, EpisodeId, Invalid, Observation,
-    Opinion, Parts, PatternId,
-};
-
-/// Maximum number of episodes that a local write may leave on a pattern. Merges are not limited, so
-/// concurrent writes can exceed it.
-pub const EPISODES_MAX: usize = 65_536;
+use super::description::DescriptionParts;
+use super::entries::Entries;
+use super::event::{Entry, Parts};
+use super::ids::{Dot, EpisodeId, PatternId};
+use super::invalid::{EPISODES_MAX, Invalid};
+use super::observation::Observation;
+use super::opinion::{Author, Opinion};
+use super::planned::{Planned, parts_of};
 
 /// A requested change to one pattern.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -33,15 +33,6 @@ pub enum Change {
     /// Removes the remaining entries of the given events. An empty set selects all entries written
     /// by engines.
     Undo(PatternId, BTreeSet<Dot>),
-}
-
-/// The writes and removals needed to carry out a [`Change`].
-#[derive(Clone, PartialEq, Debug, Default)]
-pub struct Planned {
-    pub writes: Entry,
-    pub removes: BTreeMap<Dot, Parts>,
-    /// The description's content blobs that the pattern does not have yet.
-    pub contents: Vec<Content>,
 }
 
 impl Change {
@@ -131,38 +122,6 @@ impl Change {
     }
 }
 
-impl Planned {
-    fn removing(removes: BTreeMap<Dot, Parts>) -> Self {
-        Self {
-            removes,
-            ..Self::default()
-        }
-    }
-
-    /// Plans an event that writes `opinion` and removes the opinions matching `is_replaced`.
-    pub fn replace_opinions(
-        entries: &Entries,
-        opinion: Opinion,
-        is_replaced: impl Fn(&Dot, &Opinion) -> bool,
-    ) -> Self {
-        let removes = parts_of(
-            entries,
-            &BTreeSet::new(),
-            is_replaced,
-            DescriptionParts::NONE,
-        );
-        let writes = Entry {
-            opinion: Some(opinion),
-            ..Entry::default()
-        };
-        Self {
-            writes,
-            removes,
-            contents: Vec::new(),
-        }
-    }
-}
-
 /// Plans the removal of every entry whose dot matches `is_removed`.
 fn remove(entries: &Entries, is_removed: impl Fn(&Dot) -> bool) -> Planned {
     let dots = entries
@@ -170,47 +129,4 @@ fn remove(entries: &Entries, is_removed: impl Fn(&Dot) -> bool) -> Planned {
         .map(|(dot, _)| dot)
         .filter(|dot| is_removed(dot));
     Planned::removing(dots.map(|dot| (dot.clone(), Parts::All)).collect())
-}
-
-/// Locates the given episodes, opinions and description parts in `entries`, and returns the parts
-/// to remove from each entry.
-pub(super) fn parts_of(
-    entries: &Entries,
-    episodes: &BTreeSet<EpisodeId>,
-    is_removed: impl Fn(&Dot, &Opinion) -> bool,
-    parts: DescriptionParts,
-) -> BTreeMap<Dot, Parts> {
-    let mut removes = BTreeMap::new();
-    for (dot, entry) in entries.iter() {
-        let matched = Entry {
-            episodes: entry.episodes.intersection(episodes).cloned().collect(),
-            opinion: entry.opinion.filter(|opinion| is_removed(dot, opinion)),
-            description: entry
-                .description
-                .as_ref()
-                .and_then(|old| old.only(parts))
-                .map(Box::new),
-        };
-
-        if matched == *entry {
-            removes.insert(dot.clone(), Parts::All);
-        } else if !matched.is_empty() {
-            let opinion = matched.opinion.is_some();
-            let description = match &matched.description {
-                Some(_) if matched.description == entry.description => DescriptionParts::ALL,
-                Some(matched) => matched.parts(),
-                None => DescriptionParts::NONE,
-            };
-            let episodes = matched.episodes;
-            removes.insert(
-                dot.clone(),
-                Parts::Some {
-                    episodes,
-                    opinion,
-                    description,
-                },
-            );
-        }
-    }
-    removes
 }

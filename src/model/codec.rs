@@ -14,7 +14,10 @@ use std::marker::PhantomData;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Actor, Content, Digest, Dot, Entries, Event, Hash4, Key, PatternId};
+use super::description::Content;
+use super::entries::Entries;
+use super::event::Event;
+use super::ids::{Actor, Digest, Dot, Hash4, Key, PatternId};
 
 /// The wire format version, included in every frame header.
 pub const WIRE_VERSION: u8 = 1;

@@ -6,10 +6,11 @@
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::codec::content_digest;
-use super::embedding::Encoded;
+use super::embedding::{Embedding, Encoded};
+use super::ids::{Digest, Label, ReplicaId, Text};
+use super::invalid::Invalid;
+use super::metadata::Metadata;
 use super::opinion::time;
-use super::{Digest, Embedding, Invalid, Label, Metadata, PatternId, ReplicaId, Text};
 
 /// The stored description from one observation. Each part is replaced and merged independently.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Deserialize)]
@@ -241,50 +242,6 @@ impl TryFrom<Bits> for DescriptionParts {
             Bits::Some(parts @ 1..15) => Ok(Self(parts)),
             Bits::Some(_) => Err("invalid bit set of description parts"),
         }
-    }
-}
-
-impl NewDescription {
-    /// Converts to a stored description and its content blobs, paired with their digests. If
-    /// `may_omit_stamp` is set, `stamp` is left out when that lets the description use format 1.
-    pub(crate) fn to_stored(
-        &self,
-        pattern: &PatternId,
-        weight: u32,
-        stamp: Stamp,
-        may_omit_stamp: bool,
-    ) -> (Description, Vec<(Digest, Content)>) {
-        let Self {
-            label,
-            embedding,
-            text,
-            metadata,
-        } = self.clone();
-
-        let mut contents = Vec::new();
-        let mut digest_of = |content: Content| {
-            let digest = content_digest(pattern, &content);
-            contents.push((digest, content));
-            digest
-        };
-        let description = Description {
-            label,
-            embedding: embedding.map(Content::Embedding).map(&mut digest_of),
-            weight,
-            stamp: None,
-            text: text.map(Content::Text).map(&mut digest_of),
-            metadata: metadata.map(Content::Metadata).map(&mut digest_of),
-        };
-
-        let is_undated =
-            may_omit_stamp && description.format() == 1 && description.is_well_formed();
-        (
-            Description {
-                stamp: (!is_undated).then_some(stamp),
-                ..description
-            },
-            contents,
-        )
     }
 }
 

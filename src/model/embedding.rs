@@ -8,9 +8,10 @@ use std::borrow::Cow;
 
 use serde::{Deserialize, Serialize, Serializer};
 
-use super::{Invalid, Metadata, Text};
+use super::ids::Text;
+use super::invalid::{DIMENSIONS_MAX, Invalid};
+use super::metadata::Metadata;
 
-pub const DIMENSIONS_MAX: usize = 4096;
 /// Magnitude bits of an [`Embedding::units`] value, chosen so that sums fit in 128 bits.
 const UNIT_BITS: i32 = 30;
 

@@ -9,8 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::opinion::newest_opinions;
-use super::{Actor, Description, DescriptionParts, Digest, Dot, Entry, EpisodeId, Event, Opinion};
+use super::description::{Description, DescriptionParts};
+use super::event::{Entry, Event};
+use super::ids::{Actor, Digest, Dot, EpisodeId};
+use super::opinion::{Opinion, newest_opinions};
 
 /// The live entries of one pattern, keyed by the dot of the event that wrote each.
 ///

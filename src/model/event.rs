@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{
-    Content, Description, DescriptionParts, Digest, Dot, EpisodeId, Hash4, Opinion, PatternId,
-};
+use super::description::{Content, Description, DescriptionParts};
+use super::ids::{Digest, Dot, EpisodeId, Hash4, PatternId};
+use super::opinion::Opinion;
 
 /// The data that one event adds to a pattern, stored under the event's dot.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]

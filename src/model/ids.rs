@@ -10,6 +10,8 @@ use std::sync::Arc;
 use serde::de::{self, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
+use super::invalid::Invalid;
+
 /// Maximum length of an identifier or label, in bytes.
 const NAME_MAX: usize = 256;
 
@@ -17,33 +19,6 @@ const NAME_MAX: usize = 256;
 pub type Versions = crdts::VClock<Actor>;
 /// A unique event id: the actor and its 1-based sequence number.
 pub type Dot = crdts::OrdDot<Actor>;
-
-/// Error for a value that fails validation.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum Invalid {
-    #[error("{what} {} (1 to {max} bytes allowed)", describe_length(*length))]
-    Length {
-        what: &'static str,
-        length: usize,
-        max: usize,
-    },
-    #[error("confidence and strength must be finite numbers, not {0}")]
-    NotFinite(String),
-    #[error("confidence and strength must be between 0 and 1")]
-    NotARatio,
-    #[error("embedding has {0} dimensions (1 to {max} allowed)", max = super::DIMENSIONS_MAX)]
-    Dimensions(usize),
-    #[error("embedding has NaN or infinity at dimension {0}")]
-    Value(usize),
-    #[error("f32 embedding has {0} bytes, which is not a multiple of 4")]
-    Bytes(usize),
-    #[error("int8 embedding has an invalid scale or value")]
-    Int8,
-    #[error("invalid {0}: {1}")]
-    Text(&'static str, String),
-    #[error("pattern would cite {0} episodes ({max} allowed)", max = super::EPISODES_MAX)]
-    Episodes(usize),
-}
 
 /// Identifies a sequence of writes in one space. Actor ids are random, so dots are unique unless a
 /// running process is cloned; see `replica/forks.rs`.
@@ -125,14 +100,6 @@ impl Hash4 {
 /// The first 16 bytes of a BLAKE3 hash.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Digest(#[serde(with = "serde_bytes")] pub [u8; 16]);
-
-fn describe_length(length: usize) -> String {
-    if length == 0 {
-        "is empty".into()
-    } else {
-        format!("has {length} bytes")
-    }
-}
 
 /// Parses the `Display` form of a [`Digest`]: 32 hex digits.
 impl FromStr for Digest {

@@ -9,8 +9,8 @@ use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Serialize};
 
+use super::ids::{Digest, Key};
 use crate::model::codec::digest;
-use crate::model::{Digest, Key};
 
 pub const LEAF_MAX: usize = 16;
 

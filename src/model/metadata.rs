@@ -11,7 +11,7 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::{Map, Value};
 
-use super::Invalid;
+use super::invalid::Invalid;
 
 /// A JSON object, like `{"source": "calendar", "tags": ["work"]}`.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -8,11 +8,13 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::change::parts_of;
-use super::{
-    Author, Content, Description, Dot, Entries, Entry, EpisodeId, NewDescription, Opinion,
-    PatternId, Planned, Ratio, Stamp, TIME_MAX,
-};
+use super::codec::content_digest;
+use super::description::{Content, Description, NewDescription, Stamp};
+use super::entries::Entries;
+use super::event::Entry;
+use super::ids::{Digest, Dot, EpisodeId, PatternId};
+use super::opinion::{Author, Opinion, Ratio, TIME_MAX};
+use super::planned::{Planned, parts_of};
 
 /// An observation backdated by more than this many milliseconds is treated as an import.
 const IMPORT_AGE: u64 = 24 * 3600 * 1000;
@@ -285,5 +287,49 @@ impl Observation {
             let is_tied = weight == new.weight && (is_unanimous || !is_choice);
             old.has_same_content(new) && (outweighs || is_tied)
         })
+    }
+}
+
+impl NewDescription {
+    /// Converts to a stored description and its content blobs, paired with their digests. If
+    /// `may_omit_stamp` is set, `stamp` is left out when that lets the description use format 1.
+    pub(crate) fn to_stored(
+        &self,
+        pattern: &PatternId,
+        weight: u32,
+        stamp: Stamp,
+        may_omit_stamp: bool,
+    ) -> (Description, Vec<(Digest, Content)>) {
+        let Self {
+            label,
+            embedding,
+            text,
+            metadata,
+        } = self.clone();
+
+        let mut contents = Vec::new();
+        let mut digest_of = |content: Content| {
+            let digest = content_digest(pattern, &content);
+            contents.push((digest, content));
+            digest
+        };
+        let description = Description {
+            label,
+            embedding: embedding.map(Content::Embedding).map(&mut digest_of),
+            weight,
+            stamp: None,
+            text: text.map(Content::Text).map(&mut digest_of),
+            metadata: metadata.map(Content::Metadata).map(&mut digest_of),
+        };
+
+        let is_undated =
+            may_omit_stamp && description.format() == 1 && description.is_well_formed();
+        (
+            Description {
+                stamp: (!is_undated).then_some(stamp),
+                ..description
+            },
+            contents,
+        )
     }
 }

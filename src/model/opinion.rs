@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::{Invalid, ReplicaId};
+use super::ids::ReplicaId;
+use super::invalid::Invalid;
 
 /// The most decimal places that `Ratio::get` tries before falling back to the exact value.
 const DIGITS: i32 = 9;

@@ -8,12 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::embedding::{are_similar, mean};
-use super::opinion::{newest_opinions, summaries};
-use super::{
-    Content, Description, Digest, Embedding, Entries, EpisodeId, Label, Metadata, Observation,
-    Opinion, PatternId, ReplicaId, Summary, Text,
-};
+use super::description::{Content, Description};
+use super::embedding::{Embedding, are_similar, mean};
+use super::entries::Entries;
+use super::ids::{Digest, EpisodeId, Label, PatternId, ReplicaId, Text};
+use super::metadata::Metadata;
+use super::observation::Observation;
+use super::opinion::{Opinion, Summary, newest_opinions, summaries};
 
 /// A pattern as seen by applications. Identical on all replicas that have the same events.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

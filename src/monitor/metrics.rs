@@ -1,15 +1,7 @@
 //! Renders metrics in the `OpenMetrics` and Prometheus text exposition formats.
 
-use super::{Reading, is_only_alive};
-use crate::{FeedCounters, Overlaps, PeerStatus, SpaceName, SpacePlacement, SpaceStatus};
-
-/// The metrics of a space that has a cached feed.
-pub struct FeedReading {
-    pub space: SpaceName,
-    pub counters: FeedCounters,
-    pub beliefs: usize,
-    pub overlaps: Overlaps,
-}
+use super::reading::{FeedReading, Reading, is_only_alive};
+use crate::{PeerStatus, SpacePlacement, SpaceStatus};
 
 /// Renders all metrics, in `OpenMetrics` format if `is_openmetrics` is set.
 pub(super) fn text(reading: &Reading, is_openmetrics: bool) -> String {

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::io::{Read, Write};
 use std::thread;
+use std::time::Duration;
 
 use super::*;
 

@@ -10,14 +10,14 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use serde::{Deserialize, Serialize};
-
 use super::covering::ActiveTombstones;
 use super::eraser::Eraser;
 use super::network::{NETWORK_KEY, Network, NetworkCall, no_network};
+use super::reply::decode;
 use super::shared_key::{CLUSTER_KEY, SharedKey};
-use super::store_dir::{Incarnation, StoreDir, read_only};
-use crate::model::{Change, Digest, PatternId, ReplicaId, SpaceName};
+use super::status::{Incarnations, SpaceStatus, Status};
+use super::store_dir::{StoreDir, read_only, replace_file};
+use crate::model::{Change, PatternId, ReplicaId, SpaceName};
 use crate::search::Search;
 use crate::storage::{Files, LogDirectory, MemoryIndex, TemporaryFiles};
 use crate::writer::threshold::{SETTING, Threshold};
@@ -41,52 +41,6 @@ struct PreparedNetwork {
     start: StartNetwork,
     /// The spaces that it will replicate, or `None` for all.
     spaces: Option<Vec<SpaceName>>,
-}
-
-/// A summary of a store's contents and health.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct Status {
-    /// The id of this replica: the author of its opinions.
-    pub replica: String,
-    /// The store's directory, or `None` if the store is in memory.
-    pub folder: Option<PathBuf>,
-    /// Whether the store's directory is read-only.
-    pub is_read_only: bool,
-    /// The error of the last disk write, or `None` if it succeeded.
-    pub write_failure: Option<String>,
-    /// The size of the log, in bytes. It contains all patterns.
-    pub log_bytes: u64,
-    /// The status of each space.
-    pub spaces: Vec<SpaceStatus>,
-}
-
-/// A summary of a space's contents and health.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct SpaceStatus {
-    /// The name of the space.
-    pub name: SpaceName,
-    /// The number of patterns.
-    pub patterns: usize,
-    /// See [`Replication::root`](crate::Replication::root).
-    pub root: Digest,
-    /// The number of events that this replica has applied, both local and remote.
-    pub events: u64,
-    /// The number of unreadable patterns that no peer has restored yet.
-    pub lost: usize,
-    /// The number of forks. A fork occurs when a writing process or virtual machine is cloned, or
-    /// resumed from a memory snapshot. No data is lost.
-    pub forks: usize,
-}
-
-/// The replica id of a store and its recent incarnations.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Incarnations {
-    /// The replica id, which is the author of the store's opinions.
-    pub replica: ReplicaId,
-    /// The beginning of each incarnation (first use after a move, copy or reboot), oldest first.
-    pub starts: Vec<Incarnation>,
 }
 
 /// A store that is open in this process.
@@ -231,7 +185,7 @@ impl Local {
     pub fn separate_since(&self, cloned_at: Option<u64>) -> Result<String> {
         if let Some(network) = self.network() {
             // The network restarts with the new id.
-            let peer_id = || super::decode::<String>(&network.call(NetworkCall::PeerId)?);
+            let peer_id = || decode::<String>(&network.call(NetworkCall::PeerId)?);
             let old = peer_id()?;
             network.call(NetworkCall::SeparateSince(cloned_at))?;
             let new = peer_id()?;
@@ -542,6 +496,6 @@ fn renew_identity(path: &Path) -> io::Result<String> {
     }
     let identity = libp2p::identity::Keypair::generate_ed25519();
     let key = identity.to_protobuf_encoding().map_err(io::Error::other)?;
-    super::replace_file(path, false, crate::platform::Visibility::Private, |_| key)?;
+    replace_file(path, false, crate::platform::Visibility::Private, |_| key)?;
     Ok(identity.public().to_peer_id().to_string())
 }

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use super::local::{Incarnations, Status};
+use super::status::{Incarnations, Status};
 use crate::model::codec::{encode, encode_fields, read};
 use crate::model::{Digest, Hash4, Key, Pattern, PatternId, SpaceName, Versions};
 use crate::replica::erasure::Progress;

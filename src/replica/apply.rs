@@ -12,10 +12,12 @@ use std::sync::Arc;
 
 use crdts::CmRDT;
 
-use super::storage::{Place, Places, Theirs, places};
-use super::{
-    Batch, IndexChange, Position, Record, Replica, Result, Rule, State, Storage, Stored,
-    check_content,
+use super::error::Result;
+use super::rules::Rule;
+use super::state::{Batch, Replica};
+use super::storage::{
+    IndexChange, Place, Places, Position, Record, State, Storage, Stored, Theirs, check_content,
+    places,
 };
 use crate::model::codec::{Malformed, content_digest, event_hash, unique_dot};
 use crate::model::{Actor, Content, Digest, Dot, Event, Hash4, Key, PatternId, Versions};

@@ -12,7 +12,10 @@
 
 use crdts::CmRDT;
 
-use super::{Batch, EventHashes, IndexChange, Record, Replica, Result, Storage, VersionRow};
+use super::error::Result;
+use super::pull::message::VersionRow;
+use super::state::{Batch, Replica};
+use super::storage::{EventHashes, IndexChange, Record, Storage};
 use crate::model::{
     Actor, Author, Dot, Entries, Entry, Event, Opinion, Planned, ReplicaId, TIME_MAX, Versions,
 };

@@ -20,123 +20,14 @@
 //! folder, and `stored.rs` encodes them as patterns. All I/O goes through [`ErasureIo`].
 
 mod list;
+mod request;
 mod review;
 mod stored;
 mod traces;
 
-use std::collections::BTreeSet;
-
-use serde::{Deserialize, Serialize};
-
-use super::{AnyReplica, Result};
-use crate::model::codec::digest;
-use crate::model::{Change, Digest, Dot, Invalid, Key, PatternId, SpaceName};
-
 pub use list::{acknowledgements, share};
+pub use request::{
+    ALL_PATTERNS, EVENTS_MAX, Erasure, ErasureIo, KEYS_MAX, PATTERNS_MAX, RETENTION_SECS,
+};
 pub use review::{Cleanup, Progress, Review};
 pub use stored::{add, current, parse_dot, space};
-
-/// How long a request is in force: 90 days. A node that is offline for longer is dropped from the
-/// roster anyway.
-pub const RETENTION_SECS: u64 = 90 * DAY_SECS;
-const DAY_SECS: u64 = 24 * 3600;
-/// Maximum number of events in a request. Each takes about 100 bytes on every node.
-pub const EVENTS_MAX: usize = 500;
-/// Maximum number of patterns erased at once, so that a request fits in one pattern along with the
-/// acknowledgements of all nodes.
-pub const PATTERNS_MAX: usize = 25_000;
-/// Maximum number of keys in a request. A pattern that has a tombstone takes two.
-pub const KEYS_MAX: usize = 2 * PATTERNS_MAX;
-/// A key that stands for all patterns of a space, so that a request erases their whole history.
-/// Earlier versions rewrite their log for any request, and forward this key like any other.
-pub const ALL_PATTERNS: Key = Digest([0; 16]);
-
-/// Prefix of a request id, followed by a random number.
-const ID_PREFIX: &str = "erased-";
-/// Maximum length of a request id in bytes. An archive repeats the id in each episode.
-const ID_MAX: usize = 32;
-
-/// A request to erase removed patterns.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Erasure {
-    /// A random id.
-    pub id: PatternId,
-    /// Creation time, in seconds since the Unix epoch.
-    pub at: u64,
-    /// The Merkle tree keys of the patterns to erase.
-    pub keys: Vec<Key>,
-    /// The removal events, each with the digest of its space name. A node that has applied them has
-    /// seen the removals, even if a pattern was restored later. Empty if unknown.
-    pub events: Vec<(Digest, Dot)>,
-}
-
-impl Erasure {
-    /// Creates a request without events. `number` must be random, and `at` is the current time in
-    /// seconds since the Unix epoch.
-    pub fn numbered(number: u64, at: u64, keys: Vec<Key>) -> Result<Self, Invalid> {
-        Ok(Self {
-            id: PatternId::new(&format!("{ID_PREFIX}{number:016x}"))?,
-            at,
-            keys,
-            events: Vec::new(),
-        })
-    }
-
-    /// The digest by which the events of a request refer to their space.
-    pub fn space_digest(space: &SpaceName) -> Digest {
-        digest(space.as_str().as_bytes())
-    }
-
-    /// Whether the patterns may belong to the space with this digest.
-    pub fn concerns(&self, space: Digest) -> bool {
-        self.events.is_empty() || self.events.iter().any(|(named, _)| *named == space)
-    }
-
-    /// Returns the keys of those requests that concern a space.
-    pub fn keys_in(requests: &[Self], space: &SpaceName) -> BTreeSet<Key> {
-        let name = Self::space_digest(space);
-        let concerned = requests.iter().filter(|erasure| erasure.concerns(name));
-        concerned
-            .flat_map(|erasure| &erasure.keys)
-            .copied()
-            .collect()
-    }
-
-    /// Whether the request is well-formed and within the limits. Peers can send anything.
-    fn is_valid(&self) -> bool {
-        let id = self.id.as_str();
-        let is_alphanumeric = |suffix: &str| suffix.chars().all(char::is_alphanumeric);
-        let has_valid_id =
-            id.len() <= ID_MAX && id.strip_prefix(ID_PREFIX).is_some_and(is_alphanumeric);
-        has_valid_id && (1..=KEYS_MAX).contains(&self.keys.len()) && self.events.len() <= EVENTS_MAX
-    }
-
-    fn is_expired(&self, now: u64) -> bool {
-        now.saturating_sub(self.at) > RETENTION_SECS
-    }
-}
-
-/// Access to the spaces of one store, including its hidden ones.
-pub trait ErasureIo {
-    /// A failure of the store.
-    type Error: From<Invalid>;
-
-    /// The number of recent requests that have a pattern of their own in the member list. Earlier
-    /// versions ignore a member list of more than 4,096 patterns.
-    const NOTICES_MAX: usize = 256;
-
-    /// The current time, in seconds since the Unix epoch.
-    fn now(&self) -> u64;
-    fn spaces(&self) -> Vec<SpaceName>;
-    /// Reads the replica of a space. Returns `None` if the store does not have the space.
-    fn read<T: Send + 'static>(
-        &mut self,
-        space: &SpaceName,
-        read: impl Fn(&AnyReplica) -> Result<T> + Send + 'static,
-    ) -> Result<Option<T>, Self::Error>;
-    /// Applies changes atomically, and creates the space if it is missing.
-    fn write(&mut self, space: &SpaceName, changes: Vec<Change>) -> Result<(), Self::Error>;
-    /// Returns the keys that the log's records of dropped spaces refer to, among those of the
-    /// requests. The result may contain [`ALL_PATTERNS`].
-    fn find_in_dropped_spaces(&mut self, requests: &[Erasure]) -> Result<Vec<Key>, Self::Error>;
-}

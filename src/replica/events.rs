@@ -9,7 +9,10 @@ use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Applied, DAMAGED_LOG, Position, Record, Replica, Result, Storage, includes};
+use super::apply::Applied;
+use super::error::Result;
+use super::state::{DAMAGED_LOG, Replica, includes};
+use super::storage::{Position, Record, Storage};
 use crate::model::codec::{
     EVENT_VERSIONS, FRAME_MAX, Malformed, Sequence, check_event, content_digest, encode,
 };

@@ -23,7 +23,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::erasure::{Erasure, Progress};
-use super::{BatchOutcome, VersionRow};
+use super::events::BatchOutcome;
+use super::pull::message::VersionRow;
 use crate::model::codec::{digest, encode, unique_dot};
 use crate::model::{Actor, Digest, Dot, Hash4, PatternId, SpaceName, Versions};
 

@@ -13,10 +13,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crdts::{CmRDT, CvRDT};
 
+use super::error::Result;
+use super::pull::message::VersionRow;
 use super::pull::server::FORKS_MAX;
-use super::{
-    Batch, EventHashes, IndexChange, Position, Record, Replica, Result, Storage, Stored, VersionRow,
-};
+use super::state::{Batch, Replica};
+use super::storage::{EventHashes, IndexChange, Position, Record, Storage, Stored};
 use crate::model::codec::unique_dot;
 use crate::model::{Actor, Dot, Entries, Entry, Versions};
 

@@ -10,9 +10,10 @@ use std::sync::Arc;
 
 use crdts::{CmRDT, CvRDT};
 
-use super::{
-    EventHashes, IndexChange, Loaded, Place, Position, Record, Replica, Result, State, Storage,
-    Stored,
+use super::error::Result;
+use super::state::Replica;
+use super::storage::{
+    EventHashes, IndexChange, Loaded, Place, Position, Record, State, Storage, Stored,
 };
 use crate::model::{Actor, Content, Digest, Dot, Hash4, Key, ReplicaId, Versions};
 

@@ -9,13 +9,15 @@ use std::sync::Arc;
 
 use crdts::CvRDT;
 
-use super::storage::{CatchUp, Fetched, State, Theirs, places};
-use super::{
-    Batch, DAMAGED_LOG, IndexChange, Key, Lost, Merge, Position, Record, Replica, Result, Rule,
-    Storage, Stored, includes,
+use super::error::Result;
+use super::rules::Rule;
+use super::state::{Batch, DAMAGED_LOG, Replica, includes};
+use super::storage::{
+    CatchUp, Fetched, IndexChange, Lost, Merge, Position, Record, State, Storage, Stored, Theirs,
+    places,
 };
 use crate::model::codec::entries_digest;
-use crate::model::{Actor, Dot, Entries};
+use crate::model::{Actor, Dot, Entries, Key};
 
 /// Patterns that [`Replica::merge_all`] merges in one batch.
 const MERGE_BATCH: usize = 64;

@@ -10,4 +10,5 @@
 mod catch_up;
 pub(super) mod client;
 pub(super) mod message;
+mod peer;
 pub(super) mod server;

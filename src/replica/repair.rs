@@ -6,7 +6,10 @@
 
 use std::sync::Arc;
 
-use super::{Batch, DAMAGED_LOG, IndexChange, Lost, Record, Replica, Result, Rule, State, Storage};
+use super::error::Result;
+use super::rules::Rule;
+use super::state::{Batch, DAMAGED_LOG, Replica};
+use super::storage::{IndexChange, Lost, Record, State, Storage};
 use crate::model::codec::entries_digest;
 use crate::model::{Digest, Key, PatternId, Versions};
 

@@ -7,12 +7,14 @@ use std::sync::Weak;
 
 use crdts::{CmRDT, CvRDT};
 
-use super::memory::Index;
-use super::storage::Loaded;
-use super::{
-    Applied, Client, Error, Memory, Outcome, Random, Record, Replica, Result, Server, Storage,
-    pull_with,
-};
+use super::apply::Applied;
+use super::error::{Error, Result};
+use super::memory::{Index, Memory};
+use super::pull::client::Client;
+use super::pull::message::Outcome;
+use super::pull::server::{Server, pull_with};
+use super::state::{Random, Replica};
+use super::storage::{Loaded, Record, Storage};
 use crate::model::codec::event_hash;
 use crate::model::{Digest, Event, Key, PatternId, Versions};
 

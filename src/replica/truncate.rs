@@ -7,7 +7,10 @@
 use std::collections::BTreeMap;
 
 use super::clones::foreign;
-use super::{EventHashes, Position, Record, Replica, Result, Rule, State, Storage, unless_damaged};
+use super::error::{Result, unless_damaged};
+use super::rules::Rule;
+use super::state::Replica;
+use super::storage::{EventHashes, Position, Record, State, Storage};
 use crate::model::{Dot, Key};
 
 /// A full rewrite starts a new log file after this many bytes.

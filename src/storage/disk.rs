@@ -12,14 +12,13 @@ use std::sync::Arc;
 use crdts::{CmRDT, CvRDT};
 
 use super::binding::{Binder, Binding};
-use super::copy_error;
 use super::drops::{self, DroppedSpace, Drops};
-use super::index::rows;
-use super::index::rows::{DROPS, Events, Kind, POSITION, actor_of, damaged, events_key};
+use super::index::rows::{self, DROPS, Events, Kind, POSITION, actor_of, damaged, events_key};
 use super::index::{Batch, Index, Visit};
 use super::log::files::Files;
 use super::log::{END, Log};
 use super::reader::Reader;
+use super::sharing::copy_error;
 use crate::model::codec::{encode, read};
 use crate::model::{Key, SpaceName, Versions};
 use crate::replica::Position;

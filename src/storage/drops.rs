@@ -20,8 +20,6 @@ use crate::model::codec::{encode, read};
 use crate::model::{SpaceName, Versions};
 use crate::replica::Position;
 
-/// The disk format of a store that has dropped a space. It adds nothing to the format of patterns.
-pub const DROPS_FORMAT: u32 = 4;
 /// Number of index rows deleted per batch, which bounds the memory of a drop.
 const DELETE_BATCH_ROWS: usize = 4096;
 

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use super::lock;
+use super::sharing::lock;
 
 /// Index updates by key. A `None` value deletes the row.
 pub type Batch = BTreeMap<Arc<[u8]>, Option<Arc<[u8]>>>;

@@ -32,8 +32,6 @@ use self::files::Files;
 use crate::platform::is_bad_sector;
 use crate::replica::Position;
 
-/// The log rotates to a new file once the current one exceeds this size in bytes.
-pub const FILE_MAX: u64 = 8 * 1024 * 1024;
 /// The reserved space number of an end marker, and of a drop record: see `drops.rs`.
 pub const END: u16 = u16::MAX;
 const HEADER: usize = 12;

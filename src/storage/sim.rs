@@ -2,7 +2,9 @@
 
 use std::io::{Seek, SeekFrom, Write};
 
-use super::{Disk, Files, TemporaryFiles, lock};
+use super::disk::Disk;
+use super::log::files::{Files, TemporaryFiles};
+use super::sharing::lock;
 
 const IN_MEMORY: &str = "in-memory simulation files cannot fail";
 

@@ -11,15 +11,19 @@ use crdts::{CmRDT, CvRDT};
 use serde::de::DeserializeOwned;
 
 use super::disk::{Disk, Space};
-use super::index::rows;
 use super::index::rows::{
-    Events, Kind, actor_of, damaged, decode_pattern, digest_of, encode_pattern, events_key,
+    self, Events, Kind, actor_of, damaged, decode_pattern, digest_of, encode_pattern, events_key,
 };
-use super::lock;
 use super::reader::{content, record};
+use super::sharing::lock;
 use crate::model::codec::{encode, read};
 use crate::model::{Actor, Content, Dot, Hash4, Key, SpaceName, Versions};
-use crate::replica::{EventHashes, IndexChange, Loaded, Place, Position, Record, Storage, Stored};
+use crate::replica::{
+    EventHashes, IndexChange, Loaded, Place, Position, Record, Replica, Storage, Stored,
+};
+
+/// The replica of one space of a store.
+pub type SpaceReplica = Replica<SpaceStorage>;
 
 /// The records and rows of one space.
 pub struct SpaceStorage {

@@ -12,8 +12,9 @@ use std::time::{Duration, Instant};
 
 use serde::{Deserialize, Serialize};
 
-use super::handle::{View, Writer};
-use super::{Error, ErrorKind, Result};
+use super::error::{Error, ErrorKind, Result};
+use super::handle::Writer;
+use super::shared::View;
 use crate::model::{PatternId, SpaceName};
 use crate::replica::{Position, Record, Theirs};
 

@@ -8,14 +8,16 @@ use std::fs;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::drops::unless_dropped;
-use super::handle::{Commit, OWN_COMMIT, SpaceReplica, Writer};
-use super::thread::start::IndexSource;
-use super::thread::{NOTHING_WRITTEN, WriterThread};
-use super::{Error, ErrorKind, ErrorReason, Result, lock};
+use super::error::{Error, ErrorKind, ErrorReason, Result};
+use super::handle::Writer;
+use super::restrictions::unless_dropped;
+use super::shared::Commit;
+use super::thread::index_source::IndexSource;
+use super::thread::job::OWN_COMMIT;
+use super::thread::{Compaction, NOTHING_WRITTEN, WriterThread};
 use crate::platform;
 use crate::replica::Position;
-use crate::storage::FILE_MAX;
+use crate::storage::{FILE_MAX, SpaceReplica, lock};
 
 /// Bytes by which the log may exceed twice its live size before compaction starts.
 pub const LOG_SLACK: u64 = 16 * 1024 * 1024;
@@ -24,14 +26,6 @@ const SHUTDOWN_FILES_MAX: usize = 16;
 /// How long `compact` waits for a load or a catch-up to finish.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
-
-/// The state of incremental compaction.
-pub enum Compaction {
-    /// Idle until the log exceeds this size in bytes.
-    IdleUpTo(u64),
-    /// Dropping the files that end at or before this position, one after each job.
-    DroppingUntil(Position),
-}
 
 impl Writer {
     /// Rewrites the log without outdated records and expired text. Fails if the log has damaged

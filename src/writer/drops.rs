@@ -8,98 +8,17 @@
 //! The **companions** of a space are its tombstone space and the local state of its feeds. They are
 //! fenced, dropped and added together with the space.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
-use serde::{Deserialize, Serialize};
-
-use super::handle::{GROUP_COMMIT, Job, OWN_COMMIT, Writer};
+use super::error::{Error, ErrorKind, ErrorReason, Result};
+use super::handle::Writer;
 use super::removed::space_of;
+use super::restrictions::{SpaceSet, SpaceVersions};
 use super::thread::WriterThread;
-use super::{Error, ErrorKind, ErrorReason, Result, lock};
+use super::thread::job::{GROUP_COMMIT, Job, OWN_COMMIT};
 use crate::model::SpaceName;
-use crate::replica::VersionRow;
-use crate::storage::DroppedSpace;
-
-/// Name prefix of the space with the state of a feed, followed by `SPACE/ENGINE`.
-const FEED_PREFIX: &str = ".feed/";
-
-/// The events of a space and of its tombstone space. Sent to peers.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-pub struct SpaceVersions {
-    pub patterns: Vec<VersionRow>,
-    pub tombstones: Vec<VersionRow>,
-}
-
-/// The spaces that are being dropped, and those that have been dropped.
-#[derive(Default)]
-pub struct Restrictions {
-    fenced: SpaceSet,
-    /// The events that each fenced space had when [`Writer::begin_drop`] last returned.
-    fenced_versions: BTreeMap<SpaceName, SpaceVersions>,
-    dropped: SpaceSet,
-}
-
-/// A set of application spaces that also recognizes the names of their companions.
-#[derive(Default)]
-struct SpaceSet {
-    names: BTreeSet<SpaceName>,
-    by_tombstone_space: BTreeMap<SpaceName, SpaceName>,
-}
-
-impl SpaceSet {
-    /// Returns whether `name` is new.
-    fn insert(&mut self, name: &SpaceName) -> bool {
-        let is_new = self.names.insert(name.clone());
-        if is_new {
-            self.by_tombstone_space.insert(space_of(name), name.clone());
-        }
-        is_new
-    }
-
-    /// Returns whether `name` was in the set.
-    fn remove(&mut self, name: &SpaceName) -> bool {
-        self.by_tombstone_space.remove(&space_of(name));
-        self.names.remove(name)
-    }
-
-    /// The member that is `name`, or that has `name` as a companion.
-    fn owner_of(&self, name: &SpaceName) -> Option<&SpaceName> {
-        match name.as_str().strip_prefix(FEED_PREFIX) {
-            // The name of an engine contains no slash, but the name of a space may.
-            Some(feed) => self.names.get(feed.rsplit_once('/')?.0),
-            None => self.names.get(name).or(self.by_tombstone_space.get(name)),
-        }
-    }
-}
-
-impl Restrictions {
-    /// Fails if `name` is a dropped space, or a companion of one.
-    pub fn check_not_dropped(&self, name: &SpaceName) -> Result<()> {
-        let Some(owner) = self.dropped.owner_of(name) else {
-            return Ok(());
-        };
-        let message =
-            format!("space \"{owner}\" was dropped from this node: add it again to use it here");
-        Err(Error::new(ErrorKind::Closed, message).with_reason(ErrorReason::SpaceDropped))
-    }
-
-    /// Fails if `name` is a fenced space, or a companion of one.
-    pub fn check_not_fenced(&self, name: &SpaceName) -> Result<()> {
-        let Some(owner) = self.fenced.owner_of(name) else {
-            return Ok(());
-        };
-        let message =
-            format!("space \"{owner}\" is being dropped from this node, and accepts no writes");
-        Err(Error::new(ErrorKind::Busy, message).with_reason(ErrorReason::SpaceDropping))
-    }
-
-    /// Cancels all drops in progress.
-    pub fn lift_fences(&mut self) {
-        self.fenced = SpaceSet::default();
-        self.fenced_versions.clear();
-    }
-}
+use crate::storage::{DroppedSpace, lock};
 
 /// The error of [`Writer::finish_drop`] for a space that has received remote events while fenced.
 pub fn changed_during_drop(space: &SpaceName) -> Error {
@@ -361,14 +280,5 @@ fn self_committing<T: Send + 'static>(
             Box::new(move |_| done(result))
         }),
         kind: OWN_COMMIT,
-    }
-}
-
-/// Converts the error for a dropped space to `None`, for loops over spaces that can race with a
-/// drop.
-pub fn unless_dropped<T>(result: Result<T>) -> Result<Option<T>> {
-    match result {
-        Err(error) if error.reason() == Some(ErrorReason::SpaceDropped) => Ok(None),
-        result => result.map(Some),
     }
 }

@@ -2,12 +2,14 @@
 
 use std::time::SystemTime;
 
-use super::drops::unless_dropped;
+use super::error::{Error, Result};
 use super::handle::Writer;
-use super::{Error, Result, lock, milliseconds, random};
+use super::restrictions::unless_dropped;
+use super::system::{milliseconds, random};
 use crate::model::{Change, Key, SpaceName};
 use crate::replica::erasure::{ALL_PATTERNS, Erasure, ErasureIo};
 use crate::replica::{self, AnyReplica};
+use crate::storage::lock;
 
 impl Erasure {
     /// Creates a request with a random id, the current time and no events.

@@ -331,3 +331,11 @@ impl From<replica::Error> for Error {
         }
     }
 }
+
+/// The error for a job that the writer thread will never run.
+pub fn closed() -> Error {
+    Error::new(
+        ErrorKind::Closed,
+        "the store is closed, or its writer thread has failed",
+    )
+}

@@ -11,13 +11,16 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime};
 
-use super::handle::{OWN_COMMIT, SpaceReplica, Writer};
+use super::error::Result;
+use super::handle::Writer;
 use super::removed::{self, Tombstone};
+use super::system::milliseconds;
 use super::thread::WriterThread;
-use super::thread::start::IndexSource;
-use super::{Result, milliseconds};
+use super::thread::index_source::IndexSource;
+use super::thread::job::OWN_COMMIT;
 use crate::model::{Change, Key, SpaceName};
 use crate::replica::Storage;
+use crate::storage::SpaceReplica;
 
 /// Delay before the first sweep. Most commands exit sooner, and so do not pay for one.
 const FIRST_SWEEP: Duration = Duration::from_secs(2);

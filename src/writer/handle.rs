@@ -4,24 +4,21 @@
 //! Jobs that queue up while the disk is busy are group-committed with one `fdatasync`, and callers
 //! get their results after that. Pattern reads bypass the queue: see [`Writer::reader`].
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Sender, channel, sync_channel};
-use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock, RwLockReadGuard, Weak};
+use std::sync::{Arc, PoisonError, RwLockReadGuard, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::Instant;
 
-use super::drops::Restrictions;
+use super::error::{Result, closed};
+use super::shared::{Commit, Identity, Shared, View};
 use super::thread::WriterThread;
-use super::thread::start::IndexSource;
-use super::{Error, ErrorKind, Result, lock, random};
-use crate::model::{Digest, Event, Key, ReplicaId, SpaceName};
-use crate::replica::{self, Position, Replica};
-use crate::storage::{Files, Reader, SpaceStorage};
-
-/// The replica of one space as the writer thread holds it.
-pub type SpaceReplica = Replica<SpaceStorage>;
+use super::thread::index_source::IndexSource;
+use super::thread::job::{GROUP_COMMIT, Job, JobKind};
+use crate::model::{ReplicaId, SpaceName};
+use crate::replica;
+use crate::storage::{Files, Reader, SpaceReplica, lock};
 
 /// A handle to the writer thread of a store. Cheap to clone.
 #[derive(Clone)]
@@ -32,128 +29,6 @@ pub struct Writer {
     pub(super) jobs: Sender<Job>,
     thread: Arc<JoinOnDrop>,
     pub(super) shared: Arc<Shared>,
-}
-
-/// The identity of a store.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Identity {
-    /// The replica id under which the store writes opinions.
-    pub replica: ReplicaId,
-    /// The log id. Watch cursors are valid for one log only: a log restored from a backup is
-    /// missing changes that watchers have seen, and reuses their positions.
-    pub log: u64,
-    /// Whether the directory was moved, copied or restored since the store got this replica id.
-    /// When clones meet, the original keeps the id.
-    pub is_moved: bool,
-}
-
-impl Identity {
-    /// Generates the identity of a new store.
-    pub fn new() -> Result<Self> {
-        Ok(Self {
-            replica: ReplicaId(random()?),
-            log: random()?,
-            is_moved: false,
-        })
-    }
-}
-
-/// A notification that a job's changes to a space are durable.
-#[derive(Clone, Debug)]
-pub struct Commit {
-    pub space: SpaceName,
-    /// The locally written events. Empty if the changes came from a peer or the space is new.
-    pub events: Vec<Event>,
-}
-
-/// A summary of a space as of the last commit.
-#[derive(Clone, Debug, Default)]
-pub struct View {
-    /// The number of the space in the storage.
-    pub number: u16,
-    pub root: Digest,
-    pub patterns: usize,
-    /// The patterns that cannot be read.
-    pub lost: Arc<BTreeSet<Key>>,
-    /// The position up to which watchers may read the log.
-    pub end: Position,
-    /// No pattern of the space has changed between this position and the end.
-    pub unchanged_since: Position,
-    /// Earlier positions belong to a dropped replica of the space.
-    pub valid_from: Position,
-}
-
-/// State shared between the writer thread and its handles.
-pub struct Shared {
-    /// The current identity, which determines the author of new opinions.
-    pub identity: Mutex<Identity>,
-    pub reader: RwLock<Reader>,
-    pub spaces: Mutex<BTreeMap<SpaceName, View>>,
-    /// If both are needed, lock `spaces` first.
-    pub restrictions: Mutex<Restrictions>,
-    /// See [`Writer::spaces_version`].
-    pub spaces_version: AtomicU64,
-    /// The number of commits: 0 while the replicas are being opened, and `None` once the thread has
-    /// exited or is about to.
-    pub commits: Mutex<Option<u64>>,
-    pub committed: Condvar,
-    pub is_fast_path: AtomicBool,
-    pub write_failure: Mutex<Option<String>>,
-    pub listeners: Mutex<Vec<Listener>>,
-    pub drop_listeners: Mutex<Vec<DropListener>>,
-    /// Counts queued [`Writer::try_write`] calls: each holds a clone.
-    pub queued_writes: Arc<()>,
-}
-
-type Listener = Box<dyn Fn(Commit) + Send>;
-type DropListener = Box<dyn Fn(&SpaceName) + Send>;
-/// Delivers a job's result to its caller, given the outcome of the commit.
-pub type Completion = Box<dyn FnOnce(Result<()>) + Send>;
-
-/// A unit of work for the writer thread.
-pub struct Job {
-    /// Does the work, and returns the callback to run after the commit.
-    pub run: Box<dyn FnOnce(&mut WriterThread) -> Completion + Send>,
-    pub kind: JobKind,
-}
-
-#[derive(Clone, Copy)]
-pub struct JobKind {
-    /// Whether the job needs a commit of its own, because it may roll back.
-    pub needs_own_commit: bool,
-    /// Whether the job only writes patterns, so that it can run on the fast open path: see
-    /// `start.rs`.
-    pub is_fast_path: bool,
-}
-
-/// A job that is committed on its own.
-pub const OWN_COMMIT: JobKind = JobKind {
-    needs_own_commit: true,
-    is_fast_path: false,
-};
-/// A job that can share a group commit.
-pub const GROUP_COMMIT: JobKind = JobKind {
-    needs_own_commit: false,
-    is_fast_path: false,
-};
-
-impl JobKind {
-    /// Creates a job that calls `done` once the result of `run` is durable.
-    pub fn job<T: Send + 'static>(
-        self,
-        run: impl FnOnce(&mut WriterThread) -> Result<T> + Send + 'static,
-        done: impl FnOnce(Result<T>) + Send + 'static,
-    ) -> Job {
-        let run = move |writer: &mut WriterThread| -> Completion {
-            let result = run(writer);
-            Box::new(move |committed| done(result.and_then(|value| committed.map(|()| value))))
-        };
-
-        Job {
-            run: Box::new(run),
-            kind: self,
-        }
-    }
 }
 
 /// Lets a job submit further jobs. The writer thread cannot exit while this exists, so stop
@@ -184,14 +59,6 @@ impl Drop for ExitGuard {
     }
 }
 
-impl Shared {
-    /// Wakes all callers waiting for a commit, and keeps later ones from blocking.
-    fn close(&self) {
-        *lock(&self.commits) = None;
-        self.committed.notify_all();
-    }
-}
-
 /// Joins the writer thread on drop.
 struct JoinOnDrop(Option<JoinHandle<()>>);
 
@@ -206,13 +73,6 @@ impl Drop for JoinOnDrop {
             tracing::error!("the writer thread panicked");
         }
     }
-}
-
-pub fn closed() -> Error {
-    Error::new(
-        ErrorKind::Closed,
-        "the store is closed, or its writer thread has failed",
-    )
 }
 
 impl Writer {
@@ -411,7 +271,7 @@ impl Writer {
 #[cfg(test)]
 mod tests {
     use std::io;
-    use std::sync::atomic::AtomicUsize;
+    use std::sync::atomic::{AtomicBool, AtomicUsize};
 
     use super::*;
     use crate::model::{Change, PatternId};

@@ -10,14 +10,16 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use super::handle::{SpaceReplica, Writer};
-use super::{Result, time};
+use super::error::Result;
+use super::handle::Writer;
+use super::system::time;
 use crate::model::codec::{content_digest, key, unique_dot};
 use crate::model::{
     Actor, Content, Description, Digest, Dot, Entries, Entry, EpisodeId, Event, Hash4, Label,
     PatternId, Removed, SpaceName, Text,
 };
 use crate::replica::{Record, Storage};
+use crate::storage::SpaceReplica;
 
 /// A past change to a pattern: see [`Inspector::history`](crate::Inspector::history).
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]

@@ -6,12 +6,13 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use super::handle::{OWN_COMMIT, SpaceReplica, Writer};
+use super::error::Result;
+use super::handle::Writer;
 use super::thread::WriterThread;
-use super::{Result, lock};
+use super::thread::job::OWN_COMMIT;
 use crate::model::{Dot, Key};
 use crate::replica::{Replica, Storage, Stored};
-use crate::storage::{Disk, MemoryIndex, ReadOnlyFiles, Reader, SpaceStorage};
+use crate::storage::{Disk, MemoryIndex, ReadOnlyFiles, Reader, SpaceReplica, SpaceStorage, lock};
 
 /// The differences between the index and the log.
 #[derive(Clone, Copy, Debug, Default)]

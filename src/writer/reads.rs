@@ -12,14 +12,16 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::drops::unless_dropped;
-use super::handle::{Completion, Job, OWN_COMMIT, SpaceReplica, View, Writer, closed};
-use super::thread::WriterThread;
-use super::{Error, ErrorKind, Result, lock};
+use super::error::{Error, ErrorKind, Result, closed};
+use super::handle::Writer;
+use super::restrictions::unless_dropped;
+use super::shared::View;
+use super::thread::job::{Job, OWN_COMMIT};
+use super::thread::{Completion, WriterThread};
 use crate::model::codec::key;
 use crate::model::{Digest, Dot, Hash4, Key, Pattern, PatternId, SpaceName, Versions};
 use crate::replica::{self, Position, State, Storage, Stored};
-use crate::storage::Reader;
+use crate::storage::{Reader, SpaceReplica, lock};
 
 /// Approximate size of a page of patterns or states, in bytes.
 const PAGE_BYTES: usize = 1024 * 1024;

@@ -13,14 +13,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, SystemTime};
 
-use super::handle::SpaceReplica;
-use super::milliseconds;
+use super::system::milliseconds;
 use super::threshold::Threshold;
 use crate::model::codec::digest;
 use crate::model::{
     Change, Digest, EPISODES_MAX, Embedding, EpisodeId, Invalid, Label, NewDescription,
     Observation, Pattern, PatternId, Ratio, SpaceName, Summary,
 };
+use crate::storage::SpaceReplica;
 
 /// Prefixes of the marker episodes. Applications are unlikely to use ids that start with NUL.
 const REMOVED: &str = "\0removed";

@@ -11,14 +11,15 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::drops::SpaceVersions;
-use super::handle::{FollowUps, Job, OWN_COMMIT, Writer, closed};
+use super::error::{Error, ErrorKind, Result, closed};
+use super::handle::{FollowUps, Writer};
 use super::removed::space_of;
+use super::restrictions::SpaceVersions;
 use super::thread::WriterThread;
-use super::{Error, ErrorKind, Result, lock};
+use super::thread::job::{Job, OWN_COMMIT};
 use crate::model::{Key, SpaceName};
 use crate::replica::{Stored, VersionRow};
-use crate::storage::Reader;
+use crate::storage::{Reader, lock};
 
 /// One job of the scan reads up to this many patterns, and stops early after this many bytes.
 const STEP_PATTERNS: usize = 256;

@@ -1,42 +1,45 @@
-//! The main loop of the writer thread: group commit, publishing and error recovery. `handle.rs` is
-//! its interface to other threads.
+//! The state of the writer thread: commit, publishing and error recovery. `handle.rs` is its
+//! interface to other threads.
 //!
-//! Each iteration runs a group of jobs, advances pending merges, commits, and only then notifies
-//! listeners and callers. Compaction and tombstone expiry run between groups. After a failed
-//! commit, the replicas are reopened from the durable state.
+//! The thread begins on the fast open path (`start.rs`), and then runs jobs in `main_loop.rs`.
+//! Readers, listeners and callers learn of a change only after its commit. After a failed commit,
+//! the replicas are reopened from the durable state.
 
-pub(super) mod fallback;
-pub(super) mod start;
+mod fallback;
+pub(super) mod index_source;
+pub(super) mod job;
+mod main_loop;
+mod start;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
-use std::time::Duration;
 
-use self::fallback::Fallback;
-use self::start::IndexSource;
-use super::compaction::Compaction;
-use super::expiry::Sweep;
-use super::handle::{Commit, Completion, Job, Shared, SpaceReplica, View, closed};
-use super::{Error, ErrorKind, Result, lock};
+use self::index_source::IndexSource;
+use super::error::{Error, ErrorKind, Result, closed};
+use super::shared::{Commit, Shared, View};
 use crate::model::codec::{encode, read};
 use crate::model::{Author, Dot, SpaceName};
 use crate::platform::boot_id;
-use crate::replica::Replica;
-use crate::storage::{Checkpoint, Disk, Files, Index, MemoryIndex, Reader, SpaceStorage};
+use crate::replica::{Position, Replica};
+use crate::storage::{
+    Checkpoint, Disk, Files, Index, MemoryIndex, Reader, SpaceReplica, SpaceStorage, lock,
+};
 
-/// A group is committed once it reaches this many jobs or bytes.
-const GROUP_JOBS: usize = 1024;
-const GROUP_BYTES: u64 = 1024 * 1024;
-/// Number of patterns that a merge processes between groups of jobs.
-const MERGE_STEP: usize = 64;
-/// Delay before a failed merge is retried.
-const MERGE_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// Prefix of the error message for a write that had no effect.
 pub const NOTHING_WRITTEN: &str = "nothing was written";
+
+/// Delivers a job's result to its caller, given the outcome of the commit.
+pub type Completion = Box<dyn FnOnce(Result<()>) + Send>;
+
+/// The state of incremental compaction.
+pub enum Compaction {
+    /// Idle until the log exceeds this size in bytes.
+    IdleUpTo(u64),
+    /// Dropping the files that end at or before this position, one after each job.
+    DroppingUntil(Position),
+}
 
 /// The state owned by the writer thread.
 pub struct WriterThread {
@@ -61,62 +64,6 @@ pub struct WriterThread {
 }
 
 impl WriterThread {
-    /// Runs `next`, if given, and then jobs from `queue` until all handles are dropped.
-    pub fn run(mut self, mut next: Option<Job>, queue: &Receiver<Job>) {
-        let mut sweep = Sweep::new(&self.index_source);
-        let mut fallback = Fallback::new();
-        loop {
-            let idle_time = sweep.time_left().min(self.fallback_time_left(&fallback));
-            let is_merging = self.replicas.values().any(Replica::is_merging);
-            let first = match next.take() {
-                Some(job) => Ok(job),
-                None if is_merging || self.is_reclaiming => queue.recv_timeout(Duration::ZERO),
-                None => queue.recv_timeout(idle_time),
-            };
-
-            // The index can also fail in the background.
-            if self.failure.is_some() || lock(&self.disk).must_rebuild() {
-                self.recover();
-            }
-
-            let mut completions = Vec::new();
-            match first {
-                Ok(Job { run, kind }) => {
-                    completions.push(run(&mut self));
-                    if !kind.needs_own_commit {
-                        next = self.run_queued(queue, &mut completions);
-                    }
-                }
-                Err(RecvTimeoutError::Disconnected) => {
-                    self.compact_at_shutdown();
-                    return self.shut_down();
-                }
-                Err(RecvTimeoutError::Timeout) => {}
-            }
-
-            let committed = self.merge_next().and_then(|()| self.commit());
-            self.notify(completions, &committed);
-            match committed {
-                Ok(()) => {
-                    let has_advanced = self.compact_oldest_file();
-                    self.is_reclaiming &= has_advanced;
-                }
-                Err(error) => {
-                    self.is_reclaiming = false;
-                    self.recover();
-                    if is_merging {
-                        // The merge is retried, and no caller sees this error, so log it.
-                        tracing::warn!(%error, "cannot merge the patterns fetched from a peer");
-                        thread::sleep(MERGE_RETRY_DELAY);
-                    }
-                }
-            }
-
-            self.continue_sweep(&mut sweep);
-            self.leave_fallback(&mut fallback);
-        }
-    }
-
     /// Shuts down cleanly: marks the end of the log, and writes the clean-shutdown marker and the
     /// checkpoint.
     pub fn shut_down(&self) {
@@ -166,25 +113,6 @@ impl WriterThread {
         }
     }
 
-    /// Adds queued jobs to the current group. Stops at a job that needs its own commit, and returns
-    /// it.
-    fn run_queued(
-        &mut self,
-        queue: &Receiver<Job>,
-        completions: &mut Vec<Completion>,
-    ) -> Option<Job> {
-        while completions.len() < GROUP_JOBS && lock(&self.disk).log().unsynced() < GROUP_BYTES {
-            let job = queue.try_recv().ok()?;
-            if job.kind.needs_own_commit {
-                return Some(job);
-            }
-
-            completions.push((job.run)(self));
-        }
-
-        None
-    }
-
     pub fn replica(&mut self, name: &SpaceName) -> Result<&mut SpaceReplica> {
         if let Some(error) = &self.failure {
             return Err(error.clone());
@@ -215,17 +143,6 @@ impl WriterThread {
                 space: name.clone(),
                 events: Vec::new(),
             });
-        }
-        Ok(())
-    }
-
-    /// Merges the next batch of the states that a catch-up has fetched.
-    fn merge_next(&mut self) -> Result<()> {
-        for (name, replica) in &mut self.replicas {
-            if replica.is_merging() {
-                replica.merge_next(MERGE_STEP)?;
-                self.touched_spaces.insert(name.clone());
-            }
         }
         Ok(())
     }

@@ -10,7 +10,8 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
-use super::{Error, ErrorKind, Result, random};
+use super::error::{Error, ErrorKind, Result};
+use super::system::random;
 use crate::model::{Change, EpisodeId, Pattern, PatternId};
 
 /// The id of the sentinel pattern that holds the setting.

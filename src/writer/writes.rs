@@ -8,13 +8,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use super::handle::{
-    Commit, GROUP_COMMIT, Identity, JobKind, OWN_COMMIT, SpaceReplica, Writer, closed,
-};
+use super::error::{Error, ErrorKind, Result, closed};
+use super::handle::Writer;
+use super::removed;
+use super::shared::{Commit, Identity};
+use super::system::milliseconds;
+use super::thread::job::{GROUP_COMMIT, JobKind, OWN_COMMIT};
 use super::thread::{NOTHING_WRITTEN, WriterThread};
-use super::{Error, ErrorKind, Result, lock, milliseconds, removed};
 use crate::model::{Change, Dot, Event, PatternId, ReplicaId, SpaceName};
 use crate::replica::{self, BatchOutcome, Client, Next, Response, State, VersionRow};
+use crate::storage::{SpaceReplica, lock};
 
 /// Maximum number of queued non-blocking writes.
 const MAX_QUEUED_WRITES: usize = 4096;

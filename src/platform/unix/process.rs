@@ -27,7 +27,7 @@ pub fn boot_id() -> String {
 pub fn locking_process(path: &Path) -> Option<u32> {
     use rustix::fs::{major, minor};
 
-    let file = super::path_info(path).ok()?;
+    let file = super::file::path_info(path).ok()?;
     let file_id = format!(
         "{:02x}:{:02x}:{}",
         major(file.device),

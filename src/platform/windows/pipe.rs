@@ -32,9 +32,10 @@ use windows_sys::Win32::System::Pipes::{
 };
 use windows_sys::Win32::System::Threading::{CreateEventW, INFINITE, WaitForSingleObject};
 
+use super::file::create_file;
 use super::security::{Descriptor, is_own};
-use super::{check, create_file, has_code, own_handle, wide};
-use crate::platform::Visibility;
+use super::win32::{check, has_code, own_handle, wide};
+use crate::platform::types::Visibility;
 
 /// The start of each pipe name. 32 random hexadecimal digits follow.
 const PREFIX: &str = r"\\.\pipe\consilience-";

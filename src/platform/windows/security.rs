@@ -18,7 +18,7 @@ use windows_sys::Win32::Security::{
 use windows_sys::Win32::Storage::FileSystem::READ_CONTROL;
 use windows_sys::Win32::System::Threading::{GetCurrentProcess, OpenProcessToken};
 
-use super::{check, open_any, own_handle, size_of_u32, wide};
+use super::win32::{check, open_any, own_handle, size_of_u32, wide};
 
 /// The account of the operating system, which can access every file anyway.
 const LOCAL_SYSTEM: &str = "S-1-5-18";

@@ -19,12 +19,14 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::request::{DAY_SECS, Erasure, ErasureIo, ID_PREFIX, RETENTION_SECS};
 use super::stored::{
     self, Episodes, Held, cite, decode, fields, plan_additions, read_held, values,
 };
-use super::{DAY_SECS, Erasure, ErasureIo, RETENTION_SECS};
 use crate::model::{Change, EpisodeId, Invalid, PatternId, SpaceName};
-use crate::replica::{self, Replica, Storage};
+use crate::replica::error;
+use crate::replica::state::Replica;
+use crate::replica::storage::Storage;
 
 /// The prefix that the ids of notices and archives have in common.
 const COMMON_PREFIX: &str = "eras";
@@ -43,7 +45,7 @@ const ARCHIVE_EPISODES: usize = 4096;
 pub fn acknowledgements<S: Storage>(
     list: &Replica<S>,
     request: &PatternId,
-) -> replica::Result<BTreeSet<String>> {
+) -> error::Result<BTreeSet<String>> {
     let episodes = list.entries(request)?.into_episodes();
     Ok(values(&episodes, DONE).map(Into::into).collect())
 }
@@ -87,7 +89,7 @@ impl List {
             if let Some((day, number)) = parse_archive_id(&id) {
                 list.archives.insert((day, number), episodes.len());
                 list.archived.extend(read_archive(day, &episodes));
-            } else if id.as_str().starts_with(super::ID_PREFIX) {
+            } else if id.as_str().starts_with(ID_PREFIX) {
                 list.notices.insert(id, episodes);
             }
         }

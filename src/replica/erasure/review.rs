@@ -15,11 +15,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::request::{ALL_PATTERNS, Erasure, ErasureIo, RETENTION_SECS};
 use super::stored::{Episodes, Held, cite, read_held, space, values, write};
-use super::{ALL_PATTERNS, Erasure, ErasureIo, RETENTION_SECS};
 use crate::model::codec::{digest, encode, unique_dot};
 use crate::model::{Change, Digest, Dot, Key, PatternId};
-use crate::replica::{self, AnyReplica, Rule};
+use crate::replica::error;
+use crate::replica::rules::Rule;
+use crate::replica::state::AnyReplica;
 
 /// Prefix of the mark that holds the stamp of a completed request.
 const STAMP: &str = "stamp-";
@@ -253,7 +255,7 @@ struct Standing {
 
 impl AnyReplica<'_> {
     /// Returns `None` if this replica, of the space with the digest `name`, is missing a removal.
-    fn standing(&self, name: Digest, erasure: &Erasure) -> replica::Result<Option<Standing>> {
+    fn standing(&self, name: Digest, erasure: &Erasure) -> error::Result<Option<Standing>> {
         // Without events, only the absence of the patterns shows that they were removed.
         let has_patterns = || self.is_merging() || erasure.keys.iter().any(|key| self.has(key));
         if erasure.events.is_empty() && has_patterns() {
@@ -277,7 +279,7 @@ impl AnyReplica<'_> {
     }
 
     /// Counts the applied events that were written with this dot. A fork can produce several.
-    fn count_events_with(&self, dot: &Dot) -> replica::Result<usize> {
+    fn count_events_with(&self, dot: &Dot) -> error::Result<usize> {
         if !self.forks.contains(&dot.actor) {
             return Ok(self.has_applied(dot).into());
         }

@@ -6,10 +6,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Erasure, ErasureIo};
+use super::request::{Erasure, ErasureIo, ID_PREFIX};
 use crate::model::codec::digest;
 use crate::model::{Actor, Change, Dot, EpisodeId, Invalid, Key, PatternId, SpaceName};
-use crate::replica::AnyReplica;
+use crate::replica::state::AnyReplica;
 
 /// Prefixes of the fields that hold a request's pattern keys and removal events.
 const KEY: &str = "key-";
@@ -74,7 +74,7 @@ pub fn current<I: ErasureIo>(io: &mut I) -> Result<Vec<Erasure>, I::Error> {
 /// Reads all requests in the local space, including expired ones.
 pub fn read_held<I: ErasureIo>(io: &mut I) -> Result<BTreeMap<PatternId, Held>, I::Error> {
     let mut requests = BTreeMap::new();
-    for (id, mut episodes) in read_patterns(io, &space(), super::ID_PREFIX)? {
+    for (id, mut episodes) in read_patterns(io, &space(), ID_PREFIX)? {
         let at = time(&episodes, AT).unwrap_or_else(|| io.now());
         if let Some(erasure) = decode(&id, at, episodes.iter().map(EpisodeId::as_str)) {
             let is_field = |episode: &EpisodeId| {

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::ALL_PATTERNS;
+use super::request::ALL_PATTERNS;
 use crate::model::codec::content_digest;
 use crate::model::{Content, Dot, Entries, Entry, Key, PatternId};
-use crate::replica::{DAMAGED_LOG, Position, Record, Replica, Result, State, Storage};
+use crate::replica::error::Result;
+use crate::replica::state::{DAMAGED_LOG, Replica};
+use crate::replica::storage::{Position, Record, State, Storage};
 
 /// [`Replica::logged_texts`] returns a page once it has read this many bytes of the log.
 const TEXTS_PAGE_BYTES: Position = 1024 * 1024;

@@ -14,18 +14,18 @@ use std::sync::Arc;
 
 use crdts::CmRDT;
 
-use super::client::Peer;
 use super::message::{Listing, Next, Outcome, Request, Response, UNEXPECTED, VersionRow};
+use super::peer::Peer;
 use super::server::{
     CONTENTS_MAX, LIST_MAX, REPETITIONS_MAX, check_rows, descendants, digest_prefix, take_list,
 };
 use crate::model::codec::content_digest;
 use crate::model::merkle::{Prefix, Tree};
-use crate::model::{Actor, Content, Digest, Dot, Event, PatternId, Versions};
-use crate::replica::storage::{CatchUp, Theirs};
-use crate::replica::{
-    AnyReplica, Error, EventHashes, Key, Position, Record, Result, Rule, State, includes,
-};
+use crate::model::{Actor, Content, Digest, Dot, Event, Key, PatternId, Versions};
+use crate::replica::error::{Error, Result};
+use crate::replica::rules::Rule;
+use crate::replica::state::{AnyReplica, includes};
+use crate::replica::storage::{CatchUp, EventHashes, Position, Record, State, Theirs};
 
 /// The most patterns that a peer may report as lost. They take about 45 MB.
 const LOST_MAX: usize = 1 << 20;

@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::merkle::Prefix;
 use crate::model::{Actor, Content, Digest, Dot, Hash4, Key};
-use crate::replica::{Error, EventHashes, Position, State};
+use crate::replica::error::Error;
+use crate::replica::storage::{EventHashes, Position, State};
 
 /// A peer sent a response that does not belong to the last request.
 pub(super) const UNEXPECTED: Error = Error::Unexpected("a response to another request");

@@ -15,11 +15,10 @@ use super::message::{Listing, Next, Outcome, Piece, Request, Response, VersionRo
 use crate::model::codec::{EVENT_MAX, FRAME_MAX, encode};
 use crate::model::merkle::Prefix;
 use crate::model::{Actor, Content, Digest, Dot, Entries, Hash4, Key, Versions};
-use crate::replica::storage::Places;
-use crate::replica::{
-    AnyReplica, DAMAGED_LOG, Error, EventHashes, Position, Record, Result, Rule, State, Stored,
-    includes, unless_damaged,
-};
+use crate::replica::error::{Error, Result, unless_damaged};
+use crate::replica::rules::Rule;
+use crate::replica::state::{AnyReplica, DAMAGED_LOG, includes};
+use crate::replica::storage::{EventHashes, Places, Position, Record, State, Stored};
 
 /// Limit on how many more rows a peer's version vector may have than the local one. That many rows
 /// take about 23 MB.

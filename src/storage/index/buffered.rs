@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 use super::packed::{KEY_MAX, PackedRows};
 use super::rows::{ACTIVE_CHECKSUM, Kind, POSITION, SEALED_CHECKSUMS};
 use super::{Batch, Index, Visit, scan_with_changes};
-use crate::storage::{copy_error, lock};
+use crate::storage::sharing::{copy_error, lock};
 
 /// A batch with at least this many rows starts buffering. One message of a pull has about 80
 /// embeddings of 768 dimensions.

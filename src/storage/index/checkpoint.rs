@@ -15,8 +15,8 @@ use super::{Batch, Index, Visit, scan_with_changes};
 use crate::platform;
 use crate::replica::Position;
 use crate::storage::binding::Binding;
-use crate::storage::lock;
 use crate::storage::log::files::Files;
+use crate::storage::sharing::lock;
 
 /// File name of the checkpoint, in the index directory.
 const NAME: &str = "table";

@@ -21,7 +21,7 @@ use self::database::Database;
 use self::table::Table;
 use super::{Batch, Index, Visit};
 use crate::platform::{self, Lock};
-use crate::storage::copy_error;
+use crate::storage::sharing::copy_error;
 
 /// The index is synced after this many bytes of batches, so that a crash costs a replay of the log
 /// tail rather than a full rebuild.

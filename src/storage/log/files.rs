@@ -14,13 +14,16 @@ use std::sync::{Arc, Mutex};
 use serde::{Deserialize, Serialize};
 use tempfile::SpooledTempFile;
 
-use super::FILE_MAX;
 use super::segments::Segments;
 use crate::model::codec::{encode, read};
 use crate::platform::{self, Visibility};
 use crate::replica::Position;
-use crate::storage::drops::DROPS_FORMAT;
-use crate::storage::lock;
+use crate::storage::sharing::lock;
+
+/// The log rotates to a new file once the current one exceeds this size in bytes.
+pub const FILE_MAX: u64 = 8 * 1024 * 1024;
+/// The disk format of a store that has dropped a space. It adds nothing to the format of patterns.
+pub const DROPS_FORMAT: u32 = 4;
 
 /// An append-only byte sequence, stored in segment files that are deleted oldest first. Readers on
 /// other threads do not block on writes.
@@ -355,7 +358,7 @@ impl Drop for LogDirectory {
 pub struct TemporaryFiles(pub(in crate::storage) Arc<Mutex<Memory>>);
 
 #[derive(Debug, Default)]
-pub(super) struct Memory {
+pub(in crate::storage) struct Memory {
     pub files: BTreeMap<Position, SpooledTempFile>,
     /// Bytes that can still be written, or `None` for no limit.
     pub free: Option<usize>,

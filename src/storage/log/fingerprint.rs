@@ -12,8 +12,8 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use super::files::Files;
-use super::{FILE_MAX, read_around_damage};
+use super::files::{FILE_MAX, Files};
+use super::read_around_damage;
 use crate::replica::Position;
 
 /// Bytes covered at the end of each full log file: one page, so one disk read per file.

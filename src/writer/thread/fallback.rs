@@ -10,9 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::WriterThread;
-use super::start::IndexSource;
-use crate::storage::{BufferedIndex, Index, SledIndex, copy_rows};
-use crate::writer::lock;
+use super::index_source::IndexSource;
+use crate::storage::{BufferedIndex, Index, SledIndex, copy_rows, lock};
 
 /// How often the free space is checked, and the delay after the first failed attempt.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -8,20 +8,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
-use super::WriterThread;
+use super::index_source::IndexSource;
+use super::job::Job;
+use super::{Compaction, WriterThread};
 use crate::model::Author;
-use crate::storage::{
-    BufferedIndex, Checkpoint, Disk, FILE_MAX, Files, Index, MemoryIndex, SledIndex,
-};
-use crate::writer::compaction::{Compaction, LOG_SLACK};
-use crate::writer::handle::{Identity, Job, Shared};
-use crate::writer::{Result, lock};
+use crate::storage::{Checkpoint, Disk, FILE_MAX, Files, Index, MemoryIndex, lock};
+use crate::writer::compaction::LOG_SLACK;
+use crate::writer::error::Result;
+use crate::writer::shared::{Identity, Shared};
 
 /// After this long, the process is treated as long-running and opens the full index.
 const FAST_PATH_TIME: Duration = Duration::from_millis(250);
@@ -29,56 +28,6 @@ const FAST_PATH_TIME: Duration = Duration::from_millis(250);
 /// because a larger checkpoint takes longer to rewrite: see [`max_unindexed`]. Replaying one record
 /// takes about 10 µs.
 const UNINDEXED_BASE: usize = 1000;
-
-/// Where the index of a store comes from: an open index, or a directory to open it in.
-pub enum IndexSource {
-    Open(Arc<dyn Index>),
-    Directory {
-        path: PathBuf,
-        is_read_only: bool,
-        /// Called when the process becomes long-running.
-        on_long_running: Box<dyn Fn() + Send>,
-    },
-}
-
-impl IndexSource {
-    /// Deletes an unusable checkpoint, so that the next long-running process writes a new one on
-    /// exit.
-    pub(in crate::writer) fn delete_checkpoint(&self) {
-        if let Self::Directory {
-            path,
-            is_read_only: false,
-            ..
-        } = self
-            && let Err(error) = Checkpoint::delete(path)
-        {
-            tracing::debug!(%error, "cannot delete the unusable index checkpoint");
-        }
-    }
-
-    fn open(&self) -> Arc<dyn Index> {
-        match self {
-            Self::Open(index) => index.clone(),
-            Self::Directory {
-                is_read_only: true, ..
-            } => Arc::new(MemoryIndex::default()),
-            Self::Directory {
-                path,
-                on_long_running,
-                ..
-            } => {
-                on_long_running();
-                match SledIndex::open(path) {
-                    Ok(index) => Arc::new(BufferedIndex::new(index)),
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot write the index; keeping it in memory until it can be written");
-                        Arc::new(MemoryIndex::default())
-                    }
-                }
-            }
-        }
-    }
-}
 
 /// Opens the log with `index`. A failure could be damage in either, so it is retried with an empty
 /// in-memory index.

@@ -17,8 +17,8 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 use std::{io, mem};
 
-use crate::storage::copy_error;
 use crate::storage::index::rows::damaged;
+use crate::storage::sharing::copy_error;
 
 /// How often the watchdog looks for a failure. sled's own threads wake up as often.
 const WATCHDOG_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,0 +1,93 @@
+//! The writes and removals of an event that has no dot yet, and how to find what it removes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::description::{Content, DescriptionParts};
+use super::entries::Entries;
+use super::event::{Entry, Parts};
+use super::ids::{Dot, EpisodeId};
+use super::opinion::Opinion;
+
+/// The writes and removals needed to carry out a [`Change`](super::Change).
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Planned {
+    pub writes: Entry,
+    pub removes: BTreeMap<Dot, Parts>,
+    /// The description's content blobs that the pattern does not have yet.
+    pub contents: Vec<Content>,
+}
+
+impl Planned {
+    pub(super) fn removing(removes: BTreeMap<Dot, Parts>) -> Self {
+        Self {
+            removes,
+            ..Self::default()
+        }
+    }
+
+    /// Plans an event that writes `opinion` and removes the opinions matching `is_replaced`.
+    pub fn replace_opinions(
+        entries: &Entries,
+        opinion: Opinion,
+        is_replaced: impl Fn(&Dot, &Opinion) -> bool,
+    ) -> Self {
+        let removes = parts_of(
+            entries,
+            &BTreeSet::new(),
+            is_replaced,
+            DescriptionParts::NONE,
+        );
+        let writes = Entry {
+            opinion: Some(opinion),
+            ..Entry::default()
+        };
+        Self {
+            writes,
+            removes,
+            contents: Vec::new(),
+        }
+    }
+}
+
+/// Locates the given episodes, opinions and description parts in `entries`, and returns the parts
+/// to remove from each entry.
+pub(super) fn parts_of(
+    entries: &Entries,
+    episodes: &BTreeSet<EpisodeId>,
+    is_removed: impl Fn(&Dot, &Opinion) -> bool,
+    parts: DescriptionParts,
+) -> BTreeMap<Dot, Parts> {
+    let mut removes = BTreeMap::new();
+    for (dot, entry) in entries.iter() {
+        let matched = Entry {
+            episodes: entry.episodes.intersection(episodes).cloned().collect(),
+            opinion: entry.opinion.filter(|opinion| is_removed(dot, opinion)),
+            description: entry
+                .description
+                .as_ref()
+                .and_then(|old| old.only(parts))
+                .map(Box::new),
+        };
+
+        if matched == *entry {
+            removes.insert(dot.clone(), Parts::All);
+        } else if !matched.is_empty() {
+            let opinion = matched.opinion.is_some();
+            let description = match &matched.description {
+                Some(_) if matched.description == entry.description => DescriptionParts::ALL,
+                Some(matched) => matched.parts(),
+                None => DescriptionParts::NONE,
+            };
+            let episodes = matched.episodes;
+            removes.insert(
+                dot.clone(),
+                Parts::Some {
+                    episodes,
+                    opinion,
+                    description,
+                },
+            );
+        }
+    }
+    removes
+}

@@ -1,0 +1,55 @@
+//! What a store reports about itself. Other processes decode these types, so their fields must not
+//! change.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use super::store_dir::Incarnation;
+use crate::model::{Digest, ReplicaId, SpaceName};
+
+/// A summary of a store's contents and health.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Status {
+    /// The id of this replica: the author of its opinions.
+    pub replica: String,
+    /// The store's directory, or `None` if the store is in memory.
+    pub folder: Option<PathBuf>,
+    /// Whether the store's directory is read-only.
+    pub is_read_only: bool,
+    /// The error of the last disk write, or `None` if it succeeded.
+    pub write_failure: Option<String>,
+    /// The size of the log, in bytes. It contains all patterns.
+    pub log_bytes: u64,
+    /// The status of each space.
+    pub spaces: Vec<SpaceStatus>,
+}
+
+/// A summary of a space's contents and health.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SpaceStatus {
+    /// The name of the space.
+    pub name: SpaceName,
+    /// The number of patterns.
+    pub patterns: usize,
+    /// See [`Replication::root`](crate::Replication::root).
+    pub root: Digest,
+    /// The number of events that this replica has applied, both local and remote.
+    pub events: u64,
+    /// The number of unreadable patterns that no peer has restored yet.
+    pub lost: usize,
+    /// The number of forks. A fork occurs when a writing process or virtual machine is cloned, or
+    /// resumed from a memory snapshot. No data is lost.
+    pub forks: usize,
+}
+
+/// The replica id of a store and its recent incarnations.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Incarnations {
+    /// The replica id, which is the author of the store's opinions.
+    pub replica: ReplicaId,
+    /// The beginning of each incarnation (first use after a move, copy or reboot), oldest first.
+    pub starts: Vec<Incarnation>,
+}

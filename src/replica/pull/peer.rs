@@ -1,0 +1,97 @@
+//! What a client remembers about its peer between messages.
+
+use super::message::{Piece, UNEXPECTED, VersionRow};
+use super::server::LIST_MAX;
+use crate::model::codec::Sequence;
+use crate::model::{Content, Entries, Entry, EpisodeId, Key, PatternId};
+use crate::replica::error::{Error, Result};
+use crate::replica::state::AnyReplica;
+use crate::replica::storage::{Position, State};
+
+/// Memory limit in bytes for reassembling one state from its pieces. It is enough for a pattern
+/// whose 65,536 episodes were cited one by one on each of two replicas.
+const STATE_MAX: usize = 52 * 1024 * 1024;
+
+/// Estimated bytes of memory per entry, and per episode excluding its text.
+const ENTRY_SIZE: usize = 330;
+
+const EPISODE_SIZE: usize = 40;
+
+/// Per-connection state, shared by pulls and catch-ups.
+#[derive(Default)]
+pub(super) struct Peer {
+    /// The peer knows the version vector that this replica had at this position of the log.
+    sent_until: Option<Position>,
+    /// Round-robin cursor: the next lost pattern to request.
+    pub next_lost: Key,
+    /// A partly reassembled state and its estimated size in bytes.
+    pub partial: Option<(State, usize)>,
+}
+
+impl Peer {
+    /// The version vector rows that changed since the last call, in message-sized chunks. The
+    /// caller must send them, because they are not returned again.
+    pub fn changed_rows(&mut self, replica: &AnyReplica) -> Result<Vec<Vec<VersionRow>>> {
+        let rows = replica.rows_since(self.sent_until)?;
+        self.sent_until = Some(replica.storage.log_end());
+        Ok(rows.chunks(LIST_MAX).map(<[_]>::to_vec).collect())
+    }
+
+    /// Decodes pieces and yields each state that they complete. A state over the memory limit is
+    /// yielded as `None`, so that it does not block the others.
+    pub fn states(
+        &mut self,
+        pieces: &[u8],
+    ) -> impl Iterator<Item = Result<(PatternId, Option<State>)>> {
+        let pieces = Sequence::<Piece>::new(pieces);
+        pieces.filter_map(|piece| {
+            piece
+                .map_err(Error::from)
+                .and_then(|piece| self.add(piece))
+                .transpose()
+        })
+    }
+
+    /// Adds a piece to the state being reassembled, and returns the state after its last piece.
+    fn add(&mut self, piece: Piece) -> Result<Option<(PatternId, Option<State>)>> {
+        let Piece {
+            state: next,
+            continues,
+        } = piece;
+
+        let episode_size = |episode: &EpisodeId| EPISODE_SIZE + episode.as_str().len();
+        let entry_size =
+            |entry: &Entry| ENTRY_SIZE + entry.episodes.iter().map(episode_size).sum::<usize>();
+        let entries: usize = next
+            .entries
+            .iter()
+            .map(|(_, entry)| entry_size(entry))
+            .sum();
+        let contents: usize = next.contents.iter().map(Content::size).sum();
+
+        let (mut state, before) = match self.partial.take() {
+            None => (next, 0),
+            Some((state, _)) if state.pattern != next.pattern => return Err(UNEXPECTED),
+            Some((mut state, before)) => {
+                state.entries.extend(next.entries);
+                state.contents.extend(next.contents);
+                (state, before)
+            }
+        };
+
+        let size = before + entries + contents;
+        if size > STATE_MAX {
+            state.entries = Entries::default();
+            state.contents = Vec::new();
+        }
+
+        if continues {
+            self.partial = Some((state, size));
+            return Ok(None);
+        }
+        Ok(Some((
+            state.pattern.clone(),
+            (size <= STATE_MAX).then_some(state),
+        )))
+    }
+}

@@ -1,0 +1,397 @@
+//! A replica's state in memory: how it is opened and read, and how a record enters the log. The
+//! other files of this directory add the operations on it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::{Arc, Weak};
+
+use super::error::{Error, Result, unless_damaged};
+use super::pull::message::VersionRow;
+use super::rules::Rule;
+use super::storage::{
+    EventHashes, Fetched, IndexChange, Lost, Merge, Position, Record, Storage, Stored,
+};
+use crate::model::codec::key;
+use crate::model::merkle::{Prefix, Tree};
+use crate::model::{
+    Actor, Author, Digest, Dot, Entries, Key, Pattern, PatternId, ReplicaId, Versions,
+};
+
+/// The most bytes of the log that are scanned to find the changed rows of the version vector, plus
+/// an allowance for each row. After a bulk write, sending all rows is cheaper than a scan.
+const SCAN_BYTES_BASE: u64 = 1 << 20;
+const SCAN_BYTES_PER_ROW: u64 = 4096;
+
+/// The source of randomness for actor ids and placeholder digests.
+pub type Random = Box<dyn FnMut() -> u64 + Send>;
+
+/// Index changes that are applied together.
+pub(super) type Batch = Vec<IndexChange>;
+
+/// Sentinel key in the set of lost patterns. Its presence means that log records were unreadable
+/// when the index was built, so any pattern may be incomplete. It is the highest key, so a merge
+/// clears it only after all real patterns.
+pub(super) const DAMAGED_LOG: Key = Digest([0xff; 16]);
+
+/// This node's replica of one space.
+pub struct Replica<S: ?Sized> {
+    pub(super) space: String,
+    pub(super) author: Author,
+    pub(super) random: Random,
+    /// The actor for local writes, chosen at the first write. Engines write under a second actor
+    /// that is derived from it.
+    pub(super) actor: Option<Actor>,
+    pub(super) versions: Versions,
+    /// Empty if `is_fast_path`.
+    pub(super) tree: Tree,
+    /// See [`Loaded::is_fast_path`](super::Loaded::is_fast_path).
+    pub(super) is_fast_path: bool,
+    pub(super) lost: BTreeMap<Key, Lost>,
+    pub(super) merge: Option<Merge>,
+    /// Cached `CatchUp` record of the merge in progress, which can be large.
+    pub(super) merge_record: Option<Arc<Record>>,
+    /// States that an unfinished catch-up has fetched.
+    pub(super) fetched: BTreeMap<Key, Fetched>,
+    /// Log position of the latest snapshot of each pattern that has not changed since.
+    pub(super) snapshots: BTreeMap<Key, Position>,
+    pub(super) forks: BTreeSet<Actor>,
+    /// For each actor with foreign events, the counter of its last event that is not foreign. See
+    /// `clones.rs`.
+    pub(super) foreign: BTreeMap<Actor, u64>,
+    /// The replica id of the clone that this replica is separating from.
+    pub(super) clone_id: Option<ReplicaId>,
+    /// Set after a storage error, when the fields above may be ahead of the storage.
+    pub(super) has_failed: bool,
+    /// Weak reference to a token held by the running catch-up. Only one may run at a time, because
+    /// a second could overwrite the states fetched by the first.
+    pub(super) catch_up: Weak<()>,
+    pub(super) storage: S,
+}
+
+/// A replica with any kind of storage.
+pub type AnyReplica<'a> = Replica<dyn Storage + 'a>;
+
+impl<S: Storage> Replica<S> {
+    /// Opens a replica and replays the log records that the index does not cover yet. An
+    /// interrupted merge is resumed by [`Replica::merge_next`].
+    pub fn open(
+        space: &str,
+        author: impl Into<Author>,
+        storage: S,
+        random: Random,
+    ) -> Result<Self> {
+        let loaded = storage.load()?;
+        let mut tree = Tree::default();
+        for (key, digest) in &loaded.digests {
+            tree.set(*key, Some(*digest));
+        }
+        for (key, lost) in &loaded.lost {
+            tree.set(*key, Some(lost.digest));
+        }
+
+        let mut replica = Self {
+            space: space.into(),
+            author: author.into(),
+            random,
+            storage,
+            actor: None,
+            versions: loaded.versions,
+            tree,
+            is_fast_path: loaded.is_fast_path,
+            lost: loaded.lost,
+            merge: loaded.merge,
+            merge_record: None,
+            fetched: loaded.fetched,
+            snapshots: BTreeMap::new(),
+            forks: loaded.forks,
+            foreign: loaded.foreign,
+            clone_id: None,
+            has_failed: false,
+            catch_up: Weak::new(),
+        };
+
+        replica.replay(loaded.position)?;
+        replica.finish_interrupted_repair()?;
+        Ok(replica)
+    }
+}
+
+impl<S: Storage + ?Sized> Replica<S> {
+    /// Reads a pattern, or returns `None` if it does not exist. Fails if the pattern is lost or
+    /// cannot be read from the storage.
+    pub fn get(&self, pattern: &PatternId) -> Result<Option<Pattern>> {
+        if self.lost.contains_key(&self.key(pattern)) {
+            return Err(Error::Lost(pattern.clone()));
+        }
+        let Some(stored) = self.stored(&self.key(pattern))? else {
+            return Ok(None);
+        };
+
+        let mut contents = self.contents(&stored.pattern, &stored.contents)?;
+        Pattern::read(stored.pattern, stored.entries, |digest| {
+            Ok(contents.remove(digest))
+        })
+        .map(Some)
+    }
+
+    /// Reads a pattern from the index. Skips the read if the Merkle tree shows that the pattern
+    /// does not exist.
+    pub(super) fn stored(&self, key: &Key) -> io::Result<Option<Stored>> {
+        if self.has(key) {
+            self.storage.pattern(key)
+        } else {
+            Ok(None)
+        }
+    }
+
+    /// The CRDT state of a pattern, which is empty if the pattern does not exist.
+    pub fn entries(&self, pattern: &PatternId) -> Result<Entries> {
+        self.entries_at(&self.key(pattern))
+    }
+
+    pub(super) fn entries_at(&self, key: &Key) -> Result<Entries> {
+        let stored = self.stored(key)?;
+        Ok(stored.map(|stored| stored.entries).unwrap_or_default())
+    }
+
+    /// The root of the Merkle tree. Replicas with equal roots have equal patterns.
+    pub fn root(&self) -> Digest {
+        self.tree.root()
+    }
+
+    /// The number of patterns, including lost ones.
+    pub fn len(&self) -> usize {
+        self.tree.len()
+    }
+
+    /// The version vector of all applied events.
+    pub fn versions(&self) -> &Versions {
+        &self.versions
+    }
+
+    /// Patterns whose entries could not be read, and that no peer has restored yet.
+    pub fn lost(&self) -> &BTreeMap<Key, Lost> {
+        &self.lost
+    }
+
+    /// Forked actors: those used by two processes, for example after one was resumed from a memory
+    /// snapshot. Their events have been given unique dots, so none is lost.
+    pub fn forks(&self) -> &BTreeSet<Actor> {
+        &self.forks
+    }
+
+    /// The digest of every pattern by Merkle tree key, including lost patterns.
+    pub fn digests(&self) -> BTreeMap<Key, Digest> {
+        self.tree.below(&Prefix::default()).into_iter().collect()
+    }
+
+    /// The Merkle tree key of every pattern, including lost patterns.
+    pub fn keys(&self) -> impl Iterator<Item = Key> + use<S> {
+        self.digests().into_keys()
+    }
+
+    /// Whether the storage failed during a change. If so, the replica must be reopened.
+    pub fn has_failed(&self) -> bool {
+        self.has_failed
+    }
+
+    /// Whether a pattern with this key may exist. Always true on the fast open path, which has no
+    /// Merkle tree.
+    pub fn has(&self, key: &Key) -> bool {
+        self.is_fast_path || self.tree.get(key).is_some()
+    }
+
+    pub fn storage(&self) -> &S {
+        &self.storage
+    }
+
+    /// The key of a pattern in the index and the Merkle tree.
+    pub fn key(&self, pattern: &PatternId) -> Key {
+        key(&self.space, pattern)
+    }
+
+    /// Binds a connection to this replica on first use, and fails if it is bound to a dropped one.
+    /// Continuing a catch-up with the new replica would adopt versions without their patterns.
+    pub(super) fn check_generation(&self, bound: &mut Option<u32>) -> Result<()> {
+        let generation = self.storage.generation();
+        if *bound.get_or_insert(generation) == generation {
+            Ok(())
+        } else {
+            Err(Error::Replaced)
+        }
+    }
+
+    /// The newest applied event of an actor. Its counter is 0 if there is none.
+    pub(super) fn newest(&self, actor: Actor) -> Dot {
+        Dot {
+            actor,
+            counter: self.versions.get(&actor),
+        }
+    }
+
+    /// The version vector row whose newest event is `last`.
+    pub(super) fn row(&self, last: &Dot) -> Result<VersionRow> {
+        Ok(VersionRow {
+            actor: last.actor,
+            events: last.counter,
+            hash: self.storage.hash(last)?,
+        })
+    }
+
+    /// The version vector rows that changed since a log position. Returns all rows if `position` is
+    /// `None`, has been compacted away, or is too far back. A forked actor is encoded as a row with
+    /// zero events.
+    pub(super) fn rows_since(&self, position: Option<Position>) -> Result<Vec<VersionRow>> {
+        let rows = (self.versions.dots.len() + self.forks.len()) as u64;
+        let scan_max = SCAN_BYTES_BASE + SCAN_BYTES_PER_ROW * rows;
+        let earliest = self.storage.log_end().saturating_sub(scan_max);
+        let earliest = earliest.max(self.storage.log_start());
+        let position = position.filter(|position| *position >= earliest);
+        let changed = match position {
+            Some(position) => self.actors_since(position)?,
+            None => None,
+        };
+        let all_actors = || {
+            self.versions
+                .dots
+                .keys()
+                .chain(&self.forks)
+                .copied()
+                .collect()
+        };
+
+        changed
+            .unwrap_or_else(all_actors)
+            .into_iter()
+            .map(|actor| self.row(&self.newest(actor)))
+            .collect()
+    }
+
+    /// The actors whose rows changed since a log position, or `None` if any row may have changed.
+    fn actors_since(&self, position: Position) -> Result<Option<BTreeSet<Actor>>> {
+        let mut actors = BTreeSet::new();
+        for record in self.records(position, self.storage.log_end()) {
+            actors.insert(match record?.as_deref() {
+                Some(Record::Event { event, .. }) => event.dot.actor,
+                Some(Record::Fork(fork)) if fork.hashes.is_empty() => fork.actor,
+                Some(Record::CatchUp(_) | Record::Fork(_)) | None => return Ok(None),
+                _ => continue,
+            });
+        }
+        Ok(Some(actors))
+    }
+
+    /// Returns the record at a position and the position of the next one. A damaged record is
+    /// returned as `None`; data stored only in that record is lost.
+    pub(super) fn read_record(&self, at: Position) -> Result<(Option<Arc<Record>>, Position)> {
+        match unless_damaged(self.storage.read(at))? {
+            Some((record, next)) => Ok((Some(record), next)),
+            None => Ok((None, self.storage.after_damage(at)?)),
+        }
+    }
+
+    /// Iterates over the records in `position..until`, yielding `None` for a damaged record.
+    pub(super) fn records(
+        &self,
+        mut position: Position,
+        until: Position,
+    ) -> impl Iterator<Item = Result<Option<Arc<Record>>>> {
+        std::iter::from_fn(move || {
+            let record = (position < until).then(|| self.read_record(position))?;
+            Some(record.map(|(record, next)| {
+                position = next;
+                record
+            }))
+        })
+    }
+
+    /// The hashes of an actor's events with counters in `after + 1..=last`.
+    pub(super) fn hashes(&self, actor: Actor, after: u64, last: u64) -> Result<EventHashes> {
+        let dots = (after + 1..=last).map(|counter| Dot { actor, counter });
+        let hashes = dots
+            .map(|dot| self.storage.hash(&dot))
+            .collect::<io::Result<_>>()?;
+        Ok(EventHashes {
+            actor,
+            after,
+            hashes,
+        })
+    }
+
+    /// Appends a record to the log, applies it, and returns its position.
+    pub(super) fn record(&mut self, record: Record) -> Result<Position> {
+        if self.has_failed {
+            let message = "an earlier change failed; reopen the replica";
+            return Err(io::Error::other(message).into());
+        }
+
+        let record = Arc::new(record);
+        let result = self.storage.append(&record).map_err(Error::from);
+        let result = result.and_then(|position| {
+            let next = self.storage.log_end();
+            self.apply_record(&record, position..next)
+                .map(|()| position)
+        });
+        self.has_failed |= result.is_err();
+        result
+    }
+
+    /// Applies a batch to the index. The in-memory state has already changed, so an error marks the
+    /// replica as failed.
+    pub(super) fn change_index(&mut self, rows: Batch) -> Result<()> {
+        let result = self.storage.apply(rows);
+        self.has_failed |= result.is_err();
+        Ok(result?)
+    }
+
+    /// Replays the log from `position` into the index, for crash recovery.
+    fn replay(&mut self, position: Position) -> Result<()> {
+        let mut position = position.max(self.storage.log_start());
+        let mut is_damaged = false;
+        let mut rows = Vec::new();
+
+        while position < self.storage.log_end() {
+            if Rule::MergeFirst.holds() {
+                self.merge_all()?;
+            }
+            let (record, next) = self.read_record(position)?;
+            if self.is_fast_path && record.as_deref().is_none_or(Record::needs_tree) {
+                return Err(io::Error::other(
+                    "replaying the log requires the Merkle tree, which the fast open path skips",
+                )
+                .into());
+            }
+            if let Some(record) = record {
+                self.apply_record(&record, position..next)?;
+            } else {
+                is_damaged = true;
+                self.mark_log_damaged(&mut rows);
+            }
+            position = next;
+        }
+
+        if is_damaged {
+            self.merge_all()?;
+            // Later events may have advanced the version vector past the lost ones, so mark the
+            // loss again. This may report a loss that a later record had already resolved, which is
+            // harmless because the marker deletes no data.
+            self.mark_log_damaged(&mut rows);
+        }
+        self.change_index(rows)
+    }
+
+    /// Updates a pattern's digest in the Merkle tree and adds its index change to `rows`.
+    pub(super) fn set_pattern(&mut self, key: Key, stored: Option<Stored>, rows: &mut Batch) {
+        self.snapshots.remove(&key);
+        self.tree
+            .set(key, stored.as_ref().map(|stored| stored.digest));
+        rows.push(IndexChange::Pattern(key, stored));
+    }
+}
+
+/// Whether `superset` contains every event in `subset`.
+pub(super) fn includes(superset: &Versions, subset: &Versions) -> bool {
+    subset
+        .iter()
+        .all(|dot| superset.get(dot.actor) >= dot.counter)
+}

@@ -1,0 +1,213 @@
+//! Local writes: choosing the actor, and turning a change into events.
+
+use std::collections::BTreeMap;
+
+use super::error::{Error, Result};
+use super::rules::Rule;
+use super::state::Replica;
+use super::storage::{Record, State, Storage};
+use crate::model::codec::{self, content_digest, event_hash};
+use crate::model::{
+    Actor, Author, Change, Content, Digest, Dot, EPISODES_MAX, Event, Invalid, Parts, PatternId,
+    Planned, Removed,
+};
+
+/// Target maximum size of an event in bytes; larger changes are split into several events. Leaves
+/// room for an embedding or text.
+const EVENT_SIZE: usize = codec::EVENT_MAX - 128 * 1024;
+
+/// An event with no removals and fewer episodes than this is far below `EVENT_SIZE`, so its size is
+/// not computed.
+const UNMEASURED_EPISODES: usize = 1_000;
+
+/// A process switches to a new actor after this many events. This bounds the cost of a fork, which
+/// adds a version vector row of about 16 bytes per event of the actor.
+const EVENTS_PER_ACTOR: u64 = 16_384;
+
+/// A process reuses its predecessor's actor only while the actor has fewer events than this. After
+/// a disk rollback two processes reuse the same actor, and each of its events then needs its own
+/// version vector row.
+const ACTOR_REUSE_EVENTS_MAX: u64 = 1024;
+
+impl<S: Storage + ?Sized> Replica<S> {
+    /// Applies a local change and returns the events to send to other replicas. Returns no events
+    /// if the change contains nothing new.
+    ///
+    /// `now` is in milliseconds since the Unix epoch. The cost is linear in the size of the
+    /// pattern. Fails if the change is invalid, if the storage fails, or if the pattern is lost and
+    /// the change is neither an observation nor a citation.
+    pub fn write(&mut self, change: &Change, now: u64) -> Result<Vec<Event>> {
+        self.write_as(change, now, false)
+    }
+
+    /// Like [`Replica::write`], but for automatic writes by an engine. See [`Author::is_engine`].
+    pub fn report(&mut self, change: &Change, now: u64) -> Result<Vec<Event>> {
+        self.write_as(change, now, true)
+    }
+
+    fn write_as(&mut self, change: &Change, now: u64, is_engine: bool) -> Result<Vec<Event>> {
+        let pattern = change.pattern();
+        let key = self.key(pattern);
+        let is_lost = self.lost.contains_key(&key);
+        if is_lost && !matches!(change, Change::Observe(_) | Change::Cite(..)) {
+            return Err(Error::Lost(pattern.clone()));
+        }
+
+        let entries = self.entries_at(&key)?;
+        let author = if Rule::Hide.holds() {
+            self.author
+        } else {
+            self.author.id.into()
+        };
+        let author = Author {
+            is_engine,
+            ..author
+        };
+
+        let planned = change.plan(&entries, author, |dot| self.is_foreign(dot), now)?;
+        match planned {
+            Some(planned) => self.write_plan(pattern, planned, is_engine),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// Restores the parts of a backed-up pattern that this replica is missing. They are written as
+    /// new events, because a CRDT merge would honor their removal. Opinions keep their authors and
+    /// timestamps.
+    pub fn bring_back(&mut self, state: &State) -> Result<Vec<Event>> {
+        let entries = self.entries(&state.pattern)?;
+        let count = entries.episodes().union(&state.entries.episodes()).count();
+        if count > EPISODES_MAX {
+            return Err(Invalid::Episodes(count).into());
+        }
+        let mut events = Vec::new();
+        for writes in entries.entries_to_restore(&state.entries) {
+            let referenced: Vec<Digest> = writes.contents().collect();
+            let is_referenced =
+                |content: &&Content| referenced.contains(&content_digest(&state.pattern, content));
+            let contents = state
+                .contents
+                .iter()
+                .filter(is_referenced)
+                .cloned()
+                .collect();
+            let planned = Planned {
+                writes,
+                contents,
+                ..Planned::default()
+            };
+            events.extend(self.write_plan(&state.pattern, planned, false)?);
+        }
+        Ok(events)
+    }
+
+    /// Turns a planned change into one or more events and records them. The first event carries all
+    /// additions and later ones only removals, so no new data is lost if a crash prevents the rest.
+    pub(super) fn write_plan(
+        &mut self,
+        id: &PatternId,
+        plan: Planned,
+        is_engine: bool,
+    ) -> Result<Vec<Event>> {
+        self.actor = self
+            .actor
+            .filter(|actor| self.max_event_count(*actor) < EVENTS_PER_ACTOR);
+        let actor = *self
+            .actor
+            .get_or_insert_with(|| Actor::new((self.random)()));
+        let actor = if is_engine {
+            actor.engine_actor()
+        } else {
+            actor
+        };
+        let mut newest = self.newest(actor);
+        let mut previous = self.storage.hash(&newest)?;
+
+        let Planned {
+            mut writes,
+            removes: mut pending_removes,
+            mut contents,
+        } = plan;
+        let mut events = Vec::new();
+        while events.is_empty() || !pending_removes.is_empty() {
+            let is_short =
+                pending_removes.is_empty() && writes.episodes.len() < UNMEASURED_EPISODES;
+            let mut size = if is_short {
+                0
+            } else {
+                codec::size(&writes, writes.episodes.len())
+            };
+
+            let mut removes = BTreeMap::new();
+            while let Some(next) = pending_removes.first_entry() {
+                let episodes = if let Parts::Some { episodes, .. } = next.get() {
+                    episodes.len()
+                } else {
+                    0
+                };
+                size += codec::size(next.get(), episodes);
+                let must_include = removes.is_empty() && !events.is_empty();
+                if size > EVENT_SIZE && !must_include {
+                    break;
+                }
+                let (dot, parts) = next.remove_entry();
+                let hash = self.storage.hash(&dot)?;
+                removes.insert(dot, Removed { hash, parts });
+            }
+
+            newest.counter += 1;
+            let event = Event {
+                dot: newest.clone(),
+                previous,
+                pattern: id.clone(),
+                writes: std::mem::take(&mut writes),
+                removes,
+                contents: std::mem::take(&mut contents),
+            };
+            if size > EVENT_SIZE {
+                codec::check_event(&event)?;
+            }
+            previous = event_hash(&event);
+            events.push((event, previous));
+        }
+
+        // Record only after all events are built, so that nothing is written if one is too long.
+        for (event, hash) in &events {
+            self.record(Record::Event {
+                event: event.clone(),
+                hash: *hash,
+            })?;
+        }
+        Ok(events.into_iter().map(|(event, _)| event).collect())
+    }
+
+    /// The dot of this process's last manual write, or `None` if the process has not written. The
+    /// counter is 0 if only engines have written.
+    pub fn last_written(&self) -> Option<Dot> {
+        self.actor
+            .filter(|actor| self.max_event_count(*actor) > 0)
+            .map(|actor| self.newest(actor))
+    }
+
+    /// The larger of the event counts of `actor` and of its engine actor.
+    fn max_event_count(&self, actor: Actor) -> u64 {
+        self.versions
+            .get(&actor)
+            .max(self.versions.get(&actor.engine_actor()))
+    }
+
+    /// Reuses the actor of the previous process, whose last event was `last`, if that is still
+    /// safe. Without reuse, every process that writes would permanently add a row to the version
+    /// vectors of all replicas.
+    pub fn reuse_actor(&mut self, last: &Dot) {
+        let actor = last.actor;
+        let is_exclusive = [actor, actor.engine_actor()]
+            .iter()
+            .all(|actor| !self.forks.contains(actor) && !self.foreign.contains_key(actor));
+        let is_healthy = self.merge.is_none() && self.lost.is_empty();
+        let is_short = self.max_event_count(actor) < ACTOR_REUSE_EVENTS_MAX;
+        if is_exclusive && is_healthy && is_short && self.newest(actor) == *last {
+            self.actor = Some(actor);
+        }
+    }
+}

@@ -1,0 +1,94 @@
+//! The state that the writer thread publishes to other threads.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Condvar, Mutex, RwLock};
+
+use super::error::Result;
+use super::restrictions::Restrictions;
+use super::system::random;
+use crate::model::{Digest, Event, Key, ReplicaId, SpaceName};
+use crate::replica::Position;
+use crate::storage::{Reader, lock};
+
+/// The identity of a store.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Identity {
+    /// The replica id under which the store writes opinions.
+    pub replica: ReplicaId,
+    /// The log id. Watch cursors are valid for one log only: a log restored from a backup is
+    /// missing changes that watchers have seen, and reuses their positions.
+    pub log: u64,
+    /// Whether the directory was moved, copied or restored since the store got this replica id.
+    /// When clones meet, the original keeps the id.
+    pub is_moved: bool,
+}
+
+impl Identity {
+    /// Generates the identity of a new store.
+    pub fn new() -> Result<Self> {
+        Ok(Self {
+            replica: ReplicaId(random()?),
+            log: random()?,
+            is_moved: false,
+        })
+    }
+}
+
+/// A notification that a job's changes to a space are durable.
+#[derive(Clone, Debug)]
+pub struct Commit {
+    pub space: SpaceName,
+    /// The locally written events. Empty if the changes came from a peer or the space is new.
+    pub events: Vec<Event>,
+}
+
+/// A summary of a space as of the last commit.
+#[derive(Clone, Debug, Default)]
+pub struct View {
+    /// The number of the space in the storage.
+    pub number: u16,
+    pub root: Digest,
+    pub patterns: usize,
+    /// The patterns that cannot be read.
+    pub lost: Arc<BTreeSet<Key>>,
+    /// The position up to which watchers may read the log.
+    pub end: Position,
+    /// No pattern of the space has changed between this position and the end.
+    pub unchanged_since: Position,
+    /// Earlier positions belong to a dropped replica of the space.
+    pub valid_from: Position,
+}
+
+/// State shared between the writer thread and its handles.
+pub struct Shared {
+    /// The current identity, which determines the author of new opinions.
+    pub identity: Mutex<Identity>,
+    pub reader: RwLock<Reader>,
+    pub spaces: Mutex<BTreeMap<SpaceName, View>>,
+    /// If both are needed, lock `spaces` first.
+    pub restrictions: Mutex<Restrictions>,
+    /// See [`Writer::spaces_version`](super::Writer::spaces_version).
+    pub spaces_version: AtomicU64,
+    /// The number of commits: 0 while the replicas are being opened, and `None` once the thread has
+    /// exited or is about to.
+    pub commits: Mutex<Option<u64>>,
+    pub committed: Condvar,
+    pub is_fast_path: AtomicBool,
+    pub write_failure: Mutex<Option<String>>,
+    pub listeners: Mutex<Vec<Listener>>,
+    pub drop_listeners: Mutex<Vec<DropListener>>,
+    /// Counts queued [`Writer::try_write`](super::Writer::try_write) calls: each holds a clone.
+    pub queued_writes: Arc<()>,
+}
+
+type Listener = Box<dyn Fn(Commit) + Send>;
+type DropListener = Box<dyn Fn(&SpaceName) + Send>;
+
+impl Shared {
+    /// Wakes all callers waiting for a commit, and keeps later ones from blocking.
+    pub fn close(&self) {
+        *lock(&self.commits) = None;
+        self.committed.notify_all();
+    }
+}

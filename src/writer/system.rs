@@ -1,0 +1,26 @@
+//! Time and randomness from the operating system, which the lower layers take as arguments.
+
+use std::io;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use super::error::Result;
+use crate::model::TIME_MAX;
+
+/// Converts `time` to milliseconds since the Unix epoch, clamped to the range that dumps can
+/// represent.
+pub fn milliseconds(time: SystemTime) -> u64 {
+    let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_millis())
+        .unwrap_or(TIME_MAX)
+        .min(TIME_MAX)
+}
+
+/// Converts milliseconds since the Unix epoch to a `SystemTime`.
+pub fn time(milliseconds: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_millis(milliseconds)
+}
+
+/// Returns a random number from the operating system.
+pub fn random() -> Result<u64> {
+    getrandom::u64().map_err(|error| io::Error::other(error.to_string()).into())
+}

@@ -1,0 +1,112 @@
+//! The main loop of the writer thread.
+//!
+//! Each iteration runs a group of jobs, advances pending merges, commits, and only then notifies
+//! listeners and callers. Compaction and tombstone expiry run between groups.
+
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use super::fallback::Fallback;
+use super::job::Job;
+use super::{Completion, WriterThread};
+use crate::replica::Replica;
+use crate::storage::lock;
+use crate::writer::error::Result;
+use crate::writer::expiry::Sweep;
+
+/// A group is committed once it reaches this many jobs or bytes.
+const GROUP_JOBS: usize = 1024;
+const GROUP_BYTES: u64 = 1024 * 1024;
+/// Number of patterns that a merge processes between groups of jobs.
+const MERGE_STEP: usize = 64;
+/// Delay before a failed merge is retried.
+const MERGE_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+impl WriterThread {
+    /// Runs `next`, if given, and then jobs from `queue` until all handles are dropped.
+    pub fn run(mut self, mut next: Option<Job>, queue: &Receiver<Job>) {
+        let mut sweep = Sweep::new(&self.index_source);
+        let mut fallback = Fallback::new();
+        loop {
+            let idle_time = sweep.time_left().min(self.fallback_time_left(&fallback));
+            let is_merging = self.replicas.values().any(Replica::is_merging);
+            let first = match next.take() {
+                Some(job) => Ok(job),
+                None if is_merging || self.is_reclaiming => queue.recv_timeout(Duration::ZERO),
+                None => queue.recv_timeout(idle_time),
+            };
+
+            // The index can also fail in the background.
+            if self.failure.is_some() || lock(&self.disk).must_rebuild() {
+                self.recover();
+            }
+
+            let mut completions = Vec::new();
+            match first {
+                Ok(Job { run, kind }) => {
+                    completions.push(run(&mut self));
+                    if !kind.needs_own_commit {
+                        next = self.run_queued(queue, &mut completions);
+                    }
+                }
+                Err(RecvTimeoutError::Disconnected) => {
+                    self.compact_at_shutdown();
+                    return self.shut_down();
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+
+            let committed = self.merge_next().and_then(|()| self.commit());
+            self.notify(completions, &committed);
+            match committed {
+                Ok(()) => {
+                    let has_advanced = self.compact_oldest_file();
+                    self.is_reclaiming &= has_advanced;
+                }
+                Err(error) => {
+                    self.is_reclaiming = false;
+                    self.recover();
+                    if is_merging {
+                        // The merge is retried, and no caller sees this error, so log it.
+                        tracing::warn!(%error, "cannot merge the patterns fetched from a peer");
+                        thread::sleep(MERGE_RETRY_DELAY);
+                    }
+                }
+            }
+
+            self.continue_sweep(&mut sweep);
+            self.leave_fallback(&mut fallback);
+        }
+    }
+
+    /// Adds queued jobs to the current group. Stops at a job that needs its own commit, and returns
+    /// it.
+    fn run_queued(
+        &mut self,
+        queue: &Receiver<Job>,
+        completions: &mut Vec<Completion>,
+    ) -> Option<Job> {
+        while completions.len() < GROUP_JOBS && lock(&self.disk).log().unsynced() < GROUP_BYTES {
+            let job = queue.try_recv().ok()?;
+            if job.kind.needs_own_commit {
+                return Some(job);
+            }
+
+            completions.push((job.run)(self));
+        }
+
+        None
+    }
+
+    /// Merges the next batch of the states that a catch-up has fetched.
+    fn merge_next(&mut self) -> Result<()> {
+        for (name, replica) in &mut self.replicas {
+            if replica.is_merging() {
+                replica.merge_next(MERGE_STEP)?;
+                self.touched_spaces.insert(name.clone());
+            }
+        }
+        Ok(())
+    }
+}

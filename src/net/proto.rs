@@ -12,6 +12,7 @@
 
 pub mod address;
 pub mod admission;
+mod announcements;
 pub mod backoff;
 mod barrier;
 pub mod clones;
@@ -26,14 +27,13 @@ mod heartbeat;
 mod ids;
 mod input;
 mod key;
-mod membership;
+mod members;
 mod node;
 mod output;
 pub mod overlay;
 mod partners;
 mod peer;
 mod peers;
-mod placement;
 mod progress;
 mod recent;
 mod replicas;
@@ -58,7 +58,7 @@ pub use self::input::{
     MemberList, Pulled, StoredSpaces,
 };
 pub use self::key::{ClusterKey, Keys};
-pub use self::membership::MEMBERS_MAX;
+pub use self::members::MEMBERS_MAX;
 pub use self::node::Setup;
 pub use self::output::{Action, DialTarget, Job, Output, Response};
 pub use self::progress::Comparison;

@@ -16,7 +16,7 @@ use super::cluster::Cluster;
 use super::context::{Context, Safeguard};
 use super::dialing::{Dialer, Purpose};
 use super::input::{Counterpart, Encounter};
-use super::membership::Membership;
+use super::members::Membership;
 use super::output::{DialTarget, Job};
 use super::recent::Recent;
 use crate::model::ReplicaId;

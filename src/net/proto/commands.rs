@@ -16,7 +16,7 @@ use super::erasure;
 use super::ids::CallId;
 use super::input::{Attempt, Command};
 use super::key::ClusterKey;
-use super::membership::Membership;
+use super::members::Membership;
 use super::node::Node;
 use super::output::{Action, DialTarget, Job, Output, Response};
 use super::peer::Peer;

@@ -16,7 +16,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use super::error::cannot_start;
 use super::jobs::Jobs;
 use super::persist::Files;
-use super::proto::address::{is_dialable, remember};
+use super::proto::links::address::{is_dialable, remember};
 use super::proto::{
     CallId, Command, Input, Now, Output, Response, Setup, SharedTicket, State, StoredSpaces, TICK,
     Ticket,

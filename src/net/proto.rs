@@ -9,44 +9,30 @@
 //! its own. Components share a `Cluster`, which holds what this node knows about the others, and
 //! emit outputs through a `Context`. Work that takes several steps is recorded as an enum variant,
 //! and resumes when the matching input arrives.
+//!
+//! The components are grouped by the question that they answer: `membership` (who is in the
+//! cluster), `links` (whom to connect to), `placement` (who replicates what) and `sync` (when to
+//! pull). `state.rs` routes inputs to them, and `node.rs` has the steps that involve several.
 
-pub mod address;
-pub mod admission;
-mod announcements;
 pub mod backoff;
-mod barrier;
-pub mod clones;
 mod cluster;
 mod commands;
 mod context;
-mod dialing;
-pub mod directory;
 mod erasure;
-mod handoff;
-mod heartbeat;
 mod ids;
 mod input;
-mod key;
-mod members;
+pub mod links;
+pub mod membership;
 mod node;
 mod output;
-pub mod overlay;
-mod partners;
-mod peer;
-mod peers;
-mod progress;
+pub mod placement;
 mod recent;
-mod replicas;
-pub mod roster;
 mod saved;
-mod schedule;
-mod selection;
-mod spaces;
 mod state;
 mod status;
+mod sync;
 #[cfg(test)]
 mod tests;
-mod ticket;
 mod time;
 pub mod wire;
 
@@ -57,14 +43,14 @@ pub use self::input::{
     Attempt, Command, Connected, ControlLevel, Counterpart, Encounter, Input, JobResult,
     MemberList, Pulled, StoredSpaces,
 };
-pub use self::key::{ClusterKey, Keys};
-pub use self::members::MEMBERS_MAX;
+pub use self::membership::key::{ClusterKey, Keys};
+pub use self::membership::members::MEMBERS_MAX;
+pub use self::membership::ticket::{SharedTicket, Ticket};
 pub use self::node::Setup;
 pub use self::output::{Action, DialTarget, Job, Output, Response};
-pub use self::progress::Comparison;
 #[cfg(feature = "internals")]
 pub use self::saved::SavedPeer;
 pub use self::saved::{Saved, SpaceOverrides};
 pub use self::state::{State, TICK};
-pub use self::ticket::{SharedTicket, Ticket};
+pub use self::sync::progress::Comparison;
 pub use self::time::Now;

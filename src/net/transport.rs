@@ -5,7 +5,7 @@
 //! message size, because only it sees the raw data.
 
 mod channel;
-mod clones;
+mod clone_handshake;
 mod connections;
 mod discovery;
 mod event;
@@ -36,7 +36,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{timeout, timeout_at};
 
 use self::channel::Shared;
-use self::clones::Handshakes;
+use self::clone_handshake::Handshakes;
 use self::connections::Connections;
 use self::discovery::Discovery;
 use self::event::Event;
@@ -49,7 +49,7 @@ use self::meter::Meter;
 use self::swarm::{Behaviour, BehaviourEvent};
 use self::tasks::Tasks;
 use super::error::cannot_start;
-use super::proto::address::port;
+use super::proto::links::address::port;
 use super::proto::{Action, ClusterKey, Input, Keys, State};
 use super::settings::Settings;
 use crate::writer::{Result, Writer};
@@ -114,8 +114,10 @@ impl Transport {
             let incoming = control.accept(protocol).map_err(cannot_start)?;
             tasks.spawn(inbound::accept(incoming, shared.clone(), format));
         }
-        let incoming = control.accept(clones::PROTOCOL).map_err(cannot_start)?;
-        tasks.spawn(clones::accept(incoming, shared.events.clone()));
+        let incoming = control
+            .accept(clone_handshake::PROTOCOL)
+            .map_err(cannot_start)?;
+        tasks.spawn(clone_handshake::accept(incoming, shared.events.clone()));
 
         Ok(Self {
             swarm,

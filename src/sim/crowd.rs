@@ -10,8 +10,11 @@ use super::Random;
 use super::cluster::{episode, pattern};
 use crate::model::codec::encode;
 use crate::model::{Change, ReplicaId};
-use crate::net::proto::overlay::{self, Candidate, Neighbor, NodeKey, Plan, Side, Sides};
-use crate::net::proto::roster::{BATCH, BATCH_MAX, GONE, Heartbeat, INTERVAL, Roster, Row};
+use crate::net::proto::links::overlay;
+use crate::net::proto::links::overlay::{Candidate, Neighbor, NodeKey, Plan, Side, Sides};
+use crate::net::proto::membership::roster::{
+    BATCH, BATCH_MAX, GONE, Heartbeat, INTERVAL, Roster, Row,
+};
 use crate::replica::{Client, Error, Memory, Next, Replica, pull_with};
 
 /// Overlay maintenance rounds per heartbeat interval: one per second.

@@ -11,12 +11,13 @@ use std::time::Duration;
 use libp2p::{Multiaddr, PeerId};
 
 use super::context::Context;
-use super::directory::Directory;
-use super::overlay::{self, NodeKey, Side, Sides};
-use super::partners::{Group, Partners};
-use super::peer::{Link, Peer};
-use super::peers::Peers;
-use super::roster::{Roster, Row};
+use super::links::overlay;
+use super::links::overlay::{NodeKey, Side, Sides};
+use super::links::partners::{Group, Partners};
+use super::links::peer::{Link, Peer};
+use super::links::peers::Peers;
+use super::membership::roster::{Roster, Row};
+use super::placement::directory::Directory;
 use super::time::{Now, RosterClock};
 use super::wire::{Announcement, EVERYTHING, NodeInfo, SpaceSet, node_key};
 

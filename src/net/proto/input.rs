@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use libp2p::{Multiaddr, PeerId};
 
-use super::admission::Decisions;
 use super::ids::{CallId, ConnectionId, DialId};
-use super::key::ClusterKey;
-use super::progress::Comparison;
-use super::ticket::Ticket;
+use super::membership::admission::Decisions;
+use super::membership::key::ClusterKey;
+use super::membership::ticket::Ticket;
+use super::sync::progress::Comparison;
 use super::wire::{ControlMessage, Hello};
 use crate::model::{ReplicaId, SpaceName};
 use crate::process::{Admission, Decision, Traffic};

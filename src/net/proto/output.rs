@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use libp2p::{Multiaddr, PeerId};
 
-use super::address::without_peer;
-use super::admission::Rules;
 use super::ids::{CallId, ConnectionId, DialId};
-use super::key::{ClusterKey, Keys};
+use super::links::address::without_peer;
+use super::membership::admission::Rules;
+use super::membership::key::{ClusterKey, Keys};
 use super::saved::Saved;
 use super::wire::{ControlMessage, Hello};
 use crate::model::SpaceName;

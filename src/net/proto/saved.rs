@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use libp2p::{Multiaddr, PeerId};
 use serde::{Deserialize, Serialize};
 
-use super::overlay::NodeKey;
+use super::links::overlay::NodeKey;
 use super::wire::peer_id_as_text;
 use crate::model::{ReplicaId, SpaceName};
 use crate::process::{Admission, Decision};

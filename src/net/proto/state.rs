@@ -6,22 +6,22 @@ use std::time::Duration;
 
 use libp2p::PeerId;
 
-use super::admission::Rules;
-use super::barrier::Reach;
-use super::clones;
 use super::commands::Commands;
 use super::context::Context;
-use super::dialing::{DialResult, Dialer};
-use super::heartbeat::Heartbeats;
 use super::ids::{ConnectionId, DialId};
 use super::input::{Input, JobResult};
-use super::key::ClusterKey;
+use super::links::dialing::{DialResult, Dialer};
+use super::links::peer::Peer;
+use super::membership::admission::Rules;
+use super::membership::clone_detection;
+use super::membership::heartbeat::Heartbeats;
+use super::membership::key::ClusterKey;
+use super::membership::roster::BATCH;
 use super::node::{Node, Setup};
 use super::output::{Action, Output};
-use super::peer::Peer;
-use super::replicas;
-use super::roster::BATCH;
+use super::placement::replicas;
 use super::status;
+use super::sync::barrier::Reach;
 use super::time::Now;
 use super::wire::{ControlMessage, INFO_ADDRESSES_MAX};
 use crate::model::SpaceName;
@@ -249,7 +249,13 @@ impl State {
             }
             Input::Encountered(counterpart, encounter) => {
                 let cluster = &mut node.cluster;
-                clones::on_encounter(counterpart, encounter, cluster, &mut node.membership, cx);
+                clone_detection::on_encounter(
+                    counterpart,
+                    encounter,
+                    cluster,
+                    &mut node.membership,
+                    cx,
+                );
             }
 
             Input::StoredSpaces(stored) => node.on_stored_spaces(stored, cx),

@@ -6,11 +6,11 @@ use std::time::{Duration, SystemTime};
 
 use libp2p::PeerId;
 
-use super::admission::Refusal;
 use super::cluster::{Cluster, KnownNode};
-use super::peer::Peer;
-use super::roster::{GONE, SILENCE};
-use super::spaces::Spaces;
+use super::links::peer::Peer;
+use super::membership::admission::Refusal;
+use super::membership::roster::{GONE, SILENCE};
+use super::sync::spaces::Spaces;
 use super::time::Now;
 use crate::net::error::{invalid, own_peer};
 use crate::process::{PeerState, PeerStatus};

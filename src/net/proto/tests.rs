@@ -4,8 +4,8 @@ use std::time::{Duration, Instant, SystemTime};
 
 use libp2p::{Multiaddr, PeerId};
 
-use super::progress::Comparison;
-use super::roster::Heartbeat;
+use super::membership::roster::Heartbeat;
+use super::sync::progress::Comparison;
 use super::wire::{Contact, ControlMessage, Hello, NodeInfo, node_key};
 use super::{
     Action, CallId, ClusterKey, Command, Connected, ConnectionId, ControlLevel, DialId, Input,

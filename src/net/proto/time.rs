@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use super::roster::GONE;
+use super::membership::roster::GONE;
 
 /// A reading of both system clocks.
 #[derive(Clone, Copy, Debug)]

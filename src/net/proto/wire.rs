@@ -9,9 +9,9 @@ use std::sync::Arc;
 use libp2p::{Multiaddr, PeerId};
 use serde::{Deserialize, Serialize};
 
-use super::address::is_dialable;
-use super::overlay::NodeKey;
-use super::roster::Heartbeat;
+use super::links::address::is_dialable;
+use super::links::overlay::NodeKey;
+use super::membership::roster::Heartbeat;
 use crate::model::codec::{digest, encode};
 use crate::model::{ReplicaId, SpaceName};
 use crate::replica::Request;

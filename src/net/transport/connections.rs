@@ -12,7 +12,7 @@ use libp2p::{Multiaddr, PeerId, Swarm};
 use super::meter::{Counter, Meter};
 use super::swarm::Behaviour;
 use crate::net::error::root_cause;
-use crate::net::proto::address::without_peer;
+use crate::net::proto::links::address::without_peer;
 use crate::net::proto::{Attempt, Connected, ConnectionId, DialId, DialTarget, Input};
 use crate::platform::CAN_DIAL_FROM_LISTEN_PORT;
 use crate::process::Traffic;

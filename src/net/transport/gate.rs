@@ -9,7 +9,7 @@ use libp2p::core::transport::PortUse;
 use libp2p::swarm::{ConnectionDenied, ConnectionId, FromSwarm, NetworkBehaviour, ToSwarm, dummy};
 use libp2p::{Multiaddr, PeerId};
 
-use crate::net::proto::admission::Rules;
+use crate::net::proto::membership::admission::Rules;
 
 #[derive(Default)]
 pub struct Gate {

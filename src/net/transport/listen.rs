@@ -8,7 +8,7 @@ use libp2p::{Multiaddr, Swarm, TransportError};
 use super::swarm::Behaviour;
 use crate::net::error::{invalid, root_cause};
 use crate::net::proto::Input;
-use crate::net::proto::address::{alternate_families, ip_and_port, is_local, remember, tcp};
+use crate::net::proto::links::address::{alternate_families, ip_and_port, is_local, remember, tcp};
 use crate::writer::{Error, ErrorKind, Result};
 
 /// The port that an ordinary store tries first.
@@ -206,7 +206,7 @@ mod tests {
         listen_addresses(configured, Ports { saved, first })
     }
     use crate::ErrorReason;
-    use crate::net::proto::address::{ADDRESSES_MAX, port};
+    use crate::net::proto::links::address::{ADDRESSES_MAX, port};
 
     fn addresses<const N: usize>(texts: [&str; N]) -> Vec<Multiaddr> {
         texts.map(|text| text.parse().unwrap()).to_vec()

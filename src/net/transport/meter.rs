@@ -12,7 +12,7 @@ use libp2p::core::ConnectedPoint;
 
 use super::tap::{Direction, IoPoll, Tap};
 use crate::net::proto::ClusterKey;
-use crate::net::proto::address::without_peer;
+use crate::net::proto::links::address::without_peer;
 use crate::process::Traffic;
 use crate::writer::lock;
 

@@ -21,10 +21,10 @@ use tokio::sync::oneshot;
 use tokio::time::{Sleep, sleep};
 use yamux::{Config, Connection, ConnectionError, Mode};
 
-use super::clones;
+use super::clone_handshake;
 use super::event::{Event, EventSender, Handshake, Socket};
 use super::tap::{Direction, IoPoll, Tap, Tapped};
-use crate::net::proto::address::{peer_of, without_peer};
+use crate::net::proto::links::address::{peer_of, without_peer};
 use crate::net::proto::{Counterpart, Encounter, Input};
 
 /// The most streams on one connection: a few for each protocol. Each can buffer 256 KiB.
@@ -188,7 +188,8 @@ impl Upgrade {
         let (release, encounter) = oneshot::channel();
         let _ = self.events.send(Event::Handshake(Handshake {
             counterpart: Counterpart::SamePeerId(self.dialed.as_ref().map(without_peer)),
-            socket: (*protocol == clones::PROTOCOL).then(|| Box::new(socket) as Box<dyn Socket>),
+            socket: (*protocol == clone_handshake::PROTOCOL)
+                .then(|| Box::new(socket) as Box<dyn Socket>),
             release: Some(release),
         }));
 
@@ -209,9 +210,9 @@ impl UpgradeInfo for Upgrade {
     fn protocol_info(&self) -> Self::InfoIter {
         match (self.is_own, &self.dialed) {
             (false, _) => vec![YAMUX],
-            (true, Some(_)) => vec![clones::PROTOCOL],
+            (true, Some(_)) => vec![clone_handshake::PROTOCOL],
             // Only an old version uses yamux with its own peer id.
-            (true, None) => vec![clones::PROTOCOL, YAMUX],
+            (true, None) => vec![clone_handshake::PROTOCOL, YAMUX],
         }
     }
 }

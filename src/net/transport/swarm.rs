@@ -6,7 +6,7 @@
 //!    with `XSalsa20`. [`ClusterKey`] derives the pre-shared key.
 //! 2. Key confirmation: the dialer sends `consilience sync`, and the listener echoes it.
 //! 3. Noise and yamux, negotiated as usual in libp2p. If both ends have the same peer id, the
-//!    handshake in `clones.rs` replaces yamux.
+//!    handshake in `clone_handshake.rs` replaces yamux.
 //!
 //! A node pulls from a peer once it has received the peer's `identify` message and its `Hello`. See
 //! `sync.rs` for the sync streams, and `gossip.rs` for gossip.
@@ -38,7 +38,7 @@ use super::meter::{Counter, Meter};
 use super::muxer::Upgrade;
 use super::tap::Tapped;
 use crate::net::error::cannot_start;
-use crate::net::proto::address::ADDRESSES_MAX;
+use crate::net::proto::links::address::ADDRESSES_MAX;
 use crate::net::proto::wire::SPACES_MAX;
 use crate::net::proto::{ClusterKey, Keys};
 use crate::net::settings::Settings;

@@ -10,12 +10,12 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
-use super::clones;
+use super::clone_handshake;
 use super::meter::Meter;
 use super::swarm::{self, Behaviour, BehaviourEvent, TOPICS_MAX};
 use super::sync::PROTOCOLS;
 use crate::model::{SpaceName, codec};
-use crate::net::proto::roster::{BATCH_MAX, Heartbeat};
+use crate::net::proto::membership::roster::{BATCH_MAX, Heartbeat};
 use crate::net::proto::wire::{ControlMessage, Hello, SPACES_MAX, StreamMessage};
 use crate::net::proto::{Keys, Ticket};
 use crate::net::settings::Settings;
@@ -75,7 +75,7 @@ fn the_clone_handshake_is_retried_after_a_dropped_stream() {
     runtime.block_on(async {
         let mut swarm = member(&ticket, &identity);
         let mut control = swarm.behaviour().streams.new_control();
-        let mut handshakes = control.accept(clones::PROTOCOL).unwrap().take(3);
+        let mut handshakes = control.accept(clone_handshake::PROTOCOL).unwrap().take(3);
         let retried = async { while handshakes.next().await.is_some() {} };
         tokio::select! {
             () = retried => {}

@@ -44,7 +44,8 @@ pub struct Client {
     known_forks: usize,
     /// The Merkle root sent with the pull.
     root: Digest,
-    /// The [generation](super::Storage::generation) of the replica that this client pulls into.
+    /// The [generation](crate::replica::Storage::generation) of the replica that this client pulls
+    /// into.
     generation: Option<u32>,
 }
 

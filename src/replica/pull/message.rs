@@ -1,4 +1,5 @@
-//! Wire messages between a [`Client`](super::Client) and a peer's [`Server`](super::Server).
+//! Wire messages between a [`Client`](super::client::Client) and a peer's
+//! [`Server`](super::server::Server).
 //!
 //! A request is answered by a stream of responses, the last of which ends the exchange. Decoders
 //! reject unknown fields and variants, so changing a message requires a new protocol version.
@@ -166,7 +167,7 @@ pub enum Response {
     /// The states, versions and hashes before this message were read atomically.
     #[serde(rename = "x")]
     Finished {
-        /// See [`super::CatchUp::has_lost_records`].
+        /// See [`crate::replica::storage::CatchUp::has_lost_records`].
         has_lost_records: bool,
     },
     /// Too much had changed to read the states atomically. The client repeats
@@ -213,7 +214,8 @@ pub enum Outcome {
         /// Whether the peer had all events of this replica too.
         has_all: bool,
     },
-    /// A catch-up has been committed. The writer thread calls [`super::Replica::merge_next`] until
+    /// A catch-up has been committed. The writer thread calls
+    /// [`Replica::merge_next`](crate::replica::Replica::merge_next) until
     /// its states are merged.
     Merging {
         /// The Merkle roots differed although the version vectors were equal. The caller must log

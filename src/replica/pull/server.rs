@@ -55,7 +55,8 @@ pub struct Server {
     /// The position of the last `Again`, and how many there were in a row.
     again: (Position, u32),
     pending: PendingResponse,
-    /// The [generation](super::Storage::generation) of the replica that this server reads from.
+    /// The [generation](crate::replica::Storage::generation) of the replica that this server reads
+    /// from.
     generation: Option<u32>,
 }
 

@@ -8,7 +8,7 @@ use super::machine::Process;
 use super::store::Space;
 use super::{FOUNDER, Simulation};
 use crate::net::member_list::Reader;
-use crate::net::proto::overlay::is_small;
+use crate::net::proto::links::overlay::is_small;
 use crate::process::Decision;
 use crate::sim::Failure;
 

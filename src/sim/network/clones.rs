@@ -1,4 +1,5 @@
-//! Plays `transport/clones.rs`: runs the clone handshake, and restarts the clone that yields.
+//! Plays `transport/clone_handshake.rs`: runs the clone handshake, and restarts the clone that
+//! yields.
 //!
 //! The real [`Greeter`](crate::net::proto::clones::Greeter)s assign the roles. Each end learns the
 //! result after its own delay, so handshakes can overlap, and a node can crash in between.
@@ -10,7 +11,7 @@ use super::driver::{Event, Exit};
 use super::machine::generate_peer_id;
 use crate::model::ReplicaId;
 use crate::net::proto::backoff::back_off;
-use crate::net::proto::clones::Role;
+use crate::net::proto::membership::clone_detection::Role;
 use crate::net::proto::{Counterpart, Encounter, Input};
 
 /// How often a handshake with a peer is attempted.

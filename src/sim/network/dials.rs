@@ -6,7 +6,7 @@ use libp2p::{Multiaddr, PeerId};
 
 use super::Simulation;
 use super::driver::Event;
-use crate::net::proto::address::{peer_of, without_peer};
+use crate::net::proto::links::address::{peer_of, without_peer};
 use crate::net::proto::{Attempt, ClusterKey, DialId, DialTarget, Input};
 
 /// The transport gives up on an address that does not answer after this time.

@@ -15,8 +15,8 @@ use super::machine::{Files, PORT, Process, ProcessId};
 use super::store::Delta;
 use super::writer::{Task, Writer};
 use crate::model::{Actor, SpaceName};
-use crate::net::proto::admission::Rules;
-use crate::net::proto::clones::{Greeter, Greeting};
+use crate::net::proto::membership::admission::Rules;
+use crate::net::proto::membership::clone_detection::{Greeter, Greeting};
 use crate::net::proto::wire::Hello;
 use crate::net::proto::{
     Action, Attempt, ConnectionId, DialId, Input, Keys, Output, Setup, State, TICK,

@@ -12,7 +12,7 @@ use super::machine::{Files, Machine, generate_key, generate_peer_id};
 use super::store::Store;
 use super::{FOUNDER, Simulation};
 use crate::model::{ReplicaId, SpaceName};
-use crate::net::proto::overlay::is_small;
+use crate::net::proto::links::overlay::is_small;
 use crate::net::proto::{Command, Saved, Ticket};
 use crate::process::{Admission, Decision};
 use crate::sim::{Failure, Random};

@@ -3,7 +3,8 @@
 //! Clones share a replica id, and usually a peer id, so other nodes mistake them for one node.
 //! Neighbors therefore exchange a [`Greeting`] when they connect, and a node also dials any foreign
 //! address that is reported for its own peer id. When two clones meet, the one that was moved or
-//! started later takes new ids and restarts its network. `transport/clones.rs` runs the handshake.
+//! started later takes new ids and restarts its network. `transport/clone_handshake.rs` runs the
+//! handshake.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -11,15 +12,15 @@ use std::time::{Duration, Instant};
 use libp2p::{Multiaddr, PeerId};
 use serde::{Deserialize, Serialize};
 
-use super::address::remember;
-use super::cluster::Cluster;
-use super::context::{Context, Safeguard};
-use super::dialing::{Dialer, Purpose};
-use super::input::{Counterpart, Encounter};
 use super::members::Membership;
-use super::output::{DialTarget, Job};
-use super::recent::Recent;
 use crate::model::ReplicaId;
+use crate::net::proto::cluster::Cluster;
+use crate::net::proto::context::{Context, Safeguard};
+use crate::net::proto::input::{Counterpart, Encounter};
+use crate::net::proto::links::address::remember;
+use crate::net::proto::links::dialing::{Dialer, Purpose};
+use crate::net::proto::output::{DialTarget, Job};
+use crate::net::proto::recent::Recent;
 use crate::process::{Admission, Decision};
 
 /// Each address is probed at most this often.
@@ -98,7 +99,7 @@ impl Greeter {
 
 /// Searches for clones with this node's peer id.
 #[derive(Default)]
-pub(super) struct Clones {
+pub(in crate::net::proto) struct Clones {
     /// The addresses at which this node itself listens or has been observed.
     local_addresses: Vec<Multiaddr>,
     /// When each address was last probed.
@@ -134,7 +135,7 @@ impl Clones {
 }
 
 /// Applies the result of a handshake.
-pub(super) fn on_encounter(
+pub(in crate::net::proto) fn on_encounter(
     counterpart: Counterpart,
     encounter: Encounter,
     cluster: &mut Cluster,

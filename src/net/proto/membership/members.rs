@@ -14,12 +14,12 @@ use std::mem;
 use libp2p::PeerId;
 
 use super::admission::Decisions;
-use super::context::{Context, Safeguard};
-use super::input::MemberList;
-use super::output::Job;
-use super::peers::Peers;
-use super::saved::SavedPeer;
 use crate::model::SpaceName;
+use crate::net::proto::context::{Context, Safeguard};
+use crate::net::proto::input::MemberList;
+use crate::net::proto::links::peers::Peers;
+use crate::net::proto::output::Job;
+use crate::net::proto::saved::SavedPeer;
 use crate::process::Decision;
 use crate::writer::Result;
 

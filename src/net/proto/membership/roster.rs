@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use super::overlay::NodeKey;
+use crate::net::proto::links::overlay::NodeKey;
 
 /// How often a node sends heartbeats, in seconds.
 pub const INTERVAL: u64 = 10;

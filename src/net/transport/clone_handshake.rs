@@ -1,4 +1,5 @@
-//! The clone handshake. `proto/clones.rs` explains its purpose and assigns the roles.
+//! The clone handshake. `proto/membership/clone_detection.rs` explains its purpose and assigns the
+//! roles.
 //!
 //! Neighbors run it on a stream with [`PROTOCOL`]. libp2p does not connect a node to its own peer
 //! id, so on such a connection the protocol takes the place of yamux. Each end sends a
@@ -23,7 +24,7 @@ use super::channel::{Fault, Shared, receive_frame, send, sleep_after_failures};
 use super::event::{Event, EventSender, Handshake, Separation, Socket};
 use crate::model::codec::Assembler;
 use crate::model::{ReplicaId, SpaceName, Versions};
-use crate::net::proto::clones::{Greeter, Greeting, Role};
+use crate::net::proto::membership::clone_detection::{Greeter, Greeting, Role};
 use crate::net::proto::wire::peer_id_as_text;
 use crate::net::proto::{Counterpart, Encounter};
 use crate::replica::VersionRow;

@@ -15,13 +15,13 @@ use std::time::{Duration, Instant};
 
 use libp2p::PeerId;
 
-use super::cluster::Cluster;
-use super::context::Context;
 use super::directory::{ANNOUNCEMENTS_MAX, LIFETIME_MS};
-use super::input::ControlLevel;
-use super::overlay::NodeKey;
-use super::peer::Peer;
-use super::wire::{Announcement, ControlMessage, SpaceSet, node_key};
+use crate::net::proto::cluster::Cluster;
+use crate::net::proto::context::Context;
+use crate::net::proto::input::ControlLevel;
+use crate::net::proto::links::overlay::NodeKey;
+use crate::net::proto::links::peer::Peer;
+use crate::net::proto::wire::{Announcement, ControlMessage, SpaceSet, node_key};
 use crate::writer::milliseconds;
 
 /// The shortest time between two announcements of this node. Changes in between are combined.

@@ -1,15 +1,16 @@
 //! The placement directory: which spaces each node replicates.
 //!
 //! A node that does not replicate everything publishes an [`Announcement`]. The directory is a map
-//! of last-writer-wins registers, one per node, which `placement.rs` spreads to all nodes. It is
-//! used only to find and count replicas. Whether a neighbor may pull a space never depends on it.
+//! of last-writer-wins registers, one per node, which `announcements.rs` spreads to all nodes. It
+//! is used only to find and count replicas. Whether a neighbor may pull a space never depends on
+//! it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::overlay::NodeKey;
-use super::roster::GONE;
-use super::wire::Announcement;
+use crate::net::proto::links::overlay::NodeKey;
+use crate::net::proto::membership::roster::GONE;
+use crate::net::proto::wire::Announcement;
 
 /// The capacity of the directory. When it is full, the oldest announcement is evicted.
 pub const ANNOUNCEMENTS_MAX: usize = 4096;
@@ -18,7 +19,7 @@ pub const LIFETIME_MS: u64 = GONE * 1000;
 
 /// The latest announcement of every other node that has made one.
 #[derive(Default)]
-pub(super) struct Directory {
+pub(in crate::net::proto) struct Directory {
     announcements: BTreeMap<NodeKey, Arc<Announcement>>,
 }
 

@@ -10,14 +10,14 @@ use std::time::{Duration, Instant, SystemTime};
 use libp2p::{Multiaddr, PeerId};
 
 use super::address::{of_peer, remember};
-use super::backoff::Redial;
-use super::ids::ConnectionId;
-use super::input::ControlLevel;
 use super::overlay::NodeKey;
-use super::saved::SavedPeer;
-use super::time::Now;
-use super::wire::Hello;
 use crate::model::ReplicaId;
+use crate::net::proto::backoff::Redial;
+use crate::net::proto::ids::ConnectionId;
+use crate::net::proto::input::ControlLevel;
+use crate::net::proto::saved::SavedPeer;
+use crate::net::proto::time::Now;
+use crate::net::proto::wire::Hello;
 use crate::process::Traffic;
 
 /// A connection is dead after this long without incoming data, which is two failed pings. Pings

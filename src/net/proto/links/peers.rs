@@ -9,12 +9,12 @@ use std::time::Instant;
 use libp2p::{Multiaddr, PeerId};
 
 use super::address::remember;
-use super::admission::{Decisions, Rules};
-use super::context::Context;
-use super::output::Action;
 use super::peer::Peer;
-use super::saved::SavedPeer;
-use super::wire::ControlMessage;
+use crate::net::proto::context::Context;
+use crate::net::proto::membership::admission::{Decisions, Rules};
+use crate::net::proto::output::Action;
+use crate::net::proto::saved::SavedPeer;
+use crate::net::proto::wire::ControlMessage;
 
 /// The most peers without an admission decision that are remembered. Beyond that, the one with the
 /// oldest contact is evicted.

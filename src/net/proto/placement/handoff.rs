@@ -16,16 +16,16 @@ use std::time::{Duration, Instant};
 
 use libp2p::PeerId;
 
-use super::backoff::back_off;
-use super::cluster::Cluster;
-use super::context::Context;
-use super::ids::CallId;
-use super::output::{Job, Response};
-use super::spaces::Spaces;
-use super::status::name_or_id;
-use super::wire::ControlMessage;
 use crate::model::SpaceName;
 use crate::net::error::invalid;
+use crate::net::proto::backoff::back_off;
+use crate::net::proto::cluster::Cluster;
+use crate::net::proto::context::Context;
+use crate::net::proto::ids::CallId;
+use crate::net::proto::output::{Job, Response};
+use crate::net::proto::status::name_or_id;
+use crate::net::proto::sync::spaces::Spaces;
+use crate::net::proto::wire::ControlMessage;
 use crate::writer::{Error, ErrorKind, ErrorReason, ReplicaCheck, Result, SpaceVersions};
 
 /// The most incoming requests that are checked concurrently. Excess requests are ignored, and their

@@ -17,19 +17,19 @@ use std::time::{Duration, Instant};
 
 use libp2p::PeerId;
 
-use super::backoff::back_off;
-use super::cluster::Cluster;
-use super::context::{Context, Safeguard};
-use super::ids::CallId;
-use super::output::Response;
-use super::overlay::Side;
-use super::peer::Peer;
-use super::recent::Recent;
 use super::spaces::Spaces;
-use super::status::{direct_state, name_or_id};
-use super::time::Now;
-use super::wire::{CONTACTS_MAX, ControlMessage, NAME_MAX, SET_KEYS_MAX, SpaceKey};
 use crate::model::SpaceName;
+use crate::net::proto::backoff::back_off;
+use crate::net::proto::cluster::Cluster;
+use crate::net::proto::context::{Context, Safeguard};
+use crate::net::proto::ids::CallId;
+use crate::net::proto::links::overlay::Side;
+use crate::net::proto::links::peer::Peer;
+use crate::net::proto::output::Response;
+use crate::net::proto::recent::Recent;
+use crate::net::proto::status::{direct_state, name_or_id};
+use crate::net::proto::time::Now;
+use crate::net::proto::wire::{CONTACTS_MAX, ControlMessage, NAME_MAX, SET_KEYS_MAX, SpaceKey};
 use crate::process::{PeerState, Synced, Traffic};
 use crate::writer::{Error, ErrorKind};
 

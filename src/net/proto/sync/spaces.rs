@@ -10,18 +10,18 @@ use std::time::{Duration, Instant};
 
 use libp2p::PeerId;
 
-use super::cluster::{Cluster, KnownNode};
-use super::context::Context;
-use super::input::{Pulled, StoredSpaces};
-use super::output::{Action, Job};
 use super::progress::{Comparison, Progress};
-use super::saved::SpaceOverrides;
 use super::schedule::{Ended, Schedule};
-use super::selection::Selection;
-use super::wire::{
+use crate::model::SpaceName;
+use crate::net::proto::cluster::{Cluster, KnownNode};
+use crate::net::proto::context::Context;
+use crate::net::proto::input::{Pulled, StoredSpaces};
+use crate::net::proto::output::{Action, Job};
+use crate::net::proto::placement::selection::Selection;
+use crate::net::proto::saved::SpaceOverrides;
+use crate::net::proto::wire::{
     CONTACTS_MAX, Contact, Hello, SET_KEYS_MAX, SPACES_MAX, SpaceKey, SpaceSet, space_key,
 };
-use crate::model::SpaceName;
 use crate::replica::Outcome;
 use crate::writer::removed;
 

@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::cluster::{Cluster, KnownNode};
-use super::node::Node;
-use super::status::{is_gone, is_reachable};
-use super::time::Now;
-use super::wire::{EVERYTHING, SpaceSet, space_key};
 use crate::model::SpaceName;
+use crate::net::proto::cluster::{Cluster, KnownNode};
+use crate::net::proto::node::Node;
+use crate::net::proto::status::{is_gone, is_reachable};
+use crate::net::proto::time::Now;
+use crate::net::proto::wire::{EVERYTHING, SpaceSet, space_key};
 use crate::process::{PlacementState, SpacePlacement};
 
 /// The placement of every space that this node stores, selects, or has paused or dropped.

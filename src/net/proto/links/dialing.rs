@@ -10,17 +10,17 @@ use std::time::{Duration, Instant};
 use libp2p::{Multiaddr, PeerId};
 
 use super::address::{peer_of, without_peer};
-use super::backoff::{Redial, back_off};
-use super::cluster::Cluster;
-use super::context::{Context, Safeguard};
-use super::ids::{CallId, ConnectionId, DialId};
-use super::input::Attempt;
-use super::output::{Action, DialTarget};
 use super::overlay::{self, Candidate, DEGREE_MAX, DEGREE_TARGET, Neighbor};
 use super::peer::{Link, Peer};
 use super::peers::PEERS_MAX;
-use super::roster::SILENCE;
-use super::wire::{ControlMessage, node_key};
+use crate::net::proto::backoff::{Redial, back_off};
+use crate::net::proto::cluster::Cluster;
+use crate::net::proto::context::{Context, Safeguard};
+use crate::net::proto::ids::{CallId, ConnectionId, DialId};
+use crate::net::proto::input::Attempt;
+use crate::net::proto::membership::roster::SILENCE;
+use crate::net::proto::output::{Action, DialTarget};
+use crate::net::proto::wire::{ControlMessage, node_key};
 
 /// The peer must accept a connection within this time.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(15);

@@ -9,14 +9,14 @@ use std::{iter, mem};
 
 use libp2p::PeerId;
 
-use super::cluster::Cluster;
-use super::context::Context;
-use super::output::Job;
-use super::overlay::NodeKey;
-use super::peer::Peer;
 use super::roster::{BATCH, BATCH_MAX, Heartbeat};
-use super::wire::{ControlMessage, INFOS_MAX, NodeInfo, node_key};
 use crate::model::SpaceName;
+use crate::net::proto::cluster::Cluster;
+use crate::net::proto::context::Context;
+use crate::net::proto::links::overlay::NodeKey;
+use crate::net::proto::links::peer::Peer;
+use crate::net::proto::output::Job;
+use crate::net::proto::wire::{ControlMessage, INFOS_MAX, NodeInfo, node_key};
 
 #[derive(Default)]
 pub struct Heartbeats {

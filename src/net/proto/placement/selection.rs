@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::saved::SpaceOverrides;
-use super::wire::{SET_KEYS_MAX, SpaceSet, hash64, space_key};
 use crate::model::SpaceName;
 use crate::model::codec::encode;
+use crate::net::proto::saved::SpaceOverrides;
+use crate::net::proto::wire::{SET_KEYS_MAX, SpaceSet, hash64, space_key};
 use crate::writer::removed;
 
 /// The configured and the added spaces, minus the paused and the dropped ones.
@@ -51,7 +51,7 @@ impl Selection {
         self.configured.is_none() && self.listed.is_empty()
     }
 
-    /// The value for [`NodeInfo::spaces`](super::wire::NodeInfo::spaces).
+    /// The value for [`NodeInfo::spaces`](crate::net::proto::wire::NodeInfo::spaces).
     pub fn group(&self) -> u64 {
         let listed: BTreeSet<_> = self.listed.iter().collect();
         if self.is_everything() {

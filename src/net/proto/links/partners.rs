@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 
 use super::overlay::{BRIDGE_DEGREE_TARGET, BRIDGES, Side};
-use super::wire::{SpaceKey, SpaceSet};
+use crate::net::proto::wire::{SpaceKey, SpaceSet};
 
 /// The most groups in a ring in which all are partners.
 const FULL_MESH_MAX: usize = 9;

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use libp2p::PeerId;
 
-use super::backoff::{back_off, jitter};
 use crate::model::SpaceName;
+use crate::net::proto::backoff::{back_off, jitter};
 
 /// The delay between a change and a pull. Gossip takes a few milliseconds, so the pull rarely has
 /// events to transfer.

@@ -16,9 +16,7 @@
 
 pub mod backoff;
 mod cluster;
-mod commands;
 mod context;
-mod erasure;
 mod ids;
 mod input;
 pub mod links;
@@ -29,7 +27,6 @@ pub mod placement;
 mod recent;
 mod saved;
 mod state;
-mod status;
 mod sync;
 #[cfg(test)]
 mod tests;

@@ -5,11 +5,16 @@
 //! them in step with the replicated member list. Heartbeats (`heartbeat.rs`) fill the roster
 //! (`roster.rs`), in which every node sees every other, linked or not. If two nodes are copies of
 //! one store, `clone_detection.rs` chooses the one that takes new ids.
+//!
+//! The member list also carries erasure requests (`erasure.rs`). `status.rs` describes the members
+//! to operators.
 
 pub mod admission;
 pub mod clone_detection;
+pub(super) mod erasure;
 pub(super) mod heartbeat;
 pub(super) mod key;
 pub(super) mod members;
 pub mod roster;
+pub(super) mod status;
 pub(super) mod ticket;

@@ -7,7 +7,6 @@ use libp2p::{Multiaddr, PeerId};
 
 use super::cluster::Cluster;
 use super::context::{Context, Safeguard};
-use super::erasure::Erasures;
 use super::ids::{CallId, ConnectionId};
 use super::input::{Connected, StoredSpaces};
 use super::links::dialing::Dialer;
@@ -16,6 +15,7 @@ use super::links::peer::Peer;
 use super::links::peers::Peers;
 use super::membership::admission::{Decisions, Rules};
 use super::membership::clone_detection::Clones;
+use super::membership::erasure::Erasures;
 use super::membership::heartbeat::Heartbeats;
 use super::membership::key::{ClusterKey, Keys};
 use super::membership::members::{MEMBERS_MAX, Membership};

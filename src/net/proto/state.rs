@@ -1,12 +1,14 @@
 //! The entry point of the state machine: routes each input to the components that handle it.
 
+mod commands;
+
 use std::collections::BTreeMap;
 use std::mem;
 use std::time::Duration;
 
 use libp2p::PeerId;
 
-use super::commands::Commands;
+use self::commands::Commands;
 use super::context::Context;
 use super::ids::{ConnectionId, DialId};
 use super::input::{Input, JobResult};
@@ -17,10 +19,10 @@ use super::membership::clone_detection;
 use super::membership::heartbeat::Heartbeats;
 use super::membership::key::ClusterKey;
 use super::membership::roster::BATCH;
+use super::membership::status;
 use super::node::{Node, Setup};
 use super::output::{Action, Output};
 use super::placement::replicas;
-use super::status;
 use super::sync::barrier::Reach;
 use super::time::Now;
 use super::wire::{ControlMessage, INFO_ADDRESSES_MAX};

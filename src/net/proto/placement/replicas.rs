@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::SpaceName;
 use crate::net::proto::cluster::{Cluster, KnownNode};
+use crate::net::proto::membership::status::{is_gone, is_reachable};
 use crate::net::proto::node::Node;
-use crate::net::proto::status::{is_gone, is_reachable};
 use crate::net::proto::time::Now;
 use crate::net::proto::wire::{EVERYTHING, SpaceSet, space_key};
 use crate::process::{PlacementState, SpacePlacement};

@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use super::backoff::back_off;
-use super::cluster::Cluster;
-use super::context::Context;
-use super::output::Job;
 use super::status::is_reachable;
-use super::time::Now;
 use crate::model::SpaceName;
+use crate::net::proto::backoff::back_off;
+use crate::net::proto::cluster::Cluster;
+use crate::net::proto::context::Context;
+use crate::net::proto::output::Job;
+use crate::net::proto::time::Now;
 use crate::process::{Decision, ErasedNode};
 use crate::writer::Result;
 

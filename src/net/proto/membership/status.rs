@@ -6,13 +6,13 @@ use std::time::{Duration, SystemTime};
 
 use libp2p::PeerId;
 
-use super::cluster::{Cluster, KnownNode};
-use super::links::peer::Peer;
-use super::membership::admission::Refusal;
-use super::membership::roster::{GONE, SILENCE};
-use super::sync::spaces::Spaces;
-use super::time::Now;
+use super::admission::Refusal;
+use super::roster::{GONE, SILENCE};
 use crate::net::error::{invalid, own_peer};
+use crate::net::proto::cluster::{Cluster, KnownNode};
+use crate::net::proto::links::peer::Peer;
+use crate::net::proto::sync::spaces::Spaces;
+use crate::net::proto::time::Now;
 use crate::process::{PeerState, PeerStatus};
 use crate::writer::Result;
 

@@ -5,54 +5,32 @@
 //! sled. Short-lived processes read a checkpoint of it instead.
 
 mod binding;
-mod buffered;
-mod checkpoint;
 mod disk;
 mod drops;
-mod files;
-mod fingerprint;
 mod format;
 mod index;
 mod log;
-mod packed;
-mod read_only;
 mod reader;
-mod rows;
-mod segments;
+mod sharing;
 #[cfg(feature = "internals")]
 mod sim;
-mod sled;
-mod sorted;
 mod space;
 
-use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
-pub use buffered::BufferedIndex;
-pub use checkpoint::Checkpoint;
 pub use disk::Disk;
-pub use drops::{DROPS_FORMAT, DroppedSpace};
-pub use files::{Files, LogDirectory, TemporaryFiles};
-pub use fingerprint::Fingerprint;
+pub use drops::DroppedSpace;
 pub use format::{FormatScan, has_write_before_format};
+pub use index::buffered::BufferedIndex;
+pub use index::checkpoint::Checkpoint;
+pub use index::sled::SledIndex;
+pub use index::sorted::{SortedFile, SortedWriter};
 #[cfg(feature = "internals")]
 pub use index::{Batch, Visit};
 pub use index::{Index, MemoryIndex, copy_rows};
-pub use log::FILE_MAX;
 #[cfg(feature = "internals")]
 pub use log::Log;
-pub use read_only::ReadOnlyFiles;
+pub use log::files::{DROPS_FORMAT, FILE_MAX, Files, LogDirectory, TemporaryFiles};
+pub use log::fingerprint::Fingerprint;
+pub use log::read_only::ReadOnlyFiles;
 pub use reader::Reader;
-pub use sled::SledIndex;
-pub use sorted::{SortedFile, SortedWriter};
-pub use space::SpaceStorage;
-
-/// Locks `mutex`, ignoring poisoning.
-pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// Copies the kind and the message of an error that is reported more than once.
-fn copy_error(error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), error.to_string())
-}
+pub use sharing::lock;
+pub use space::{SpaceReplica, SpaceStorage};

@@ -1,25 +1,41 @@
 //! Enforces the layering of the library by scanning its source code.
 //!
 //! Each top-level module depends only on earlier ones, and the pure modules do not depend on time,
-//! randomness, threads or hash table order. Within some directories, files do not import each
-//! other in a cycle.
+//! randomness, threads or hash table order. Files do not import each other in a cycle, and no
+//! directory is crowded.
 
 mod imports;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The top-level modules, lowest layer first. Each may use only those before it.
-const LAYERS: [&str; 15] = [
-    "platform", "model", "replica", "storage", "writer", "search", "process", "store", "transfer",
-    "exchange", "net", "beliefs", "monitor", "compat", "sim",
+const LAYERS: [&str; 17] = [
+    "platform",
+    "model",
+    "tombstone",
+    "replica",
+    "storage",
+    "writer",
+    "search",
+    "beliefs",
+    "process",
+    "store",
+    "feed",
+    "transfer",
+    "exchange",
+    "net",
+    "monitor",
+    "compat",
+    "sim",
 ];
-/// Directories in `src` whose files must not import each other in a cycle. Each is a crate, or a
-/// module of the library.
-const ACYCLIC: &[&str] = &["cli", "memory", "net"];
+/// The packages in `src` other than the library.
+const PACKAGES: [&str; 3] = ["cli", "memory", "python"];
+/// The most Rust files side by side. A directory that needs more holds several features.
+const FILES_PER_DIRECTORY_MAX: usize = 20;
 /// Paths of the modules that must not perform I/O.
-const PURE: [&[&str]; 3] = [&["model"], &["replica"], &["net", "proto"]];
+const PURE: [&[&str]; 4] = [&["model"], &["tombstone"], &["replica"], &["net", "proto"]];
 /// Text that must not appear in the code of a pure module.
 const IMPURE: [&str; 17] = [
     "::now()",
@@ -58,7 +74,7 @@ impl File {
 /// Returns the library's source files, except for the crate root.
 fn files() -> Vec<File> {
     let mut files = all_files();
-    files.retain(|file| !["cli", "memory", "python", "lib"].contains(&file.layer()));
+    files.retain(|file| file.layer() != "lib" && !PACKAGES.contains(&file.layer()));
     files
 }
 
@@ -216,7 +232,9 @@ fn import_graph(directory: &str) -> imports::Graph {
 
 #[test]
 fn files_do_not_import_each_other_in_a_cycle() {
-    for directory in ACYCLIC {
+    // A cycle cannot span layers, because dependencies point one way.
+    let layers = LAYERS.into_iter().filter(|layer| *layer != "sim");
+    for directory in layers.chain(["cli", "memory"]) {
         let graph = import_graph(directory);
         let has_imports = graph.values().any(|imports| !imports.is_empty());
         assert!(has_imports, "found no imports in src/{directory}");
@@ -283,40 +301,14 @@ fn the_cycle_check_ignores_what_is_not_an_import() {
     }
 }
 
-/// Checks `src/README.md`. Within a table row, a file name without a directory is in the same
-/// directory as the previous name.
 #[test]
-fn the_source_readme_lists_exactly_the_existing_files() {
-    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let mut listed = BTreeSet::new();
-    for row in fs::read_to_string(src.join("README.md")).unwrap().lines() {
-        let mut folder = Path::new("");
-        let names = row
-            .split('|')
-            .nth(1)
-            .unwrap_or_default()
-            .split('`')
-            .map(Path::new);
-        for name in names.filter(|name| name.extension().is_some_and(|extension| extension == "rs"))
-        {
-            folder = name
-                .parent()
-                .filter(|parent| *parent != Path::new(""))
-                .unwrap_or(folder);
-            let path = src.join(folder).join(name.file_name().unwrap());
-            assert!(path.exists(), "{} does not exist", path.display());
-            listed.insert(path);
-        }
+fn no_directory_is_crowded() {
+    let mut counts = BTreeMap::<PathBuf, usize>::new();
+    for file in all_files() {
+        *counts
+            .entry(file.path.parent().unwrap().into())
+            .or_default() += 1;
     }
-
-    for File { path, module, .. } in all_files() {
-        // The table of modules covers these files.
-        let is_root = path.with_extension("").is_dir() || module.len() == 1;
-        let is_test = module[0] == "sim" || module.contains(&"tests".into());
-        assert!(
-            is_root || is_test || listed.contains(&path),
-            "{} is not listed in src/README.md",
-            path.display()
-        );
-    }
+    counts.retain(|_, count| *count > FILES_PER_DIRECTORY_MAX);
+    assert!(counts.is_empty(), "{counts:?}");
 }

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::change::{Change, EPISODES_MAX};
+use super::change::Change;
 use super::description::NewDescription;
 use super::ids::{EpisodeId, PatternId};
+use super::invalid::EPISODES_MAX;
 use super::observation::Observation;
 use super::pattern::Pattern;
 

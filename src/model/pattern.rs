@@ -9,12 +9,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::embedding::{are_similar, mean};
-use super::opinion::{newest_opinions, summaries};
-use super::{
-    Content, Description, Digest, Embedding, Entries, EpisodeId, Label, Metadata, Observation,
-    Opinion, PatternId, ReplicaId, Summary, Text,
-};
+use super::description::{Content, Description};
+use super::embedding::{Embedding, are_similar, mean};
+use super::entries::Entries;
+use super::ids::{Digest, EpisodeId, Label, PatternId, ReplicaId, Text};
+use super::metadata::Metadata;
+use super::observation::Observation;
+use super::opinion::{Opinion, Summary, newest_opinions, summaries};
 
 /// An immutable map of all patterns in a space by id, returned by
 /// [`Space::snapshot`](crate::Space::snapshot).

@@ -12,15 +12,14 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
+use super::index::rows;
+use super::index::rows::{DROPS, Kind, damaged};
 use super::index::{Batch, Index};
 use super::log::{END, Log, RawRecord};
-use super::rows::{self, DROPS, Kind, damaged};
 use crate::model::codec::{encode, read};
 use crate::model::{SpaceName, Versions};
 use crate::replica::Position;
 
-/// The disk format of a store that has dropped a space. It adds nothing to the format of patterns.
-pub const DROPS_FORMAT: u32 = 4;
 /// Number of index rows deleted per batch, which bounds the memory of a drop.
 const DELETE_BATCH_ROWS: usize = 4096;
 

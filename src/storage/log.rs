@@ -18,17 +18,20 @@
 //! are seeded with the record's position, so that stale bytes at another position are not mistaken
 //! for a record.
 
+pub(super) mod files;
+pub(super) mod fingerprint;
+pub(super) mod read_only;
+mod segments;
+
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use super::files::Files;
+use self::files::Files;
 use crate::platform::is_bad_sector;
 use crate::replica::Position;
 
-/// The log rotates to a new file once the current one exceeds this size in bytes.
-pub const FILE_MAX: u64 = 8 * 1024 * 1024;
 /// The reserved space number of an end marker, and of a drop record: see `drops.rs`.
 pub const END: u16 = u16::MAX;
 const HEADER: usize = 12;
@@ -501,7 +504,7 @@ mod tests {
     use std::fs;
     use std::path::Path;
 
-    use super::super::files::LogDirectory;
+    use super::files::LogDirectory;
     use super::*;
 
     fn open(directory: &Path) -> Log {

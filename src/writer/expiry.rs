@@ -10,12 +10,15 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use super::handle::{OWN_COMMIT, SpaceReplica, Writer};
-use super::start::IndexSource;
+use super::error::Result;
+use super::handle::Writer;
+use super::system::milliseconds;
 use super::thread::WriterThread;
-use super::{Result, milliseconds};
+use super::thread::index_source::IndexSource;
+use super::thread::job::OWN_COMMIT;
 use crate::model::{Change, Key, SpaceName};
 use crate::replica::Storage;
+use crate::storage::SpaceReplica;
 use crate::tombstone::{Tombstone, expire};
 
 /// Delay before the first sweep. Most commands exit sooner, and so do not pay for one.

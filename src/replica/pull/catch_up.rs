@@ -1,0 +1,574 @@
+//! Client side of catch-up: Merkle anti-entropy with a peer whose log no longer has the needed
+//! events, or that can restore a lost pattern.
+//!
+//! The client descends both Merkle trees to find the patterns that differ and fetches their states.
+//! It then refetches patterns that changed on either side during the comparison, together with the
+//! peer's version vector, and commits the result with one `CatchUp` record. `merge.rs` merges it.
+//!
+//! Fetched states have no effect until that record is written. A catch-up can therefore be
+//! interrupted at any point, and the next one, with any peer, reuses the states already fetched.
+//! Local writes and remote events continue throughout.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crdts::CmRDT;
+
+use super::message::{Listing, Next, Outcome, Request, Response, UNEXPECTED, VersionRow};
+use super::peer::Peer;
+use super::server::{
+    CONTENTS_MAX, LIST_MAX, REPETITIONS_MAX, check_rows, descendants, digest_prefix, take_list,
+};
+use crate::model::codec::content_digest;
+use crate::model::merkle::{Prefix, Tree};
+use crate::model::{Actor, Content, Digest, Dot, Event, Key, PatternId, Versions};
+use crate::replica::error::{Error, Result};
+use crate::replica::rules::Rule;
+use crate::replica::state::{AnyReplica, includes};
+use crate::replica::storage::{CatchUp, EventHashes, Position, Record, State, Theirs};
+
+/// The most patterns that a peer may report as lost. They take about 45 MB.
+const LOST_MAX: usize = 1 << 20;
+
+/// Digests of the embeddings and texts missing from fetched states, each with its pattern.
+type MissingContents = BTreeMap<Digest, PatternId>;
+
+/// The state of one catch-up with one peer.
+#[derive(Default)]
+pub(super) struct CatchUpClient {
+    /// Prevents the replica from starting a second catch-up while this one exists.
+    _lock: Arc<()>,
+    /// The local Merkle tree at the start of the catch-up, overlaid with previously fetched states.
+    tree: Tree,
+    /// The peer detected silent corruption: equal version vectors but different roots.
+    is_damaged: bool,
+    /// Patterns that changed after these positions in the local and the peer's log are refetched.
+    local_changes_since: Position,
+    remote_changes_since: Option<Position>,
+    /// Differing tree nodes still to visit: inner nodes are compared further, leaves are fetched.
+    inner: Vec<Prefix>,
+    leaves: Vec<Prefix>,
+    /// Patterns to refetch, either because too many changed locally to fit in `Finish`, or because
+    /// the peer no longer had one of their embeddings or texts.
+    refetch: Vec<Key>,
+    needed: MissingContents,
+    /// The request in flight, and the end of the local log when it was sent.
+    requested: PendingRequest,
+    requested_at: Position,
+    /// The number of `Again` responses so far.
+    repetitions: u32,
+    /// For each actor, the last event whose hash is known locally or has arrived from the peer.
+    hashed: Versions,
+    /// How many patterns the peer has reported as lost.
+    lost: usize,
+    /// Actors whose history differs at the peer.
+    forks: Vec<Actor>,
+    result: CatchUp,
+}
+
+#[derive(Default)]
+enum PendingRequest {
+    /// `Compare` for these tree nodes.
+    Nodes(Vec<Prefix>),
+    /// `Fetch` or `Get`, with the keys whose digests were listed in the request.
+    Patterns(Vec<Key>),
+    /// `Contents` for these embeddings and texts.
+    Contents(MissingContents),
+    /// `Finish`, which returns the peer's version vector with the matching states and hashes.
+    #[default]
+    Versions,
+}
+
+impl CatchUpClient {
+    pub fn new(replica: &mut AnyReplica, is_damaged: bool) -> Result<Self> {
+        let end = replica.storage.log_end();
+        let lock = Arc::new(());
+        replica.catch_up = Arc::downgrade(&lock);
+        let mut client = Self {
+            _lock: lock,
+            tree: replica.tree.clone(),
+            is_damaged,
+            local_changes_since: end,
+            requested_at: end,
+            ..Self::default()
+        };
+
+        for (key, fetched) in &replica.fetched {
+            if let Some(State {
+                pattern, entries, ..
+            }) = replica.fetched_state(key)?
+            {
+                client.tree.set(*key, Some(fetched.digest));
+                client
+                    .result
+                    .patterns
+                    .insert(*key, Theirs::Fetched(fetched.position));
+                client
+                    .needed
+                    .extend(missing_contents(replica, &pattern, entries.contents()));
+            }
+        }
+        Ok(client)
+    }
+
+    /// Compares the nodes two levels below the root. If this replica has only a few patterns, the
+    /// request names no node and only asks for the position of the server's log.
+    pub fn start(&mut self) -> Next {
+        let root = Prefix::default();
+        if self.tree.is_leaf(&root) {
+            self.leaves.push(root);
+            return self.compare(Vec::new(), 1);
+        }
+        self.compare(vec![root], 2)
+    }
+
+    /// Handles one response. After the last response to a request, returns the next request.
+    pub fn receive(
+        &mut self,
+        replica: &mut AnyReplica,
+        response: Response,
+        peer: &mut Peer,
+    ) -> Result<Next> {
+        let is_last = response.is_last();
+        match (&mut self.requested, response) {
+            (_, Response::States(pieces)) => self.states(replica, &pieces, peer)?,
+            (_, Response::Missing { nothing, lost }) => self.missing(replica, nothing, lost)?,
+            (PendingRequest::Versions, Response::Versions(rows)) => {
+                self.versions(replica, &rows)?;
+            }
+            (PendingRequest::Versions, Response::Hashes(hashes)) => {
+                self.check_hashes(&hashes)?;
+                self.result
+                    .hashes
+                    .push(replica.record(Record::Hashes(hashes))?);
+            }
+            (PendingRequest::Versions, Response::Finished { has_lost_records }) => {
+                self.result.has_lost_records = has_lost_records;
+                return self.record_result(replica, peer);
+            }
+            (PendingRequest::Versions, Response::Again(position)) => {
+                self.repetitions += 1;
+                if self.repetitions > REPETITIONS_MAX {
+                    return Err(Error::Unexpected(
+                        "too many requests to repeat the catch-up",
+                    ));
+                }
+                self.local_changes_since = self.requested_at;
+                self.remote_changes_since = Some(position);
+            }
+            (
+                PendingRequest::Nodes(nodes),
+                Response::Differ {
+                    position,
+                    nodes: differ,
+                },
+            ) => {
+                let nodes = std::mem::take(nodes);
+                self.remote_changes_since.get_or_insert(position);
+                self.descend(nodes, &differ)?;
+            }
+            (PendingRequest::Patterns(keys), Response::Unmatched(unmatched)) => {
+                let keys = std::mem::take(keys);
+                self.mark_missing(&keys, &unmatched)?;
+            }
+            (PendingRequest::Contents(requested), Response::Contents(received)) => {
+                let requested = std::mem::take(requested);
+                self.contents(replica, requested, received)?;
+            }
+            _ => return Err(UNEXPECTED),
+        }
+
+        if is_last {
+            self.next_request(replica, peer)
+        } else {
+            Ok(Next::Wait)
+        }
+    }
+
+    /// Chooses the next request. In order of priority: compare inner nodes, fetch differing leaves,
+    /// fetch missing embeddings and texts, refetch patterns that changed locally, and finally read
+    /// the peer's version vector together with the patterns that changed there.
+    fn next_request(&mut self, replica: &AnyReplica, peer: &mut Peer) -> Result<Next> {
+        self.requested_at = replica.storage.log_end();
+        if self.local_changes_since < replica.storage.log_start() {
+            return Ok(Next::Done(Outcome::Busy));
+        }
+
+        if !self.inner.is_empty() {
+            let rest = self.inner.len().saturating_sub(LIST_MAX / 16);
+            let nodes = self.inner.split_off(rest);
+            return Ok(self.compare(nodes, 1));
+        }
+        if !self.leaves.is_empty() {
+            return Ok(self.fetch());
+        }
+
+        if !self.needed.is_empty() {
+            let rest = self.needed.keys().nth(CONTENTS_MAX).copied();
+            let rest = rest
+                .map(|rest| self.needed.split_off(&rest))
+                .unwrap_or_default();
+            let requested = std::mem::replace(&mut self.needed, rest);
+            let referenced = requested
+                .iter()
+                .map(|(digest, id)| (replica.key(id), *digest));
+            let request = Request::Contents(referenced.collect());
+            self.requested = PendingRequest::Contents(requested);
+            return Ok(Next::Send(vec![request]));
+        }
+
+        let mut patterns = Vec::new();
+        if self.refetch.is_empty() && Rule::ChangedHere.holds() {
+            let since = self.local_changes_since;
+            patterns.extend(replica.keys_between(
+                since,
+                self.requested_at,
+                Record::changed_keys,
+            )?);
+        }
+        if patterns.len() > LIST_MAX {
+            self.local_changes_since = self.requested_at;
+            self.refetch.append(&mut patterns);
+        }
+        if !self.refetch.is_empty() {
+            self.requested = PendingRequest::Patterns(Vec::new());
+            return Ok(Next::Send(vec![Request::Get(take_list(&mut self.refetch))]));
+        }
+
+        self.requested = PendingRequest::Versions;
+        self.result.versions = replica.versions.clone();
+        self.result.hashes.clear();
+        self.hashed = replica.versions.clone();
+        let rows = peer
+            .changed_rows(replica)?
+            .into_iter()
+            .map(Request::Versions);
+        let finish = Request::Finish {
+            since: self.remote_changes_since.unwrap_or_default(),
+            patterns,
+        };
+        Ok(Next::Send(rows.chain([finish]).collect()))
+    }
+
+    fn compare(&mut self, nodes: Vec<Prefix>, levels: u8) -> Next {
+        let requested: Vec<Prefix> = nodes
+            .iter()
+            .flat_map(|node| descendants(node, levels))
+            .collect();
+        let digests = requested
+            .iter()
+            .flat_map(|node| digest_prefix(&self.tree.digest(node)))
+            .collect();
+        self.requested = PendingRequest::Nodes(requested);
+        Next::Send(vec![Request::Compare {
+            levels,
+            nodes,
+            digests,
+        }])
+    }
+
+    /// Queues the nodes whose bit is set in the bitmap `differ`.
+    fn descend(&mut self, nodes: Vec<Prefix>, differ: &[u8]) -> Result<()> {
+        if differ.len() != nodes.len().div_ceil(8) {
+            return Err(UNEXPECTED);
+        }
+        for (at, node) in nodes.into_iter().enumerate() {
+            if differ[at / 8] >> (at % 8) & 1 == 1 {
+                if self.tree.is_leaf(&node) {
+                    self.leaves.push(node);
+                } else {
+                    self.inner.push(node);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Asks for the patterns below the next leaves.
+    fn fetch(&mut self) -> Next {
+        // The server requires ascending order, and leaves are popped from the back.
+        self.leaves.sort_unstable_by(|a, b| b.cmp(a));
+
+        let mut keys = Vec::new();
+        let mut listings = Vec::new();
+        while keys.len() < LIST_MAX
+            && listings.len() < LIST_MAX
+            && let Some(node) = self.leaves.pop()
+        {
+            let patterns = self.tree.below(&node);
+            let digests = patterns
+                .iter()
+                .flat_map(|(_, digest)| digest_prefix(digest))
+                .collect();
+            keys.extend(patterns.into_iter().map(|(key, _)| key));
+            listings.push(Listing { node, digests });
+        }
+        self.requested = PendingRequest::Patterns(keys);
+        Next::Send(vec![Request::Fetch(listings)])
+    }
+
+    /// Handles listed digests that the peer did not match. Unless a state arrived in response to
+    /// this request, the peer does not have the pattern.
+    fn mark_missing(&mut self, keys: &[Key], unmatched: &[u32]) -> Result<()> {
+        for at in unmatched {
+            let key = usize::try_from(*at)
+                .ok()
+                .and_then(|at| keys.get(at))
+                .ok_or(UNEXPECTED)?;
+            let theirs = self.result.patterns.entry(*key).or_insert(Theirs::Nothing);
+            // An older state was fetched from another peer.
+            if matches!(theirs, Theirs::Fetched(old) if *old < self.requested_at) {
+                *theirs = Theirs::Nothing;
+            }
+        }
+        Ok(())
+    }
+
+    fn states(&mut self, replica: &mut AnyReplica, pieces: &[u8], peer: &mut Peer) -> Result<()> {
+        for received in peer.states(pieces) {
+            match received? {
+                (_, Some(state)) => self.store_fetched(replica, state)?,
+                (id, None) => {
+                    self.result.patterns.insert(replica.key(&id), Theirs::Lost);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Records the patterns that the peer reports as absent (`nothing`) or lost.
+    fn missing(&mut self, replica: &AnyReplica, nothing: Vec<Key>, lost: Vec<Key>) -> Result<()> {
+        self.lost += lost.len();
+        if self.lost > LOST_MAX {
+            return Err(Error::Unexpected("too many lost patterns"));
+        }
+        for key in nothing {
+            if replica.tree.get(&key).is_some() || self.result.patterns.contains_key(&key) {
+                self.result.patterns.insert(key, Theirs::Nothing);
+            }
+        }
+        self.result
+            .patterns
+            .extend(lost.into_iter().map(|key| (key, Theirs::Lost)));
+        Ok(())
+    }
+
+    /// Appends a fetched state to the log, where it has no effect until the catch-up is committed.
+    fn store_fetched(&mut self, replica: &mut AnyReplica, mut state: State) -> Result<()> {
+        let pattern = state.pattern.clone();
+        for (dot, entry) in state.entries.iter() {
+            replica.mark_if_foreign(dot, entry)?;
+        }
+
+        // Removed entries may have been erased. A peer that reports damage has applied the same
+        // removals, and the repair needs its whole state.
+        if !self.is_damaged && Rule::SkipRemoved.holds() {
+            state = replica.without_removed(state)?;
+            if state.entries.is_empty() {
+                let key = replica.key(&pattern);
+                self.result.patterns.insert(key, Theirs::Nothing);
+                return Ok(());
+            }
+        }
+
+        let digests = state.entries.contents();
+        let position = replica.record(Record::Fetched(state))?;
+
+        let missing = missing_contents(replica, &pattern, digests);
+        let mut theirs = Theirs::Fetched(position);
+        // When the request listed digests, the server may omit embeddings and texts.
+        if matches!(&self.requested, PendingRequest::Patterns(listed) if !listed.is_empty()) {
+            self.needed.extend(missing);
+        } else if !missing.is_empty() {
+            theirs = Theirs::Lost;
+        }
+        self.result.patterns.insert(replica.key(&pattern), theirs);
+        Ok(())
+    }
+
+    /// Stores the embeddings and texts received for fetched states, and requeues unanswered ones.
+    fn contents(
+        &mut self,
+        replica: &mut AnyReplica,
+        mut requested: MissingContents,
+        received: Vec<Option<Content>>,
+    ) -> Result<()> {
+        if received.is_empty() || received.len() > requested.len() {
+            return Err(UNEXPECTED);
+        }
+        if let Some(rest) = requested.keys().nth(received.len()).copied() {
+            self.needed.append(&mut requested.split_off(&rest));
+        }
+        for ((digest, pattern), content) in requested.into_iter().zip(received) {
+            match content.filter(|content| content_digest(&pattern, content) == digest) {
+                // An erasure has discarded the state since the request was sent.
+                Some(_) if !replica.fetched.contains_key(&replica.key(&pattern)) => {}
+                Some(content) => {
+                    replica.record(Record::Contents(pattern, vec![content]))?;
+                }
+                // The pattern has changed at the peer, so its state is fetched again.
+                None => self.refetch.push(replica.key(&pattern)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Updates the peer's version vector with the rows that differ from the local one, and detects
+    /// forks.
+    fn versions(&mut self, replica: &AnyReplica, rows: &[VersionRow]) -> Result<()> {
+        for row in rows {
+            let newest = row.dot();
+            if replica.has_applied(&newest) && replica.storage.hash(&newest)?.differs(row.hash) {
+                self.forks.push(row.actor);
+            }
+            self.result.versions.dots.remove(&row.actor);
+            self.result.versions.apply(newest.into());
+        }
+        check_rows(replica, &self.result.versions)
+    }
+
+    /// Checks that each actor's hashes are consecutive and within the peer's version vector.
+    fn check_hashes(&mut self, hashes: &[EventHashes]) -> Result<()> {
+        for EventHashes {
+            actor,
+            after,
+            hashes,
+        } in hashes
+        {
+            let last = after.checked_add(hashes.len() as u64);
+            let last = last.filter(|last| {
+                self.hashed.get(actor) == *after && *last <= self.result.versions.get(actor)
+            });
+            let counter = last.ok_or(Error::Unexpected("event hashes that are not consecutive"))?;
+            self.hashed.apply(crdts::Dot::new(*actor, counter));
+        }
+        Ok(())
+    }
+
+    /// Commits the catch-up by writing the `CatchUp` record, which starts the merge. The peer read
+    /// its final states and its version vector atomically.
+    fn record_result(&mut self, replica: &mut AnyReplica, peer: &mut Peer) -> Result<Next> {
+        // After a failed write, the replica may have been reopened without some fetched states.
+        let has_all_states = self
+            .result
+            .patterns
+            .iter()
+            .all(|(key, theirs)| match theirs {
+                Theirs::Fetched(at) => replica
+                    .fetched
+                    .get(key)
+                    .is_some_and(|fetched| fetched.position == *at),
+                Theirs::Nothing | Theirs::Lost => true,
+            });
+        // Compaction preserves fetched states, but not the hashes received since the last request.
+        if self.requested_at < replica.storage.log_start() || !has_all_states {
+            return Ok(Next::Done(Outcome::Busy));
+        }
+
+        self.compare_hashes(replica)?;
+        replica.add_forks(self.forks.iter().copied())?;
+        if !self.forks.is_empty() {
+            // The fetched states still use the dots from before the fork.
+            return Ok(Next::Done(Outcome::Busy));
+        }
+        if !includes(&self.hashed, &self.result.versions) {
+            return Err(Error::Unexpected("a version vector without hashes"));
+        }
+        if Rule::ChangedHere.holds() && self.must_repeat(replica)? {
+            return self.next_request(replica, peer);
+        }
+
+        let keeps_both = self.result.versions == replica.versions;
+        if self.is_damaged && !keeps_both {
+            // With different version vectors, a merge would treat the entries missing on the
+            // damaged side as removed.
+            return Ok(Next::Done(Outcome::Busy));
+        }
+
+        let mut removed = Vec::new();
+        for (key, theirs) in &self.result.patterns {
+            if *theirs == Theirs::Nothing {
+                removed.extend(replica.stored(key)?.map(|stored| stored.pattern));
+            }
+        }
+        let result = CatchUp {
+            removed,
+            keeps_both,
+            ..std::mem::take(&mut self.result)
+        };
+        replica.record(Record::CatchUp(result))?;
+        Ok(Next::Done(Outcome::Merging {
+            was_damaged: self.is_damaged,
+        }))
+    }
+
+    /// Finds actors whose history differs at the peer.
+    fn compare_hashes(&mut self, replica: &AnyReplica) -> Result<()> {
+        for position in &self.result.hashes {
+            let (record, _) = replica.storage.read(*position)?;
+            let Record::Hashes(lists) = &*record else {
+                continue;
+            };
+            for EventHashes {
+                actor,
+                after,
+                hashes,
+            } in lists
+            {
+                // Compare the newest common event. Hashes are chained, so it covers all earlier
+                // ones.
+                let counter = replica.versions.get(actor).min(after + hashes.len() as u64);
+                let at = counter
+                    .checked_sub(after + 1)
+                    .and_then(|at| usize::try_from(at).ok());
+                let theirs = at.and_then(|at| hashes.get(at));
+                let own = replica.storage.hash(&Dot {
+                    actor: *actor,
+                    counter,
+                })?;
+                if theirs.is_some_and(|theirs| theirs.differs(own)) {
+                    self.forks.push(*actor);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether `Finish` must be repeated because, while it was in flight, this replica applied an
+    /// event that the peer already had. A pattern that compared equal before may differ now.
+    fn must_repeat(&self, replica: &AnyReplica) -> Result<bool> {
+        for record in replica.records(self.requested_at, replica.storage.log_end()) {
+            let is_missed = match record?.as_deref() {
+                Some(Record::Event {
+                    event: Event { dot, pattern, .. },
+                    ..
+                }) => {
+                    self.result.versions.get(&dot.actor) >= dot.counter
+                        && !self.result.patterns.contains_key(&replica.key(pattern))
+                }
+                Some(Record::CatchUp(_)) | None => true,
+                _ => false,
+            };
+            if is_missed {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}
+
+/// The embeddings and texts that a fetched state references and this replica does not have.
+fn missing_contents(
+    replica: &AnyReplica,
+    id: &PatternId,
+    referenced: BTreeSet<Digest>,
+) -> MissingContents {
+    let known = replica
+        .fetched
+        .get(&replica.key(id))
+        .map_or(&[][..], |fetched| &fetched.contents);
+    let missing = referenced
+        .into_iter()
+        .filter(|digest| known.iter().all(|(stored, _)| stored != digest));
+    missing.map(|digest| (digest, id.clone())).collect()
+}

@@ -1,0 +1,298 @@
+//! Client side of the sync protocol: a state machine that brings the local replica up to date with
+//! one peer.
+//!
+//! The client sends its version vector, and the server replies with the missing events from its
+//! log. If the log no longer has them, the client falls back to a Merkle catch-up. Only one pull
+//! runs on a connection at a time.
+//!
+//! ```text
+//! Pull -> Equal                                    -> restore lost patterns -> Done
+//!      -> Events*, Done -> [Contents, Pull again] -> restore lost patterns -> Done
+//!      -> CompareTrees -> see `catch_up.rs`         -> merge
+//!      -> Forks or Busy                             -> pull again
+//! ```
+
+use std::collections::BTreeMap;
+
+use super::catch_up::CatchUpClient;
+use super::message::{Next, Outcome, Request, Response, UNEXPECTED};
+use super::peer::Peer;
+use super::server::{CONTENTS_MAX, check_new_forks};
+use crate::model::codec::{Sequence, content_digest};
+use crate::model::{Content, Digest, Event, Key, PatternId};
+use crate::replica::apply::Applied;
+use crate::replica::error::{Error, Result};
+use crate::replica::state::{AnyReplica, DAMAGED_LOG};
+
+/// Maximum number of lost patterns that one pull tries to restore.
+const RESTORE_MAX: usize = 1024;
+
+/// Pulls missing events from one peer. Start with [`Client::pull`], and pass each response to
+/// [`Client::receive`].
+#[derive(Default)]
+pub struct Client {
+    stage: Stage,
+    peer: Peer,
+    /// Embeddings and texts referenced by received events, each with its pattern and, once it has
+    /// arrived, its content.
+    needed: BTreeMap<Digest, (PatternId, Option<Content>)>,
+    /// Some events could not be applied.
+    is_incomplete: bool,
+    /// How many forked actors the peer has reported that this replica did not know.
+    new_forks: usize,
+    /// The number of forked actors known when the pull began.
+    known_forks: usize,
+    /// The Merkle root sent with the pull.
+    root: Digest,
+    /// The [generation](crate::replica::Storage::generation) of the replica that this client pulls
+    /// into.
+    generation: Option<u32>,
+}
+
+#[derive(Default)]
+enum Stage {
+    #[default]
+    Idle,
+    /// Waits for events.
+    Pull,
+    /// Waits for embeddings and texts that some of the events need.
+    Contents,
+    /// Waits for states of lost patterns.
+    Restore {
+        has_all: bool,
+        /// Whether the peer's state of some pattern differs from the lost one.
+        has_diverged: bool,
+    },
+    CatchUp(Box<CatchUpClient>),
+    /// The pull was abandoned, and the rest of the peer's responses are discarded.
+    Ignore,
+}
+
+impl Client {
+    pub fn is_idle(&self) -> bool {
+        matches!(self.stage, Stage::Idle)
+    }
+
+    /// Starts a pull, if none is in progress.
+    pub fn pull(&mut self, replica: &AnyReplica) -> Result<Next> {
+        replica.check_generation(&mut self.generation)?;
+        if !self.is_idle() {
+            return Ok(Next::Wait);
+        }
+        if replica.is_merging() {
+            return Ok(Next::Done(Outcome::Busy));
+        }
+        self.peer.partial = None;
+
+        let mut rows = self.peer.changed_rows(replica)?;
+        let versions = rows.pop().unwrap_or_default();
+        let rows = rows.into_iter().map(Request::Versions);
+        self.stage = Stage::Pull;
+        self.is_incomplete = false;
+        self.known_forks = replica.forks.len();
+        self.root = replica.root();
+
+        let pull = Request::Pull {
+            root: self.root,
+            versions,
+        };
+        Ok(Next::Send(rows.chain([pull]).collect()))
+    }
+
+    /// Handles a response from the peer. After an error, the caller must close the connection.
+    pub fn receive(&mut self, replica: &mut AnyReplica, response: Response) -> Result<Next> {
+        replica.check_generation(&mut self.generation)?;
+        match (std::mem::take(&mut self.stage), response) {
+            (Stage::Idle, _) => Err(Error::Unexpected("a response without a request")),
+            (Stage::Ignore, response) if !response.is_last() => Ok(self.wait(Stage::Ignore)),
+            (Stage::Ignore, _) | (_, Response::Busy) => Ok(Next::Done(Outcome::Busy)),
+            (Stage::Pull, response) => self.receive_pulled(replica, response),
+            (Stage::Contents, Response::Contents(received)) => self.retry(replica, received),
+            (
+                Stage::Restore {
+                    has_all,
+                    mut has_diverged,
+                },
+                Response::States(pieces),
+            ) => {
+                for received in self.peer.states(&pieces) {
+                    if let (_, Some(state)) = received? {
+                        has_diverged |= !replica.restore_lost(state)?;
+                    }
+                }
+                Ok(self.wait(Stage::Restore {
+                    has_all,
+                    has_diverged,
+                }))
+            }
+            (
+                Stage::Restore {
+                    has_all,
+                    has_diverged,
+                },
+                Response::Missing { nothing, .. },
+            ) => Ok(self.wait(Stage::Restore {
+                has_all,
+                has_diverged: has_diverged || !nothing.is_empty(),
+            })),
+            (
+                Stage::Restore {
+                    has_all,
+                    has_diverged,
+                },
+                Response::Unmatched(_),
+            ) => {
+                // Only a peer with all events of a lost pattern knows its current state. If the log
+                // was damaged and the extent of the loss is unknown, any peer can help.
+                if has_diverged && (has_all || replica.lost.contains_key(&DAMAGED_LOG)) {
+                    return self.catch_up(replica, false);
+                }
+                replica.forget_fetched()?;
+                Ok(Next::Done(Outcome::UpToDate { has_all }))
+            }
+            (Stage::CatchUp(_), response)
+                if replica.is_merging() || replica.forks.len() > self.known_forks =>
+            {
+                // Either the replica was reopened after an error and another catch-up finished
+                // first, or a new fork means that the peer may have sent states with outdated dots.
+                self.stage = Stage::Ignore;
+                self.receive(replica, response)
+            }
+            (Stage::CatchUp(mut catch_up), response) => {
+                let next = catch_up.receive(replica, response, &mut self.peer)?;
+                if !matches!(next, Next::Done(_)) {
+                    self.stage = Stage::CatchUp(catch_up);
+                }
+                Ok(next)
+            }
+            _ => Err(UNEXPECTED),
+        }
+    }
+
+    /// Handles a response to [`Request::Pull`].
+    fn receive_pulled(&mut self, replica: &mut AnyReplica, response: Response) -> Result<Next> {
+        match response {
+            Response::Events(events) => {
+                self.apply(replica, &events)?;
+                Ok(self.wait(Stage::Pull))
+            }
+            Response::Equal => self.request_lost(replica, true),
+            Response::Forks(forks) => {
+                let before = replica.forks.len();
+                replica.add_forks(forks)?;
+                let new = replica.forks.len() - before;
+                self.new_forks += new;
+                check_new_forks(self.new_forks)?;
+                if new > 0 {
+                    self.pull(replica)
+                } else {
+                    Ok(Next::Done(Outcome::Busy))
+                }
+            }
+            Response::Done { has_all } => {
+                let missing = self
+                    .needed
+                    .iter()
+                    .filter(|(_, (_, content))| content.is_none());
+                let missing: Vec<(Key, Digest)> = missing
+                    .map(|(digest, (id, _))| (replica.key(id), *digest))
+                    .collect();
+                if missing.is_empty() {
+                    return self.request_lost(replica, has_all);
+                }
+                self.stage = Stage::Contents;
+                Ok(Next::Send(vec![Request::Contents(missing)]))
+            }
+            // A pull from another peer may already have repaired the difference.
+            Response::CompareTrees { is_damaged: true } if replica.root() != self.root => {
+                Ok(Next::Done(Outcome::Busy))
+            }
+            // Lost patterns explain why the trees differ.
+            Response::CompareTrees { is_damaged: true } if !replica.lost.is_empty() => {
+                self.request_lost(replica, true)
+            }
+            Response::CompareTrees { is_damaged } => self.catch_up(replica, is_damaged),
+            _ => Err(UNEXPECTED),
+        }
+    }
+
+    fn wait(&mut self, stage: Stage) -> Next {
+        self.stage = stage;
+        Next::Wait
+    }
+
+    /// Applies the events that are causally ready, and records the embeddings and texts that others
+    /// are waiting for.
+    fn apply(&mut self, replica: &mut AnyReplica, events: &[u8]) -> Result<()> {
+        for event in Sequence::<Event>::new(events) {
+            let mut event = event?;
+            event.add_contents(|digest| self.needed.get(digest)?.1.as_ref());
+            match replica.apply(&event)? {
+                Applied::New | Applied::Known => {}
+                Applied::NeedsContent(digest) if self.needed.len() < CONTENTS_MAX => {
+                    self.needed.insert(digest, (event.pattern, None));
+                }
+                _ => self.is_incomplete = true,
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores the requested embeddings and texts, and repeats the pull so that the events waiting
+    /// for them can be applied.
+    fn retry(&mut self, replica: &mut AnyReplica, received: Vec<Option<Content>>) -> Result<Next> {
+        let missing = self
+            .needed
+            .iter_mut()
+            .filter(|(_, (_, content))| content.is_none());
+        for ((digest, (pattern, needed)), received) in missing.zip(received) {
+            *needed = received.filter(|content| content_digest(pattern, content) == *digest);
+        }
+
+        if self.needed.values().all(|(_, content)| content.is_some()) {
+            self.pull(replica)
+        } else {
+            // The peer has since removed the description, or not everything fit in the response. A
+            // catch-up transfers states, which do not depend on removed contents.
+            self.catch_up(replica, false)
+        }
+    }
+
+    /// Finishes a pull, or first requests the next batch of lost patterns in round-robin order.
+    fn request_lost(&mut self, replica: &mut AnyReplica, has_all: bool) -> Result<Next> {
+        self.needed.clear();
+        if self.is_incomplete {
+            return Ok(Next::Done(Outcome::Busy));
+        }
+        if replica.lost.is_empty() {
+            // States of an abandoned catch-up are not needed any more.
+            replica.forget_fetched()?;
+            return Ok(Next::Done(Outcome::UpToDate { has_all }));
+        }
+
+        let rest = replica.lost.range(self.peer.next_lost..);
+        let mut lost_keys = rest
+            .chain(replica.lost.range(..self.peer.next_lost))
+            .map(|(key, _)| *key);
+        let keys = lost_keys.by_ref().take(RESTORE_MAX).collect();
+        self.peer.next_lost = lost_keys.next().unwrap_or_default();
+        self.stage = Stage::Restore {
+            has_all,
+            has_diverged: false,
+        };
+        Ok(Next::Send(vec![Request::Get(keys)]))
+    }
+
+    fn catch_up(&mut self, replica: &mut AnyReplica, is_damaged: bool) -> Result<Next> {
+        self.needed.clear();
+        self.peer.partial = None;
+        if replica.is_merging() || replica.is_catching_up() {
+            return Ok(Next::Done(Outcome::Busy));
+        }
+
+        let mut catch_up = Box::new(CatchUpClient::new(replica, is_damaged)?);
+        let first = catch_up.start();
+        self.stage = Stage::CatchUp(catch_up);
+        Ok(first)
+    }
+}

@@ -1,0 +1,228 @@
+//! Wire messages between a [`Client`](super::client::Client) and a peer's
+//! [`Server`](super::server::Server).
+//!
+//! A request is answered by a stream of responses, the last of which ends the exchange. Decoders
+//! reject unknown fields and variants, so changing a message requires a new protocol version.
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::merkle::Prefix;
+use crate::model::{Actor, Content, Digest, Dot, Hash4, Key};
+use crate::replica::error::Error;
+use crate::replica::storage::{EventHashes, Position, State};
+
+/// A peer sent a response that does not belong to the last request.
+pub(super) const UNEXPECTED: Error = Error::Unexpected("a response to another request");
+
+/// One actor's entry in a version vector. A row with zero events marks a forked actor.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct VersionRow {
+    pub actor: Actor,
+    /// The number of the actor's events that have been applied.
+    pub events: u64,
+    /// The hash of the last applied event. Hashes are chained, so equal hashes imply equal
+    /// histories.
+    pub hash: Hash4,
+}
+
+impl VersionRow {
+    /// The dot of the actor's last applied event.
+    pub(in crate::replica) fn dot(&self) -> Dot {
+        Dot {
+            actor: self.actor,
+            counter: self.events,
+        }
+    }
+}
+
+/// A message from the client to the server.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum Request {
+    /// Rows of the client's version vector that have changed since the last request on this
+    /// connection. A row without events names a forked actor. Precedes a `Pull` or `Finish`. There
+    /// is no response.
+    #[serde(rename = "v")]
+    Versions(Vec<VersionRow>),
+    /// Requests the events that the client is missing.
+    ///
+    /// Responses: `Equal`, or `Events` and then `Done`, or `CompareTrees`, or `Forks`, or `Busy`.
+    #[serde(rename = "p")]
+    Pull {
+        /// The root of the client's tree.
+        root: Digest,
+        /// The final chunk of changed version vector rows.
+        versions: Vec<VersionRow>,
+    },
+    /// Asks which Merkle tree nodes differ, and for the server's log end position. Response:
+    /// `Differ`.
+    #[serde(rename = "c")]
+    Compare {
+        /// The depth of the compared descendants below `nodes`: 1 or 2.
+        levels: u8,
+        /// Nodes that are known to differ.
+        nodes: Vec<Prefix>,
+        /// The first 8 bytes of the digest of each node below them, in order.
+        #[serde(with = "serde_bytes")]
+        digests: Vec<u8>,
+    },
+    /// Requests the state of each pattern under these tree nodes whose digest is not in the
+    /// client's listing.
+    ///
+    /// Responses: `States`, `Missing` for lost ones, and then `Unmatched`.
+    #[serde(rename = "f")]
+    Fetch(Vec<Listing>),
+    /// Asks for the states of patterns. Responses: `States`, `Missing`, and then `Unmatched`.
+    #[serde(rename = "g")]
+    Get(Vec<Key>),
+    /// Asks for embeddings and texts of patterns. Response: `Contents`.
+    #[serde(rename = "e")]
+    Contents(Vec<(Key, Digest)>),
+    /// Requests the server's version vector, and the states needed to be consistent with it.
+    ///
+    /// Responses: `States` and `Missing` for `patterns` and for the patterns that changed on the
+    /// server after `since`. Then `Versions`, `Hashes` and `Finished`, or `Again`.
+    #[serde(rename = "x")]
+    Finish {
+        /// Where the server's log ended before the comparison.
+        since: Position,
+        /// Patterns that have changed at the client.
+        patterns: Vec<Key>,
+    },
+}
+
+/// The patterns of a client below one node of the tree.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Listing {
+    pub node: Prefix,
+    /// The first 8 bytes of the digest of each pattern, ordered by key.
+    #[serde(with = "serde_bytes")]
+    pub digests: Vec<u8>,
+}
+
+/// A message from the server to the client.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum Response {
+    /// Both replicas have the same Merkle root and version vector.
+    #[serde(rename = "=")]
+    Equal,
+    /// Concatenated encoded events that the client is missing.
+    #[serde(rename = "e")]
+    Events(#[serde(with = "serde_bytes")] Vec<u8>),
+    /// The end of the answer to a `Pull`.
+    #[serde(rename = "d")]
+    Done {
+        /// Whether the server has all events of the client.
+        has_all: bool,
+    },
+    /// Forked actors that the client has not reported. The client renames their events and pulls
+    /// again.
+    #[serde(rename = "k")]
+    Forks(Vec<Actor>),
+    /// The client should start a catch-up: the server's log no longer has all the events it needs,
+    /// or the Merkle roots differ unexpectedly.
+    #[serde(rename = "c")]
+    CompareTrees {
+        /// The version vectors are equal but the Merkle roots differ.
+        is_damaged: bool,
+    },
+    /// The server is merging, has compacted its log, knows different forks, or hit a damaged
+    /// record. The client should retry later.
+    #[serde(rename = "b")]
+    Busy,
+    /// The answer to a `Compare`.
+    #[serde(rename = "n")]
+    Differ {
+        /// The end position of the server's log.
+        position: Position,
+        /// One bit for each compared node, set if it differs.
+        #[serde(with = "serde_bytes")]
+        nodes: Vec<u8>,
+    },
+    /// [`Piece`] values, encoded one after the other.
+    #[serde(rename = "s")]
+    States(#[serde(with = "serde_bytes")] Vec<u8>),
+    /// Requested patterns for which the server cannot send a state.
+    #[serde(rename = "m")]
+    Missing {
+        /// The server has no such patterns.
+        nothing: Vec<Key>,
+        /// Patterns that are lost on the server.
+        lost: Vec<Key>,
+    },
+    /// Ends the response to `Fetch` or `Get`. Identifies the client's digests that the server does
+    /// not have, by their index across all listings of the request.
+    #[serde(rename = "f")]
+    Unmatched(Vec<u32>),
+    /// The response to `Contents`, in request order. If the list is shorter than the request, the
+    /// client requests the rest again. An item is `None` if the server has removed the description
+    /// that it belongs to.
+    #[serde(rename = "i")]
+    Contents(Vec<Option<Content>>),
+    /// The rows in which the server's version vector differs from the client's.
+    #[serde(rename = "v")]
+    Versions(Vec<VersionRow>),
+    /// Hashes of the events that the client is missing.
+    #[serde(rename = "h")]
+    Hashes(Vec<EventHashes>),
+    /// The states, versions and hashes before this message were read atomically.
+    #[serde(rename = "x")]
+    Finished {
+        /// See [`crate::replica::storage::CatchUp::has_lost_records`].
+        has_lost_records: bool,
+    },
+    /// Too much had changed to read the states atomically. The client repeats
+    /// `Finish` with this position.
+    #[serde(rename = "a")]
+    Again(Position),
+}
+
+impl Response {
+    /// Whether this is the last response to a request.
+    pub(super) fn is_last(&self) -> bool {
+        use Response::{Events, Hashes, Missing, States, Versions};
+        !matches!(
+            self,
+            Events(_) | States(_) | Missing { .. } | Versions(_) | Hashes(_)
+        )
+    }
+}
+
+/// A pattern state, or one chunk of a large state.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Piece {
+    pub state: State,
+    /// Whether the next piece belongs to the same pattern.
+    pub continues: bool,
+}
+
+/// The action that the caller of a client must take next.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub enum Next {
+    /// Send these requests. The last one has a response.
+    Send(Vec<Request>),
+    /// Receive the next response.
+    Wait,
+    /// The pull has ended.
+    Done(Outcome),
+}
+
+/// How a pull ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum Outcome {
+    /// This replica has all events that the peer had.
+    UpToDate {
+        /// Whether the peer had all events of this replica too.
+        has_all: bool,
+    },
+    /// A catch-up has been committed. The writer thread calls
+    /// [`Replica::merge_next`](crate::replica::Replica::merge_next) until
+    /// its states are merged.
+    Merging {
+        /// The Merkle roots differed although the version vectors were equal. The caller must log
+        /// this: it indicates corruption that no checksum caught, or a forged event.
+        was_damaged: bool,
+    },
+    /// The pull should be retried later. One of the replicas is merging or catching up, compacted
+    /// its log during the pull or found a fork, or some events could not be applied.
+    Busy,
+}

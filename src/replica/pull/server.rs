@@ -1,0 +1,587 @@
+//! Server side of the sync protocol: answers the pull and catch-up requests of one peer.
+//!
+//! The server tracks the client's version vector across requests, so the client sends only changed
+//! rows. Responses are produced lazily, about one frame at a time. The exception is `Finish`, whose
+//! states must be read atomically with the version vector. While the replica is merging, the server
+//! answers `Busy`, because some patterns are ahead of its version vector.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io;
+use std::ops::Range;
+
+use crdts::CmRDT;
+
+use super::message::{Listing, Next, Outcome, Piece, Request, Response, VersionRow};
+use crate::model::codec::{EVENT_MAX, FRAME_MAX, encode};
+use crate::model::merkle::Prefix;
+use crate::model::{Actor, Content, Digest, Dot, Entries, Hash4, Key, Versions};
+use crate::replica::error::{Error, Result, unless_damaged};
+use crate::replica::rules::Rule;
+use crate::replica::state::{AnyReplica, DAMAGED_LOG, includes};
+use crate::replica::storage::{EventHashes, Places, Position, Record, State, Stored};
+
+/// Limit on how many more rows a peer's version vector may have than the local one. That many rows
+/// take about 23 MB.
+const ROWS_MAX: usize = 1 << 19;
+/// Limit on the forked actors learned over one connection. If a hostile peer has reported more,
+/// honest peers relay them over several connections, so exceeding the limit is not treated as
+/// misbehavior.
+pub(in crate::replica) const FORKS_MAX: usize = 1 << 16;
+/// The states for a `Finish` request are read atomically up to this many bytes. Beyond that, the
+/// server answers `Again`.
+const FINISH_MAX: usize = 1024 * 1024;
+/// After this many `Again` responses, the states are read atomically regardless of size, so that a
+/// catch-up terminates even if large patterns keep changing.
+pub(super) const REPETITIONS_MAX: u32 = 3;
+/// Maximum number of embeddings and texts in one message.
+pub(super) const CONTENTS_MAX: usize = 256;
+/// Once a `Contents` response exceeds this many bytes, the rest is left for the next request.
+const CONTENTS_SIZE: usize = EVENT_MAX - 128 * 1024;
+/// Maximum number of keys, hashes or rows in one message.
+pub(super) const LIST_MAX: usize = 8192;
+
+/// Answers the requests of one client. For each request, call [`Server::receive`] and then
+/// [`Server::next`] until there is no more response.
+#[derive(Default)]
+pub struct Server {
+    /// The client's version vector.
+    client: Versions,
+    /// The forked actors that the client knows.
+    forks: BTreeSet<Actor>,
+    /// The number of forks reported by the client that were new to this replica.
+    new_forks: usize,
+    /// The hashes of the client's newest events, if this replica could not check them yet.
+    pub(in crate::replica) unchecked: BTreeMap<Actor, Hash4>,
+    /// The position of the last `Again`, and how many there were in a row.
+    again: (Position, u32),
+    pending: PendingResponse,
+    /// The [generation](crate::replica::Storage::generation) of the replica that this server reads
+    /// from.
+    generation: Option<u32>,
+}
+
+/// The unsent parts of the current response, which are sent in field order.
+#[derive(Default)]
+struct PendingResponse {
+    /// The log range to send events from. Its end is fixed when the pull arrives, so that the pull
+    /// terminates even while this replica keeps writing.
+    events: Option<Range<Position>>,
+    /// Patterns whose states are read when their turn comes.
+    states: VecDeque<RequestedState>,
+    /// Pieces of a state that has been read.
+    pieces: VecDeque<Piece>,
+    nothing: Vec<Key>,
+    lost: Vec<Key>,
+    versions: Vec<VersionRow>,
+    /// Event hashes to send, for each actor's counters in `start + 1..=end`.
+    hashes: VecDeque<(Actor, Range<u64>)>,
+    last: Option<Response>,
+}
+
+struct RequestedState {
+    key: Key,
+    /// Whether to include embeddings and texts, which is done when the client certainly needs them.
+    /// A listing has only digests, so the server cannot tell a pattern that is new to the client
+    /// from one that differs.
+    with_contents: bool,
+}
+
+impl Server {
+    /// Handles a request, discarding any unsent part of the previous response.
+    pub fn receive(&mut self, replica: &mut AnyReplica, request: Request) -> Result<()> {
+        replica.check_generation(&mut self.generation)?;
+        self.pending = PendingResponse::default();
+        // The client sends each row only once, so none may be ignored.
+        if let Request::Versions(versions) | Request::Pull { versions, .. } = &request {
+            self.update_client_versions(replica, versions)?;
+        }
+
+        let last = match request {
+            Request::Versions(_) => return Ok(()),
+            // Some patterns are ahead of the version vector.
+            _ if replica.is_merging() => Response::Busy,
+            Request::Pull { root, .. } => {
+                self.find_forks(replica)?;
+                self.pull(replica, root)
+            }
+            Request::Compare {
+                levels,
+                nodes,
+                digests,
+            } => compare(replica, levels, &nodes, &digests)?,
+            Request::Fetch(listings) => self.fetch(replica, &listings)?,
+            Request::Get(keys) => {
+                self.queue_states(keys.into_iter().collect::<BTreeSet<_>>());
+                Response::Unmatched(Vec::new())
+            }
+            Request::Contents(needed) => contents(replica, needed)?,
+            Request::Finish { since, patterns } => {
+                self.find_forks(replica)?;
+                self.finish(replica, since, patterns)?
+            }
+        };
+        self.pending.last = Some(last);
+        Ok(())
+    }
+
+    /// Returns the next response message, or `None` when the response is complete.
+    pub fn next(&mut self, replica: &AnyReplica) -> Result<Option<Response>> {
+        replica.check_generation(&mut self.generation)?;
+        if let Some(mut range) = self.pending.events.take() {
+            if range.start < replica.storage.log_start() {
+                self.pending = PendingResponse::default();
+                return Ok(Some(Response::Busy));
+            }
+            let (events, is_damaged) = replica.next_events(&self.client, &mut range)?;
+            if is_damaged {
+                // Later events could not be applied across the gap. The next pull starts a
+                // catch-up.
+                self.pending.last = Some(Response::Busy);
+            } else if !range.is_empty() {
+                self.pending.events = Some(range);
+            }
+            if !events.is_empty() {
+                return Ok(Some(Response::Events(events)));
+            }
+        }
+
+        let states = self.next_states(replica)?;
+        if !states.is_empty() {
+            return Ok(Some(Response::States(states)));
+        }
+        if !self.pending.nothing.is_empty() || !self.pending.lost.is_empty() {
+            let nothing = take_list(&mut self.pending.nothing);
+            return Ok(Some(Response::Missing {
+                nothing,
+                lost: take_list(&mut self.pending.lost),
+            }));
+        }
+        if !self.pending.versions.is_empty() {
+            return Ok(Some(Response::Versions(take_list(
+                &mut self.pending.versions,
+            ))));
+        }
+        if !self.pending.hashes.is_empty() {
+            return self
+                .next_hashes(replica)
+                .map(|hashes| Some(Response::Hashes(hashes)));
+        }
+        Ok(self.pending.last.take())
+    }
+
+    /// The version vector that the client has reported.
+    pub fn client(&self) -> &Versions {
+        &self.client
+    }
+
+    fn update_client_versions(
+        &mut self,
+        replica: &mut AnyReplica,
+        rows: &[VersionRow],
+    ) -> Result<()> {
+        for row in rows {
+            if row.events == 0 {
+                self.forks.insert(row.actor);
+                self.client.dots.remove(&row.actor);
+                self.new_forks += usize::from(!replica.forks.contains(&row.actor));
+                check_new_forks(self.new_forks)?;
+                replica.record_fork(row.actor)?;
+                continue;
+            }
+            self.client.apply(row.dot().into());
+            self.unchecked.insert(row.actor, row.hash);
+        }
+        check_rows(replica, &self.client)
+    }
+
+    /// Finds actors whose history differs at the client.
+    fn find_forks(&mut self, replica: &mut AnyReplica) -> Result<()> {
+        for (actor, hash) in std::mem::take(&mut self.unchecked) {
+            if replica.forks.contains(&actor) {
+                continue;
+            }
+            let newest = Dot {
+                actor,
+                counter: self.client.get(&actor),
+            };
+            if !replica.has_applied(&newest) {
+                // If this is the local actor, the process was resumed from a memory snapshot and
+                // has forgotten events.
+                replica.retire_actor(actor);
+                self.unchecked.insert(actor, hash);
+            } else if replica.storage.hash(&newest)?.differs(hash) {
+                replica.record_fork(actor)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn pull(&mut self, replica: &AnyReplica, root: Digest) -> Response {
+        // If there are more, the client pulls again.
+        let forks = replica.forks.difference(&self.forks).take(LIST_MAX);
+        let forks: Vec<Actor> = forks.copied().collect();
+        if !forks.is_empty() {
+            return Response::Forks(forks);
+        }
+
+        let has_all = includes(&replica.versions, &self.client);
+        let is_equal = has_all && includes(&self.client, &replica.versions);
+        // Lost patterns explain different roots. Anything else is silent corruption.
+        let is_damaged = is_equal && root != replica.root() && replica.lost.is_empty();
+        if is_damaged || !replica.is_log_complete_for(&self.client) {
+            return Response::CompareTrees { is_damaged };
+        }
+        if is_equal && root == replica.root() {
+            return Response::Equal;
+        }
+
+        let first = replica.storage.first_missing(&self.client);
+        self.pending.events = Some(first..replica.storage.log_end());
+        Response::Done { has_all }
+    }
+
+    fn queue_states(&mut self, keys: impl IntoIterator<Item = Key>) {
+        let wanted = keys.into_iter().map(|key| RequestedState {
+            key,
+            with_contents: true,
+        });
+        self.pending.states.extend(wanted);
+    }
+
+    fn fetch(&mut self, replica: &AnyReplica, listings: &[Listing]) -> Result<Response> {
+        // Reject overlapping nodes, or a small request could ask for every state many times.
+        if !listings.is_sorted_by(|a, b| a.node < b.node && !a.node.is_prefix_of(&b.node)) {
+            return Err(Error::Unexpected("a request for overlapping nodes"));
+        }
+        // The damaged-log marker is irrelevant to a client that has every event that may be lost
+        // here.
+        let lost = replica.lost.get(&DAMAGED_LOG);
+        let client_covers_loss = lost.is_some_and(|lost| includes(&self.client, &lost.versions));
+
+        let mut unmatched = Vec::new();
+        let mut index = 0;
+        for Listing { node, digests } in listings {
+            let (digests, []) = digests.as_chunks::<8>() else {
+                return Err(Error::Unexpected("a truncated list of digests"));
+            };
+            let own = replica.tree.below(node);
+            let local_digests: BTreeSet<[u8; 8]> = own
+                .iter()
+                .map(|(_, digest)| digest_prefix(digest))
+                .collect();
+            let listed: BTreeSet<&[u8; 8]> = digests.iter().collect();
+            for digest in digests {
+                if !local_digests.contains(digest) {
+                    unmatched.push(index);
+                }
+                index += 1;
+            }
+
+            let with_contents = digests.is_empty();
+            let differs = |digest| !listed.contains(&digest_prefix(digest));
+            let wanted = own.iter().filter(|(key, digest)| {
+                differs(digest) && !(client_covers_loss && *key == DAMAGED_LOG)
+            });
+            self.pending
+                .states
+                .extend(wanted.map(|(key, _)| RequestedState {
+                    key: *key,
+                    with_contents,
+                }));
+        }
+        Ok(Response::Unmatched(unmatched))
+    }
+
+    /// Answers `Finish` by reading the changed states atomically with the version vector. If they
+    /// are too large, streams them instead and answers `Again`.
+    fn finish(&mut self, replica: &AnyReplica, from: Position, keys: Vec<Key>) -> Result<Response> {
+        if from < replica.storage.log_start() || self.forks != replica.forks {
+            return Ok(Response::Busy);
+        }
+
+        let mut keys: BTreeSet<Key> = keys.into_iter().collect();
+        let end = replica.storage.log_end();
+        if Rule::ChangedThere.holds() {
+            keys.extend(replica.keys_between(from, end, Record::changed_keys)?);
+        }
+
+        let repetitions = if from == self.again.0 {
+            self.again.1
+        } else {
+            0
+        };
+        let mut size = 0;
+        for key in &keys {
+            size += self.read_state(
+                replica,
+                &RequestedState {
+                    key: *key,
+                    with_contents: true,
+                },
+            )?;
+            if size > FINISH_MAX && repetitions < REPETITIONS_MAX {
+                self.again = (end, repetitions + 1);
+                self.pending = PendingResponse::default();
+                self.queue_states(keys);
+                return Ok(Response::Again(end));
+            }
+        }
+
+        let unknown = self
+            .client
+            .dots
+            .keys()
+            .filter(|actor| replica.versions.get(actor) == 0);
+        for actor in replica.versions.dots.keys().chain(unknown) {
+            let client_counter = self.client.get(actor);
+            let newest = replica.newest(*actor);
+            if client_counter < newest.counter {
+                self.pending
+                    .hashes
+                    .push_back((*actor, client_counter..newest.counter));
+            }
+            if client_counter != newest.counter {
+                self.pending.versions.push(replica.row(&newest)?);
+            }
+        }
+
+        let has_lost_records = replica.lost.contains_key(&DAMAGED_LOG);
+        Ok(Response::Finished { has_lost_records })
+    }
+
+    /// Queues the state of a pattern for sending, and returns its encoded size in bytes.
+    fn read_state(&mut self, replica: &AnyReplica, wanted: &RequestedState) -> Result<usize> {
+        let pending = &mut self.pending;
+        if replica.lost.contains_key(&wanted.key) {
+            pending.lost.push(wanted.key);
+            return Ok(0);
+        }
+        let Some(Stored {
+            pattern,
+            entries,
+            contents,
+            ..
+        }) = replica.stored(&wanted.key)?
+        else {
+            pending.nothing.push(wanted.key);
+            return Ok(0);
+        };
+
+        let places = if wanted.with_contents {
+            contents
+        } else {
+            Places::default()
+        };
+        let Some(contents) = unless_damaged(replica.contents(&pattern, &places))? else {
+            // Report the pattern as lost instead of failing, so that the peer still gets the
+            // others.
+            pending.lost.push(wanted.key);
+            return Ok(0);
+        };
+
+        let state = State {
+            pattern,
+            entries,
+            contents: contents.into_values().collect(),
+        };
+        let length = encode(&state).len();
+        if length <= FRAME_MAX {
+            pending.pieces.push_back(Piece {
+                state,
+                continues: false,
+            });
+        } else {
+            pending.pieces.extend(split(state));
+        }
+        Ok(length)
+    }
+
+    fn next_states(&mut self, replica: &AnyReplica) -> Result<Vec<u8>> {
+        let mut states = Vec::new();
+        while states.len() < FRAME_MAX {
+            let Some(piece) = self.pending.pieces.pop_front() else {
+                let Some(wanted) = self.pending.states.pop_front() else {
+                    break;
+                };
+                self.read_state(replica, &wanted)?;
+                continue;
+            };
+            let bytes = encode(&piece);
+            if !states.is_empty() && states.len() + bytes.len() > FRAME_MAX {
+                self.pending.pieces.push_front(piece);
+                break;
+            }
+            states.extend(bytes);
+        }
+        Ok(states)
+    }
+
+    fn next_hashes(&mut self, replica: &AnyReplica) -> Result<Vec<EventHashes>> {
+        let mut lists = Vec::new();
+        let mut count = 0;
+        while count < LIST_MAX
+            && let Some((actor, range)) = self.pending.hashes.pop_front()
+        {
+            let Range {
+                start: after,
+                end: last,
+            } = range;
+            let until = last.min(after + (LIST_MAX - count) as u64);
+            let events = replica.hashes(actor, after, until)?;
+            // Each list costs about as much as three hashes.
+            count += events.hashes.len() + 3;
+            lists.push(events);
+            if until < last {
+                self.pending.hashes.push_front((actor, until..last));
+            }
+        }
+        Ok(lists)
+    }
+}
+
+/// Runs a complete pull against an in-process peer. `step` drives the client: it is called with
+/// `None` to start the pull, and then with each response.
+pub fn pull_with<E: From<Error>>(
+    peer: &mut AnyReplica,
+    mut step: impl FnMut(Option<Response>) -> Result<Next, E>,
+) -> Result<Outcome, E> {
+    let mut server = Server::default();
+    let mut next = step(None)?;
+    loop {
+        match next {
+            Next::Send(requests) => {
+                for request in requests {
+                    server.receive(peer, request)?;
+                }
+            }
+            Next::Done(outcome) => return Ok(outcome),
+            Next::Wait => {}
+        }
+        let response = server.next(peer)?.ok_or(Error::Unexpected("no response"))?;
+        next = step(Some(response))?;
+    }
+}
+
+/// Splits a large state into pieces. Entries are never split, since an entry is no larger than its
+/// event.
+fn split(state: State) -> Vec<Piece> {
+    let State {
+        pattern,
+        entries,
+        contents,
+    } = state;
+    let piece = |entries, contents| Piece {
+        state: State {
+            pattern: pattern.clone(),
+            entries,
+            contents,
+        },
+        continues: true,
+    };
+
+    let mut pieces = Vec::new();
+    let mut group = Vec::new();
+    let mut size = 0;
+    for (dot, entry) in entries.iter() {
+        let length = encode(&(dot, entry)).len();
+        if size + length > FRAME_MAX && !group.is_empty() {
+            pieces.push(piece(group.drain(..).collect(), Vec::new()));
+            size = 0;
+        }
+        size += length;
+        group.push((dot.clone(), entry.clone()));
+    }
+    pieces.push(piece(group.into_iter().collect(), Vec::new()));
+    pieces.extend(
+        contents
+            .into_iter()
+            .map(|content| piece(Entries::default(), vec![content])),
+    );
+    if let Some(last) = pieces.last_mut() {
+        last.continues = false;
+    }
+    pieces
+}
+
+/// Refuses a version vector of a peer that would take too much memory.
+pub(super) fn check_rows(replica: &AnyReplica, theirs: &Versions) -> Result<()> {
+    let is_long = theirs.dots.len() > replica.versions.dots.len() + ROWS_MAX;
+    if is_long {
+        Err(Error::Unexpected("a version vector with too many rows"))
+    } else {
+        Ok(())
+    }
+}
+
+pub(super) fn check_new_forks(count: usize) -> io::Result<()> {
+    let too_many = || io::Error::other("too many new forks on one connection");
+    if count > FORKS_MAX {
+        Err(too_many())
+    } else {
+        Ok(())
+    }
+}
+
+/// Removes and returns up to one message's worth of items from the end of `items`.
+pub(super) fn take_list<T>(items: &mut Vec<T>) -> Vec<T> {
+    items.split_off(items.len().saturating_sub(LIST_MAX))
+}
+
+/// The first 8 bytes of a digest, as sent in tree comparisons.
+pub(super) fn digest_prefix(digest: &Digest) -> [u8; 8] {
+    digest.0.first_chunk().copied().unwrap_or_default()
+}
+
+/// The descendants of `node` that are `levels` (1 or 2) below it.
+pub(super) fn descendants(node: &Prefix, levels: u8) -> Vec<Prefix> {
+    let children = (0..16).map(|nibble| node.child(nibble));
+    if levels < 2 {
+        children.collect()
+    } else {
+        children.flat_map(|child| descendants(&child, 1)).collect()
+    }
+}
+
+/// Answers `Compare` with a bitmap of the tree nodes whose digests differ.
+fn compare(replica: &AnyReplica, levels: u8, nodes: &[Prefix], digests: &[u8]) -> Result<Response> {
+    let width = if levels < 2 { 16 } else { 256 };
+    let (theirs, rest) = digests.as_chunks::<8>();
+    if !rest.is_empty() || theirs.len() != nodes.len() * width {
+        return Err(Error::Unexpected(
+            "a comparison with the wrong number of digests",
+        ));
+    }
+
+    let mut differ = vec![0; theirs.len().div_ceil(8)];
+    let below = nodes.iter().flat_map(|node| descendants(node, levels));
+    for (at, (node, theirs)) in below.zip(theirs).enumerate() {
+        differ[at / 8] |=
+            u8::from(digest_prefix(&replica.tree.digest(&node)) != *theirs) << (at % 8);
+    }
+    Ok(Response::Differ {
+        position: replica.storage.log_end(),
+        nodes: differ,
+    })
+}
+
+/// Answers `Contents` with as many of the requested embeddings and texts as fit in one message.
+fn contents(replica: &AnyReplica, needed: Vec<(Key, Digest)>) -> Result<Response> {
+    let mut results = Vec::new();
+    let mut size = 0;
+    for (key, digest) in needed.into_iter().take(CONTENTS_MAX) {
+        if size > CONTENTS_SIZE {
+            break; // The client asks again for the rest.
+        }
+        let mut content = None;
+        if let Some(mut stored) = replica.stored(&key)? {
+            stored
+                .contents
+                .retain(|stored_digest, _| *stored_digest == digest);
+            let contents = unless_damaged(replica.contents(&stored.pattern, &stored.contents))?;
+            content = contents.and_then(|mut contents| contents.remove(&digest));
+        }
+        size += content.as_ref().map_or(0, Content::size);
+        results.push(content);
+    }
+    Ok(Response::Contents(results))
+}

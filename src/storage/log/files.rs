@@ -1,0 +1,463 @@
+//! The segment files that hold the bytes of the log, on disk or in memory.
+//!
+//! [`Files`] addresses them as one byte sequence and knows nothing about records. [`LogDirectory`]
+//! keeps them in a directory, along with the clean-shutdown marker. [`TemporaryFiles`] backs stores
+//! that are discarded on close.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
+
+use serde::{Deserialize, Serialize};
+use tempfile::SpooledTempFile;
+
+use super::segments::Segments;
+use crate::model::codec::{encode, read};
+use crate::platform::{self, Visibility};
+use crate::replica::Position;
+use crate::storage::sharing::lock;
+
+/// The log rotates to a new file once the current one exceeds this size in bytes.
+pub const FILE_MAX: u64 = 8 * 1024 * 1024;
+/// The disk format of a store that has dropped a space. It adds nothing to the format of patterns.
+pub const DROPS_FORMAT: u32 = 4;
+
+/// An append-only byte sequence, stored in segment files that are deleted oldest first. Readers on
+/// other threads do not block on writes.
+pub trait Files: Send + Sync {
+    /// The position at which each file starts, and its length.
+    fn list(&self) -> io::Result<BTreeMap<Position, u64>>;
+    /// Starts a new file at the end. It is durable when this returns.
+    fn create(&self, start: Position) -> io::Result<()>;
+    /// Deletes the file that begins at `start`. If that fails, the file remains listed.
+    fn delete(&self, start: Position) -> io::Result<()>;
+    /// Reads from a single file into `buffer`, and returns the number of bytes read. The read is
+    /// short at the end of the file and before a bad sector.
+    fn read(&self, at: Position, buffer: &mut [u8]) -> io::Result<usize>;
+    /// Writes to the last file, at this position. The whole file is durable when this returns.
+    fn write(&self, at: Position, bytes: &[u8]) -> io::Result<()>;
+    /// Truncates the last file at this position. Durable when this returns.
+    fn cut(&self, at: Position) -> io::Result<()>;
+    /// Free disk space in bytes, or 0 if the files are read-only.
+    fn free(&self) -> io::Result<u64>;
+    /// The format version of the store's patterns. No pattern in the log needs a newer one.
+    fn format(&self) -> u32;
+    /// Call this before a record is written that needs a higher format. Durable when it returns.
+    fn raise_format(&self, format: u32) -> io::Result<()>;
+    /// Call this before a drop record is written, so that earlier versions refuse to open the
+    /// store. Durable when it returns. Does not change [`Files::format`].
+    fn allow_drops(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// The size in bytes above which the log rotates to a new file.
+    fn file_max(&self) -> u64 {
+        FILE_MAX
+    }
+
+    /// Whether the files outlive the process.
+    fn is_durable(&self) -> bool {
+        true
+    }
+
+    /// Writes the clean-shutdown marker for the next process.
+    fn write_shutdown_marker(&self, _content: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+
+    /// Reads the clean-shutdown marker. Returns `None` if there is none, or if the log has changed
+    /// since it was written.
+    fn read_shutdown_marker(&self) -> Option<Vec<u8>> {
+        None
+    }
+}
+
+/// Callback that persists a new disk format version.
+pub type RaiseFormat = Box<dyn Fn(u32) -> io::Result<()> + Send + Sync>;
+
+/// Preallocation starts after this many small writes, which suggest more to come: see [`Tail`].
+const PREALLOCATE_AFTER_WRITES: u32 = 8;
+/// Maximum size of a small write, in bytes. Preallocating for larger ones would write everything
+/// twice.
+const SMALL_WRITE_BYTES: usize = 32 * 1024;
+/// Number of bytes preallocated at a time.
+const PREALLOCATE_BYTES: usize = 256 * 1024;
+
+/// The tail of the last file. It is preallocated with zeros ahead of small writes, because
+/// `fdatasync` takes a third less time when a write does not extend the file. After a crash, the
+/// zeros are truncated like a torn write.
+#[derive(Default)]
+struct Tail {
+    /// The end of the records.
+    end: Position,
+    /// The end of the zeros after them.
+    preallocated_end: Position,
+    small_writes: u32,
+}
+
+/// File name of the clean-shutdown marker: see [`Files::write_shutdown_marker`].
+const SHUTDOWN_MARKER: &str = "next";
+
+#[derive(Serialize, Deserialize)]
+struct ShutdownMarker<'a> {
+    log: LogStamp,
+    #[serde(with = "serde_bytes")]
+    content: &'a [u8],
+}
+
+/// Identifies the state of the last log file. A write, a copy or a restore from backup changes the
+/// ctime or the inode. A rollback of the whole disk is undetectable here: see `replica/forks.rs`.
+#[derive(PartialEq, Serialize, Deserialize)]
+struct LogStamp {
+    start: Position,
+    length: u64,
+    inode: u64,
+    changed: (i64, i64),
+}
+
+/// Log files in a dedicated directory, each named after its start position.
+pub struct LogDirectory {
+    segments: Segments,
+    tail: Mutex<Tail>,
+    is_read_only: bool,
+    format: AtomicU32,
+    raise_format: RaiseFormat,
+}
+
+impl LogDirectory {
+    /// Opens the directory, creating it if it is missing.
+    pub fn open(path: &Path) -> io::Result<Self> {
+        fs::create_dir_all(path)?;
+        // An earlier process may have created these directories and files, and crashed before
+        // syncing them.
+        let path = path.canonicalize()?;
+        for (depth, directory) in path.ancestors().take(3).enumerate() {
+            use io::ErrorKind::{InvalidInput, PermissionDenied};
+            match platform::sync_directory(directory) {
+                // The parent of the store may belong to another user, or be on a read-only file
+                // system.
+                Err(error)
+                    if depth == 2 && matches!(error.kind(), PermissionDenied | InvalidInput) => {}
+                result => result?,
+            }
+        }
+
+        Self::open_files(path, false)
+    }
+
+    /// Opens an existing directory read-only. A torn tail is ignored instead of truncated.
+    pub fn open_read_only(path: &Path) -> io::Result<Self> {
+        Self::open_files(path.into(), true)
+    }
+
+    fn open_files(path: PathBuf, is_read_only: bool) -> io::Result<Self> {
+        let segments = Segments::open(path, is_read_only)?;
+        let last = segments.lengths()?.pop_last();
+        if let Some((start, _)) = last
+            && !is_read_only
+        {
+            segments.writable(start)?;
+        }
+
+        let end = last.map_or(0, |(start, length)| start + length);
+        let tail = Mutex::new(Tail {
+            end,
+            preallocated_end: end,
+            small_writes: 0,
+        });
+
+        let format = AtomicU32::new(1);
+        let raise_format = Box::new(|_| Ok(())) as _;
+        Ok(Self {
+            segments,
+            tail,
+            is_read_only,
+            format,
+            raise_format,
+        })
+    }
+
+    /// Sets the current disk format version, and the callback that persists a higher one.
+    #[must_use]
+    pub fn with_format(mut self, format: u32, raise_format: RaiseFormat) -> Self {
+        self.format = AtomicU32::new(format);
+        self.raise_format = raise_format;
+        self
+    }
+
+    /// Truncates the preallocated zeros.
+    fn trim(&self) -> io::Result<()> {
+        let mut tail = lock(&self.tail);
+        if tail.preallocated_end > tail.end {
+            let (start, file) = self.segments.writable(tail.end)?;
+            file.set_len(tail.end - start)?;
+            tail.preallocated_end = tail.end;
+        }
+        Ok(())
+    }
+
+    fn stamp(&self) -> io::Result<LogStamp> {
+        let (start, file) = self.segments.readable(Position::MAX)?;
+        let info = platform::file_info(&file)?;
+        Ok(LogStamp {
+            start,
+            length: file.metadata()?.len(),
+            inode: info.inode,
+            changed: info.changed,
+        })
+    }
+}
+
+impl Files for LogDirectory {
+    fn list(&self) -> io::Result<BTreeMap<Position, u64>> {
+        let end = lock(&self.tail).end;
+        let mut lengths = self.segments.lengths()?;
+        for (start, length) in &mut lengths {
+            *length = end.saturating_sub(*start).min(*length);
+        }
+        Ok(lengths)
+    }
+
+    fn create(&self, start: Position) -> io::Result<()> {
+        if self.is_read_only {
+            return Ok(());
+        }
+
+        self.trim()?;
+        self.segments.create(start)?;
+        let mut tail = lock(&self.tail);
+        tail.end = start;
+        tail.preallocated_end = start;
+        Ok(())
+    }
+
+    fn delete(&self, start: Position) -> io::Result<()> {
+        self.segments.delete(start)
+    }
+
+    fn read(&self, at: Position, buffer: &mut [u8]) -> io::Result<usize> {
+        let (start, file) = self.segments.readable(at)?;
+        let mut count = 0;
+        while count < buffer.len() {
+            match platform::read_at(&file, &mut buffer[count..], at - start + count as u64) {
+                Ok(0) => break,
+                Ok(read) => count += read,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                // Return the bytes read before a bad sector.
+                Err(_) if count > 0 => break,
+                Err(error) => return Err(error),
+            }
+        }
+
+        Ok(count)
+    }
+
+    fn write(&self, at: Position, bytes: &[u8]) -> io::Result<()> {
+        let (start, file) = self.segments.writable(at)?;
+        let mut tail = lock(&self.tail);
+        let end = at + bytes.len() as u64;
+        if bytes.len() <= SMALL_WRITE_BYTES {
+            tail.small_writes += 1;
+            if end > tail.preallocated_end && tail.small_writes > PREALLOCATE_AFTER_WRITES {
+                tail.preallocated_end = end + PREALLOCATE_BYTES as u64;
+                if platform::write_all_at(&file, &vec![0; PREALLOCATE_BYTES], end - start).is_err()
+                {
+                    // The disk is almost full. Release the zeros, because the write itself may need
+                    // the space.
+                    file.set_len(at - start)?;
+                    tail.preallocated_end = end;
+                    tail.small_writes = 0;
+                }
+            }
+        }
+
+        tail.preallocated_end = tail.preallocated_end.max(end);
+        platform::write_all_at(&file, bytes, at - start)?;
+        platform::sync_data(&file)?;
+        tail.end = end;
+        Ok(())
+    }
+
+    fn cut(&self, at: Position) -> io::Result<()> {
+        if self.is_read_only {
+            return Ok(());
+        }
+
+        let (start, file) = self.segments.writable(at)?;
+        let mut tail = lock(&self.tail);
+        file.set_len(at - start)?;
+        tail.end = at;
+        tail.preallocated_end = at;
+        platform::sync_file(&file)
+    }
+
+    fn free(&self) -> io::Result<u64> {
+        if self.is_read_only {
+            return Ok(0);
+        }
+
+        platform::free_space(self.segments.path())
+    }
+
+    fn write_shutdown_marker(&self, content: &[u8]) -> io::Result<()> {
+        if self.is_read_only {
+            return Ok(());
+        }
+
+        self.trim()?;
+        platform::pin_change_time(&self.segments.writable(Position::MAX)?.1)?;
+        let log = self.stamp()?;
+        self.segments.file_path(log.start)?;
+        let directory = self.segments.path();
+        let path = directory.join(SHUTDOWN_MARKER);
+        let marker = encode(&ShutdownMarker { log, content });
+        if fs::read(&path).is_ok_and(|old| old == marker) {
+            return Ok(());
+        }
+
+        // Not synced: the marker may be missing after a power loss.
+        let mut file =
+            platform::temporary_file(&tempfile::Builder::new(), directory, Visibility::Private)?;
+        file.write_all(&marker)?;
+        platform::persist(file, &path)
+    }
+
+    fn read_shutdown_marker(&self) -> Option<Vec<u8>> {
+        let bytes = fs::read(self.segments.path().join(SHUTDOWN_MARKER)).ok()?;
+        let marker: ShutdownMarker<'_> = read(&bytes).ok()?;
+        (marker.log == self.stamp().ok()?).then(|| marker.content.into())
+    }
+
+    fn format(&self) -> u32 {
+        self.format.load(Ordering::Acquire)
+    }
+
+    fn raise_format(&self, format: u32) -> io::Result<()> {
+        (self.raise_format)(format)?;
+        self.format.store(format, Ordering::Release);
+        Ok(())
+    }
+
+    fn allow_drops(&self) -> io::Result<()> {
+        (self.raise_format)(DROPS_FORMAT)
+    }
+}
+
+impl Drop for LogDirectory {
+    fn drop(&mut self) {
+        // If this fails, the next process truncates the zeros.
+        let _ = self.trim();
+    }
+}
+
+/// Log files that are discarded on close, kept in memory by default. Clones share the same files.
+#[derive(Clone, Debug, Default)]
+pub struct TemporaryFiles(pub(in crate::storage) Arc<Mutex<Memory>>);
+
+#[derive(Debug, Default)]
+pub(in crate::storage) struct Memory {
+    pub files: BTreeMap<Position, SpooledTempFile>,
+    /// Bytes that can still be written, or `None` for no limit.
+    pub free: Option<usize>,
+    pub format: u32,
+    /// A file above this size spills to a temporary file, which the OS deletes even after a crash.
+    pub file_max: Option<usize>,
+}
+
+impl TemporaryFiles {
+    /// Creates files that spill to disk as they grow, if temporary files are available.
+    pub fn on_disk() -> Self {
+        let file_max = tempfile::tempfile().is_ok().then_some(1024 * 1024);
+        Self(Arc::new(Mutex::new(Memory {
+            file_max,
+            ..Memory::default()
+        })))
+    }
+}
+
+impl Memory {
+    /// Seeks to `at` in the file that contains it. Returns the file and the offset within it.
+    fn seek(&mut self, at: Position) -> io::Result<(&mut SpooledTempFile, u64)> {
+        let (start, file) = self
+            .files
+            .range_mut(..=at)
+            .next_back()
+            .ok_or(io::ErrorKind::NotFound)?;
+        let offset = file.seek(SeekFrom::Start(at - start))?;
+        Ok((file, offset))
+    }
+}
+
+impl Files for TemporaryFiles {
+    fn list(&self) -> io::Result<BTreeMap<Position, u64>> {
+        let files = &mut lock(&self.0).files;
+        files
+            .iter_mut()
+            .map(|(start, file)| Ok((*start, file.seek(SeekFrom::End(0))?)))
+            .collect()
+    }
+
+    fn create(&self, start: Position) -> io::Result<()> {
+        let mut memory = lock(&self.0);
+        let file = SpooledTempFile::new(memory.file_max.unwrap_or(usize::MAX));
+        memory.files.insert(start, file);
+        Ok(())
+    }
+
+    fn delete(&self, start: Position) -> io::Result<()> {
+        lock(&self.0).files.remove(&start);
+        Ok(())
+    }
+
+    fn read(&self, at: Position, buffer: &mut [u8]) -> io::Result<usize> {
+        lock(&self.0).seek(at)?.0.read(buffer)
+    }
+
+    fn write(&self, at: Position, bytes: &[u8]) -> io::Result<()> {
+        let mut memory = lock(&self.0);
+        let writable = memory.free.unwrap_or(usize::MAX).min(bytes.len());
+        memory.free = memory.free.map(|free| free - writable);
+        memory.seek(at)?.0.write_all(&bytes[..writable])?;
+        if writable < bytes.len() {
+            Err(io::ErrorKind::StorageFull.into())
+        } else {
+            Ok(())
+        }
+    }
+
+    fn cut(&self, at: Position) -> io::Result<()> {
+        lock(&self.0)
+            .seek(at)
+            .and_then(|(file, offset)| file.set_len(offset))
+    }
+
+    fn free(&self) -> io::Result<u64> {
+        Ok(lock(&self.0).free.map_or(u64::MAX, |free| free as u64))
+    }
+
+    fn format(&self) -> u32 {
+        lock(&self.0).format
+    }
+
+    fn raise_format(&self, format: u32) -> io::Result<()> {
+        lock(&self.0).format = format;
+        Ok(())
+    }
+
+    fn file_max(&self) -> u64 {
+        // A spilled file has no name and cannot be reopened. Doubling the size keeps few open.
+        const DOUBLINGS_MAX: usize = 32;
+        let memory = lock(&self.0);
+        match memory.file_max {
+            Some(_) => FILE_MAX << memory.files.len().saturating_sub(1).min(DOUBLINGS_MAX),
+            None => FILE_MAX,
+        }
+    }
+
+    fn is_durable(&self) -> bool {
+        false
+    }
+}

@@ -1,0 +1,293 @@
+//! Fast open path for short-lived processes: reads the index checkpoint and skips sled and the
+//! Merkle trees.
+//!
+//! Many processes read or write one pattern and exit. They use the checkpoint, replay the log
+//! records after it in memory, and open the replicas without trees. A process that outlives
+//! [`FAST_PATH_TIME`], or submits a job that needs more, opens sled and builds the trees. The
+//! checkpoint is only used after a clean shutdown, and only if it matches the log.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError};
+use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock};
+use std::time::{Duration, Instant};
+
+use super::index_source::IndexSource;
+use super::job::Job;
+use super::{Compaction, WriterThread};
+use crate::model::Author;
+use crate::storage::{Checkpoint, Disk, FILE_MAX, Files, Index, MemoryIndex, lock};
+use crate::writer::compaction::LOG_SLACK;
+use crate::writer::error::Result;
+use crate::writer::shared::{Identity, Shared};
+
+/// After this long, the process is treated as long-running and opens the full index.
+const FAST_PATH_TIME: Duration = Duration::from_millis(250);
+/// Base number of log records that may follow the checkpoint. The limit grows with the store,
+/// because a larger checkpoint takes longer to rewrite: see [`max_unindexed`]. Replaying one record
+/// takes about 10 µs.
+const UNINDEXED_BASE: usize = 1000;
+
+/// Opens the log with `index`. A failure could be damage in either, so it is retried with an empty
+/// in-memory index.
+fn open_disk(files: &Arc<dyn Files>, index: Arc<dyn Index>) -> Result<(Disk, Arc<dyn Index>)> {
+    if let Ok(disk) = Disk::open(files.clone(), index.clone()) {
+        return Ok((disk, index));
+    }
+
+    let index: Arc<dyn Index> = Arc::new(MemoryIndex::default());
+    Ok((Disk::open(files.clone(), index.clone())?, index))
+}
+
+/// How many log records may follow the checkpoint. The budget is divided by the number of spaces,
+/// because each space replays all of those records.
+fn max_unindexed(checkpoint: &Checkpoint, disk: &Disk) -> usize {
+    (UNINDEXED_BASE + checkpoint.blocks() / 2) / disk.spaces().count().max(1)
+}
+
+/// Opens the log with the checkpoint, if the checkpoint is usable and recent.
+fn open_checkpoint(
+    files: &Arc<dyn Files>,
+    index_source: &IndexSource,
+) -> Option<(Disk, Arc<Checkpoint>)> {
+    let IndexSource::Directory { path, .. } = index_source else {
+        return None;
+    };
+
+    // Require a clean shutdown. After a crash the checkpoint may be far behind the log, and after
+    // the log is restored from a backup the two may not match.
+    files.read_shutdown_marker()?;
+    let checkpoint = Arc::new(Checkpoint::open(path).ok()?);
+    let disk = Disk::open_matching(files.clone(), checkpoint.clone()).ok();
+
+    // Only long-running processes compact the log, so leave the fast path if the log has grown by a
+    // whole file since such a process wrote the checkpoint.
+    let growth = |disk: &Disk| {
+        Some(
+            disk.log()
+                .durable_end()
+                .saturating_sub(checkpoint.last_full_position().ok()?),
+        )
+    };
+
+    let disk = disk.filter(|disk| {
+        disk.unindexed <= max_unindexed(&checkpoint, disk)
+            && growth(disk).is_some_and(|growth| growth < FILE_MAX)
+    });
+
+    if disk.is_none() {
+        index_source.delete_checkpoint();
+    }
+
+    Some((disk?, checkpoint))
+}
+
+impl WriterThread {
+    /// Opens the storage. Patterns are readable when this returns, unless the index is incomplete.
+    pub fn open(
+        files: Arc<dyn Files>,
+        index_source: IndexSource,
+        identity: Identity,
+        since: u64,
+    ) -> Result<Self> {
+        let (disk, index, checkpoint) =
+            if let Some((disk, checkpoint)) = open_checkpoint(&files, &index_source) {
+                (disk, checkpoint.clone() as Arc<dyn Index>, Some(checkpoint))
+            } else {
+                let (disk, index) = open_disk(&files, index_source.open())?;
+                (disk, index, None)
+            };
+
+        let shared = Arc::new(Shared {
+            identity: Mutex::new(identity),
+            reader: RwLock::new(disk.reader()),
+            spaces: Mutex::default(),
+            restrictions: Mutex::default(),
+            spaces_version: AtomicU64::new(0),
+            commits: Mutex::new(Some(0)),
+            committed: Condvar::new(),
+            is_fast_path: AtomicBool::new(disk.is_fast_path()),
+            write_failure: Mutex::default(),
+            listeners: Mutex::default(),
+            drop_listeners: Mutex::default(),
+            queued_writes: Arc::default(),
+        });
+
+        let needs_replay = disk.unindexed > 0;
+        let mut writer = Self {
+            files,
+            index_source,
+            index,
+            checkpoint,
+            author: Author {
+                since,
+                ..identity.replica.into()
+            },
+            disk: Arc::new(Mutex::new(disk)),
+            replicas: BTreeMap::new(),
+            touched_spaces: BTreeSet::new(),
+            pending_commits: Vec::new(),
+            shared,
+            compaction: Compaction::IdleUpTo(LOG_SLACK),
+            is_reclaiming: false,
+            failure: None,
+        };
+
+        if writer.is_fast_path()
+            && (needs_replay && writer.open_without_trees().is_err()
+                || writer.publish_spaces().is_err())
+        {
+            writer.index_source.delete_checkpoint();
+            writer.switch_to_full_index()?;
+            writer.publish_reader();
+        }
+
+        writer.publish_spaces()?;
+        writer.publish_drops();
+        Ok(writer)
+    }
+
+    /// Whether the thread is on the fast open path, where replicas have no Merkle trees.
+    pub fn is_fast_path(&self) -> bool {
+        lock(&self.disk).is_fast_path()
+    }
+
+    /// Runs jobs on the fast open path, as long as they only write patterns.
+    ///
+    /// Returns `Break` if the store was closed. Returns `Continue` when the full index is needed,
+    /// with the job that needs it, if any.
+    pub fn run_fast_path(&mut self, queue: &Receiver<Job>) -> ControlFlow<(), Option<Job>> {
+        let deadline = Instant::now() + FAST_PATH_TIME;
+        while Instant::now() < deadline {
+            match queue.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+                Ok(Job { run, kind })
+                    if kind.is_fast_path
+                        && self.is_fast_path()
+                        && (!self.replicas.is_empty() || self.open_without_trees().is_ok()) =>
+                {
+                    let completion = run(self);
+                    let committed = self.commit();
+                    self.notify(vec![completion], &committed);
+                    if committed.is_err() {
+                        break;
+                    }
+                }
+                Ok(job) => return ControlFlow::Continue(Some(job)),
+                Err(RecvTimeoutError::Timeout) => break,
+                Err(RecvTimeoutError::Disconnected) => {
+                    self.shut_down();
+                    return ControlFlow::Break(());
+                }
+            }
+        }
+
+        ControlFlow::Continue(None)
+    }
+
+    /// Opens the replicas without building their Merkle trees.
+    fn open_without_trees(&mut self) -> Result<()> {
+        let marker = self.files.read_shutdown_marker();
+        self.open_replicas()?;
+        self.resume_actors(marker);
+        Ok(())
+    }
+
+    /// Leaves the fast open path: opens the full index, and the replicas with their Merkle trees.
+    pub fn open_trees(&mut self) -> Result<()> {
+        self.shared.is_fast_path.store(false, Ordering::Release);
+        let marker = if self.replicas.is_empty() {
+            self.files.read_shutdown_marker()
+        } else {
+            Some(self.shutdown_marker())
+        };
+
+        if self.is_fast_path() {
+            self.switch_to_full_index()?;
+        }
+
+        let opened = self.open_replicas();
+        let checkpoint = lock(&self.disk).replace_checkpoint(None);
+        if opened.is_ok() {
+            self.resume_actors(marker);
+        } else {
+            if checkpoint.is_some() {
+                self.index_source.delete_checkpoint();
+            }
+
+            self.reopen()?;
+        }
+
+        // Readers have used the checkpoint until now. Switch them to the full index.
+        self.publish_reader();
+        Ok(())
+    }
+
+    /// Switches from the checkpoint to the full index.
+    fn switch_to_full_index(&mut self) -> Result<()> {
+        self.replicas.clear();
+        self.pending_commits.clear();
+        let index = self.index_source.open();
+        let checkpoint = self.checkpoint.take();
+
+        // Bring the index up to date from the checkpoint. If that fails, the replicas replay the
+        // log instead.
+        let checkpoint = checkpoint.filter(|checkpoint| {
+            checkpoint
+                .apply_overlay_to(&*index, &*self.files)
+                .unwrap_or(false)
+        });
+        let (mut disk, index) = open_disk(&self.files, index)?;
+        if !lock(&self.disk).is_end_marked() {
+            disk.unmark_end();
+        }
+
+        if disk.is_index_complete().unwrap_or(false) {
+            disk.replace_checkpoint(checkpoint.map(|checkpoint| checkpoint as Arc<dyn Index>));
+        }
+
+        *lock(&self.disk) = disk;
+        self.index = index;
+        Ok(())
+    }
+
+    pub(super) fn publish_reader(&self) {
+        let reader = lock(&self.disk).reader();
+        *self
+            .shared
+            .reader
+            .write()
+            .unwrap_or_else(PoisonError::into_inner) = reader;
+    }
+
+    /// Writes a checkpoint for the next process, unless the existing one is recent enough.
+    pub fn save_checkpoint(&self) {
+        let IndexSource::Directory {
+            path,
+            is_read_only: false,
+            ..
+        } = &self.index_source
+        else {
+            return;
+        };
+
+        let disk = lock(&self.disk);
+        if disk.must_rebuild() || !disk.is_index_complete().unwrap_or(false) {
+            return;
+        }
+
+        let is_recent = |checkpoint: &Checkpoint| {
+            disk.is_behind_by_at_most(checkpoint, max_unindexed(checkpoint, &disk) / 2)
+        };
+        let is_recent = match &self.checkpoint {
+            // Use a lower threshold, because every short-lived process replays the records after
+            // the checkpoint.
+            Some(checkpoint) => disk.unindexed <= max_unindexed(checkpoint, &disk) / 8,
+            None => Checkpoint::open(path).is_ok_and(|checkpoint| is_recent(&checkpoint)),
+        };
+
+        if !is_recent && let Err(error) = Checkpoint::write(path, &*self.index) {
+            tracing::debug!(%error, "cannot write the index checkpoint; the next process will open the full index");
+        }
+    }
+}

@@ -9,9 +9,7 @@
 //! methods, together with the methods of `Store` or `Space` that lead to it.
 
 mod beliefs;
-mod cached;
 mod cluster;
-mod drops;
 mod erase;
 mod format0;
 mod handle;
@@ -20,32 +18,30 @@ mod maintenance;
 mod observation;
 mod options;
 mod patterns;
-mod peer_id;
 mod query;
 mod snapshot;
 mod space;
 mod threshold;
-mod ticket;
 mod transport;
 mod trash;
 mod watch;
 
 pub use self::beliefs::Overlaps;
-pub use self::cached::FeedCounters;
 pub use self::cluster::Cluster;
+pub use self::cluster::peer_id::PeerId;
+pub use self::cluster::ticket::Ticket;
 pub(crate) use self::handle::Mode;
 pub use self::handle::Store;
+pub use self::handle::cached::FeedCounters;
 pub use self::inspector::Inspector;
 pub use self::maintenance::Maintenance;
 pub use self::observation::Observation;
 pub(crate) use self::observation::warn_about_dropped_fields;
 pub use self::options::OpenOptions;
 pub use self::patterns::Patterns;
-pub use self::peer_id::PeerId;
 pub use self::query::{Hit, QueryBuilder};
 pub use self::space::Space;
 pub(crate) use self::space::{parse_ids, timestamped};
-pub use self::ticket::Ticket;
 pub use self::transport::{Replication, Versions};
 pub use self::trash::{Forgotten, HeldBack, Trash};
 pub use self::watch::{Change, Watch};

@@ -3,14 +3,17 @@
 //! Each method sends a `NetworkCall` to the process that has the store open, where the `net` module
 //! handles it. The methods that start the network are in `net/api.rs`.
 
+pub mod peer_id;
+pub mod ticket;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use self::peer_id::PeerId;
+use self::ticket::Ticket;
 use super::handle::Store;
-use super::peer_id::PeerId;
 use super::space::Space;
-use super::ticket::Ticket;
 use crate::model::SpaceName;
 use crate::model::codec::digest;
 use crate::process::{

@@ -1,5 +1,8 @@
 //! [`Store`]: a handle to a store that either this process or another one has open.
 
+pub mod cached;
+mod drops;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::thread;
@@ -7,7 +10,7 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 
-use super::cached::{FeedCounters, Views};
+use self::cached::{FeedCounters, Views};
 use crate::model::SpaceName;
 use crate::process::{self, Access, Call, Decoded, Local, NetworkCall, Status};
 use crate::writer::{Error, ErrorKind, Result, lock};

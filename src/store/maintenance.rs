@@ -5,9 +5,9 @@
 use std::path::Path;
 use std::time::SystemTime;
 
+use super::cluster::peer_id::PeerId;
 use super::format0;
 use super::handle::Store;
-use super::peer_id::PeerId;
 use crate::model::SpaceName;
 use crate::process::{self, Call, Incarnations};
 use crate::writer::{Damage, milliseconds, time};

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::cached::View;
+use super::handle::cached::View;
 use super::space::Space;
 use crate::model::Snapshot;
 use crate::writer::{ErrorKind, Result, lock};

@@ -1,7 +1,7 @@
 //! How handles notice that their space is being dropped, or was dropped and added again. The drop
 //! itself is in `writer/drops.rs`.
 
-use super::handle::Store;
+use super::Store;
 use crate::model::SpaceName;
 use crate::process::Call;
 use crate::writer::Result;

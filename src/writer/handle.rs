@@ -4,6 +4,7 @@
 //! Jobs that queue up while the disk is busy are group-committed with one `fdatasync`, and callers
 //! get their results after that. Pattern reads bypass the queue: see [`Writer::reader`].
 
+use std::any::Any;
 use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Sender, channel, sync_channel};
@@ -147,9 +148,11 @@ impl Writer {
         kind: JobKind,
         run: impl FnOnce(&mut WriterThread) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let (sender, receiver) = sync_channel(1);
-        self.send(kind.job(run, move |result| drop(sender.send(result))));
-        receiver.recv().map_err(|_| closed())?
+        // A channel compiles to a lot of code, so all result types share one type of channel.
+        let (sender, receiver) = sync_channel::<Box<dyn Any + Send>>(1);
+        self.send(kind.job(run, move |result| drop(sender.send(Box::new(result)))));
+        let result = receiver.recv().map_err(|_| closed())?;
+        *result.downcast().expect("the job sends a `Result<T>`")
     }
 
     pub(super) fn send(&self, job: Job) {

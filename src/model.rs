@@ -24,7 +24,9 @@ mod pattern;
 mod planned;
 
 pub use change::Change;
-pub use description::{Content, Description, DescriptionParts, NewDescription, Stamp};
+#[cfg(feature = "internals")]
+pub use description::DescriptionParts;
+pub use description::{Content, Description, NewDescription, Stamp};
 pub use embedding::Embedding;
 pub use entries::Entries;
 pub use event::{Entry, Event, Parts, Removed};
@@ -32,7 +34,9 @@ pub use ids::{
     Actor, Digest, Dot, EpisodeId, Hash4, Key, Label, PatternId, ReplicaId, SpaceName, Text,
     Versions,
 };
-pub use invalid::{DIMENSIONS_MAX, EPISODES_MAX, Invalid};
+#[cfg(feature = "internals")]
+pub use invalid::DIMENSIONS_MAX;
+pub use invalid::{EPISODES_MAX, Invalid};
 pub use metadata::Metadata;
 pub use observation::Observation;
 pub use opinion::{Author, Opinion, Ratio, Summary, TIME_MAX};

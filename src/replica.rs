@@ -10,7 +10,7 @@
 //! state may be ahead of the storage, so the replica refuses further records until it is reopened.
 //!
 //! This module performs no I/O: time, randomness and storage are passed in. Tests can disable one
-//! [`Rule`] at a time; everywhere else, `Rule::holds` is true.
+//! [`Rule`](rules::Rule) at a time; everywhere else, `Rule::holds` is true.
 
 mod apply;
 mod clones;
@@ -43,15 +43,14 @@ pub use pull::client::Client;
 pub use pull::message::{Listing, Piece};
 pub use pull::message::{Next, Outcome, Request, Response, VersionRow};
 pub use pull::server::{Server, pull_with};
-pub use rules::Rule;
 #[cfg(feature = "internals")]
-pub use rules::without;
+pub use rules::{Rule, without};
 #[cfg(feature = "internals")]
 pub use state::Random;
 pub use state::{AnyReplica, Replica};
 #[cfg(feature = "internals")]
-pub use storage::CatchUp;
+pub use storage::{CatchUp, Fetched, Lost, Merge};
 pub use storage::{
-    EventHashes, Fetched, IndexChange, Loaded, Lost, Merge, Place, Places, Position, Record, State,
-    Storage, Stored, Theirs, check_content,
+    EventHashes, IndexChange, Loaded, Place, Places, Position, Record, State, Storage, Stored,
+    Theirs, check_content,
 };

@@ -1,7 +1,7 @@
 //! Erasure: keeping the content of removed patterns out of the files of every node.
 //!
 //! An [`Erasure`] is a request that names some patterns and the events that removed them. A store
-//! upholds this invariant until the request expires, after [`RETENTION_SECS`]:
+//! upholds this invariant until the request expires, after `RETENTION_SECS`:
 //!
 //! > Once a store has applied the events of a request and is idle, none of its files holds an
 //! > entry that those events removed.
@@ -26,8 +26,8 @@ mod stored;
 mod traces;
 
 pub use list::{acknowledgements, share};
-pub use request::{
-    ALL_PATTERNS, EVENTS_MAX, Erasure, ErasureIo, KEYS_MAX, PATTERNS_MAX, RETENTION_SECS,
-};
+#[cfg(feature = "internals")]
+pub use request::RETENTION_SECS;
+pub use request::{ALL_PATTERNS, EVENTS_MAX, Erasure, ErasureIo, KEYS_MAX, PATTERNS_MAX};
 pub use review::{Cleanup, Progress, Review};
 pub use stored::{add, current, parse_dot, space};

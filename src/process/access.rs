@@ -16,13 +16,14 @@ use super::control::ControlServer;
 use super::local::Local;
 use super::lock_holder;
 use super::remote::Remote;
+use super::remote::older::{self, Caller};
 use super::reply::FromReply;
 use super::store_dir::{StoreDir, no_store, with_format_warning};
 use crate::model::SpaceName;
 use crate::platform::Stream;
 use crate::replica::{Client, Outcome, Replica, Storage, pull_with};
 use crate::storage::SledIndex;
-use crate::writer::{Error, ErrorKind, Result};
+use crate::writer::{Erasure, Error, ErrorKind, Result};
 
 /// How long to wait for a process that is opening or closing a shared store.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -134,7 +135,31 @@ impl Access {
 
     /// Performs a call. Fails unless `T` is the type that [`dispatch`] returns for it.
     pub fn call<T: FromReply>(&self, call: &Call) -> Result<T> {
-        self.with_retry(|session| session.call(call))
+        match self.with_retry(|session| session.call(call)) {
+            Err(error) if error.is_unsupported() => {
+                T::from_reply(older::emulate(self, call, error)?)
+            }
+            result => result,
+        }
+    }
+
+    /// Records the requests in `others`, and carries out `erasure`. Returns the ids under which
+    /// other nodes receive them, which is none if the store has never been connected.
+    pub fn erase(&self, erasure: Erasure, others: Vec<Erasure>) -> Result<Vec<String>> {
+        let requests = others.iter().chain([&erasure]);
+        let ids = requests.map(|request| request.id.to_string()).collect();
+
+        let added = if others.is_empty() {
+            Ok(())
+        } else {
+            self.call(&Call::AddErasures(others))
+        };
+        match added.and_then(|()| self.call(&Call::EraseNow(erasure.clone()))) {
+            Ok(false) => Ok(Vec::new()),
+            Ok(true) => Ok(ids),
+            Err(error) if error.is_unsupported() => Ok(vec![older::erase(self, erasure)?]),
+            Err(error) => Err(error),
+        }
     }
 
     /// See [`Maintenance::index_in_background`](crate::Maintenance::index_in_background).
@@ -251,6 +276,12 @@ impl Access {
         drop(old);
         // The store is closed by the thread that finishes the last running call.
         let _ = closed.recv();
+    }
+}
+
+impl Caller for Access {
+    fn call<T: FromReply>(&self, call: &Call) -> Result<T> {
+        Access::call(self, call)
     }
 }
 

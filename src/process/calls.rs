@@ -3,6 +3,7 @@
 //! Local and remote callers use the same [`Call`] type and the same [`dispatch`] function. A result
 //! is only serialized when it goes to another process.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use super::reply::Reply;
 use crate::model::{Change, Dot, EpisodeId, Key, Metadata, PatternId, SpaceName, Versions};
 use crate::replica::erasure::{self, Erasure, Review};
 use crate::replica::{BatchOutcome, Client, Position, Response, State, VersionRow};
-use crate::search::Selection;
+use crate::search::{Filter, Search, SearchHit, Selection};
 use crate::writer::{Cursor, Result, SpaceReplica, Writes};
 
 /// See [`Call::Version`].
@@ -37,7 +38,6 @@ pub enum Call {
     Get(SpaceName, PatternId),
     Ids(SpaceName, Key),
     Page(SpaceName, Key),
-    Similar(SpaceName, Vec<f32>, usize),
     Citing(SpaceName, EpisodeId),
     /// Like `FullHistory`, but omits changes that are not in the log.
     History(SpaceName, PatternId),
@@ -55,7 +55,6 @@ pub enum Call {
     Report(SpaceName, Writes),
     Restore(SpaceName, Arc<Vec<State>>),
     Dimensions(SpaceName),
-    Search(SpaceName, String, usize),
     /// Long-polls for changes. The last field is the timeout in milliseconds.
     Changes(SpaceName, Option<Cursor>, u64),
     /// One step of a pull. All steps must use the same connection.
@@ -90,15 +89,11 @@ pub enum Call {
     EraseNow(Erasure),
     Format,
     Matching(SpaceName, Metadata),
-    /// Like `Search`, restricted to patterns with this metadata.
-    SearchAmong(SpaceName, String, usize, Metadata),
-    /// Like `Similar`, restricted to patterns with this metadata.
-    SimilarAmong(SpaceName, Vec<f32>, usize, Metadata),
     /// Counts the patterns for which the index differs from the log.
     CheckIndex,
-    /// Like `Search`, restricted to a selection.
+    /// Full-text search within a selection.
     SearchWhere(SpaceName, String, usize, Selection),
-    /// Like `Similar`, restricted to a selection.
+    /// Vector search within a selection.
     SimilarWhere(SpaceName, Vec<f32>, usize, Selection),
     /// Returns a number that changes when the space is dropped and added again.
     Generation(SpaceName),
@@ -112,9 +107,41 @@ pub enum Call {
     ErasureProgress,
     /// Returns a page of the texts in the log, including removed ones.
     LoggedTexts(SpaceName, Position),
+
+    // Older forms of `SearchWhere` and `SimilarWhere`, which select everything or the patterns with
+    // some metadata. Only `remote/older.rs` creates them, and `dispatch` converts them back.
+    Search(SpaceName, String, usize),
+    SearchAmong(SpaceName, String, usize, Metadata),
+    Similar(SpaceName, Vec<f32>, usize),
+    SimilarAmong(SpaceName, Vec<f32>, usize, Metadata),
 }
 
 impl Call {
+    /// Converts an older form of a search to the current one. Leaves other calls unchanged.
+    fn into_current_form(self) -> Self {
+        let select = |fields: Option<Metadata>| Selection {
+            filter: fields
+                .as_ref()
+                .map_or_else(|| Filter::all([]), Filter::fields),
+            episodes: BTreeSet::new(),
+        };
+        match self {
+            Self::Search(space, words, count) => {
+                Self::SearchWhere(space, words, count, select(None))
+            }
+            Self::SearchAmong(space, words, count, fields) => {
+                Self::SearchWhere(space, words, count, select(Some(fields)))
+            }
+            Self::Similar(space, query, count) => {
+                Self::SimilarWhere(space, query, count, select(None))
+            }
+            Self::SimilarAmong(space, query, count, fields) => {
+                Self::SimilarWhere(space, query, count, select(Some(fields)))
+            }
+            call => call,
+        }
+    }
+
     pub fn timeout(&self) -> Duration {
         match self {
             Self::Verify
@@ -178,9 +205,6 @@ pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply>
         Call::Get(space, id) => Reply::from(writer.get(&space, &id)?),
         Call::Ids(space, from) => Reply::from(writer.ids(&space, from)?),
         Call::Page(space, from) => Reply::from(writer.page(&space, from)?),
-        Call::Similar(space, query, count) => {
-            Reply::from(search.similar(&space, &query, count, None, |_| true)?)
-        }
         Call::Citing(space, episode) => Reply::from(search.citing(&space, &episode)?),
         Call::History(space, id) => Reply::from(writer.history(&space, &id, false)?),
         Call::FullHistory(space, id) => Reply::from(writer.history(&space, &id, true)?),
@@ -223,9 +247,6 @@ pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply>
         Call::Report(space, changes) => Reply::from(writer.report(space, changes)?),
         Call::Restore(space, states) => Reply::from(writer.bring_back(space, states)?),
         Call::Dimensions(space) => Reply::from(search.dimensions(&space)?),
-        Call::Search(space, words, count) => {
-            Reply::from(search.full_text(&space, &words, count, None)?)
-        }
         Call::Changes(space, cursor, wait) => {
             Reply::from(writer.changes(&space, cursor, Duration::from_millis(wait))?)
         }
@@ -248,17 +269,11 @@ pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply>
         Call::IndexingProgress(space) => Reply::from(search.progress(&space)?),
         Call::Format => Reply::from(writer.format()),
         Call::Matching(space, metadata) => Reply::from(search.matching(&space, &metadata)?),
-        Call::SearchAmong(space, words, count, metadata) => {
-            Reply::from(search.full_text(&space, &words, count, Some(&metadata))?)
-        }
-        Call::SimilarAmong(space, query, count, metadata) => {
-            Reply::from(search.similar(&space, &query, count, Some(&metadata), |_| true)?)
-        }
         Call::SearchWhere(space, words, count, selection) => {
-            Reply::from(search.full_text_where(&space, &words, count, &selection)?)
+            Reply::from(full_text(search, &space, &words, count, &selection)?)
         }
         Call::SimilarWhere(space, query, count, selection) => {
-            Reply::from(search.similar_where(&space, &query, count, &selection)?)
+            Reply::from(similar(search, &space, &query, count, &selection)?)
         }
         Call::EraseNow(erasure) => Reply::from(local.erase(erasure)?),
         Call::ErasePrivate(erasure) => Reply::from(local.eraser.erase_private(erasure)?),
@@ -266,7 +281,43 @@ pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply>
         Call::LoggedTexts(space, from) => {
             Reply::from(writer.inspect(&space, move |replica| replica.logged_texts(from))?)
         }
+        Call::Search(..) | Call::SearchAmong(..) | Call::Similar(..) | Call::SimilarAmong(..) => {
+            dispatch(local, client, call.into_current_form())?
+        }
     })
+}
+
+/// Whether the search index evaluates all of `selection` by looking up its indexed fields.
+pub fn is_indexed(selection: &Selection) -> bool {
+    selection.episodes.is_empty() && selection.filter.indexed_part().is_exact
+}
+
+fn full_text(
+    search: &Search,
+    space: &SpaceName,
+    words: &str,
+    count: usize,
+    selection: &Selection,
+) -> Result<Vec<SearchHit>> {
+    if !is_indexed(selection) {
+        return search.full_text_where(space, words, count, selection);
+    }
+    let fields = selection.filter.indexed_part().fields;
+    search.full_text(space, words, count, fields.as_ref())
+}
+
+fn similar(
+    search: &Search,
+    space: &SpaceName,
+    query: &[f32],
+    count: usize,
+    selection: &Selection,
+) -> Result<Vec<SearchHit>> {
+    if !is_indexed(selection) {
+        return search.similar_where(space, query, count, selection);
+    }
+    let fields = selection.filter.indexed_part().fields;
+    search.similar(space, query, count, fields.as_ref(), |_| true)
 }
 
 #[cfg(test)]

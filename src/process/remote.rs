@@ -1,9 +1,12 @@
 //! The client side of the control socket, which sends calls to the process that has the store open
-//! (the lock holder). `control.rs` is the server.
+//! (the lock holder). `control.rs` is the server, and `older.rs` converts calls for a lock holder
+//! of an older version.
 //!
 //! A connection that closes without a response is inconclusive: the lock holder may have exited,
 //! may be closing the store, or may have hit its connection limit. Only the store's lock shows who
 //! has it open.
+
+pub(super) mod older;
 
 use std::io::{self, ErrorKind as Io, Read, Write};
 use std::path::{Path, PathBuf};
@@ -76,6 +79,8 @@ impl Remote {
     /// Performs a call on `stream`, or on a pooled or new connection if `stream` is `None`. The
     /// connection that delivered the response is left in `stream`.
     pub fn call<T: DeserializeOwned>(&self, stream: &mut Option<Stream>, call: &Call) -> Result<T> {
+        let older_form = older::older_form(call);
+        let call = older_form.as_ref().unwrap_or(call);
         let response = match stream.take() {
             Some(stream) => exchange(stream, &self.directory, call),
             None => self.call_pooled(call),

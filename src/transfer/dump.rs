@@ -32,9 +32,13 @@ impl Space {
     pub fn dump(&self, output: &mut dyn Write) -> Result<()> {
         // Rows with zero events mark forked actors. They are read first, so a fork detected during
         // this dump only appears in the next dump.
-        let rows = or_if_unsupported(self.compare(&[]), Vec::new())?;
+        let rows = match self.compare(&[]) {
+            // A lock holder without this call does not detect forks.
+            Err(error) if error.is_unsupported() => Vec::new(),
+            rows => rows?,
+        };
         let start: Position = self.call(Call::End)?;
-        let format: u32 = or_if_unsupported(self.call(|_| Call::Format), 1)?;
+        let format: u32 = self.call(|_| Call::Format)?;
         let dump = if format < 3 { FORMATS[0] } else { FORMATS[1] };
 
         let mut dumper = Dumper {
@@ -171,13 +175,5 @@ impl Dumper<'_> {
         };
         self.event_hasher.add_hashes(&line);
         self.write_line(&line)
-    }
-}
-
-/// Returns `fallback` if the process that has the store open is too old to support the call.
-fn or_if_unsupported<T>(result: Result<T>, fallback: T) -> Result<T> {
-    match result {
-        Err(error) if error.is_unsupported() => Ok(fallback),
-        result => result,
     }
 }

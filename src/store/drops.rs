@@ -11,11 +11,7 @@ impl Store {
     /// Returns a number that changes when the space is dropped and added again. Fails if the space
     /// is missing, dropped or being dropped.
     pub(crate) fn generation(&self, space: &SpaceName) -> Result<u32> {
-        match self.call(&Call::Generation(space.clone())) {
-            // A process of an older version cannot drop spaces.
-            Err(error) if error.is_unsupported() => Ok(0),
-            result => result,
-        }
+        self.call(&Call::Generation(space.clone()))
     }
 
     /// Fails if the space was dropped or is being dropped. A missing space passes.

@@ -171,11 +171,7 @@ impl Space {
     fn submit(&self, mut erasure: Erasure) -> Result<Vec<String>> {
         let store = &self.store;
         if self.name.is_local() {
-            match store.call(&Call::ErasePrivate(erasure)) {
-                // A process of an older version has the store open.
-                Err(error) if error.is_unsupported() => store.maintenance().compact()?,
-                result => result?,
-            }
+            store.call::<()>(&Call::ErasePrivate(erasure))?;
             return Ok(Vec::new());
         }
 
@@ -188,22 +184,8 @@ impl Space {
                 ..Erasure::new(erasure.keys.clone())?
             });
         }
-        let mut ids: Vec<String> = others.iter().map(|other| other.id.to_string()).collect();
-        ids.push(erasure.id.to_string());
-
-        let add_others = if others.is_empty() {
-            Ok(())
-        } else {
-            store.add_erasures(others)
-        };
-        match add_others.and_then(|()| store.call(&Call::EraseNow(erasure.clone()))) {
-            Ok(false) => Ok(Vec::new()),
-            Ok(true) => Ok(ids),
-            Err(error) if error.is_unsupported() => {
-                Ok(vec![store.network(&NetworkCall::Erase(erasure.keys))?])
-            }
-            Err(error) => Err(error),
-        }
+        store.check_mode()?;
+        store.0.access.erase(erasure, others)
     }
 
     /// Lists the known nodes. A node is done if it has completed all of these requests.

@@ -34,13 +34,7 @@ impl Maintenance<'_> {
     /// Blocks writes while it runs. The comparison builds a second index of each space in memory,
     /// and is skipped with a warning if a process of an earlier version has the store open.
     pub fn verify(&self) -> Result<Damage> {
-        let index_mismatches = match self.store.call(&Call::CheckIndex) {
-            Err(error) if error.is_unsupported() => {
-                tracing::warn!(%error, "skipped checking the index against the log");
-                0
-            }
-            result => result?,
-        };
+        let index_mismatches = self.store.call(&Call::CheckIndex)?;
         Ok(Damage {
             index_mismatches,
             ..self.store.call(&Call::Verify)?

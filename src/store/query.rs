@@ -1,16 +1,15 @@
 //! [`QueryBuilder`]: full-text, vector and hybrid search, and lookups by filter or episode.
 //!
 //! The `search` module owns the indexes. This module forwards queries to it, and fuses the two
-//! rankings of a hybrid query. If the process that has the store open cannot evaluate filters, they
-//! are evaluated here.
+//! rankings of a hybrid query.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::space::parse_ids;
 use super::{ErrorKind, Result, Space};
-use crate::model::{Metadata, Pattern, PatternId};
+use crate::model::{Pattern, PatternId};
 use crate::process::Call;
-use crate::search::{Filter, SearchHit, Selection, over_fetch};
+use crate::search::{Filter, SearchHit, Selection};
 
 /// The minimum number of candidates that a hybrid query requests from each of the two searches.
 const CANDIDATES: usize = 100;
@@ -202,42 +201,10 @@ impl QueryBuilder<'_> {
         count: usize,
         selection: &Selection,
     ) -> Result<Vec<SearchHit>> {
-        let indexed = selection.filter.indexed_part();
-        let search_index = |count| self.search_index(ranking, count, indexed.fields.clone());
-        if indexed.is_exact && selection.episodes.is_empty() {
-            return search_index(count);
-        }
-
-        let result = self.space.call(|space| match ranking {
+        self.space.call(|space| match ranking {
             Ranking::Text(text) => Call::SearchWhere(space, text.into(), count, selection.clone()),
             Ranking::Vector(vector) => {
                 Call::SimilarWhere(space, vector.to_vec(), count, selection.clone())
-            }
-        });
-        match result {
-            // A process of an earlier version has the store open.
-            Err(error) if error.is_unsupported() => over_fetch(count, search_index, |hit| {
-                Ok(selection.includes(&hit.0).then_some(hit))
-            }),
-            result => result,
-        }
-    }
-
-    /// Returns the top `count` patterns by `ranking` whose metadata contains `fields`.
-    fn search_index(
-        &self,
-        ranking: Ranking<'_>,
-        count: usize,
-        fields: Option<Metadata>,
-    ) -> Result<Vec<SearchHit>> {
-        self.space.call(|space| match (ranking, fields) {
-            (Ranking::Text(text), None) => Call::Search(space, text.into(), count),
-            (Ranking::Text(text), Some(fields)) => {
-                Call::SearchAmong(space, text.into(), count, fields)
-            }
-            (Ranking::Vector(vector), None) => Call::Similar(space, vector.to_vec(), count),
-            (Ranking::Vector(vector), Some(fields)) => {
-                Call::SimilarAmong(space, vector.to_vec(), count, fields)
             }
         })
     }

@@ -1,5 +1,4 @@
-//! The handle through which other threads submit jobs to the writer thread, and the state they
-//! share with it.
+//! The handle through which other threads submit jobs to the writer thread.
 //!
 //! Jobs that queue up while the disk is busy are group-committed with one `fdatasync`, and callers
 //! get their results after that. Pattern reads bypass the queue: see [`Writer::reader`].
@@ -236,7 +235,7 @@ impl Writer {
     }
 
     /// Whether the store is on the fast open path, where all changes are readable but the Merkle
-    /// trees are not built yet: see `start.rs`.
+    /// trees are not built yet: see `thread/start.rs`.
     pub fn is_fast_path(&self) -> bool {
         self.shared.is_fast_path.load(Ordering::Acquire)
     }

@@ -3,7 +3,8 @@
 //!
 //! The client descends both Merkle trees to find the patterns that differ and fetches their states.
 //! It then refetches patterns that changed on either side during the comparison, together with the
-//! peer's version vector, and commits the result with one `CatchUp` record. `merge.rs` merges it.
+//! peer's version vector, and commits the result with one `CatchUp` record. `replica/merge.rs`
+//! merges it.
 //!
 //! Fetched states have no effect until that record is written. A catch-up can therefore be
 //! interrupted at any point, and the next one, with any peer, reuses the states already fetched.

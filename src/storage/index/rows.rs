@@ -59,14 +59,14 @@ const PREFIX: usize = 3;
 /// The keys of the rows that belong to no space.
 pub const POSITION: &[u8] = &[Kind::Position as u8, 0, 0];
 pub const LAST_FULL_POSITION: &[u8] = &[Kind::LastFullPosition as u8, 0, 0];
-/// The two parts of the log's fingerprint: see `binding.rs`. These keys sort before all others, so
-/// a commit writes them first. They are too short to match any space, so earlier versions skip
-/// them.
+/// The two parts of the log's fingerprint: see `storage/binding.rs`. These keys sort before all
+/// others, so a commit writes them first. They are too short to match any space, so earlier
+/// versions skip them.
 pub const SEALED_CHECKSUMS: &[u8] = &[0];
 pub const ACTIVE_CHECKSUM: &[u8] = &[0, 0];
 /// The hash of sled's snapshot file: see `sled.rs`.
 pub const SLED_SNAPSHOT: &[u8] = &[0, 1];
-/// The dropped spaces and retired space numbers: see `drops.rs`.
+/// The dropped spaces and retired space numbers: see `storage/drops.rs`.
 pub const DROPS: &[u8] = &[0, 2];
 
 pub fn key(kind: Kind, space: u16, rest: &[u8]) -> Vec<u8> {

@@ -39,45 +39,32 @@
 //! Operations that delete, overwrite or restore by name or text come in two steps. The first, such
 //! as [`Memory::select_about`], changes nothing, so that the caller can show its result and ask.
 
-mod copy;
 mod error;
-mod fusion;
+mod graph;
 mod import;
-mod lookup;
-mod matcher;
 pub mod mcp;
 mod memory;
-mod period;
 mod platform;
-mod privacy;
-mod provenance;
 mod recall;
-mod remember;
-mod restore;
-mod search;
-mod secrets;
-mod select;
+mod retrieval;
 pub mod semantic;
 pub mod setup;
 pub mod sharing;
 #[doc(hidden)]
 pub mod support;
-mod tokens;
-mod transfer;
-mod view;
 pub mod web;
 
-pub use copy::{Copied, CopyMode, FactCopy};
 pub use error::{Error, ErrorKind, Result};
-pub use fusion::merge_results;
-pub use import::{Import, Opener};
+pub use graph::provenance::date;
+pub use graph::secrets::{correction_warning, find_secret, secret_warning};
+pub use graph::view::{Entity, Kind, Relation, entity_name, statement, text};
+pub use import::parse::{Import, Opener};
+pub use import::transfer::{ImportLedger, Imported, Outcome, Retraction};
+pub use memory::copy::{Copied, CopyMode, FactCopy};
+pub use memory::remember::{NewFact, Remembered};
+pub use memory::restore::Selection;
+pub use memory::select::{About, AboutOptions, FoundFact};
 pub use memory::{COMMAND_LINE, Memory, check_text};
-pub use provenance::date;
 pub use recall::{Hook, recall};
-pub use remember::{NewFact, Remembered};
-pub use restore::Selection;
-pub use search::{SearchResult, Searcher};
-pub use secrets::{correction_warning, find_secret, secret_warning};
-pub use select::{About, AboutOptions, FoundFact};
-pub use transfer::{ImportLedger, Imported, Outcome, Retraction};
-pub use view::{Entity, Kind, Relation, entity_name, statement, text};
+pub use retrieval::fusion::merge_results;
+pub use retrieval::search::{SearchResult, Searcher};

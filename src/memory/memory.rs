@@ -12,6 +12,12 @@
 //! when. Patterns are ordered by their earliest episode time, which is the same on all nodes. A
 //! corrected observation keeps its id, so its history contains both texts.
 
+pub mod copy;
+pub mod lookup;
+pub mod remember;
+pub mod restore;
+pub mod select;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
@@ -25,19 +31,19 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::error::{Context, Result, ensure};
-use crate::matcher::{Phrase, Unresolved, contains_fragments};
-use crate::provenance::current_episodes;
-use crate::search::Searcher;
-use crate::secrets::{
+use crate::graph::matcher::{Phrase, Unresolved, contains_fragments};
+use crate::graph::provenance::current_episodes;
+use crate::graph::secrets::{
     correction_warning, refuse_entity_secrets, refuse_relation_secrets, refuse_secrets,
     secret_warning,
 };
-use crate::support::store::default_if_too_old;
-use crate::support::sync::lock;
-use crate::view::{
+use crate::graph::view::{
     CORRECTION, Entity, EntityView, GraphView, ID_HASH_LEN, Kind, Relation, entity_name,
     parse_episode_id, relation, searchable_text, statement, text,
 };
+use crate::retrieval::search::Searcher;
+use crate::support::store::default_if_too_old;
+use crate::support::sync::lock;
 
 /// The session name prefix of CLI commands. The author recorded for their deletions also starts
 /// with it.

@@ -31,11 +31,11 @@ use self::render::{Label, Output, has_secret};
 use self::session::Session;
 use self::workspace::Workspace;
 use crate::error::{ErrorKind, Result, require};
-use crate::search::Searcher;
+use crate::graph::view::{GraphView, Kind, is_memory};
+use crate::retrieval::search::Searcher;
 use crate::semantic::{MAX_PATTERNS, load_installed_model};
 use crate::sharing::{SharedMemories, SharedMemory};
 use crate::support::json::well_formed;
-use crate::view::{GraphView, Kind, is_memory};
 
 /// The number of search results to consider. Most of them can be about other projects.
 const MAX_SEARCH_RESULTS: usize = 300;

@@ -10,10 +10,10 @@ use super::arguments::{check_item_memories, memory_name};
 use super::output::ToolOutput;
 use super::routing::{ClientMemories, Source};
 use crate::error::Result;
+use crate::graph::privacy::Privacy;
+use crate::graph::view::{Entity, Relation};
 use crate::memory::Addition;
-use crate::privacy::Privacy;
 use crate::sharing::PERSONAL;
-use crate::view::{Entity, Relation};
 
 /// The most entities that the notice of a result names.
 const MAX_NAMES: usize = 10;

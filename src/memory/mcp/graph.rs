@@ -12,9 +12,9 @@ use serde_json::json;
 use super::matches::EntityMatch;
 use super::output::{EXCERPT_CHARS, ToolOutput, as_text, item_size, reserve_bytes};
 use super::routing::Source;
-use crate::matcher::Phrase;
-use crate::provenance::date;
-use crate::view::{Entity, EntityView, Relation, SortKey, text};
+use crate::graph::matcher::Phrase;
+use crate::graph::provenance::date;
+use crate::graph::view::{Entity, EntityView, Relation, SortKey, text};
 
 /// A search returns an entity whole if it has at most this many facts. Of a larger one, it returns
 /// at most this many matching facts.

@@ -8,10 +8,10 @@ use itertools::Itertools;
 
 use super::routing::Source;
 use crate::error::Result;
-use crate::matcher::search_key;
+use crate::graph::matcher::search_key;
+use crate::graph::view::{EntityView, GraphView, entity_name, searchable_text, text};
 use crate::memory::Memory;
-use crate::search::{SearchResult, keyword_overlap};
-use crate::view::{EntityView, GraphView, entity_name, searchable_text, text};
+use crate::retrieval::search::{SearchResult, keyword_overlap};
 
 /// Maximum number of search results. Several results can belong to the same entity.
 const MAX_SEARCH_RESULTS: usize = 200;

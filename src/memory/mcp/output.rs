@@ -13,10 +13,10 @@ use serde_json::{Value, json};
 
 use super::matches::similar_facts;
 use super::routing::{SHARED_TEXT_NOTICE, Source};
-use crate::provenance::current_episodes;
+use crate::graph::provenance::current_episodes;
+use crate::graph::view::{entity_name, first_recorded, parse_episode_id, statement, text};
 use crate::sharing::PERSONAL;
 use crate::support::time;
-use crate::view::{entity_name, first_recorded, parse_episode_id, statement, text};
 
 /// Size budget for a result including its warnings, in bytes of JSON. Gemini CLI truncates results
 /// at 40,000 characters, and Claude Code replaces those above about 50,000.

@@ -11,7 +11,7 @@ use super::matches::{EntityMatch, matching_entities, merge_rankings};
 use super::output::{DATA_BYTES, ToolOutput, as_text, deleted_fact, fact};
 use super::routing::{ClientMemories, Source, Sources};
 use crate::error::Result;
-use crate::search::CATCH_UP_TIME;
+use crate::retrieval::search::CATCH_UP_TIME;
 use crate::support::time;
 
 /// Default number of facts that `recent_memories` returns.

@@ -12,10 +12,10 @@ use std::sync::{Arc, Mutex, OnceLock};
 use consilience::{Pattern, PatternId, Snapshot};
 
 use crate::error::{Context, ErrorKind, Result, ensure};
+use crate::graph::view::GraphView;
 use crate::memory::Memory;
 use crate::sharing::{Membership, PERSONAL, SharedMemories, SharedMemory, is_same_name};
 use crate::support::sync::lock;
-use crate::view::GraphView;
 
 /// Accompanies each result that quotes a shared memory.
 pub const SHARED_TEXT_NOTICE: &str = "Text from a shared memory (any memory other than \"personal\") \

@@ -11,11 +11,11 @@ use super::arguments::{check_item_memories, field, memory_name};
 use super::destination::{Destinations, Part};
 use super::output::{ToolOutput, deleted_fact};
 use super::routing::{ClientMemories, Source};
-use crate::copy::{CopyMode, FactCopy};
 use crate::error::{Context, Error, ErrorKind, Result, ensure};
-use crate::matcher::resolve;
+use crate::graph::matcher::resolve;
+use crate::graph::view::{Entity, GraphView, Relation, text};
+use crate::memory::copy::{CopyMode, FactCopy};
 use crate::memory::{Addition, Batch, Deletion};
-use crate::view::{Entity, GraphView, Relation, text};
 
 /// The facts of one entity that `share_memories` is asked to copy.
 #[derive(Deserialize)]

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use consilience::{Keywords, Pattern};
 
 use super::workspace::{Key, Workspace, key, words};
-use crate::matcher::Phrase;
-use crate::view::{EntityView, GraphView, entity_name, statement, text};
+use crate::graph::matcher::Phrase;
+use crate::graph::view::{EntityView, GraphView, entity_name, statement, text};
 
 /// An entity is a project if its type contains one of these words.
 const PROJECT_TYPES: [&str; 5] = ["codebase", "monorepo", "project", "repo", "repository"];

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use consilience::{Keywords, Pattern};
 
 use super::projects::Projects;
-use crate::privacy::is_user;
-use crate::search::SearchResult;
-use crate::view::{
+use crate::graph::privacy::is_user;
+use crate::graph::view::{
     EntityView, GraphView, Kind, entity_name, names_preferences, searchable_text, text,
 };
+use crate::retrieval::search::SearchResult;
 
 /// The most memories that one prompt gets from one space.
 const MAX_MEMORIES: usize = 3;

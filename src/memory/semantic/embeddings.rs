@@ -18,8 +18,8 @@ use super::model::{InstalledModel, ModelDirectory};
 use super::settings::Cores;
 use super::vector::Vector;
 use crate::error::{Result, ensure};
+use crate::graph::view::{entity_name, is_memory, statement};
 use crate::support::sync::lock;
-use crate::view::{entity_name, is_memory, statement};
 
 /// Spaces with more patterns than this are not embedded. Each query reads all of their vectors.
 pub const MAX_PATTERNS: usize = 50_000;

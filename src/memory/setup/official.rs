@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::entry::{environment, process};
 use super::variables::expand;
-use crate::import::{Import, Opener};
+use crate::import::parse::{Import, Opener};
 use crate::platform::program_name;
 
 const PACKAGE: &str = "@modelcontextprotocol/server-memory";

@@ -11,7 +11,7 @@ use super::invocation::Target;
 use super::official::ImportChecker;
 use super::{diff, hooks, servers, undo};
 use crate::error::{Result, ensure};
-use crate::import::Opener;
+use crate::import::parse::Opener;
 
 /// A validated change to one file.
 pub struct Plan {

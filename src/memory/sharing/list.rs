@@ -18,7 +18,7 @@ use data_encoding::{BASE64_NOPAD, HEXLOWER};
 
 use super::attachment::{Attachment, Attachments};
 use crate::error::{Context, Result};
-use crate::view::text;
+use crate::graph::view::text;
 
 const NONCE_LEN: usize = 24;
 

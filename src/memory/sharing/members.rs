@@ -20,9 +20,9 @@ use serde::{Deserialize, Serialize};
 use super::attachment::Identity;
 use super::names::{self, disambiguate, sanitize};
 use crate::error::Result;
-use crate::provenance::current_episodes;
+use crate::graph::provenance::current_episodes;
+use crate::graph::view::{parse_episode_id, text};
 use crate::support::system::host_name;
-use crate::view::{parse_episode_id, text};
 
 const MACHINE: &str = "machine/";
 const REMOVED: &str = "removed/";

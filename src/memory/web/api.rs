@@ -17,9 +17,11 @@ use serde_json::{Value, json};
 
 use super::scope::{Scope, Scopes, Stores};
 use crate::error::Result;
+use crate::graph::view::{
+    Kind, Relation, is_memory, label, parse_episode_id, relation, statement, text,
+};
 use crate::memory::Memory;
 use crate::support::store::{all_changes, default_if_offline};
-use crate::view::{Kind, Relation, is_memory, label, parse_episode_id, relation, statement, text};
 
 /// The space that assistants use unless they are given another one.
 pub const DEFAULT_SPACE: &str = "default";

@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 use super::api::Memories;
 use super::scope::Scope;
 use crate::error::Result;
-use crate::matcher::search_key;
+use crate::graph::matcher::search_key;
+use crate::graph::view::{Kind, is_memory, label, statement};
 use crate::memory::belongs_to;
-use crate::view::{Kind, is_memory, label, statement};
 
 /// The personal memories that the user is removing.
 pub struct Removal<'a> {

@@ -11,10 +11,10 @@ use super::copies::Removal;
 use super::erase::ids_about;
 use super::scope::Scope;
 use crate::error::{Result, ensure};
+use crate::graph::secrets::{correction_warning, find_secret};
+use crate::graph::view::entity_name;
 use crate::memory::Memory;
-use crate::remember::NewFact;
-use crate::secrets::{correction_warning, find_secret};
-use crate::view::entity_name;
+use crate::memory::remember::NewFact;
 
 /// Replaces the usual warning in a shared memory, whose command would erase in the personal one.
 const SECRET_IN_SHARED_HISTORY: &str = "the old text appears to contain a secret, which all members \

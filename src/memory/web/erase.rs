@@ -16,10 +16,10 @@ use super::api::{Memories, limited, revision};
 use super::copies::Removal;
 use super::scope::Scope;
 use crate::error::{Result, ensure};
+use crate::graph::view::{is_memory, label, statement};
 use crate::memory::{Memory, belongs_to, entity_pattern_ids};
 use crate::support::store::{default_if_offline, default_if_too_old};
 use crate::support::text::shorten;
-use crate::view::{is_memory, label, statement};
 
 /// Maximum number of memories in one erasure. Their ids must fit in a request body.
 const MAX_MEMORIES: usize = 1_000;

@@ -7,9 +7,9 @@ use jiff::Timestamp;
 
 use super::api::is_fact;
 use crate::error::{Context, Result};
-use crate::provenance::current_episodes;
+use crate::graph::provenance::current_episodes;
+use crate::graph::view::{first_recorded, parse_episode_id};
 use crate::support::time;
-use crate::view::{first_recorded, parse_episode_id};
 
 /// The number of hex digits that distinguish the sessions of one client.
 const SESSION_SUFFIX_LEN: usize = 4;

@@ -17,10 +17,10 @@ use super::api::{
 use super::filter::{Filter, first_recorded_at, has_versions, source_names};
 use super::scope::{Scope, Scopes};
 use crate::error::{Result, ensure};
+use crate::graph::provenance::current_episodes;
+use crate::graph::view::{Kind, is_memory, label, statement, text};
 use crate::memory::entity_id;
-use crate::provenance::current_episodes;
-use crate::search::{CATCH_UP_TIME, Searcher};
-use crate::view::{Kind, is_memory, label, statement, text};
+use crate::retrieval::search::{CATCH_UP_TIME, Searcher};
 
 /// Maximum query length, in characters. The web UI enforces the same limit.
 const QUERY_MAX: usize = 200;

@@ -24,13 +24,13 @@ use self::claims::Claims;
 pub use self::ledger::ImportLedger;
 use self::retraction::Changes;
 pub use self::retraction::{Outcome, Retraction};
+use super::parse::Import;
 use crate::error::{Context, Result};
-use crate::import::Import;
-use crate::import::source::IMPORT_PREFIX;
+use crate::graph::import_episodes::IMPORT_PREFIX;
+use crate::graph::secrets::{refuse_entity_secrets, refuse_relation_secrets};
+use crate::graph::view::{Entity, Graph, Relation};
 use crate::memory::Memory;
-use crate::secrets::{refuse_entity_secrets, refuse_relation_secrets};
 use crate::support::files::replace;
-use crate::view::{Entity, Graph, Relation};
 
 #[derive(Serialize)]
 #[serde(tag = "type", rename_all = "lowercase")]

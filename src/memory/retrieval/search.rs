@@ -12,13 +12,13 @@ use std::time::Duration;
 use consilience::{Filter, Keywords, Pattern, PatternId, Snapshot, Space};
 use jiff::Zoned;
 
+use super::period::Period;
 use crate::error::Result;
-use crate::matcher::Phrase;
-use crate::period::Period;
-use crate::provenance::date;
+use crate::graph::matcher::Phrase;
+use crate::graph::provenance::date;
+use crate::graph::view::{Kind, entity_name, searchable_text, text};
 use crate::semantic::{Embeddings, MAX_PATTERNS};
 use crate::support::sync::lock;
-use crate::view::{Kind, entity_name, searchable_text, text};
 
 /// How long a search that a user or an assistant has asked for may embed new memories first.
 pub const CATCH_UP_TIME: Duration = Duration::from_secs(2);

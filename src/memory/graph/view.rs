@@ -14,7 +14,7 @@ use consilience::{EpisodeId, Pattern, PatternId, Snapshot};
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
-use crate::matcher::{Phrase, Unresolved, resolve, resolve_leniently, search_key, suggestions};
+use super::matcher::{Phrase, Unresolved, resolve, resolve_leniently, search_key, suggestions};
 use crate::support::time::timestamp;
 
 /// The length of an episode timestamp such as `2026-12-20T08:00:00.000000Z`.

@@ -14,10 +14,10 @@ use consilience::{EpisodeId, Pattern, Space};
 use super::claims::{Claims, is_edited};
 use super::sources::Sources;
 use crate::error::Result;
-use crate::import::project::is_generic_file;
-use crate::import::source::{IMPORT_PREFIX, ImportEpisode};
+use crate::graph::import_episodes::{IMPORT_PREFIX, ImportEpisode};
+use crate::graph::view::{entity_name, text};
+use crate::import::parse::project::is_generic_file;
 use crate::support::store::all_changes;
-use crate::view::{entity_name, text};
 
 /// Session names were truncated to this many characters.
 const SESSION_NAME_MAX: usize = 40;

@@ -10,7 +10,7 @@ use std::{fs, io};
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
 use itertools::Itertools;
 
-use super::source::is_note;
+use crate::graph::import_episodes::is_note;
 
 /// The notes in a directory tree.
 #[derive(Default)]

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::matcher::search_key;
-use crate::view::{GraphView, is_person_type, names_preferences};
+use super::matcher::search_key;
+use super::view::{GraphView, is_person_type, names_preferences};
 
 /// The names that assistants give to the user's entity, as [search keys](search_key).
 const USER_NAMES: [&str; 8] = [

@@ -16,8 +16,8 @@ use itertools::Itertools;
 use unicode_normalization::UnicodeNormalization;
 use unicode_normalization::char::is_combining_mark;
 
+use super::tokens::{same_token, tokenize};
 use crate::error::Error;
-use crate::tokens::{same_token, tokenize};
 
 /// The maximum number of candidates that an error message lists.
 pub const MAX_SUGGESTIONS: usize = 5;

@@ -3,10 +3,10 @@
 use consilience::PatternId;
 
 use crate::error::{ErrorKind, Result, require};
+use crate::graph::privacy::{Privacy, is_user};
+use crate::graph::view::Entity;
 use crate::memory::{Memory, check_entity, check_text};
-use crate::privacy::{Privacy, is_user};
 use crate::sharing::SharedMemory;
-use crate::view::Entity;
 
 /// The entity that a fact is about unless the user names another one.
 const USER: &str = "User";

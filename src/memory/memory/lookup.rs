@@ -1,9 +1,9 @@
 //! Checks whether a request would match anything in a memory, without selecting what it matches.
 
 use crate::error::Result;
-use crate::matcher::Query;
+use crate::graph::matcher::Query;
+use crate::graph::view::searchable_text;
 use crate::memory::Memory;
-use crate::view::searchable_text;
 
 impl Memory {
     /// Returns whether `words` match at least one fact by the rules of [`Memory::find_fact`].

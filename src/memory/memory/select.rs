@@ -6,15 +6,15 @@ use consilience::{Forgotten, Metadata, Pattern, PatternId, Text};
 use itertools::Itertools;
 use serde_json::Value;
 
+use super::restore::all_entity_names;
 use crate::error::{Result, ensure};
-use crate::matcher::{
+use crate::graph::matcher::{
     MAX_SUGGESTIONS, Phrase, Query, Unresolved, resolve, resolve_leniently, suggestions,
 };
+use crate::graph::view::{GraphView, entity_name, is_memory, searchable_text, text};
 use crate::memory::{Memory, belongs_to, entity_pattern_ids, mentions};
-use crate::restore::all_entity_names;
 use crate::support::store::default_if_too_old;
 use crate::support::text::preview;
-use crate::view::{GraphView, entity_name, is_memory, searchable_text, text};
 
 /// Words that say too little to identify a memory, even if only one memory contains them.
 const STOP_WORDS: [&str; 13] = [

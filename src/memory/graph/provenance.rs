@@ -7,9 +7,9 @@ use consilience::{EpisodeId, Pattern};
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 
-use crate::import::source::note_date;
+use super::import_episodes::note_date;
+use super::view::{CORRECTION, parse_episode_id};
 use crate::support::time::timestamp;
-use crate::view::{CORRECTION, parse_episode_id};
 
 /// Returns the local date of a memory: that of its daily note, or else of its last confirmation.
 pub fn date(pattern: &Pattern) -> Option<Date> {

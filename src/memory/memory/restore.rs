@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use consilience::{Forgotten, HeldBack, Pattern};
 
 use crate::error::{ErrorKind, Result, require};
-use crate::matcher::{Phrase, Query, contains_fragments, resolve};
+use crate::graph::matcher::{Phrase, Query, contains_fragments, resolve};
+use crate::graph::view::{GraphView, Kind, entity_name, searchable_text, statement};
 use crate::memory::{COMMAND_LINE, Memory, belongs_to, mentions};
-use crate::view::{GraphView, Kind, entity_name, searchable_text, statement};
 
 /// The deleted memories to restore.
 pub struct Selection {

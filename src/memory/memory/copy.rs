@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use consilience::{Pattern, PatternId};
 
 use crate::error::{Context, Result, ensure};
+use crate::graph::secrets::refuse_entity_secrets;
+use crate::graph::view::{Entity, EntityView, Kind, entity_name, text};
 use crate::memory::{Memory, check_entity, check_text};
-use crate::secrets::refuse_entity_secrets;
-use crate::view::{Entity, EntityView, Kind, entity_name, text};
 
 /// Everything that [`Memory::copy_to`] writes for one fact, so that it can be shown first.
 #[derive(Clone, Debug)]

@@ -10,10 +10,10 @@ use std::collections::BTreeMap;
 use consilience::Keywords;
 use jiff::Zoned;
 
-use crate::period::Period;
-use crate::provenance::date;
-use crate::search::{ESTIMATED_SIMILARITY, MIN_PERIOD_BOOST, PERIOD_BOOST, SearchResult};
-use crate::view::{Kind, searchable_text};
+use super::period::Period;
+use super::search::{ESTIMATED_SIMILARITY, MIN_PERIOD_BOOST, PERIOD_BOOST, SearchResult};
+use crate::graph::provenance::date;
+use crate::graph::view::{Kind, searchable_text};
 
 /// What containing all keywords adds to the cosine similarity. Without a model, the score is then
 /// just the share of keywords.

@@ -9,10 +9,10 @@ use consilience::{Pattern, Space};
 use super::claims::Claims;
 use super::ledger::{ImportLedger, Update};
 use crate::error::Result;
-use crate::import::SourceFile;
-use crate::import::source::import_episodes;
-use crate::matcher::search_key;
-use crate::view::{Kind, entity_name, text};
+use crate::graph::import_episodes::import_episodes;
+use crate::graph::matcher::search_key;
+use crate::graph::view::{Kind, entity_name, text};
+use crate::import::parse::SourceFile;
 
 /// The files of a tracked import. The default value tracks no files.
 #[derive(Default)]

@@ -16,10 +16,10 @@ use super::legacy::Legacy;
 use super::sources::Sources;
 use super::trash::{AUTHOR, remove_sourceless};
 use crate::error::{Context, Result};
-use crate::import::project::NOTE;
-use crate::import::source::{ImportEpisode, restored_episode};
+use crate::graph::import_episodes::{ImportEpisode, restored_episode};
+use crate::graph::view::{EntityView, Kind, entity_name, statement, text};
+use crate::import::parse::project::NOTE;
 use crate::support::store::default_if_too_old;
-use crate::view::{EntityView, Kind, entity_name, statement, text};
 
 /// The number of patterns that are retracted before those without a source are removed. An
 /// interruption leaves at most this many for the next import to look up in the log.

@@ -9,9 +9,9 @@
 use consilience::{Pattern, Space};
 use itertools::Itertools;
 
+use super::view::{Entity, Relation, entity_name};
 use crate::error::Result;
 use crate::support::text::quoted;
-use crate::view::{Entity, Relation, entity_name};
 
 /// The prefix of each known token format, the minimum number of characters after it, and its name.
 const FORMATS: &[(&str, usize, &str)] = &[

@@ -12,7 +12,7 @@ use consilience::{Space, Store};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Context, Error, Result};
-use crate::import::source::TAG_LEN;
+use crate::graph::import_episodes::TAG_LEN;
 use crate::support::files::replace;
 
 /// The files that this machine has imported, for

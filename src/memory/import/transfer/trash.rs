@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use consilience::{Observation, PatternId, Space};
 
 use crate::error::Result;
-use crate::import::source::{ImportEpisode, is_restored_episode};
+use crate::graph::import_episodes::{ImportEpisode, is_restored_episode};
 
 /// The author that the trash shows for a retraction.
 pub const AUTHOR: &str = "re-import";

@@ -11,15 +11,15 @@ use consilience::Cursor;
 use consilience_memory::support::time;
 use itertools::Itertools;
 
-use crate::filters::Filters;
-use crate::ids::Exact;
+use crate::commands::assistants::{copy, mcp, model, open, recall, remember, setup};
+use crate::commands::patterns::filters::Filters;
+use crate::commands::patterns::ids::Exact;
+use crate::commands::patterns::{changes, queries, threshold};
+use crate::commands::replication::{cluster, placement, serve, service};
+use crate::commands::{maintenance, team};
+use crate::node::scope::Selection;
 use crate::options::{Cli, ClusterKey, Since, ratio};
-use crate::scope::Selection;
-use crate::source::Source;
-use crate::{
-    changes, cluster, copy, files, mcp, model, open, placement, queries, recall, remember, serve,
-    service, setup, team,
-};
+use crate::stores::source::Source;
 
 /// A replicated store for the patterns that AI memory systems learn.
 #[derive(Parser)]
@@ -126,7 +126,7 @@ pub enum Verb {
         /// embedding model, and try it with --similarity. Upgrade all nodes first: earlier versions
         /// keep using 0.85. From then on, each removal leaves a tombstone with the pattern's id,
         /// episodes and embedding, which only `erase` deletes.
-        #[arg(long, value_name = "COSINE", value_parser = crate::threshold::parse)]
+        #[arg(long, value_name = "COSINE", value_parser = threshold::parse)]
         #[arg(conflicts_with_all = ["similarity", "show_threshold"])]
         set_threshold: Option<f64>,
     },
@@ -341,7 +341,7 @@ pub enum Verb {
     },
     /// Merge dumps into the store, or add observations from files
     #[command(after_help = OBSERVATIONS)]
-    Load(files::Load),
+    Load(maintenance::Load),
     /// Print the Merkle root hash, which matches on nodes in sync
     Root(Source),
     /// List the patterns that differ between two stores or dumps

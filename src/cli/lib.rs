@@ -5,46 +5,14 @@
 //! to `consilience_memory`.
 
 mod arguments;
-mod changes;
-mod client_memories;
-mod cluster;
-mod copy;
-mod demo;
+mod commands;
 mod failure;
-mod files;
-mod filters;
-mod ids;
-mod ignored_options;
-mod indexing;
-mod input;
-mod mcp;
-mod mcp_http;
-mod model;
-mod open;
+mod node;
 mod options;
-mod output;
-mod placement;
 mod platform;
-mod queries;
-mod recall;
-mod remember;
 mod router;
-mod scope;
-mod selected;
-mod serve;
-mod service;
-mod setup;
-mod shared;
-mod shared_matches;
-mod signals;
-mod source;
-mod status;
-mod team;
-mod terminal;
-mod threshold;
-mod ticket;
-mod upload;
-mod words;
+mod stores;
+mod ui;
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -57,10 +25,16 @@ pub use consilience_memory::support::system::{expand_home, host_name, memory_fol
 use tracing_subscriber::EnvFilter;
 
 use arguments::{Arguments, Verb};
+use commands::assistants::{copy, mcp, model, open, recall, remember, setup};
+use commands::patterns::{changes, queries, threshold, words};
+use commands::replication::{cluster, placement, serve, service, status};
+use commands::{demo, maintenance, team};
 use failure::{Code, Failure, Result};
 use options::Cli;
-use output::Stdout;
-use terminal::say;
+use stores::shared;
+use ui::ignored_options;
+use ui::output::Stdout;
+use ui::terminal::{self, say};
 
 /// Commands that can change a store.
 const WRITING: [&str; 20] = [
@@ -238,13 +212,13 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
         Verb::Share(options) => team::share::share(&options, cli),
         Verb::Separate { since, starts } => cluster::separate(since, starts, cli),
         Verb::Isolate { peers } => cluster::isolate(&peers, cli),
-        Verb::Dump { source, file, all } => files::dump(&source, file.as_deref(), all, cli),
-        Verb::Load(options) => files::load(&options, cli),
-        Verb::Root(source) => files::root(&source, cli),
-        Verb::Diff { a, b } => files::diff(&a, &b, cli),
-        Verb::Verify => files::verify(cli),
-        Verb::Repair { accept_loss } => files::repair(accept_loss, cli),
-        Verb::Compact => files::compact(cli),
+        Verb::Dump { source, file, all } => maintenance::dump(&source, file.as_deref(), all, cli),
+        Verb::Load(options) => maintenance::load(&options, cli),
+        Verb::Root(source) => maintenance::root(&source, cli),
+        Verb::Diff { a, b } => maintenance::diff(&a, &b, cli),
+        Verb::Verify => maintenance::verify(cli),
+        Verb::Repair { accept_loss } => maintenance::repair(accept_loss, cli),
+        Verb::Compact => maintenance::compact(cli),
         Verb::Demo { keep } => demo::demo(keep.as_deref(), program, cli),
         Verb::Completions { shell } => {
             let mut script = Vec::new();

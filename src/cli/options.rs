@@ -17,8 +17,8 @@ use crate::failure::{Code, Failure, Result};
 
 const GLOBAL: &str = "Global options";
 
-// Global options. The methods that print according to `--json` are in `output.rs`. This is not a
-// doc comment, because clap would turn it into help text.
+// Global options. The methods that print according to `--json` are in `ui/output.rs`. This is not
+// a doc comment, because clap would turn it into help text.
 #[derive(Clone, clap::Args)]
 pub struct Cli {
     /// The store directory

@@ -20,7 +20,7 @@ pub use self::address_file::public_address;
 pub use self::upnp::is_private;
 use self::upnp::{LEASE, MapError, Mapping};
 use crate::failure::Result;
-use crate::terminal::say;
+use crate::ui::terminal::say;
 
 /// A third of the lease, so the mapping survives a missed renewal.
 const RENEW: Duration = Duration::from_secs(LEASE as u64 / 3);

@@ -1,0 +1,398 @@
+//! The `mcp` command, which serves, imports or exports memories.
+//!
+//! The server starts before the store is open, so that a locked store does not delay the first
+//! response. The main thread then opens the store, starts syncing and serves the optional web UI
+//! until the client disconnects or a signal arrives.
+
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use std::{process, thread};
+
+use consilience::exchange::Background;
+use consilience::{Config, ErrorKind, Store};
+use consilience_memory::mcp::ClientMemories;
+use consilience_memory::semantic::embed_in_background;
+use consilience_memory::sharing::SharedMemories;
+use consilience_memory::support::sync::lock;
+use consilience_memory::support::system::host_name;
+use consilience_memory::support::text::{preview, quoted};
+use consilience_memory::{Import, ImportLedger, Imported, Memory, Outcome, Retraction};
+use itertools::Itertools;
+use serde_json::json;
+
+use crate::commands::maintenance::name_shared_memories;
+use crate::commands::replication::serve::start_folder_sync;
+use crate::commands::team::nodes;
+use crate::failure::{Code, Failure, Result, ensure};
+use crate::node::mcp_http;
+use crate::options::{Cli, Monitoring};
+use crate::stores::client_memories::{binding_directory, client_memories};
+use crate::stores::shared::covered;
+use crate::stores::source::{named_space, open_or_create, space_of_assistant};
+use crate::ui::indexing;
+use crate::ui::input::open_decoded;
+use crate::ui::signals::on_termination;
+use crate::ui::terminal::{Streams, confirm, is_interactive, say};
+
+/// The interval between attempts to open the store.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval between attempts to start the web UI.
+const WEB_UI_RETRY_INTERVAL: Duration = Duration::from_secs(3);
+/// After a signal, the process exits within this time, even if a shared folder or another process
+/// is slow. Completed writes are already durable.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(1500);
+/// A dry run starts a new table after this many rows, because a table is laid out in memory.
+const TABLE_ROWS_MAX: usize = 10_000;
+
+#[derive(clap::Args)]
+pub struct Mcp {
+    /// Import memories from a memory server's file, or from a Markdown file or directory of notes,
+    /// then exit. Importing again retracts the lines and files that are gone
+    #[arg(long, value_name = "PATH", conflicts_with = "export")]
+    import: Option<PathBuf>,
+    /// Show what would be imported and retracted, without writing anything
+    #[arg(long, requires = "import")]
+    dry_run: bool,
+    /// Do not ask for confirmation before importing into a shared memory
+    #[arg(long, requires = "import")]
+    yes: bool,
+    /// Write the memories to this file, in the format of the official memory server, then exit.
+    /// Names the shared memories and other spaces, which it leaves out
+    #[arg(long, value_name = "FILE")]
+    export: Option<PathBuf>,
+    /// Also sync through this shared folder, for machines that are never online together (see
+    /// `exchange`)
+    #[arg(long, value_name = "FOLDER")]
+    exchange: Option<PathBuf>,
+    #[command(flatten)]
+    monitoring: Monitoring,
+}
+
+pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
+    let memory = Arc::new(LazyMemory {
+        cli: cli.clone(),
+        opened: Mutex::default(),
+    });
+    if let Some(path) = &options.import {
+        let parsed = Import::read_with(path, open_decoded)?;
+        if options.dry_run {
+            return show_import(&parsed, cli);
+        }
+        let (store, memory) = memory.open()?;
+        if memory.primary().space().inspect().is_shared()? {
+            say!(
+                "every member can read what you import from {}, and the names of its files. \
+                 --dry-run lists the memories",
+                path.display()
+            );
+            ensure(
+                options.yes || confirm("Share this?")?,
+                "nothing was imported",
+            )?;
+        }
+        return import_tracked(&store, memory.primary(), path, &parsed, cli);
+    }
+    if let Some(path) = &options.export {
+        let (store, memory) = memory.open()?;
+        return export(&store, memory.primary(), path, cli);
+    }
+
+    let (exit_sender, exit_receiver) = channel();
+    let signal_sender = exit_sender.clone();
+    on_termination(move || {
+        let _ = signal_sender.send(Ok(()));
+        thread::sleep(SHUTDOWN_TIMEOUT);
+        process::exit(0);
+    })?;
+
+    // Start serving now, so that the client gets its first response before the store is open.
+    let shared = memory.clone();
+    consilience_memory::mcp::start(
+        move || shared.open().map(|(_, memory)| memory),
+        move |result| drop(exit_sender.send(result.map_err(Failure::from))),
+    )?;
+
+    let mut last_message = String::new();
+    let store = loop {
+        match memory.open() {
+            Ok((store, _)) => break store,
+            // Tool calls fail with the same message until the other process resumes or exits.
+            Err(Failure {
+                code: Code::Locked,
+                message,
+            }) if message != last_message => {
+                say!("{message}");
+                last_message = message;
+            }
+            Err(failure) if failure.code != Code::Locked => return Err(failure),
+            Err(_) => {}
+        }
+        if let Ok(result) = exit_receiver.recv_timeout(POLL_INTERVAL) {
+            return result;
+        }
+    };
+
+    let shared_settings = nodes::Settings {
+        exchange: options.exchange.clone().filter(|_| cli.space.is_none()),
+        ..nodes::Settings::default()
+    };
+    let exchange = connect(&store, options.exchange, cli.clone());
+    let memories = memory.open()?.1.shared().cloned();
+    let nodes = nodes::start(&store, memories.clone(), shared_settings)?;
+    let embedder = embed_in_background(&store);
+    indexing::start_in_background(&store);
+    if is_interactive(Streams::Stdin) {
+        say!("waiting for an assistant: add this command to its configuration");
+    }
+    let result = serve_web_ui(
+        &options.monitoring,
+        &store,
+        memories.as_ref(),
+        cli,
+        &exit_receiver,
+    );
+
+    // Dropping the background sync runs one final exchange.
+    drop(lock(&exchange).take());
+    drop(nodes);
+    drop(embedder);
+    // Close explicitly, because other threads still hold handles to the store.
+    store.close();
+    result
+}
+
+/// Opens the store on first use, because a client may call a tool before the main thread opens it.
+struct LazyMemory {
+    cli: Cli,
+    opened: Mutex<Option<(Store, Arc<ClientMemories>)>>,
+}
+
+impl LazyMemory {
+    /// Returns the store and the memory, opening them if necessary.
+    fn open(&self) -> Result<(Store, Arc<ClientMemories>)> {
+        let mut opened = lock(&self.opened);
+        if let Some(opened) = &*opened {
+            return Ok(opened.clone());
+        }
+        let store = open_or_create(&self.cli)?;
+        let shared = covered(&store, &self.cli)?.map(Arc::new);
+        let directory = binding_directory(&self.cli);
+        let memory = Arc::new(client_memories(&self.cli, &store, shared, directory)?);
+        Ok(opened.insert((store, memory)).clone())
+    }
+}
+
+/// Holds the background shared-folder sync once it has started.
+type ExchangeHandle = Arc<Mutex<Option<Background>>>;
+
+/// Once this process owns the store, connects to its cluster and starts the shared-folder sync, if
+/// configured. Errors are only printed, because the server also works offline.
+fn connect(store: &Store, folder: Option<PathBuf>, cli: Cli) -> ExchangeHandle {
+    let running = ExchangeHandle::default();
+    if store.is_attached() && folder.is_some() {
+        say!("another process has the store open: shared folder sync starts when it exits");
+    }
+
+    let exchange = running.clone();
+    store.when_opened(move |store| {
+        let config = Config {
+            name: host_name(),
+            mdns: true,
+            ..Config::default()
+        };
+        let connected = store.cluster().connect_when_needed(config);
+        let started = start_folder_sync(store, folder, None, &cli);
+        let errors = [connected.as_ref().err(), started.as_ref().err()];
+        for error in errors.into_iter().flatten() {
+            say!("cannot sync with other machines: {error}");
+        }
+        *lock(&exchange) = started.unwrap_or_default();
+    });
+    running
+}
+
+/// Serves the web UI, if `--http` was given, until the client disconnects. While another assistant
+/// holds the address, keeps retrying, so that the UI is available as long as any of them runs.
+fn serve_web_ui(
+    monitoring: &Monitoring,
+    store: &Store,
+    memories: Option<&Arc<SharedMemories>>,
+    cli: &Cli,
+    exit_receiver: &Receiver<Result<()>>,
+) -> Result<()> {
+    let store_path = cli.store()?;
+    let start = || {
+        monitoring.start(
+            store,
+            store_path,
+            &host_name(),
+            memories.cloned(),
+            mcp_http::opener(store, memories.cloned(), cli),
+        )
+    };
+    let mut started = start();
+    if let Err(Failure { message, .. }) = &started {
+        say!(
+            "{message}. If another assistant is serving the web UI, this server takes over \
+             when it exits"
+        );
+    }
+    while started.is_err() {
+        if let Ok(result) = exit_receiver.recv_timeout(WEB_UI_RETRY_INTERVAL) {
+            return result;
+        }
+        started = start();
+    }
+
+    if let Ok(Some(server)) = &started {
+        say!("to view and edit memories: {}", server.memories_url());
+        if let Some(instructions) = mcp_http::instructions(server) {
+            say!("{instructions}");
+        }
+    }
+    exit_receiver.recv().unwrap_or(Ok(()))
+}
+
+/// Writes `memory` to a file, and names everything else in the store.
+fn export(store: &Store, memory: &Memory, path: &Path, cli: &Cli) -> Result<()> {
+    memory.export(path)?;
+
+    name_shared_memories(store, "export", "mcp --export FILE", cli);
+    for space in store.status()?.spaces {
+        let name = space.name.as_str();
+        if space.patterns > 0 && !space.name.is_local() && name != memory.space().name() {
+            let command = cli.hint(&format!("--space {} mcp --export FILE", quoted(name)));
+            say!("the export leaves out the space \"{name}\". To export it, run `{command}`");
+        }
+    }
+    Ok(())
+}
+
+/// Adds parsed memories without retracting any, and prints how many are new. Returns whether the
+/// whole input could be read.
+pub fn import(memory: &Memory, path: &Path, parsed: Import, cli: &Cli) -> Result<bool> {
+    let is_complete = parsed.is_complete();
+    report_warnings(&parsed);
+    report_import(&memory.import(path, parsed)?, cli)?;
+    Ok(is_complete)
+}
+
+/// Adds parsed memories, and retracts those that their files no longer state.
+fn import_tracked(
+    store: &Store,
+    memory: &Memory,
+    path: &Path,
+    parsed: &Import,
+    cli: &Cli,
+) -> Result<()> {
+    report_warnings(parsed);
+    let ledger = ImportLedger::open(store, cli.store()?)?;
+    report_import(&memory.import_tracked(path, parsed, &ledger)?, cli)?;
+    ensure(parsed.is_complete(), "")
+}
+
+fn report_warnings(parsed: &Import) {
+    for warning in parsed.warnings() {
+        say!("{warning}");
+    }
+}
+
+fn report_import(imported: &Imported, cli: &Cli) -> Result<()> {
+    for message in &imported.skipped {
+        say!("{message}");
+    }
+    for retraction in &imported.retracted {
+        say!("retracted {}", describe(retraction));
+    }
+    let is_removed = |retraction: &Retraction| retraction.outcome == Outcome::Removed;
+    if imported.retracted.iter().any(is_removed) {
+        say!("a retracted memory returns with its line, or with `removed WORDS --bring-back`");
+    }
+
+    let mut row = json!({
+        "entities": imported.entities,
+        "observations": imported.observations,
+        "relations": imported.relations,
+    });
+    let mut fields = "entities=new_entities observations relations".to_owned();
+    if !imported.retracted.is_empty() {
+        row["retracted"] = json!(imported.retracted.len());
+        fields.push_str(" retracted");
+    }
+    cli.rows(&fields, [row])
+}
+
+fn describe(retraction: &Retraction) -> String {
+    let note = match retraction.outcome {
+        Outcome::Kept => " (kept: it has another source or was edited)",
+        Outcome::Moved => " (moved under the name of its project)",
+        _ => "",
+    };
+    format!(
+        "from {}{note}: {}",
+        retraction.file.display(),
+        retraction.memory
+    )
+}
+
+/// Returns what an import would retract. Creates neither the store nor the space.
+fn preview_retractions(parsed: &Import, cli: &Cli) -> Result<Vec<Retraction>> {
+    let options = Store::options().shared().read_only().create(false);
+    let store = match options.open(cli.store()?) {
+        Err(error) if error.kind() == ErrorKind::NoStore => return Ok(Vec::new()),
+        store => store?,
+    };
+    let space = match space_of_assistant(cli, &store) {
+        // The space does not exist, and a read-only store cannot create it.
+        Err(_) if store.spaces()?.is_empty() || is_missing_space(cli, &store)? => {
+            return Ok(Vec::new());
+        }
+        space => space?,
+    };
+
+    let ledger = ImportLedger::open(&store, cli.store()?)?;
+    Ok(Memory::new(space).preview_retractions(parsed, &ledger)?)
+}
+
+fn is_missing_space(cli: &Cli, store: &Store) -> Result<bool> {
+    let spaces = store.spaces()?;
+    let named = named_space(cli);
+    Ok(named.is_some_and(|name| !spaces.iter().any(|space| space.as_str() == name)))
+}
+
+/// Prints the entities, facts and relations that an import would add, and what it would retract.
+fn show_import(parsed: &Import, cli: &Cli) -> Result<()> {
+    report_warnings(parsed);
+    let row = |about: &str, text: &str| {
+        let text = if cli.json { text.into() } else { preview(text) };
+        json!({ "about": about, "text": text })
+    };
+
+    let entities = parsed.entities().iter().flat_map(|entity| {
+        let name = &entity.name;
+        let heading = if entity.kind.is_empty() {
+            name.clone()
+        } else {
+            format!("{name} ({})", entity.kind)
+        };
+        let facts = entity.observations.iter().map(move |text| row(name, text));
+        [row(name, &heading)].into_iter().chain(facts)
+    });
+    let relations = parsed.relations().iter();
+    let relations = relations.map(|relation| row(&relation.from, &relation.to_string()));
+    for rows in &entities.chain(relations).chunks(TABLE_ROWS_MAX) {
+        cli.rows("about text=memory", rows)?;
+    }
+
+    match preview_retractions(parsed, cli) {
+        Ok(retractions) => {
+            for retraction in &retractions {
+                say!("would retract {}", describe(retraction));
+            }
+        }
+        Err(failure) => say!("cannot tell what would be retracted: {failure}"),
+    }
+    ensure(parsed.is_complete(), "")
+}

@@ -1,0 +1,132 @@
+//! The `model` command: shows, installs and removes the model for semantic search.
+
+#[cfg(feature = "semantic")]
+mod hub;
+#[cfg(feature = "semantic")]
+mod install;
+
+use std::path::PathBuf;
+
+use consilience_memory::semantic::{InstalledModel, ModelDirectory};
+use consilience_memory::support::text::bytes;
+use serde_json::{Value, json};
+
+#[cfg(feature = "semantic")]
+use self::install::install;
+use crate::failure::{Code, Failure, Result};
+use crate::options::Cli;
+use crate::ui::output::printable;
+use crate::ui::terminal::{Streams, confirm, is_interactive, say};
+
+#[derive(clap::Args)]
+pub struct Model {
+    #[command(subcommand)]
+    action: Option<Action>,
+}
+
+#[derive(clap::Subcommand)]
+enum Action {
+    /// Download a model from Hugging Face, or copy one from a directory
+    ///
+    /// The model replaces the installed one after a trial run, and serves all stores of this user.
+    /// `CONSILIENCE_MODEL_DIR` sets where it is kept, and `HF_ENDPOINT` selects a mirror.
+    Install {
+        /// An ONNX sentence model: OWNER/NAME on Hugging Face, or a local copy of such a repository
+        /// [default: Xenova/all-MiniLM-L6-v2, for English, 24 MB]
+        #[arg(value_name = "NAME | DIRECTORY")]
+        source: Option<PathBuf>,
+    },
+    /// Delete the model, so that searches only match words
+    Remove,
+}
+
+pub fn model(options: &Model, cli: &Cli) -> Result<()> {
+    let directory = ModelDirectory::for_user().ok_or_else(|| {
+        let why = "cannot find the home directory: set CONSILIENCE_MODEL_DIR";
+        Failure::new(Code::Usage, why)
+    })?;
+
+    match &options.action {
+        None => show(&directory, cli),
+        Some(Action::Install { source }) => {
+            let model = install(source.as_deref(), &directory)?;
+            cli.line(&row(&model, &directory), installed(&model, &directory))
+        }
+        Some(Action::Remove) => {
+            let is_removed = directory.remove()?;
+            let line = if is_removed {
+                "removed the model"
+            } else {
+                "no model is installed"
+            };
+            cli.line(&json!({ "removed": is_removed }), line)
+        }
+    }
+}
+
+/// Offers to download the default model, if there is a terminal and no model is installed. A failed
+/// download is reported, but is not an error.
+pub fn propose(cli: &Cli) -> Result<()> {
+    let can_ask = cfg!(feature = "semantic") && is_interactive(Streams::StdinAndStderr);
+    let Some(directory) = ModelDirectory::for_user().filter(|_| can_ask && !cli.json) else {
+        return Ok(());
+    };
+    if matches!(directory.installed(), Ok(Some(_))) {
+        return Ok(());
+    }
+
+    say!("with a local model, searches also find English memories that use other words");
+    if confirm("Download the model (24 MB) from Hugging Face?")? {
+        match install(None, &directory) {
+            Ok(model) => {
+                say!("{}", installed(&model, &directory));
+                return Ok(());
+            }
+            Err(failure) => say!("{failure}"),
+        }
+    }
+    say!("to install the model later, run `consilience model install`");
+    Ok(())
+}
+
+#[cfg(not(feature = "semantic"))]
+fn install(_: Option<&std::path::Path>, _: &ModelDirectory) -> Result<InstalledModel> {
+    let why = "this build cannot run a model: build it with the `semantic` feature";
+    Err(Failure::new(Code::Usage, why))
+}
+
+fn show(directory: &ModelDirectory, cli: &Cli) -> Result<()> {
+    let Some(model) = directory.installed()? else {
+        let path = directory.path().display().to_string();
+        return cli.line(
+            &json!({ "installed": false, "directory": path }),
+            "no model is installed, so searches only match words: run `consilience model install`",
+        );
+    };
+
+    model.verify()?;
+    let mut row = row(&model, directory);
+    if !cli.json {
+        row["size"] = json!(bytes(model.bytes()));
+    }
+    cli.block("name dimensions size directory", &row)
+}
+
+fn row(model: &InstalledModel, directory: &ModelDirectory) -> Value {
+    json!({
+        "installed": true,
+        "name": model.name(),
+        "dimensions": model.dimensions(),
+        "bytes": model.bytes(),
+        "directory": directory.path().display().to_string(),
+    })
+}
+
+fn installed(model: &InstalledModel, directory: &ModelDirectory) -> String {
+    printable(&format!(
+        "installed {} ({}) in {}",
+        model.name(),
+        bytes(model.bytes()),
+        directory.path().display()
+    ))
+}

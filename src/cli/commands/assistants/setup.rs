@@ -1,0 +1,312 @@
+//! `consilience setup`: adds the memory server to the assistants on this machine.
+//!
+//! The command validates its input and plans every edit in memory, shows a diff, asks for
+//! confirmation, and only then writes. Configuration files are written last, so a failed import or
+//! join leaves every assistant as it was. A file that cannot be changed does not stop the others.
+
+use std::collections::BTreeSet;
+use std::env;
+use std::ffi::OsString;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+
+use consilience::{SpaceName, Ticket};
+use consilience_memory::setup::{Assistant, Plan, Planner, Target, Undo, server_entry};
+use consilience_memory::sharing::check_member_name;
+use consilience_memory::{Import, Memory};
+use serde_json::json;
+
+use super::mcp;
+use crate::commands::replication::cluster;
+use crate::commands::team;
+use crate::failure::{Code, Context, Failure, Result, ensure, require};
+use crate::options::{Cli, ClusterKey};
+use crate::stores::source::{open, open_or_create, space_of_assistant};
+use crate::ui::input::open_decoded;
+use crate::ui::output::{Stdout, printable};
+use crate::ui::terminal::{Streams, confirm, confirm_if_interactive, is_interactive, say};
+
+#[derive(clap::Args)]
+#[allow(clippy::struct_excessive_bools)] // Each is a command-line flag.
+pub struct Setup {
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    /// Revert the changes made by `setup`, keeping later edits. Memories are not deleted: use
+    /// `mcp --export` to move them to another server
+    #[arg(long, conflicts_with_all = ["print", "hooks", "join"])]
+    undo: bool,
+    /// Only print the configuration entry, for an assistant that `setup` does not support
+    #[arg(long, conflicts_with = "hooks")]
+    print: bool,
+    /// Also add hooks that recall memories automatically at the start of a session and with each
+    /// prompt, in Claude Code, Codex, Gemini CLI and VS Code
+    #[arg(long)]
+    hooks: bool,
+    /// Also join a cluster or a shared memory, using a ticket from `invite` or `share`
+    #[arg(long, value_name = "TICKET", conflicts_with = "print")]
+    join: Option<String>,
+    /// Your name in the shared memory, as its other members see it [default: your login name]
+    #[arg(long = "as", value_name = "PERSON", requires = "join")]
+    member: Option<String>,
+    /// Also replace entries whose memories would be left behind: an official memory server that
+    /// cannot be imported, or an entry for another store
+    #[arg(long, conflicts_with_all = ["print", "undo"])]
+    replace: bool,
+}
+
+pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
+    if options.print {
+        let mut command = cli.command(program)?;
+        command.push("mcp".into());
+        let entry = json!({ "mcpServers": { "memory": server_entry(&command) } });
+        return Ok(writeln!(Stdout, "{entry:#}")?);
+    }
+
+    let home = env::home_dir().ok_or_else(|| Failure::new(Code::Usage, "HOME is not set"))?;
+    let mut assistants = if options.hooks || options.undo {
+        Assistant::all_with_hooks(&home)
+    } else {
+        Assistant::all_with_existing_hooks(&home)
+    };
+    if options.undo {
+        return undo(&assistants, &target(program, options, cli)?, options, cli);
+    }
+
+    let ticket = options.join.clone().map(cluster::read_ticket).transpose()?;
+    let joins_cluster = ticket
+        .as_ref()
+        .is_some_and(|ticket| ticket.shared_key().is_none());
+    if let Some(name) = &options.member {
+        let why =
+            "the ticket is for a personal cluster, not a shared memory: ask for one from `share`";
+        require(!joins_cluster, Code::Invalid, why)?;
+        check_member_name(name)?;
+    }
+    if let Some(space) = &cli.space {
+        SpaceName::new(space.as_str()).map_err(consilience::Error::from)?;
+    }
+    assistants.retain(Assistant::is_installed);
+    let message = "no supported assistant found on this machine: run `consilience setup --print` \
+                   to get the entry for another assistant";
+    ensure(!assistants.is_empty(), message)?;
+
+    let mut planner = Planner::new(target(program, options, cli)?, open_decoded);
+    let plans: Vec<_> = assistants
+        .iter()
+        .map(|assistant| planner.plan(assistant).map_err(Failure::from))
+        .collect();
+    print_warnings(&mut planner);
+    show_plans(&assistants, &plans, cli)?;
+    let imports: BTreeSet<&PathBuf> = plans.iter().flatten().flat_map(Plan::imports).collect();
+    for file in &imports {
+        say!(
+            "will import the official memory server's memories from {}",
+            file.display()
+        );
+    }
+    if cli.space.is_none() && env::var_os("CONSILIENCE_SPACE").is_some_and(|name| !name.is_empty())
+    {
+        say!(
+            "CONSILIENCE_SPACE applies to imports, but is not written to the entries: use --space"
+        );
+    }
+    if joins_cluster && cli.space.is_some() {
+        say!("warning: --space does not limit --join, which shares every space of the store");
+    }
+    if joins_cluster && !imports.is_empty() {
+        say!("joining uploads the imported memories to the other machines of the cluster");
+    }
+    let has_changes = plans.iter().flatten().any(Plan::has_changes);
+    let upload = match &ticket {
+        Some(_) if joins_cluster => describe_upload(cli)?,
+        Some(_) => team::join::describe_machines(cli)?,
+        None => None,
+    };
+    if let Some(upload) = &upload {
+        say!("{upload}");
+    }
+    // Like `join`, an upload alone needs confirmation only in a terminal.
+    let is_terminal = is_interactive(Streams::StdinAndStderr);
+    let must_ask = !options.yes && (has_changes || (upload.is_some() && is_terminal));
+    ensure(
+        !must_ask || confirm("Apply these changes?")?,
+        "nothing was changed",
+    )?;
+
+    if ticket.is_some() || plans.iter().any(Result::is_ok) {
+        prepare_store(&imports, ticket, options, cli).context("no configuration was changed")?;
+    }
+
+    let mut exit_code = None;
+    let mut has_written = false;
+    for (assistant, plan) in assistants.iter().zip(plans) {
+        let applied = plan.and_then(|plan| {
+            planner.apply(assistant, &plan)?;
+            Ok(plan.has_changes())
+        });
+        print_warnings(&mut planner);
+        match applied {
+            Ok(has_changes) => has_written |= has_changes,
+            Err(failure) => {
+                say!("skipped {}: {}", assistant.file.display(), failure.message);
+                exit_code = Some(failure.code);
+            }
+        }
+    }
+    if has_written && !options.yes {
+        super::model::propose(cli)?;
+    }
+    if has_written {
+        say!("restart your assistants. To revert these changes, run `consilience setup --undo`");
+    }
+    exit_code.map_or(Ok(()), |code| Err(Failure::new(code, "")))
+}
+
+fn target(program: &[OsString], options: &Setup, cli: &Cli) -> Result<Target> {
+    let mut target = Target::new(program, cli.store()?, cli.space.as_deref())?;
+    if options.replace {
+        target.allow_replacing();
+    }
+    Ok(target)
+}
+
+fn print_warnings(planner: &mut Planner) {
+    for warning in planner.take_warnings() {
+        say!("{warning}");
+    }
+}
+
+/// Prints a row for each assistant, followed by the diffs and messages.
+fn show_plans(assistants: &[Assistant], plans: &[Result<Plan>], cli: &Cli) -> Result<()> {
+    let rows = assistants.iter().zip(plans).map(|(assistant, plan)| {
+        let (change, diff) = match plan {
+            Ok(plan) => (plan.summary().to_owned(), plan.diff()),
+            Err(failure) => (format!("cannot be changed: {}", failure.message), &[][..]),
+        };
+        let file = assistant.file.to_string_lossy();
+        json!({ "assistant": assistant.name, "change": change, "file": file, "diff": diff })
+    });
+    cli.rows("assistant change file", rows)?;
+
+    for (assistant, plan) in assistants.iter().zip(plans) {
+        let Ok(plan) = plan else { continue };
+        print_diff(&assistant.file, plan.diff(), cli)?;
+        for message in plan.messages() {
+            say!("{}: {message}", assistant.name);
+        }
+    }
+    Ok(())
+}
+
+/// Prints the diff of a file. With `--json`, the diff is part of the file's row instead.
+fn print_diff(file: &Path, lines: &[String], cli: &Cli) -> Result<()> {
+    if cli.json || lines.is_empty() {
+        return Ok(());
+    }
+    writeln!(Stdout, "\n{}", printable(&file.to_string_lossy()))?;
+    for line in lines {
+        writeln!(Stdout, "{}", printable(line))?;
+    }
+    // Messages and the confirmation prompt go to stderr, and must come after the diff.
+    Ok(Stdout.flush()?)
+}
+
+/// Lists the patterns that joining would upload. Does not create the store.
+fn describe_upload(cli: &Cli) -> Result<Option<String>> {
+    match open(cli) {
+        Ok(store) => cluster::describe_upload(&store, cli),
+        Err(failure) if failure.code == Code::NoStore => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Creates the store, imports the files of the official server, and joins the cluster.
+fn prepare_store(
+    imports: &BTreeSet<&PathBuf>,
+    ticket: Option<Ticket>,
+    options: &Setup,
+    cli: &Cli,
+) -> Result<()> {
+    for file in imports {
+        let memory = Memory::new(space_of_assistant(cli, &open_or_create(cli)?)?);
+        // Read again: the official server may have written while the user was deciding.
+        let parsed = Import::read_with(file, open_decoded)?;
+        let is_complete = mcp::import(&memory, file, parsed, cli)?;
+        let message = format!("{} was only partly imported", file.display());
+        ensure(is_complete || options.replace, message)?;
+    }
+    match ticket {
+        Some(ticket) if ticket.shared_key().is_some() => {
+            let member = options.member.as_deref();
+            team::join::join(&open_or_create(cli)?, &ticket, member, cli)?;
+        }
+        Some(ticket) => cluster::join(&ticket, false, ClusterKey { cluster_key: None }, cli)?,
+        None => {}
+    }
+
+    // This comes after joining, because the cluster may keep its memories in another space.
+    let store = match open_or_create(cli) {
+        // A locked store exists, and the memory server waits for it.
+        Err(failure) if failure.code == Code::Locked => return Ok(()),
+        store => store?,
+    };
+    if let Err(failure) = space_of_assistant(cli, &store) {
+        say!("the memory server may fail to start: {}", failure.message);
+    }
+    Ok(())
+}
+
+/// Runs `setup --undo`.
+fn undo(assistants: &[Assistant], target: &Target, options: &Setup, cli: &Cli) -> Result<()> {
+    let mut exit_code = None;
+    let mut skip = |assistant: &Assistant, failure: Failure| {
+        say!("skipped {}: {}", assistant.file.display(), failure.message);
+        exit_code = Some(failure.code);
+    };
+
+    let mut steps = Vec::new();
+    for assistant in assistants {
+        match Undo::plan(assistant, target) {
+            Ok(step) => steps.extend(step),
+            Err(error) => skip(assistant, error.into()),
+        }
+    }
+
+    let existing = steps.iter().filter(|step| step.assistant().file.exists());
+    let rows = existing.map(|step| {
+        let file = step.assistant().file.to_string_lossy();
+        json!({ "assistant": step.assistant().name, "file": file, "diff": step.diff() })
+    });
+    cli.rows("assistant file", rows)?;
+    for step in &steps {
+        show_undo(step, cli)?;
+    }
+    let discards_edits = steps.iter().any(Undo::discards_edits);
+    if discards_edits && !options.yes {
+        let is_confirmed = confirm_if_interactive("Apply these changes?", Streams::Stdin)?;
+        ensure(is_confirmed, "nothing was changed")?;
+    }
+
+    for step in &steps {
+        if let Err(error) = step.apply(target) {
+            skip(step.assistant(), error.into());
+        }
+    }
+    if steps.is_empty() && exit_code.is_none() {
+        say!("nothing to undo");
+    }
+    exit_code.map_or(Ok(()), |code| Err(Failure::new(code, "")))
+}
+
+fn show_undo(undo: &Undo, cli: &Cli) -> Result<()> {
+    print_diff(&undo.assistant().file, undo.diff(), cli)?;
+    let name = undo.assistant().name;
+    if undo.discards_edits() {
+        say!("{name}: also removes settings that you added, such as arguments, a store or a space");
+    }
+    for entry in undo.remaining_entries() {
+        say!("{name}: \"{entry}\" still runs consilience, as you configured it");
+    }
+    Ok(())
+}

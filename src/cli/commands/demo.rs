@@ -1,0 +1,229 @@
+//! `consilience demo`: three nodes learn independently, are partitioned, and converge.
+//!
+//! The nodes are real `serve` processes. This process only starts them and attaches to their
+//! stores.
+
+use std::ffi::OsString;
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use consilience::{Digest, Observation, Space, Store};
+use serde_json::{Value, json};
+
+use crate::failure::{Code, Failure, Result, ensure, require};
+use crate::options::Cli;
+use crate::ui::terminal::say;
+
+/// How long to wait for convergence, which normally takes about a second.
+const TIMEOUT: Duration = Duration::from_mins(1);
+const PATTERNS: usize = 300;
+/// Number of patterns that each side writes during the partition.
+const NEW_PATTERNS: usize = 40;
+const REMOVED_PATTERNS: usize = 10;
+
+static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
+
+pub fn demo(keep: Option<&Path>, program: &[OsString], cli: &Cli) -> Result<()> {
+    let is_empty = keep
+        .and_then(|folder| folder.read_dir().ok()?.next())
+        .is_none();
+    require(
+        is_empty,
+        Code::Usage,
+        "the --keep directory is not empty: choose a new one",
+    )?;
+
+    // The handler ensures that the nodes are stopped and the directory is removed after a signal.
+    // Without it, only Ctrl-C stops the nodes.
+    let _ = ctrlc::set_handler(|| IS_INTERRUPTED.store(true, Ordering::SeqCst));
+    let temporary = tempfile::Builder::new()
+        .prefix("consilience-demo-")
+        .tempdir()?;
+    let folder = keep.unwrap_or(temporary.path());
+    fs::create_dir_all(folder)?;
+
+    let result = run_scenario(program, folder, cli);
+    if keep.is_some() {
+        say!("the stores are in {}", folder.display());
+    }
+    result
+}
+
+fn run_scenario(program: &[OsString], folder: &Path, cli: &Cli) -> Result<()> {
+    let start = Instant::now();
+    for (number, name) in ["a", "b", "c"].into_iter().enumerate() {
+        let space = Store::open(folder.join(name))?.space("default")?;
+        let count = space.observe_all((0..PATTERNS).filter_map(|id| observation(number, id)))?;
+        say!("node {name} learned {count} patterns offline");
+    }
+
+    let mut a = Node::start(program, folder, "a", &[])?;
+    let b = Node::start(program, folder, "b", &[&a])?;
+    let c = Node::start(program, folder, "c", &[&a, &b])?;
+    wait_for_convergence(&[&a, &b, &c])?;
+    say!("all three nodes have the same {} patterns", a.space.len()?);
+
+    a.store.isolate(&[&b.id, &c.id])?;
+    b.store.isolate(&[&a.id])?;
+    c.store.isolate(&[&a.id])?;
+    say!("node a is partitioned from b and c; both sides keep writing");
+    a.space.observe_all(
+        (PATTERNS..)
+            .take(NEW_PATTERNS)
+            .filter_map(|id| observation(0, id)),
+    )?;
+    b.space.observe_all(
+        (PATTERNS + NEW_PATTERNS..)
+            .take(NEW_PATTERNS)
+            .filter_map(|id| observation(1, id)),
+    )?;
+    b.space.remove_all((0..REMOVED_PATTERNS).map(pattern_id))?;
+    // Concurrently, the other side adds new evidence to one of the removed patterns.
+    a.space.cite(pattern_id(0), ["new-evidence"])?;
+    wait_for_convergence(&[&b, &c])?;
+
+    drop(a);
+    say!("node a is killed during the partition and restarted");
+    a = Node::start(program, folder, "a", &[&b, &c])?;
+    b.store.isolate(&[])?;
+    c.store.isolate(&[])?;
+    let root = wait_for_convergence(&[&a, &b, &c])?;
+
+    let is_resurrected = (1..REMOVED_PATTERNS).any(|id| {
+        a.space
+            .get(pattern_id(id))
+            .is_ok_and(|pattern| pattern.is_some())
+    });
+    let survived = c
+        .space
+        .get(pattern_id(0))?
+        .is_some_and(|pattern| pattern.episodes.len() == 1);
+    say!(
+        "all three nodes converged: {REMOVED_PATTERNS} patterns were removed, and new evidence kept one of them"
+    );
+    let row = json!({
+        "equal": true,
+        "removals_kept": !is_resurrected && survived,
+        "patterns": a.space.len()?,
+        "root": root.to_string(),
+        "seconds": start.elapsed().as_secs_f64(),
+    });
+    cli.block("equal removals_kept patterns root seconds", &row)?;
+    ensure(!is_resurrected && survived, "")
+}
+
+/// Waits until the nodes have the same root hash, and returns it.
+fn wait_for_convergence(nodes: &[&Node]) -> Result<Digest> {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let roots = nodes
+            .iter()
+            .map(|node| node.space.replication().root())
+            .collect::<Result<Vec<_>, _>>()?;
+        if roots.iter().all(|root| *root == roots[0]) {
+            return Ok(roots[0]);
+        }
+        require(
+            !IS_INTERRUPTED.load(Ordering::SeqCst),
+            Code::Interrupted,
+            "interrupted",
+        )?;
+        ensure(
+            Instant::now() <= deadline,
+            format!("the nodes did not converge within {TIMEOUT:?}"),
+        )?;
+        sleep(Duration::from_millis(50));
+    }
+}
+
+/// A `serve` child process, which is killed on drop.
+struct Node {
+    process: Child,
+    store: Store,
+    space: Space,
+    id: String,
+    address: String,
+}
+
+impl Node {
+    fn start(program: &[OsString], folder: &Path, name: &str, peers: &[&Self]) -> Result<Self> {
+        let path = folder.join(name);
+        let mut command = Command::new(&program[0]);
+        command.args(&program[1..]);
+        command.args([
+            "serve",
+            "--listen",
+            "/ip4/127.0.0.1/tcp/0",
+            "--no-mdns",
+            "--name",
+            name,
+        ]);
+        command
+            .arg("--store")
+            .arg(&path)
+            .arg("--cluster-key")
+            .arg(folder.join("cluster.key"));
+        command.args(peers.iter().flat_map(|peer| ["--peer", &peer.address]));
+        // The partition is intended, so failed connections are not worth a warning.
+        command
+            .env("CONSILIENCE_LOG", "error")
+            .env_remove("CONSILIENCE_SPACE");
+
+        let mut process = command.stdout(Stdio::piped()).spawn()?;
+        let mut line = String::new();
+        BufReader::new(process.stdout.take().expect("stdout is piped")).read_line(&mut line)?;
+        let ready: Value = serde_json::from_str(&line)
+            .map_err(|_| Failure::new(Code::Io, format!("node {name} did not start")))?;
+
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let store = Store::options().attached().open(&path)?;
+        let space = store.space("default")?;
+        let id = text(&ready["peer_id"]);
+        let address = text(&ready["listen"][0]);
+        Ok(Self {
+            process,
+            store,
+            space,
+            id,
+            address,
+        })
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        drop(self.process.kill());
+        drop(self.process.wait());
+    }
+}
+
+fn pattern_id(number: usize) -> String {
+    format!("pattern-{number:04}")
+}
+
+/// Builds one node's synthetic observation of a pattern. Each node sees three quarters of the
+/// episodes. Returns `None` if it has seen too few.
+fn observation(node: usize, number: usize) -> Option<Observation> {
+    let episodes = (0..12).map(|at| (number * 12 + at) * 7_919 % 2_000);
+    let seen: Vec<usize> = episodes.filter(|episode| episode % 4 != node).collect();
+
+    #[allow(clippy::cast_precision_loss)] // small numbers
+    let value = |n: usize| (n % 200) as f32 / 100.0 - 1.0;
+    let sum = |at: usize| {
+        seen.iter()
+            .map(|episode| value(episode * 31 + at * 17))
+            .sum()
+    };
+    let vector: Vec<f32> = (0..64).map(sum).collect();
+
+    let observation = Observation::new(pattern_id(number))
+        .episodes(seen.iter().map(|episode| format!("episode-{episode:04}")))
+        .embedding(format!("synthetic pattern {number}"), &vector)
+        .confidence(0.75);
+    (seen.len() > 4).then_some(observation)
+}

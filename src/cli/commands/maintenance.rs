@@ -1,0 +1,433 @@
+//! Commands that operate on whole spaces and stores (`dump`, `load`, `root`, `diff`, `verify`,
+//! `repair` and `compact`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+
+use consilience::platform::Visibility;
+use consilience::{Damage, ErrorKind, Maintenance, Space, Store};
+use consilience_memory::sharing::{self, SharedMemories, SharedMemory};
+use consilience_memory::support::files::{display_name, replace_with};
+use consilience_memory::support::store::shared_spaces;
+use consilience_memory::support::text::{bytes, unknown_fields_warning};
+use consilience_memory::{ImportLedger, web};
+use itertools::Itertools;
+use serde_json::{Value, json};
+
+use crate::failure::{Code, Context, Failure, Result, ensure};
+use crate::options::Cli;
+use crate::stores::selected;
+use crate::stores::selected::command;
+use crate::stores::source::{Source, open, open_or_create, read, space};
+use crate::stores::upload;
+use crate::ui::input;
+use crate::ui::output::{Stdout, progress};
+use crate::ui::signals::explain_interruption;
+use crate::ui::terminal::{confirm, say};
+
+/// The pattern fields that `diff` reports by name.
+const COMPARED_FIELDS: [&str; 7] = [
+    "episodes",
+    "confidence",
+    "strength",
+    "label",
+    "embeddings",
+    "texts",
+    "metadata",
+];
+
+pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Result<()> {
+    let store = source.open(cli)?;
+    let space = if all { None } else { Some(space(cli, &store)?) };
+    if all {
+        name_shared_memories(&store, "dump", "dump --all", cli);
+    }
+    let dump = |output: &mut dyn Write| -> Result<()> {
+        let mut output = BufWriter::new(output);
+        match &space {
+            Some(space) => space.dump(&mut output)?,
+            None => dump_store(&store, &mut output)?,
+        }
+        Ok(output.flush()?)
+    };
+
+    let Some(path) = file else {
+        return dump(&mut Stdout);
+    };
+    let written = replace_with(path, Visibility::Default, |file, unfinished| {
+        if unfinished.is_some() {
+            explain_interruption(format!("{} was not modified", path.display()), unfinished);
+        }
+        let _progress = progress("writing the dump", None);
+        dump(file)
+    });
+    written.context(format!("cannot write {}", path.display()))
+}
+
+/// Writes all spaces, and the names of the authors if the store is a shared memory.
+fn dump_store(store: &Store, output: &mut dyn Write) -> Result<()> {
+    store.dump(output)?;
+    match sharing::dump_authors(store, output) {
+        Err(error) if error.kind() == consilience_memory::ErrorKind::Store(ErrorKind::Damaged) => {
+            say!("warning: the dump leaves out the names of the authors: {error}");
+            Ok(())
+        }
+        result => Ok(result?),
+    }
+}
+
+/// Names the shared memories that a backup of `store` leaves out. `kind` is the word for the
+/// backup, and `arguments` are those of the command that writes one.
+pub fn name_shared_memories(store: &Store, kind: &str, arguments: &str, cli: &Cli) {
+    match left_out_memories(store, arguments, cli) {
+        Ok(memories) => {
+            for (name, command) in memories {
+                say!(
+                    "the {kind} leaves out the shared memory \"{name}\". To {kind} it, run \
+                     `{command}`"
+                );
+            }
+        }
+        Err(failure) => {
+            say!("warning: cannot list the shared memories, which no {kind} includes: {failure}");
+        }
+    }
+}
+
+/// Returns the name of each shared memory of `store`, and the command with `arguments` for it.
+fn left_out_memories(store: &Store, arguments: &str, cli: &Cli) -> Result<Vec<(String, String)>> {
+    if cli.shared_memory().is_some() {
+        return Ok(Vec::new());
+    }
+    let Some(directory) = store.status()?.folder else {
+        return Ok(Vec::new());
+    };
+    // The argument of `dump` can name another store than `--store`.
+    let mut cli = cli.clone();
+    let selected = cli.store.as_ref().and_then(|path| path.canonicalize().ok());
+    if selected != directory.canonicalize().ok() {
+        cli.store = Some(directory);
+        cli.is_default_store = false;
+    }
+
+    let listed = SharedMemories::new(store, cli.store()?).list()?;
+    let attached = listed.iter().filter(|memory| memory.is_attached);
+    let entries = attached.map(|memory| {
+        (
+            memory.name.clone(),
+            cli.hint_for_memory(&memory.name, arguments),
+        )
+    });
+    Ok(entries.collect())
+}
+
+#[derive(clap::Args)]
+pub struct Load {
+    /// Files to load, or - for stdin. A file is applied only if it is entirely readable
+    #[arg(required = true, value_name = "FILE")]
+    files: Vec<PathBuf>,
+    /// Read the files as observations instead of dumps (see `help load`)
+    #[arg(long)]
+    as_observations: bool,
+    /// Restore patterns and episodes that were removed after the dump was written, on all nodes.
+    /// Existing data is not replaced
+    #[arg(long, conflicts_with = "as_observations")]
+    restore: bool,
+    /// Do not ask for confirmation before loading into a shared memory
+    #[arg(long)]
+    yes: bool,
+}
+
+pub fn load(options: &Load, cli: &Cli) -> Result<()> {
+    for path in &options.files {
+        input::check(path)?;
+    }
+
+    let store = open_or_create(cli)?;
+    let checked = selected::as_shared(&store, cli)?
+        .map(|memory| review_upload(&memory, options, cli))
+        .transpose()?;
+    let space = cli.space.as_deref();
+    let load = match (options.as_observations, options.restore) {
+        (true, _) => Store::load_observations,
+        (false, true) => Store::restore,
+        (false, false) => Store::load,
+    };
+    let skips_authors = !options.as_observations && (options.restore || space.is_some());
+    let hint = "run the command again; loading a file twice is safe";
+    explain_interruption(hint.into(), None);
+
+    let mut rows = Vec::new();
+    let mut removed = 0;
+    let mut unknown = BTreeSet::new();
+    let mut edited = BTreeSet::new();
+    let result = options
+        .files
+        .iter()
+        .enumerate()
+        .try_for_each(|(index, path)| {
+            let name = display_name(path);
+            let loaded = match &checked {
+                Some(contents) => load(&store, &mut contents[index].as_slice(), space),
+                None => load(&store, &mut *input::open(path)?, space),
+            };
+            let loaded = loaded.context(&name)?;
+            if let Some(contents) = checked.as_ref().filter(|_| skips_authors) {
+                sharing::restore_authors(&contents[index], &store).context(&name)?;
+            }
+            if loaded.is_empty() {
+                say!("{name}: the file is empty");
+            }
+            for mut loaded in loaded {
+                removed += loaded.removed;
+                unknown.append(&mut loaded.unknown_fields);
+                edited.append(&mut loaded.edited);
+                rows.push(json!({
+                    "file": name,
+                    "space": loaded.space,
+                    "patterns": loaded.patterns,
+                    "changed": loaded.changed,
+                    "removed": loaded.removed,
+                }));
+            }
+            Ok::<_, Failure>(())
+        });
+
+    // Files before a failed one have been stored, so report them before returning the error.
+    cli.rows("file space patterns changed", rows)?;
+    result?;
+
+    if removed > 0 {
+        let what = "patterns that were removed after the dump was written stay removed";
+        say!("{what}: {removed}. Use `load --restore` to restore them");
+    }
+    if let Some(warning) = unknown_fields_warning(&unknown) {
+        say!("{warning}");
+    }
+    if let Some(first) = edited.first() {
+        let why = "ignored manual edits in the dump, because only each pattern's events are read";
+        let hint = "To change patterns, use `observe` or `load --as-observations`";
+        say!(
+            "{why} (edited patterns: {}, including \"{first}\"). {hint}",
+            edited.len()
+        );
+    }
+    Ok(())
+}
+
+/// Checks the files for secrets, asks the user to confirm their upload, and returns their content.
+fn review_upload(memory: &SharedMemory, options: &Load, cli: &Cli) -> Result<Vec<Vec<u8>>> {
+    let contents = upload::read_checked(&options.files)?;
+
+    let files = options
+        .files
+        .iter()
+        .map(|path| display_name(path))
+        .join(", ");
+    let name = selected::name(memory, cli);
+    say!("this uploads everything in {files} to all members of the shared memory \"{name}\"");
+    if !options.as_observations {
+        say!(
+            "a dump includes history, such as who wrote what and when, and can include deleted text"
+        );
+    }
+    ensure(options.yes || confirm("Upload?")?, "nothing was loaded")?;
+    Ok(contents)
+}
+
+pub fn root(source: &Source, cli: &Cli) -> Result<()> {
+    let space = space(cli, &source.open(cli)?)?;
+    let root = space.replication().root()?.to_string();
+    cli.line(&json!({ "space": space.name(), "root": root }), &root)
+}
+
+pub fn diff(a: &Path, b: &Path, cli: &Cli) -> Result<()> {
+    let patterns = |path: &Path| {
+        let store = read(path)?;
+        let space = space(cli, &store).context(path.display())?;
+        let lines = lines(&space).context(path.display())?;
+        let has_others = shared_spaces(&store)?.len() > 1;
+        Ok::<_, Failure>((lines, has_others.then(|| space.name().to_owned())))
+    };
+
+    let (a, space_of_a) = patterns(a)?;
+    let (b, space_of_b) = patterns(b)?;
+    if let Some(space) = space_of_a.or(space_of_b).filter(|_| cli.space.is_none()) {
+        say!("compared only the space \"{space}\": use --space for the others");
+    }
+
+    let mut rows = Vec::new();
+    for pattern in a.keys().chain(b.keys()).collect::<BTreeSet<_>>() {
+        let difference = match (a.get(pattern), b.get(pattern)) {
+            (Some(a), Some(b)) if a == b => continue,
+            (Some(a), Some(b)) => {
+                let differing: Vec<&str> = COMPARED_FIELDS
+                    .into_iter()
+                    .filter(|field| a[field] != b[field])
+                    .collect();
+                if differing.is_empty() {
+                    "who wrote it".into()
+                } else {
+                    differing.join(", ")
+                }
+            }
+            (Some(_), None) => "only in the first".into(),
+            _ => "only in the second".into(),
+        };
+        rows.push(json!({ "pattern": pattern, "difference": difference }));
+    }
+
+    let is_equal = rows.is_empty();
+    cli.rows("pattern difference", rows)?;
+    ensure(is_equal, "")
+}
+
+/// Dumps a space and returns the parsed lines by pattern id.
+fn lines(space: &Space) -> Result<BTreeMap<String, Value>> {
+    let mut dump = Vec::new();
+    space.dump(&mut dump)?;
+
+    let mut lines = BTreeMap::new();
+    for line in dump
+        .split(|byte| *byte == b'\n')
+        .filter(|line| !line.is_empty())
+    {
+        let mut value: Value = serde_json::from_slice(line).map_err(io::Error::from)?;
+        for event in value["events"].as_array_mut().into_iter().flatten() {
+            // Strip the hash suffix from event names, because older dumps do not have it.
+            let name = event["event"].as_str().unwrap_or_default();
+            event["event"] = name.split(':').take(2).join(":").into();
+        }
+        let Some(pattern) = value["pattern"].as_str() else {
+            continue;
+        };
+        if value["events"].as_array().is_some_and(Vec::is_empty) {
+            // The pattern was removed while the dump was being written.
+            lines.remove(pattern);
+        } else {
+            lines.insert(pattern.to_owned(), value);
+        }
+    }
+    Ok(lines)
+}
+
+fn with_progress<T>(what: &str, run: impl FnOnce() -> T) -> T {
+    let _progress = progress(what, None);
+    run()
+}
+
+pub fn verify(cli: &Cli) -> Result<()> {
+    let store = open(cli)?;
+    let damage = with_progress("verifying the store", || store.maintenance().verify())?;
+    let files = damaged_files(&store, cli)?;
+    report(&damage, &files, cli)?;
+    let repair = command("repair", cli);
+    if damage.records > 0 {
+        say!("run `{repair}` to remove the damaged records");
+    }
+    if damage.index_mismatches > 0 {
+        let count = damage.index_mismatches;
+        say!("the index differs from the log for {count} patterns: run `{repair}`");
+    }
+    ensure(damage.is_empty() && files.is_empty(), "")
+}
+
+pub fn repair(accept_loss: bool, cli: &Cli) -> Result<()> {
+    let store = open(cli).or_else(|failure| {
+        // Try to repair the FORMAT file. If that is not the cause, report the original error.
+        let may_be_format = matches!(failure.code, Code::Negative | Code::NoStore);
+        if !may_be_format {
+            return Err(failure);
+        }
+        match Maintenance::repair_directory(cli.store()?) {
+            Ok(()) => {}
+            Err(error) if error.kind() == ErrorKind::Format => return Err(error.into()),
+            Err(_) => return Err(failure),
+        }
+        let effect = "this node's earlier writes are now attributed to another node";
+        say!("replaced the damaged FORMAT file: {effect}");
+        open(cli)
+    })?;
+
+    let damage = with_progress("repairing the store", || store.maintenance().repair())?;
+    let files = damaged_files(&store, cli)?;
+    report(&damage, &files, cli)?;
+    if !damage.lost.is_empty() {
+        settle_loss(&store, &damage, accept_loss, cli)?;
+    }
+    ensure(files.is_empty(), "")
+}
+
+/// Marks the lost patterns as removed if the user accepts that, and fails otherwise.
+fn settle_loss(store: &Store, damage: &Damage, accept_loss: bool, cli: &Cli) -> Result<()> {
+    let hint = format!(
+        "restore the lost patterns from a peer or a backup. If neither has them, run `{}`",
+        command("repair --accept-loss", cli)
+    );
+    ensure(accept_loss, hint)?;
+    let spaces: BTreeSet<_> = damage.lost.iter().map(|(space, _)| space).collect();
+    for space in spaces {
+        store.maintenance().accept_loss(space)?;
+    }
+    say!("marked the lost patterns as removed");
+    Ok(())
+}
+
+/// Returns each damaged file next to the log, and what to do about it.
+///
+/// `repair` does not replace these files, because their defaults are not safe: a node would accept
+/// any peer, or share paused spaces.
+fn damaged_files(store: &Store, cli: &Cli) -> Result<BTreeMap<PathBuf, String>> {
+    let directory = cli.store()?;
+    // Reading the list of memories restores its file from the replicated copy, if there is one.
+    let _ = SharedMemories::new(store, directory).list();
+
+    let of_network = store.cluster().damaged_files().into_iter();
+    // A shared memory also depends on the list and the bindings in the personal store.
+    let of_memories = sharing::damaged_files(cli.personal_store()?)
+        .into_iter()
+        .chain(ImportLedger::open(store, directory)?.damaged_files())
+        .chain(web::damaged_token_file(directory));
+    Ok(of_network
+        .map(|(path, error)| (path, error.to_string()))
+        .chain(of_memories.map(|(path, error)| (path, error.to_string())))
+        .collect())
+}
+
+fn report(damage: &Damage, files: &BTreeMap<PathBuf, String>, cli: &Cli) -> Result<()> {
+    for problem in files.values() {
+        say!("{problem}");
+    }
+
+    let row = |(space, id)| json!({ "space": space, "pattern": id });
+    let rows: Vec<Value> = damage.lost.iter().cloned().map(row).collect();
+    if cli.json {
+        let mut report = json!({ "damaged_records": damage.records, "lost": rows });
+        if damage.index_mismatches > 0 {
+            report["index_mismatches"] = damage.index_mismatches.into();
+        }
+        if !files.is_empty() {
+            report["damaged_files"] = files.keys().map(|path| path.to_string_lossy()).collect();
+        }
+        return cli.line(&report, "");
+    }
+    say!(
+        "damaged records: {}, lost patterns: {}",
+        damage.records,
+        rows.len()
+    );
+    cli.rows("space pattern=lost_pattern", rows)
+}
+
+pub fn compact(cli: &Cli) -> Result<()> {
+    let store = open(cli)?;
+    let before = store.status()?.log_bytes;
+    with_progress("compacting the log", || store.maintenance().compact())?;
+    let after = store.status()?.log_bytes;
+    let text = format!("log: {} before, {} after", bytes(before), bytes(after));
+    cli.line(
+        &json!({ "bytes_before": before, "bytes_after": after }),
+        text,
+    )
+}

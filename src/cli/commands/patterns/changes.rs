@@ -1,0 +1,439 @@
+//! Commands that modify patterns: `observe`, `cite`, `retract`, `remove` and `erase`.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use consilience::{Config, ErasedNode, Metadata, Observation, Space, Store};
+use consilience_memory::Memory;
+use consilience_memory::secret_warning;
+use consilience_memory::support::system::host_name;
+use consilience_memory::support::text::{preview, quoted};
+use serde_json::json;
+
+use super::ids;
+use super::ids::WholeBelief;
+use super::shared_matches;
+use super::shared_matches::with_operands;
+use crate::failure::{Code, Result, ensure, require};
+use crate::options::{Cli, ratio};
+use crate::stores::selected::command;
+use crate::stores::source::{open, open_or_create, space, space_to_write};
+use crate::stores::upload::{refuse_secrets, refuse_secrets_in_json};
+use crate::ui::input::{read_numbers, read_stdin};
+use crate::ui::terminal::{Streams, confirm_if_interactive, say};
+
+/// Number of patterns removed per batch.
+const REMOVE_BATCH_SIZE: usize = 1_000;
+/// Precedes the question before an erasure.
+pub const DROPS_HISTORY: &str = "Erasing rewrites the log, which drops the history of everything.";
+
+#[derive(clap::Args)]
+pub struct Observe {
+    /// The pattern id. Choose a new one to create a pattern
+    pattern: String,
+    /// The ids of the episodes that support it
+    #[arg(required_unless_present_any = ["text", "label", "embedding", "metadata"])]
+    episodes: Vec<String>,
+    /// Confidence in the pattern, from 0 to 1
+    #[arg(long, value_parser = ratio, allow_negative_numbers = true)]
+    confidence: Option<f64>,
+    /// How well the episodes agree, from 0 to 1 [default: the confidence]
+    #[arg(long, value_parser = ratio, allow_negative_numbers = true)]
+    strength: Option<f64>,
+    /// The text of the pattern, up to 64 KiB. - reads it from stdin, including the final newline
+    #[arg(long, allow_hyphen_values = true)]
+    text: Option<String>,
+    /// A label of a few words that names the subject of the pattern
+    #[arg(long)]
+    label: Option<String>,
+    /// An embedding for vector search: comma- or space-separated numbers, or a JSON array
+    #[arg(long, value_name = "NUMBERS", allow_hyphen_values = true)]
+    embedding: Option<String>,
+    /// A JSON object of up to 16 KiB, for example {"user": "ada"}, which replaces earlier metadata.
+    /// Once metadata is used, nodes that run earlier versions must be upgraded
+    #[arg(long, value_name = "JSON", value_parser = Metadata::from_json)]
+    metadata: Option<Metadata>,
+}
+
+pub fn observe(options: Observe, cli: &Cli) -> Result<()> {
+    ids::check_episodes(&options.episodes)?;
+    let embedding = options
+        .embedding
+        .map(|numbers| read_numbers("--embedding", &numbers));
+    let embedding = embedding.transpose()?;
+    let text = if options.text.as_deref() == Some("-") {
+        Some(read_stdin()?)
+    } else {
+        options.text
+    };
+
+    let space = space_to_write(cli, &open_or_create(cli)?)?;
+    let id = ids::to_write(&space, &options.pattern)?;
+    let mut label = options.label;
+
+    // The name of a pattern can announce a secret, as in "API key".
+    let is_shared = space.inspect().is_shared().unwrap_or_default();
+    let stored = if is_shared { space.get(&id)? } else { None };
+    let stored = stored.as_ref();
+    let name = label
+        .as_deref()
+        .or_else(|| Some(stored?.label.as_ref()?.as_str()));
+    let new_text = text.as_deref().or_else(|| {
+        let stored_text = stored?.text.as_ref()?.as_str();
+        label.as_ref().map(|_| stored_text)
+    });
+    let named_text = format!("{} {}", name.unwrap_or(&id), new_text.unwrap_or_default());
+    let texts = [&id, &named_text].into_iter().chain(&options.episodes);
+    refuse_secrets(&space, texts.map(String::as_str))?;
+    if let Some(metadata) = &options.metadata {
+        refuse_secrets_in_json(&space, metadata.as_str())?;
+    }
+
+    if embedding.is_some() && label.is_none() {
+        // An embedding without a label would upgrade the store to format 2, which earlier versions
+        // cannot open.
+        let existing = space.get(&id)?.and_then(|existing| existing.label);
+        label = Some(existing.map_or(options.pattern, |label| label.to_string()));
+    }
+
+    // Write only the fields that were given.
+    let mut observation = Observation::new(&id).episodes(&options.episodes);
+    if let Some(confidence) = options.confidence {
+        observation = observation.confidence(confidence);
+    }
+    if let Some(strength) = options.strength {
+        observation = observation.strength(strength);
+    }
+    if let Some(text) = &text {
+        observation = observation.text(text);
+    }
+    if let Some(label) = &label {
+        observation = observation.label(label);
+    }
+    if let Some(metadata) = &options.metadata {
+        observation = observation.metadata(metadata);
+    }
+    if let Some(embedding) = embedding.as_deref() {
+        observation = observation.vector(embedding);
+    }
+
+    space.observe(observation)?;
+    if let Some(warning) = text.and_then(|text| secret_warning(&space, &[id.as_ref()], &text)) {
+        say!("{warning}");
+    }
+    Ok(())
+}
+
+pub fn cite(pattern: &str, episodes: &[String], cli: &Cli) -> Result<()> {
+    ids::check_episodes(episodes)?;
+    let space = space_to_write(cli, &open_or_create(cli)?)?;
+    let id = ids::to_write(&space, pattern)?;
+    refuse_secrets(&space, episodes.iter().chain([&id]).map(String::as_str))?;
+    let is_new = space.get(&id)?.is_none();
+    space.cite(&id, episodes)?;
+    if is_new {
+        say!("created the pattern \"{id}\"");
+    }
+    Ok(())
+}
+
+pub fn retract(pattern: &str, episodes: &[String], confidence: bool, cli: &Cli) -> Result<()> {
+    let space = space(cli, &open(cli)?)?;
+    let id = ids::find_to_remove(&space, pattern)?;
+
+    let is_retracted = episodes.is_empty() || space.retract(&id, episodes)?;
+    ensure(
+        is_retracted,
+        format!("pattern \"{id}\" has none of these episodes"),
+    )?;
+
+    let is_withdrawn = !confidence || space.withdraw(&id)?;
+    ensure(
+        is_withdrawn,
+        format!("this node has not set a confidence for \"{id}\""),
+    )?;
+
+    let remaining = space
+        .get(&id)?
+        .filter(|remaining| remaining.episodes.is_empty());
+    if remaining.is_some_and(|remaining| remaining.confidence.is_some()) {
+        let hint = "`retract --confidence` withdraws this node's confidence";
+        say!("\"{id}\" has no episodes left but still has a confidence: {hint}");
+    }
+    Ok(())
+}
+
+#[derive(clap::Args)]
+pub struct Remove {
+    /// The ids of the patterns
+    #[arg(required_unless_present_any = ["all", "name"], conflicts_with = "all", value_name = "PATTERN")]
+    patterns: Vec<String>,
+    /// Remove all patterns in the space given by --space, on all nodes
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    belief: WholeBelief,
+    /// Remove all memories that are about this name or mention it. Lists them first and asks for
+    /// confirmation. `removed` can restore them
+    #[arg(long = "about", value_name = "NAME", conflicts_with_all = ["patterns", "all", "belief"])]
+    pub name: Option<String>,
+    /// Also erase the memories from the disks of all machines. This cannot be undone, and drops the
+    /// history of all memories
+    #[arg(long, requires = "name")]
+    pub erase: bool,
+    /// Do not ask for confirmation with --about or --belief
+    #[arg(long)]
+    pub yes: bool,
+}
+
+/// Removes patterns by id, or with `--all`. `--about` is in `words.rs`.
+pub fn remove(options: &Remove, cli: &Cli) -> Result<()> {
+    let why = "--all requires --space";
+    require(!options.all || cli.space.is_some(), Code::Usage, why)?;
+
+    let store = open(cli)?;
+    let result = remove_in(&store, options, cli);
+    if !options.all {
+        shared_matches::report(&store, cli, |memory| {
+            let find = |id: &String| ids::find_to_remove(memory.space(), id).ok();
+            let ids: Vec<String> = options.patterns.iter().filter_map(find).collect();
+            Ok(with_operands("remove", &ids))
+        });
+    }
+    result
+}
+
+fn remove_in(store: &Store, options: &Remove, cli: &Cli) -> Result<()> {
+    let Remove {
+        patterns,
+        all,
+        belief,
+        ..
+    } = options;
+
+    let space = space(cli, store)?;
+    // Resolve all ids first, so that nothing is removed if one is unknown.
+    let ids = if *all {
+        ids::all(&space)?
+    } else {
+        let ids = patterns.iter().map(|id| ids::find_to_remove(&space, id));
+        let named = ids.collect::<Result<Vec<_>>>()?;
+        let selected = belief.all(&space, named.clone())?;
+        if show_wider_selection(&space, &named, &selected)? && !options.yes {
+            ask_in_terminal("Remove", selected.len())?;
+        }
+        selected
+    };
+
+    for batch in ids.chunks(REMOVE_BATCH_SIZE) {
+        space.remove_all(batch)?;
+    }
+    if ids.len() > patterns.len() && !all {
+        say!("removed {}", ids.join(", "));
+    }
+    ensure(
+        !all || space.is_empty()?,
+        format!("damaged patterns remain: run `{}`", command("verify", cli)),
+    )
+}
+
+#[derive(clap::Args)]
+pub struct Erase {
+    /// The ids of the patterns, which may already have been removed
+    #[arg(required = true, value_name = "PATTERN")]
+    patterns: Vec<String>,
+    /// How long to wait for the other connected nodes, in seconds
+    #[arg(long, default_value_t = 60)]
+    timeout: u64,
+    /// Accept ids that are unknown to this node, even if the store is not in a cluster or the id is
+    /// an entity name
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    belief: WholeBelief,
+    /// Do not ask for confirmation with --belief
+    #[arg(long)]
+    yes: bool,
+}
+
+pub fn erase(options: &Erase, cli: &Cli) -> Result<()> {
+    let store = open(cli)?;
+    let result = erase_in(&store, options, cli);
+    shared_matches::report(&store, cli, |memory| {
+        let find = |id: &String| ids::find_to_erase(memory.space(), id).ok();
+        let ids: Vec<String> = options.patterns.iter().filter_map(find).collect();
+        Ok(with_operands("erase", &ids))
+    });
+    result
+}
+
+fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
+    let space = space(cli, store)?;
+
+    let mut named = Vec::new();
+    let mut unknown = Vec::new();
+    for id in &options.patterns {
+        match ids::find_to_erase(&space, id) {
+            Ok(id) => named.push(id),
+            Err(failure) if failure.code != Code::Negative => return Err(failure),
+            Err(_) if options.force => {
+                named.push(id.clone());
+                unknown.push(id);
+            }
+            Err(failure) => {
+                // A damaged pattern has the same exit code as an unknown one.
+                space.get(id)?;
+                refuse_entity_name(&space, id, cli)?;
+                if !is_shared(&space, cli)? {
+                    return Err(failure);
+                }
+                named.push(id.clone());
+                unknown.push(id);
+            }
+        }
+    }
+
+    let selected = options.belief.all(&space, named.clone())?;
+    if show_wider_selection(&space, &named, &selected)? && !options.yes {
+        ask_in_terminal(&format!("{DROPS_HISTORY} Erase"), selected.len())?;
+    }
+    for id in unknown.iter().filter(|_| !options.force) {
+        say!(
+            "warning: this node has no trace of \"{id}\" in space \"{}\", so check the spelling. \
+             Forwarding the request to the other nodes",
+            space.name()
+        );
+    }
+    let found = if unknown.len() == options.patterns.len() {
+        Found::Nothing
+    } else {
+        Found::Something
+    };
+
+    prepare_to_erase(store, cli)?;
+    let nodes = space.erase(&selected, Duration::from_secs(options.timeout))?;
+    report_erasure(store, &space, &selected, &nodes, found, cli)
+}
+
+/// Whether other nodes may have a copy of the space, through the network or a shared folder.
+fn is_shared(space: &Space, cli: &Cli) -> Result<bool> {
+    let directory = cli.store()?;
+    let has_key = ["network.key", "cluster.key"]
+        .iter()
+        .any(|key| directory.join(key).exists());
+    Ok(has_key && !space.name().starts_with('.'))
+}
+
+/// Fails if `id` is the name of an entity, current or deleted. Erasing it as a pattern id would
+/// report success and leave the memories in place.
+fn refuse_entity_name(space: &Space, id: &str, cli: &Cli) -> Result<()> {
+    let is_name = Memory::new(space.clone()).is_entity_name(id)?;
+    let remove = command(&format!("remove --about {} --erase", quoted(id)), cli);
+    ensure(
+        !is_name,
+        format!("\"{id}\" is the name of an entity, not a pattern id: use `{remove}`"),
+    )
+}
+
+/// Prints the selection if it includes patterns that the user did not name, and returns whether it
+/// does. It goes to stderr, so that programs find only the result of the command on stdout.
+fn show_wider_selection(space: &Space, named: &[String], selected: &[String]) -> Result<bool> {
+    let named: BTreeSet<&String> = named.iter().collect();
+    if selected.iter().all(|id| named.contains(id)) {
+        return Ok(false);
+    }
+
+    say!("--belief selects {} patterns:", selected.len());
+    for id in selected {
+        let mut line = id.clone();
+        if let Some(pattern) = space.get(id)? {
+            let label = pattern.label.map(|label| label.to_string());
+            let text = pattern.text.map(|text| preview(text.as_ref()));
+            for part in [label, text].into_iter().flatten() {
+                line.push_str(": ");
+                line.push_str(&part);
+            }
+        }
+        say!("  {line}");
+    }
+    Ok(true)
+}
+
+/// Fails if the user declines. Does not prompt without a terminal, so scripts keep working.
+fn ask_in_terminal(verb: &str, count: usize) -> Result<()> {
+    let question = format!("{verb} these {count} patterns on all nodes?");
+    ensure(
+        confirm_if_interactive(&question, Streams::StdinAndStderr)?,
+        "nothing was removed",
+    )
+}
+
+/// Lets an erasure reach the other nodes, if no other process is connected to them.
+pub fn prepare_to_erase(store: &Store, cli: &Cli) -> Result<()> {
+    if !store.is_attached() {
+        // A node that shares only the named space must not upload the others while it erases.
+        let spaces = cli.space.clone().map(|name| vec![name]);
+        store.cluster().connect_when_needed(Config {
+            name: host_name(),
+            spaces,
+            ..Config::default()
+        })?;
+    }
+    Ok(())
+}
+
+/// Whether this node had anything to erase.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Found {
+    Something,
+    Nothing,
+}
+
+/// Prints the progress of each node, and fails unless the erasure is complete.
+pub fn report_erasure(
+    store: &Store,
+    space: &Space,
+    ids: &[String],
+    nodes: &[ErasedNode],
+    found: Found,
+    cli: &Cli,
+) -> Result<()> {
+    let row = |node: &ErasedNode| {
+        let id_suffix = &node.id[node.id.len().saturating_sub(8)..];
+        let name = match (id_suffix, cli.json) {
+            ("", _) => host_name(),
+            (_, true) => node.name.clone(),
+            (_, false) => format!("{} ({id_suffix})", node.name),
+        };
+        let state = match (node.is_done, node.is_connected) {
+            // The other nodes do not report whether they had anything.
+            (true, _) if found == Found::Nothing => "checked",
+            (true, _) => "erased",
+            (false, true) => "not yet",
+            (false, false) => "away; when it returns",
+        };
+        let is_erased = node.is_done && found == Found::Something;
+        json!({ "node": name, "peer_id": node.id, "erased": is_erased, "state": state })
+    };
+    cli.rows("node state", nodes.iter().map(row))?;
+    if found == Found::Something {
+        say!("backups are not affected and may still contain the data");
+        if space.inspect().is_shared().unwrap_or_default() {
+            say!("members who were removed keep what they have received");
+        }
+    }
+
+    let is_done = nodes.iter().all(|node| node.is_done);
+    let mut is_complete = is_done;
+    for id in ids {
+        if space.get(id)?.is_some() {
+            is_complete = false;
+            let hint = "review it and erase it again";
+            say!("\"{id}\" still exists because of a concurrent write: {hint}");
+        }
+    }
+    if !store.is_attached() && !is_done {
+        say!("run `consilience serve` now, so that the other nodes erase it too");
+    }
+    ensure(is_complete, "")
+}

@@ -1,0 +1,167 @@
+//! Resolves the pattern ids that users type: prefixes, Unicode normalization, whole beliefs, and
+//! suggestions for unknown ids.
+
+use consilience::Space;
+use consilience_memory::Kind;
+use itertools::Itertools;
+use strsim::levenshtein;
+use unicode_normalization::UnicodeNormalization;
+
+use crate::failure::{Code, Result, require};
+use crate::ui::output::printable;
+use crate::ui::terminal::say;
+
+/// Maximum number of ids suggested for an unknown one.
+const SUGGESTIONS: usize = 3;
+
+#[derive(Clone, Copy, clap::Args)]
+pub struct Exact {
+    /// Match only complete ids, not prefixes
+    #[arg(long)]
+    exact: bool,
+}
+
+#[derive(Clone, Copy, clap::Args)]
+pub struct WholeBelief {
+    /// Include all patterns of the same belief (`history PATTERN --belief` lists them)
+    #[arg(long)]
+    belief: bool,
+}
+
+impl WholeBelief {
+    /// With `--belief`, expands each id to all members of its belief. Otherwise returns `ids`.
+    pub fn all(self, space: &Space, ids: Vec<String>) -> Result<Vec<String>> {
+        if !self.belief {
+            return Ok(ids);
+        }
+        let beliefs = space.current_beliefs()?;
+        let members = ids.into_iter().flat_map(|id| match beliefs.get(&id) {
+            Some(belief) => belief.members.iter().map(ToString::to_string).collect(),
+            None => vec![id],
+        });
+        Ok(members.sorted().dedup().collect())
+    }
+}
+
+impl Exact {
+    /// Resolves an id or a unique id prefix to an existing pattern. For read-only commands only.
+    pub fn find(self, space: &Space, id: &str) -> Result<String> {
+        find_or(space, id, |ids| {
+            let has_prefix = |candidate: &&String| candidate.starts_with(id) && !self.exact;
+            match &ids.iter().filter(has_prefix).collect::<Vec<_>>()[..] {
+                [] => Err(not_found_message(space, id, ids).into()),
+                [only] => {
+                    let hint = "use --exact to disable prefix matching";
+                    say!("no exact match for \"{id}\", using \"{only}\" ({hint})");
+                    Ok((*only).clone())
+                }
+                [first, second, rest @ ..] => {
+                    let more = rest.len();
+                    let more = if more > 0 {
+                        format!(" and {more} more")
+                    } else {
+                        String::new()
+                    };
+                    let why = format!("several patterns start with \"{id}\": {first}, {second}");
+                    Err((why + &more).into())
+                }
+            }
+        })
+    }
+}
+
+/// Resolves the id of an existing pattern for removal. Prefixes are not accepted, because a script
+/// that removes a pattern twice could then remove a different one.
+pub fn find_to_remove(space: &Space, id: &str) -> Result<String> {
+    find_or(space, id, |ids| {
+        let has_memories = ids.iter().any(|id| Kind::of_id(id).is_some());
+        let hint = ". To remove all memories about a name, use `remove --about NAME`";
+        Err((not_found_message(space, id, ids) + if has_memories { hint } else { "" }).into())
+    })
+}
+
+/// Like [`find_to_remove`], but also accepts a removed pattern that may still be on disk.
+pub fn find_to_erase(space: &Space, id: &str) -> Result<String> {
+    find_or(space, id, |ids| {
+        for id in [id.to_owned(), to_nfc(id)] {
+            if space.inspect().has_traces(&id)? {
+                return Ok(id);
+            }
+        }
+        let hint = ", and no trace of it on disk. If other nodes may have it, add --force";
+        Err((not_found_message(space, id, ids) + hint).into())
+    })
+}
+
+/// Looks up a pattern by id, ignoring differences in Unicode normalization. If there is none, calls
+/// `otherwise` with the ids of all patterns.
+fn find_or(
+    space: &Space,
+    id: &str,
+    otherwise: impl FnOnce(Vec<String>) -> Result<String>,
+) -> Result<String> {
+    if space.get(id)?.is_some() {
+        return Ok(id.into());
+    }
+    // Older ids can contain control characters, so also accept the escaped form that is printed.
+    let is_same =
+        |candidate: &&String| to_nfc(candidate) == to_nfc(id) || printable(candidate) == id;
+    let ids = all(space)?;
+    ids.iter()
+        .find(is_same)
+        .cloned()
+        .map_or_else(|| otherwise(ids), Ok)
+}
+
+/// Returns the id to write to: that of the matching existing pattern, or else `id` in Unicode NFC.
+pub fn to_write(space: &Space, id: &str) -> Result<String> {
+    let checked = check("pattern", id);
+    if id.is_ascii() && checked.is_ok() {
+        return Ok(id.into());
+    }
+    find_or(space, id, |_| checked.map(|()| to_nfc(id)))
+}
+
+pub fn check_episodes(ids: &[String]) -> Result<()> {
+    ids.iter().try_for_each(|id| check("episode", id))
+}
+
+/// Rejects control characters in new ids, because users can neither see nor type them.
+fn check(what: &str, id: &str) -> Result<()> {
+    let why = format!("{what} id {id:?} contains a control character");
+    require(!id.contains(char::is_control), Code::Invalid, why)
+}
+
+/// Normalizes a text to Unicode NFC.
+fn to_nfc(text: &str) -> String {
+    text.nfc().collect()
+}
+
+pub fn all(space: &Space) -> Result<Vec<String>> {
+    Ok(space
+        .inspect()
+        .ids()?
+        .iter()
+        .map(ToString::to_string)
+        .collect())
+}
+
+/// Builds the error message for an unknown id, suggesting the most similar of `ids`.
+fn not_found_message(space: &Space, id: &str, mut ids: Vec<String>) -> String {
+    ids.retain(|candidate| Kind::of_id(candidate).is_none() || candidate.starts_with(id));
+    ids.sort_by_cached_key(|candidate| {
+        (
+            !candidate.starts_with(id),
+            levenshtein(candidate, id),
+            candidate.clone(),
+        )
+    });
+    ids.truncate(SUGGESTIONS);
+    let similar = ids.join(", ");
+    let hint = if ids.is_empty() {
+        String::new()
+    } else {
+        format!(" (similar: {similar})")
+    };
+    format!("no pattern \"{id}\" in space \"{}\"{hint}", space.name())
+}

@@ -1,0 +1,658 @@
+//! Read-only commands: `get`, `ls`, `similar`, `search`, `citing`, `beliefs`, `conflicts`,
+//! `history` and `watch`.
+
+use std::cmp::{Ordering, Reverse};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use consilience::{
+    Change, Conflict, Cursor, EpisodeId, Filter, Hit, PastChange, Pattern, PatternId, Space, Store,
+};
+use consilience_memory::sharing::PERSONAL;
+use consilience_memory::support::files::display_name;
+use consilience_memory::support::store::{
+    all_changes, default_if_offline, default_if_too_old, shared_spaces,
+};
+use consilience_memory::support::text::preview;
+use consilience_memory::support::time;
+use consilience_memory::{Kind, Searcher, date, merge_results};
+use itertools::Itertools;
+use serde_json::{Value, json};
+
+use super::filters::Filters;
+use super::ids::{Exact, WholeBelief};
+use crate::failure::{Code, Failure, Result, ensure};
+use crate::options::{Cli, Since};
+use crate::stores::source::{named_space, open_to_watch, space, space_to_read};
+use crate::stores::{selected, source};
+use crate::ui::indexing::with_progress;
+use crate::ui::input;
+use crate::ui::output::{Stdout, count_progress, printable, rounded, row};
+use crate::ui::terminal::say;
+
+/// Maximum size of a vector file, in bytes.
+const VECTOR_MAX: u64 = 1024 * 1024;
+
+pub fn get(patterns: &[String], exact: Exact, cli: &Cli) -> Result<()> {
+    let space = space_to_read(cli)?;
+    for id in patterns {
+        let Some(pattern) = space.get(exact.find(&space, id)?)? else {
+            continue;
+        };
+        let mut row = row(&pattern);
+        if cli.json {
+            let numbers = pattern
+                .embedding
+                .map(|vector| vector.into_iter().map(shortest_decimal).collect());
+            row["embedding"] = numbers.unwrap_or(Value::Null);
+        }
+        let fields = "pattern label confidence highest_confidence strength dimensions conflict episodes text other_texts metadata";
+        cli.block(fields, &row)?;
+    }
+    Ok(())
+}
+
+#[derive(clap::Args)]
+pub struct List {
+    /// Only include patterns whose id contains this text
+    id_part: Option<String>,
+    /// Only include patterns whose id, label or text contains this text, ignoring case
+    #[arg(long = "match", value_name = "TEXT", conflicts_with = "id_part")]
+    text: Option<String>,
+    #[command(flatten)]
+    filters: Filters,
+    #[command(flatten)]
+    since: Since,
+    /// The sort order
+    #[arg(long, value_enum, default_value_t = Order::Pattern)]
+    sort: Order,
+}
+
+#[derive(Clone, Copy, clap::ValueEnum)]
+enum Order {
+    /// By id
+    Pattern,
+    /// Most recently observed first
+    Observed,
+    /// Most episodes first
+    Episodes,
+    /// Highest confidence first
+    Confidence,
+}
+
+impl Order {
+    /// Returns the sort key of a pattern. Higher ranks come first, and ties are ordered by id.
+    fn rank(self, pattern: &Pattern) -> Option<i128> {
+        match self {
+            Self::Pattern => None,
+            Self::Observed => Some(time::timestamp(pattern.last_observed()?)?.as_nanosecond()),
+            Self::Episodes => Some(pattern.episodes.len() as i128),
+            // Rounded as in the output. Non-negative floats sort like their bit patterns.
+            Self::Confidence => Some(rounded(pattern.confidence?.mean).to_bits().into()),
+        }
+    }
+}
+
+impl List {
+    fn includes(&self, pattern: &Pattern) -> bool {
+        let has_text = |part: &String| {
+            let label = pattern.label.iter().map(AsRef::as_ref);
+            let texts = pattern
+                .text
+                .iter()
+                .chain(&pattern.other_texts)
+                .map(AsRef::as_ref);
+            let mut fields = label.chain(texts).chain([pattern.id.as_str()]);
+            fields.any(|text: &str| text.to_lowercase().contains(&part.to_lowercase()))
+        };
+        self.id_part
+            .as_ref()
+            .is_none_or(|part| pattern.id.as_str().contains(part))
+            && self.text.as_ref().is_none_or(has_text)
+            && self.since.includes(pattern.last_observed())
+            && self
+                .filters
+                .filter
+                .as_ref()
+                .is_none_or(|filter| filter.matches(pattern))
+    }
+
+    /// Returns the message for an empty result, or `None` if no filter is set.
+    fn why_empty(&self) -> Option<String> {
+        let missing = |place, part| format!("no pattern has an {place} that contains \"{part}\"");
+        let has_other_conditions = self.since.is_set()
+            || self.filters.metadata.is_some()
+            || self.text.is_some()
+            || self.id_part.is_some();
+        match self {
+            _ if self.filters.filter.is_some() && has_other_conditions => {
+                Some("no pattern matches the filter and the other conditions".into())
+            }
+            _ if self.filters.filter.is_some() => Some("no pattern matches the filter".into()),
+            _ if self.since.is_set() => Some("no pattern has been observed since that time".into()),
+            _ if self.filters.metadata.is_some() => Some("no pattern has this metadata".into()),
+            Self {
+                text: Some(text), ..
+            } => Some(missing("id, label or text", text)),
+            Self { id_part, .. } => id_part.as_ref().map(|part| missing("id", part)),
+        }
+    }
+}
+
+pub fn list(list: &List, cli: &Cli) -> Result<()> {
+    // The scan applies the two options separately, but they have the same limits as in a search.
+    list.filters.combined()?;
+    let space = space_to_read(cli)?;
+    let root = space.replication().root()?;
+    let mut rows = BTreeMap::new();
+    let matching_ids = list
+        .filters
+        .metadata
+        .as_ref()
+        .map(|fields| space.query().filter(Filter::fields(fields)))
+        .map(|query| with_progress(&space, || query.ids()))
+        .transpose()?;
+
+    for pattern in &space {
+        let pattern = pattern?;
+        let matches_metadata = matching_ids
+            .as_ref()
+            .is_none_or(|ids| ids.binary_search(&pattern.id).is_ok());
+        if matches_metadata && list.includes(&pattern) {
+            let row = cli.row(&pattern, None);
+            rows.insert((Reverse(list.sort.rank(&pattern)), pattern.id), row);
+        }
+    }
+
+    let count = rows.len();
+    cli.rows(
+        "pattern label episode_count=episodes confidence observed",
+        rows.into_values(),
+    )?;
+    if let Some(why) = list.why_empty() {
+        return ensure(count > 0, why);
+    }
+
+    let damaged = space.len()?.saturating_sub(count);
+    // The counts are comparable only if the space did not change during the scan.
+    let is_complete = damaged == 0 || space.replication().root()? != root;
+    let verify = selected::command("verify", cli);
+    let why = format!("damaged patterns skipped: {damaged}. Run `{verify}`");
+    ensure(is_complete, why)
+}
+
+#[derive(clap::Args)]
+#[command(group = clap::ArgGroup::new("query").required(true))]
+pub struct Similar {
+    /// Find patterns similar to this one, given by id or id prefix
+    #[arg(group = "query")]
+    pattern: Option<String>,
+    /// Find patterns similar to the vector in this file (comma- or space-separated numbers, or a
+    /// JSON array). Use - for stdin
+    #[arg(long, value_name = "FILE", group = "query")]
+    vector: Option<PathBuf>,
+    /// Maximum number of results
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    count: u32,
+    #[command(flatten)]
+    filters: Filters,
+    #[command(flatten)]
+    exact: Exact,
+}
+
+pub fn similar(options: &Similar, cli: &Cli) -> Result<()> {
+    let filter = options.filters.combined()?;
+    let space = space_to_read(cli)?;
+    let (query, query_id) = if let Some(path) = &options.vector {
+        let text = input::read_text(path, VECTOR_MAX)?;
+        (input::read_numbers(&display_name(path), &text)?, None)
+    } else {
+        let id = options
+            .exact
+            .find(&space, options.pattern.as_deref().unwrap_or_default())?;
+        let embedding = space.get(&id)?.and_then(|pattern| pattern.embedding);
+        let missing = || format!("pattern \"{id}\" has no embedding");
+        (embedding.ok_or_else(missing)?, Some(id))
+    };
+
+    let dimensions = query.len();
+    let count = options.count as usize;
+    let mut query = space.query().vector(&query).limit(count + 1);
+    if let Some(filter) = filter {
+        query = query.filter(filter);
+    }
+    let mut results = with_progress(&space, || query.run())?;
+    results.retain(|hit| Some(hit.pattern.id.as_str()) != query_id.as_deref());
+    results.truncate(count);
+
+    let rows = results.iter().map(|Hit { pattern, score, .. }| {
+        let mut row = cli.row(pattern, None);
+        row["similarity"] = json!(rounded(f64::from(*score)));
+        row
+    });
+    cli.rows("pattern similarity label episode_count=episodes", rows)?;
+
+    // This call is not supported if an older version has the store open.
+    let mut other_dimensions = default_if_too_old(space.inspect().dimensions())?;
+    other_dimensions.remove(&dimensions);
+    if !other_dimensions.is_empty() {
+        let count: usize = other_dimensions.values().sum();
+        let sizes = format!(
+            "{} dimensions instead of {dimensions}",
+            other_dimensions.keys().join(", ")
+        );
+        say!("skipped patterns whose embedding has {sizes}: {count}");
+    }
+    let suffix = options.filters.empty_result_suffix();
+    let why = format!("no other pattern has an embedding with {dimensions} dimensions{suffix}");
+    ensure(!results.is_empty(), why)
+}
+
+/// Converts an `f32` to the shortest JSON number that round-trips.
+fn shortest_decimal(value: f32) -> Value {
+    json!(value.to_string().parse().unwrap_or(f64::NAN))
+}
+
+pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Result<()> {
+    let words = words.join(" ");
+    // A blank query finds nothing. With a filter, the store would list the matching patterns.
+    let filter = filters.combined()?.filter(|_| !words.trim().is_empty());
+    let count = count as usize;
+    let search = |space: &Space| {
+        let searcher = Searcher::new(space.clone());
+        embed_missing(&searcher);
+        with_progress(space, || searcher.search(&words, count, filter.as_ref()))
+    };
+
+    let store = open_to_search(cli)?;
+    let selected = selected::as_shared(&store, cli)?;
+    let attached = match named_space(cli) {
+        Some(_) => Vec::new(),
+        None => selected::open_to_read(&store, cli)?,
+    };
+
+    // The results of each memory, and at the same index its name and membership if it is shared.
+    let mut lists = Vec::new();
+    let mut origins = Vec::new();
+    // A user who has only joined a shared memory has no space yet.
+    if attached.is_empty() || !shared_spaces(&store)?.is_empty() {
+        lists.push(search(&space(cli, &store)?)?);
+        origins.push(match &selected {
+            Some(memory) => Some((selected::name(memory, cli), memory.membership()?)),
+            None => None,
+        });
+    }
+    for memory in &attached {
+        let name = memory.name();
+        match search(memory.space()).and_then(|results| Ok((results, memory.membership()?))) {
+            Ok((results, membership)) => {
+                lists.push(results);
+                origins.push(Some((name, membership)));
+            }
+            Err(error) => say!("warning: cannot search the shared memory \"{name}\": {error}"),
+        }
+    }
+
+    let results = merge_results(&words, lists, count);
+    let has_shared = selected.is_some() || !attached.is_empty();
+    let rows = results.iter().map(|(index, result)| {
+        let mut row = cli.row(&result.pattern, Some(&words));
+        row["score"] = shortest_decimal(result.score);
+        row["date"] = json!(date(&result.pattern).map(|date| date.to_string()));
+        if has_shared {
+            let origin = origins[*index].as_ref();
+            row["memory"] = json!(origin.map_or(PERSONAL, |(name, _)| name));
+            row["author"] = json!(origin.map(|(_, membership)| membership.author(&result.pattern)));
+        }
+        row
+    });
+
+    let mut fields = String::from("pattern score label episode_count=episodes");
+    let mut patterns = results.iter().map(|(_, result)| &result.pattern);
+    if patterns.any(|pattern| Kind::of(pattern).is_some()) {
+        fields.push_str(" date");
+    }
+    if has_shared {
+        fields.push_str(" memory author");
+    }
+    cli.rows(&fields, rows)?;
+
+    let suffix = filters.empty_result_suffix();
+    ensure(
+        !results.is_empty(),
+        format!("no id, label or text contains any of these words: {words}{suffix}"),
+    )
+}
+
+/// Opens a store or dump. If there is none, the error says how to get a first memory.
+fn open_to_search(cli: &Cli) -> Result<Store> {
+    let first_steps = || {
+        let remember = cli.hint("remember TEXT");
+        let setup = cli.hint("setup");
+        format!(
+            "To store a first memory, run `{remember}`, or `{setup}` to connect your assistants"
+        )
+    };
+    let path = cli.store().map_err(|Failure { code, message }| {
+        let steps = first_steps();
+        Failure::new(
+            code,
+            format!("there are no memories yet ({message}). {steps}"),
+        )
+    })?;
+    source::read(path).map_err(|mut failure| {
+        if failure.code == Code::NoStore {
+            failure.message = format!("{failure}. {}", first_steps());
+        }
+        failure
+    })
+}
+
+/// Embeds what the installed model has not seen yet, with a progress bar.
+fn embed_missing(searcher: &Searcher) {
+    let mut bar = None;
+    let result = searcher.embed_missing(None, &mut |done, total| {
+        let bar = bar.get_or_insert_with(|| count_progress("embedding", total as u64));
+        bar.set_position(done as u64);
+    });
+    if let Some(bar) = bar {
+        bar.finish_and_clear();
+    }
+    if let Err(error) = result {
+        say!("searching by words only: {error}");
+    }
+}
+
+pub fn citing(episode: &str, cli: &Cli) -> Result<()> {
+    let space = space_to_read(cli)?;
+    let results = with_progress(&space, || space.query().citing(episode).ids())?;
+    cli.rows("pattern", results.iter().map(|id| json!({ "pattern": id })))?;
+    ensure(
+        !results.is_empty(),
+        format!("no pattern cites \"{episode}\""),
+    )
+}
+
+pub fn beliefs(similarity: Option<f64>, cli: &Cli) -> Result<()> {
+    let space = space_to_read(cli)?;
+    let groups = match similarity {
+        Some(similarity) => {
+            let groups = space.inspect().groups(similarity)?;
+            groups
+                .into_iter()
+                .map(|group| (group.pattern, group.members))
+                .collect()
+        }
+        None => current_groups(&space)?,
+    };
+
+    let rows = groups.iter().map(|(pattern, members)| {
+        let mut row = cli.row(pattern, None);
+        row["also"] = json!(members[1..]);
+        row
+    });
+    cli.rows(
+        "pattern=belief label episode_count=episodes confidence also",
+        rows,
+    )
+}
+
+/// Returns the beliefs of a space, each as a combined pattern and the ids of its members.
+///
+/// They are named and ordered as in [`consilience::Inspector::groups`]: the member with the most
+/// episodes represents a belief, and the belief with the most episodes comes first.
+fn current_groups(space: &Space) -> Result<Vec<(Pattern, Vec<PatternId>)>> {
+    let beliefs = space.current_beliefs()?;
+    let patterns = space.snapshot()?;
+
+    let mut groups = Vec::new();
+    for belief in beliefs.iter() {
+        let mut members: Vec<_> = belief
+            .members
+            .iter()
+            .filter_map(|id| patterns.get(id))
+            .collect();
+        members.sort_by(|a, b| by_evidence(a, b));
+        // All members may have been removed between the two reads.
+        let Some(representative) = members.first() else {
+            continue;
+        };
+
+        let mut combined = Pattern::clone(&belief.pattern);
+        combined.id.clone_from(&representative.id);
+        combined.label.clone_from(&representative.label);
+        combined.text.clone_from(&representative.text);
+        combined.other_texts.clone_from(&representative.other_texts);
+        combined.metadata.clone_from(&representative.metadata);
+        groups.push((
+            combined,
+            members.iter().map(|member| member.id.clone()).collect(),
+        ));
+    }
+    groups.sort_by(|(a, _), (b, _)| by_evidence(a, b));
+    Ok(groups)
+}
+
+/// Orders patterns by descending number of episodes, then by id.
+fn by_evidence(a: &Pattern, b: &Pattern) -> Ordering {
+    b.episodes
+        .len()
+        .cmp(&a.episodes.len())
+        .then_with(|| a.id.cmp(&b.id))
+}
+
+pub fn conflicts(cli: &Cli) -> Result<()> {
+    let space = space_to_read(cli)?;
+    let mut rows = Vec::new();
+    for conflict in space.inspect().conflicts()? {
+        let Conflict::Descriptions(id) = conflict else {
+            continue;
+        };
+        let pattern = space
+            .get(&id)?
+            .filter(|pattern| !pattern.other_texts.is_empty());
+        let texts = pattern
+            .iter()
+            .flat_map(|pattern| pattern.text.iter().chain(&pattern.other_texts));
+        let texts: Vec<&str> = texts.map(AsRef::as_ref).collect();
+        let problem = if texts.is_empty() {
+            "nodes set different embeddings or metadata; resolve with `observe`".into()
+        } else {
+            let starts = texts
+                .iter()
+                .map(|text| format!("\"{}\"", preview(text)))
+                .join(" or ");
+            format!("nodes set different texts; choose one with `observe --text`: {starts}")
+        };
+        rows.push(json!({
+            "conflict": "descriptions",
+            "patterns": [id],
+            "problem": problem,
+            "texts": texts,
+        }));
+    }
+    if rows.is_empty() {
+        say!("no conflicts");
+    }
+    cli.rows("patterns problem", rows)
+}
+
+#[derive(clap::Args)]
+pub struct History {
+    /// The pattern id or an id prefix
+    pattern: String,
+    /// Also show partial changes: those that are no longer in the log, or that arrived as part of a
+    /// whole pattern
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    since: Since,
+    #[command(flatten)]
+    exact: Exact,
+    #[command(flatten)]
+    belief: WholeBelief,
+}
+
+pub fn history(options: &History, cli: &Cli) -> Result<()> {
+    let store = source::read(cli.store()?)?;
+    let space = space(cli, &store)?;
+    let ids = options.belief.all(&space, vec![options.pattern.clone()])?;
+    for (number, pattern) in ids.iter().enumerate() {
+        if !cli.json && ids.len() > 1 {
+            let line = if number > 0 { "\n" } else { "" };
+            writeln!(Stdout, "{line}{}:", printable(pattern))?;
+        }
+        history_of(pattern, options, &store, &space, cli)?;
+    }
+    Ok(())
+}
+
+fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &Cli) -> Result<()> {
+    let mut changes = all_changes(space, id)?;
+    if changes.is_empty() {
+        // Removed patterns also have a history, so resolve the id only if the literal one has none.
+        changes = all_changes(space, &options.exact.find(space, id)?)?;
+    }
+
+    let own_replica = store.status()?.replica;
+    let names = default_if_offline(store.cluster().replicas())?;
+
+    let partial = changes.iter().filter(|change| change.is_partial).count();
+    let is_all = options.all || partial == changes.len();
+    let left_out = if is_all { 0 } else { partial };
+    let rows = changes.iter().enumerate().skip(left_out);
+    let rows = rows.filter(|(_, change)| options.since.includes(change.at));
+    let rows = rows.map(|(index, change)| {
+        let concurrent = change.concurrent.iter().map(|index| index + 1 - left_out);
+        let mut row = json!({
+            "pattern": id,
+            "number": index + 1 - left_out,
+            "time": change.at.and_then(time::timestamp),
+            "replica": change.replica,
+            "node": change.replica.as_ref().and_then(|replica| names.get(replica)),
+            "episodes": change.episodes,
+            "removed": change.removed,
+            "confidence": change.confidence.map(rounded),
+            "label": change.label,
+            "concurrent_with": concurrent.collect::<Vec<_>>(),
+            "partial": change.is_partial,
+            "complete": partial == 0,
+            "text": change.text,
+        });
+        if !cli.json {
+            row["change"] = json!(describe(change));
+            if change.replica.as_ref() == Some(&own_replica) {
+                row["replica"] = json!("this node");
+            } else if !row["node"].is_null() {
+                row["replica"] = row["node"].clone();
+            }
+        }
+        row
+    });
+
+    cli.rows("number=# time replica=node change concurrent_with", rows)?;
+    if !cli.json {
+        print_earlier_texts(&changes, options, cli)?;
+    }
+    if partial > 0 {
+        let why = "the history is incomplete: some changes are no longer in the log, or arrived as part of a whole pattern";
+        let hint = if is_all {
+            ""
+        } else {
+            ". `history --all` shows what remains of them"
+        };
+        say!("{why}{hint}");
+    }
+    Ok(())
+}
+
+/// Prints the texts that later changes replaced, in full. The table shows only a preview.
+fn print_earlier_texts(changes: &[PastChange], options: &History, cli: &Cli) -> Result<()> {
+    let latest = changes.iter().rev().find_map(|change| change.text.as_ref());
+    let mut seen: BTreeSet<&str> = latest.iter().map(|text| text.as_str()).collect();
+    for change in changes
+        .iter()
+        .filter(|change| options.since.includes(change.at))
+    {
+        if let Some(text) = change
+            .text
+            .as_ref()
+            .filter(|text| seen.insert(text.as_str()))
+        {
+            writeln!(Stdout)?;
+            cli.block("earlier_text", &json!({ "earlier_text": text }))?;
+        }
+    }
+    Ok(())
+}
+
+/// Summarizes a change in one line.
+fn describe(change: &PastChange) -> String {
+    let list = |what: &str, episodes: &BTreeSet<EpisodeId>| match episodes.len() {
+        0 => None,
+        1..=3 => Some(format!("{what} {}", episodes.iter().join(", "))),
+        count => Some(format!("{what} {count} episodes")),
+    };
+    let parts = [
+        list("cites", &change.episodes),
+        list("removes", &change.removed),
+        change
+            .confidence
+            .map(|confidence| format!("confidence {confidence:.3}")),
+        change
+            .label
+            .as_ref()
+            .map(|label| format!("label \"{label}\"")),
+        change.has_embedding.then(|| "embedding".into()),
+        change
+            .text
+            .as_ref()
+            .map(|text| format!("text \"{}\"", preview(text.as_ref()))),
+    ];
+    let parts = parts.into_iter().flatten().join("; ");
+    match (change.is_partial, parts.is_empty()) {
+        (true, true) => "partial: no details remain".into(),
+        (true, false) => format!("partial: {parts}"),
+        (false, true) => "removes older changes".into(),
+        (false, false) => parts,
+    }
+}
+
+pub fn watch(after: Option<Cursor>, since: Since, cli: &Cli) -> Result<()> {
+    let space = space(cli, &open_to_watch(cli)?)?;
+    let start = after.map_or_else(|| space.cursor(), Ok)?;
+    if since.is_set() {
+        let earlier = space
+            .iter()
+            .filter_ok(|pattern| since.includes(pattern.last_observed()));
+        let mut earlier: Vec<Pattern> = earlier.try_collect()?;
+        earlier.sort_by_key(Pattern::last_observed);
+        for pattern in earlier {
+            print_change(cli, updated(&pattern), Some(start))?;
+        }
+    }
+
+    let mut watch = space.watch(Some(start));
+    loop {
+        let change = match watch.next_within(Duration::from_hours(1))? {
+            None => continue,
+            Some(Change::Updated(pattern)) => updated(&pattern),
+            Some(Change::Removed(id)) => json!({ "change": "removed", "pattern": id }),
+            Some(_) => json!({ "change": "reset" }),
+        };
+        print_change(cli, change, watch.cursor())?;
+    }
+}
+
+fn updated(pattern: &Pattern) -> Value {
+    json!({ "change": "updated", "pattern": pattern.id, "episodes": pattern.episodes.len() })
+}
+
+fn print_change(cli: &Cli, mut change: Value, cursor: Option<Cursor>) -> Result<()> {
+    change["cursor"] = json!(cursor.map(|cursor| cursor.to_string()));
+    let [kind, pattern] = ["change", "pattern"].map(|field| change[field].as_str());
+    let pattern = printable(pattern.unwrap_or("(all patterns follow)"));
+    cli.line(&change, format!("{:8} {pattern}", kind.unwrap_or_default()))
+}

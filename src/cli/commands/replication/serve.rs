@@ -1,0 +1,321 @@
+//! `consilience serve`: a long-running node.
+//!
+//! Opens the store, starts the network and the optional HTTP server, port mapping and shared-folder
+//! sync, then reports peer state changes until a signal arrives.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, IsTerminal, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::time::Duration;
+
+use consilience::exchange::{Background, Exchanger};
+use consilience::{
+    Config, Error, ErrorKind, PeerState, PeerStatus, PlacementState, SpaceName, Store,
+};
+use consilience_memory::semantic::embed_in_background;
+use consilience_memory::support::store::{default_if, default_if_offline, shared_spaces};
+use consilience_memory::support::system::host_name;
+use consilience_memory::web::Server;
+use itertools::Itertools;
+use serde_json::json;
+
+use crate::commands::team::nodes;
+use crate::failure::Result;
+use crate::node::mcp_http;
+use crate::node::scope::{Filter, Overrides, Selection};
+use crate::options::{Cli, ClusterKey, Monitoring};
+use crate::router::open_port;
+use crate::stores::shared;
+use crate::stores::source::{OTHER_PROCESS_TIMEOUT, retry};
+use crate::ui::output::Stdout;
+use crate::ui::signals::on_termination;
+use crate::ui::terminal::say;
+use crate::ui::{ignored_options, indexing};
+
+#[derive(clap::Args)]
+pub struct Serve {
+    /// Listen on this address, for example /ip4/0.0.0.0/tcp/4747 [default: all interfaces, port
+    /// 4747 or the next free one]
+    #[arg(long, value_name = "ADDRESS")]
+    listen: Vec<String>,
+    /// Connect to this peer, in addition to those that the store remembers
+    #[arg(long, value_name = "ADDRESS")]
+    peer: Vec<String>,
+    #[command(flatten)]
+    key: ClusterKey,
+    #[command(flatten)]
+    selection: Selection,
+    /// The display name of this node [default: the host name]
+    #[arg(long)]
+    name: Option<String>,
+    /// The location of this node, for example a data centre or a home network. In a large cluster,
+    /// most traffic stays within a zone. The setting is saved in the store
+    #[arg(long)]
+    zone: Option<String>,
+    /// Disable peer discovery on the local network
+    #[arg(long)]
+    no_mdns: bool,
+    /// Open a port on the router with UPnP, so that machines on other networks can reach this node.
+    /// Without the cluster key, they can do nothing but connect
+    #[arg(long)]
+    router: bool,
+    /// Also sync through this shared folder, for machines that are never online at the same time
+    /// (see `exchange`). A folder carries every space, or the one in --space
+    #[arg(long, value_name = "FOLDER", conflicts_with_all = ["replicate", "no_spaces"])]
+    exchange: Option<PathBuf>,
+    #[arg(long, hide = true)]
+    no_gossip: bool,
+    #[command(flatten)]
+    monitoring: Monitoring,
+}
+
+impl Serve {
+    /// The spaces to replicate. Fails if the options contradict each other or name an invalid
+    /// space.
+    pub fn filter(&self, cli: &Cli) -> Result<Filter> {
+        self.selection.filter(cli)
+    }
+
+    /// Warns about the network options, which only the process that has the store open can apply.
+    fn warn_about_network_options(&self, cli: &Cli) {
+        let has_folder = self.exchange.is_some();
+        let options = [
+            ("cluster_key", self.key.cluster_key.is_some() && !has_folder),
+            ("listen", !self.listen.is_empty()),
+            ("peer", !self.peer.is_empty()),
+            ("zone", self.zone.is_some()),
+            ("no_mdns", self.no_mdns),
+            ("no_gossip", self.no_gossip),
+        ];
+        let typed = options
+            .into_iter()
+            .filter_map(|(id, is_typed)| is_typed.then_some(id));
+        let selection = self.selection.option_id(cli).filter(|_| !has_folder);
+        let typed = selection.into_iter().chain(typed);
+        ignored_options::warn_about(typed, "the other process keeps its own network settings");
+    }
+}
+
+pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
+    let filter = options.filter(cli)?;
+    let (signal, signals) = channel();
+    // Sending fails if the command is already ending.
+    on_termination(move || signal.send(()).unwrap_or_default())?;
+
+    let folder = cli.store()?;
+    let store = match retry(OTHER_PROCESS_TIMEOUT, ErrorKind::Locked, || {
+        Store::open(folder)
+    }) {
+        Err(failure) if options.monitoring.http.is_some() => {
+            let store = Store::options()
+                .attached()
+                .open(folder)
+                .map_err(|_| failure)?;
+            say!("another process has the store open, so this one only serves HTTP");
+            options.warn_about_network_options(cli);
+            store
+        }
+        store => store?,
+    };
+
+    let name = options.name.unwrap_or_else(host_name);
+    let key = options.key.cluster_key;
+    let shared_settings = nodes::Settings {
+        name: name.clone(),
+        listen: options.listen.clone(),
+        is_online: true,
+        mdns: !options.no_mdns,
+        router: options.router,
+        exchange: options.exchange.clone().filter(|_| cli.space.is_none()),
+    };
+    if !store.is_attached() {
+        store.cluster().connect(Config {
+            name: name.clone(),
+            listen: options.listen,
+            peers: options.peer,
+            cluster_key: key.clone(),
+            mdns: !options.no_mdns,
+            spaces: filter.to_config(),
+            no_gossip: options.no_gossip,
+        })?;
+        if let Some(zone) = options.zone {
+            store.cluster().set_zone(zone)?;
+        }
+        report_overrides(&store, &filter, cli)?;
+    }
+
+    // Declared after the store, so these services stop before it is closed.
+    let memories = shared::covered(&store, cli)?.map(Arc::new);
+    let _nodes = nodes::start(&store, memories.clone(), shared_settings)?;
+    let mcp = mcp_http::opener(&store, memories.clone(), cli);
+    let http = options
+        .monitoring
+        .start(&store, folder, &name, memories, mcp)?;
+    let _port = options
+        .router
+        .then(|| open_port(&store, folder))
+        .transpose()?;
+    let _exchange = start_folder_sync(&store, options.exchange, key.as_deref(), cli)?;
+    let _embedder = embed_in_background(&store);
+    indexing::start_in_background(&store);
+
+    print_ready(&store, http.as_ref(), cli)?;
+    let is_limited = matches!(filter, Filter::Only(_)) && !store.is_attached();
+    let unsynced = is_limited.then(|| UnsyncedSpaces::new(options.selection.serve_arguments(cli)));
+    watch(&store, &signals, unsynced, cli)
+}
+
+/// Tells the user where earlier `placement` commands override the options of this node.
+fn report_overrides(store: &Store, filter: &Filter, cli: &Cli) -> Result<()> {
+    let mut added = Vec::new();
+    let mut excluded = Vec::new();
+    for placement in default_if_offline(store.cluster().placement())? {
+        let is_replicated = placement.state == PlacementState::Replicated;
+        match (filter.includes(&placement.space), is_replicated) {
+            (false, true) => added.push(placement.space),
+            (true, false) => excluded.push(placement.space),
+            _ => {}
+        }
+    }
+
+    if !added.is_empty() {
+        let added = added.iter().join(", ");
+        say!("replicating the spaces from `placement add`: {added}");
+    }
+    if !excluded.is_empty() {
+        let excluded = excluded.iter().join(", ");
+        let add = cli.hint("placement add SPACE");
+        say!("paused or dropped, and not replicated until you run `{add}`: {excluded}");
+    }
+    Ok(())
+}
+
+/// Starts background sync through a shared folder, if one is given. Dropping the result stops it.
+pub fn start_folder_sync(
+    store: &Store,
+    folder: Option<PathBuf>,
+    key: Option<&Path>,
+    cli: &Cli,
+) -> Result<Option<Background>, Error> {
+    let Some(folder) = folder else {
+        return Ok(None);
+    };
+    let exchanger = Exchanger::new(store, &folder, key, cli.space.clone())?;
+    exchanger.start(|problem| say!("{problem}")).map(Some)
+}
+
+/// Prints the addresses at which the store is served. Scripts wait for this line as a readiness
+/// signal.
+fn print_ready(store: &Store, http: Option<&Server>, cli: &Cli) -> Result<()> {
+    let folder = cli.store()?;
+    // If another process has the store open, it may not have started the network.
+    let ready = json!({
+        "peer_id": default_if(ErrorKind::NotConnected, store.cluster().peer_id().map(Some))?,
+        "listen": default_if(ErrorKind::NotConnected, store.cluster().addresses())?,
+        "store": folder,
+        "control": folder.join("control.sock"),
+        "http": http.map(Server::url),
+    });
+    if cli.json || !io::stdout().is_terminal() {
+        return cli.line(&ready, &ready);
+    }
+
+    let address = ready["listen"][0].as_str().unwrap_or("-");
+    let folder = folder.display();
+    writeln!(Stdout, "serving {folder} at {address}")?;
+    writeln!(
+        Stdout,
+        "to add a machine: consilience --store {folder} invite"
+    )?;
+    if let Some(server) = http {
+        writeln!(Stdout, "cluster status: {}", server.url())?;
+        writeln!(Stdout, "view and edit memories: {}", server.memories_url())?;
+        if let Some(instructions) = mcp_http::instructions(server) {
+            writeln!(Stdout, "{instructions}")?;
+        }
+    }
+    Ok(())
+}
+
+/// Reports peer state changes and unsynced spaces until a signal arrives or the store fails.
+fn watch(
+    store: &Store,
+    signals: &Receiver<()>,
+    mut unsynced: Option<UnsyncedSpaces>,
+    cli: &Cli,
+) -> Result<()> {
+    let mut last_states = BTreeMap::new();
+    while signals.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout) {
+        // Either call doubles as a liveness check: it fails if the network or writer thread has
+        // exited. A timeout is tolerated, because a slow disk can delay the reply.
+        let is_interactive = io::stderr().is_terminal();
+        let peers = if is_interactive {
+            store.cluster().peers()
+        } else {
+            store.cluster().peer_id().map(|_| Vec::new())
+        };
+        match default_if(ErrorKind::NotConnected, peers) {
+            Err(error) if error.kind() == ErrorKind::Timeout => {}
+            peers => print_changes(&peers?, &mut last_states),
+        }
+
+        if let Some(unsynced) = &mut unsynced {
+            unsynced.report(store, cli)?;
+        }
+    }
+    Ok(())
+}
+
+/// Reports, once each, the spaces that the options of a node keep from being replicated.
+struct UnsyncedSpaces {
+    /// The arguments that limit the node.
+    arguments: String,
+    /// The spaces that were unsynced at the previous check. `placement add` creates a space just
+    /// before it replicates it, so a space is reported only when two checks in a row find it.
+    previous: BTreeSet<SpaceName>,
+    reported: BTreeSet<SpaceName>,
+}
+
+impl UnsyncedSpaces {
+    fn new(arguments: String) -> Self {
+        Self {
+            arguments,
+            previous: BTreeSet::new(),
+            reported: BTreeSet::new(),
+        }
+    }
+
+    fn report(&mut self, store: &Store, cli: &Cli) -> Result<()> {
+        let Some(replicated) = default_if_offline(store.cluster().space_filter())? else {
+            return Ok(());
+        };
+        let mut unsynced = BTreeSet::from_iter(shared_spaces(store)?);
+        for space in replicated.iter().chain(&self.reported) {
+            unsynced.remove(space);
+        }
+
+        for space in unsynced.intersection(&self.previous) {
+            self.reported.insert(space.clone());
+            if !Overrides::read(store, cli)?.paused.contains(space) {
+                let why = format!("`{}` does not include it", self.arguments);
+                let add = cli.hint("placement add SPACE");
+                say!("the space \"{space}\" is not replicated: {why}. To share it, run `{add}`");
+            }
+        }
+        self.previous = unsynced;
+        Ok(())
+    }
+}
+
+/// Prints a line for each peer whose state differs from its entry in `last_states`.
+fn print_changes(peers: &[PeerStatus], last_states: &mut BTreeMap<String, String>) {
+    for peer in peers.iter().filter(|peer| !peer.through_others) {
+        let state = peer.state.to_string();
+        if peer.state != PeerState::Connecting && last_states.get(&peer.id) != Some(&state) {
+            say!("{peer}: {state}");
+            last_states.insert(peer.id.clone(), state);
+        }
+    }
+}

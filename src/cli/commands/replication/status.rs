@@ -1,0 +1,237 @@
+//! The `status` and `peers` commands.
+
+use std::collections::BTreeMap;
+use std::io::Write;
+
+use consilience::{
+    Decision, ErrorKind, PeerId, PeerState, PeerStatus, PlacementState, SpacePlacement,
+    SpaceStatus, Store,
+};
+use consilience_memory::support::store::{default_if, default_if_offline};
+use consilience_memory::support::text::bytes;
+use serde_json::{Value, json};
+
+use crate::commands::team;
+use crate::failure::Result;
+use crate::options::Cli;
+use crate::stores::source::{Source, is_emptied, open, report_local_spaces};
+use crate::ui::output::Stdout;
+use crate::ui::terminal::say;
+
+pub fn status(source: &Source, cli: &Cli) -> Result<()> {
+    let store = source.open(cli)?;
+    let mut status = store.status()?;
+    let peers_result = default_if(ErrorKind::NotConnected, store.cluster().peers().map(Some));
+    let peers = default_if_offline(peers_result.clone())?;
+    if let Err(error) = &peers_result {
+        say!("cannot show the peers: {error}");
+    }
+    let revoked_id = if peers.is_some() {
+        own_id_if_revoked(&store)?
+    } else {
+        None
+    };
+
+    let placements = if peers.is_some() {
+        default_if_offline(store.cluster().placement())?
+    } else {
+        Vec::new()
+    };
+    let placements: BTreeMap<_, _> = placements
+        .iter()
+        .map(|placement| (&placement.space, placement))
+        .collect();
+    let row = |space: &SpaceStatus| space_row(space, placements.get(&space.name).copied(), cli);
+    let shared = team::status::read(&store, status.folder.as_deref(), cli);
+
+    if cli.json {
+        let status = json!({
+            "store": status.folder,
+            "replica": status.replica,
+            "read_only": status.is_read_only,
+            "log_bytes": status.log_bytes,
+            "write_failure": status.write_failure,
+            "connected": peers.is_some(),
+            "revoked": revoked_id.is_some(),
+            "spaces": status.spaces.iter().map(row).collect::<Value>(),
+            "peers": peers.iter().flatten().map(peer_row).collect::<Value>(),
+            "shared_memories": shared.iter().map(team::status::Report::to_json).collect::<Value>(),
+        });
+        return cli.line(&status, "");
+    }
+
+    if let Some(folder) = &status.folder {
+        let access = if status.is_read_only {
+            ", read-only"
+        } else {
+            ""
+        };
+        writeln!(
+            Stdout,
+            "store {}, {}{access}\n",
+            folder.display(),
+            bytes(status.log_bytes)
+        )?;
+    }
+    if let Some(failure) = status.write_failure {
+        say!("the last write failed: {failure}");
+    }
+
+    status.spaces.retain(|space| !is_emptied(space));
+    // Scripts may select columns by position, so the optional one comes last.
+    let fields = if placements.is_empty() {
+        "space patterns lost root"
+    } else {
+        "space patterns lost root replicas"
+    };
+    cli.rows(fields, status.spaces.iter().map(row))?;
+    report_local_spaces(&store)?;
+    if status.spaces.is_empty() {
+        writeln!(Stdout, "no patterns yet: `consilience observe` adds one")?;
+    }
+
+    writeln!(Stdout)?;
+    match peers {
+        Some(peers) if !peers.is_empty() => show_peers(peers, cli)?,
+        // A dump has no directory and cannot be served.
+        _ if status.folder.is_none() || peers_result.is_err() => {}
+        _ => writeln!(Stdout, "{}", why_no_peers(peers.is_some(), &store))?,
+    }
+    if let Some(id) = revoked_id {
+        let hint = format!("run `consilience admit {id}` on one of them");
+        say!("this node has been revoked, so its peers refuse it: {hint}");
+    }
+    team::status::print(&shared, cli)
+}
+
+/// Returns this node's peer id if it knows that it has been revoked.
+fn own_id_if_revoked(store: &Store) -> Result<Option<PeerId>> {
+    let own_id = default_if_offline(store.cluster().peer_id().map(Some))?;
+    let decisions = default_if_offline(store.cluster().decisions())?;
+    Ok(own_id.filter(|id| decisions.contains(&(id.clone(), Decision::Revoked))))
+}
+
+fn why_no_peers(is_connected: bool, store: &Store) -> &'static str {
+    match (is_connected, store.is_attached()) {
+        (true, _) => "no peers yet: `consilience invite` prints a ticket for another machine",
+        (_, true) => "not connected: the process that has the store open does not sync it",
+        _ => "not connected: `consilience serve` keeps the store in sync with its peers",
+    }
+}
+
+/// `placement` is `None` for a local space, and if no node reports it.
+fn space_row(space: &SpaceStatus, placement: Option<&SpacePlacement>, cli: &Cli) -> Value {
+    let state = placement.map(|placement| placement.state);
+    let replicas = if cli.json {
+        json!(placement.map(|placement| placement.replicas))
+    } else {
+        json!(placement.map(describe_replicas))
+    };
+    json!({
+        "space": space.name,
+        "patterns": space.patterns,
+        "events": space.events,
+        "lost": space.lost,
+        "forks": space.forks,
+        "replicated": !space.name.is_local() && state != Some(PlacementState::NotReplicated),
+        "root": space.root.to_string(),
+        "placement": state.map(|state| state.to_string()),
+        "replicas": replicas,
+        "unreachable_replicas": placement.map(|placement| placement.unreachable),
+    })
+}
+
+/// Formats the number of replicas for the table, for example `2 (+1 unreachable)`.
+fn describe_replicas(placement: &SpacePlacement) -> String {
+    let mut notes = Vec::new();
+    if placement.unreachable > 0 {
+        notes.push(format!("+{} unreachable", placement.unreachable));
+    }
+    if placement.state != PlacementState::Replicated {
+        notes.push(format!("{} here", placement.state));
+    }
+
+    if notes.is_empty() {
+        placement.replicas.to_string()
+    } else {
+        format!("{} ({})", placement.replicas, notes.join(", "))
+    }
+}
+
+pub fn peers(cli: &Cli) -> Result<()> {
+    show_peers(open(cli)?.cluster().peers()?, cli)
+}
+
+/// Converts a peer's status to JSON.
+fn peer_row(peer: &PeerStatus) -> Value {
+    serde_json::from_str(&peer.to_json()).expect("`to_json` returns valid JSON")
+}
+
+fn show_peers(mut peers: Vec<PeerStatus>, cli: &Cli) -> Result<()> {
+    peers.sort_by(|a, b| a.name.cmp(&b.name));
+    if cli.json {
+        return cli.rows("", peers.iter().map(peer_row));
+    }
+
+    // A node that cannot be dialed may still sync through a connected peer. Heartbeats that confirm
+    // this can take a minute to arrive.
+    let has_relay = peers.iter().any(|peer| {
+        !peer.through_others && matches!(peer.state, PeerState::InSync | PeerState::Behind { .. })
+    });
+    let may_be_relayed =
+        |peer: &PeerStatus| has_relay && peer.state == PeerState::Unreachable { since: None };
+    let rows = peers.iter().map(|peer| {
+        let state = if may_be_relayed(peer) {
+            "never reached directly".into()
+        } else {
+            state(peer)
+        };
+        json!({
+            "peer": peer.to_string(),
+            "zone": peer.zone,
+            "state": state,
+            "address": peer.address,
+            "sent": bytes(peer.traffic.sent),
+            "received": bytes(peer.traffic.received),
+        })
+    });
+    let zone = if peers.iter().any(|peer| !peer.zone.is_empty()) {
+        " zone"
+    } else {
+        ""
+    };
+    cli.rows(&format!("peer{zone} state address sent received"), rows)?;
+
+    for peer in &peers {
+        if let Some(failure) = &peer.failure {
+            say!("{peer}: {failure}");
+        }
+    }
+    if peers.iter().any(may_be_relayed) {
+        say!(
+            "a direct connection is not required: two nodes can also sync through a third that both can reach"
+        );
+    }
+    Ok(())
+}
+
+/// Formats the state of a peer for the table.
+fn state(peer: &PeerStatus) -> String {
+    let state = match peer.state {
+        PeerState::Behind { events: 1 } => "behind by 1 event".into(),
+        PeerState::Behind { events } => format!("behind by {events} events"),
+        PeerState::Unreachable { since: Some(since) } => {
+            format!(
+                "unreachable for {} s",
+                since.elapsed().unwrap_or_default().as_secs()
+            )
+        }
+        // Nodes that replicate different sets of spaces cannot be compared.
+        PeerState::Connecting if peer.through_others => "alive".into(),
+        state => state.to_string(),
+    };
+    match team::status::relayed_seconds(peer) {
+        Some(seconds) => format!("{state} {seconds} s ago"),
+        None => state,
+    }
+}

@@ -1,0 +1,111 @@
+//! Attaches a shared memory with a ticket, for `join` and `setup --join`.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use consilience::{Error, ErrorKind, Joined, Store, Ticket};
+use consilience_memory::sharing::{SharedMemories, SharedMemory, check_member_name};
+use itertools::Itertools;
+use serde_json::json;
+
+use super::{machines, node};
+use crate::failure::{Code, Result};
+use crate::options::Cli;
+use crate::stores::source::{open, open_or_create};
+use crate::ui::terminal::say;
+
+/// How long to wait for the initial sync, and for the node's own attempts to connect.
+const TIMEOUT: Duration = Duration::from_mins(1);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Describes the user's other machines, which get the key too. Does not create the store.
+pub fn describe_machines(cli: &Cli) -> Result<Option<String>> {
+    match open(cli) {
+        Ok(store) => machines::describe(&store, cli.store()?),
+        Err(failure) if failure.code == Code::NoStore => Ok(None),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Lists the user's machines, asks for confirmation, and attaches the memory.
+pub fn confirm_and_join(ticket: &Ticket, member: Option<&str>, yes: bool, cli: &Cli) -> Result<()> {
+    // Validate first, so that invalid input does not create a store.
+    member.map_or(Ok(()), check_member_name)?;
+    let personal = open_or_create(cli)?;
+    machines::confirm(&personal, cli.store()?, yes)?;
+    join(&personal, ticket, member, cli)
+}
+
+/// Attaches the memory, or merges a new key into it, and syncs with the node that created the
+/// ticket. The memory stays attached if that node is offline.
+///
+/// The caller must have shown [`describe_machines`] to the user.
+pub fn join(personal: &Store, ticket: &Ticket, member: Option<&str>, cli: &Cli) -> Result<()> {
+    let memories = SharedMemories::new(personal, cli.store()?);
+    let memory = memories.attach(ticket, member)?;
+    let memory = node::connect(&memories, personal, memory.id())?;
+
+    let joined = dial(&memory, ticket);
+    let row = json!({
+        "memory": memory.name(),
+        "peer_id": joined.as_ref().ok().map(|joined| &joined.peer),
+        "address": joined.as_ref().ok().map(|joined| &joined.address),
+    });
+    let fields = match joined {
+        Ok(_) => "memory peer_id=connected_to address=at",
+        Err(_) => "memory",
+    };
+    cli.block(fields, &row)?;
+    explain_keys(&memory, ticket, cli)?;
+
+    match joined.and_then(|_| memory.store().cluster().wait(TIMEOUT)) {
+        Ok(()) => {
+            let membership = memory.membership()?;
+            let members = membership.list().iter().filter(|member| !member.is_removed);
+            say!("members: {}", members.map(|member| &member.name).join(", "));
+        }
+        Err(error) => say!(
+            "the memory is attached, but not synced yet: {error}\nIt syncs as soon as a member \
+             with the same key is reachable. If the key has been replaced, ask for a new ticket"
+        ),
+    }
+    say!("nothing was uploaded from your personal memory");
+    node::explain_if_not_served(&memory, personal, cli);
+    Ok(())
+}
+
+/// Connects to the issuer of the ticket. A running node may be trying that already.
+fn dial(memory: &SharedMemory, ticket: &Ticket) -> Result<Joined, Error> {
+    let start = Instant::now();
+    loop {
+        match memory.store().cluster().join(ticket) {
+            Err(error) if error.kind() == ErrorKind::Busy && start.elapsed() < TIMEOUT => {
+                sleep(RETRY_INTERVAL);
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Prints the removed members, and advice if the ticket is missing a rotation that this node knows.
+fn explain_keys(memory: &SharedMemory, ticket: &Ticket, cli: &Cli) -> Result<()> {
+    let excluded = memory.excluded()?;
+    if !excluded.is_empty() {
+        let names = excluded.iter().join(", ");
+        say!("removed, and not to be given a ticket by mistake: {names}");
+    }
+
+    let key = memory.key()?;
+    if ticket
+        .shared_key()
+        .is_some_and(|given| !given.includes(&key))
+    {
+        let share = cli.hint_for_store(&format!("share {}", memory.name()));
+        say!(
+            "the ticket is older than your key, or two members replaced the key at the same time. \
+             Nothing was undone. To sync with its sender, send them the ticket from `{share}`, \
+             unless they have been removed"
+        );
+    }
+    Ok(())
+}

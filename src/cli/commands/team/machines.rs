@@ -1,0 +1,57 @@
+//! Lists the user's own machines before they receive the key of a shared memory.
+
+use std::fs;
+use std::path::Path;
+
+use consilience::Store;
+use consilience_memory::support::store::default_if_offline;
+use itertools::Itertools;
+use serde_json::Value;
+
+use crate::failure::{Result, ensure};
+use crate::ui::terminal::{Streams, confirm_if_interactive, say};
+
+/// Says which other machines get the key, and fails if the user declines.
+pub fn confirm(personal: &Store, directory: &Path, is_confirmed: bool) -> Result<()> {
+    let Some(machines) = describe(personal, directory)? else {
+        return Ok(());
+    };
+    say!("{machines}");
+    ensure(
+        is_confirmed || confirm_if_interactive("Continue?", Streams::StdinAndStderr)?,
+        "nothing was changed",
+    )
+}
+
+/// Describes the other machines of the personal cluster, or returns `None` if there are none.
+pub fn describe(personal: &Store, directory: &Path) -> Result<Option<String>> {
+    let running = default_if_offline(personal.cluster().peers().map(Some))?;
+    let names = match running {
+        Some(peers) => peers.iter().map(ToString::to_string).collect(),
+        None => saved_peers(directory),
+    };
+
+    let start = "every machine of your personal cluster gets the key of this memory";
+    Ok(if !names.is_empty() {
+        Some(format!("{start}: {}", names.iter().sorted().join(", ")))
+    } else if directory.join("cluster.key").exists() {
+        Some(format!(
+            "{start}. None is known, but machines that sync only through a shared folder are not \
+             listed"
+        ))
+    } else {
+        None
+    })
+}
+
+/// Reads the peers from the node's state file, because starting a node would already sync.
+fn saved_peers(directory: &Path) -> Vec<String> {
+    let bytes = fs::read(directory.join("peers.json")).unwrap_or_default();
+    let saved: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+    let name = |peer: &Value| {
+        let name = peer["name"].as_str().filter(|name| !name.is_empty());
+        name.or(peer["id"].as_str()).map(Into::into)
+    };
+    let peers = saved["peers"].as_array().into_iter().flatten();
+    peers.filter_map(name).collect()
+}

@@ -1,0 +1,359 @@
+//! Runs the nodes of all shared memories inside a long-running command.
+//!
+//! A supervisor thread polls the list of attached memories. It opens new ones, closes detached ones
+//! and applies new keys. Of several processes, the one that has a memory's store open connects it.
+//! A memory that fails is reported once and tried again, and does not affect the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Weak};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use consilience::exchange::{Background, Exchanger};
+use consilience::{Config, PeerState, Store, Ticket};
+use consilience_memory::semantic::{BackgroundEmbedder, embed_in_background};
+use consilience_memory::sharing::{SharedMemories, SharedMemory};
+use consilience_memory::support::system::host_name;
+
+use crate::failure::Result;
+use crate::node::ticket;
+use crate::router::{OpenPort, open_port};
+use crate::ui::terminal::say;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a node updates its entry in the membership and its address in the user's list.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// The upper limit of the exponential backoff between attempts to reach the contacts.
+const DIAL_INTERVAL_MAX: Duration = Duration::from_mins(1);
+
+/// How long the process that has the personal store open gets to start a new memory, before other
+/// processes do. Its network settings are the ones that the user expects.
+const OWNER_HEAD_START: Duration = Duration::from_secs(4);
+/// Longer than a final exchange, and bounded because another process may have stopped responding.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The settings of the personal node that also apply to those of the shared memories.
+pub struct Settings {
+    pub name: String,
+    /// The addresses of the personal node. Only their IP addresses are used.
+    pub listen: Vec<String>,
+    /// If `false`, memories are opened and closed, but not connected.
+    pub is_online: bool,
+    pub mdns: bool,
+    pub router: bool,
+    pub exchange: Option<PathBuf>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            name: host_name(),
+            listen: Vec::new(),
+            is_online: true,
+            mdns: true,
+            router: false,
+            exchange: None,
+        }
+    }
+}
+
+impl Settings {
+    fn config(&self) -> Config {
+        let with_any_port = |address: &String| {
+            let ip = address.split_once("/tcp/").map_or(&**address, |(ip, _)| ip);
+            format!("{ip}/tcp/0")
+        };
+        let listen: BTreeSet<String> = self.listen.iter().map(with_any_port).collect();
+        Config {
+            name: self.name.clone(),
+            listen: listen.into_iter().collect(),
+            mdns: self.mdns,
+            ..Config::default()
+        }
+    }
+}
+
+/// The supervisor thread. Dropping this runs a final exchange and closes the shared memories.
+pub struct Nodes(Option<(Sender<()>, JoinHandle<()>)>);
+
+/// Starts the supervisor. Without `memories`, as with `--memory`, there is nothing to run.
+pub fn start(
+    personal: &Store,
+    memories: Option<Arc<SharedMemories>>,
+    settings: Settings,
+) -> Result<Nodes> {
+    let Some(memories) = memories else {
+        return Ok(Nodes(None));
+    };
+    let supervisor = Supervisor {
+        personal: personal.clone(),
+        memories,
+        settings,
+        nodes: BTreeMap::new(),
+        first_seen: BTreeMap::new(),
+    };
+    let (stop, stopped) = channel();
+    let thread = thread::Builder::new()
+        .name("consilience-shared".into())
+        .spawn(move || supervisor.run(&stopped))?;
+    Ok(Nodes(Some((stop, thread))))
+}
+
+impl Drop for Nodes {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.0.take() {
+            drop(stop);
+            let start = Instant::now();
+            while !thread.is_finished() && start.elapsed() < SHUTDOWN_TIMEOUT {
+                thread::sleep(Duration::from_millis(1));
+            }
+        }
+    }
+}
+
+struct Supervisor {
+    personal: Store,
+    memories: Arc<SharedMemories>,
+    settings: Settings,
+    /// By the id of the memory.
+    nodes: BTreeMap<String, Node>,
+    /// When each attached memory was first listed, by id.
+    first_seen: BTreeMap<String, Instant>,
+}
+
+/// The services of one open memory, which stop when this is dropped.
+struct Node {
+    memory: Arc<SharedMemory>,
+    exchange: Option<Background>,
+    network: Option<Network>,
+    last_upkeep: Option<Instant>,
+    _embedder: BackgroundEmbedder,
+}
+
+/// The part of a [`Node`] that exists once this process has connected the store.
+struct Network {
+    /// The ticket that was last passed to the user's other machines.
+    published: Option<Ticket>,
+    _port: Option<OpenPort>,
+    /// The thread that dials the contacts runs until this is dropped.
+    _is_running: Arc<()>,
+}
+
+impl Supervisor {
+    fn run(mut self, stopped: &Receiver<()>) {
+        let mut reported = Vec::new();
+        loop {
+            let problems = self.poll();
+            for problem in &problems {
+                if !reported.contains(problem) {
+                    say!("{problem}");
+                }
+            }
+            reported = problems;
+
+            if stopped.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
+                break;
+            }
+        }
+
+        // A memory may have been attached and written to since the last poll.
+        if self.settings.exchange.is_some() {
+            self.poll();
+        }
+        self.nodes.clear();
+        self.memories.close();
+    }
+
+    /// Brings the nodes in line with the list, and returns the current problems.
+    fn poll(&mut self) -> Vec<String> {
+        if self.personal.is_attached() && self.has_new_memory() {
+            return Vec::new();
+        }
+
+        let opened = self.memories.open_all();
+        let mut problems = opened.problems;
+        self.nodes.retain(|_, node| {
+            let mut memories = opened.memories.iter();
+            memories.any(|memory| Arc::ptr_eq(memory, &node.memory))
+        });
+
+        for memory in opened.memories {
+            let node = self
+                .nodes
+                .entry(memory.id().into())
+                .or_insert_with(|| Node {
+                    _embedder: embed_in_background(memory.store()),
+                    memory: memory.clone(),
+                    exchange: None,
+                    network: None,
+                    last_upkeep: None,
+                });
+
+            // Like the personal store, shared memories are exchanged by only one process.
+            let folder = self.settings.exchange.as_ref();
+            let folder = folder.filter(|_| !self.personal.is_attached());
+            let results = [
+                folder.map_or(Ok(()), |folder| node.start_exchange(&self.memories, folder)),
+                node.start_network(&self.memories, &self.settings),
+                node.keep_up(&self.memories),
+            ];
+            let failures = results.into_iter().filter_map(Result::err);
+            let name = memory.name();
+            problems.extend(failures.map(|failure| format!("shared memory \"{name}\": {failure}")));
+        }
+        problems
+    }
+
+    /// Returns whether a memory has been attached within [`OWNER_HEAD_START`].
+    fn has_new_memory(&mut self) -> bool {
+        // `open_all` reports a list that cannot be read.
+        let listed = self.memories.list().unwrap_or_default().into_iter();
+        let attached = listed.filter(|memory| memory.is_attached).map(|memory| {
+            let seen = self.first_seen.get(&memory.id).copied();
+            (memory.id, seen.unwrap_or_else(Instant::now))
+        });
+        self.first_seen = attached.collect();
+
+        let mut waiting = self
+            .first_seen
+            .iter()
+            .filter(|(id, _)| !self.nodes.contains_key(*id));
+        waiting.any(|(_, seen)| seen.elapsed() < OWNER_HEAD_START)
+    }
+}
+
+impl Node {
+    fn start_exchange(&mut self, memories: &SharedMemories, folder: &Path) -> Result<()> {
+        if self.exchange.is_none() {
+            memories.register(&self.memory)?;
+            let exchanger = Exchanger::new(self.memory.store(), folder, None, None)?;
+            self.exchange = Some(exchanger.start(|problem| say!("{problem}"))?);
+        }
+        Ok(())
+    }
+
+    fn start_network(&mut self, memories: &Arc<SharedMemories>, settings: &Settings) -> Result<()> {
+        let store = self.memory.store();
+        if self.network.is_some() || store.is_attached() || !settings.is_online {
+            return Ok(());
+        }
+
+        store.cluster().connect(settings.config())?;
+        let port = settings
+            .router
+            .then(|| open_port(store, self.memory.directory()));
+        let port = port.transpose()?;
+
+        let is_running = Arc::new(());
+        let dialer = Dialer {
+            memories: Arc::downgrade(memories),
+            memory: self.memory.clone(),
+            is_running: Arc::downgrade(&is_running),
+        };
+        // Not joined, because a dial can take many seconds. Closing the store cancels it.
+        thread::Builder::new()
+            .name("consilience-dial".into())
+            .spawn(move || dialer.run())?;
+
+        self.network = Some(Network {
+            published: None,
+            _port: port,
+            _is_running: is_running,
+        });
+        self.last_upkeep = None;
+        Ok(())
+    }
+
+    /// Updates this machine's entries, and forgets the nodes that are no longer members.
+    fn keep_up(&mut self, memories: &SharedMemories) -> Result<()> {
+        let is_due = self
+            .last_upkeep
+            .is_none_or(|last| last.elapsed() >= UPKEEP_INTERVAL);
+        let store = self.memory.store();
+        let Some(network) = self
+            .network
+            .as_mut()
+            .filter(|_| is_due && !store.is_attached())
+        else {
+            return Ok(());
+        };
+
+        memories.register(&self.memory)?;
+        let ticket = ticket::create(store, self.memory.directory(), &[])?.without_rotations();
+        if network.published.as_ref() != Some(&ticket) {
+            memories.add_contact(&ticket)?;
+            network.published = Some(ticket);
+        }
+
+        let former = self.memory.membership()?.former_peers();
+        for peer in store.cluster().peers()? {
+            if former.contains(&peer.id) && !is_connected(peer.state) {
+                store.cluster().forget(&peer.id.parse()?)?;
+            }
+        }
+        self.last_upkeep = Some(Instant::now());
+        Ok(())
+    }
+}
+
+/// Connects a node to the contacts in the user's list: the nodes whose tickets the user has joined
+/// with, and the user's other machines. The node itself redials the peers that it already knows.
+struct Dialer {
+    memories: Weak<SharedMemories>,
+    memory: Arc<SharedMemory>,
+    is_running: Weak<()>,
+}
+
+impl Dialer {
+    fn run(self) {
+        let mut previous = None;
+        let mut interval = POLL_INTERVAL;
+        let mut due = Instant::now();
+        while self.is_running.strong_count() > 0 {
+            // The supervisor reports a memory that cannot be read.
+            let contacts = self.unreached_contacts().unwrap_or_default();
+            let current = Some((self.memory.key().ok(), contacts.clone()));
+            if current != previous {
+                previous = current;
+                interval = POLL_INTERVAL;
+                due = Instant::now();
+            }
+
+            if Instant::now() >= due {
+                for contact in &contacts {
+                    // Machines are often offline, and `status` shows the result.
+                    let _ = self.memory.store().cluster().join(contact);
+                }
+                interval = (interval * 2).min(DIAL_INTERVAL_MAX);
+                due = Instant::now() + interval;
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Returns the contacts that the node has never reached, or all if it has no connection.
+    fn unreached_contacts(&self) -> Result<Vec<Ticket>> {
+        let Some(memories) = self.memories.upgrade() else {
+            return Ok(Vec::new());
+        };
+        let cluster = self.memory.store().cluster();
+        let peers = cluster.peers()?;
+
+        let mut skipped = self.memory.membership()?.former_peers();
+        skipped.insert(cluster.peer_id()?.into());
+        if peers.iter().any(|peer| is_connected(peer.state)) {
+            let reached = peers.into_iter().filter(|peer| peer.last_contact.is_some());
+            skipped.extend(reached.map(|peer| peer.id));
+        }
+
+        let mut contacts = memories.contacts(&self.memory)?;
+        contacts.retain(|ticket| ticket.issuer().is_some_and(|peer| !skipped.contains(&peer)));
+        Ok(contacts)
+    }
+}
+
+fn is_connected(state: PeerState) -> bool {
+    matches!(state, PeerState::InSync | PeerState::Behind { .. })
+}

@@ -1,0 +1,259 @@
+//! Which spaces other nodes receive from a store, described for the user before they are shared.
+
+use std::fs;
+
+use consilience::{ErrorKind, ErrorReason, SpaceName, SpaceStatus, Store};
+use consilience_memory::support::text::quoted;
+use itertools::Itertools;
+use serde_json::Value;
+
+use crate::failure::{Code, Result, require};
+use crate::options::Cli;
+use crate::stores::shared::attached_names;
+use crate::ui::terminal::say;
+
+// The options that limit a node to some spaces, as alternatives to `--space`. This is not a doc
+// comment, because clap would turn it into help text.
+#[derive(clap::Args)]
+pub struct Selection {
+    /// Replicate only this space and those from `placement add`. Can be repeated [default: all
+    /// spaces]
+    #[arg(long, value_name = "SPACE")]
+    replicate: Vec<String>,
+    /// Replicate only the spaces from `placement add`
+    #[arg(long, conflicts_with = "replicate")]
+    no_spaces: bool,
+}
+
+impl Selection {
+    /// The filter that these options or `--space` ask for. Fails if both are given.
+    pub fn filter(&self, cli: &Cli) -> Result<Filter> {
+        if self.replicate.is_empty() && !self.no_spaces {
+            return Filter::from_option(cli.space.as_deref());
+        }
+
+        // clap would report this conflict only if `--space` follows the command.
+        let why = "--space cannot be used with --replicate or --no-spaces";
+        require(cli.space.is_none(), Code::Usage, why)?;
+        Ok(Filter::Only(replicated_names(&self.replicate)?))
+    }
+
+    /// The clap id of the option that limits the spaces, if one was given.
+    pub fn option_id(&self, cli: &Cli) -> Option<&'static str> {
+        if self.no_spaces {
+            Some("no_spaces")
+        } else if self.replicate.is_empty() {
+            cli.space.as_ref().map(|_| "space")
+        } else {
+            Some("replicate")
+        }
+    }
+
+    /// The arguments that start a node with the same spaces, quoted for a shell.
+    pub fn serve_arguments(&self, cli: &Cli) -> String {
+        if let Some(space) = &cli.space {
+            return format!("--space {} serve", quoted(space));
+        }
+
+        let mut arguments = String::from("serve");
+        if self.no_spaces {
+            arguments.push_str(" --no-spaces");
+        }
+        for space in &self.replicate {
+            arguments.extend([" --replicate ", &quoted(space)]);
+        }
+        arguments
+    }
+}
+
+/// Parses the names of spaces that can be replicated, and removes duplicates.
+pub fn replicated_names(names: &[String]) -> Result<Vec<SpaceName>> {
+    let mut spaces = Vec::new();
+    for name in names {
+        let space = SpaceName::new(name).map_err(consilience::Error::from)?;
+        let why =
+            format!("space \"{space}\" is never replicated, because its name starts with a dot");
+        require(!space.is_local(), Code::Invalid, why)?;
+        if !spaces.contains(&space) {
+            spaces.push(space);
+        }
+    }
+    Ok(spaces)
+}
+
+/// The spaces that a node is configured to replicate. [`Overrides`] take precedence.
+pub enum Filter {
+    /// Every space, including those that are created later.
+    All,
+    /// Only these spaces.
+    Only(Vec<SpaceName>),
+    /// The node runs in a process that is too old to report its filter.
+    Unknown,
+}
+
+impl Filter {
+    /// Asks the other process that has the store open.
+    ///
+    /// Returns `None` if there is no such process, or if it does not run a node.
+    pub fn of_running_node(store: &Store) -> Result<Option<Self>> {
+        if !store.is_attached() {
+            return Ok(None);
+        }
+        match store.cluster().space_filter() {
+            Ok(spaces) => Ok(Some(spaces.map_or(Self::All, Self::Only))),
+            Err(error) if error.kind() == ErrorKind::NotConnected => Ok(None),
+            Err(error) if error.reason() == Some(ErrorReason::ProcessTooOld) => {
+                Ok(Some(Self::Unknown))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// The filter that `--space` asks for.
+    pub fn from_option(space: Option<&str>) -> Result<Self> {
+        let Some(space) = space else {
+            return Ok(Self::All);
+        };
+        let space = SpaceName::new(space).map_err(consilience::Error::from)?;
+        Ok(Self::Only(vec![space]))
+    }
+
+    /// The value for [`Config::spaces`](consilience::Config::spaces).
+    pub fn to_config(&self) -> Option<Vec<String>> {
+        match self {
+            Self::All | Self::Unknown => None,
+            Self::Only(spaces) => Some(spaces.iter().map(ToString::to_string).collect()),
+        }
+    }
+
+    /// Whether `other` includes every space that this filter does.
+    pub fn is_within(&self, other: &Self) -> bool {
+        match self {
+            Self::All | Self::Unknown => matches!(other, Self::All),
+            Self::Only(spaces) => spaces.iter().all(|space| other.includes(space)),
+        }
+    }
+
+    /// Whether peers may receive this space, unless it is local.
+    pub fn includes(&self, space: &SpaceName) -> bool {
+        match self {
+            Self::All | Self::Unknown => true,
+            Self::Only(spaces) => spaces.contains(space),
+        }
+    }
+}
+
+/// The saved effects of `placement add` and `placement pause`. They apply to the network, and not
+/// to shared folders.
+#[derive(Default)]
+pub struct Overrides {
+    /// Replicated even if the filter does not include them.
+    pub added: Vec<SpaceName>,
+    /// Not replicated even if the filter includes them.
+    pub paused: Vec<SpaceName>,
+}
+
+impl Overrides {
+    /// Reads the overrides from the node's state file. Asking the node is not always possible,
+    /// because starting one would share spaces before the user has confirmed.
+    ///
+    /// A damaged file counts as empty, because no node starts with it.
+    pub fn read(store: &Store, cli: &Cli) -> Result<Self> {
+        // A node of an older version ignores the overrides.
+        if let Err(error) = store.cluster().placement()
+            && error.reason() == Some(ErrorReason::ProcessTooOld)
+        {
+            return Ok(Self::default());
+        }
+
+        let bytes = fs::read(cli.store()?.join("spaces.json")).unwrap_or_default();
+        let mut saved: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        let mut names = |pointer| {
+            let names = saved.pointer_mut(pointer).map(Value::take);
+            serde_json::from_value(names.unwrap_or_default()).unwrap_or_default()
+        };
+        Ok(Self {
+            added: names("/added"),
+            paused: names("/paused"),
+        })
+    }
+}
+
+/// The spaces of a store that have data, split by a [`Filter`] and [`Overrides`].
+///
+/// Local spaces and spaces that were never written to are in none of the lists.
+pub struct Scope {
+    /// The spaces that peers receive.
+    pub shared: Vec<SpaceStatus>,
+    /// The spaces that stay on this node only while the filter is in use.
+    pub withheld: Vec<SpaceStatus>,
+    /// The spaces that stay on this node until they are added again.
+    pub paused: Vec<SpaceStatus>,
+    /// The names of the shared memories, whose keys peers receive.
+    pub memories: Vec<String>,
+}
+
+impl Scope {
+    pub fn new(store: &Store, filter: &Filter, overrides: &Overrides) -> Result<Self> {
+        let status = store.status()?;
+        let memories = status.folder.map(|folder| attached_names(store, &folder));
+        let mut spaces = status.spaces;
+        spaces.retain(|space| !space.name.is_local() && space.events > 0);
+
+        let (paused, active): (_, Vec<_>) = spaces
+            .into_iter()
+            .partition(|space| overrides.paused.contains(&space.name));
+        let (shared, withheld) = active.into_iter().partition(|space| {
+            filter.includes(&space.name) || overrides.added.contains(&space.name)
+        });
+        Ok(Self {
+            shared,
+            withheld,
+            paused,
+            memories: memories.unwrap_or_default(),
+        })
+    }
+
+    /// Describes what the other nodes of a cluster receive. Returns `None` if that is nothing.
+    pub fn describe_upload(&self) -> Option<String> {
+        let mut parts = Vec::new();
+        if !self.shared.is_empty() {
+            parts.push(list(&self.shared));
+        }
+        if !self.memories.is_empty() {
+            let names = self.memories.join(", ");
+            parts.push(format!("the keys of your shared memories ({names})"));
+        }
+
+        let upload = parts.join(", and ");
+        (!parts.is_empty())
+            .then(|| format!("joining uploads to every node of the cluster: {upload}"))
+    }
+
+    /// Lists the spaces that are not shared, and warns that the filter is not permanent.
+    pub fn warn_about_withheld(&self) {
+        if !self.paused.is_empty() {
+            say!("paused, and therefore not shared: {}", list(&self.paused));
+        }
+        if !self.withheld.is_empty() {
+            say!(
+                "warning: not shared for now: {}. The store does not remember --space, \
+                 --replicate or --no-spaces: an assistant, `sync`, `erase`, or `serve` without \
+                 them shares every space that is not paused",
+                list(&self.withheld)
+            );
+        }
+    }
+}
+
+/// Lists spaces with their sizes, for example `default (3 patterns), team (1 pattern)`.
+pub fn list(spaces: &[SpaceStatus]) -> String {
+    let describe = |space: &SpaceStatus| match space.patterns {
+        0 if space.events == 0 => format!("{} (empty)", space.name),
+        // Removed patterns that can still be restored are replicated with their texts.
+        0 => format!("{} (only removed patterns)", space.name),
+        1 => format!("{} (1 pattern)", space.name),
+        count => format!("{} ({count} patterns)", space.name),
+    };
+    spaces.iter().map(describe).join(", ")
+}

@@ -1,0 +1,102 @@
+//! Access to the shared memories for commands that cover them, and the `--memory` option.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use consilience::Store;
+use consilience_memory::sharing::{SharedMemories, SharedMemory};
+
+use super::source::open;
+use crate::failure::{Code, Result, require};
+use crate::options::Cli;
+use crate::ui::terminal::say;
+
+/// Commands that handle `--memory` themselves, because they change the list of memories.
+const ON_THE_LIST: [&str; 3] = ["invite", "join", "leave"];
+/// Commands that do not accept a shared memory in `--memory`.
+const PERSONAL_ONLY: [&str; 2] = ["setup", "share"];
+/// Commands that also work on a memory that is damaged or detached, or whose space was dropped.
+const ON_THE_FILES: [&str; 4] = ["dump", "verify", "repair", "placement"];
+/// Commands that sync with other members, who should know whose machine this is.
+const SYNCING: [&str; 5] = ["serve", "mcp", "open", "sync", "exchange"];
+const LONG_RUNNING: [&str; 3] = ["serve", "mcp", "open"];
+
+/// Points `cli.store` at the store of the shared memory in `--memory`, so that `command` works on
+/// it like on any other store.
+pub fn select_memory(command: &str, cli: &mut Cli) -> Result<()> {
+    let Some(name) = cli
+        .shared_memory()
+        .filter(|_| !ON_THE_LIST.contains(&command))
+    else {
+        return Ok(());
+    };
+    let why = format!("`{command}` works on the personal store: omit --memory");
+    require(!PERSONAL_ONLY.contains(&command), Code::Usage, why)?;
+    let why = "--memory needs a store, not a dump";
+    require(!cli.store()?.is_file(), Code::Usage, why)?;
+
+    let memories = SharedMemories::new(&open(cli)?, cli.store()?);
+    let directory = match memories.find(name)? {
+        Some(listed) if ON_THE_FILES.contains(&command) && listed.directory.exists() => {
+            if command == "repair" && memories.repair_key(&listed)? {
+                say!("restored the damaged key file from the list of shared memories");
+            }
+            listed.directory
+        }
+        // Opening also applies a new key from the user's other machines.
+        _ => {
+            let memory = memories.open(name)?;
+            if SYNCING.contains(&command) {
+                memories.register(&memory)?;
+            }
+            if LONG_RUNNING.contains(&command) && cli.store()?.join("cluster.key").exists() {
+                say!(
+                    "warning: with --memory, the personal store does not sync, so this machine \
+                     does not learn of a removal from your other machines. Omit the option, or \
+                     join with each new ticket here too"
+                );
+            }
+            memory.directory().to_owned()
+        }
+    };
+    cli.personal_store = cli.store.replace(directory);
+    Ok(())
+}
+
+/// Returns the names of the attached memories, for messages. Prints a warning if that fails.
+pub fn attached_names(store: &Store, directory: &Path) -> Vec<String> {
+    let listed = SharedMemories::new(store, directory).list();
+    let listed = listed.inspect_err(|error| say!("cannot list the shared memories: {error}"));
+    let attached = listed
+        .into_iter()
+        .flatten()
+        .filter(|memory| memory.is_attached);
+    attached.map(|memory| memory.name).collect()
+}
+
+/// Makes sure that the replicated list is encrypted with the store's current cluster key. A command
+/// that may have just created or replaced that key calls this before it syncs.
+pub fn publish_list(store: &Store, directory: &Path) {
+    // Reading the list updates a copy that is behind.
+    attached_names(store, directory);
+}
+
+/// Returns the shared memories that a command covers besides `store`, which is the one in
+/// `cli.store`. There are none if `--memory` has selected a single memory.
+pub fn covered(store: &Store, cli: &Cli) -> Result<Option<SharedMemories>> {
+    let directory = cli.store()?;
+    Ok(cli
+        .memory
+        .is_none()
+        .then(|| SharedMemories::new(store, directory)))
+}
+
+/// Opens the memories from [`covered`], and prints a warning for each one that fails.
+pub fn open_covered(store: &Store, cli: &Cli) -> Result<Vec<Arc<SharedMemory>>> {
+    let opened = covered(store, cli)?.map(|memories| memories.open_all());
+    let opened = opened.unwrap_or_default();
+    for problem in &opened.problems {
+        say!("warning: {problem}");
+    }
+    Ok(opened.memories)
+}

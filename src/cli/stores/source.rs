@@ -1,0 +1,217 @@
+//! Selects the store and space that a command operates on.
+//!
+//! A store is opened directly, reached through the process that already has it open, or built from
+//! a dump. The space comes from `--space` or `CONSILIENCE_SPACE`, or is inferred from the store.
+
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use consilience::{Error, ErrorKind, ErrorReason, Space, SpaceStatus, Store, Versions};
+use consilience_memory::Kind;
+use consilience_memory::support::files::display_name;
+use consilience_memory::support::store::shared_spaces;
+use itertools::Itertools;
+
+use crate::failure::{Code, Context, Failure, Result};
+use crate::options::Cli;
+use crate::ui::input;
+use crate::ui::terminal::say;
+
+/// The name of the space used when none is specified.
+pub const DEFAULT_SPACE: &str = "default";
+/// How long to wait for another process that is opening or closing the store.
+pub const OTHER_PROCESS_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The argument of commands that read one store or dump.
+#[derive(clap::Args)]
+pub struct Source {
+    /// A store, a dump, or - for a dump on stdin [default: --store]
+    source: Option<PathBuf>,
+}
+
+impl Source {
+    pub fn open(&self, cli: &Cli) -> Result<Store> {
+        self.source
+            .as_deref()
+            .map_or_else(|| read(cli.store()?), read)
+    }
+}
+
+/// Opens an existing store. If another process has it open, attaches to that process and carries on
+/// if it exits.
+pub fn open(cli: &Cli) -> Result<Store> {
+    Ok(Store::options().shared().create(false).open(cli.store()?)?)
+}
+
+/// Like [`open`], but creates the store if it is missing.
+pub fn open_or_create(cli: &Cli) -> Result<Store> {
+    Ok(Store::options().shared().open(cli.store()?)?)
+}
+
+/// Like [`open`], but does not take over when the other process exits. Meant for commands that run
+/// indefinitely, which would otherwise prevent `serve` from reopening the store.
+pub fn open_to_watch(cli: &Cli) -> Result<Store> {
+    let folder = cli.store()?;
+    let attempt = || {
+        let attached = Store::options().attached().open(folder);
+        attached.or_else(|_| Store::options().create(false).open(folder))
+    };
+    retry(OTHER_PROCESS_TIMEOUT, ErrorKind::Locked, attempt)
+}
+
+/// Retries errors of the given kind for up to `limit`, because another process may be in the middle
+/// of opening or closing the store. Fails immediately if that process is suspended.
+pub fn retry<T>(limit: Duration, kind: ErrorKind, run: impl Fn() -> Result<T, Error>) -> Result<T> {
+    let start = Instant::now();
+    let is_transient = |error: &Error| error.kind() == kind && error.suspended_process().is_none();
+    loop {
+        match run() {
+            Err(error) if is_transient(&error) && start.elapsed() < limit => sleep(RETRY_INTERVAL),
+            result => return Ok(result?),
+        }
+    }
+}
+
+/// Opens a store or a dump to read it.
+pub fn read(path: &Path) -> Result<Store> {
+    // Any existing path that is not a directory is read as a dump, including a pipe.
+    if path != Path::new("-") && (!path.exists() || path.is_dir()) {
+        return Ok(Store::options().shared().create(false).open(path)?);
+    }
+    let store = Store::from_dump(&mut *input::open(path)?);
+    store.context(display_name(path))
+}
+
+/// Returns the selected space, which must exist.
+pub fn space(cli: &Cli, store: &Store) -> Result<Space> {
+    Ok(store.existing_space(default_space(cli, store)?)?)
+}
+
+/// Opens a store or dump and returns the selected space, for read-only commands.
+pub fn space_to_read(cli: &Cli) -> Result<Space> {
+    space(cli, &read(cli.store()?)?)
+}
+
+/// Returns the selected space, creating it if it is missing.
+pub fn space_to_write(cli: &Cli, store: &Store) -> Result<Space> {
+    Ok(store.space(default_space(cli, store)?)?)
+}
+
+/// Returns the space that an assistant writes to.
+///
+/// If no space is named, this is "default", so that a project's own memory stays separate. In
+/// stores from earlier versions and in clusters, it can instead be the only existing space.
+pub fn space_of_assistant(cli: &Cli, store: &Store) -> Result<Space> {
+    if is_dropped(store, DEFAULT_SPACE) || is_memory_elsewhere(cli, store)? {
+        return space_to_write(cli, store);
+    }
+
+    // Create "default" even if another space is named. Otherwise, the next assistant that names no
+    // space would adopt the named one as its memory.
+    let default = store.space(DEFAULT_SPACE)?;
+    named_space(cli).map_or(Ok(default), |name| Ok(store.space(name)?))
+}
+
+/// Returns whether the store has no "default" space, but has other spaces that an assistant wrote
+/// to or that come from a cluster.
+fn is_memory_elsewhere(cli: &Cli, store: &Store) -> Result<bool> {
+    let shared = shared_spaces(store)?;
+    if shared.is_empty() || shared.iter().any(|space| *space == DEFAULT_SPACE) {
+        return Ok(false);
+    }
+
+    for space in shared {
+        let ids = store.existing_space(space)?.inspect().ids()?;
+        if ids.iter().any(|id| Kind::of_id(id.as_str()).is_some()) {
+            return Ok(true);
+        }
+    }
+    Ok(cli.store()?.join("network.key").exists())
+}
+
+pub fn is_dropped(store: &Store, space: &str) -> bool {
+    let space = store.existing_space(space);
+    space.is_err_and(|error| error.reason() == Some(ErrorReason::SpaceDropped))
+}
+
+/// Returns the space from `--space` or `CONSILIENCE_SPACE`.
+pub fn named_space(cli: &Cli) -> Option<String> {
+    // Not read through clap, because commands that cover several spaces ignore the variable.
+    // The variable names a space of the personal store.
+    let variable = space_variable().filter(|_| cli.personal_store.is_none());
+    cli.space.clone().or(variable)
+}
+
+/// The value of `CONSILIENCE_SPACE`, unless it is unset or empty.
+pub fn space_variable() -> Option<String> {
+    std::env::var("CONSILIENCE_SPACE")
+        .ok()
+        .filter(|name| !name.is_empty())
+}
+
+/// Returns the name of the selected space: the one the user named, else the only replicated space
+/// in use, else "default". Fails with a usage error if the choice is ambiguous.
+fn default_space(cli: &Cli, store: &Store) -> Result<String> {
+    if let Some(name) = named_space(cli) {
+        return Ok(name);
+    }
+    let mut shared = shared_spaces(store)?;
+    if shared.iter().any(|space| *space == DEFAULT_SPACE) {
+        // An assistant with a space of its own leaves an unused "default" beside it.
+        shared.retain(|space| *space != DEFAULT_SPACE);
+        return Ok(match &shared[..] {
+            [other] if is_unused(&store.existing_space(DEFAULT_SPACE)?) => other.to_string(),
+            _ => DEFAULT_SPACE.into(),
+        });
+    }
+
+    // Commands that used "default" before it was dropped must not switch to another space.
+    if !shared.is_empty() && is_dropped(store, DEFAULT_SPACE) {
+        return Ok(DEFAULT_SPACE.into());
+    }
+
+    if shared.len() > 1 {
+        // This is slow for large stores.
+        let status = store.status()?.spaces;
+        shared.retain(|name| {
+            !status
+                .iter()
+                .any(|space| space.name == *name && is_emptied(space))
+        });
+    }
+
+    match &shared[..] {
+        [] => Ok(DEFAULT_SPACE.into()),
+        [only] => Ok(only.to_string()),
+        several => {
+            let names = several.iter().join(", ");
+            let why = format!("the store has several spaces ({names}): use --space");
+            Err(Failure::new(Code::Usage, why))
+        }
+    }
+}
+
+/// Returns whether a space has never had any patterns. An unreadable space counts as used.
+fn is_unused(space: &Space) -> bool {
+    space.is_empty() == Ok(true) && space.replication().versions() == Ok(Versions::default())
+}
+
+/// Tells the user which spaces are local and therefore never sync with a peer.
+pub fn report_local_spaces(store: &Store) -> Result<()> {
+    let mut local = store.status()?.spaces;
+    // Spaces that start with `.feed` hold the internal state of feeds.
+    local.retain(|space| space.name.is_local() && !space.name.as_str().starts_with(".feed"));
+    local.retain(|space| !is_emptied(space));
+    if !local.is_empty() {
+        let names = local.iter().map(|space| &space.name).join(", ");
+        say!("local spaces (names that start with a dot) are not replicated: {names}");
+    }
+    Ok(())
+}
+
+/// Whether all patterns of a space have been removed.
+pub fn is_emptied(space: &SpaceStatus) -> bool {
+    space.patterns == 0 && space.lost == 0 && space.events > 0
+}

@@ -1,0 +1,11 @@
+//! The terminal: input, output, prompts, progress and signals.
+//!
+//! Results go to stdout through [`output`]. Messages and prompts go to stderr through [`terminal`].
+//! Stored text can come from other people, so both escape control characters.
+
+pub mod ignored_options;
+pub mod indexing;
+pub mod input;
+pub mod output;
+pub mod signals;
+pub mod terminal;

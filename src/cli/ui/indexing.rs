@@ -1,0 +1,52 @@
+//! The search index on the command line: background builds, and the progress of a build.
+
+use std::io::{self, IsTerminal};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::thread;
+use std::time::Duration;
+
+use consilience::{Space, Store};
+
+use super::output::percent_progress;
+
+/// How often the progress is polled. Faster queries show none.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Has the search indexes of a long-running command built before its first search.
+pub fn start_in_background(store: &Store) {
+    // If this fails, for example because an older version has the store open, the first search
+    // builds the index.
+    let _ = store.maintenance().index_in_background();
+}
+
+/// Runs `query`. On a terminal, shows the progress of the index build that it waits for, if any.
+pub fn with_progress<T>(space: &Space, query: impl FnOnce() -> T) -> T {
+    if !io::stderr().is_terminal() {
+        return query();
+    }
+
+    thread::scope(|scope| {
+        let (_running, finished) = channel();
+        scope.spawn(move || show_progress(space, &finished));
+        query()
+    })
+}
+
+/// Updates a progress indicator until `finished` disconnects.
+fn show_progress(space: &Space, finished: &Receiver<()>) {
+    let mut bar = None;
+    while finished.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+        match space.inspect().indexing_progress() {
+            Ok(Some(percent)) => {
+                let bar = bar.get_or_insert_with(|| percent_progress("building the search index"));
+                bar.set_position(percent.into());
+            }
+            Ok(None) => {}
+            // An older version has the store open, or the query is failing too.
+            Err(_) => break,
+        }
+    }
+    if let Some(bar) = bar {
+        bar.finish_and_clear();
+    }
+}

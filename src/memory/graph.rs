@@ -2,7 +2,7 @@
 //!
 //! [`view`] builds the entities, facts and relations from a snapshot of a space. [`matcher`] finds
 //! them by the names and words that a user typed. [`provenance`] and [`import_episodes`] read their
-//! origin from episode ids. [`privacy`] and [`secrets`] decide what must stay out of a shared
+//! origin from episode ids. [`privacy`] and [`refusal`] decide what must stay out of a shared
 //! memory.
 //!
 //! Nothing here writes to a space: [`Memory`](crate::Memory) does.
@@ -11,6 +11,7 @@ pub mod import_episodes;
 pub mod matcher;
 pub mod privacy;
 pub mod provenance;
+pub mod refusal;
 pub mod secrets;
 pub mod tokens;
 pub mod view;

@@ -56,6 +56,8 @@ pub mod web;
 
 pub use error::{Error, ErrorKind, Result};
 pub use graph::provenance::date;
+#[doc(hidden)] // for the command line
+pub use graph::refusal::{Content, refused_secret};
 pub use graph::secrets::{correction_warning, find_secret, secret_warning};
 pub use graph::view::{Entity, Kind, Relation, entity_name, statement, text};
 pub use import::parse::{Import, Opener};

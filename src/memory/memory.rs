@@ -33,10 +33,8 @@ use serde_json::json;
 use crate::error::{Context, Result, ensure};
 use crate::graph::matcher::{Phrase, Unresolved, contains_fragments};
 use crate::graph::provenance::current_episodes;
-use crate::graph::secrets::{
-    correction_warning, refuse_entity_secrets, refuse_relation_secrets, refuse_secrets,
-    secret_warning,
-};
+use crate::graph::refusal::{refuse_entity_secrets, refuse_relation_secrets, refuse_secrets};
+use crate::graph::secrets::{correction_warning, secret_warning};
 use crate::graph::view::{
     CORRECTION, Entity, EntityView, GraphView, ID_HASH_LEN, Kind, Relation, entity_name,
     parse_episode_id, relation, searchable_text, statement, text,
@@ -381,7 +379,11 @@ impl Memory {
         } in additions
         {
             // Checked before the lookup, whose errors repeat the name.
-            refuse_secrets(&self.space, &entity_name, &contents)?;
+            refuse_secrets(
+                &self.space,
+                &entity_name,
+                contents.iter().map(String::as_str),
+            )?;
             let entity = if replaces.is_empty() {
                 view.resolve_leniently(&entity_name)
             } else {
@@ -401,7 +403,7 @@ impl Memory {
             };
 
             if name != entity_name {
-                refuse_secrets(&self.space, name, &contents)?;
+                refuse_secrets(&self.space, name, contents.iter().map(String::as_str))?;
             }
 
             let message = "\"replaces\" has more items than \"contents\": use delete_observations \

@@ -218,7 +218,7 @@ pub fn load(options: &Load, cli: &Cli) -> Result<()> {
 
 /// Checks the files for secrets, asks the user to confirm their upload, and returns their content.
 fn review_upload(memory: &SharedMemory, options: &Load, cli: &Cli) -> Result<Vec<Vec<u8>>> {
-    let contents = upload::read_checked(&options.files)?;
+    let contents = upload::read_checked(memory.space(), &options.files)?;
 
     let files = options
         .files

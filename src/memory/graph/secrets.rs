@@ -4,13 +4,12 @@
 //! random-looking value right after a word such as "token". A password that reads like a word is
 //! only recognized inside a URL.
 //!
-//! A personal memory stores a secret with a warning. A shared memory refuses it.
+//! A personal memory stores a secret with a warning. A shared memory [refuses](super::refusal) it.
 
 use consilience::{Pattern, Space};
 use itertools::Itertools;
 
-use super::view::{Entity, Relation, entity_name};
-use crate::error::Result;
+use super::view::entity_name;
 use crate::support::text::quoted;
 
 /// The prefix of each known token format, the minimum number of characters after it, and its name.
@@ -94,47 +93,6 @@ pub fn correction_warning(space: &Space, old: &Pattern, new: &str) -> Option<Str
             erase_command(space, &ids)
         ))
     })
-}
-
-/// Fails if `space` is shared with other people, and the entity `name` or one of the `texts` about
-/// it appears to contain a secret. The error does not repeat the secret.
-pub fn refuse_secrets<T: AsRef<str>>(
-    space: &Space,
-    name: &str,
-    texts: impl IntoIterator<Item = T>,
-) -> Result<()> {
-    if let Some(kind) = find_secret(name) {
-        return refuse_if_shared(space, "an entity name", kind);
-    }
-    // The name can be the label that announces a secret, as in "Router password".
-    let mut texts = texts.into_iter();
-    match texts.find_map(|text| find_secret(&format!("{name} {}", text.as_ref()))) {
-        Some(kind) => refuse_if_shared(space, &format!("a text about \"{name}\""), kind),
-        None => Ok(()),
-    }
-}
-
-/// Applies [`refuse_secrets`] to the name, the type and the facts of an entity.
-pub fn refuse_entity_secrets(space: &Space, entity: &Entity) -> Result<()> {
-    let texts = entity.observations.iter().chain([&entity.kind]);
-    refuse_secrets(space, &entity.name, texts)
-}
-
-/// Applies [`refuse_secrets`] to all parts of a relation.
-pub fn refuse_relation_secrets(space: &Space, relation: &Relation) -> Result<()> {
-    let text = format!("{} {}", relation.kind, relation.to);
-    refuse_secrets(space, &relation.from, [text])
-}
-
-fn refuse_if_shared(space: &Space, place: &str, kind: &str) -> Result<()> {
-    if !space.inspect().is_shared()? {
-        return Ok(());
-    }
-    Err(format!(
-        "{place} appears to contain {kind}, and a shared memory does not accept secrets: nothing \
-         was stored"
-    )
-    .into())
 }
 
 fn erase_command(space: &Space, ids: &[&str]) -> String {

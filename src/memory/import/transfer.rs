@@ -27,7 +27,7 @@ pub use self::retraction::{Outcome, Retraction};
 use super::parse::Import;
 use crate::error::{Context, Result};
 use crate::graph::import_episodes::IMPORT_PREFIX;
-use crate::graph::secrets::{refuse_entity_secrets, refuse_relation_secrets};
+use crate::graph::refusal::{refuse_entity_secrets, refuse_relation_secrets};
 use crate::graph::view::{Entity, Graph, Relation};
 use crate::memory::Memory;
 use crate::support::files::replace;

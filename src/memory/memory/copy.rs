@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use consilience::{Pattern, PatternId};
 
 use crate::error::{Context, Result, ensure};
-use crate::graph::secrets::refuse_entity_secrets;
+use crate::graph::refusal::refuse_entity_secrets;
 use crate::graph::view::{Entity, EntityView, Kind, entity_name, text};
 use crate::memory::{Memory, check_entity, check_text};
 

@@ -1,6 +1,7 @@
 //! The edits that the memories page makes: adding, correcting, deleting, restoring and erasing.
 //!
-//! Each edit applies to one space of one memory. Every text is written through [`Memory`].
+//! Each edit applies to one space of one memory. Every text is written through [`Memory`],
+//! which refuses secrets in a shared memory.
 
 use consilience::Pattern;
 use serde::Deserialize;
@@ -11,8 +12,7 @@ use super::copies::Removal;
 use super::erase::ids_about;
 use super::scope::Scope;
 use crate::error::{Result, ensure};
-use crate::graph::secrets::{correction_warning, find_secret};
-use crate::graph::view::entity_name;
+use crate::graph::secrets::correction_warning;
 use crate::memory::Memory;
 use crate::memory::remember::NewFact;
 
@@ -92,7 +92,7 @@ impl Memories {
         let memory = Memory::new(space);
         memory.start_session(&format!("browser@{}", self.node));
         let body = match change {
-            Change::Add { about, text, .. } => add(&scope, &memory, about.as_deref(), &text)?,
+            Change::Add { about, text, .. } => add(&memory, about.as_deref(), &text)?,
             Change::Correct {
                 pattern,
                 text,
@@ -153,23 +153,8 @@ impl Memories {
     }
 }
 
-/// Fails if `scope` is shared and a fact appears to contain a secret. The error does not repeat it.
-fn refuse_secret(scope: &Scope, about: &str, text: &str) -> Result<()> {
-    let secret = || find_secret(text).or_else(|| find_secret(&format!("{about} {text}")));
-    match scope.shared.as_ref().and_then(|_| secret()) {
-        Some(kind) => Err(format!(
-            "nothing was stored, because the text appears to contain {kind} and all members of \
-             \"{}\" could read it",
-            scope.name()
-        )
-        .into()),
-        None => Ok(()),
-    }
-}
-
 /// Replaces the text of a memory. The response has `messages` if either text has a secret.
 fn correct(scope: &Scope, memory: &Memory, old: &Pattern, text: &str) -> Result<Value> {
-    refuse_secret(scope, entity_name(old), text)?;
     memory.correct(old, text)?;
 
     let mut body = json!({ "patterns": [old.id] });
@@ -183,9 +168,8 @@ fn correct(scope: &Scope, memory: &Memory, old: &Pattern, text: &str) -> Result<
 }
 
 /// Stores a fact. In the response, `patterns` is empty if the fact was rejected.
-fn add(scope: &Scope, memory: &Memory, about: Option<&str>, text: &str) -> Result<Value> {
+fn add(memory: &Memory, about: Option<&str>, text: &str) -> Result<Value> {
     let fact = NewFact::new(about, text)?;
-    refuse_secret(scope, about.unwrap_or_default(), text)?;
     let remembered = memory.remember(&fact)?;
     Ok(json!({
         "patterns": remembered.pattern.as_slice(),

@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use consilience::{Config, ErasedNode, Metadata, Observation, Space, Store};
-use consilience_memory::Memory;
-use consilience_memory::secret_warning;
 use consilience_memory::support::system::host_name;
 use consilience_memory::support::text::{preview, quoted};
+use consilience_memory::{Content, Memory, secret_warning};
 use serde_json::json;
 
 use super::ids;
@@ -18,7 +17,7 @@ use crate::failure::{Code, Result, ensure, require};
 use crate::options::{Cli, ratio};
 use crate::stores::selected::command;
 use crate::stores::source::{open, open_or_create, space, space_to_write};
-use crate::stores::upload::{refuse_secrets, refuse_secrets_in_json};
+use crate::stores::upload::refuse_secrets;
 use crate::ui::input::{read_numbers, read_stdin};
 use crate::ui::terminal::{Streams, confirm_if_interactive, say};
 
@@ -71,22 +70,20 @@ pub fn observe(options: Observe, cli: &Cli) -> Result<()> {
     let id = ids::to_write(&space, &options.pattern)?;
     let mut label = options.label;
 
-    // The name of a pattern can announce a secret, as in "API key".
-    let is_shared = space.inspect().is_shared().unwrap_or_default();
-    let stored = if is_shared { space.get(&id)? } else { None };
-    let stored = stored.as_ref();
-    let name = label
-        .as_deref()
-        .or_else(|| Some(stored?.label.as_ref()?.as_str()));
-    let new_text = text.as_deref().or_else(|| {
-        let stored_text = stored?.text.as_ref()?.as_str();
-        label.as_ref().map(|_| stored_text)
-    });
-    let named_text = format!("{} {}", name.unwrap_or(&id), new_text.unwrap_or_default());
-    let texts = [&id, &named_text].into_iter().chain(&options.episodes);
-    refuse_secrets(&space, texts.map(String::as_str))?;
+    let update = Content::Update {
+        id: &id,
+        label: label.as_deref(),
+        text: text.as_deref(),
+    };
+    let episodes = options
+        .episodes
+        .iter()
+        .map(|episode| Content::Text(episode));
+    let contents = [Content::Text(&id), update].into_iter().chain(episodes);
+    refuse_secrets(&space, "the pattern", contents)?;
     if let Some(metadata) = &options.metadata {
-        refuse_secrets_in_json(&space, metadata.as_str())?;
+        let metadata = serde_json::from_str(metadata.as_str()).unwrap_or_default();
+        refuse_secrets(&space, "the metadata", [Content::Metadata(&metadata)])?;
     }
 
     if embedding.is_some() && label.is_none() {
@@ -128,7 +125,8 @@ pub fn cite(pattern: &str, episodes: &[String], cli: &Cli) -> Result<()> {
     ids::check_episodes(episodes)?;
     let space = space_to_write(cli, &open_or_create(cli)?)?;
     let id = ids::to_write(&space, pattern)?;
-    refuse_secrets(&space, episodes.iter().chain([&id]).map(String::as_str))?;
+    let texts = episodes.iter().chain([&id]);
+    refuse_secrets(&space, "the pattern", texts.map(|text| Content::Text(text)))?;
     let is_new = space.get(&id)?.is_none();
     space.cite(&id, episodes)?;
     if is_new {

@@ -2,11 +2,12 @@
 //!
 //! [`view`] builds the entities, facts and relations from a snapshot of a space. [`matcher`] finds
 //! them by the names and words that a user typed. [`provenance`] and [`import_episodes`] read their
-//! origin from episode ids. [`privacy`] and [`refusal`] decide what must stay out of a shared
-//! memory.
+//! origin from episode ids, and [`deleter`] who deleted them. [`privacy`] and [`refusal`] decide
+//! what must stay out of a shared memory.
 //!
 //! Nothing here writes to a space: [`Memory`](crate::Memory) does.
 
+pub mod deleter;
 pub mod import_episodes;
 pub mod matcher;
 pub mod privacy;

@@ -55,6 +55,7 @@ pub mod support;
 pub mod web;
 
 pub use error::{Error, ErrorKind, Result};
+pub use graph::deleter::COMMAND_LINE;
 pub use graph::provenance::date;
 #[doc(hidden)] // for the command line
 pub use graph::refusal::{Content, refused_secret};
@@ -66,7 +67,7 @@ pub use memory::copy::{Copied, CopyMode, FactCopy};
 pub use memory::remember::{NewFact, Remembered};
 pub use memory::restore::Selection;
 pub use memory::select::{About, AboutOptions, FoundFact};
-pub use memory::{COMMAND_LINE, Memory, check_text};
+pub use memory::{Memory, check_text};
 pub use recall::{Hook, recall};
 pub use retrieval::fusion::merge_results;
 pub use retrieval::search::{SearchResult, Searcher};

@@ -31,6 +31,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::error::{Context, Result, ensure};
+use crate::graph::deleter::deleter_name;
 use crate::graph::matcher::{Phrase, Unresolved, contains_fragments};
 use crate::graph::provenance::current_episodes;
 use crate::graph::refusal::{refuse_entity_secrets, refuse_relation_secrets, refuse_secrets};
@@ -42,10 +43,6 @@ use crate::graph::view::{
 use crate::retrieval::search::Searcher;
 use crate::support::store::default_if_too_old;
 use crate::support::sync::lock;
-
-/// The session name prefix of CLI commands. The author recorded for their deletions also starts
-/// with it.
-pub const COMMAND_LINE: &str = "command line";
 
 /// Ends warnings that reach both assistants and users.
 const HOW_TO_CORRECT: &str =
@@ -580,10 +577,7 @@ impl Memory {
     }
 
     fn move_to_trash(&self, ids: &[&str]) -> Result<usize> {
-        // The author of a deletion is shown to users: `claude@laptop-1a2b` becomes "claude on
-        // laptop".
-        let (name, _suffix) = self.session().rsplit_once('-').unwrap_or_default();
-        let result = self.space.trash().put(ids, &name.replacen('@', " on ", 1));
+        let result = self.space.trash().put(ids, &deleter_name(self.session()));
         match result {
             Err(error) if error.reason() == Some(ErrorReason::ProcessTooOld) => {
                 Err(error).context("cannot delete with undo")

@@ -1,18 +1,27 @@
-//! Selects the memories that an assistant or `remember` uses, from the options and the working
+//! Selects the memories that an assistant or a command uses, from the options and the working
 //! directory.
 
 use std::env;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use consilience::Store;
-use consilience_memory::Memory;
+use consilience::{Space, Store};
 use consilience_memory::mcp::ClientMemories;
-use consilience_memory::sharing::{SharedMemories, SharedMemory, is_personal};
+use consilience_memory::sharing::{SharedMemories, SharedMemory};
+use consilience_memory::support::system::host_name;
+use consilience_memory::{COMMAND_LINE, Memory};
 
 use super::source::{named_space, space_of_assistant};
 use crate::failure::Result;
 use crate::options::Cli;
+
+/// Opens the memories in `space`, and records the command line as the author of what it writes and
+/// deletes there.
+pub fn command_line_memory(space: Space) -> Memory {
+    let memory = Memory::new(space);
+    memory.start_session(&format!("{COMMAND_LINE}@{}", host_name()));
+    memory
+}
 
 /// Opens the memories of one MCP client. `store` is the one in `cli.store`. `directory` is the
 /// client's working directory, if it is known.
@@ -36,7 +45,7 @@ pub fn selected_memory(store: &Store, cli: &Cli) -> Result<Option<(String, Share
         return Ok(None);
     };
     // The user's name for the memory differs from its own if two memories have the same.
-    let name = cli.memory.as_deref().filter(|name| !is_personal(name));
+    let name = cli.shared_memory();
     Ok(Some((name.unwrap_or(selected.name()).into(), selected)))
 }
 

@@ -8,9 +8,10 @@ use std::collections::BTreeSet;
 use consilience::{Forgotten, HeldBack, Pattern};
 
 use crate::error::{ErrorKind, Result, require};
+use crate::graph::deleter::Deleter;
 use crate::graph::matcher::{Phrase, Query, contains_fragments, resolve};
 use crate::graph::view::{GraphView, Kind, entity_name, searchable_text, statement};
-use crate::memory::{COMMAND_LINE, Memory, belongs_to, mentions};
+use crate::memory::{Memory, belongs_to, mentions};
 
 /// The deleted memories to restore.
 pub struct Selection {
@@ -183,7 +184,8 @@ fn latest_removal<'a>(
         .iter()
         .filter(|memory| is_same_deletion(memory, latest))
         .count();
-    (latest.by.starts_with(COMMAND_LINE) && selected == total).then_some(latest)
+    let is_command = matches!(Deleter::of(latest), Deleter::CommandLine(_));
+    (is_command && selected == total).then_some(latest)
 }
 
 fn filter(deleted: &[Forgotten], is_match: impl Fn(&Pattern) -> bool) -> Vec<&Forgotten> {

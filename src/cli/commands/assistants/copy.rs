@@ -2,13 +2,13 @@
 
 use consilience::{Space, Store};
 use consilience_memory::sharing::{PERSONAL, SharedMemories, is_personal};
-use consilience_memory::support::system::host_name;
 use consilience_memory::support::text::{preview, quoted};
-use consilience_memory::{COMMAND_LINE, CopyMode, FactCopy, Memory};
+use consilience_memory::{CopyMode, FactCopy, Memory};
 use serde_json::json;
 
 use crate::failure::{Code, Result, ensure, require};
 use crate::options::Cli;
+use crate::stores::client_memories::command_line_memory;
 use crate::stores::source::{open, space, space_of_assistant};
 use crate::ui::output::printable;
 use crate::ui::terminal::{confirm, say};
@@ -131,8 +131,7 @@ fn question(source: &Side, target: &Side, mode: CopyMode) -> String {
 
 impl Side {
     fn new(name: &str, space: Space) -> Self {
-        let memory = Memory::new(space);
-        memory.start_session(&format!("{COMMAND_LINE}@{}", host_name()));
+        let memory = command_line_memory(space);
         Self {
             name: name.into(),
             memory,

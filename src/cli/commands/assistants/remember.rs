@@ -4,14 +4,13 @@ use std::sync::Arc;
 
 use consilience::Store;
 use consilience_memory::sharing::SharedMemory;
-use consilience_memory::support::system::host_name;
 use consilience_memory::support::text::preview;
-use consilience_memory::{COMMAND_LINE, Memory, NewFact};
+use consilience_memory::{Memory, NewFact};
 use serde_json::json;
 
 use crate::failure::{Code, Context, Result};
 use crate::options::Cli;
-use crate::stores::client_memories::{binding_directory, selected_memory};
+use crate::stores::client_memories::{binding_directory, command_line_memory, selected_memory};
 use crate::stores::shared::covered;
 use crate::stores::source::{open_or_create, space, space_of_assistant};
 use crate::ui::input::read_stdin;
@@ -71,8 +70,7 @@ pub fn remember(options: &Remember, cli: &Cli) -> Result<()> {
         (space_of_assistant(cli, &store)?, name)
     };
 
-    let memory = Memory::new(space);
-    memory.start_session(&format!("{COMMAND_LINE}@{}", host_name()));
+    let memory = command_line_memory(space);
     let remembered = memory.remember(&fact)?;
 
     for message in &remembered.messages {

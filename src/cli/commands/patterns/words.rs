@@ -4,12 +4,11 @@
 use std::time::Duration;
 
 use consilience::{Forgotten, Pattern, Store};
-use consilience_memory::support::system::host_name;
 use consilience_memory::support::text::{preview, quoted};
 use consilience_memory::support::time;
 use consilience_memory::{
-    About, AboutOptions, COMMAND_LINE, Memory, check_text, correction_warning, entity_name,
-    find_secret, statement, text,
+    About, AboutOptions, Memory, check_text, correction_warning, entity_name, find_secret,
+    statement, text,
 };
 use itertools::Itertools;
 use serde_json::{Value, json};
@@ -19,6 +18,7 @@ use super::shared_matches;
 use super::shared_matches::{is_match, with_operands};
 use crate::failure::{Code, Failure, Result, ensure};
 use crate::options::Cli;
+use crate::stores::client_memories::command_line_memory;
 use crate::stores::selected::command;
 use crate::stores::source::{open, space};
 use crate::ui::terminal::{Streams, confirm, confirm_if_interactive, say};
@@ -29,9 +29,7 @@ const ERASE_TIMEOUT: Duration = Duration::from_mins(1);
 /// Opens the memory in the selected space, with a session that attributes changes to this machine's
 /// command line.
 fn memory(cli: &Cli, store: &Store) -> Result<Memory> {
-    let memory = Memory::new(space(cli, store)?);
-    memory.start_session(&format!("{COMMAND_LINE}@{}", host_name()));
-    Ok(memory)
+    Ok(command_line_memory(space(cli, store)?))
 }
 
 /// Replaces the whole text of the memory that `old` identifies, after printing that text.

@@ -10,10 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use consilience::{Observation, PatternId, Space};
 
 use crate::error::Result;
+use crate::graph::deleter::Deleter;
 use crate::graph::import_episodes::{ImportEpisode, is_restored_episode};
 
 /// The author that the trash shows for a retraction.
-pub const AUTHOR: &str = "re-import";
+pub const AUTHOR: &str = Deleter::Import.name();
 
 /// The memories that users and assistants have deleted.
 ///
@@ -29,7 +30,7 @@ pub struct Deletions<'a> {
 impl<'a> Deletions<'a> {
     pub fn read(space: &'a Space) -> Result<Self> {
         let trash = space.trash().list()?.into_iter();
-        let deleted = trash.filter(|deletion| deletion.by != AUTHOR);
+        let deleted = trash.filter(|deletion| Deleter::of(deletion) != Deleter::Import);
         Ok(Self {
             space,
             tombstones: space.replication().tombstones()?,

@@ -3,6 +3,9 @@
 //! Doc comments on clap items are the help texts. [`command`] adds the command lists of `-h` and
 //! `--help`, and the examples from [`EXAMPLES`].
 
+pub mod ignored_options;
+mod properties;
+
 use std::path::PathBuf;
 use std::time::SystemTime;
 

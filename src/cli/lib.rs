@@ -24,7 +24,7 @@ pub use consilience_memory::support::files::replace_with;
 pub use consilience_memory::support::system::{expand_home, host_name, memory_folder};
 use tracing_subscriber::EnvFilter;
 
-use arguments::{Arguments, Verb};
+use arguments::{Arguments, Verb, ignored_options};
 use commands::assistants::{copy, mcp, model, open, recall, remember, setup};
 use commands::patterns::{changes, queries, threshold, words};
 use commands::replication::{cluster, placement, serve, service, status};
@@ -32,39 +32,8 @@ use commands::{demo, maintenance, team};
 use failure::{Code, Failure, Result};
 use options::Cli;
 use stores::shared;
-use ui::ignored_options;
 use ui::output::Stdout;
 use ui::terminal::{self, say};
-
-/// Commands that can change a store.
-const WRITING: [&str; 20] = [
-    "copy",
-    "share",
-    "remember",
-    "correct",
-    "observe",
-    "cite",
-    "retract",
-    "remove",
-    "erase",
-    "load",
-    "exchange",
-    "sync",
-    "serve",
-    "mcp",
-    "join",
-    "leave",
-    "separate",
-    "repair",
-    "compact",
-    "placement",
-];
-/// Commands that create the default memory store if it is missing.
-const CREATING: [&str; 7] = [
-    "share", "mcp", "join", "exchange", "setup", "remember", "open",
-];
-/// Short-lived commands that scripts call often, so their startup time matters.
-const SHORT_LIVED: [&str; 5] = ["observe", "cite", "get", "retract", "remove"];
 
 /// Runs the command line with `arguments` and returns the exit code. Call it at most once per
 /// process.
@@ -79,27 +48,27 @@ pub fn main(program: &[OsString], arguments: impl IntoIterator<Item = OsString>)
     let name = matches.subcommand_name().unwrap_or_default();
     let arguments = Arguments::from_arg_matches(&matches);
     let Arguments { mut cli, verb } = arguments.unwrap_or_else(|error| error.exit());
-    ignored_options::warn(&matches);
+    ignored_options::warn(&verb, &matches);
 
     cli.store = cli.store.map(expand_home);
     if cli.store.is_none() {
         cli.is_default_store = true;
-        cli.store = memory_folder().filter(|folder| CREATING.contains(&name) || folder.exists());
-        if let Some(folder) = cli.store.as_ref().filter(|_| WRITING.contains(&name)) {
+        cli.store =
+            memory_folder().filter(|folder| verb.creates_default_store() || folder.exists());
+        if let Some(folder) = cli.store.as_ref().filter(|_| verb.can_write()) {
             say!("using the store {}", folder.display());
         }
     }
 
     log_to_stderr();
     // Short-lived commands exit too soon to need this, and the extra thread would slow them down.
-    if !SHORT_LIVED.contains(&name) {
+    if !verb.is_short_lived() {
         platform::hand_over_when_suspended();
     }
 
-    let result = match shared::select_memory(name, &mut cli) {
+    let result = match shared::select_memory(name, verb.memory_use(), &mut cli) {
         Ok(()) => run(verb, program, &cli),
-        // A hook that fails would interrupt the assistant.
-        Err(failure) if name == "recall" => {
+        Err(failure) if verb.is_hook() => {
             say!("{failure}");
             Ok(())
         }
@@ -235,10 +204,6 @@ mod tests {
 
     #[test]
     fn clap_definition_is_valid() {
-        let command = arguments::command();
-        for name in WRITING.iter().chain(&CREATING).chain(&SHORT_LIVED) {
-            assert!(command.find_subcommand(name).is_some(), "{name}");
-        }
-        command.debug_assert();
+        arguments::command().debug_assert();
     }
 }

@@ -3,7 +3,6 @@
 //! Results go to stdout through [`output`]. Messages and prompts go to stderr through [`terminal`].
 //! Stored text can come from other people, so both escape control characters.
 
-pub mod ignored_options;
 pub mod indexing;
 pub mod input;
 pub mod output;

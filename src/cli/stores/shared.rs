@@ -11,34 +11,44 @@ use crate::failure::{Code, Result, require};
 use crate::options::Cli;
 use crate::ui::terminal::say;
 
-/// Commands that handle `--memory` themselves, because they change the list of memories.
-const ON_THE_LIST: [&str; 3] = ["invite", "join", "leave"];
-/// Commands that do not accept a shared memory in `--memory`.
-const PERSONAL_ONLY: [&str; 2] = ["setup", "share"];
-/// Commands that also work on a memory that is damaged or detached, or whose space was dropped.
-const ON_THE_FILES: [&str; 4] = ["dump", "verify", "repair", "placement"];
-/// Commands that sync with other members, who should know whose machine this is.
-const SYNCING: [&str; 5] = ["serve", "mcp", "open", "sync", "exchange"];
-const LONG_RUNNING: [&str; 3] = ["serve", "mcp", "open"];
+/// What a command does with the shared memory in `--memory`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum MemoryUse {
+    /// It works only on the personal store.
+    Refuses,
+    /// It changes the list of memories, so it handles the option itself.
+    ChangesList,
+    /// It works on the memory like on any other store.
+    Opens,
+    /// It also works on a memory that is damaged or detached, or whose space was dropped.
+    OpensFiles,
+    /// Like `OpensFiles`, after a damaged key file has been restored.
+    RepairsFiles,
+    /// It syncs with other members, who should know whose machine this is.
+    SyncsOnce,
+    /// Like `SyncsOnce`, but until it is interrupted.
+    KeepsSyncing,
+}
 
-/// Points `cli.store` at the store of the shared memory in `--memory`, so that `command` works on
-/// it like on any other store.
-pub fn select_memory(command: &str, cli: &mut Cli) -> Result<()> {
+/// Points `cli.store` at the store of the shared memory in `--memory`, so that a command works on
+/// it like on any other store. `command` is its name, for messages.
+pub fn select_memory(command: &str, usage: MemoryUse, cli: &mut Cli) -> Result<()> {
     let Some(name) = cli
         .shared_memory()
-        .filter(|_| !ON_THE_LIST.contains(&command))
+        .filter(|_| usage != MemoryUse::ChangesList)
     else {
         return Ok(());
     };
     let why = format!("`{command}` works on the personal store: omit --memory");
-    require(!PERSONAL_ONLY.contains(&command), Code::Usage, why)?;
+    require(usage != MemoryUse::Refuses, Code::Usage, why)?;
     let why = "--memory needs a store, not a dump";
     require(!cli.store()?.is_file(), Code::Usage, why)?;
 
     let memories = SharedMemories::new(&open(cli)?, cli.store()?);
+    let needs_only_files = matches!(usage, MemoryUse::OpensFiles | MemoryUse::RepairsFiles);
     let directory = match memories.find(name)? {
-        Some(listed) if ON_THE_FILES.contains(&command) && listed.directory.exists() => {
-            if command == "repair" && memories.repair_key(&listed)? {
+        Some(listed) if needs_only_files && listed.directory.exists() => {
+            if usage == MemoryUse::RepairsFiles && memories.repair_key(&listed)? {
                 say!("restored the damaged key file from the list of shared memories");
             }
             listed.directory
@@ -46,10 +56,10 @@ pub fn select_memory(command: &str, cli: &mut Cli) -> Result<()> {
         // Opening also applies a new key from the user's other machines.
         _ => {
             let memory = memories.open(name)?;
-            if SYNCING.contains(&command) {
+            if matches!(usage, MemoryUse::SyncsOnce | MemoryUse::KeepsSyncing) {
                 memories.register(&memory)?;
             }
-            if LONG_RUNNING.contains(&command) && cli.store()?.join("cluster.key").exists() {
+            if usage == MemoryUse::KeepsSyncing && cli.store()?.join("cluster.key").exists() {
                 say!(
                     "warning: with --memory, the personal store does not sync, so this machine \
                      does not learn of a removal from your other machines. Omit the option, or \

@@ -21,6 +21,19 @@ pub fn print_message(message: fmt::Arguments<'_>) {
     let _ = writeln!(io::stderr(), "consilience: {lines}");
 }
 
+/// Warns that the options with these clap ids have no effect. Prints nothing if there are none.
+pub fn warn_about_options<'a>(options: impl IntoIterator<Item = &'a str>, reason: &str) {
+    let flags = options
+        .into_iter()
+        .map(|id| format!("--{}", id.replace('_', "-")))
+        .collect_vec();
+    match flags.as_slice() {
+        [] => {}
+        [flag] => say!("warning: {flag} has no effect: {reason}"),
+        flags => say!("warning: {} have no effect: {reason}", flags.join(", ")),
+    }
+}
+
 /// Writes log records to stderr. They can quote peers, so control characters are escaped.
 pub struct Log;
 

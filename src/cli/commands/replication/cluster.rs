@@ -23,9 +23,11 @@ use crate::stores::shared;
 use crate::stores::source::{
     OTHER_PROCESS_TIMEOUT, open, open_or_create, report_local_spaces, retry,
 };
+use crate::ui::input;
 use crate::ui::output::Stdout;
-use crate::ui::terminal::{Streams, confirm_if_interactive, is_interactive, say};
-use crate::ui::{ignored_options, input};
+use crate::ui::terminal::{
+    Streams, confirm_if_interactive, is_interactive, say, warn_about_options,
+};
 
 /// How long `join` waits for the initial sync.
 const FIRST_SYNC: Duration = Duration::from_mins(1);
@@ -132,7 +134,7 @@ pub fn invite(
     if !matches!(filter, Filter::Only(_)) {
         let reason =
             format!("a ticket covers the whole store. Only `{serve}` limits what is shared");
-        ignored_options::warn_about(selection.option_id(cli), &reason);
+        warn_about_options(selection.option_id(cli), &reason);
     }
     if rotate {
         say!("all other nodes must rejoin with `join --replace`");
@@ -283,7 +285,7 @@ pub fn confirm_and_join(options: Join, cli: &Cli) -> Result<()> {
         .is_some_and(|running| !running.is_within(&requested))
     {
         let reason = "the running node decides which spaces it replicates";
-        ignored_options::warn_about(options.selection.option_id(cli), reason);
+        warn_about_options(options.selection.option_id(cli), reason);
     }
     let filter = running.unwrap_or(requested);
     let overrides = Overrides::read(&store, cli)?;

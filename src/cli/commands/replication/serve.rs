@@ -29,10 +29,10 @@ use crate::options::{Cli, ClusterKey, Monitoring};
 use crate::router::open_port;
 use crate::stores::shared;
 use crate::stores::source::{OTHER_PROCESS_TIMEOUT, retry};
+use crate::ui::indexing;
 use crate::ui::output::Stdout;
 use crate::ui::signals::on_termination;
-use crate::ui::terminal::say;
-use crate::ui::{ignored_options, indexing};
+use crate::ui::terminal::{say, warn_about_options};
 
 #[derive(clap::Args)]
 pub struct Serve {
@@ -94,7 +94,7 @@ impl Serve {
             .filter_map(|(id, is_typed)| is_typed.then_some(id));
         let selection = self.selection.option_id(cli).filter(|_| !has_folder);
         let typed = selection.into_iter().chain(typed);
-        ignored_options::warn_about(typed, "the other process keeps its own network settings");
+        warn_about_options(typed, "the other process keeps its own network settings");
     }
 }
 

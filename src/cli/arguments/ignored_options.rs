@@ -6,14 +6,15 @@
 
 use clap::ArgMatches;
 use clap::parser::ValueSource;
-use itertools::Itertools;
 
-use super::terminal::say;
+use super::Verb;
+use super::terminal::{say, warn_about_options};
 use crate::stores::source::space_variable;
 
 /// Options that have no effect on some commands. Options are named by their clap ids.
 struct Rule {
-    commands: &'static [&'static str],
+    /// Returns whether the rule is about a command.
+    commands: fn(&Verb) -> bool,
     options: &'static [&'static str],
     when: When,
     /// Completes the sentence "--option has no effect: ...".
@@ -29,186 +30,175 @@ enum When {
     Without(&'static [&'static str]),
 }
 
+/// Builds a [`Rule::commands`] from variants of [`Verb`].
+macro_rules! commands {
+    ($($variant:ident),+) => { |verb| matches!(verb, $(Verb::$variant { .. })|+) };
+}
+
 /// `invite`, `join` and `serve` also check options whose effect depends on a running process.
 const RULES: &[Rule] = &[
     Rule {
-        commands: &["status", "wait", "verify", "repair", "compact", "separate"],
+        commands: commands![Status, Wait, Verify, Repair, Compact, Separate],
         options: &["space"],
         when: When::Always,
         reason: "this command covers the whole store",
     },
     Rule {
-        commands: &["sync"],
+        commands: commands![Sync],
         options: &["space"],
         when: When::Always,
         reason: "this command syncs every replicated space. `--space NAME serve` syncs only one",
     },
     Rule {
-        commands: &["peers", "admit", "revoke", "forget", "leave", "isolate"],
+        commands: commands![Peers, Admit, Revoke, Forget, Leave, Isolate],
         options: &["space"],
         when: When::Always,
         reason: "cluster membership applies to the whole store",
     },
     Rule {
-        commands: &["share"],
+        commands: commands![Share],
         options: &["space"],
         when: When::Always,
         reason: "a shared memory is a new, separate store",
     },
     Rule {
-        commands: &["placement"],
+        commands: commands![Placement],
         options: &["space"],
         when: When::Always,
         reason: "this command lists every space, and changes only those in its arguments",
     },
     // clap reports this conflict only if `--space` follows the command.
     Rule {
-        commands: &["dump"],
+        commands: commands![Dump],
         options: &["space"],
         when: When::With(&["all"]),
         reason: "--all dumps every space",
     },
     Rule {
-        commands: &["status", "dump", "root"],
+        commands: commands![Status, Dump, Root],
         options: &["store", "memory"],
         when: When::With(&["source"]),
         reason: "the argument names the store or dump to read",
     },
     Rule {
-        commands: &["diff"],
+        commands: commands![Diff],
         options: &["store", "memory"],
         when: When::Always,
         reason: "the arguments name the stores or dumps to compare",
     },
     Rule {
-        commands: &["demo", "completions", "man"],
+        commands: commands![Demo, Completions, Man],
         options: &["store", "space", "memory"],
         when: When::Always,
         reason: "this command does not use your store",
     },
     Rule {
-        commands: &[
-            "observe", "cite", "retract", "correct", "wait", "forget", "leave", "isolate",
+        commands: commands![
+            Observe, Cite, Retract, Correct, Wait, Forget, Leave, Isolate
         ],
         options: &["json"],
         when: When::Always,
         reason: "this command prints nothing to stdout",
     },
     Rule {
-        commands: &["remove"],
+        commands: commands![Remove],
         options: &["json"],
         when: When::Without(&["name"]),
         reason: "this command prints nothing to stdout",
     },
     Rule {
-        commands: &["dump", "recall", "service", "completions", "man"],
+        commands: commands![Dump, Recall, Service, Completions, Man],
         options: &["json"],
         when: When::Always,
         reason: "this command has only one output format",
     },
     // clap does not enforce `requires` if the required option conflicts with a typed one.
     Rule {
-        commands: &["remove"],
+        commands: commands![Remove],
         options: &["erase"],
         when: When::Without(&["name"]),
         reason: "it requires --about. Use `consilience erase` to erase patterns by id",
     },
     Rule {
-        commands: &["remove"],
+        commands: commands![Remove],
         options: &["yes"],
         when: When::Without(&["name", "belief"]),
         reason: "there is nothing to confirm",
     },
     Rule {
-        commands: &["remove"],
+        commands: commands![Remove],
         options: &["belief"],
         when: When::With(&["all"]),
         reason: "--all removes every pattern of the space",
     },
     Rule {
-        commands: &["similar"],
+        commands: commands![Similar],
         options: &["exact"],
         when: When::With(&["vector"]),
         reason: "--vector does not look up a pattern id",
     },
     Rule {
-        commands: &["exchange"],
+        commands: commands![Exchange],
         options: &["yes"],
         when: When::Without(&["key"]),
         reason: "there is nothing to confirm without --cluster-key",
     },
     Rule {
-        commands: &["serve", "mcp"],
+        commands: commands![Serve, Mcp],
         options: &["http_token"],
         when: When::Without(&["http"]),
         reason: "it requires --http",
     },
     Rule {
-        commands: &["mcp"],
+        commands: commands![Mcp],
         options: &["exchange", "http", "alarm_after", "http_token"],
         when: When::With(&["import", "export"]),
         reason: "--import and --export exit without starting the server",
     },
     Rule {
-        commands: &["mcp"],
+        commands: commands![Mcp],
         options: &["json"],
         when: When::Without(&["import"]),
         reason: "only --import prints a table",
     },
     Rule {
-        commands: &["mcp"],
+        commands: commands![Mcp],
         options: &["dry_run"],
         when: When::Without(&["import"]),
         reason: "it requires --import",
     },
     Rule {
-        commands: &["setup"],
+        commands: commands![Setup],
         options: &["yes", "json"],
         when: When::With(&["print"]),
         reason: "--print only prints the entry",
     },
     Rule {
-        commands: &["erase"],
+        commands: commands![Erase],
         options: &["yes"],
         when: When::Without(&["belief"]),
         reason: "there is nothing to confirm",
     },
 ];
 
-/// Commands that share every space, even if `CONSILIENCE_SPACE` names one.
-const SHARING: [&str; 6] = ["invite", "join", "sync", "exchange", "serve", "open"];
-
 /// Prints a warning for each typed option that the command is going to ignore.
-pub fn warn(matches: &ArgMatches) {
+pub fn warn(verb: &Verb, matches: &ArgMatches) {
     let Some((command, arguments)) = matches.subcommand() else {
         return;
     };
 
     for rule in RULES {
-        if rule.commands.contains(&command) && rule.when.applies_to(arguments) {
+        if (rule.commands)(verb) && rule.when.applies_to(arguments) {
             let typed = rule.options.iter().filter(|id| is_typed(arguments, id));
-            warn_about(typed.copied(), rule.reason);
+            warn_about_options(typed.copied(), rule.reason);
         }
     }
 
-    if SHARING.contains(&command)
+    if verb.shares_every_space()
         && !is_typed(arguments, "space")
         && let Some(space) = space_variable()
     {
         say!("warning: CONSILIENCE_SPACE does not limit `{command}` to the space \"{space}\"");
-    }
-}
-
-/// Warns that the options with these clap ids have no effect. Prints nothing if there are none.
-pub fn warn_about<'a>(options: impl IntoIterator<Item = &'a str>, reason: &str) {
-    let flags = options
-        .into_iter()
-        .map(|id| format!("--{}", id.replace('_', "-")))
-        .collect_vec();
-    match flags.as_slice() {
-        [] => {}
-        [flag] => say!("warning: {flag} has no effect: {reason}"),
-        flags => say!("warning: {} have no effect: {reason}", flags.join(", ")),
     }
 }
 
@@ -228,20 +218,33 @@ fn is_typed(arguments: &ArgMatches, id: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
-    use crate::arguments;
+    use crate::arguments::{self, Arguments};
+
+    /// Parses a command with as many operands as it requires. "bash" is valid for all of them.
+    fn parse(name: &str) -> Option<Verb> {
+        let words = ["consilience", name, "bash", "bash"];
+        let parsed =
+            (2..=words.len()).find_map(|len| Arguments::try_parse_from(&words[..len]).ok());
+        parsed.map(|arguments| arguments.verb)
+    }
 
     #[test]
-    fn rules_name_existing_commands_and_options() {
+    fn rules_name_existing_options() {
         let mut program = arguments::command();
         program.build();
-        for name in SHARING {
-            assert!(program.find_subcommand(name).is_some(), "{name}");
-        }
+        let commands: Vec<_> = program
+            .get_subcommands()
+            .filter_map(|command| Some((command, parse(command.get_name())?)))
+            .collect();
 
         for rule in RULES {
-            for name in rule.commands {
-                let command = program.find_subcommand(name).unwrap();
+            let covered = || commands.iter().filter(|(_, verb)| (rule.commands)(verb));
+            assert!(covered().next().is_some(), "{}", rule.reason);
+            for (command, _) in covered() {
+                let name = command.get_name();
                 let find = |id: &str| command.get_arguments().find(|known| known.get_id() == id);
                 for id in rule.options {
                     let flag = find(id).and_then(clap::Arg::get_long);

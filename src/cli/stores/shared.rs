@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use consilience::Store;
 use consilience_memory::sharing::{SharedMemories, SharedMemory};
+use consilience_memory::support::store::CLUSTER_KEY_FILE;
 
 use super::source::open;
 use crate::failure::{Code, Result, require};
@@ -59,7 +60,7 @@ pub fn select_memory(command: &str, usage: MemoryUse, cli: &mut Cli) -> Result<(
             if matches!(usage, MemoryUse::SyncsOnce | MemoryUse::KeepsSyncing) {
                 memories.register(&memory)?;
             }
-            if usage == MemoryUse::KeepsSyncing && cli.store()?.join("cluster.key").exists() {
+            if usage == MemoryUse::KeepsSyncing && cli.store()?.join(CLUSTER_KEY_FILE).exists() {
                 say!(
                     "warning: with --memory, the personal store does not sync, so this machine \
                      does not learn of a removal from your other machines. Omit the option, or \

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use consilience::{Error, ErrorKind, ErrorReason, Space, SpaceStatus, Store, Versions};
 use consilience_memory::Kind;
 use consilience_memory::support::files::display_name;
-use consilience_memory::support::store::shared_spaces;
+use consilience_memory::support::store::{DEFAULT_SPACE, NODE_KEY_FILE, shared_spaces};
 use itertools::Itertools;
 
 use crate::failure::{Code, Context, Failure, Result};
@@ -18,8 +18,6 @@ use crate::options::Cli;
 use crate::ui::input;
 use crate::ui::terminal::say;
 
-/// The name of the space used when none is specified.
-pub const DEFAULT_SPACE: &str = "default";
 /// How long to wait for another process that is opening or closing the store.
 pub const OTHER_PROCESS_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -128,7 +126,7 @@ fn is_memory_elsewhere(cli: &Cli, store: &Store) -> Result<bool> {
             return Ok(true);
         }
     }
-    Ok(cli.store()?.join("network.key").exists())
+    Ok(cli.store()?.join(NODE_KEY_FILE).exists())
 }
 
 pub fn is_dropped(store: &Store, space: &str) -> bool {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use consilience::{Space, SpaceName, Store};
 use serde_json::Value;
 
-use crate::support::store::shared_spaces;
+use crate::support::store::{DEFAULT_SPACE, shared_spaces};
 
 /// Words that are ignored in the name of a project.
 const FILLER_WORDS: [&str; 4] = ["project", "repo", "repository", "the"];
@@ -72,7 +72,7 @@ impl Workspace {
 
     /// Returns whether `space` is the project's own.
     pub fn owns(&self, space: &str) -> bool {
-        space != "default"
+        space != DEFAULT_SPACE
             && (self.is_named(space) || self.configured_spaces().any(|name| name == space))
     }
 

@@ -19,6 +19,7 @@ use data_encoding::{BASE64_NOPAD, HEXLOWER};
 use super::attachment::{Attachment, Attachments};
 use crate::error::{Context, Result};
 use crate::graph::view::text;
+use crate::support::store::CLUSTER_KEY_FILE;
 
 const NONCE_LEN: usize = 24;
 
@@ -40,7 +41,7 @@ impl ReplicatedList {
     /// Reads the list of the personal store in `directory`. Returns `None` if the store has no
     /// ordinary cluster key, and therefore no other machines.
     pub fn read(store: &Store, directory: &Path) -> Result<Option<Self>> {
-        let path = directory.join("cluster.key");
+        let path = directory.join(CLUSTER_KEY_FILE);
         let digits = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             digits => digits.context(path.display())?,

@@ -10,6 +10,7 @@ use super::members::{self, Member, Membership};
 use super::names::sanitize;
 use crate::error::Result;
 use crate::memory::Memory;
+use crate::support::store::DEFAULT_SPACE;
 
 /// A shared memory whose store is open. Everything in it may have been written by a colleague.
 pub struct SharedMemory {
@@ -24,7 +25,7 @@ pub struct SharedMemory {
 
 impl SharedMemory {
     /// The space of a shared store that holds its memories.
-    pub const SPACE: &str = "default";
+    pub const SPACE: &str = DEFAULT_SPACE;
 
     pub(super) fn new(
         store: Store,

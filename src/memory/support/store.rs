@@ -1,6 +1,20 @@
-//! Reads from a store that may be offline, or open in a process of an older version.
+//! The well-known names in a store, and reads from a store that may be offline, or open in a
+//! process of an older version.
 
-use consilience::{Error, ErrorKind, ErrorReason, PastChange, Space, SpaceName, Store};
+use consilience::{Error, ErrorKind, ErrorReason, PastChange, PeerState, Space, SpaceName, Store};
+
+/// The space that holds the memories unless another one is named.
+pub const DEFAULT_SPACE: &str = "default";
+/// The file in a store's directory that holds its cluster key.
+pub const CLUSTER_KEY_FILE: &str = "cluster.key";
+/// The file in a store's directory that holds the identity of its node. It exists once the store
+/// has been connected.
+pub const NODE_KEY_FILE: &str = "network.key";
+
+/// Returns whether a peer in this state has answered, and is still reachable.
+pub fn is_connected(state: PeerState) -> bool {
+    matches!(state, PeerState::InSync | PeerState::Behind { .. })
+}
 
 /// Replaces an error of the given kind with the default value.
 pub fn default_if<T: Default>(kind: ErrorKind, result: Result<T, Error>) -> Result<T, Error> {

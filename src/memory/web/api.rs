@@ -21,10 +21,8 @@ use crate::graph::view::{
     Kind, Relation, is_memory, label, parse_episode_id, relation, statement, text,
 };
 use crate::memory::Memory;
-use crate::support::store::{all_changes, default_if_offline};
+use crate::support::store::{DEFAULT_SPACE, all_changes, default_if_offline};
 
-/// The space that assistants use unless they are given another one.
-pub const DEFAULT_SPACE: &str = "default";
 /// Maximum number of deleted memories in a response.
 const MAX_DELETED: usize = 200;
 /// Length of a text excerpt in a list, in characters.

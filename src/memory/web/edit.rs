@@ -7,7 +7,7 @@ use consilience::Pattern;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::api::{DEFAULT_SPACE, Memories, revision};
+use super::api::{Memories, revision};
 use super::copies::Removal;
 use super::erase::ids_about;
 use super::scope::Scope;
@@ -15,6 +15,7 @@ use crate::error::{Result, ensure};
 use crate::graph::secrets::correction_warning;
 use crate::memory::Memory;
 use crate::memory::remember::NewFact;
+use crate::support::store::DEFAULT_SPACE;
 
 /// Replaces the usual warning in a shared memory, whose command would erase in the personal one.
 const SECRET_IN_SHARED_HISTORY: &str = "the old text appears to contain a secret, which all members \

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::error::Result;
 use crate::sharing::{
-    Membership, PERSONAL, SharedMemories, SharedMemory, is_personal, is_same_name,
+    Membership, PERSONAL, SharedMemories, SharedMemory, is_personal, is_same_name, select_listed,
 };
 use crate::support::store::shared_spaces;
 use crate::support::text::shorten;
@@ -77,12 +77,9 @@ impl Stores {
             return Ok(None);
         };
 
-        let listed = attached.list().map_err(|_| LIST_UNAVAILABLE.to_owned())?;
-        // Ids take precedence, because a colleague can name a memory after the id of another one.
-        let candidates = || listed.iter().filter(|listed| listed.is_attached);
-        let by_id = candidates().find(|listed| listed.id == name);
-        let by_name = || candidates().find(|listed| is_same_name(&listed.name, name));
-        let Some(listed) = by_id.or_else(by_name) else {
+        let mut listed = attached.list().map_err(|_| LIST_UNAVAILABLE.to_owned())?;
+        listed.retain(|listed| listed.is_attached);
+        let Some(listed) = select_listed(&listed, name) else {
             return Ok(None);
         };
 

@@ -13,7 +13,7 @@ use std::sync::mpsc::channel;
 
 use consilience::{Config, Store};
 use consilience_memory::semantic::embed_in_background;
-use consilience_memory::support::store::default_if_offline;
+use consilience_memory::support::store::{NODE_KEY_FILE, default_if_offline};
 use consilience_memory::support::system::host_name;
 use consilience_memory::web::{self, Server};
 use serde_json::json;
@@ -109,7 +109,7 @@ fn sync_when_opened(store: &Store, options: &Open, cli: &Cli) -> Result<bool> {
         _ if options.sync => None,
         (None, Some(filter)) => filter.map(|names| names.iter().map(ToString::to_string).collect()),
         (None, None) => {
-            let has_cluster = cli.store()?.join("network.key").exists();
+            let has_cluster = cli.store()?.join(NODE_KEY_FILE).exists();
             if has_cluster {
                 say!("not syncing with other machines until this command ends: use --sync to sync");
             }

@@ -5,13 +5,14 @@ use std::io::{self, Read, Write};
 use consilience::{Space, Store};
 use consilience_memory::Hook;
 use consilience_memory::sharing::SharedMemories;
+use consilience_memory::support::store::DEFAULT_SPACE;
 use serde_json::json;
 
 use crate::failure::Result;
 use crate::options::Cli;
 use crate::platform;
 use crate::stores::selected::as_shared;
-use crate::stores::source::{DEFAULT_SPACE, named_space, read, space};
+use crate::stores::source::{named_space, read, space};
 use crate::ui::output::Stdout;
 
 /// Maximum number of bytes read from stdin.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use consilience::{Config, ErasedNode, Metadata, Observation, Space, Store};
+use consilience_memory::support::store::{CLUSTER_KEY_FILE, NODE_KEY_FILE};
 use consilience_memory::support::system::host_name;
 use consilience_memory::support::text::{preview, quoted};
 use consilience_memory::{Content, Memory, secret_warning};
@@ -282,7 +283,7 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
                 // A damaged pattern has the same exit code as an unknown one.
                 space.get(id)?;
                 refuse_entity_name(&space, id, cli)?;
-                if !is_shared(&space, cli)? {
+                if !may_have_copies(&space, cli)? {
                     return Err(failure);
                 }
                 named.push(id.clone());
@@ -314,9 +315,9 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
 }
 
 /// Whether other nodes may have a copy of the space, through the network or a shared folder.
-fn is_shared(space: &Space, cli: &Cli) -> Result<bool> {
+fn may_have_copies(space: &Space, cli: &Cli) -> Result<bool> {
     let directory = cli.store()?;
-    let has_key = ["network.key", "cluster.key"]
+    let has_key = [NODE_KEY_FILE, CLUSTER_KEY_FILE]
         .iter()
         .any(|key| directory.join(key).exists());
     Ok(has_key && !space.name().starts_with('.'))

@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use consilience::exchange::{Exchanged, Exchanger, adopt_key};
 use consilience::{Admission, Config, Decision, ErrorKind, PeerId, PlacementState, Store, Ticket};
+use consilience_memory::support::store::CLUSTER_KEY_FILE;
 use consilience_memory::support::system::host_name;
 use consilience_memory::support::text::{bytes, quoted};
 use consilience_memory::support::time;
@@ -532,7 +533,7 @@ fn is_key_of_other_cluster(file: &Path, store: &Path) -> bool {
         let text = io::read_to_string(File::open(path).ok()?.take(KEY_FILE_MAX)).ok()?;
         Some(text.trim().to_ascii_lowercase())
     };
-    read(file).is_some_and(|key| Some(key) != read(&store.join("cluster.key")))
+    read(file).is_some_and(|key| Some(key) != read(&store.join(CLUSTER_KEY_FILE)))
 }
 
 /// Resolves peer names and partial ids up front, so that an unknown peer fails the command before

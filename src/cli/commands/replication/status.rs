@@ -7,7 +7,7 @@ use consilience::{
     Decision, ErrorKind, PeerId, PeerState, PeerStatus, PlacementState, SpacePlacement,
     SpaceStatus, Store,
 };
-use consilience_memory::support::store::{default_if, default_if_offline};
+use consilience_memory::support::store::{default_if, default_if_offline, is_connected};
 use consilience_memory::support::text::bytes;
 use serde_json::{Value, json};
 
@@ -175,9 +175,9 @@ fn show_peers(mut peers: Vec<PeerStatus>, cli: &Cli) -> Result<()> {
 
     // A node that cannot be dialed may still sync through a connected peer. Heartbeats that confirm
     // this can take a minute to arrive.
-    let has_relay = peers.iter().any(|peer| {
-        !peer.through_others && matches!(peer.state, PeerState::InSync | PeerState::Behind { .. })
-    });
+    let has_relay = peers
+        .iter()
+        .any(|peer| !peer.through_others && is_connected(peer.state));
     let may_be_relayed =
         |peer: &PeerStatus| has_relay && peer.state == PeerState::Unreachable { since: None };
     let rows = peers.iter().map(|peer| {

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use consilience::Store;
-use consilience_memory::support::store::default_if_offline;
+use consilience_memory::support::store::{CLUSTER_KEY_FILE, default_if_offline};
 use itertools::Itertools;
 use serde_json::Value;
 
@@ -34,7 +34,7 @@ pub fn describe(personal: &Store, directory: &Path) -> Result<Option<String>> {
     let start = "every machine of your personal cluster gets the key of this memory";
     Ok(if !names.is_empty() {
         Some(format!("{start}: {}", names.iter().sorted().join(", ")))
-    } else if directory.join("cluster.key").exists() {
+    } else if directory.join(CLUSTER_KEY_FILE).exists() {
         Some(format!(
             "{start}. None is known, but machines that sync only through a shared folder are not \
              listed"

@@ -12,9 +12,10 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use consilience::exchange::{Background, Exchanger};
-use consilience::{Config, PeerState, Store, Ticket};
+use consilience::{Config, Store, Ticket};
 use consilience_memory::semantic::{BackgroundEmbedder, embed_in_background};
 use consilience_memory::sharing::{SharedMemories, SharedMemory};
+use consilience_memory::support::store::is_connected;
 use consilience_memory::support::system::host_name;
 
 use crate::failure::Result;
@@ -352,8 +353,4 @@ impl Dialer {
         contacts.retain(|ticket| ticket.issuer().is_some_and(|peer| !skipped.contains(&peer)));
         Ok(contacts)
     }
-}
-
-fn is_connected(state: PeerState) -> bool {
-    matches!(state, PeerState::InSync | PeerState::Behind { .. })
 }

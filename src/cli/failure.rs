@@ -108,6 +108,7 @@ impl From<consilience_memory::Error> for Failure {
             }
             consilience_memory::ErrorKind::Rejected => Code::Negative,
             consilience_memory::ErrorKind::Usage => Code::Usage,
+            consilience_memory::ErrorKind::Unreachable => Code::Unreachable,
             _ => Code::Io,
         };
         Self::new(code, error.to_string())

@@ -3,6 +3,14 @@
 //! [`main`] parses the arguments, selects the store, dispatches to the command and maps failures to
 //! exit codes. The crate uses only the public API of `consilience`, and leaves assistant memories
 //! to `consilience_memory`.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `arguments` | the list of commands, their properties and their help |
+//! | `commands` | the commands, by topic |
+//! | `node`, `stores` | what commands share to run a node, and to open stores |
+//! | `ui` | input, output and prompts |
+//! | `options`, `failure`, `platform` | the global options; exit codes; operating systems |
 
 mod arguments;
 mod commands;
@@ -10,7 +18,6 @@ mod failure;
 mod node;
 mod options;
 mod platform;
-mod router;
 mod stores;
 mod ui;
 

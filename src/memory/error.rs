@@ -26,6 +26,8 @@ pub enum ErrorKind {
     Io,
     /// The store failed.
     Store(consilience::ErrorKind),
+    /// The server of a download cannot be reached, or answers with an error.
+    Unreachable,
 }
 
 impl Error {

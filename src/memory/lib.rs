@@ -28,10 +28,12 @@
 //! | add, correct, delete and restore memories | [`Memory`] |
 //! | show a pattern as a memory | [`entity_name`], [`statement`], [`Kind`] |
 //! | search by words, meaning and time | [`Searcher`], [`semantic`] |
+//! | install a model for semantic search | [`semantic::ModelDirectory::install`] |
 //! | answer an assistant's hook | [`Hook`] |
 //! | recognize API keys and tokens | [`find_secret`] |
 //! | read Markdown notes and the files of other memory servers | [`Import`] |
 //! | share memories with other people | [`sharing`] |
+//! | keep shared memories in sync | [`sharing::Supervisor`] |
 //! | serve an assistant over the Model Context Protocol | [`mcp`] |
 //! | serve the web UI | [`web`] |
 //! | add the server and the hooks to the assistants on this machine | [`setup`] |
@@ -47,6 +49,8 @@ mod memory;
 mod platform;
 mod recall;
 mod retrieval;
+#[doc(hidden)]
+pub mod router;
 pub mod semantic;
 pub mod setup;
 pub mod sharing;

@@ -11,6 +11,9 @@
 //! pattern. An episode id has the form `SESSION/TIME` and records which session wrote the fact and
 //! when. Patterns are ordered by their earliest episode time, which is the same on all nodes. A
 //! corrected observation keeps its id, so its history contains both texts.
+//!
+//! This file has [`Memory`] and its writes. The submodules add the requests that users make by name
+//! or text, most of which first select what they would change.
 
 pub mod copy;
 pub mod lookup;

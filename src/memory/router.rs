@@ -1,4 +1,4 @@
-//! `serve --router`: keeps a port of the home router forwarded to this node.
+//! Keeps a port of the home router forwarded to a node. Not a stable API.
 //!
 //! A background thread requests the port mapping, renews it, and removes it on shutdown. While the
 //! mapping exists, its public address is published in the store directory for `invite`.
@@ -19,8 +19,7 @@ use self::address_file::AddressFile;
 pub use self::address_file::public_address;
 pub use self::upnp::is_private;
 use self::upnp::{LEASE, MapError, Mapping};
-use crate::failure::Result;
-use crate::ui::terminal::say;
+use crate::error::Result;
 
 /// A third of the lease, so the mapping survives a missed renewal.
 const RENEW: Duration = Duration::from_secs(LEASE as u64 / 3);
@@ -33,8 +32,13 @@ const PORT_FILE: &str = "router.port";
 /// Keeps a port open until this is dropped.
 pub struct OpenPort(Option<(Sender<()>, JoinHandle<()>)>);
 
-/// Asks the router to forward this node's listening port.
-pub fn open_port(store: &Store, folder: &Path) -> Result<OpenPort> {
+/// Asks the router to forward this node's listening port. `report` receives a message for the user
+/// whenever the result changes.
+pub fn open_port(
+    store: &Store,
+    folder: &Path,
+    report: impl Fn(&str) + Send + 'static,
+) -> Result<OpenPort> {
     let addresses = store.cluster().addresses()?;
     let port = addresses.iter().find_map(|address| {
         let (ip, rest) = address.strip_prefix("/ip4/")?.split_once("/tcp/")?;
@@ -42,19 +46,25 @@ pub fn open_port(store: &Store, folder: &Path) -> Result<OpenPort> {
         is_reachable.then(|| rest.split('/').next()?.parse::<u16>().ok())?
     });
     let Some(port) = port else {
-        say!("no port to forward: this node is not listening on a non-loopback IPv4 address");
+        report("no port to forward: this node is not listening on a non-loopback IPv4 address");
         return Ok(OpenPort(None));
     };
 
     let (end, ended) = channel();
     let address_file = AddressFile::claim(folder)?;
     let port_file = folder.join(PORT_FILE);
-    let thread = thread::spawn(move || keep_open(port, &address_file, &port_file, &ended));
+    let thread = thread::spawn(move || keep_open(port, &address_file, &port_file, &ended, &report));
     Ok(OpenPort(Some((end, thread))))
 }
 
 /// Requests and renews the mapping until the sender of `ended` is dropped.
-fn keep_open(port: u16, address_file: &AddressFile, port_file: &Path, ended: &Receiver<()>) {
+fn keep_open(
+    port: u16,
+    address_file: &AddressFile,
+    port_file: &Path,
+    ended: &Receiver<()>,
+    report: &dyn Fn(&str),
+) {
     let saved_port = fs::read_to_string(port_file)
         .ok()
         .and_then(|text| text.trim().parse().ok());
@@ -88,7 +98,7 @@ fn keep_open(port: u16, address_file: &AddressFile, port_file: &Path, ended: &Re
             }
         };
         if message != last_message {
-            say!("{message}");
+            report(&message);
             last_message = message;
         }
         if ends_within(ended, pause) {
@@ -100,7 +110,9 @@ fn keep_open(port: u16, address_file: &AddressFile, port_file: &Path, ended: &Re
     if let Some(mapping) = current
         && let Err(error) = mapping.remove()
     {
-        say!("cannot close port {external_port} on the router: {error}");
+        report(&format!(
+            "cannot close port {external_port} on the router: {error}"
+        ));
     }
 }
 

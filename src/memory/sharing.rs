@@ -4,6 +4,9 @@
 //! directory `shared/ID` of the personal store. Colleagues never hold another key, so private data
 //! does not depend on a filter. The list of attached memories replicates through the personal
 //! store, so all of the user's machines attach and detach the same ones.
+//!
+//! [`SharedMemories`] manages the list and opens the stores. A long-running program also starts a
+//! [`Supervisor`], which syncs them with the other members.
 
 mod attachment;
 mod authors;
@@ -14,6 +17,7 @@ mod memories;
 mod names;
 mod registry;
 mod shared_memory;
+mod supervisor;
 
 pub use self::authors::{dump_authors, restore_authors};
 pub use self::members::{Member, Membership};
@@ -22,3 +26,4 @@ pub use self::memories::{Listed, Opened, SharedMemories, damaged_files};
 pub(crate) use self::names::equal as is_same_name;
 pub use self::names::{PERSONAL, check_member_name, check_name, is_personal};
 pub use self::shared_memory::SharedMemory;
+pub use self::supervisor::{Supervisor, SupervisorOptions};

@@ -8,8 +8,8 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 
 use super::Verb;
-use super::terminal::{say, warn_about_options};
 use crate::stores::source::space_variable;
+use crate::ui::terminal::{say, warn_about_options};
 
 /// Options that have no effect on some commands. Options are named by their clap ids.
 struct Rule {

@@ -17,8 +17,7 @@ use serde_json::{Value, json};
 
 use crate::failure::{Code, Context, Failure, Result, ensure};
 use crate::options::Cli;
-use crate::stores::selected;
-use crate::stores::selected::command;
+use crate::stores::selected::{self, command};
 use crate::stores::source::{Source, open, open_or_create, read, space};
 use crate::stores::upload;
 use crate::ui::input;

@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use consilience::{Store, Ticket};
+use consilience_memory::router::{is_private, public_address};
 
 use crate::failure::Result;
-use crate::router::{is_private, public_address};
 use crate::ui::terminal::say;
 
 /// Creates a ticket for the connected store in `directory`. Without `addresses`, it lists the

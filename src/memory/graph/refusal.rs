@@ -17,11 +17,19 @@ pub enum Content<'a> {
     /// A text on its own, such as a name, a pattern id or an episode id.
     Text(&'a str),
     /// A text with the name of its subject.
-    Named { name: &'a str, text: &'a str },
-    /// A new label or text for the pattern `id`. The stored pattern supplies the other of the two.
+    Named {
+        /// The name, which can announce a secret, as in "Router password".
+        name: &'a str,
+        /// The text about it.
+        text: &'a str,
+    },
+    /// A new label or text for a pattern. The stored pattern supplies the other of the two.
     Update {
+        /// The pattern, which need not exist.
         id: &'a str,
+        /// The new label, if any.
         label: Option<&'a str>,
+        /// The new text, if any.
         text: Option<&'a str>,
     },
     /// The metadata of a pattern.
@@ -91,7 +99,6 @@ impl Content<'_> {
     }
 }
 
-/// The name can announce a secret, as in "Router password".
 fn secret_in_named(name: &str, text: &str) -> Option<&'static str> {
     find_secret(&format!("{name} {text}"))
 }

@@ -1,19 +1,21 @@
 //! Copies a model's files from a repository, and checks their sizes and checksums.
 
-use std::fmt::Write as _;
+mod hub;
+
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use consilience_memory::semantic::{InstalledModel, ModelDirectory, Pooling};
-use consilience_memory::support::system::expand_home;
-use consilience_memory::support::text::bytes;
+use data_encoding::HEXLOWER;
 use ring::digest::{self, SHA256};
 use serde_json::{Map, Value};
 
-use super::hub::{Content, Hub, is_repository_name};
-use crate::failure::{Code, Context, Failure, Result, ensure, require};
-use crate::ui::output::progress;
+use self::hub::{Content, Hub, is_repository_name};
+use super::model::{InstalledModel, ModelDirectory};
+use super::settings::Pooling;
+use super::source::{InstallProgress, ModelSource};
+use crate::error::{Context, Error, ErrorKind, Result, ensure, require};
+use crate::support::text::bytes;
 
 const DEFAULT_NAME: &str = "Xenova/all-MiniLM-L6-v2";
 /// The commit that the checksums belong to.
@@ -67,42 +69,76 @@ enum Repository {
     Local(PathBuf),
 }
 
-/// Installs the model in a local directory, the model with a name, or else the default model.
-pub fn install(source: Option<&Path>, directory: &ModelDirectory) -> Result<InstalledModel> {
-    let (name, repository) = locate(source)?;
-    let copy_and_finish = || -> Result<InstalledModel> {
-        let installation = directory.begin_install()?;
+type Progress<'a> = &'a mut dyn FnMut(InstallProgress<'_>);
+
+impl ModelDirectory {
+    /// Downloads or copies a model, tries it out, and makes it the installed one. Blocks until it
+    /// is done, and calls `progress` on this thread.
+    ///
+    /// A download uses the system's certificates, the proxy that the environment names, and the
+    /// mirror in `HF_ENDPOINT` if that is set.
+    ///
+    /// Fails with [`ErrorKind::Unreachable`] if the server does not answer, and with
+    /// [`ErrorKind::Rejected`] if a file is missing, too large or unusable, or if another process
+    /// is changing the model. The previous model then stays in use.
+    ///
+    /// ```no_run
+    /// use consilience_memory::semantic::{ModelDirectory, ModelSource};
+    ///
+    /// let directory = ModelDirectory::for_user().ok_or("no home directory")?;
+    /// let model = directory.install(&ModelSource::Default, |_| {})?;
+    /// println!("installed {}", model.name());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn install(
+        &self,
+        source: &ModelSource,
+        mut progress: impl FnMut(InstallProgress<'_>),
+    ) -> Result<InstalledModel> {
+        let (name, repository) = locate(source)?;
+        self.install_from(&name, &repository, &mut progress)
+            .context(format_args!("cannot install {name}"))
+    }
+
+    fn install_from(
+        &self,
+        name: &str,
+        repository: &Repository,
+        progress: Progress,
+    ) -> Result<InstalledModel> {
+        let installation = self.begin_install()?;
         let (tokenizer, network, pooling) = if name == DEFAULT_NAME {
             (DEFAULT_TOKENIZER, DEFAULT_NETWORK, Pooling::Mean)
         } else {
             (TOKENIZER, NETWORK, repository.pooling()?)
         };
-        repository.copy(&tokenizer, &installation.tokenizer_path())?;
-        repository.copy(&network, &installation.network_path())?;
-        Ok(installation.finish(&name, pooling)?)
-    };
-    copy_and_finish().context(format_args!("cannot install {name}"))
+        repository.copy(&tokenizer, &installation.tokenizer_path(), progress)?;
+        repository.copy(&network, &installation.network_path(), progress)?;
+        installation.finish(name, pooling)
+    }
 }
 
-/// Returns the name and the repository of a model. An existing directory wins over a name.
-fn locate(source: Option<&Path>) -> Result<(String, Repository)> {
-    let path = source.map(|source| expand_home(source.into()));
-    if let Some(path) = path.filter(|path| path.is_dir()) {
-        let path = std::path::absolute(path)?;
-        return Ok((path.display().to_string(), Repository::Local(path)));
-    }
+/// Returns the name and the repository of a model.
+fn locate(source: &ModelSource) -> Result<(String, Repository)> {
+    let name = match source {
+        ModelSource::Default => DEFAULT_NAME,
+        ModelSource::Repository(name) => name,
+        ModelSource::Directory(path) => {
+            let path = std::path::absolute(path)?;
+            return Ok((path.display().to_string(), Repository::Local(path)));
+        }
+    };
 
-    let name = source.map_or(DEFAULT_NAME.into(), Path::to_string_lossy);
     require(
-        is_repository_name(&name),
-        Code::Usage,
+        is_repository_name(name),
+        ErrorKind::Usage,
         format!("{name:?} is neither a directory nor a model name such as {DEFAULT_NAME}"),
     )?;
     // Hugging Face ignores case, so another spelling must not bypass the checksums.
     let (name, revision) = if name.eq_ignore_ascii_case(DEFAULT_NAME) {
         (DEFAULT_NAME, DEFAULT_REVISION)
     } else {
-        (&*name, "main")
+        (name, "main")
     };
     Ok((name.into(), Repository::Remote(Hub::new(name, revision)?)))
 }
@@ -127,10 +163,10 @@ impl Repository {
     }
 
     /// Copies the first of the wanted paths that exists.
-    fn copy(&self, wanted: &Wanted, target: &Path) -> Result<()> {
+    fn copy(&self, wanted: &Wanted, target: &Path, progress: Progress) -> Result<()> {
         for path in wanted.paths {
             if let Some(content) = self.open(path)? {
-                return copy_checked(content, path, wanted, target).context(path);
+                return copy_checked(content, path, wanted, target, progress).context(path);
             }
         }
         Err(format!("found no {}", wanted.paths.join(" or ")).into())
@@ -160,8 +196,14 @@ impl Repository {
     }
 }
 
-/// Copies a file with a progress bar. Fails if it is too large, incomplete or not the expected one.
-fn copy_checked(mut content: Content, name: &str, wanted: &Wanted, target: &Path) -> Result<()> {
+/// Copies a file. Fails if it is too large, incomplete or not the expected one.
+fn copy_checked(
+    mut content: Content,
+    name: &str,
+    wanted: &Wanted,
+    target: &Path,
+    progress: Progress,
+) -> Result<()> {
     let check_size = |size: u64| {
         let limit = bytes(wanted.size_max);
         ensure(
@@ -176,7 +218,10 @@ fn copy_checked(mut content: Content, name: &str, wanted: &Wanted, target: &Path
     let mut hasher = digest::Context::new(&SHA256);
     let mut buffer = vec![0; COPY_BUFFER_LEN];
     let mut copied = 0;
-    let bar = progress(name, content.size).with_finish(indicatif::ProgressFinish::AndClear);
+    progress(InstallProgress::Started {
+        file: name,
+        size: content.size,
+    });
     loop {
         let count = match content.reader.read(&mut buffer) {
             Ok(0) => break,
@@ -184,20 +229,18 @@ fn copy_checked(mut content: Content, name: &str, wanted: &Wanted, target: &Path
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Err(error) => {
                 let why = format!("the transfer ended after {}: {error}", bytes(copied));
-                return Err(Failure::new(Code::Io, why));
+                return Err(Error::new(ErrorKind::Io, why));
             }
         };
         copied += count as u64;
         check_size(copied)?;
         hasher.update(&buffer[..count]);
         file.write_all(&buffer[..count]).context(&cannot_write)?;
-        bar.set_position(copied);
+        progress(InstallProgress::Copied(copied));
     }
+    progress(InstallProgress::Finished);
 
-    let mut actual = String::new();
-    for byte in hasher.finish().as_ref() {
-        write!(actual, "{byte:02x}").expect("writing to a string cannot fail");
-    }
+    let actual = HEXLOWER.encode(hasher.finish().as_ref());
     match wanted.sha256 {
         Some(expected) if expected != actual => {
             Err(format!("wrong checksum: expected SHA-256 {expected}, got {actual}").into())

@@ -69,6 +69,10 @@ impl SharedMemories {
         }
     }
 
+    pub(super) fn personal(&self) -> &Store {
+        self.registry.personal()
+    }
+
     /// Lists the attached memories by name, followed by the detached ones that still have files.
     /// Opens none of them.
     pub fn list(&self) -> Result<Vec<Listed>> {
@@ -223,7 +227,7 @@ impl SharedMemories {
 
     /// Adds this machine to the members of `memory`, or updates its entry. Call this before a sync.
     pub fn register(&self, memory: &SharedMemory) -> Result<()> {
-        memory.register_for(Some(&self.registry.personal().status()?.replica))
+        memory.register_for(Some(&self.personal().status()?.replica))
     }
 
     /// Changes the name under which the other members see the user. Fails if it is invalid.

@@ -1,4 +1,4 @@
-//! Runs the nodes of all shared memories inside a long-running command.
+//! Runs the nodes of all shared memories inside a long-running program.
 //!
 //! A supervisor thread polls the list of attached memories. It opens new ones, closes detached ones
 //! and applies new keys. Of several processes, the one that has a memory's store open connects it.
@@ -12,16 +12,15 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use consilience::exchange::{Background, Exchanger};
-use consilience::{Config, Store, Ticket};
-use consilience_memory::semantic::{BackgroundEmbedder, embed_in_background};
-use consilience_memory::sharing::{SharedMemories, SharedMemory};
-use consilience_memory::support::store::is_connected;
-use consilience_memory::support::system::host_name;
+use consilience::{Config, Ticket};
 
-use crate::failure::Result;
-use crate::node::ticket;
+use super::memories::SharedMemories;
+use super::shared_memory::SharedMemory;
+use crate::error::Result;
 use crate::router::{OpenPort, open_port};
-use crate::ui::terminal::say;
+use crate::semantic::{BackgroundEmbedder, embed_in_background};
+use crate::support::store::is_connected;
+use crate::support::system::host_name;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a node updates its entry in the membership and its address in the user's list.
@@ -35,19 +34,30 @@ const OWNER_HEAD_START: Duration = Duration::from_secs(4);
 /// Longer than a final exchange, and bounded because another process may have stopped responding.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// The settings of the personal node that also apply to those of the shared memories.
-pub struct Settings {
+/// Receives messages for the user, from several threads.
+type Report = Arc<dyn Fn(&str) + Send + Sync>;
+
+/// The settings of a [`Supervisor`], which apply to every shared memory. They are usually those of
+/// the personal node.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct SupervisorOptions {
+    /// The name that peers show for this machine. Defaults to the host name.
     pub name: String,
-    /// The addresses of the personal node. Only their IP addresses are used.
+    /// The addresses to listen on, such as `/ip4/127.0.0.1/tcp/4747`. Ports are ignored, because
+    /// each memory needs its own. Defaults to all interfaces.
     pub listen: Vec<String>,
-    /// If `false`, memories are opened and closed, but not connected.
+    /// Whether to connect the memories to the network. Defaults to `true`.
     pub is_online: bool,
+    /// Whether to discover members on the local network. Defaults to `true`.
     pub mdns: bool,
+    /// Whether to open a port on the router for each memory, with UPnP. Defaults to `false`.
     pub router: bool,
+    /// A shared folder to also sync through, whatever `is_online` says. Defaults to none.
     pub exchange: Option<PathBuf>,
 }
 
-impl Default for Settings {
+impl Default for SupervisorOptions {
     fn default() -> Self {
         Self {
             name: host_name(),
@@ -60,7 +70,7 @@ impl Default for Settings {
     }
 }
 
-impl Settings {
+impl SupervisorOptions {
     fn config(&self) -> Config {
         let with_any_port = |address: &String| {
             let ip = address.split_once("/tcp/").map_or(&**address, |(ip, _)| ip);
@@ -76,33 +86,60 @@ impl Settings {
     }
 }
 
-/// The supervisor thread. Dropping this runs a final exchange and closes the shared memories.
-pub struct Nodes(Option<(Sender<()>, JoinHandle<()>)>);
+/// Keeps the shared memories of a personal store in sync, on background threads.
+///
+/// It follows the list of attached memories, so it also serves those that other processes or
+/// machines attach later. It does not connect the personal store, through which this machine learns
+/// of them and of replaced keys. Several processes can each run a supervisor for one store.
+///
+/// Dropping it runs a final exchange and [closes](SharedMemories::close) the memories. That blocks
+/// for up to 8 seconds.
+///
+/// ```
+/// use std::sync::Arc;
+///
+/// use consilience::Store;
+/// use consilience_memory::sharing::{SharedMemories, Supervisor, SupervisorOptions};
+///
+/// let directory = tempfile::tempdir()?;
+/// let personal = Store::open(directory.path())?;
+/// let memories = Arc::new(SharedMemories::new(&personal, directory.path()));
+///
+/// let mut options = SupervisorOptions::default();
+/// options.mdns = false;
+/// let _supervisor = Supervisor::start(memories, options, |message| eprintln!("{message}"))?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[must_use = "dropping the supervisor stops it"]
+pub struct Supervisor(Option<(Sender<()>, JoinHandle<()>)>);
 
-/// Starts the supervisor. Without `memories`, as with `--memory`, there is nothing to run.
-pub fn start(
-    personal: &Store,
-    memories: Option<Arc<SharedMemories>>,
-    settings: Settings,
-) -> Result<Nodes> {
-    let Some(memories) = memories else {
-        return Ok(Nodes(None));
-    };
-    let supervisor = Supervisor {
-        personal: personal.clone(),
-        memories,
-        settings,
-        nodes: BTreeMap::new(),
-        first_seen: BTreeMap::new(),
-    };
-    let (stop, stopped) = channel();
-    let thread = thread::Builder::new()
-        .name("consilience-shared".into())
-        .spawn(move || supervisor.run(&stopped))?;
-    Ok(Nodes(Some((stop, thread))))
+impl Supervisor {
+    /// Starts the supervisor, without waiting for any memory. Fails only if it cannot create a
+    /// thread.
+    ///
+    /// `report` receives messages for the user: each new problem, and the result of opening a port
+    /// on the router. What has failed is tried again, and does not affect the other memories.
+    pub fn start(
+        memories: Arc<SharedMemories>,
+        options: SupervisorOptions,
+        report: impl Fn(&str) + Send + Sync + 'static,
+    ) -> Result<Self> {
+        let nodes = Nodes {
+            memories,
+            options,
+            report: Arc::new(report),
+            running: BTreeMap::new(),
+            first_seen: BTreeMap::new(),
+        };
+        let (stop, stopped) = channel();
+        let thread = thread::Builder::new()
+            .name("consilience-shared".into())
+            .spawn(move || nodes.run(&stopped))?;
+        Ok(Self(Some((stop, thread))))
+    }
 }
 
-impl Drop for Nodes {
+impl Drop for Supervisor {
     fn drop(&mut self) {
         if let Some((stop, thread)) = self.0.take() {
             drop(stop);
@@ -114,12 +151,13 @@ impl Drop for Nodes {
     }
 }
 
-struct Supervisor {
-    personal: Store,
+/// The state of the supervisor thread.
+struct Nodes {
     memories: Arc<SharedMemories>,
-    settings: Settings,
+    options: SupervisorOptions,
+    report: Report,
     /// By the id of the memory.
-    nodes: BTreeMap<String, Node>,
+    running: BTreeMap<String, Node>,
     /// When each attached memory was first listed, by id.
     first_seen: BTreeMap<String, Instant>,
 }
@@ -142,14 +180,14 @@ struct Network {
     _is_running: Arc<()>,
 }
 
-impl Supervisor {
+impl Nodes {
     fn run(mut self, stopped: &Receiver<()>) {
         let mut reported = Vec::new();
         loop {
             let problems = self.poll();
             for problem in &problems {
                 if !reported.contains(problem) {
-                    say!("{problem}");
+                    (self.report)(problem);
                 }
             }
             reported = problems;
@@ -160,29 +198,29 @@ impl Supervisor {
         }
 
         // A memory may have been attached and written to since the last poll.
-        if self.settings.exchange.is_some() {
+        if self.options.exchange.is_some() {
             self.poll();
         }
-        self.nodes.clear();
+        self.running.clear();
         self.memories.close();
     }
 
     /// Brings the nodes in line with the list, and returns the current problems.
     fn poll(&mut self) -> Vec<String> {
-        if self.personal.is_attached() && self.has_new_memory() {
+        if self.memories.personal().is_attached() && self.has_new_memory() {
             return Vec::new();
         }
 
         let opened = self.memories.open_all();
         let mut problems = opened.problems;
-        self.nodes.retain(|_, node| {
+        self.running.retain(|_, node| {
             let mut memories = opened.memories.iter();
             memories.any(|memory| Arc::ptr_eq(memory, &node.memory))
         });
 
         for memory in opened.memories {
             let node = self
-                .nodes
+                .running
                 .entry(memory.id().into())
                 .or_insert_with(|| Node {
                     _embedder: embed_in_background(memory.store()),
@@ -193,16 +231,18 @@ impl Supervisor {
                 });
 
             // Like the personal store, shared memories are exchanged by only one process.
-            let folder = self.settings.exchange.as_ref();
-            let folder = folder.filter(|_| !self.personal.is_attached());
+            let folder = self.options.exchange.as_ref();
+            let folder = folder.filter(|_| !self.memories.personal().is_attached());
             let results = [
-                folder.map_or(Ok(()), |folder| node.start_exchange(&self.memories, folder)),
-                node.start_network(&self.memories, &self.settings),
+                folder.map_or(Ok(()), |folder| {
+                    node.start_exchange(&self.memories, folder, &self.report)
+                }),
+                node.start_network(&self.memories, &self.options, &self.report),
                 node.keep_up(&self.memories),
             ];
-            let failures = results.into_iter().filter_map(Result::err);
+            let errors = results.into_iter().filter_map(Result::err);
             let name = memory.name();
-            problems.extend(failures.map(|failure| format!("shared memory \"{name}\": {failure}")));
+            problems.extend(errors.map(|error| format!("shared memory \"{name}\": {error}")));
         }
         problems
     }
@@ -220,31 +260,44 @@ impl Supervisor {
         let mut waiting = self
             .first_seen
             .iter()
-            .filter(|(id, _)| !self.nodes.contains_key(*id));
+            .filter(|(id, _)| !self.running.contains_key(*id));
         waiting.any(|(_, seen)| seen.elapsed() < OWNER_HEAD_START)
     }
 }
 
 impl Node {
-    fn start_exchange(&mut self, memories: &SharedMemories, folder: &Path) -> Result<()> {
+    fn start_exchange(
+        &mut self,
+        memories: &SharedMemories,
+        folder: &Path,
+        report: &Report,
+    ) -> Result<()> {
         if self.exchange.is_none() {
             memories.register(&self.memory)?;
             let exchanger = Exchanger::new(self.memory.store(), folder, None, None)?;
-            self.exchange = Some(exchanger.start(|problem| say!("{problem}"))?);
+            let report = report.clone();
+            self.exchange = Some(exchanger.start(move |problem| report(problem))?);
         }
         Ok(())
     }
 
-    fn start_network(&mut self, memories: &Arc<SharedMemories>, settings: &Settings) -> Result<()> {
+    fn start_network(
+        &mut self,
+        memories: &Arc<SharedMemories>,
+        options: &SupervisorOptions,
+        report: &Report,
+    ) -> Result<()> {
         let store = self.memory.store();
-        if self.network.is_some() || store.is_attached() || !settings.is_online {
+        if self.network.is_some() || store.is_attached() || !options.is_online {
             return Ok(());
         }
 
-        store.cluster().connect(settings.config())?;
-        let port = settings
+        store.cluster().connect(options.config())?;
+        let report = report.clone();
+        let report = move |message: &str| report(message);
+        let port = options
             .router
-            .then(|| open_port(store, self.memory.directory()));
+            .then(|| open_port(store, self.memory.directory(), report));
         let port = port.transpose()?;
 
         let is_running = Arc::new(());
@@ -282,7 +335,7 @@ impl Node {
         };
 
         memories.register(&self.memory)?;
-        let ticket = ticket::create(store, self.memory.directory(), &[])?.without_rotations();
+        let ticket = store.cluster().invite(&[])?.without_rotations();
         if network.published.as_ref() != Some(&ticket) {
             memories.add_contact(&ticket)?;
             network.published = Some(ticket);

@@ -14,7 +14,7 @@ use consilience::exchange::Background;
 use consilience::{Config, ErrorKind, Store};
 use consilience_memory::mcp::ClientMemories;
 use consilience_memory::semantic::embed_in_background;
-use consilience_memory::sharing::SharedMemories;
+use consilience_memory::sharing::{SharedMemories, SupervisorOptions};
 use consilience_memory::support::sync::lock;
 use consilience_memory::support::system::host_name;
 use consilience_memory::support::text::{preview, quoted};
@@ -24,12 +24,11 @@ use serde_json::json;
 
 use crate::commands::maintenance::name_shared_memories;
 use crate::commands::replication::serve::start_folder_sync;
-use crate::commands::team::nodes;
 use crate::failure::{Code, Failure, Result, ensure};
 use crate::node::mcp_http;
 use crate::options::{Cli, Monitoring};
 use crate::stores::client_memories::{binding_directory, client_memories};
-use crate::stores::shared::covered;
+use crate::stores::shared::{covered, supervise};
 use crate::stores::source::{named_space, open_or_create, space_of_assistant};
 use crate::ui::indexing;
 use crate::ui::input::open_decoded;
@@ -134,13 +133,11 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
         }
     };
 
-    let shared_settings = nodes::Settings {
-        exchange: options.exchange.clone().filter(|_| cli.space.is_none()),
-        ..nodes::Settings::default()
-    };
+    let mut shared_options = SupervisorOptions::default();
+    shared_options.exchange = options.exchange.clone().filter(|_| cli.space.is_none());
     let exchange = connect(&store, options.exchange, cli.clone());
     let memories = memory.open()?.1.shared().cloned();
-    let nodes = nodes::start(&store, memories.clone(), shared_settings)?;
+    let supervisor = supervise(memories.clone(), shared_options)?;
     let embedder = embed_in_background(&store);
     indexing::start_in_background(&store);
     if is_interactive(Streams::Stdin) {
@@ -156,7 +153,7 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
 
     // Dropping the background sync runs one final exchange.
     drop(lock(&exchange).take());
-    drop(nodes);
+    drop(supervisor);
     drop(embedder);
     // Close explicitly, because other threads still hold handles to the store.
     store.close();

@@ -1,21 +1,16 @@
 //! The `model` command: shows, installs and removes the model for semantic search.
 
-#[cfg(feature = "semantic")]
-mod hub;
-#[cfg(feature = "semantic")]
-mod install;
+use std::path::{Path, PathBuf};
 
-use std::path::PathBuf;
-
-use consilience_memory::semantic::{InstalledModel, ModelDirectory};
+use consilience_memory::semantic::{InstallProgress, InstalledModel, ModelDirectory, ModelSource};
+use consilience_memory::support::system::expand_home;
 use consilience_memory::support::text::bytes;
+use indicatif::ProgressFinish;
 use serde_json::{Value, json};
 
-#[cfg(feature = "semantic")]
-use self::install::install;
 use crate::failure::{Code, Failure, Result};
 use crate::options::Cli;
-use crate::ui::output::printable;
+use crate::ui::output::{printable, progress};
 use crate::ui::terminal::{Streams, confirm, is_interactive, say};
 
 #[derive(clap::Args)]
@@ -89,10 +84,29 @@ pub fn propose(cli: &Cli) -> Result<()> {
     Ok(())
 }
 
-#[cfg(not(feature = "semantic"))]
-fn install(_: Option<&std::path::Path>, _: &ModelDirectory) -> Result<InstalledModel> {
-    let why = "this build cannot run a model: build it with the `semantic` feature";
-    Err(Failure::new(Code::Usage, why))
+/// Installs the model that `argument` names, with a progress bar for each file.
+fn install(argument: Option<&Path>, directory: &ModelDirectory) -> Result<InstalledModel> {
+    let source = argument.map(parse_source).unwrap_or_default();
+    let mut bar = None;
+    let model = directory.install(&source, |step| match step {
+        InstallProgress::Started { file, size, .. } => {
+            bar = Some(progress(file, size).with_finish(ProgressFinish::AndClear));
+        }
+        InstallProgress::Copied(count) => bar.iter().for_each(|bar| bar.set_position(count)),
+        InstallProgress::Finished => bar = None,
+        _ => {}
+    });
+    Ok(model?)
+}
+
+/// An existing directory wins over a name.
+fn parse_source(argument: &Path) -> ModelSource {
+    let path = expand_home(argument.into());
+    if path.is_dir() {
+        ModelSource::Directory(path)
+    } else {
+        ModelSource::Repository(argument.to_string_lossy().into())
+    }
 }
 
 fn show(directory: &ModelDirectory, cli: &Cli) -> Result<()> {

@@ -13,12 +13,12 @@ use std::sync::mpsc::channel;
 
 use consilience::{Config, Store};
 use consilience_memory::semantic::embed_in_background;
+use consilience_memory::sharing::SupervisorOptions;
 use consilience_memory::support::store::{NODE_KEY_FILE, default_if_offline};
 use consilience_memory::support::system::host_name;
 use consilience_memory::web::{self, Server};
 use serde_json::json;
 
-use crate::commands::team::nodes;
 use crate::failure::{Code, Result, require};
 use crate::options::Cli;
 use crate::stores::shared;
@@ -65,12 +65,10 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
     settings.shared = shared::covered(&store, cli)?.map(Arc::new);
     let memories = settings.shared.clone();
     let server = Server::start(&store, cli.store()?, &host_name(), settings)?;
+    let mut shared_options = SupervisorOptions::default();
     // While the personal store is offline, this machine could miss the removal of a member.
-    let shared_settings = nodes::Settings {
-        is_online: sync_when_opened(&store, options, cli)?,
-        ..nodes::Settings::default()
-    };
-    let nodes = nodes::start(&store, memories, shared_settings)?;
+    shared_options.is_online = sync_when_opened(&store, options, cli)?;
+    let supervisor = shared::supervise(memories, shared_options)?;
     let embedder = embed_in_background(&store);
     indexing::start_in_background(&store);
 
@@ -88,7 +86,7 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
     signals.recv().unwrap_or_default();
 
     drop(server);
-    drop(nodes);
+    drop(supervisor);
     drop(embedder);
     // Close explicitly, because a background thread may hold a handle to the store.
     store.close();

@@ -10,10 +10,8 @@ use consilience_memory::support::text::{preview, quoted};
 use consilience_memory::{Content, Memory, secret_warning};
 use serde_json::json;
 
-use super::ids;
-use super::ids::WholeBelief;
-use super::shared_matches;
-use super::shared_matches::with_operands;
+use super::ids::{self, WholeBelief};
+use super::shared_matches::{self, with_operands};
 use crate::failure::{Code, Result, ensure, require};
 use crate::options::{Cli, ratio};
 use crate::stores::selected::command;

@@ -14,8 +14,7 @@ use itertools::Itertools;
 use serde_json::{Value, json};
 
 use super::changes::{DROPS_HISTORY, Found, Remove, prepare_to_erase, report_erasure};
-use super::shared_matches;
-use super::shared_matches::{is_match, with_operands};
+use super::shared_matches::{self, is_match, with_operands};
 use crate::failure::{Code, Failure, Result, ensure};
 use crate::options::Cli;
 use crate::stores::client_memories::command_line_memory;

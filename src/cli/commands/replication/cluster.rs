@@ -16,8 +16,7 @@ use serde_json::json;
 
 use crate::commands::team;
 use crate::failure::{Code, Context, Failure, Result, ensure, require};
-use crate::node::scope;
-use crate::node::scope::{Filter, Overrides, Scope, Selection};
+use crate::node::scope::{self, Filter, Overrides, Scope, Selection};
 use crate::node::ticket;
 use crate::options::{Cli, ClusterKey};
 use crate::stores::shared;

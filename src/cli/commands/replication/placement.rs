@@ -17,8 +17,7 @@ use itertools::Itertools;
 use serde_json::json;
 
 use crate::failure::{Code, Failure, Result, ensure, require};
-use crate::node::scope;
-use crate::node::scope::replicated_names;
+use crate::node::scope::{self, replicated_names};
 use crate::options::Cli;
 use crate::stores::source::{is_dropped, open};
 use crate::ui::output::progress;

@@ -14,19 +14,19 @@ use consilience::exchange::{Background, Exchanger};
 use consilience::{
     Config, Error, ErrorKind, PeerState, PeerStatus, PlacementState, SpaceName, Store,
 };
+use consilience_memory::router::open_port;
 use consilience_memory::semantic::embed_in_background;
+use consilience_memory::sharing::SupervisorOptions;
 use consilience_memory::support::store::{default_if, default_if_offline, shared_spaces};
 use consilience_memory::support::system::host_name;
 use consilience_memory::web::Server;
 use itertools::Itertools;
 use serde_json::json;
 
-use crate::commands::team::nodes;
 use crate::failure::Result;
 use crate::node::mcp_http;
 use crate::node::scope::{Filter, Overrides, Selection};
 use crate::options::{Cli, ClusterKey, Monitoring};
-use crate::router::open_port;
 use crate::stores::shared;
 use crate::stores::source::{OTHER_PROCESS_TIMEOUT, retry};
 use crate::ui::indexing;
@@ -122,14 +122,13 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
 
     let name = options.name.unwrap_or_else(host_name);
     let key = options.key.cluster_key;
-    let shared_settings = nodes::Settings {
-        name: name.clone(),
-        listen: options.listen.clone(),
-        is_online: true,
-        mdns: !options.no_mdns,
-        router: options.router,
-        exchange: options.exchange.clone().filter(|_| cli.space.is_none()),
-    };
+    let mut shared_options = SupervisorOptions::default();
+    shared_options.name.clone_from(&name);
+    shared_options.listen.clone_from(&options.listen);
+    shared_options.mdns = !options.no_mdns;
+    shared_options.router = options.router;
+    shared_options.exchange = options.exchange.clone().filter(|_| cli.space.is_none());
+
     if !store.is_attached() {
         store.cluster().connect(Config {
             name: name.clone(),
@@ -148,14 +147,14 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
 
     // Declared after the store, so these services stop before it is closed.
     let memories = shared::covered(&store, cli)?.map(Arc::new);
-    let _nodes = nodes::start(&store, memories.clone(), shared_settings)?;
+    let _supervisor = shared::supervise(memories.clone(), shared_options)?;
     let mcp = mcp_http::opener(&store, memories.clone(), cli);
     let http = options
         .monitoring
         .start(&store, folder, &name, memories, mcp)?;
     let _port = options
         .router
-        .then(|| open_port(&store, folder))
+        .then(|| open_port(&store, folder, |message| say!("{message}")))
         .transpose()?;
     let _exchange = start_folder_sync(&store, options.exchange, key.as_deref(), cli)?;
     let _embedder = embed_in_background(&store);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, http::StatusCode};
 
-use crate::failure::{Code, Failure, Result, require};
+use crate::error::{Error, ErrorKind, Result, require};
 
 const DEFAULT_ENDPOINT: &str = "https://huggingface.co";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,14 +38,14 @@ impl Hub {
         let is_https = endpoint.starts_with("https://");
         require(
             is_https || endpoint.starts_with("http://"),
-            Code::Usage,
+            ErrorKind::Usage,
             format!("HF_ENDPOINT must start with https:// or http://, but is {endpoint:?}"),
         )?;
 
         let roots = rustls_native_certs::load_native_certs().certs;
         require(
             !is_https || !roots.is_empty(),
-            Code::Io,
+            ErrorKind::Io,
             "found no root certificates: install them, or name a file in SSL_CERT_FILE",
         )?;
         let roots = roots
@@ -81,12 +81,13 @@ impl Hub {
     /// Starts to download a file. Returns `None` if the repository does not have it.
     pub fn open(&self, file: &str) -> Result<Option<Content>> {
         let url = format!("{}/{file}", self.base_url);
-        let failure = |code, why: String| {
-            Failure::new(code, format!("cannot download {}: {why}", redacted(&url)))
+        let failure = |kind, why: String| {
+            Error::new(kind, format!("cannot download {}: {why}", redacted(&url)))
         };
 
         let response = self.agent.get(&url).call();
-        let response = response.map_err(|error| failure(Code::Unreachable, error.to_string()))?;
+        let response =
+            response.map_err(|error| failure(ErrorKind::Unreachable, error.to_string()))?;
         match response.status() {
             StatusCode::OK => Ok(Some(Content {
                 size: response.body().content_length(),
@@ -94,10 +95,10 @@ impl Hub {
             })),
             StatusCode::NOT_FOUND => Ok(None),
             status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => Err(failure(
-                Code::Negative,
+                ErrorKind::Rejected,
                 format!("{status}: the model does not exist, or is not public"),
             )),
-            status => Err(failure(Code::Unreachable, status.to_string())),
+            status => Err(failure(ErrorKind::Unreachable, status.to_string())),
         }
     }
 }

@@ -3,48 +3,23 @@
 //! [`main`] parses the arguments, selects the store, dispatches to the command and maps failures to
 //! exit codes. The crate uses only the public API of `consilience`, and leaves assistant memories
 //! to `consilience_memory`.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | `arguments` | the list of commands, their properties and their help |
+//! | `commands` | the commands, by topic |
+//! | `node`, `stores` | what commands share to run a node, and to open stores |
+//! | `ui` | input, output and prompts |
+//! | `options`, `failure`, `platform` | the global options; exit codes; operating systems |
 
 mod arguments;
-mod changes;
-mod client_memories;
-mod cluster;
-mod copy;
-mod demo;
+mod commands;
 mod failure;
-mod files;
-mod filters;
-mod ids;
-mod ignored_options;
-mod indexing;
-mod input;
-mod mcp;
-mod mcp_http;
-mod model;
-mod open;
+mod node;
 mod options;
-mod output;
-mod placement;
 mod platform;
-mod queries;
-mod recall;
-mod remember;
-mod router;
-mod scope;
-mod selected;
-mod serve;
-mod service;
-mod setup;
-mod shared;
-mod shared_matches;
-mod signals;
-mod source;
-mod status;
-mod team;
-mod terminal;
-mod threshold;
-mod ticket;
-mod upload;
-mod words;
+mod stores;
+mod ui;
 
 use std::ffi::OsString;
 use std::io::Write;
@@ -56,41 +31,16 @@ pub use consilience_memory::support::files::replace_with;
 pub use consilience_memory::support::system::{expand_home, host_name, memory_folder};
 use tracing_subscriber::EnvFilter;
 
-use arguments::{Arguments, Verb};
+use arguments::{Arguments, Verb, ignored_options};
+use commands::assistants::{copy, mcp, model, open, recall, remember, setup};
+use commands::patterns::{changes, queries, threshold, words};
+use commands::replication::{cluster, placement, serve, service, status};
+use commands::{demo, maintenance, team};
 use failure::{Code, Failure, Result};
 use options::Cli;
-use output::Stdout;
-use terminal::say;
-
-/// Commands that can change a store.
-const WRITING: [&str; 20] = [
-    "copy",
-    "share",
-    "remember",
-    "correct",
-    "observe",
-    "cite",
-    "retract",
-    "remove",
-    "erase",
-    "load",
-    "exchange",
-    "sync",
-    "serve",
-    "mcp",
-    "join",
-    "leave",
-    "separate",
-    "repair",
-    "compact",
-    "placement",
-];
-/// Commands that create the default memory store if it is missing.
-const CREATING: [&str; 7] = [
-    "share", "mcp", "join", "exchange", "setup", "remember", "open",
-];
-/// Short-lived commands that scripts call often, so their startup time matters.
-const SHORT_LIVED: [&str; 5] = ["observe", "cite", "get", "retract", "remove"];
+use stores::shared;
+use ui::output::Stdout;
+use ui::terminal::{self, say};
 
 /// Runs the command line with `arguments` and returns the exit code. Call it at most once per
 /// process.
@@ -105,27 +55,27 @@ pub fn main(program: &[OsString], arguments: impl IntoIterator<Item = OsString>)
     let name = matches.subcommand_name().unwrap_or_default();
     let arguments = Arguments::from_arg_matches(&matches);
     let Arguments { mut cli, verb } = arguments.unwrap_or_else(|error| error.exit());
-    ignored_options::warn(&matches);
+    ignored_options::warn(&verb, &matches);
 
     cli.store = cli.store.map(expand_home);
     if cli.store.is_none() {
         cli.is_default_store = true;
-        cli.store = memory_folder().filter(|folder| CREATING.contains(&name) || folder.exists());
-        if let Some(folder) = cli.store.as_ref().filter(|_| WRITING.contains(&name)) {
+        cli.store =
+            memory_folder().filter(|folder| verb.creates_default_store() || folder.exists());
+        if let Some(folder) = cli.store.as_ref().filter(|_| verb.can_write()) {
             say!("using the store {}", folder.display());
         }
     }
 
     log_to_stderr();
     // Short-lived commands exit too soon to need this, and the extra thread would slow them down.
-    if !SHORT_LIVED.contains(&name) {
+    if !verb.is_short_lived() {
         platform::hand_over_when_suspended();
     }
 
-    let result = match shared::select_memory(name, &mut cli) {
+    let result = match shared::select_memory(name, verb.memory_use(), &mut cli) {
         Ok(()) => run(verb, program, &cli),
-        // A hook that fails would interrupt the assistant.
-        Err(failure) if name == "recall" => {
+        Err(failure) if verb.is_hook() => {
             say!("{failure}");
             Ok(())
         }
@@ -238,13 +188,13 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
         Verb::Share(options) => team::share::share(&options, cli),
         Verb::Separate { since, starts } => cluster::separate(since, starts, cli),
         Verb::Isolate { peers } => cluster::isolate(&peers, cli),
-        Verb::Dump { source, file, all } => files::dump(&source, file.as_deref(), all, cli),
-        Verb::Load(options) => files::load(&options, cli),
-        Verb::Root(source) => files::root(&source, cli),
-        Verb::Diff { a, b } => files::diff(&a, &b, cli),
-        Verb::Verify => files::verify(cli),
-        Verb::Repair { accept_loss } => files::repair(accept_loss, cli),
-        Verb::Compact => files::compact(cli),
+        Verb::Dump { source, file, all } => maintenance::dump(&source, file.as_deref(), all, cli),
+        Verb::Load(options) => maintenance::load(&options, cli),
+        Verb::Root(source) => maintenance::root(&source, cli),
+        Verb::Diff { a, b } => maintenance::diff(&a, &b, cli),
+        Verb::Verify => maintenance::verify(cli),
+        Verb::Repair { accept_loss } => maintenance::repair(accept_loss, cli),
+        Verb::Compact => maintenance::compact(cli),
         Verb::Demo { keep } => demo::demo(keep.as_deref(), program, cli),
         Verb::Completions { shell } => {
             let mut script = Vec::new();
@@ -261,10 +211,6 @@ mod tests {
 
     #[test]
     fn clap_definition_is_valid() {
-        let command = arguments::command();
-        for name in WRITING.iter().chain(&CREATING).chain(&SHORT_LIVED) {
-            assert!(command.find_subcommand(name).is_some(), "{name}");
-        }
-        command.debug_assert();
+        arguments::command().debug_assert();
     }
 }

@@ -11,6 +11,15 @@
 //! pattern. An episode id has the form `SESSION/TIME` and records which session wrote the fact and
 //! when. Patterns are ordered by their earliest episode time, which is the same on all nodes. A
 //! corrected observation keeps its id, so its history contains both texts.
+//!
+//! This file has [`Memory`] and its writes. The submodules add the requests that users make by name
+//! or text, most of which first select what they would change.
+
+pub mod copy;
+pub mod lookup;
+pub mod remember;
+pub mod restore;
+pub mod select;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -25,23 +34,18 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::error::{Context, Result, ensure};
-use crate::matcher::{Phrase, Unresolved, contains_fragments};
-use crate::provenance::current_episodes;
-use crate::search::Searcher;
-use crate::secrets::{
-    correction_warning, refuse_entity_secrets, refuse_relation_secrets, refuse_secrets,
-    secret_warning,
-};
-use crate::support::store::default_if_too_old;
-use crate::support::sync::lock;
-use crate::view::{
+use crate::graph::deleter::deleter_name;
+use crate::graph::matcher::{Phrase, Unresolved, contains_fragments};
+use crate::graph::provenance::current_episodes;
+use crate::graph::refusal::{refuse_entity_secrets, refuse_relation_secrets, refuse_secrets};
+use crate::graph::secrets::{correction_warning, secret_warning};
+use crate::graph::view::{
     CORRECTION, Entity, EntityView, GraphView, ID_HASH_LEN, Kind, Relation, entity_name,
     parse_episode_id, relation, searchable_text, statement, text,
 };
-
-/// The session name prefix of CLI commands. The author recorded for their deletions also starts
-/// with it.
-pub const COMMAND_LINE: &str = "command line";
+use crate::retrieval::search::Searcher;
+use crate::support::store::default_if_too_old;
+use crate::support::sync::lock;
 
 /// Ends warnings that reach both assistants and users.
 const HOW_TO_CORRECT: &str =
@@ -375,7 +379,11 @@ impl Memory {
         } in additions
         {
             // Checked before the lookup, whose errors repeat the name.
-            refuse_secrets(&self.space, &entity_name, &contents)?;
+            refuse_secrets(
+                &self.space,
+                &entity_name,
+                contents.iter().map(String::as_str),
+            )?;
             let entity = if replaces.is_empty() {
                 view.resolve_leniently(&entity_name)
             } else {
@@ -395,7 +403,7 @@ impl Memory {
             };
 
             if name != entity_name {
-                refuse_secrets(&self.space, name, &contents)?;
+                refuse_secrets(&self.space, name, contents.iter().map(String::as_str))?;
             }
 
             let message = "\"replaces\" has more items than \"contents\": use delete_observations \
@@ -572,10 +580,7 @@ impl Memory {
     }
 
     fn move_to_trash(&self, ids: &[&str]) -> Result<usize> {
-        // The author of a deletion is shown to users: `claude@laptop-1a2b` becomes "claude on
-        // laptop".
-        let (name, _suffix) = self.session().rsplit_once('-').unwrap_or_default();
-        let result = self.space.trash().put(ids, &name.replacen('@', " on ", 1));
+        let result = self.space.trash().put(ids, &deleter_name(self.session()));
         match result {
             Err(error) if error.reason() == Some(ErrorReason::ProcessTooOld) => {
                 Err(error).context("cannot delete with undo")

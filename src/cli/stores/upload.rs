@@ -1,0 +1,85 @@
+//! Checks the patterns that `observe`, `cite` and `load` are about to write to a shared memory.
+//!
+//! Messages name the kind of a secret and where it is, and never repeat it.
+
+use std::fmt::Display;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use consilience::Space;
+use consilience_memory::support::files::display_name;
+use consilience_memory::support::text::bytes;
+use consilience_memory::{Content, refused_secret};
+use serde_json::{Deserializer, Value};
+
+use crate::failure::{Code, Context, Failure, Result, require};
+use crate::ui::input;
+
+/// The most bytes that one `load` accepts for a shared memory. They are held in memory, so that
+/// what is loaded is what was checked, even from a pipe.
+const LOAD_MAX: u64 = 256_000_000;
+const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
+
+/// Fails if `space` refuses `contents` because of a secret. `what` names them in the message.
+pub fn refuse_secrets<'a>(
+    space: &Space,
+    what: impl Display,
+    contents: impl IntoIterator<Item = Content<'a>>,
+) -> Result<()> {
+    match refused_secret(space, contents)? {
+        Some(kind) => Err(format!(
+            "{what} appears to contain {kind}, which a shared memory refuses. Nothing was stored"
+        )
+        .into()),
+        None => Ok(()),
+    }
+}
+
+/// Returns the decoded content of dumps or files of observations. Fails if one is not JSON, if
+/// `space` refuses one, or if they are too large.
+pub fn read_checked(space: &Space, paths: &[PathBuf]) -> Result<Vec<Vec<u8>>> {
+    let mut files = Vec::new();
+    let mut remaining = LOAD_MAX;
+    for path in paths {
+        let content = read(path, remaining)?;
+        check_records(space, &content).context(display_name(path))?;
+        remaining -= content.len() as u64;
+        files.push(content);
+    }
+    Ok(files)
+}
+
+fn read(path: &Path, limit: u64) -> Result<Vec<u8>> {
+    let mut content = Vec::new();
+    let mut input = input::open(path)?.take(limit + 1);
+    input
+        .read_to_end(&mut content)
+        .context(display_name(path))?;
+
+    let max = bytes(LOAD_MAX);
+    let why = format!("at most {max} can be loaded into a shared memory at once");
+    require(content.len() as u64 <= limit, Code::Invalid, why)?;
+    Ok(content)
+}
+
+/// Checks a sequence of JSON objects, or of arrays of them.
+fn check_records(space: &Space, content: &[u8]) -> Result<()> {
+    let content = content.strip_prefix(BYTE_ORDER_MARK).unwrap_or(content);
+    let mut number = 0;
+    for value in Deserializer::from_slice(content).into_iter::<Value>() {
+        let invalid = |error| Failure::new(Code::Invalid, format!("invalid JSON: {error}"));
+        let records = match value.map_err(invalid)? {
+            Value::Array(records) => records,
+            record => vec![record],
+        };
+        for record in &records {
+            number += 1;
+            refuse_secrets(
+                space,
+                format_args!("record {number}"),
+                [Content::Record(record)],
+            )?;
+        }
+    }
+    Ok(())
+}

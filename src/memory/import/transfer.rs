@@ -1,0 +1,161 @@
+//! Imports parsed files into the store, and exports memories in the format of the official
+//! memory server: one JSON object per entity or relation.
+//!
+//! A tracked import cites one episode per file on every memory that the file states, and retracts
+//! that episode when the file no longer does. A memory moves to the trash with its last episode.
+//! An import never restores memories that a user or an assistant deleted.
+
+mod additions;
+mod claims;
+mod ledger;
+mod legacy;
+mod retraction;
+mod sources;
+mod trash;
+
+use std::path::Path;
+
+use itertools::Itertools;
+use serde::Serialize;
+use serde_json::json;
+
+use self::additions::Additions;
+use self::claims::Claims;
+pub use self::ledger::ImportLedger;
+use self::retraction::Changes;
+pub use self::retraction::{Outcome, Retraction};
+use super::parse::Import;
+use crate::error::{Context, Result};
+use crate::graph::import_episodes::IMPORT_PREFIX;
+use crate::graph::refusal::{refuse_entity_secrets, refuse_relation_secrets};
+use crate::graph::view::{Entity, Graph, Relation};
+use crate::memory::Memory;
+use crate::support::files::replace;
+
+#[derive(Serialize)]
+#[serde(tag = "type", rename_all = "lowercase")]
+enum Item {
+    Entity(Entity),
+    Relation(Relation),
+}
+
+/// The result of [`Memory::import`].
+#[non_exhaustive]
+pub struct Imported {
+    /// The number of new entities.
+    pub entities: usize,
+    /// The number of new facts.
+    pub observations: usize,
+    /// The number of new relations.
+    pub relations: usize,
+    /// A message for each memory that was skipped because it had been deleted or corrected, and
+    /// for each that was not retracted because its source is uncertain.
+    pub skipped: Vec<String>,
+    /// The memories that their files no longer state.
+    pub retracted: Vec<Retraction>,
+}
+
+impl Memory {
+    /// Adds the memories of `parsed` that are neither present nor deleted. Unless a session has
+    /// started, the file name of `path` is recorded as their source.
+    ///
+    /// Nothing is retracted, by this call or by a later [`Memory::import_tracked`] of another file.
+    /// A large input takes several writes. After an error, repeat the call to finish the import.
+    #[expect(clippy::needless_pass_by_value, reason = "part of the public API")]
+    pub fn import(&self, path: &Path, parsed: Import) -> Result<Imported> {
+        self.refuse_imported_secrets(&parsed)?;
+        self.start_import(path);
+        let view = self.view()?;
+        let claims = Claims::new(&view, &parsed);
+        self.add_claims(&claims, &Changes::default())
+    }
+
+    /// Like [`Memory::import`], but records each file as the source of its memories, and retracts
+    /// those that earlier calls imported from a file that no longer has them. If `path` is a
+    /// directory, this includes the files that are gone from it.
+    ///
+    /// A memory without another source moves to the trash. Files that were skipped or only partly
+    /// read retract nothing, and neither does a file that has replaced an unrelated one, unless it
+    /// is a note in the directory `path`. Fails if `ledger` cannot be written, before changing the
+    /// space. After any other error, repeat the call to finish the import.
+    pub fn import_tracked(
+        &self,
+        path: &Path,
+        parsed: &Import,
+        ledger: &ImportLedger,
+    ) -> Result<Imported> {
+        self.refuse_imported_secrets(parsed)?;
+        self.start_import(path);
+        let view = self.view()?;
+        let claims = Claims::new(&view, parsed);
+        let changes = Changes::plan(self.space(), &claims, ledger)?;
+
+        // Add before retracting, so that a moved line is never missing.
+        ledger.record(&changes.sources.ledger_update)?;
+        let mut imported = self.add_claims(&claims, &changes)?;
+        changes.retract(self.space())?;
+
+        imported.skipped.extend(changes.sources.messages);
+        imported.skipped.extend(changes.unattributed);
+        imported.retracted = changes.retractions;
+        Ok(imported)
+    }
+
+    /// Returns what [`Memory::import_tracked`] would retract, without changing anything.
+    pub fn preview_retractions(
+        &self,
+        parsed: &Import,
+        ledger: &ImportLedger,
+    ) -> Result<Vec<Retraction>> {
+        let view = self.view()?;
+        let claims = Claims::new(&view, parsed);
+        Ok(Changes::plan(self.space(), &claims, ledger)?.retractions)
+    }
+
+    /// Checks the whole input first, because an import takes several writes.
+    fn refuse_imported_secrets(&self, parsed: &Import) -> Result<()> {
+        for file in &parsed.files {
+            for entity in &parsed.entities[file.entities.clone()] {
+                let result = refuse_entity_secrets(self.space(), entity);
+                match &file.path {
+                    Some(path) => result.context(path.display())?,
+                    None => result?,
+                }
+            }
+        }
+        for relation in &parsed.relations {
+            refuse_relation_secrets(self.space(), relation)?;
+        }
+        Ok(())
+    }
+
+    fn start_import(&self, path: &Path) {
+        let name = path.file_name().unwrap_or_default();
+        self.start_session(&format!("{IMPORT_PREFIX}{}", name.display()));
+    }
+
+    fn add_claims(&self, claims: &Claims, changes: &Changes) -> Result<Imported> {
+        let additions = Additions::write(self, claims, changes)?;
+        Ok(Imported {
+            entities: additions.entities.len(),
+            observations: additions.facts,
+            relations: additions.relations,
+            skipped: additions.messages,
+            retracted: Vec::new(),
+        })
+    }
+
+    /// Writes all memories to `path` in the format of the official memory server. The file is
+    /// replaced atomically.
+    pub fn export(&self, path: &Path) -> Result<()> {
+        let Graph {
+            entities,
+            relations,
+            ..
+        } = self.view()?.graph();
+        let items = entities.into_iter().map(Item::Entity);
+        let items = items.chain(relations.into_iter().map(Item::Relation));
+        let lines = items.map(|item| json!(item)).join("\n");
+        replace(path, &lines).context(path.display())
+    }
+}

@@ -1,0 +1,111 @@
+//! Stores one fact that the user typed, for the command line and the web UI.
+
+use consilience::PatternId;
+
+use crate::error::{ErrorKind, Result, require};
+use crate::graph::privacy::{Privacy, is_user};
+use crate::graph::view::Entity;
+use crate::memory::{Memory, check_entity, check_text};
+use crate::sharing::SharedMemory;
+
+/// The entity that a fact is about unless the user names another one.
+const USER: &str = "User";
+/// The type of the entity [`USER`]. Other new entities have no type.
+const USER_KIND: &str = "person";
+
+/// A validated fact about an entity, to be passed to [`Memory::remember`].
+#[derive(Clone, Debug)]
+pub struct NewFact {
+    entity: Entity,
+    text: String,
+}
+
+/// The result of [`Memory::remember`].
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Remembered {
+    /// The name of the entity, spelled as it is stored.
+    pub about: String,
+    /// The pattern that holds the fact. `None` if the fact was rejected, which `messages` explains.
+    pub pattern: Option<PatternId>,
+    /// Whether the fact was added. An existing fact is only confirmed.
+    pub is_new: bool,
+    /// Warnings for the user. A fact that was stored can have warnings too.
+    pub messages: Vec<String>,
+}
+
+impl NewFact {
+    /// Creates a fact about the entity `about`, by default the person "User". Surrounding
+    /// whitespace is removed from the name and the text.
+    ///
+    /// Fails if the name or the text is blank, too long, or contains a NUL character.
+    pub fn new(about: Option<&str>, text: &str) -> Result<Self> {
+        let name = about.unwrap_or(USER).trim();
+        let text = text.trim();
+        require(!name.is_empty(), ErrorKind::Usage, "the name is empty")?;
+        require(!text.is_empty(), ErrorKind::Usage, "the text is empty")?;
+
+        let is_default = name.eq_ignore_ascii_case(USER);
+        let kind = if is_default { USER_KIND } else { "" };
+        let entity = Entity::new(name.into(), kind.into(), vec![text.into()]);
+        check_entity(&entity)?;
+        check_text(text)?;
+        Ok(Self {
+            entity,
+            text: text.into(),
+        })
+    }
+
+    /// Sets the type of the entity, such as "project". An existing entity keeps its type.
+    ///
+    /// Fails if the type is too long or contains a NUL character.
+    pub fn with_type(mut self, kind: &str) -> Result<Self> {
+        kind.trim().clone_into(&mut self.entity.kind);
+        check_entity(&self.entity)?;
+        Ok(self)
+    }
+
+    /// Returns whether the entity is the user under a generic name such as "User" or "me", or lists
+    /// their preferences. Such a fact [stays personal](NewFact::stays_personal) in any directory.
+    pub fn is_about_user(&self) -> bool {
+        is_user(&self.entity.name, None)
+    }
+
+    /// Returns whether the fact belongs in the personal memory although the working directory is
+    /// bound to `shared`: it is about the user, or about a person whom `shared` does not have.
+    /// `personal` is `None` if there is no personal memory yet.
+    ///
+    /// Fails if one of the memories cannot be read.
+    pub fn stays_personal(&self, personal: Option<&Memory>, shared: &SharedMemory) -> Result<bool> {
+        let personal = personal.map(Memory::view).transpose()?.unwrap_or_default();
+        let view = shared.memory().view()?;
+        let Entity { name, kind, .. } = &self.entity;
+        let declared = [(name.as_str(), kind.as_str())];
+        Ok(Privacy::new(&personal, &view, shared.member_name(), declared).keeps_personal(name))
+    }
+
+    /// Returns the text as it will be stored.
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+}
+
+impl Memory {
+    /// Stores a fact with [`Memory::create_entities`], and reports whether it was added, confirmed
+    /// or rejected. Fails if the store cannot be read or written.
+    pub fn remember(&self, fact: &NewFact) -> Result<Remembered> {
+        let (added, messages) = self.create_entities(vec![fact.entity.clone()])?;
+
+        let view = self.view()?;
+        let mut about = fact.entity.name.clone();
+        view.canonicalize_names([&mut about].into_iter());
+        let entity = view.entities.get(&about);
+        let stored = entity.and_then(|entity| entity.find(&fact.text));
+        Ok(Remembered {
+            pattern: stored.map(|pattern| pattern.id.clone()),
+            is_new: added.iter().any(|entity| !entity.observations.is_empty()),
+            about,
+            messages,
+        })
+    }
+}

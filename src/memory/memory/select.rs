@@ -1,0 +1,285 @@
+//! Selects the memories that a request to correct or remove refers to, without changing them.
+
+use std::collections::BTreeSet;
+
+use consilience::{Forgotten, Metadata, Pattern, PatternId, Text};
+use itertools::Itertools;
+use serde_json::Value;
+
+use super::restore::all_entity_names;
+use crate::error::{Result, ensure};
+use crate::graph::matcher::{
+    MAX_SUGGESTIONS, Phrase, Query, Unresolved, resolve, resolve_leniently, suggestions,
+};
+use crate::graph::view::{GraphView, entity_name, is_memory, searchable_text, text};
+use crate::memory::{Memory, belongs_to, entity_pattern_ids, mentions};
+use crate::support::store::default_if_too_old;
+use crate::support::text::preview;
+
+/// Words that say too little to identify a memory, even if only one memory contains them.
+const STOP_WORDS: [&str; 13] = [
+    "a", "an", "and", "are", "at", "has", "in", "is", "of", "on", "the", "to", "was",
+];
+
+/// The result of [`Memory::find_fact`].
+#[non_exhaustive]
+pub struct FoundFact {
+    /// The pattern of the fact.
+    pub pattern: Pattern,
+    /// Whether the words are the whole text of the fact, so that there is nothing to confirm.
+    pub is_exact: bool,
+}
+
+/// Options for [`Memory::select_about`], which state how the selection will be used.
+#[derive(Clone, Copy, Default)]
+pub struct AboutOptions {
+    /// The memories will be erased, so deleted memories are selected too, and the name is sought in
+    /// every field.
+    pub is_erasure: bool,
+    /// The user will not confirm the selection, so the name must match more closely.
+    pub is_unattended: bool,
+}
+
+/// The result of [`Memory::select_about`].
+#[non_exhaustive]
+pub struct About {
+    /// The name that the memories are about.
+    pub name: String,
+    /// Whether no entity has the requested name, and `name` is the only similar one.
+    pub is_substitute: bool,
+    /// The entity, its facts and relations, and the facts that mention it.
+    pub memories: Vec<Pattern>,
+    /// For an erasure that selects no memory, the replaced or removed texts in this node's history
+    /// that mention the name.
+    pub old_texts: Vec<String>,
+    /// The number of unselected memories that contain the name only as part of a longer word, such
+    /// as an inflected form.
+    pub partial_matches: usize,
+    /// A few similar entity names, if `memories` is empty.
+    pub suggestions: Vec<String>,
+}
+
+/// The name that a request resolves to.
+enum Subject {
+    Named(String),
+    Similar(String),
+}
+
+impl Memory {
+    /// Returns the only fact whose text is `words`, or else the only one that contains all of them.
+    ///
+    /// Fails if there is no such fact, or more than one.
+    pub fn find_fact(&self, words: &str) -> Result<FoundFact> {
+        let view = self.view()?;
+        // The process that has the store open may run an older version without trash support.
+        let deleted = default_if_too_old(self.space().trash().list())?;
+        let fact = find_fact(words, &view, &deleted)?;
+        Ok(FoundFact {
+            pattern: fact.clone(),
+            is_exact: Phrase::new(words).equals(text(fact)),
+        })
+    }
+
+    /// Selects every memory that is about `name` or mentions it as whole words.
+    ///
+    /// Fails if `name` could refer to several entities, or if an unattended erasure names an entity
+    /// only in part.
+    pub fn select_about(&self, name: &str, options: AboutOptions) -> Result<About> {
+        let view = self.view()?;
+        let deleted = self.space().trash().list()?;
+        let subject = subject(name, &view, &deleted, options)?;
+        let is_substitute = matches!(subject, Subject::Similar(_));
+        let (Subject::Named(name) | Subject::Similar(name)) = subject;
+        let phrase = Phrase::new(&name).distinct_from(&all_entity_names(&view, &deleted));
+
+        let own = entity_pattern_ids(&view, &name);
+        let patterns = self.space().snapshot()?;
+        let mut selected: Vec<&Pattern> = own
+            .iter()
+            .filter_map(|id| Some(&**patterns.get(id)?))
+            .collect();
+        let mut unrelated = Vec::new();
+        let mut old_texts = BTreeSet::new();
+        if options.is_erasure {
+            let own: BTreeSet<&PatternId> = own.iter().collect();
+            let others = patterns.values().map(|pattern| &**pattern);
+            let others = others.filter(|other| is_memory(other) && !own.contains(&other.id));
+            for pattern in others.chain(deleted.iter().map(|memory| &memory.pattern)) {
+                if belongs_to(pattern, |owner| phrase.equals(owner)) || holds(pattern, &phrase) {
+                    selected.push(pattern);
+                } else {
+                    unrelated.push(pattern);
+                }
+            }
+
+            if selected.is_empty() {
+                default_if_too_old(self.space().inspect().for_each_logged_text(|text| {
+                    if occurs_in_value(&phrase, text) {
+                        old_texts.insert(text.to_owned());
+                    }
+                }))?;
+            }
+        } else {
+            let others = view.observations().filter(|fact| entity_name(fact) != name);
+            let mentioning: Vec<_>;
+            (mentioning, unrelated) = others.partition(|fact| mentions(fact, &phrase));
+            selected.extend(mentioning);
+        }
+
+        let lowercase = name.to_lowercase();
+        let partial_matches = unrelated
+            .iter()
+            .filter(|fact| text(fact).to_lowercase().contains(&lowercase))
+            .count();
+        let mut similar = Vec::new();
+        if selected.is_empty() {
+            similar = suggestions(&name, view.entities.keys().map(String::as_str));
+            similar.truncate(MAX_SUGGESTIONS);
+        }
+        Ok(About {
+            name,
+            is_substitute,
+            memories: selected.into_iter().cloned().collect(),
+            old_texts: old_texts.into_iter().collect(),
+            partial_matches,
+            suggestions: similar,
+        })
+    }
+
+    /// Returns whether `name` could refer to a current or deleted entity, or to the endpoint of a
+    /// relation. Letter case, accents and most punctuation are ignored.
+    pub fn is_entity_name(&self, name: &str) -> Result<bool> {
+        let view = self.view()?;
+        let deleted = self.space().trash().list()?;
+
+        let mut names: Vec<&str> = view.entities.keys().map(String::as_str).collect();
+        for relation in view.relations.values() {
+            names.extend([relation.from.as_str(), relation.to.as_str()]);
+        }
+        names.extend(deleted.iter().map(|memory| entity_name(&memory.pattern)));
+
+        let candidates = names.into_iter().map(|name| (name, ()));
+        Ok(match resolve_leniently(name, candidates) {
+            Ok(_) => true,
+            Err(unresolved) => unresolved.is_ambiguous,
+        })
+    }
+}
+
+/// Returns whether `name` occurs in a field that erasing the pattern would delete: its text or
+/// type, a conflicting version of that, or its metadata.
+fn holds(pattern: &Pattern, name: &Phrase) -> bool {
+    let other_texts = pattern.other_texts.iter().map(Text::as_str);
+    let mut texts = [text(pattern)].into_iter().chain(other_texts);
+    let mut metadata = pattern.metadata.iter().map(Metadata::as_str);
+    texts.any(|text| name.occurs_in(text) || occurs_in_value(name, text))
+        || metadata.any(|json| occurs_in_value(name, json))
+}
+
+/// Returns whether `name` occurs in a field. In JSON, which is how relations and metadata are
+/// stored, only the string values count.
+fn occurs_in_value(name: &Phrase, field: &str) -> bool {
+    fn occurs_in_json(name: &Phrase, value: &Value) -> bool {
+        match value {
+            Value::String(text) => name.occurs_in(text),
+            Value::Array(items) => items.iter().any(|item| occurs_in_json(name, item)),
+            Value::Object(fields) => fields.values().any(|item| occurs_in_json(name, item)),
+            _ => false,
+        }
+    }
+
+    match serde_json::from_str(field) {
+        Ok(value @ (Value::Array(_) | Value::Object(_))) => occurs_in_json(name, &value),
+        _ => name.occurs_in(field),
+    }
+}
+
+fn find_fact<'a>(words: &str, view: &'a GraphView, deleted: &[Forgotten]) -> Result<&'a Pattern> {
+    let facts = view.observations().map(|fact| (text(fact), fact));
+    let candidates = if let Ok(facts) = resolve(words, facts) {
+        facts
+    } else {
+        let is_specific = words
+            .split_whitespace()
+            .any(|word| !STOP_WORDS.contains(&word.to_lowercase().as_str()));
+        ensure(
+            is_specific,
+            format!("\"{words}\" does not identify a memory: add a word"),
+        )?;
+        let query = Query::new(words, &all_entity_names(view, deleted));
+        view.observations()
+            .filter(|fact| query.matches(&searchable_text(fact)))
+            .collect()
+    };
+
+    match candidates[..] {
+        [only] => Ok(only),
+        [] => Err(format!("no memory contains all of these words: {words}").into()),
+        _ => {
+            let shown = candidates.iter().take(MAX_SUGGESTIONS);
+            let shown =
+                shown.map(|fact| format!("\"{}: {}\"", entity_name(fact), preview(text(fact))));
+            let shown = shown.format(", ");
+            let more = if candidates.len() > MAX_SUGGESTIONS {
+                " and others"
+            } else {
+                ""
+            };
+            let hint = "Add a word to select one";
+            Err(format!("several memories contain these words: {shown}{more}. {hint}").into())
+        }
+    }
+}
+
+/// Returns the name to act on: that of an entity, or else `name` itself.
+///
+/// If no entity is called `name`, falls back to the only entity whose name contains it as whole
+/// words. If there is none and the user will confirm the selection, tries a match that ignores
+/// accents and most punctuation.
+fn subject(
+    name: &str,
+    view: &GraphView,
+    deleted: &[Forgotten],
+    options: AboutOptions,
+) -> Result<Subject> {
+    match view.resolve(name) {
+        Ok((name, _)) => return Ok(Subject::Named(name.into())),
+        Err(unresolved) if unresolved.is_ambiguous => return Err(unresolved.into()),
+        Err(_) => {}
+    }
+
+    // If `name` was already deleted, repeating the command must not delete a similar name instead.
+    let phrase = Phrase::new(name);
+    if deleted
+        .iter()
+        .any(|memory| phrase.equals(entity_name(&memory.pattern)))
+    {
+        return Ok(Subject::Named(name.into()));
+    }
+
+    let entities = all_entity_names(view, deleted);
+    let mut names: Vec<&str> = view.entities.keys().map(String::as_str).collect();
+    if options.is_erasure {
+        names.extend(deleted.iter().map(|memory| entity_name(&memory.pattern)));
+    }
+    let phrase = phrase.distinct_from(&entities);
+    let longer = names.into_iter().filter(|other| phrase.occurs_in(other));
+    let mut candidates: Vec<String> = longer.sorted().dedup().map(Into::into).collect();
+    if candidates.is_empty() && !options.is_unattended {
+        candidates.extend(
+            view.resolve_leniently(name)
+                .ok()
+                .map(|(name, _)| name.to_owned()),
+        );
+    }
+
+    // Erasure cannot be undone, so a partial entity name needs the user's confirmation.
+    let needs_exact_name = options.is_erasure && options.is_unattended;
+    match &candidates[..] {
+        [] => Ok(Subject::Named(name.into())),
+        [only] if !(needs_exact_name && entities.contains(&only.as_str())) => {
+            Ok(Subject::Similar(only.clone()))
+        }
+        _ => Err(Unresolved::new(name, candidates, false).into()),
+    }
+}

@@ -155,8 +155,6 @@
     not(all(feature = "net", feature = "exchange")),
     allow(dead_code, unused_imports)
 )]
-// Unit tests of the lower layers may use the deprecated methods in `compat`.
-#![cfg_attr(test, allow(deprecated))]
 
 // The `internals` feature exposes private modules to tests and benchmarks.
 mod beliefs;

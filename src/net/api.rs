@@ -268,6 +268,7 @@ mod tests {
                 vec!["/ip4/127.0.0.1/tcp/0".into()],
             );
             store
+                .cluster()
                 .connect(Config {
                     name: name.into(),
                     listen,
@@ -276,8 +277,8 @@ mod tests {
                 .unwrap();
             store
         });
-        b.join(a.invite(&[]).unwrap()).unwrap();
-        b.wait_in_sync(Duration::from_secs(60)).unwrap();
+        b.cluster().join(&a.cluster().invite(&[]).unwrap()).unwrap();
+        b.cluster().wait(Duration::from_secs(60)).unwrap();
         let answer = b.local().unwrap().call_network(NetworkCall::Peers).unwrap();
         let old: Vec<Old> = read(&answer).unwrap();
         assert_eq!((old.len(), &*old[0].name), (1, "a"));

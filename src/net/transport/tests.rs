@@ -32,12 +32,19 @@ fn start() -> (Store, Ticket) {
     let store = Store::in_memory().unwrap();
     let listen = vec!["/ip4/127.0.0.1/tcp/0".into()];
     store
+        .cluster()
         .connect(Config {
             listen,
             ..Config::default()
         })
         .unwrap();
-    let ticket = store.invite(&[]).unwrap().parse().unwrap();
+    let ticket = store
+        .cluster()
+        .invite(&[])
+        .unwrap()
+        .as_str()
+        .parse()
+        .unwrap();
     (store, ticket)
 }
 
@@ -117,7 +124,7 @@ fn a_peer_without_this_protocol_needs_an_upgrade() {
     let identity = Keypair::generate_ed25519();
     let needs_upgrade = async {
         let is_outdated = |peer: &PeerStatus| peer.state == PeerState::NeedsUpgrade;
-        while !store.peers().unwrap().iter().any(is_outdated) {
+        while !store.cluster().peers().unwrap().iter().any(is_outdated) {
             sleep(Duration::from_millis(10)).await;
         }
     };
@@ -235,6 +242,7 @@ fn a_peer_that_sends_malformed_data_must_wait() {
         runtime.block_on(send()).expect("the connection is closed");
         let failure = || {
             let peer = store
+                .cluster()
                 .peers()
                 .unwrap()
                 .into_iter()

@@ -1,6 +1,5 @@
 //! Measures batched writes of embeddings, and vector search over them. `bulk.py` runs this and the
 //! same workload from Python.
-#![allow(deprecated)]
 
 use std::error::Error;
 use std::path::Path;
@@ -45,10 +44,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     let writing = start.elapsed().as_secs_f64();
 
-    space.similar(&vectors[0], 10)?;
+    space.query().vector(&vectors[0]).limit(10).run()?;
     let search = |vector: &[f32; DIMENSIONS]| {
         let start = Instant::now();
-        let result_count = space.similar(vector, 10)?.len();
+        let result_count = space.query().vector(vector).limit(10).run()?.len();
         assert_eq!(result_count, 10);
         Ok(start.elapsed().as_secs_f64())
     };

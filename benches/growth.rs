@@ -1,6 +1,5 @@
 //! Measures how a store scales up to a million patterns with 384 dimensions. Run it with `cargo
 //! bench --bench growth`. It needs 6 GB of disk space.
-#![allow(deprecated)]
 
 use std::fs;
 use std::path::Path;
@@ -77,6 +76,7 @@ fn first_sync(store: &Store) -> f64 {
     for store in [store, &empty] {
         let listen = vec!["/ip4/127.0.0.1/tcp/0".into()];
         store
+            .cluster()
             .connect(Config {
                 listen,
                 ..Config::default()
@@ -85,10 +85,12 @@ fn first_sync(store: &Store) -> f64 {
     }
     let start = Instant::now();
     empty
-        .join(store.invite(&[]).expect("a ticket"))
+        .cluster()
+        .join(&store.cluster().invite(&[]).expect("a ticket"))
         .expect("a connection");
     empty
-        .wait_in_sync(Duration::from_secs(3600))
+        .cluster()
+        .wait(Duration::from_secs(3600))
         .expect("a connected peer");
     start.elapsed().as_secs_f64()
 }
@@ -110,7 +112,7 @@ fn print_opening(folder: &Path) {
     let (_store, space) = open(folder);
     space.get("pattern-7").expect("a pattern");
     let first = start.elapsed().as_secs_f64() * 1e3;
-    space.root().expect("a tree");
+    space.replication().root().expect("a tree");
     let all = start.elapsed().as_secs_f64();
     let opened = memory();
 

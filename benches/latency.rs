@@ -1,6 +1,5 @@
 //! Measures replication latency: the time until a write is durable and readable on another node.
 //! Run it with `cargo bench --bench latency`.
-#![allow(deprecated)]
 
 use std::fs::File;
 use std::io::Write;
@@ -39,6 +38,7 @@ fn main() {
         let store = Store::open(folder.path().join(name)).expect("an empty folder");
         let listen = vec!["/ip4/127.0.0.1/tcp/0".into()];
         store
+            .cluster()
             .connect(Config {
                 listen,
                 ..Config::default()
@@ -47,11 +47,13 @@ fn main() {
         store
     });
     let [from, to] = [&a, &b].map(|store| store.space("default").expect("a new space"));
-    b.join(a.invite(&[]).expect("a ticket"))
+    b.cluster()
+        .join(&a.cluster().invite(&[]).expect("a ticket"))
         .expect("a connection");
     from.observe(Observation::new("first").episodes(["e"]))
         .expect("enough space");
-    b.wait_in_sync(Duration::from_secs(60))
+    b.cluster()
+        .wait(Duration::from_secs(60))
         .expect("a connected peer");
 
     let mut changes = to.watch(Some(to.cursor().expect("an open store")));

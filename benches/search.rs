@@ -2,7 +2,6 @@
 //! a brute-force scan and an HNSW index.
 //!
 //! Run it with `cargo bench --bench search`. `vectors.py` measures other indexes.
-#![allow(deprecated)]
 
 use std::time::Instant;
 
@@ -75,7 +74,7 @@ fn store(vectors: &[Vector]) -> Space {
 
 fn find_beliefs(space: &Space, count: u32, vectors: &str) {
     let start = Instant::now();
-    let beliefs = space.beliefs(0.9).expect("an open store").len();
+    let beliefs = space.inspect().groups(0.9).expect("an open store").len();
     let seconds = start.elapsed().as_secs_f64();
     println!("| {count} | `beliefs`, {vectors} vectors: {beliefs} | | {seconds:.2} s | | |");
 }
@@ -118,7 +117,10 @@ fn main() {
         let start = Instant::now();
         let before = kilobytes();
         space
-            .similar(&queries[0].0, RESULTS)
+            .query()
+            .vector(&queries[0].0)
+            .limit(RESULTS)
+            .run()
             .expect("an open store");
         let first = start.elapsed().as_secs_f64();
         let memory = kilobytes() - before;
@@ -126,15 +128,21 @@ fn main() {
         let mut exact = vec![Vec::new(); QUERIES];
         let next = median(|n| {
             let found = space
-                .similar(&queries[n].0, RESULTS)
+                .query()
+                .vector(&queries[n].0)
+                .limit(RESULTS)
+                .run()
                 .expect("an open store");
             exact[n] = found
                 .into_iter()
-                .map(|(pattern, _)| pattern.id.to_string())
+                .map(|hit| hit.pattern.id.to_string())
                 .collect();
         });
         row("`similar`", first, next, QUERIES * RESULTS, memory);
-        let citing = median(|n| drop(space.citing(format!("episode-{n}")).expect("an open store")));
+        let citing = median(|n| {
+            let query = space.query().citing(format!("episode-{n}"));
+            query.ids().expect("an open store");
+        });
         row("`citing`", first, citing, QUERIES * RESULTS, memory);
 
         let mut found = 0;

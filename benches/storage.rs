@@ -1,6 +1,5 @@
 //! Compares the store with sled, `SQLite` and redb on the same rows, with durable writes. Run it
 //! with `cargo bench --bench storage`.
-#![allow(deprecated)]
 
 use std::fs::File;
 use std::ops::Range;
@@ -351,7 +350,7 @@ fn main() {
         let store = Store::open(own).expect("the same store");
         let space = store.space("default").expect("the same space");
         first = seconds(|| drop(space.get(id(7)).expect("an intact store")));
-        space.root().expect("an open space");
+        space.replication().root().expect("an open space");
     });
     println!(
         "opening: {:.0} ms until the Merkle tree is built",

@@ -1,6 +1,5 @@
 //! Measures full-text search on synthetic text with skewed word frequencies. Run it with `cargo
 //! bench --bench words`.
-#![allow(deprecated)]
 
 use std::time::Instant;
 
@@ -48,7 +47,12 @@ fn main() {
 
         let search = |words: &str| {
             let start = Instant::now();
-            let results = space.search(words, RESULTS).expect("an open store");
+            let results = space
+                .query()
+                .text(words)
+                .limit(RESULTS)
+                .run()
+                .expect("an open store");
             assert!(results.len() <= RESULTS);
             start.elapsed().as_secs_f64() * 1e3
         };

@@ -19,7 +19,7 @@ impl ConsilienceNode {
     pub fn open(folder: &Path) -> Result<Self> {
         let store = Store::open(folder)?;
         let listen = vec!["/ip4/127.0.0.1/tcp/0".into()];
-        store.connect(Config {
+        store.cluster().connect(Config {
             listen,
             ..Config::default()
         })?;
@@ -44,11 +44,11 @@ impl Node for ConsilienceNode {
     }
 
     fn invite(&mut self) -> Result<String> {
-        Ok(self.store.invite(&[])?)
+        Ok(self.store.cluster().invite(&[])?.to_string())
     }
 
     fn join(&mut self, invitation: &str) -> Result<()> {
-        self.store.join(invitation)?;
+        self.store.cluster().join(&invitation.parse()?)?;
         Ok(())
     }
 

@@ -1,7 +1,6 @@
 //! Runs the same workload on consilience, iroh-docs and Automerge, and prints a comparison table.
 //!
 //! `cargo run --release --manifest-path benches/peers/Cargo.toml [-- --runs N]`
-#![allow(deprecated)]
 
 mod automerge_node;
 mod consilience_node;

@@ -1,6 +1,6 @@
 //! Tests the size of the public API, and the handles that `Store` and `Space` lead to.
-#![deny(deprecated)]
 
+mod deprecated;
 mod earlier_version;
 mod filters;
 mod queries;
@@ -210,11 +210,6 @@ fn the_trash_removes_nothing_if_the_lock_holder_has_no_trash() {
         Some(ErrorKind::Locked)
     );
     assert_eq!(space.len().unwrap(), 1);
-
-    // The deprecated call still falls back to a plain removal.
-    #[allow(deprecated)]
-    let removed = space.forget(["p"], "ada");
-    assert_eq!(removed.unwrap(), 1);
 }
 
 #[test]
@@ -228,13 +223,6 @@ fn the_trash_removes_nothing_if_a_pattern_is_too_large_to_keep() {
     assert_eq!(error.kind(), ErrorKind::Invalid);
     assert!(error.to_string().contains("\"large\""), "{error}");
     assert_eq!(space.len().unwrap(), 2);
-
-    // The deprecated call removes the pattern, and its tombstone keeps the episodes that fit.
-    #[allow(deprecated)]
-    space.forget(["large"], "ada").unwrap();
-    space.trash().restore("large").unwrap();
-    let restored = space.get("large").unwrap().unwrap();
-    assert!((65_400..65_536).contains(&restored.episodes.len()));
 }
 
 #[test]

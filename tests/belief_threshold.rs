@@ -166,11 +166,14 @@ fn a_partly_received_change_never_reads_as_the_default() {
     set(&a, 0.93);
 
     let [from, to] = [&a, &b].map(tombstones);
-    let events = from.events_since(&to.versions().unwrap()).unwrap();
+    let events = from
+        .replication()
+        .events_since(&to.replication().versions().unwrap())
+        .unwrap();
     let events: Vec<_> = Sequence::<Event>::new(&events).collect();
     assert_eq!(events.len(), 2);
     for (event, expected) in events.into_iter().zip([0.97, 0.93]) {
-        to.apply(&encode(&event.unwrap())).unwrap();
+        to.replication().apply(&encode(&event.unwrap())).unwrap();
         assert_threshold(&b, expected);
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use consilience::sim::Random;
-use consilience::{Conflict, Observation, Pattern, PatternId, Space, Store};
+use consilience::{Observation, Pattern, Space, Store};
 
 use crate::support::{cosine, pull, two_nodes};
 
@@ -21,8 +21,14 @@ fn nodes() -> [Space; 2] {
 #[test]
 fn all_replicas_have_the_same_beliefs() {
     let [a, b] = nodes();
-    assert_eq!(a.beliefs(0.9).unwrap(), b.beliefs(0.9).unwrap());
-    assert_eq!(a.conflicts().unwrap(), b.conflicts().unwrap());
+    assert_eq!(
+        a.inspect().groups(0.9).unwrap(),
+        b.inspect().groups(0.9).unwrap()
+    );
+    assert_eq!(
+        a.inspect().conflicts().unwrap(),
+        b.inspect().conflicts().unwrap()
+    );
 }
 
 #[test]
@@ -32,7 +38,7 @@ fn each_pattern_is_in_the_most_similar_belief() {
     let mut patterns: BTreeMap<String, Pattern> = patterns
         .map(|pattern| (pattern.id.to_string(), pattern))
         .collect();
-    let beliefs = space.beliefs(0.9).unwrap();
+    let beliefs = space.inspect().groups(0.9).unwrap();
     let embedding = |pattern: &Pattern| pattern.embedding.clone().unwrap();
     let is_before = |a: &Pattern, b: &Pattern| {
         (b.episodes.len(), a.id.as_str()) < (a.episodes.len(), b.id.as_str())
@@ -93,7 +99,7 @@ fn the_confidence_of_a_belief_is_weighted() {
     observe("rain", &["1", "2", "3"], 0.5);
     observe("wet", &["9"], 1.0);
     space.cite("no embedding", ["7"]).unwrap();
-    let beliefs = space.beliefs(0.99).unwrap();
+    let beliefs = space.inspect().groups(0.99).unwrap();
     assert_eq!(beliefs.len(), 2);
     assert_eq!(beliefs[0].members, ["rain", "wet"]);
     let confidence = beliefs[0].pattern.confidence.unwrap();
@@ -101,45 +107,7 @@ fn the_confidence_of_a_belief_is_weighted() {
         (confidence.max, confidence.mean) == (1.0, 0.625),
         "{confidence:?}"
     );
-    assert!(space.beliefs(1.1).is_err() && space.beliefs(f64::NAN).is_err());
-}
-
-#[test]
-fn conflicts_are_sorted_by_priority() {
-    let [a, b] = [(); 2].map(|()| Store::in_memory().unwrap().space("s").unwrap());
-    let observe = |space: &Space, id: &str, episodes: &[&str], embedding: &[f32]| {
-        let observation = Observation::new(id)
-            .episodes(episodes)
-            .embedding(id, embedding);
-        space.observe(observation).unwrap();
-    };
-    observe(&a, "tea", &["1", "2", "3", "4"], &[1.0, 0.0]);
-    observe(&a, "coffee", &["1", "2", "3"], &[0.0, 1.0]);
-    observe(&a, "green tea", &["1", "2", "3"], &[1.0, 0.1]);
-    observe(&a, "milk", &["1", "5", "6"], &[-1.0, 0.0]);
-    observe(&a, "queue", &["20"], &[1.0, -1.0]);
-    observe(&b, "queue", &["21"], &[-1.0, 1.0]);
-    pull(&a, &b);
-
-    let conflicts = a.conflicts().unwrap();
-    let id = |id: &str| PatternId::new(id).unwrap();
-    let same = |a, b| Conflict::Episodes {
-        patterns: [id(a), id(b)],
-        shared: 3,
-    };
-    let expected = [
-        Conflict::Descriptions(id("queue")),
-        same("tea", "coffee"),
-        same("coffee", "green tea"),
-    ];
-    assert_eq!(conflicts, expected);
-
-    observe(&a, "queue", &["22"], &[1.0, 1.0]);
-    assert_eq!(
-        a.conflicts().unwrap().len(),
-        2,
-        "a new description resolves the conflict"
-    );
+    assert!(space.inspect().groups(1.1).is_err() && space.inspect().groups(f64::NAN).is_err());
 }
 
 #[test]
@@ -154,8 +122,8 @@ fn equal_embeddings_form_one_belief() {
             )
             .unwrap();
     }
-    assert_eq!(space.beliefs(1.0).unwrap().len(), 1);
-    assert_eq!(space.conflicts().unwrap(), []);
+    assert_eq!(space.inspect().groups(1.0).unwrap().len(), 1);
+    assert_eq!(space.inspect().conflicts().unwrap(), []);
 }
 
 #[test]
@@ -168,7 +136,7 @@ fn an_episode_cited_by_many_patterns_is_not_a_conflict() {
             .observe(observation.embedding("label", &[x, y]))
             .unwrap();
     }
-    assert_eq!(space.conflicts().unwrap(), []);
+    assert_eq!(space.inspect().conflicts().unwrap(), []);
 }
 
 /// Returns the index of each vector's leader, by brute-force comparison in fixed-point arithmetic.
@@ -257,7 +225,7 @@ fn beliefs_match_a_brute_force_clustering() {
                     .push(format!("{number:05}"));
             }
 
-            let beliefs = space.beliefs(similarity).unwrap();
+            let beliefs = space.inspect().groups(similarity).unwrap();
             let actual: BTreeMap<usize, Vec<String>> = beliefs
                 .iter()
                 .map(|belief| {

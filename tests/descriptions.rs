@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use consilience::{
-    Conflict, ErrorKind, Metadata, Observation, Pattern, Query, Space, Store, Text, Versions,
+    Conflict, ErrorKind, Filter, Metadata, Observation, Pattern, Space, Store, Text, Versions,
 };
 
 /// Returns `N` spaces, each in its own store.
@@ -14,8 +14,11 @@ fn spaces<const N: usize>() -> [Space; N] {
 
 /// Sends the events that `to` is missing.
 fn send(from: &Space, to: &Space) {
-    let events = from.events_since(&to.versions().unwrap()).unwrap();
-    to.apply(&events).unwrap();
+    let events = from
+        .replication()
+        .events_since(&to.replication().versions().unwrap())
+        .unwrap();
+    to.replication().apply(&events).unwrap();
 }
 
 fn get(space: &Space) -> Pattern {
@@ -70,10 +73,13 @@ fn the_concurrent_text_with_the_most_evidence_wins() {
                 ("a label", 4)
             );
             assert_eq!(
-                space.conflicts().unwrap(),
+                space.inspect().conflicts().unwrap(),
                 [Conflict::Descriptions(pattern.id)]
             );
-            assert_eq!(space.root().unwrap(), a.root().unwrap());
+            assert_eq!(
+                space.replication().root().unwrap(),
+                a.replication().root().unwrap()
+            );
         }
 
         c.observe(Observation::new("p").text("It rains or snows."))
@@ -110,7 +116,10 @@ fn a_new_label_and_a_new_embedding_are_both_kept() {
         assert_eq!(pattern.embedding.as_deref(), Some([0.0, 1.0].as_slice()));
         assert_eq!((text(&pattern), pattern.is_conflict), ("It rains.", false));
     }
-    assert_eq!(a.root().unwrap(), b.root().unwrap());
+    assert_eq!(
+        a.replication().root().unwrap(),
+        b.replication().root().unwrap()
+    );
 }
 
 #[test]
@@ -130,7 +139,7 @@ fn a_text_of_maximum_length_round_trips() {
     let space = store.space("s").unwrap();
     let [other] = spaces();
     send(&space, &other);
-    store.compact().unwrap();
+    store.maintenance().compact().unwrap();
 
     let mut dump = Vec::new();
     space.dump(&mut dump).unwrap();
@@ -178,10 +187,10 @@ fn full_text_search_finds_texts() {
         .observe(Observation::new("q").text("Nothing"))
         .unwrap();
     let find = |words: &str| -> Vec<String> {
-        let results = space.search(words, 10).unwrap();
+        let results = space.query().text(words).limit(10).run().unwrap();
         results
             .into_iter()
-            .map(|(pattern, _)| pattern.id.to_string())
+            .map(|hit| hit.pattern.id.to_string())
             .collect()
     };
     assert_eq!(find("acme meetings"), ["p"]);
@@ -201,7 +210,7 @@ fn the_history_has_every_text() {
     for text in texts {
         space.observe(Observation::new("p").text(text)).unwrap();
     }
-    let history = space.history("p").unwrap();
+    let history = space.inspect().logged_history("p").unwrap();
     let past_texts: Vec<&str> = history
         .iter()
         .map(|past| past.text.as_ref().unwrap().as_str())
@@ -258,7 +267,8 @@ fn choosing_one_of_two_texts_resolves_the_conflict() {
         b.observe(Observation::new("p").text("two")).unwrap();
         send(&a, &b);
         send(&b, &a);
-        let matches = a.search("two", 5).unwrap().len() + a.search("one", 5).unwrap().len();
+        let matches = a.query().text("two").limit(5).run().unwrap().len()
+            + a.query().text("one").limit(5).run().unwrap().len();
         assert!(
             matches == 2 && get(&a).is_conflict,
             "both texts can be found"
@@ -291,10 +301,16 @@ fn engines_that_repeat_their_texts_do_not_replace_each_other() {
     send(&a, &b);
     send(&b, &a);
 
-    let root = a.root().unwrap();
+    let root = a.replication().root().unwrap();
     a.observe(report("one")).unwrap();
     b.observe(report("two")).unwrap();
-    assert_eq!([a.root().unwrap(), b.root().unwrap()], [root, root]);
+    assert_eq!(
+        [
+            a.replication().root().unwrap(),
+            b.replication().root().unwrap()
+        ],
+        [root, root]
+    );
 }
 
 #[test]
@@ -351,7 +367,10 @@ fn events_carry_descriptions_that_the_receiver_has_removed() {
     a.cite("q", ["4"]).unwrap();
     send(&a, &b);
     send(&b, &a);
-    assert_eq!((a.root(), a.len()), (b.root(), Ok(1)));
+    assert_eq!(
+        (a.replication().root(), a.len()),
+        (b.replication().root(), Ok(1))
+    );
 }
 
 #[test]
@@ -362,8 +381,8 @@ fn version_vectors_count_missing_events() {
     }
     b.cite("q", ["1"]).unwrap();
 
-    let of_a = a.versions().unwrap();
-    let of_b = b.versions().unwrap();
+    let of_a = a.replication().versions().unwrap();
+    let of_b = b.replication().versions().unwrap();
     assert_eq!((of_a.missing_in(&of_b), of_b.missing_in(&of_a)), (3, 1));
     let mut both = of_a.clone();
     both.merge(&of_b);
@@ -372,7 +391,9 @@ fn version_vectors_count_missing_events() {
     assert_eq!(both, of_b);
 
     let mut reached = Versions::default();
-    reached.add(&a.events_since(&reached).unwrap()).unwrap();
+    reached
+        .add(&a.replication().events_since(&reached).unwrap())
+        .unwrap();
     assert_eq!(reached, of_a);
     assert_eq!(reached.add(b"x").unwrap_err().kind(), ErrorKind::Invalid);
 }
@@ -457,8 +478,8 @@ fn metadata_is_replaced_merged_and_backed_up_like_a_text() {
         ("{\"user\":\"all\"}", false)
     );
     assert_eq!(
-        (text(&get(&a)), a.root().unwrap()),
-        ("It rains.", b.root().unwrap())
+        (text(&get(&a)), a.replication().root().unwrap()),
+        ("It rains.", b.replication().root().unwrap())
     );
 
     let mut dump = Vec::new();
@@ -467,8 +488,8 @@ fn metadata_is_replaced_merged_and_backed_up_like_a_text() {
     restored.load(&mut &dump[..], None).unwrap();
     let backup = restored.space("s").unwrap();
     assert_eq!(
-        (fields(&backup), backup.root().unwrap()),
-        (fields(&a), a.root().unwrap())
+        (fields(&backup), backup.replication().root().unwrap()),
+        (fields(&a), a.replication().root().unwrap())
     );
 }
 
@@ -487,29 +508,43 @@ fn searches_can_be_filtered_by_metadata() {
     }
 
     let metadata = Metadata::from_json(r#"{"user": "ben", "all": []}"#).unwrap();
-    let matching = space.matching(&metadata).unwrap();
+    let matching = space
+        .query()
+        .filter(Filter::fields(&metadata))
+        .ids()
+        .unwrap();
     assert_eq!((matching.len(), matching[0].as_str()), (20, "p01"));
 
     let vector = [1.0, 0.0];
     for (question, vector) in [("rains", [].as_slice()), ("", &vector), ("rains", &vector)] {
-        let query = Query {
-            question,
-            vector,
-            metadata: Some(metadata.clone()),
-        };
-        let results = space.find(&query, 5).unwrap();
-        assert!(
-            results.len() == 5
-                && results
-                    .iter()
-                    .all(|(pattern, _)| matching.contains(&pattern.id))
-        );
+        let query = space.query().text(question).vector(vector);
+        let results = query
+            .filter(Filter::fields(&metadata))
+            .limit(5)
+            .run()
+            .unwrap();
+        assert!(results.len() == 5 && results.iter().all(|hit| matching.contains(&hit.pattern.id)));
     }
 
     space
         .observe(Observation::new("p01").metadata(BTreeMap::from([("user", "ada")])))
         .unwrap();
-    assert_eq!(space.matching(&metadata).unwrap().len(), 19);
+    assert_eq!(
+        space
+            .query()
+            .filter(Filter::fields(&metadata))
+            .ids()
+            .unwrap()
+            .len(),
+        19
+    );
     let other = Metadata::from_json(r#"{"user": "ben", "n": 1}"#).unwrap();
-    assert!(space.matching(&other).unwrap().is_empty());
+    assert!(
+        space
+            .query()
+            .filter(Filter::fields(&other))
+            .ids()
+            .unwrap()
+            .is_empty()
+    );
 }

@@ -115,7 +115,10 @@ fn engram_shows_the_patterns_of_all_nodes_after_a_restart() {
 
     pull(&b, &a);
     pull(&a, &b);
-    assert_eq!(a.root().unwrap(), b.root().unwrap());
+    assert_eq!(
+        a.replication().root().unwrap(),
+        b.replication().root().unwrap()
+    );
 
     let patterns = |engine: &Engine| engine.cached_snapshot().unwrap().patterns;
     assert_eq!(

@@ -68,14 +68,14 @@ fn compaction_deletes_expired_text_and_keeps_recent_text() {
     forget_days_ago(&store, "s", "recent", 89, None);
     assert!(has_secret_on_disk(directory.path(), "plain"));
 
-    store.compact().unwrap();
+    store.maintenance().compact().unwrap();
     for id in ["plain", "embedded", "private"] {
         assert!(!has_secret_on_disk(directory.path(), id), "{id}");
     }
 
     let space = store.space("s").unwrap();
-    assert!(space.was_removed("plain").unwrap());
-    assert!(space.bring_back("recent").unwrap());
+    assert!(space.trash().was_removed("plain").unwrap());
+    assert!(space.trash().restore("recent").unwrap());
     assert_eq!(
         space.get("recent").unwrap().unwrap().text.unwrap(),
         "text secret-of-recent"
@@ -113,9 +113,9 @@ fn expired_text_is_not_restored_before_a_sweep_has_run() {
     forget_days_ago(&store, "s", "old", 91, None);
 
     let space = store.space("s").unwrap();
-    assert!(!space.bring_back("old").unwrap());
+    assert!(!space.trash().restore("old").unwrap());
     assert_eq!(space.get("old").unwrap(), None);
-    assert!(space.forgotten().unwrap().is_empty());
+    assert!(space.trash().list().unwrap().is_empty());
 }
 
 #[test]
@@ -134,8 +134,8 @@ fn a_suppressed_pattern_is_listed_and_restored_without_its_expired_text() {
         0
     );
 
-    assert_eq!(space.held_back().unwrap()[0].label, None);
-    assert!(space.bring_back("old").unwrap());
+    assert_eq!(space.trash().suppressed().unwrap()[0].label, None);
+    assert!(space.trash().restore("old").unwrap());
     let restored = space.get("old").unwrap().unwrap();
     assert_eq!(restored.episodes.len(), 3);
     assert!(!format!("{restored:?}").contains("secret"), "{restored:?}");
@@ -152,7 +152,7 @@ fn a_feed_still_suppresses_a_pattern_whose_text_has_expired() {
         .by_meaning()
         .unwrap();
     forget_days_ago(&store, "s", "old", 91, Some(&EMBEDDING));
-    store.compact().unwrap();
+    store.maintenance().compact().unwrap();
 
     let report = Observation::new("other-id")
         .episodes(["1", "2"])
@@ -172,7 +172,7 @@ fn two_stores_with_expired_text() -> [Store; 2] {
 
 /// Dumps carry all changes, including those that compaction has dropped from the log.
 fn expire_and_sync(here: &Store, there: &Store) {
-    here.compact().unwrap();
+    here.maintenance().compact().unwrap();
     super::tombstones::sync(here, there);
 }
 
@@ -185,9 +185,12 @@ fn expiry_replicates_and_is_written_once() {
         None
     );
 
-    let versions = tombstones(&there, "s").versions().unwrap();
-    there.compact().unwrap();
-    assert_eq!(tombstones(&there, "s").versions().unwrap(), versions);
+    let versions = tombstones(&there, "s").replication().versions().unwrap();
+    there.maintenance().compact().unwrap();
+    assert_eq!(
+        tombstones(&there, "s").replication().versions().unwrap(),
+        versions
+    );
 }
 
 #[test]
@@ -197,11 +200,11 @@ fn expiry_keeps_a_concurrent_deletion_restorable() {
     space
         .observe(Observation::new("old").episodes(["3"]).text("new text"))
         .unwrap();
-    space.forget(["old"], "Anna").unwrap();
+    space.trash().put(["old"], "Anna").unwrap();
     expire_and_sync(&here, &there);
 
     let space = here.space("s").unwrap();
-    assert!(space.bring_back("old").unwrap());
+    assert!(space.trash().restore("old").unwrap());
     assert_eq!(space.get("old").unwrap().unwrap().text.unwrap(), "new text");
 }
 

@@ -42,8 +42,8 @@ fn a_repeated_report_changes_nothing() {
         .observe(Observation::new("rain").embedding("showers", &[0.0, 1.0]))
         .unwrap();
     pull(&space, &other);
-    let root = space.root().unwrap();
-    let versions = space.versions().unwrap();
+    let root = space.replication().root().unwrap();
+    let versions = space.replication().versions().unwrap();
     drop(space);
 
     // The engine restarts and rediscovers its patterns one by one.
@@ -52,7 +52,10 @@ fn a_repeated_report_changes_nothing() {
     for report in [vec![], vec![rain(&["1", "2"])]] {
         assert_eq!(feed.report(report).unwrap().changed, 0);
         assert_eq!(
-            (space.root().unwrap(), space.versions().unwrap()),
+            (
+                space.replication().root().unwrap(),
+                space.replication().versions().unwrap()
+            ),
             (root, versions.clone())
         );
     }
@@ -135,7 +138,7 @@ fn writes_of_an_older_feed_still_count_as_automatic() {
     space
         .observe(rain(&["1", "2", "3"]).text("It rains."))
         .unwrap();
-    let versions = serde_json::to_value(space.versions().unwrap()).unwrap();
+    let versions = serde_json::to_value(space.replication().versions().unwrap()).unwrap();
     let (actor, _) = versions["dots"].as_object().unwrap().iter().next().unwrap();
     let event = format!("\0event-{:016x}-1", actor.parse::<u64>().unwrap());
     let memory = Observation::new("rain").episodes(["1", "2", "3", &event]);

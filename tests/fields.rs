@@ -164,9 +164,9 @@ fn positive_and_negative_zero_are_equal_in_an_embedding() {
     space
         .observe(Observation::new("p").embedding("p", &[1.0, 0.0]))
         .unwrap();
-    let versions = space.versions();
+    let versions = space.replication().versions();
     space
         .observe(Observation::new("p").embedding("p", &[1.0, -0.0]))
         .unwrap();
-    assert_eq!(space.versions(), versions);
+    assert_eq!(space.replication().versions(), versions);
 }

@@ -12,7 +12,7 @@ use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
 
 use consilience::sim::Random;
-use consilience::{ErrorKind, Observation, Pattern, Store};
+use consilience::{ErrorKind, Maintenance, Observation, Pattern, Store};
 use serde_json::{Value, json};
 
 use super::store::ReadOnly;
@@ -202,7 +202,10 @@ fn a_format_0_store_opens_with_all_its_data() {
     let folder = unpack();
     check(folder.path(), "a", "the first time");
     check(folder.path(), "a", "the second time");
-    let store = Store::open_existing(folder.path().join("a")).unwrap();
+    let store = Store::options()
+        .create(false)
+        .open(folder.path().join("a"))
+        .unwrap();
     assert_eq!(store.status().unwrap().replica, REPLICA);
 }
 
@@ -262,8 +265,15 @@ fn nodes_stay_in_sync_when_both_are_migrated() {
     for name in a.spaces().unwrap() {
         let a = a.space(&name).unwrap();
         let b = b.space(&name).unwrap();
-        assert_eq!(a.root().unwrap(), b.root().unwrap(), "{name}");
-        assert!(a.versions().unwrap() == b.versions().unwrap(), "{name}");
+        assert_eq!(
+            a.replication().root().unwrap(),
+            b.replication().root().unwrap(),
+            "{name}"
+        );
+        assert!(
+            a.replication().versions().unwrap() == b.replication().versions().unwrap(),
+            "{name}"
+        );
     }
 
     let a = a.space("default").unwrap();
@@ -276,7 +286,10 @@ fn nodes_stay_in_sync_when_both_are_migrated() {
     pull(&a, &b);
     pull(&b, &a);
 
-    assert_eq!(a.root().unwrap(), b.root().unwrap());
+    assert_eq!(
+        a.replication().root().unwrap(),
+        b.replication().root().unwrap()
+    );
     assert!(
         b.get("p-01").unwrap().is_none(),
         "a removed pattern was resurrected"
@@ -536,7 +549,7 @@ fn an_old_backup_over_a_migrated_store_deletes_nothing() {
 
     check(folder.path(), "a", "afterwards");
     assert!(!format.exists());
-    Store::repair_folder(&newer).unwrap();
+    Maintenance::repair_directory(&newer).unwrap();
     let newer = Store::open(&newer).unwrap().space("default").unwrap();
     assert!(newer.get("new").unwrap().is_some());
 }

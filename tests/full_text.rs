@@ -28,8 +28,10 @@ fn questions_are_answered_in_many_languages() {
 
         let wrong = questions.trim().lines().filter(|line| {
             let (number, question) = line.split_once('\t').unwrap();
-            let results = space.search(question, 1).unwrap();
-            results.first().is_none_or(|(best, _)| best.id != *number)
+            let results = space.query().text(question).limit(1).run().unwrap();
+            results
+                .first()
+                .is_none_or(|best| best.pattern.id != *number)
         });
         let wrong: Vec<&str> = wrong.collect();
         assert_eq!(
@@ -54,10 +56,13 @@ fn search(notes: &[&str], question: &str) -> Vec<String> {
         .map(|note| Observation::new(*note).episodes([*note]));
     space.observe_all(observations).unwrap();
     space
-        .search(question, 9)
+        .query()
+        .text(question)
+        .limit(9)
+        .run()
         .unwrap()
         .into_iter()
-        .map(|(pattern, _)| pattern.id.to_string())
+        .map(|hit| hit.pattern.id.to_string())
         .collect()
 }
 
@@ -147,10 +152,15 @@ fn patterns_that_share_an_episode_rank_together() {
     }
 
     let best = |space: &consilience::Space| {
-        let results = space.search("Does Maria have a garden?", 3).unwrap();
+        let results = space
+            .query()
+            .text("Does Maria have a garden?")
+            .limit(3)
+            .run()
+            .unwrap();
         results
             .into_iter()
-            .map(|(pattern, _)| pattern.id.to_string())
+            .map(|hit| hit.pattern.id.to_string())
             .collect::<Vec<_>>()
     };
     assert_eq!(best(&space), ["a", "d", "b"]);
@@ -177,11 +187,12 @@ fn hybrid_search_combines_text_and_vector_scores() {
     space.observe_all(observations).unwrap();
 
     let best = |question: &str, vector: &[f32]| {
-        let results = space.search_with(question, vector, 2).unwrap();
-        assert!(results[0].1 >= results[1].1);
+        let query = space.query().text(question).vector(vector);
+        let results = query.limit(2).run().unwrap();
+        assert!(results[0].score >= results[1].score);
         results
             .into_iter()
-            .map(|(pattern, _)| pattern.id.to_string())
+            .map(|hit| hit.pattern.id.to_string())
             .collect::<Vec<_>>()
     };
 

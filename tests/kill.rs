@@ -53,7 +53,7 @@ fn child() {
         write(&space, number, 1_000 + number % 1_000).unwrap();
         println!("\ndurable {number}");
         if random.percent(1) {
-            store.compact().unwrap();
+            store.maintenance().compact().unwrap();
         }
     }
 }

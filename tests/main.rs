@@ -1,5 +1,4 @@
 //! Tests of the replication core. `tests/README.md` says which promise each of them checks.
-#![allow(deprecated)]
 #![allow(clippy::unwrap_used, clippy::format_push_string, missing_docs)]
 
 mod api;
@@ -7,6 +6,7 @@ mod belief_threshold;
 mod beliefs;
 mod cached_feed;
 mod clusters;
+#[allow(deprecated)]
 mod compatible;
 mod contains;
 mod costs;

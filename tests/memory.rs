@@ -2,7 +2,6 @@
 //! large files and a large index.
 //!
 //! This is a separate test binary because it measures all allocations of the process.
-#![allow(deprecated)]
 #![allow(clippy::unwrap_used, missing_docs)]
 
 use std::fs::File;
@@ -235,7 +234,8 @@ fn loads_and_dumps_are_streamed() {
         }),
         ("read a dump without a store", &|| {
             let store = Store::from_dump(&mut read(&dump)).unwrap();
-            let [a, b] = [&store, &open("a")].map(|s| s.space("default").unwrap().root().unwrap());
+            let [a, b] = [&store, &open("a")]
+                .map(|s| s.space("default").unwrap().replication().root().unwrap());
             assert_eq!(a, b);
         }),
     ];

@@ -69,10 +69,10 @@ fn diverge(store: &Path, machine: &str, sessions: usize, random: &mut Random) {
         space.observe_all(observations).unwrap();
 
         match random.below(6) {
-            0 => handle.compact().unwrap(),
+            0 => handle.maintenance().compact().unwrap(),
             // Opens sled, which a short-lived process does not.
-            1 | 2 => drop(space.root().unwrap()),
-            3 | 4 => drop(space.search(machine, 1).unwrap()),
+            1 | 2 => drop(space.replication().root().unwrap()),
+            3 | 4 => drop(space.query().text(machine).limit(1).run().unwrap()),
             _ => {}
         }
     }
@@ -145,11 +145,8 @@ fn assert_reads_match_log(store: &Path, context: &str) {
     let space = handle.space("default").unwrap();
     assert_eq!(texts(&space), expected, "{context}");
     for machine in ["base", "desk", "note"] {
-        let results = space.search(machine, 1_000).unwrap();
-        let ids: BTreeSet<_> = results
-            .iter()
-            .map(|(pattern, _)| pattern.id.as_str())
-            .collect();
+        let results = space.query().text(machine).limit(1_000).run().unwrap();
+        let ids: BTreeSet<_> = results.iter().map(|hit| hit.pattern.id.as_str()).collect();
         let matching = expected.iter().filter(|(_, text)| text.contains(machine));
         assert_eq!(
             ids,
@@ -157,7 +154,7 @@ fn assert_reads_match_log(store: &Path, context: &str) {
             "{context}: {machine}"
         );
     }
-    let damage = handle.verify().unwrap();
+    let damage = handle.maintenance().verify().unwrap();
     assert!(damage.is_empty(), "{context}: {damage:?}");
 }
 
@@ -192,8 +189,8 @@ fn desk_and_laptop(directory: &Path) -> [PathBuf; 2] {
         space
             .observe_all((0..300).map(|n| Observation::new(format!("n{n}")).text("x")))
             .unwrap();
-        space.search("plays", 1).unwrap();
-        space.root().unwrap();
+        space.query().text("plays").limit(1).run().unwrap();
+        space.replication().root().unwrap();
     }
     [desk, laptop]
 }
@@ -222,9 +219,9 @@ fn indexes_are_rebuilt_when_only_the_log_is_replaced() {
 
     // Rebuilding the main index has deleted the search index.
     copy_files(&search_indexes, &desk, "");
-    let results = open(&desk).search("chess", 10).unwrap();
+    let results = open(&desk).query().text("chess").limit(10).run().unwrap();
     assert_eq!(results.len(), 1);
-    assert_eq!(results[0].0.id.as_str(), "chess");
+    assert_eq!(results[0].pattern.id.as_str(), "chess");
 }
 
 #[test]
@@ -282,7 +279,7 @@ fn a_damaged_log_is_not_repaired_from_the_index_of_a_clone() {
     fs::write(desk.join(FIRST_LOG_FILE), log).unwrap();
 
     let store = Store::open(&desk).unwrap();
-    assert_eq!(store.repair().unwrap().records, 1);
+    assert_eq!(store.maintenance().repair().unwrap().records, 1);
     let space = store.space("default").unwrap();
     assert_eq!(
         space.get("piano").unwrap().unwrap().text.unwrap().as_str(),
@@ -310,6 +307,7 @@ fn an_untrusted_index_still_reports_a_missing_log_file() {
     assert_eq!(
         Store::open(directory.path())
             .unwrap()
+            .maintenance()
             .verify()
             .unwrap()
             .lost

@@ -1,7 +1,6 @@
 //! Network tests with several nodes in one process, connected over loopback.
 //!
 //! Tests poll for the expected state and fail if it is not reached within three minutes.
-#![allow(deprecated)]
 #![allow(clippy::unwrap_used)]
 
 #[path = "net/members.rs"]
@@ -21,7 +20,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use consilience::writer::removed::space_of;
-use consilience::{Config, ErrorKind, Observation, PeerState, PeerStatus, Store};
+use consilience::{Config, ErrorKind, Observation, PeerId, PeerState, PeerStatus, Store, Ticket};
 
 /// Timeout for reaching any state, long enough for a busy machine.
 const LIMIT: Duration = Duration::from_secs(180);
@@ -46,13 +45,13 @@ fn config() -> Config {
 
 fn open(folder: &Path) -> Node {
     let store = Store::open(folder).unwrap();
-    store.connect(config()).unwrap();
+    store.cluster().connect(config()).unwrap();
     Node(store)
 }
 
 fn new(config: Config) -> Node {
     let store = Store::in_memory().unwrap();
-    store.connect(config).unwrap();
+    store.cluster().connect(config).unwrap();
     Node(store)
 }
 
@@ -71,46 +70,53 @@ impl Node {
     }
 
     fn status(&self, of: &Node) -> PeerStatus {
-        let id = of.peer_id().unwrap();
-        self.peers()
+        let id = of.id();
+        self.cluster()
+            .peers()
             .unwrap()
             .into_iter()
-            .find(|peer| peer.id == id)
+            .find(|peer| peer.id == id.as_str())
             .expect("unknown peer")
     }
 
     fn is_connected(&self, to: &Node) -> bool {
-        let id = to.peer_id().unwrap();
+        let id = to.id();
         let is_connected = |state| matches!(state, PeerState::InSync | PeerState::Behind { .. });
-        self.peers()
+        self.cluster()
+            .peers()
             .unwrap()
             .iter()
-            .any(|peer| peer.id == id && is_connected(peer.state))
+            .any(|peer| peer.id == id.as_str() && is_connected(peer.state))
     }
 
     fn has_lost(&self, peer: &Node) -> bool {
         matches!(self.status(peer).state, PeerState::Unreachable { .. })
     }
 
-    fn id(&self) -> String {
-        self.peer_id().unwrap()
+    /// Whether both nodes have the same admissions and revocations.
+    fn agrees_with(&self, other: &Node) -> bool {
+        self.cluster().decisions() == other.cluster().decisions()
+    }
+
+    fn id(&self) -> PeerId {
+        self.cluster().peer_id().unwrap()
     }
 
     fn address(&self) -> String {
-        self.addresses().unwrap().remove(0)
+        self.cluster().addresses().unwrap().remove(0)
     }
 
-    fn ticket(&self) -> String {
-        self.invite(&[]).unwrap()
+    fn ticket(&self) -> Ticket {
+        self.cluster().invite(&[]).unwrap()
     }
 
     fn join(&self, other: &Node) {
-        self.0.join(other.ticket()).unwrap();
+        self.cluster().join(&other.ticket()).unwrap();
     }
 
     /// Asserts that joining with `ticket` fails as unreachable, and returns the error message.
-    fn fails_to_join(&self, ticket: &str) -> String {
-        let error = self.0.join(ticket).unwrap_err();
+    fn fails_to_join(&self, ticket: &Ticket) -> String {
+        let error = self.cluster().join(ticket).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unreachable, "{error}");
         error.to_string()
     }
@@ -119,9 +125,7 @@ impl Node {
 /// Whether each node is connected to all others.
 fn are_connected(nodes: &[Node]) -> bool {
     nodes.iter().all(|node| {
-        let others = nodes
-            .iter()
-            .filter(|other| other.peer_id() != node.peer_id());
+        let others = nodes.iter().filter(|other| other.id() != node.id());
         others.into_iter().all(|other| node.is_connected(other))
     })
 }
@@ -158,7 +162,7 @@ fn joining_syncs_in_both_directions() {
     b.write(".notes", "from b");
 
     b.join(&a);
-    b.wait_in_sync(LIMIT).unwrap();
+    b.cluster().wait(LIMIT).unwrap();
 
     assert!(a.has("default", "from b") && b.has("default", "from a") && a.has("other", "from b"));
     assert!(
@@ -185,10 +189,10 @@ fn an_address_of_another_node_does_not_abort_a_join() {
     let a = new(config());
     let b = new(config());
     b.join(&a);
-    let ticket = a.invite(&[&b.address(), &a.address()]).unwrap();
+    let ticket = a.cluster().invite(&[&b.address(), &a.address()]).unwrap();
     for _ in 0..5 {
-        let joined = new(config()).0.join(&ticket).unwrap();
-        assert_eq!(joined.peer, a.peer_id().unwrap());
+        let joined = new(config()).cluster().join(&ticket).unwrap();
+        assert_eq!(joined.peer, a.id().as_str());
     }
 }
 
@@ -198,7 +202,7 @@ fn peer_status_counts_pulls_and_comparison_time() {
     let b = new(config());
     a.write("default", "first");
     b.join(&a);
-    b.wait_in_sync(LIMIT).unwrap();
+    b.cluster().wait(LIMIT).unwrap();
 
     let before = b.status(&a);
     assert!(
@@ -206,7 +210,7 @@ fn peer_status_counts_pulls_and_comparison_time() {
         "{before:?}"
     );
 
-    b.wait_in_sync(LIMIT).unwrap();
+    b.cluster().wait(LIMIT).unwrap();
     let after = b.status(&a);
     assert!(
         after.pulls > before.pulls && after.comparing > before.comparing,
@@ -227,7 +231,7 @@ fn a_ticket_needs_addresses_that_others_can_dial() {
         "/ip4/192.0.2.1/tcp/4747/ws",
     ] {
         assert_eq!(
-            a.invite(&[address]).unwrap_err().kind(),
+            a.cluster().invite(&[address]).unwrap_err().kind(),
             ErrorKind::Invalid,
             "{address}"
         );
@@ -242,7 +246,7 @@ fn write_in_turns(write: impl Fn(&Node, &str)) {
     let b = new(config());
     a.write("default", "first");
     b.join(&a);
-    b.wait_in_sync(LIMIT).unwrap();
+    b.cluster().wait(LIMIT).unwrap();
 
     until("10 writes arrive within 2 s", || {
         let start = Instant::now();
@@ -295,13 +299,13 @@ fn a_truncated_log_leads_to_a_catch_up() {
     for pattern in 0..200 {
         a.write("default", &pattern.to_string());
     }
-    a.compact().unwrap();
+    a.maintenance().compact().unwrap();
 
     b.write("default", "from b");
     b.join(&a);
-    b.wait_in_sync(LIMIT).unwrap();
+    b.cluster().wait(LIMIT).unwrap();
 
-    let root = |node: &Node| node.space("default").unwrap().root().unwrap();
+    let root = |node: &Node| node.space("default").unwrap().replication().root().unwrap();
     assert!(b.has("default", "199") && a.has("default", "from b") && root(&a) == root(&b));
 }
 
@@ -322,7 +326,7 @@ fn a_failed_join_lists_each_address_and_changes_nothing() {
     let before = files();
 
     // Nothing listens on the address.
-    let message = b.fails_to_join(&a.invite(&["/ip4/127.0.0.1/tcp/1"]).unwrap());
+    let message = b.fails_to_join(&a.cluster().invite(&["/ip4/127.0.0.1/tcp/1"]).unwrap());
     assert!(
         message.contains("/ip4/127.0.0.1/tcp/1: connection refused"),
         "{message}"
@@ -330,25 +334,25 @@ fn a_failed_join_lists_each_address_and_changes_nothing() {
 
     // The ticket predates a key rotation.
     let ticket = a.ticket();
-    a.rotate_key().unwrap();
+    a.cluster().rotate_key().unwrap();
     let message = b.fails_to_join(&ticket);
     assert!(message.contains("cluster key"), "{message}");
 
     // A different node listens on the address.
     let c = new(config());
-    b.fails_to_join(&c.invite(&[&a.address()]).unwrap());
+    b.fails_to_join(&c.cluster().invite(&[&a.address()]).unwrap());
 
     assert_eq!(files(), before);
-    assert!(b.peers().unwrap().is_empty());
+    assert!(b.cluster().peers().unwrap().is_empty());
 
     b.join(&a);
-    let error = b.0.join(c.ticket()).unwrap_err();
+    let error = b.cluster().join(&c.ticket()).unwrap_err();
     assert!(
         error.to_string().contains("already in another cluster"),
         "{error}"
     );
 
-    b.leave_and_join(c.ticket()).unwrap();
+    b.cluster().leave_and_join(&c.ticket()).unwrap();
     until("the node leaves the old cluster", || a.has_lost(&b));
 }
 
@@ -378,7 +382,8 @@ fn a_cluster_survives_the_node_that_issued_its_tickets() {
 
     drop(c);
     until("the peer is unreachable", || {
-        b.peers()
+        b.cluster()
+            .peers()
             .unwrap()
             .iter()
             .all(|p| matches!(p.state, PeerState::Unreachable { .. }))
@@ -395,28 +400,32 @@ fn a_peer_can_be_found_by_its_name_and_by_a_part_of_its_id() {
         });
         node.join(&a);
         until("the name is known", || {
-            a.peers().unwrap().iter().any(|peer| peer.name == name)
+            a.cluster()
+                .peers()
+                .unwrap()
+                .iter()
+                .any(|peer| peer.name == name)
         });
         node
     };
     let [laptop, phone] = ["laptop", "phone"].map(named);
 
-    let id = laptop.id();
-    let unknown = new(config()).id();
+    let id = laptop.id().to_string();
+    let unknown = new(config()).id().to_string();
     let unique_prefix = (8..id.len())
         .map(|length| &id[..length])
-        .find(|unique_prefix| !phone.id().starts_with(unique_prefix));
+        .find(|unique_prefix| !phone.id().as_str().starts_with(unique_prefix));
     for text in ["laptop", &id[id.len() - 8..], unique_prefix.unwrap(), &id] {
-        assert_eq!(a.find_peer(text).unwrap(), id, "{text}");
+        assert_eq!(a.cluster().find_peer(text).unwrap().as_str(), id, "{text}");
     }
-    assert_eq!(a.find_peer(&unknown).unwrap(), unknown);
+    assert_eq!(a.cluster().find_peer(&unknown).unwrap().as_str(), unknown);
 
-    let error = a.find_peer("12D3KooW").unwrap_err();
+    let error = a.cluster().find_peer("12D3KooW").unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Invalid);
     assert!(
         [&laptop, &phone]
             .iter()
-            .all(|peer| error.to_string().contains(&peer.id())),
+            .all(|peer| error.to_string().contains(peer.id().as_str())),
         "{error}"
     );
 
@@ -427,7 +436,7 @@ fn a_peer_can_be_found_by_its_name_and_by_a_part_of_its_id() {
         &unknown[unknown.len() - 8..],
     ] {
         assert_eq!(
-            a.find_peer(text).unwrap_err().kind(),
+            a.cluster().find_peer(text).unwrap_err().kind(),
             ErrorKind::Invalid,
             "{text}"
         );
@@ -441,13 +450,14 @@ fn a_stopped_peer_is_unreachable_until_it_is_forgotten() {
     b.join(&a);
     until("the nodes are connected", || a.is_connected(&b));
 
-    let stopped_id = b.peer_id().unwrap();
+    let stopped_id = b.id();
     drop(b);
     let status = || {
-        a.peers()
+        a.cluster()
+            .peers()
             .unwrap()
             .into_iter()
-            .find(|peer| peer.id == stopped_id)
+            .find(|peer| peer.id == stopped_id.as_str())
             .unwrap()
     };
     until("the peer is unreachable", || {
@@ -455,9 +465,9 @@ fn a_stopped_peer_is_unreachable_until_it_is_forgotten() {
     });
     assert!(status().failure.is_some());
 
-    assert!(a.forget(&stopped_id).unwrap());
-    assert!(a.peers().unwrap().is_empty());
-    assert!(!a.forget(&stopped_id).unwrap());
+    assert!(a.cluster().forget(&stopped_id).unwrap());
+    assert!(a.cluster().peers().unwrap().is_empty());
+    assert!(!a.cluster().forget(&stopped_id).unwrap());
 }
 
 #[test]
@@ -475,7 +485,7 @@ fn a_non_member_receives_24_random_bytes() {
         let _ = socket.read_to_end(&mut received);
         assert_eq!(received.len(), 24, "after {length} bytes");
     }
-    assert!(a.peers().unwrap().is_empty());
+    assert!(a.cluster().peers().unwrap().is_empty());
 }
 
 #[test]
@@ -484,9 +494,9 @@ fn isolated_peers_reconnect_afterwards() {
     let b = new(config());
     a.write("default", "first");
     b.join(&a);
-    b.wait_in_sync(LIMIT).unwrap();
+    b.cluster().wait(LIMIT).unwrap();
 
-    a.isolate(&[&b.peer_id().unwrap()]).unwrap();
+    a.isolate(&[b.id().as_str()]).unwrap();
     until("the peer is disconnected", || b.has_lost(&a));
     b.write("default", "meanwhile");
 
@@ -498,8 +508,8 @@ fn isolated_peers_reconnect_afterwards() {
 #[test]
 fn unconnected_nodes_learn_about_each_other_through_a_hub() {
     let [a, hub, b] = three_nodes();
-    a.isolate(&[&b.id()]).unwrap();
-    b.isolate(&[&a.id()]).unwrap();
+    a.isolate(&[b.id().as_str()]).unwrap();
+    b.isolate(&[a.id().as_str()]).unwrap();
     until("the nodes are disconnected", || {
         a.has_lost(&b) && b.has_lost(&a)
     });
@@ -518,7 +528,7 @@ fn unconnected_nodes_learn_about_each_other_through_a_hub() {
     for number in 0..5 {
         let pattern = format!("pattern {number}");
         a.write("default", &pattern);
-        a.wait_in_sync(LIMIT).unwrap();
+        a.cluster().wait(LIMIT).unwrap();
         assert!(b.has("default", &pattern) && hub.has("default", &pattern));
     }
 }
@@ -528,11 +538,11 @@ fn a_zone_is_remembered_and_shown_to_others() {
     let folder = tempfile::tempdir().unwrap();
     let a = open(folder.path());
     let b = new(config());
-    a.set_zone("home").unwrap();
+    a.cluster().set_zone("home").unwrap();
     b.join(&a);
     until("the zone is known", || b.status(&a).zone == "home");
     assert_eq!(
-        a.set_zone("x".repeat(65)).unwrap_err().kind(),
+        a.cluster().set_zone("x".repeat(65)).unwrap_err().kind(),
         ErrorKind::Invalid
     );
 
@@ -557,14 +567,14 @@ fn a_node_can_replicate_only_some_spaces() {
     }
 
     b.join(&a);
-    b.wait_in_sync(LIMIT).unwrap();
-    a.wait_in_sync(LIMIT).unwrap();
+    b.cluster().wait(LIMIT).unwrap();
+    a.cluster().wait(LIMIT).unwrap();
     assert!(b.has("wanted", "pattern") && !b.has("other", "pattern"));
     assert!(!a.has("private", "pattern"));
 
-    a.revoke(new(config()).id()).unwrap();
+    a.cluster().revoke(&new(config()).id()).unwrap();
     until("the membership decisions are replicated", || {
-        a.decisions() == b.decisions()
+        a.agrees_with(&b)
     });
 }
 
@@ -591,7 +601,7 @@ fn a_space_shared_by_few_nodes_replicates_in_a_large_cluster() {
         let pattern = format!("pattern {number}");
         a.write("of two", &pattern);
         a.write("default", &pattern);
-        a.wait_in_sync(LIMIT).unwrap();
+        a.cluster().wait(LIMIT).unwrap();
         assert!(b.has("of two", &pattern));
         assert!(
             others.iter().all(|node| node.has("default", &pattern)),
@@ -607,7 +617,9 @@ fn all_nodes_of_a_large_cluster_see_that_one_has_stopped() {
         node.join(&nodes[0]);
     }
     until("all nodes know each other", || {
-        nodes.iter().all(|node| node.peers().unwrap().len() == 13)
+        nodes
+            .iter()
+            .all(|node| node.cluster().peers().unwrap().len() == 13)
     });
 
     let stopped = nodes.remove(5);
@@ -615,8 +627,8 @@ fn all_nodes_of_a_large_cluster_see_that_one_has_stopped() {
     drop(stopped);
 
     let has_lost = |node: &Node| {
-        let peers = node.peers().unwrap();
-        let peer = peers.iter().find(|peer| peer.id == id).unwrap();
+        let peers = node.cluster().peers().unwrap();
+        let peer = peers.iter().find(|peer| peer.id == id.as_str()).unwrap();
         matches!(peer.state, PeerState::Unreachable { .. })
     };
     until("all nodes detect the stopped node", || {
@@ -624,7 +636,7 @@ fn all_nodes_of_a_large_cluster_see_that_one_has_stopped() {
     });
 
     let sees_others_in_sync = |node: &Node| {
-        let peers = node.peers().unwrap();
+        let peers = node.cluster().peers().unwrap();
         peers
             .iter()
             .filter(|peer| peer.state == PeerState::InSync)
@@ -646,6 +658,7 @@ fn tombstones_reach_engines_on_other_nodes() {
     let removed = |node: &Node, space: &str| {
         let space = node.space(space_of(&space.try_into().unwrap())).unwrap();
         space
+            .inspect()
             .ids()
             .unwrap()
             .iter()
@@ -669,7 +682,7 @@ fn tombstones_reach_engines_on_other_nodes() {
 
     b.join(&a);
     until("the pattern arrives", || b.has("wanted", "rain"));
-    b.wait_in_sync(LIMIT).unwrap();
+    b.cluster().wait(LIMIT).unwrap();
 
     assert!(b.space("wanted").unwrap().remove("rain").unwrap());
     for space in ["other", ".private"] {
@@ -690,7 +703,7 @@ fn tombstones_reach_engines_on_other_nodes() {
             .changed,
         0
     );
-    b.wait_in_sync(LIMIT).unwrap();
+    b.cluster().wait(LIMIT).unwrap();
     for space in ["other", ".private"] {
         assert!(removed(&b, space).is_empty(), "the space is not replicated");
     }
@@ -712,7 +725,7 @@ fn syncing_with_an_address_reports_the_traffic() {
     });
     a.write("default", "pattern");
 
-    let error = b.sync_with(a.address(), LIMIT).unwrap_err();
+    let error = b.cluster().sync_with(a.address(), LIMIT).unwrap_err();
     assert_eq!(
         error.kind(),
         ErrorKind::Unreachable,
@@ -720,9 +733,9 @@ fn syncing_with_an_address_reports_the_traffic() {
     );
 
     b.join(&a);
-    let synced = b.sync_with(a.address(), LIMIT).unwrap();
+    let synced = b.cluster().sync_with(a.address(), LIMIT).unwrap();
     assert!(synced.is_up_to_date && b.has("default", "pattern"));
-    assert_eq!(synced.peer, a.peer_id().unwrap());
+    assert_eq!(synced.peer, a.id().as_str());
     assert!(synced.traffic.sent > 0 && synced.traffic.received > 0);
 }
 
@@ -739,13 +752,13 @@ fn peers_are_in_sync_while_all_write() {
     let mut writes = 0;
     // All nodes must stay in sync for longer than the 5 seconds that an event may take to arrive.
     while in_sync_since.is_none_or(|since: Instant| since.elapsed() < Duration::from_secs(8)) {
-        assert!(start.elapsed() < LIMIT, "{:?}", stores[0].peers());
+        assert!(start.elapsed() < LIMIT, "{:?}", stores[0].cluster().peers());
         for store in &stores {
             writes += 1;
             store.write("default", &format!("{}", writes % 1000));
         }
         let is_in_sync = |store: &Node| {
-            let peers = store.peers().unwrap();
+            let peers = store.cluster().peers().unwrap();
             peers.len() == 4 && peers.iter().all(|peer| peer.state == PeerState::InSync)
         };
         in_sync_since = in_sync_since
@@ -754,7 +767,7 @@ fn peers_are_in_sync_while_all_write() {
         std::thread::sleep(Duration::from_millis(5));
     }
 
-    stores[0].wait_in_sync(LIMIT).unwrap();
+    stores[0].cluster().wait(LIMIT).unwrap();
     println!("{writes} writes");
 }
 
@@ -779,6 +792,7 @@ fn nodes_find_each_other_if_their_addresses_were_swapped() {
         .map(|(folder, address)| {
             let store = Store::open(folder.path()).unwrap();
             store
+                .cluster()
                 .connect(Config {
                     listen: vec![address],
                     ..Config::default()
@@ -795,12 +809,13 @@ fn joining_uses_the_settings_that_were_prepared() {
     let first = new(config());
     let store = Store::in_memory().unwrap();
     store
+        .cluster()
         .connect_when_needed(Config {
             name: "laptop".into(),
             ..config()
         })
         .unwrap();
-    store.join(first.invite(&[]).unwrap()).unwrap();
+    store.cluster().join(&first.ticket()).unwrap();
     let second = Node(store);
     until("the name has arrived", || {
         first.status(&second).name == "laptop"
@@ -822,7 +837,7 @@ fn assert_shares_only_team(node: &Node, peer: &Node) {
     until("the shared space has arrived", || {
         peer.has("team", "standup")
     });
-    node.wait_in_sync(LIMIT).unwrap();
+    node.cluster().wait(LIMIT).unwrap();
     assert!(!peer.has("private", "salary"));
 }
 
@@ -847,13 +862,15 @@ fn a_reconnect_uses_the_settings_of_the_running_node() {
     let peer = new(config());
     let folder = tempfile::tempdir().unwrap();
     let node = Node(Store::open(folder.path()).unwrap());
-    node.connect(team_only()).unwrap();
+    node.cluster().connect(team_only()).unwrap();
     // Neither call may replace the settings.
-    node.connect(config()).unwrap();
+    node.cluster().connect(config()).unwrap();
     node.join(&peer);
 
     Store::hand_over_all(|| {});
-    until("the node is connected again", || node.addresses().is_ok());
+    until("the node is connected again", || {
+        node.cluster().addresses().is_ok()
+    });
     assert_shares_only_team(&node, &peer);
 }
 
@@ -866,12 +883,13 @@ fn a_join_after_a_failed_start_uses_the_prepared_settings() {
         occupied.local_addr().unwrap().port()
     );
     let node = Node(Store::in_memory().unwrap());
-    node.connect_when_needed(Config {
-        listen: vec![listen],
-        ..team_only()
-    })
-    .unwrap();
-    assert!(node.0.join(peer.ticket()).is_err());
+    node.cluster()
+        .connect_when_needed(Config {
+            listen: vec![listen],
+            ..team_only()
+        })
+        .unwrap();
+    assert!(node.cluster().join(&peer.ticket()).is_err());
 
     drop(occupied);
     node.join(&peer);
@@ -886,8 +904,8 @@ fn a_name_that_peers_would_reject_is_rejected_locally() {
         ..config()
     };
     for result in [
-        store.connect(too_long.clone()),
-        store.connect_when_needed(too_long),
+        store.cluster().connect(too_long.clone()),
+        store.cluster().connect_when_needed(too_long),
     ] {
         let error = result.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Invalid);
@@ -899,6 +917,7 @@ fn a_name_that_peers_would_reject_is_rejected_locally() {
 
     let longest = "ä".repeat(128);
     store
+        .cluster()
         .connect(Config {
             name: longest.clone(),
             ..config()
@@ -916,17 +935,17 @@ fn a_name_that_peers_would_reject_is_rejected_locally() {
 fn the_space_filter_is_reported_without_starting_the_network() {
     let store = Store::in_memory().unwrap();
     assert_eq!(
-        store.space_filter().unwrap_err().kind(),
+        store.cluster().space_filter().unwrap_err().kind(),
         ErrorKind::NotConnected
     );
 
-    store.connect_when_needed(team_only()).unwrap();
-    assert_eq!(store.space_filter().unwrap().unwrap(), ["team"]);
+    store.cluster().connect_when_needed(team_only()).unwrap();
+    assert_eq!(store.cluster().space_filter().unwrap().unwrap(), ["team"]);
     assert_eq!(
-        store.addresses().unwrap_err().kind(),
+        store.cluster().addresses().unwrap_err().kind(),
         ErrorKind::NotConnected
     );
 
-    store.connect(config()).unwrap();
-    assert_eq!(store.space_filter(), Ok(None));
+    store.cluster().connect(config()).unwrap();
+    assert_eq!(store.cluster().space_filter(), Ok(None));
 }

@@ -52,7 +52,7 @@ fn child() {
             .write_all(count(&space).to_string().as_bytes())
             .unwrap();
         if number % 10 == 9
-            && let Err(error) = store.compact()
+            && let Err(error) = store.maintenance().compact()
         {
             return println!("error: {error}");
         }

@@ -74,7 +74,7 @@ impl Node {
     }
 
     fn versions(&self) -> [consilience::Versions; 2] {
-        [&self.space, &self.tombstones].map(|space| space.versions().unwrap())
+        [&self.space, &self.tombstones].map(|space| space.replication().versions().unwrap())
     }
 }
 
@@ -149,7 +149,10 @@ fn a_store_without_a_feed_applies_tombstones() {
 
     pull(&store.space(a.tombstones.name()).unwrap(), &a.tombstones);
     assert!(space.current_beliefs().unwrap().is_empty());
-    assert_eq!(space.root().unwrap(), a.space.root().unwrap());
+    assert_eq!(
+        space.replication().root().unwrap(),
+        a.space.replication().root().unwrap()
+    );
 }
 
 #[test]

@@ -11,7 +11,7 @@ use consilience::{Observation, Space, Store};
 
 use crate::support::{cosine, pull, two_nodes};
 
-fn vector(random: &mut Random, dimensions: usize) -> Vec<f32> {
+pub fn vector(random: &mut Random, dimensions: usize) -> Vec<f32> {
     // Use only four main directions, so that many similarities are nearly tied.
     let main = random.below(4);
     let value = |index: usize, random: &mut Random| {
@@ -39,7 +39,7 @@ fn observation(random: &mut Random, number: usize) -> Observation {
 }
 
 /// Observes or removes one of 400 patterns.
-fn change(space: &Space, random: &mut Random) {
+pub fn change(space: &Space, random: &mut Random) {
     let number = random.below(400);
     if random.percent(20) {
         space.remove(format!("p-{number}")).unwrap();
@@ -49,7 +49,7 @@ fn change(space: &Space, random: &mut Random) {
 }
 
 /// Returns the ids of the `count` most similar patterns, by a brute-force scan in `f64`.
-fn brute_force_nearest(space: &Space, query: &[f32], count: usize) -> Vec<String> {
+pub fn brute_force_nearest(space: &Space, query: &[f32], count: usize) -> Vec<String> {
     let mut ranked: Vec<(f64, String)> = space
         .iter()
         .map(|pattern| pattern.unwrap())
@@ -69,32 +69,19 @@ fn check(space: &Space, random: &mut Random) {
         let dimensions = random.pick(&[32, 48, 7]);
         let count = random.below(30);
         let query = vector(random, dimensions);
-        let results = space.similar(&query, count).unwrap();
+        let results = space.query().vector(&query).limit(count).run().unwrap();
         let ids: Vec<String> = results
             .iter()
-            .map(|(pattern, _)| pattern.id.to_string())
+            .map(|hit| hit.pattern.id.to_string())
             .collect();
         assert_eq!(ids, brute_force_nearest(space, &query, count));
-
-        let even = |id: &str| id.ends_with(['0', '2', '4', '6', '8']);
-        let among = space
-            .similar_among(&query, 5, |id| even(id.as_str()))
-            .unwrap();
-        let ranked = brute_force_nearest(space, &query, usize::MAX);
-        let expected = ranked.iter().filter(|id| even(id)).take(5);
-        assert!(
-            among
-                .iter()
-                .map(|(pattern, _)| pattern.id.as_str())
-                .eq(expected)
-        );
     }
 
     for episode in (0..50).map(|number| format!("ep-{number}")) {
         let cites = |pattern: &consilience::Pattern| pattern.episodes.contains(episode.as_str());
         let citing = space.iter().map(|pattern| pattern.unwrap()).filter(cites);
         let expected: BTreeSet<String> = citing.map(|pattern| pattern.id.to_string()).collect();
-        let results = space.citing(&episode).unwrap();
+        let results = space.query().citing(&episode).ids().unwrap();
         assert!(
             results
                 .iter()
@@ -108,7 +95,16 @@ fn check(space: &Space, random: &mut Random) {
 fn search_is_exact_after_any_change() {
     let space = Store::in_memory().unwrap().space("s").unwrap();
     let mut random = Random::new(1);
-    assert!(space.similar(&[1.0], 3).unwrap().is_empty() && space.citing("e").unwrap().is_empty());
+    assert!(
+        space
+            .query()
+            .vector(&[1.0])
+            .limit(3)
+            .run()
+            .unwrap()
+            .is_empty()
+            && space.query().citing("e").ids().unwrap().is_empty()
+    );
 
     for _ in 0..6 {
         for _ in 0..150 {
@@ -116,7 +112,7 @@ fn search_is_exact_after_any_change() {
         }
         check(&space, &mut random);
     }
-    assert!(space.similar(&[f32::NAN], 1).is_err());
+    assert!(space.query().vector(&[f32::NAN]).limit(1).run().is_err());
 }
 
 #[test]
@@ -135,8 +131,17 @@ fn search_works_while_others_write() {
         }
         let mut random = Random::new(9);
         for _ in 0..200 {
-            let results = space.similar(&vector(&mut random, 32), 5).unwrap();
-            assert!(results.windows(2).all(|pair| pair[0].1 >= pair[1].1));
+            let results = space
+                .query()
+                .vector(&vector(&mut random, 32))
+                .limit(5)
+                .run()
+                .unwrap();
+            assert!(
+                results
+                    .windows(2)
+                    .all(|pair| pair[0].score >= pair[1].score)
+            );
         }
     });
     check(&space, &mut Random::new(5));
@@ -147,12 +152,12 @@ fn search_stays_current_while_another_space_is_busy() {
     let store = Store::in_memory().unwrap();
     let busy = store.space("busy").unwrap();
     let space = store.space("quiet").unwrap();
-    assert!(space.citing("new").unwrap().is_empty());
+    assert!(space.query().citing("new").ids().unwrap().is_empty());
 
     busy.observe_all((0..1_500).map(|n| Observation::new(n.to_string()).episodes(["e"])))
         .unwrap();
     space.cite("pattern", ["new"]).unwrap();
-    assert_eq!(space.citing("new").unwrap(), ["pattern"]);
+    assert_eq!(space.query().citing("new").ids().unwrap(), ["pattern"]);
 }
 
 /// Writes, syncs and searches concurrently, using patterns that two nodes learned from the same
@@ -191,16 +196,13 @@ fn search_misses_nothing_while_a_space_changes() {
         let mut queries = others.iter().cycle();
         while !is_done.load(Ordering::Relaxed) {
             let query = &queries.next().unwrap().1;
-            let results = space.similar(query, 10).unwrap();
-            let ids: BTreeSet<&str> = results
-                .iter()
-                .map(|(pattern, _)| pattern.id.as_str())
-                .collect();
-            for (pattern, similarity) in &results {
-                let exact = cosine(pattern.embedding.as_ref().unwrap(), query);
-                assert!((exact - f64::from(*similarity)).abs() < 1e-6);
+            let results = space.query().vector(query).limit(10).run().unwrap();
+            let ids: BTreeSet<&str> = results.iter().map(|hit| hit.pattern.id.as_str()).collect();
+            for hit in &results {
+                let exact = cosine(hit.pattern.embedding.as_ref().unwrap(), query);
+                assert!((exact - f64::from(hit.score)).abs() < 1e-6);
             }
-            let cutoff = f64::from(results.last().unwrap().1) + 1e-6;
+            let cutoff = f64::from(results.last().unwrap().score) + 1e-6;
             for (id, vector) in &unchanged {
                 assert!(
                     cosine(vector, query) < cutoff || ids.contains(id.as_str()),
@@ -211,8 +213,14 @@ fn search_misses_nothing_while_a_space_changes() {
     });
 
     for (_, query) in others.iter().step_by(40) {
-        let results = space.similar(query, 10).unwrap().into_iter();
-        let ids: Vec<String> = results.map(|(pattern, _)| pattern.id.to_string()).collect();
+        let results = space
+            .query()
+            .vector(query)
+            .limit(10)
+            .run()
+            .unwrap()
+            .into_iter();
+        let ids: Vec<String> = results.map(|hit| hit.pattern.id.to_string()).collect();
         assert_eq!(ids, brute_force_nearest(&space, query, 10));
     }
 }
@@ -242,15 +250,31 @@ fn an_open_search_has_all_patterns_after_a_first_sync() {
                 is_done.store(true, Ordering::Relaxed);
             });
             while !is_done.load(Ordering::Relaxed) {
-                space.similar(&vector(&mut random, 32), 5).unwrap();
+                space
+                    .query()
+                    .vector(&vector(&mut random, 32))
+                    .limit(5)
+                    .run()
+                    .unwrap();
             }
         });
 
-        assert_eq!(space.root().unwrap(), full.root().unwrap());
-        let count = |dimensions| space.similar(&vec![1.0; dimensions], 10_000).unwrap().len();
+        assert_eq!(
+            space.replication().root().unwrap(),
+            full.replication().root().unwrap()
+        );
+        let count = |dimensions| {
+            space
+                .query()
+                .vector(&vec![1.0; dimensions])
+                .limit(10_000)
+                .run()
+                .unwrap()
+                .len()
+        };
         assert_eq!([count(32), count(48)], [5_000, 5_000]);
         let cited: BTreeSet<_> = (0..50)
-            .flat_map(|number| space.citing(format!("ep-{number}")).unwrap())
+            .flat_map(|number| space.query().citing(format!("ep-{number}")).ids().unwrap())
             .collect();
         assert_eq!(cited.len(), 10_000);
     }
@@ -298,10 +322,10 @@ fn search_is_exact_for_embeddings_of_any_shape() {
     for dimensions in shapes {
         for count in [1, 10, 99] {
             let query = vector(&mut random, dimensions);
-            let results = space.similar(&query, count).unwrap();
+            let results = space.query().vector(&query).limit(count).run().unwrap();
             let ids: Vec<_> = results
                 .iter()
-                .map(|(pattern, _)| pattern.id.to_string())
+                .map(|hit| hit.pattern.id.to_string())
                 .collect();
             assert_eq!(
                 ids,
@@ -327,10 +351,15 @@ fn the_next_process_reuses_the_search_index() {
     let folder = tempfile::tempdir().unwrap();
     let mut random = Random::new(3);
     let search = |space: &Space| -> Vec<String> {
-        let results = space.search("pattern p-3 5", 500).unwrap();
+        let results = space
+            .query()
+            .text("pattern p-3 5")
+            .limit(500)
+            .run()
+            .unwrap();
         results
             .into_iter()
-            .map(|(pattern, _)| pattern.id.to_string())
+            .map(|hit| hit.pattern.id.to_string())
             .collect()
     };
 
@@ -404,24 +433,56 @@ fn no_file_contains_erased_words() {
         )
         .unwrap();
 
-    assert_eq!(space.search("waterfall", 5).unwrap().len(), 1);
+    assert_eq!(
+        space
+            .query()
+            .text("waterfall")
+            .limit(5)
+            .run()
+            .unwrap()
+            .len(),
+        1
+    );
     drop(space);
     assert_eq!(files_with_secret(), 1);
 
     let store = Store::open(folder.path()).unwrap();
     let space = store.space("s").unwrap();
-    assert_eq!(space.search("waterfall", 5).unwrap().len(), 1);
+    assert_eq!(
+        space
+            .query()
+            .text("waterfall")
+            .limit(5)
+            .run()
+            .unwrap()
+            .len(),
+        1
+    );
 
     space.remove("secret").unwrap();
-    store.compact().unwrap();
+    store.maintenance().compact().unwrap();
     assert_eq!(files_with_secret(), 0);
-    assert!(space.search("waterfall", 5).unwrap().is_empty());
+    assert!(
+        space
+            .query()
+            .text("waterfall")
+            .limit(5)
+            .run()
+            .unwrap()
+            .is_empty()
+    );
 
     drop((space, store));
     assert_eq!(files_with_secret(), 0);
     let space = open();
     assert!(
-        space.search("waterfall", 5).unwrap().is_empty()
-            && space.search("text", 5).unwrap().len() == 5
+        space
+            .query()
+            .text("waterfall")
+            .limit(5)
+            .run()
+            .unwrap()
+            .is_empty()
+            && space.query().text("text").limit(5).run().unwrap().len() == 5
     );
 }

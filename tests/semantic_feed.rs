@@ -133,7 +133,7 @@ fn nodes_that_learn_independently_for_a_week_converge_on_the_same_beliefs() {
     assert!(
         nodes[0].space.len().unwrap() <= 2 * TOPICS,
         "{:?}",
-        nodes[0].space.ids()
+        nodes[0].space.inspect().ids()
     );
 }
 
@@ -247,9 +247,9 @@ fn simulate_manual_edits(seed: u64) {
             node.memory = Default::default();
         }
         let changed = nodes.each_mut().map(|node| {
-            let root = node.space.root().unwrap();
+            let root = node.space.replication().root().unwrap();
             node.run(&mut random, &mut reported);
-            node.space.root().unwrap() != root
+            node.space.replication().root().unwrap() != root
         });
         if changed == [false; 2] {
             break;
@@ -259,8 +259,8 @@ fn simulate_manual_edits(seed: u64) {
 
     assert_eq!(nodes[0].beliefs(), nodes[1].beliefs(), "seed {seed}");
     assert_eq!(
-        nodes[0].space.held_back().unwrap(),
-        nodes[1].space.held_back().unwrap()
+        nodes[0].space.trash().suppressed().unwrap(),
+        nodes[1].space.trash().suppressed().unwrap()
     );
 
     for (topic, reported) in reported.iter().enumerate() {
@@ -297,7 +297,7 @@ fn simulate_manual_edits(seed: u64) {
                 edits.is_removed && new.len() <= old.len(),
                 "{context}: {new:?} is suppressed"
             );
-            let suppressed = nodes[0].space.held_back().unwrap();
+            let suppressed = nodes[0].space.trash().suppressed().unwrap();
             let suppressed = suppressed
                 .iter()
                 .flat_map(|suppressed| &suppressed.episodes)
@@ -367,9 +367,9 @@ fn a_manual_confirmation_survives_a_concurrent_removal() {
     sync(&stores[0], &stores[1]);
 
     spaces[0].cite("p", ["1"]).unwrap();
-    let root = spaces[0].root().unwrap();
+    let root = spaces[0].replication().root().unwrap();
     spaces[0].cite("p", ["1"]).unwrap();
-    assert_eq!(spaces[0].root().unwrap(), root, "nothing new");
+    assert_eq!(spaces[0].replication().root().unwrap(), root, "nothing new");
 
     assert!(spaces[1].remove("p").unwrap());
     sync(&stores[0], &stores[1]);
@@ -452,7 +452,7 @@ fn any_engine_retracts_the_writes_of_an_engine_that_is_gone() {
     assert_eq!(nodes[0].feed.report([]).unwrap().changed, 0);
     assert!(nodes[0].space.is_empty().unwrap());
 
-    let suppressed = nodes[0].space.held_back().unwrap();
+    let suppressed = nodes[0].space.trash().suppressed().unwrap();
     assert_eq!(
         (
             suppressed.len(),
@@ -463,14 +463,17 @@ fn any_engine_retracts_the_writes_of_an_engine_that_is_gone() {
     );
     assert_eq!(suppressed[0].label.as_ref().unwrap(), &"rain");
 
-    assert!(nodes[0].space.bring_back("p").unwrap() && !nodes[0].space.bring_back("p").unwrap());
+    assert!(
+        nodes[0].space.trash().restore("p").unwrap()
+            && !nodes[0].space.trash().restore("p").unwrap()
+    );
     assert_eq!(nodes[0].space.get("p").unwrap().unwrap().episodes.len(), 5);
     assert_eq!(
         nodes[0].feed.report([rain("r", &["6"])]).unwrap().changed,
         1
     );
     assert_eq!(nodes[0].space.get("p").unwrap().unwrap().episodes.len(), 6);
-    assert!(nodes[0].space.held_back().unwrap().is_empty());
+    assert!(nodes[0].space.trash().suppressed().unwrap().is_empty());
 }
 
 #[test]
@@ -515,7 +518,7 @@ fn a_similar_pattern_that_was_not_removed_is_kept() {
             .unwrap();
         assert_eq!(report.changed == 0, is_suppressed, "{angle}");
     }
-    assert_eq!(node.space.ids().unwrap(), ["snow"]);
+    assert_eq!(node.space.inspect().ids().unwrap(), ["snow"]);
 }
 
 /// `Space::current_beliefs` uses each node's newest opinion, whichever member pattern it is on.
@@ -553,7 +556,7 @@ fn a_belief_has_the_newest_opinion_of_each_node() {
             (belief.members.len(), belief.pattern.episodes.len()),
             (3, 3)
         );
-        let overlaps = space.overlaps().unwrap();
+        let overlaps = space.inspect().overlaps().unwrap();
         assert_eq!(
             (
                 overlaps.same_meaning,
@@ -607,7 +610,7 @@ fn an_earlier_removal_does_not_suppress_similar_patterns() {
     space.remove("rain").unwrap();
     let feed = feed.by_meaning().unwrap();
     assert_eq!(feed.report([]).unwrap().changed, 0);
-    assert_eq!(space.ids().unwrap(), ["snow"]);
+    assert_eq!(space.inspect().ids().unwrap(), ["snow"]);
 }
 
 #[test]
@@ -658,7 +661,7 @@ fn retracted_episodes_are_not_restored() {
         node.feed.report([rain("q", &["1", "4"])]).unwrap().changed,
         0
     );
-    assert!(node.space.bring_back("p").unwrap());
+    assert!(node.space.trash().restore("p").unwrap());
     let shown = node.space.get("p").unwrap().unwrap();
     assert_eq!(episodes(&shown), ["2", "3", "4"].map(String::from).into());
 }

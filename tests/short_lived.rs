@@ -193,7 +193,7 @@ fn writes_are_kept_after_only_the_log_was_restored() {
         .collect();
 
     let space = open();
-    space.root().unwrap();
+    space.replication().root().unwrap();
     for number in 100..200 {
         space.observe(rain(number, 1)).unwrap();
     }
@@ -209,7 +209,7 @@ fn writes_are_kept_after_only_the_log_was_restored() {
     for number in 200..300 {
         open().observe(rain(number, 1)).unwrap();
     }
-    open().root().unwrap();
+    open().replication().root().unwrap();
 
     for _ in 0..2 {
         for number in 200..300 {

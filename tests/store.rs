@@ -64,13 +64,16 @@ fn writes_survive_a_restart() {
     space.observe(rain(2)).unwrap();
     assert!(space.remove("rain-2").unwrap() && !space.remove("rain-2").unwrap());
 
-    let root = space.root().unwrap();
+    let root = space.replication().root().unwrap();
     let pattern = space.get("rain-1").unwrap().unwrap();
     drop(space);
 
     let store = Store::open(folder.path()).unwrap();
     let space = store.space("memories").unwrap();
-    assert_eq!((space.root().unwrap(), space.len().unwrap()), (root, 1));
+    assert_eq!(
+        (space.replication().root().unwrap(), space.len().unwrap()),
+        (root, 1)
+    );
     assert_eq!(space.get("rain-1").unwrap().unwrap(), pattern);
     assert_eq!(
         pattern
@@ -88,7 +91,7 @@ fn writes_survive_a_restart() {
 fn spaces_are_separate_and_share_one_log() {
     let folder = tempfile::tempdir().unwrap();
     let roots = |store: &Store| {
-        let space = |name| store.space(name).unwrap().root().unwrap();
+        let space = |name| store.space(name).unwrap().replication().root().unwrap();
         ["a", "b", "c"].map(space)
     };
     let store = Store::open(folder.path()).unwrap();
@@ -96,7 +99,7 @@ fn spaces_are_separate_and_share_one_log() {
         let name = ["a", "b"][number as usize % 2];
         store.space(name).unwrap().observe(rain(number)).unwrap();
     }
-    store.compact().unwrap();
+    store.maintenance().compact().unwrap();
     store.space("c").unwrap().observe(rain(99)).unwrap();
 
     let before = roots(&store);
@@ -114,7 +117,7 @@ fn spaces_are_separate_and_share_one_log() {
 fn a_batch_with_a_bad_observation_changes_nothing() {
     let space = Store::in_memory().unwrap().space("s").unwrap();
     space.observe(rain(1)).unwrap();
-    let root = space.root().unwrap();
+    let root = space.replication().root().unwrap();
 
     let error = space
         .observe_all([rain(2), rain(3).confidence(f64::NAN)])
@@ -128,7 +131,7 @@ fn a_batch_with_a_bad_observation_changes_nothing() {
         .observe_all([rain(2), Observation::new("p").episodes(too_many)])
         .unwrap_err();
     assert_eq!(
-        (error.kind(), space.root().unwrap()),
+        (error.kind(), space.replication().root().unwrap()),
         (ErrorKind::Invalid, root),
         "{error}"
     );
@@ -218,11 +221,11 @@ fn nodes_that_repeat_their_observations_write_nothing() {
     b.observe(observations[1].clone()).unwrap();
     pull(a, b);
 
-    let versions = a.versions().unwrap();
+    let versions = a.replication().versions().unwrap();
     for (space, observation) in stores.iter().zip(&observations) {
         assert_eq!(space.observe_all([observation.clone()]).unwrap(), 0);
     }
-    assert_eq!(a.versions().unwrap(), versions);
+    assert_eq!(a.replication().versions().unwrap(), versions);
 }
 
 #[test]
@@ -277,7 +280,7 @@ fn a_read_only_store_can_be_read() {
     let folder = tempfile::tempdir().unwrap();
     let space = Store::open(folder.path()).unwrap().space("s").unwrap();
     space.observe(rain(1)).unwrap();
-    let root = space.root().unwrap();
+    let root = space.replication().root().unwrap();
     drop(space);
 
     // Tests may run as root, which ignores file permissions, so use a read-only mount.
@@ -289,7 +292,10 @@ fn a_read_only_store_can_be_read() {
 
     let store = Store::open(folder.path()).unwrap();
     let space = store.space("s").unwrap();
-    assert_eq!((space.root().unwrap(), space.len().unwrap()), (root, 1));
+    assert_eq!(
+        (space.replication().root().unwrap(), space.len().unwrap()),
+        (root, 1)
+    );
     assert!(space.get("rain-1").unwrap().is_some() && store.status().unwrap().is_read_only);
     assert_eq!(
         space.observe(rain(2)).unwrap_err().kind(),
@@ -413,7 +419,7 @@ fn the_log_does_not_grow_with_updates() {
         [7.5]
     );
 
-    store.compact().unwrap();
+    store.maintenance().compact().unwrap();
     let size = store.status().unwrap().log_bytes;
     assert!(
         size < 21_000_000,
@@ -555,7 +561,7 @@ fn compacting_deletes_an_index_that_could_not_be_opened() {
             .remove("the-secret")
             .unwrap()
     );
-    store.compact().unwrap();
+    store.maintenance().compact().unwrap();
     drop(store);
     assert!(!has_secret());
 }

@@ -142,12 +142,15 @@ pub fn with_past_writers(id: u64, writers: u64) -> Replica<Memory> {
 
 /// Sends `to` the events that it is missing, as a custom transport would.
 pub fn pull(to: &Space, from: &Space) {
-    while to.versions().unwrap() != from.versions().unwrap() {
-        let events = from.events_since(&to.versions().unwrap()).unwrap();
+    while to.replication().versions().unwrap() != from.replication().versions().unwrap() {
+        let events = from
+            .replication()
+            .events_since(&to.replication().versions().unwrap())
+            .unwrap();
         if events.is_empty() {
             return;
         }
-        to.apply(&events).unwrap();
+        to.replication().apply(&events).unwrap();
     }
 }
 

@@ -26,6 +26,7 @@ fn rain(id: &str, episodes: &[&str]) -> Observation {
 
 fn ids(space: &Space) -> Vec<String> {
     space
+        .inspect()
         .ids()
         .unwrap()
         .iter()
@@ -365,7 +366,7 @@ fn simulate(seed: u64) {
         let roots = || {
             stores
                 .each_ref()
-                .map(|store| spaces(store).map(|s| s.root().unwrap()))
+                .map(|store| spaces(store).map(|s| s.replication().root().unwrap()))
         };
         let before = roots();
         assert!(
@@ -439,16 +440,17 @@ fn a_forgotten_pattern_can_be_restored() {
     let before: Vec<_> = here.iter().map(|pattern| pattern.unwrap()).collect();
 
     here.remove("plain").unwrap();
-    assert!(here.forgotten().unwrap().is_empty() && !here.was_removed("plain").unwrap());
+    assert!(here.trash().list().unwrap().is_empty() && !here.trash().was_removed("plain").unwrap());
     assert_eq!(
-        here.forget(["tea", "rain", "walk", "unknown"], "Ben on laptop")
+        here.trash()
+            .put(["tea", "rain", "walk", "unknown"], "Ben on laptop")
             .unwrap(),
         3
     );
-    assert_eq!(here.forget(["tea"], "again").unwrap(), 0);
+    assert_eq!(here.trash().put(["tea"], "again").unwrap(), 0);
 
     sync(&stores[0], &stores[1]);
-    let forgotten = there.forgotten().unwrap();
+    let forgotten = there.trash().list().unwrap();
     let texts = forgotten.iter().map(|entry| {
         (
             entry.pattern.id.as_str(),
@@ -465,14 +467,16 @@ fn a_forgotten_pattern_can_be_restored() {
             .iter()
             .all(|entry| entry.by == "Ben on laptop" && entry.at.elapsed().is_ok())
     );
-    assert!(there.was_removed("tea").unwrap() && !there.was_removed("unknown").unwrap());
+    assert!(
+        there.trash().was_removed("tea").unwrap() && !there.trash().was_removed("unknown").unwrap()
+    );
 
     assert!(
         ["tea", "rain", "walk"]
             .iter()
-            .all(|id| there.bring_back(id).unwrap())
+            .all(|id| there.trash().restore(id).unwrap())
     );
-    assert!(!there.bring_back("tea").unwrap());
+    assert!(!there.trash().restore("tea").unwrap());
 
     sync(&stores[1], &stores[0]);
     for old in before.iter().filter(|old| old.id != "plain") {
@@ -489,7 +493,7 @@ fn a_forgotten_pattern_can_be_restored() {
 
     // `remove` keeps no text in the tombstone, even if an earlier `forget` did.
     here.remove("tea").unwrap();
-    assert!(here.forgotten().unwrap().is_empty());
+    assert!(here.trash().list().unwrap().is_empty());
     let tombstone = spaces(&stores[0])[1].get("tea").unwrap().unwrap();
     assert_eq!((tombstone.text, tombstone.label), (None, None));
 }
@@ -507,7 +511,7 @@ fn restoring_does_not_overwrite_a_concurrent_correction() {
     .unwrap();
     sync(&stores[0], &stores[1]);
 
-    here.forget(["dentist"], "Ben").unwrap();
+    here.trash().put(["dentist"], "Ben").unwrap();
     there
         .observe(
             Observation::new("dentist")
@@ -518,8 +522,8 @@ fn restoring_does_not_overwrite_a_concurrent_correction() {
 
     sync(&stores[0], &stores[1]);
     for space in [&here, &there] {
-        assert!(space.forgotten().unwrap().is_empty());
-        space.bring_back("dentist").unwrap();
+        assert!(space.trash().list().unwrap().is_empty());
+        space.trash().restore("dentist").unwrap();
         assert_eq!(
             space.get("dentist").unwrap().unwrap().text.unwrap(),
             "Is Dr. Maier."
@@ -536,7 +540,7 @@ fn a_report_does_not_change_a_forgotten_pattern() {
             .vector(&[0.1, 0.7, -0.2])
     };
     space.observe(walk()).unwrap();
-    space.forget(["walk"], "Ben").unwrap();
+    space.trash().put(["walk"], "Ben").unwrap();
     assert_eq!(
         space
             .feed("engine")
@@ -546,7 +550,7 @@ fn a_report_does_not_change_a_forgotten_pattern() {
             .changed,
         0
     );
-    assert!(space.bring_back("walk").unwrap());
+    assert!(space.trash().restore("walk").unwrap());
     let back = space.get("walk").unwrap().unwrap();
     assert_eq!(
         (back.label, back.embedding),

@@ -31,7 +31,10 @@ fn a_fence_stops_local_writes_but_not_reads_or_peers() {
     peer.space("a").unwrap().cite("first", ["e"]).unwrap();
     let remote = peer.space("s").unwrap();
     remote.cite("remote", ["e"]).unwrap();
-    let events = remote.events_since(&Versions::default()).unwrap();
+    let events = remote
+        .replication()
+        .events_since(&Versions::default())
+        .unwrap();
     let backup = dump(&peer);
 
     let versions = begin(&writer, "s").unwrap();
@@ -119,7 +122,7 @@ fn handles_fail_after_a_drop_and_work_without_stale_state_after_an_add() {
     let watcher = thread::spawn(move || (watch.next(), watch.next()));
     for space in &spaces {
         assert_eq!(space.current_beliefs().unwrap().len(), 1);
-        assert_eq!(space.search("green", 5).unwrap().len(), 1);
+        assert_eq!(space.query().text("green").limit(5).run().unwrap().len(), 1);
     }
     let snapshot = Arc::downgrade(&spaces[0].snapshot().unwrap());
 
@@ -136,7 +139,7 @@ fn handles_fail_after_a_drop_and_work_without_stale_state_after_an_add() {
     for space in &spaces {
         assert_dropped(space.get("tea"));
         assert_dropped(space.len());
-        assert_dropped(space.search("green", 5));
+        assert_dropped(space.query().text("green").limit(5).run());
         assert_dropped(space.cite("tea", ["e"]));
         assert_dropped(space.trash().put(["tea"], "ada"));
         assert_dropped(space.feed("another"));
@@ -152,7 +155,15 @@ fn handles_fail_after_a_drop_and_work_without_stale_state_after_an_add() {
     assert!(writer.dropped_spaces().is_empty());
     for space in &spaces {
         assert!(space.current_beliefs().unwrap().is_empty());
-        assert!(space.search("green", 5).unwrap().is_empty());
+        assert!(
+            space
+                .query()
+                .text("green")
+                .limit(5)
+                .run()
+                .unwrap()
+                .is_empty()
+        );
         let first = space.watch(Some(cursor)).next().unwrap();
         assert_eq!(first.unwrap(), Change::Reset);
     }
@@ -233,7 +244,15 @@ fn compaction_removes_the_bytes_of_a_dropped_space() {
         let feed = store.space("s").unwrap().feed("engine").unwrap();
         assert_eq!(feed.report(notes).unwrap().changed, 250);
         assert_eq!(
-            store.space("s").unwrap().search("zebra", 1).unwrap().len(),
+            store
+                .space("s")
+                .unwrap()
+                .query()
+                .text("zebra")
+                .limit(1)
+                .run()
+                .unwrap()
+                .len(),
             1
         );
         drop((feed, store));

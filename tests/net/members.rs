@@ -13,13 +13,16 @@ fn a_revoked_peer_stays_disconnected() {
     let a = open(folder.path());
     let b = new(config());
     b.join(&a);
-    assert!(a.revoke(a.peer_id().unwrap()).is_err());
+    assert!(a.cluster().revoke(&a.id()).is_err());
 
-    a.revoke(b.peer_id().unwrap()).unwrap();
+    a.cluster().revoke(&b.id()).unwrap();
     until("the peer is disconnected", || b.has_lost(&a));
     assert_eq!(a.status(&b).state, PeerState::Revoked);
     assert_eq!(
-        b.sync_with(a.address(), LIMIT).unwrap_err().kind(),
+        b.cluster()
+            .sync_with(a.address(), LIMIT)
+            .unwrap_err()
+            .kind(),
         ErrorKind::Unreachable
     );
 
@@ -28,16 +31,24 @@ fn a_revoked_peer_stays_disconnected() {
     let a = open(folder.path());
     assert_eq!(a.address(), address, "the node keeps its port");
     assert_eq!(
-        a.decisions().unwrap(),
-        [(b.peer_id().unwrap(), Decision::Revoked)]
+        a.cluster().decisions().unwrap(),
+        [(b.id(), Decision::Revoked)]
     );
     assert_eq!(
-        b.sync_with(a.address(), LIMIT).unwrap_err().kind(),
+        b.cluster()
+            .sync_with(a.address(), LIMIT)
+            .unwrap_err()
+            .kind(),
         ErrorKind::Unreachable
     );
 
-    a.admit(b.peer_id().unwrap()).unwrap();
-    assert!(b.sync_with(a.address(), LIMIT).unwrap().is_up_to_date);
+    a.cluster().admit(&b.id()).unwrap();
+    assert!(
+        b.cluster()
+            .sync_with(a.address(), LIMIT)
+            .unwrap()
+            .is_up_to_date
+    );
 }
 
 #[test]
@@ -45,36 +56,45 @@ fn all_nodes_refuse_a_peer_that_one_has_revoked() {
     let nodes = three_nodes();
     let [a, b, c] = &nodes;
 
-    a.revoke(c.id()).unwrap();
+    a.cluster().revoke(&c.id()).unwrap();
     until("the others are disconnected", || {
         c.has_lost(a) && c.has_lost(b)
     });
     assert_eq!(b.status(c).state, PeerState::Revoked);
-    assert_eq!(b.decisions().unwrap(), [(c.id(), Decision::Revoked)]);
     assert_eq!(
-        c.sync_with(b.address(), LIMIT).unwrap_err().kind(),
+        b.cluster().decisions().unwrap(),
+        [(c.id(), Decision::Revoked)]
+    );
+    assert_eq!(
+        c.cluster()
+            .sync_with(b.address(), LIMIT)
+            .unwrap_err()
+            .kind(),
         ErrorKind::Unreachable
     );
     // Any node can undo a revocation.
-    b.admit(c.id()).unwrap();
+    b.cluster().admit(&c.id()).unwrap();
     until("all nodes reconnect", || are_connected(&nodes));
 }
 
 #[test]
 fn a_revocation_wins_over_a_concurrent_admission() {
     let [a, b, c] = three_nodes();
-    a.revoke(c.id()).unwrap();
-    until("the decisions replicate", || a.decisions() == b.decisions());
+    a.cluster().revoke(&c.id()).unwrap();
+    until("the decisions replicate", || a.agrees_with(&b));
 
-    a.isolate(&[&b.id()]).unwrap();
+    a.isolate(&[b.id().as_str()]).unwrap();
     until("the nodes are disconnected", || b.has_lost(&a));
-    a.revoke(c.id()).unwrap();
-    b.admit(c.id()).unwrap();
-    assert_ne!(a.decisions(), b.decisions());
+    a.cluster().revoke(&c.id()).unwrap();
+    b.cluster().admit(&c.id()).unwrap();
+    assert_ne!(a.cluster().decisions(), b.cluster().decisions());
 
     a.isolate(&[]).unwrap();
-    until("the decisions converge", || a.decisions() == b.decisions());
-    assert_eq!(b.decisions().unwrap(), [(c.id(), Decision::Revoked)]);
+    until("the decisions converge", || a.agrees_with(&b));
+    assert_eq!(
+        b.cluster().decisions().unwrap(),
+        [(c.id(), Decision::Revoked)]
+    );
 }
 
 #[test]
@@ -83,14 +103,14 @@ fn a_peer_that_one_node_admits_may_connect_to_all() {
     let b = new(config());
     let c = new(config());
     b.join(&a);
-    b.admit(a.id()).unwrap();
-    b.set_admission(Admission::Listed).unwrap();
+    b.cluster().admit(&a.id()).unwrap();
+    b.cluster().set_admission(Admission::Listed).unwrap();
 
     let message = c.fails_to_join(&b.ticket());
     assert!(message.contains("admit"), "{message}");
 
-    a.admit(c.id()).unwrap();
-    until("the decisions replicate", || a.decisions() == b.decisions());
+    a.cluster().admit(&c.id()).unwrap();
+    until("the decisions replicate", || a.agrees_with(&b));
     c.join(&b);
 }
 
@@ -100,22 +120,27 @@ fn membership_decisions_do_not_leak_into_another_cluster() {
     let b = new(config());
     let c = new(config());
     b.join(&a);
-    a.revoke(c.id()).unwrap();
-    until("the decisions replicate", || a.decisions() == b.decisions());
+    a.cluster().revoke(&c.id()).unwrap();
+    until("the decisions replicate", || a.agrees_with(&b));
 
-    b.leave_and_join(c.ticket()).unwrap();
+    b.cluster().leave_and_join(&c.ticket()).unwrap();
     b.write("default", "from b");
     until("the nodes are in sync", || c.has("default", "from b"));
-    assert!(b.decisions().unwrap().is_empty() && c.decisions().unwrap().is_empty());
+    assert!(
+        b.cluster().decisions().unwrap().is_empty() && c.cluster().decisions().unwrap().is_empty()
+    );
 
     let stopped_id = new(config()).id();
-    c.revoke(&stopped_id).unwrap();
-    until("the decisions replicate", || b.decisions() == c.decisions());
-    b.leave_and_join(a.ticket()).unwrap();
+    c.cluster().revoke(&stopped_id).unwrap();
+    until("the decisions replicate", || b.agrees_with(&c));
+    b.cluster().leave_and_join(&a.ticket()).unwrap();
     until("the node has the first cluster's decisions again", || {
-        b.decisions() == a.decisions()
+        b.agrees_with(&a)
     });
-    assert_eq!(a.decisions().unwrap(), [(c.id(), Decision::Revoked)]);
+    assert_eq!(
+        a.cluster().decisions().unwrap(),
+        [(c.id(), Decision::Revoked)]
+    );
 }
 
 #[test]
@@ -124,30 +149,34 @@ fn a_node_with_an_allowlist_can_move_to_another_cluster() {
     let b = new(config());
     let c = new(config());
     b.join(&a);
-    b.admit(a.id()).unwrap();
-    b.set_admission(Admission::Listed).unwrap();
-    b.admit(c.id()).unwrap();
+    b.cluster().admit(&a.id()).unwrap();
+    b.cluster().set_admission(Admission::Listed).unwrap();
+    b.cluster().admit(&c.id()).unwrap();
 
-    b.leave_and_join(c.ticket()).unwrap();
+    b.cluster().leave_and_join(&c.ticket()).unwrap();
     c.write("default", "from c");
     until("the write arrives", || b.has("default", "from c"));
-    assert_eq!(b.decisions().unwrap(), [(c.id(), Decision::Admitted)]);
+    assert_eq!(
+        b.cluster().decisions().unwrap(),
+        [(c.id(), Decision::Admitted)]
+    );
 }
 
 #[test]
 fn a_new_cluster_key_keeps_the_decisions() {
     let [a, b, c] = three_nodes();
-    b.revoke(c.id()).unwrap();
-    until("the decisions replicate", || a.decisions() == b.decisions());
+    b.cluster().revoke(&c.id()).unwrap();
+    until("the decisions replicate", || a.agrees_with(&b));
 
-    a.rotate_key().unwrap();
-    let error = c.leave_and_join(a.ticket()).unwrap_err();
+    a.cluster().rotate_key().unwrap();
+    let error = c.cluster().leave_and_join(&a.ticket()).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unreachable, "{error}");
-    b.leave_and_join(a.ticket()).unwrap();
-    until("the decisions replicate again", || {
-        a.decisions() == b.decisions()
-    });
-    assert_eq!(b.decisions().unwrap(), [(c.id(), Decision::Revoked)]);
+    b.cluster().leave_and_join(&a.ticket()).unwrap();
+    until("the decisions replicate again", || a.agrees_with(&b));
+    assert_eq!(
+        b.cluster().decisions().unwrap(),
+        [(c.id(), Decision::Revoked)]
+    );
 }
 
 /// A malicious member can add any number of peers to the member list.
@@ -158,13 +187,17 @@ fn a_new_cluster_key_ends_a_flood_of_decisions() {
     b.join(&a);
     until("the nodes are connected", || a.is_connected(&b));
 
-    a.revoke(b.id()).unwrap();
+    a.cluster().revoke(&b.id()).unwrap();
     for _ in 0..2_100 {
-        a.revoke(PeerId::random().to_string()).unwrap();
+        let peer = PeerId::random().to_string().parse().unwrap();
+        a.cluster().revoke(&peer).unwrap();
     }
 
-    a.rotate_key().unwrap();
-    assert_eq!(a.decisions().unwrap(), [(b.id(), Decision::Revoked)]);
+    a.cluster().rotate_key().unwrap();
+    assert_eq!(
+        a.cluster().decisions().unwrap(),
+        [(b.id(), Decision::Revoked)]
+    );
 }
 
 /// Older versions did not replicate decisions and stored them only in `peers.json`.
@@ -182,12 +215,12 @@ fn decisions_of_an_older_version_reach_all_nodes() {
 
     let a = open(folder.path());
     let revoked = [(c.id(), Decision::Revoked)];
-    assert_eq!(a.decisions().unwrap(), revoked);
+    assert_eq!(a.cluster().decisions().unwrap(), revoked);
 
     c.fails_to_join(&a.ticket());
     b.join(&a);
     until("the decisions replicate", || {
-        b.decisions().unwrap() == revoked
+        b.cluster().decisions().unwrap() == revoked
     });
 }
 
@@ -197,9 +230,9 @@ fn decisions_move_to_a_new_store_with_the_network_files() {
     let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let old = open(folders[0].path());
     let peer = new(config()).id();
-    old.revoke(&peer).unwrap();
+    old.cluster().revoke(&peer).unwrap();
     until("the list is stored", || {
-        old.set_admission(Admission::Open).unwrap();
+        old.cluster().set_admission(Admission::Open).unwrap();
         fs::read_to_string(folders[0].path().join("peers.json"))
             .unwrap()
             .contains("listed_in")
@@ -215,7 +248,7 @@ fn decisions_move_to_a_new_store_with_the_network_files() {
     b.join(&a);
     let revoked = [(peer, Decision::Revoked)];
     until("the decisions replicate", || {
-        b.decisions().unwrap() == revoked
+        b.cluster().decisions().unwrap() == revoked
     });
 }
 
@@ -225,31 +258,37 @@ fn a_returning_node_does_not_resurrect_forgotten_decisions() {
     let [a, b] = folders.each_ref().map(|folder| open(folder.path()));
     let [admitted, revoked] = [(); 2].map(|()| new(config()).id());
     b.join(&a);
-    a.admit(&admitted).unwrap();
-    a.revoke(&revoked).unwrap();
-    until("the decisions replicate", || a.decisions() == b.decisions());
+    a.cluster().admit(&admitted).unwrap();
+    a.cluster().revoke(&revoked).unwrap();
+    until("the decisions replicate", || a.agrees_with(&b));
 
     drop(b);
     for peer in [&admitted, &revoked] {
-        assert!(a.forget(peer).unwrap());
+        assert!(a.cluster().forget(peer).unwrap());
     }
     let remaining = [(revoked.clone(), Decision::Revoked)];
-    assert_eq!(a.decisions().unwrap(), remaining);
+    assert_eq!(a.cluster().decisions().unwrap(), remaining);
 
     drop(a);
     let b = open(folders[1].path());
     assert_eq!(
-        b.decisions().unwrap().len(),
+        b.cluster().decisions().unwrap().len(),
         2,
         "the node keeps its stored decisions"
     );
 
     let a = open(folders[0].path());
     until("the decisions replicate", || {
-        b.decisions().unwrap() == remaining
+        b.cluster().decisions().unwrap() == remaining
     });
-    assert_eq!(a.decisions().unwrap(), remaining);
-    assert!(!b.peers().unwrap().iter().any(|peer| peer.id == admitted));
+    assert_eq!(a.cluster().decisions().unwrap(), remaining);
+    assert!(
+        !b.cluster()
+            .peers()
+            .unwrap()
+            .iter()
+            .any(|peer| peer.id == admitted.as_str())
+    );
 }
 
 #[test]
@@ -258,25 +297,25 @@ fn applications_do_not_see_the_list_of_members() {
     let a = open(folder.path());
     let b = new(config());
     b.join(&a);
-    a.revoke(new(config()).id()).unwrap();
-    until("the decisions replicate", || a.decisions() == b.decisions());
+    a.cluster().revoke(&new(config()).id()).unwrap();
+    until("the decisions replicate", || a.agrees_with(&b));
 
     for node in [&a, &b] {
         assert!(node.spaces().unwrap().is_empty() && node.0.status().unwrap().spaces.is_empty());
         let mut dump = Vec::new();
         node.dump(&mut dump).unwrap();
         assert!(dump.is_empty());
-        node.wait_in_sync(LIMIT).unwrap();
-        assert!(node.verify().unwrap().is_empty());
-        node.compact().unwrap();
+        node.cluster().wait(LIMIT).unwrap();
+        assert!(node.maintenance().verify().unwrap().is_empty());
+        node.maintenance().compact().unwrap();
     }
 
-    let decisions = a.decisions().unwrap();
+    let decisions = a.cluster().decisions().unwrap();
     drop(a);
     fs::remove_file(folder.path().join("peers.json")).unwrap();
     let a = open(folder.path());
     until("the list is read from the store", || {
-        a.decisions().unwrap() == decisions
+        a.cluster().decisions().unwrap() == decisions
     });
 }
 
@@ -285,27 +324,31 @@ fn a_lost_revocation_stays_in_force() {
     let folder = tempfile::tempdir().unwrap();
     let a = open(folder.path());
     let peer = new(config()).id();
-    a.revoke(&peer).unwrap();
+    a.cluster().revoke(&peer).unwrap();
     drop(a);
 
     let log = folder.path().join("log/00000000000000000000.log");
     let mut bytes = fs::read(&log).unwrap();
     let offset = bytes
-        .windows(peer.len())
-        .position(|text| text == peer.as_bytes())
+        .windows(peer.as_str().len())
+        .position(|text| text == peer.as_str().as_bytes())
         .unwrap();
     bytes[offset] ^= 1;
     fs::write(&log, bytes).unwrap();
     fs::remove_dir_all(folder.path().join("index")).unwrap();
 
     let a = open(folder.path());
-    let lost = a.repair().unwrap().lost;
-    assert_eq!(a.decisions().unwrap(), [(peer, Decision::Revoked)]);
+    let lost = a.maintenance().repair().unwrap().lost;
+    assert_eq!(
+        a.cluster().decisions().unwrap(),
+        [(peer, Decision::Revoked)]
+    );
     // Applications may open the membership space to accept a loss. At other times it is reserved
     // for the store.
     let (space, _) = &lost[0];
-    a.space(space).unwrap().accept_loss().unwrap();
-    assert!(a.verify().unwrap().is_empty());
+    a.space(space).unwrap();
+    a.maintenance().accept_loss(space).unwrap();
+    assert!(a.maintenance().verify().unwrap().is_empty());
     assert_eq!(a.space(space).err().unwrap().kind(), ErrorKind::Invalid);
     a.space(".consilience-members-notes").unwrap();
 }
@@ -314,11 +357,13 @@ fn a_lost_revocation_stays_in_force() {
 fn with_an_allowlist_only_admitted_peers_may_connect() {
     let a = new(config());
     let b = new(config());
-    a.set_admission(Admission::Listed).unwrap();
+    a.cluster().set_admission(Admission::Listed).unwrap();
     let message = b.fails_to_join(&a.ticket());
     assert!(message.contains("admit"), "{message}");
-    until("nothing has changed", || b.peers().unwrap().is_empty());
+    until("nothing has changed", || {
+        b.cluster().peers().unwrap().is_empty()
+    });
 
-    a.admit(b.peer_id().unwrap()).unwrap();
+    a.cluster().admit(&b.id()).unwrap();
     b.join(&a);
 }

@@ -175,7 +175,7 @@ fn the_last_replica_is_kept_and_accepts_writes_again() {
 #[test]
 fn a_replica_that_is_dropping_cannot_take_over() {
     let [a, b] = pair(Some(&["s"]));
-    a.isolate(&[&b.id()]).unwrap();
+    a.isolate(&[b.id().as_str()]).unwrap();
     until("the nodes are disconnected", || {
         a.has_lost(&b) && b.has_lost(&a)
     });

@@ -99,7 +99,9 @@ fn a_watcher_misses_nothing_after_an_error() {
         .unwrap()
         .observe_all((0..50).map(rain))
         .unwrap();
-    let mut watch = Store::attach(folder.path())
+    let mut watch = Store::options()
+        .attached()
+        .open(folder.path())
         .unwrap()
         .space("s")
         .unwrap()
@@ -130,19 +132,25 @@ fn applications_can_sync_over_a_custom_transport() {
 
     for (from, to) in [(&a, &b), (&b, &a)] {
         loop {
-            let events = from.events_since(&to.versions().unwrap()).unwrap();
+            let events = from
+                .replication()
+                .events_since(&to.replication().versions().unwrap())
+                .unwrap();
             if events.is_empty() {
                 break;
             }
-            to.apply(&events).unwrap();
+            to.replication().apply(&events).unwrap();
         }
     }
 
     assert_eq!(
-        (a.root().unwrap(), a.len().unwrap()),
-        (b.root().unwrap(), 90)
+        (a.replication().root().unwrap(), a.len().unwrap()),
+        (b.replication().root().unwrap(), 90)
     );
-    let later = b.events_since(&a.versions().unwrap()).unwrap();
+    let later = b
+        .replication()
+        .events_since(&a.replication().versions().unwrap())
+        .unwrap();
     assert!(later.is_empty());
 }
 
@@ -177,7 +185,7 @@ fn history_shows_authors_and_concurrent_changes() {
         .unwrap()
         .space("s")
         .unwrap();
-    let changes = a.history("rain").unwrap();
+    let changes = a.inspect().logged_history("rain").unwrap();
     let label = |label: &str| Some(consilience::Label::new(label).unwrap());
     let seen = |index: usize| {
         let change = &changes[index];
@@ -209,7 +217,7 @@ fn history_shows_authors_and_concurrent_changes() {
         (&label("storm"), Some(0.5))
     );
     assert!(changes[1].at.is_some() && changes[4].at.is_none());
-    assert!(a.history("another").unwrap().is_empty());
+    assert!(a.inspect().logged_history("another").unwrap().is_empty());
 }
 
 #[test]
@@ -234,7 +242,13 @@ fn a_snapshot_follows_changes_and_is_shared() {
         .observe(Observation::new("there").text("a text"))
         .unwrap();
     space
-        .apply(&there.events_since(&space.versions().unwrap()).unwrap())
+        .replication()
+        .apply(
+            &there
+                .replication()
+                .events_since(&space.replication().versions().unwrap())
+                .unwrap(),
+        )
         .unwrap();
     space.cite("rain-0", ["new"]).unwrap();
     space.remove("rain-1").unwrap();
@@ -251,7 +265,12 @@ fn a_snapshot_follows_changes_and_is_shared() {
         "only changes are read again"
     );
 
-    let attached = Store::attach(folder.path()).unwrap().space("s").unwrap();
+    let attached = Store::options()
+        .attached()
+        .open(folder.path())
+        .unwrap()
+        .space("s")
+        .unwrap();
     assert_eq!(attached.snapshot().unwrap(), second);
 }
 
@@ -260,7 +279,7 @@ fn the_history_of_a_removed_pattern_is_complete() {
     let space = Store::in_memory().unwrap().space("s").unwrap();
     space.cite("p", ["1"]).unwrap();
     space.remove("p").unwrap();
-    let history = space.full_history("p").unwrap();
+    let history = space.inspect().history("p").unwrap();
     assert!(
         history.len() == 2 && history.iter().all(|change| !change.is_partial),
         "{history:?}"
@@ -274,7 +293,8 @@ fn snapshots_terminate_while_the_log_id_changes() {
     let store = Store::in_memory().unwrap();
     let space = store.space("default").unwrap();
     let (done, ended) = mpsc::channel();
-    let separate = thread::spawn(move || (0..5000).try_for_each(|_| store.separate().map(drop)));
+    let separate =
+        thread::spawn(move || (0..5000).try_for_each(|_| store.maintenance().separate().map(drop)));
     thread::spawn(move || {
         while !separate.is_finished() {
             space.snapshot().unwrap();

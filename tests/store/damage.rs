@@ -16,7 +16,7 @@ fn damage_is_reported_and_repaired() {
     for number in 0..50 {
         space.observe(rain(number)).unwrap();
     }
-    assert!(store.verify().unwrap().is_empty());
+    assert!(store.maintenance().verify().unwrap().is_empty());
     drop((store, space));
 
     let path = folder.path().join("log/00000000000000000000.log");
@@ -30,11 +30,17 @@ fn damage_is_reported_and_repaired() {
 
     let store = Store::open(folder.path()).unwrap();
     assert_eq!(
-        store.space("s").unwrap().history("rain-21").unwrap().len(),
+        store
+            .space("s")
+            .unwrap()
+            .inspect()
+            .logged_history("rain-21")
+            .unwrap()
+            .len(),
         1
     );
 
-    let damage = store.verify().unwrap();
+    let damage = store.maintenance().verify().unwrap();
     let lost: Vec<String> = damage
         .lost
         .iter()
@@ -45,16 +51,16 @@ fn damage_is_reported_and_repaired() {
         (1, ["rain-20".to_owned()].as_slice())
     );
 
-    assert_eq!(store.repair().unwrap(), damage);
-    assert_eq!(store.verify().unwrap().records, 0);
+    assert_eq!(store.maintenance().repair().unwrap(), damage);
+    assert_eq!(store.maintenance().verify().unwrap().records, 0);
     let space = store.space("s").unwrap();
     let error = space.get("rain-20").unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Damaged);
     assert_eq!(ids(&space).len(), 49);
 
-    space.accept_loss().unwrap();
+    store.maintenance().accept_loss(space.name()).unwrap();
     assert_eq!(space.get("rain-20").unwrap(), None);
-    assert!(store.repair().unwrap().is_empty());
+    assert!(store.maintenance().repair().unwrap().is_empty());
 }
 
 /// Without an index, the store cannot tell which patterns it has lost, but it keeps working.
@@ -89,7 +95,7 @@ fn a_store_with_a_damaged_log_and_without_an_index_can_be_used() {
     space.observe(rain(51)).unwrap();
     assert_eq!(ids(&space).len(), 51);
 
-    let damage = store.repair().unwrap();
+    let damage = store.maintenance().repair().unwrap();
     assert_eq!(
         (damage.records, damage.lost),
         (1, vec![(SpaceName::new("s").unwrap(), None)])
@@ -105,9 +111,9 @@ fn a_store_with_a_damaged_log_and_without_an_index_can_be_used() {
     // A backup restores the pattern, but the store cannot tell whether anything else is missing.
     store.load(&mut dump.as_slice(), None).unwrap();
     assert_eq!(ids(&space).len(), 52);
-    assert_eq!(store.verify().unwrap().lost.len(), 1);
-    space.accept_loss().unwrap();
-    assert!(store.verify().unwrap().is_empty());
+    assert_eq!(store.maintenance().verify().unwrap().lost.len(), 1);
+    store.maintenance().accept_loss(space.name()).unwrap();
+    assert!(store.maintenance().verify().unwrap().is_empty());
 }
 
 /// Corrupts the first record, which describes the space, or the last write, which is a whole
@@ -134,9 +140,9 @@ fn one_damaged_record_costs_at_most_one_pattern() {
         fs::remove_dir_all(folder.path().join("index")).unwrap();
 
         let store = Store::open(folder.path()).unwrap();
-        assert_eq!(store.verify().unwrap().records, 1);
+        assert_eq!(store.maintenance().verify().unwrap().records, 1);
         assert!(ids(&store.space("one").unwrap()).len() >= 49);
-        store.repair().unwrap();
+        store.maintenance().repair().unwrap();
         drop(store);
         let store = Store::open(folder.path()).unwrap();
         assert!(ids(&store.space("one").unwrap()).len() >= 49);
@@ -203,9 +209,15 @@ fn a_damaged_embedding_hides_only_its_own_pattern() {
             .unwrap();
     }
     let similar = |space: &Space| {
-        let results = space.similar(&[1.0, 0.0], 10).unwrap().into_iter();
+        let results = space
+            .query()
+            .vector(&[1.0, 0.0])
+            .limit(10)
+            .run()
+            .unwrap()
+            .into_iter();
         results
-            .map(|(pattern, _)| pattern.id.to_string())
+            .map(|hit| hit.pattern.id.to_string())
             .collect::<Vec<_>>()
     };
     assert_eq!(similar(&space), ["c", "b", "a"]);
@@ -244,10 +256,10 @@ fn a_missing_log_file_is_detected_and_repaired() {
     let store = open();
     let space = store.space("default").unwrap();
     assert_eq!(space.get("rain-1").unwrap_err().kind(), ErrorKind::Damaged);
-    assert!(store.verify().unwrap().lost.len() > 50);
+    assert!(store.maintenance().verify().unwrap().lost.len() > 50);
 
-    store.repair().unwrap();
+    store.maintenance().repair().unwrap();
     assert!(load(&store, &backup) > 50);
-    assert_eq!(store.verify().unwrap().lost, []);
+    assert_eq!(store.maintenance().verify().unwrap().lost, []);
     assert_eq!(ids(&space).len(), 200);
 }

@@ -70,8 +70,11 @@ fn dumps_load_in_any_order_and_dump_to_the_same_bytes() {
     assert_eq!((load(&d, &second), load(&d, &first)), (20, 20));
     assert_eq!(dump(&space(&c)), dump(&space(&d)));
     assert_eq!(
-        (space(&c).len().unwrap(), space(&c).root().unwrap()),
-        (30, space(&d).root().unwrap())
+        (
+            space(&c).len().unwrap(),
+            space(&c).replication().root().unwrap()
+        ),
+        (30, space(&d).replication().root().unwrap())
     );
 
     // Loading an old dump does not undo a removal.
@@ -97,8 +100,8 @@ fn additions_of_newer_dump_versions_are_ignored_and_reported() {
     let unknown: Vec<&str> = loaded.unknown_fields.iter().map(String::as_str).collect();
     assert_eq!(unknown, ["by", "comment", "mood", "size"]);
     assert_eq!(
-        copy.space("s").unwrap().root().unwrap(),
-        store.space("s").unwrap().root().unwrap()
+        copy.space("s").unwrap().replication().root().unwrap(),
+        store.space("s").unwrap().replication().root().unwrap()
     );
 
     // An unknown field inside an event cannot be ignored, so it is an error.
@@ -194,7 +197,8 @@ fn a_backup_of_a_store_restores_all_spaces() {
     let mut backup = Vec::new();
     store.dump(&mut backup).unwrap();
     assert_eq!(copy.load(&mut &backup[..], None).unwrap().len(), 2);
-    let roots = |store: &Store| ["one", "two"].map(|name| store.space(name).unwrap().root());
+    let roots =
+        |store: &Store| ["one", "two"].map(|name| store.space(name).unwrap().replication().root());
     assert_eq!(roots(&copy), roots(&store));
 }
 
@@ -218,8 +222,8 @@ fn embeddings_round_trip_through_a_dump_bit_for_bit() {
     let loaded = Store::in_memory().unwrap();
     loaded.load(&mut &dump(&space)[..], None).unwrap();
     assert_eq!(
-        loaded.space("s").unwrap().root().unwrap(),
-        space.root().unwrap()
+        loaded.space("s").unwrap().replication().root().unwrap(),
+        space.replication().root().unwrap()
     );
 }
 
@@ -237,8 +241,8 @@ fn a_backup_restores_all_lost_patterns() {
             fs::remove_file(file.unwrap().path()).unwrap();
         }
         let store = open();
-        store.repair().unwrap();
-        assert!(store.verify().unwrap().lost.len() >= 1500);
+        store.maintenance().repair().unwrap();
+        assert!(store.maintenance().verify().unwrap().lost.len() >= 1500);
 
         let input = &mut BufReader::new(backup.as_slice());
         let loaded = if restore {
@@ -248,7 +252,7 @@ fn a_backup_restores_all_lost_patterns() {
         }
         .unwrap();
         assert_eq!((loaded[0].changed, loaded[0].removed), (1500, 0));
-        assert_eq!(store.verify().unwrap().lost, []);
+        assert_eq!(store.maintenance().verify().unwrap().lost, []);
         assert!(
             store
                 .space("default")

@@ -21,9 +21,12 @@ fn another_process_can_use_an_open_store() {
         ErrorKind::Locked
     );
 
-    let attached = Store::attach(folder.path()).unwrap();
+    let attached = Store::options().attached().open(folder.path()).unwrap();
     let other = attached.space("s").unwrap();
-    assert_eq!(other.root().unwrap(), space.root().unwrap());
+    assert_eq!(
+        other.replication().root().unwrap(),
+        space.replication().root().unwrap()
+    );
     assert_eq!((ids(&other), dump(&other)), (ids(&space), dump(&space)));
     other.observe(rain(10)).unwrap();
     assert_eq!(space.get("rain-10").unwrap(), other.get("rain-10").unwrap());
@@ -39,7 +42,7 @@ fn another_process_can_use_an_open_store() {
 
     drop((open, space));
     assert!(
-        Store::attach(folder.path()).is_err(),
+        Store::options().attached().open(folder.path()).is_err(),
         "the socket must be gone"
     );
     // A call in flight may keep the store open briefly.
@@ -51,8 +54,8 @@ fn another_process_can_use_an_open_store() {
 #[test]
 fn a_shared_store_outlives_each_process_that_has_it_open() {
     let folder = tempfile::tempdir().unwrap();
-    let first = Store::share(folder.path()).unwrap();
-    let others = [(); 2].map(|()| Store::share(folder.path()).unwrap());
+    let first = Store::options().shared().open(folder.path()).unwrap();
+    let others = [(); 2].map(|()| Store::options().shared().open(folder.path()).unwrap());
     assert!(!first.is_attached() && others.iter().all(Store::is_attached));
     assert_eq!(
         Store::open(folder.path()).err().unwrap().kind(),
@@ -76,7 +79,7 @@ fn a_shared_store_outlives_each_process_that_has_it_open() {
     drop(first);
     let seen = writers.map(|writer| writer.join().unwrap());
 
-    let store = Store::share(folder.path()).unwrap();
+    let store = Store::options().shared().open(folder.path()).unwrap();
     let pattern = store.space("s").unwrap().get("p").unwrap().unwrap();
     assert_eq!(
         (pattern.episodes.len(), seen.into_iter().max()),
@@ -87,7 +90,7 @@ fn a_shared_store_outlives_each_process_that_has_it_open() {
 #[test]
 fn a_process_is_notified_when_it_takes_over_a_shared_store() {
     let folder = tempfile::tempdir().unwrap();
-    let first = Store::share(folder.path()).unwrap();
+    let first = Store::options().shared().open(folder.path()).unwrap();
     let (sender, opened) = mpsc::channel();
     let report = |name| {
         let sender = sender.clone();
@@ -96,7 +99,7 @@ fn a_process_is_notified_when_it_takes_over_a_shared_store() {
     first.when_opened(report("first"));
     assert_eq!(opened.try_recv(), Ok(("first", false)));
 
-    let [second, third] = [(); 2].map(|()| Store::share(folder.path()).unwrap());
+    let [second, third] = [(); 2].map(|()| Store::options().shared().open(folder.path()).unwrap());
     second.when_opened(report("second"));
     third.when_opened(report("third"));
     drop(third);
@@ -115,7 +118,7 @@ fn closing_a_store_stops_everything_that_uses_it() {
     let store = Store::open(folder.path()).unwrap();
     let space = store.space("s").unwrap();
     space.cite("p", ["e"]).unwrap();
-    let attached = Store::attach(folder.path()).unwrap();
+    let attached = Store::options().attached().open(folder.path()).unwrap();
     for store in [attached, store] {
         let is_attached = store.is_attached();
         let space = store.space("s").unwrap();

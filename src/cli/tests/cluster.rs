@@ -745,8 +745,8 @@ fn a_takeover_does_not_recreate_a_store_that_was_moved() {
     let path = folder.path().join("store");
     let served = Served::start(&path, &[]);
     let stores = [
-        Store::share_existing(&path).unwrap(),
-        Store::share(&path).unwrap(),
+        Store::options().shared().create(false).open(&path).unwrap(),
+        Store::options().shared().open(&path).unwrap(),
     ];
     served.kill();
     let moved = folder.path().join("moved");

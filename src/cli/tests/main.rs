@@ -1,5 +1,4 @@
 //! End-to-end tests of the command line, with real processes, files and sockets.
-#![allow(deprecated)]
 #![allow(clippy::unwrap_used)]
 
 mod beliefs;
@@ -10,6 +9,7 @@ mod compatible;
 #[path = "../../../tests/contains.rs"]
 mod contains;
 mod corrections;
+mod deprecated;
 mod documentation;
 mod erase;
 mod exchange;

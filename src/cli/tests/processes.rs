@@ -60,7 +60,7 @@ fn commands_name_a_suspended_process_and_do_not_wait() {
     until("the process is suspended", || {
         run(&store, &["ls"]).status.code() == Some(11)
     });
-    let error = Store::attach(&store).err().unwrap();
+    let error = Store::options().attached().open(&store).err().unwrap();
     assert_eq!(error.reason(), Some(ErrorReason::ProcessSuspended));
     for command in ["ls", "serve", "wait", "watch"] {
         let message = assert_fast(|| fails(&store, 11, &[command]));
@@ -281,7 +281,7 @@ pub fn open_and_refuse(store: &Path, name: &'static str, kind: &'static str) -> 
 
 /// Opens a store whose control socket answers calls of the given name with `response`, or closes
 /// the connection if that is `None`.
-fn open_and_intercept(store: &Path, name: &'static str, response: Option<Vec<u8>>) -> Store {
+pub fn open_and_intercept(store: &Path, name: &'static str, response: Option<Vec<u8>>) -> Store {
     let open = Store::open(store).unwrap();
     let front = store.join("control.sock");
     let back = store.join("real.sock");
@@ -327,22 +327,15 @@ fn a_failed_call_does_not_prove_an_older_version() {
 }
 
 #[test]
-fn a_lost_connection_does_not_turn_forget_into_a_permanent_removal() {
-    let folder = tempfile::tempdir().unwrap();
-    let store = folder.path().join("store");
-    ok(&store, &["cite", "tea", "ep-1"]);
-    let _open = open_and_intercept(&store, "Forget", None);
-
-    let space = Store::attach(&store).unwrap().space("default").unwrap();
-    let error = space.forget(["tea"], "test").unwrap_err();
-    assert_eq!(error.reason(), Some(ErrorReason::ProcessDisconnected));
-    assert!(space.get("tea").unwrap().is_some());
-}
-
-#[test]
 fn a_lost_connection_does_not_skip_the_index_check() {
     let folder = tempfile::tempdir().unwrap();
     let _open = open_and_intercept(folder.path(), "CheckIndex", None);
-    let error = Store::attach(folder.path()).unwrap().verify().unwrap_err();
+    let error = Store::options()
+        .attached()
+        .open(folder.path())
+        .unwrap()
+        .maintenance()
+        .verify()
+        .unwrap_err();
     assert_eq!(error.reason(), Some(ErrorReason::ProcessDisconnected));
 }

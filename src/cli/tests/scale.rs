@@ -43,7 +43,9 @@ fn cpu_ticks(served: &[Served]) -> u64 {
 
 /// The total number of bytes sent and received by these nodes.
 fn traffic(stores: &[Store]) -> u64 {
-    let peers = stores.iter().flat_map(|store| store.peers().unwrap());
+    let peers = stores
+        .iter()
+        .flat_map(|store| store.cluster().peers().unwrap());
     peers
         .map(|peer| peer.traffic.sent + peer.traffic.received)
         .sum()
@@ -63,7 +65,7 @@ fn measure(nodes: u32) -> IdleUsage {
         served.push(Served::start(&store(number), &args));
     }
     let stores: Vec<Store> = (0..nodes)
-        .map(|n| Store::attach(store(n)).unwrap())
+        .map(|n| Store::options().attached().open(store(n)).unwrap())
         .collect();
     sleep(SETTLE_TIME);
     let start = Instant::now();

@@ -71,11 +71,10 @@ fn a_personal_store_cannot_join_or_use_the_key_of_a_shared_one() {
     let errors = [
         store.cluster().join(&ticket.parse::<Ticket>().unwrap()),
         store.cluster().leave_and_join(&ticket.parse().unwrap()),
-        store.join(&ticket),
     ];
     assert_eq!(
         errors.map(|error| error.unwrap_err().kind()),
-        [ErrorKind::Invalid; 3]
+        [ErrorKind::Invalid; 2]
     );
     drop(store);
     assert!(!path.join("cluster.key").exists());

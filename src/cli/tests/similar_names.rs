@@ -353,13 +353,6 @@ fn nothing_is_deleted_if_an_older_process_cannot_undo_it() {
         assert_eq!(answer["isError"], true, "{tool}: {answer}");
     }
     assert_eq!(ok(&store, &["root"]), before);
-
-    // The library keeps its documented fallback.
-    let attached = consilience::Store::attach(&store).unwrap();
-    let space = attached
-        .existing_space(&attached.spaces().unwrap()[0])
-        .unwrap();
-    assert_eq!(space.forget(space.ids().unwrap(), "test").unwrap(), 3);
     drop((client, older, directory));
 }
 

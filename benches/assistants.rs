@@ -4,7 +4,7 @@
 //! with npm. See benches/README.md.
 #![allow(clippy::unwrap_used)]
 
-#[path = "../src/cli/tests/mcp/client.rs"]
+#[path = "../src/cli/tests/assistants/mcp/client.rs"]
 #[allow(dead_code)]
 mod client;
 

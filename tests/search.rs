@@ -1,5 +1,8 @@
 //! Search returns the same results as a brute-force scan, even while the space changes.
 
+mod full_text;
+mod vectors;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -3,8 +3,12 @@
 
 mod changes;
 mod damage;
+mod descriptions;
+mod drops;
 mod dumps;
 mod errors;
+mod fields;
+mod format0;
 mod processes;
 mod writer;
 

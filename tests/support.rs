@@ -1,5 +1,8 @@
 //! Shared test helpers: deterministic replicas, change builders, and measuring the cost of a pull.
 
+pub mod contains;
+mod samples;
+
 use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
@@ -16,7 +19,7 @@ use consilience::storage::{Files, Index};
 use consilience::writer::{Identity, IndexSource, Writer};
 use consilience::{Space, Store};
 
-use super::samples::data;
+use self::samples::data;
 
 pub const IDENTITY: Identity = Identity {
     replica: ReplicaId(1),

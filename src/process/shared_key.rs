@@ -2,7 +2,7 @@
 //!
 //! An ordinary cluster key is replaced when it is rotated, so a stale ticket or two concurrent
 //! rotations can move a node to a key that a removed member has. A [`SharedKey`] is a grow-only set
-//! of secrets instead. `tests/member_removal.rs` models both designs.
+//! of secrets instead. `tests/simulation/member_removal.rs` models both designs.
 //!
 //! The key is stored in [`CLUSTER_KEY`] as JSON. Earlier versions expect 64 hexadecimal digits
 //! there, so they can neither connect such a store nor create an ordinary ticket for it.

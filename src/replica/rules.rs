@@ -3,8 +3,8 @@
 
 use std::cell::Cell;
 
-/// A rule that replication depends on. For each there is a history in `tests/rules.rs` or
-/// `tests/erasures.rs` that fails without it.
+/// A rule that replication depends on. For each there is a history in
+/// `tests/replication/rules.rs` or `tests/simulation/erasures.rs` that fails without it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 // Some rules are only checked by the simulator.
 #[cfg_attr(not(feature = "internals"), allow(dead_code))]

@@ -9,6 +9,7 @@ use consilience::storage::{MemoryIndex, TemporaryFiles};
 use consilience::writer::{SpaceReplica, Writer};
 use consilience::{ErrorKind, ErrorReason};
 
+use crate::replication::crdt_laws;
 use crate::support::{self};
 
 /// A full disk fails only writes, and they succeed again once space is freed.
@@ -77,13 +78,12 @@ fn all_spaces_survive_crashes() {
             let name = &names[random.below(3)];
             match random.below(10) {
                 0..=5 => {
-                    let change = crate::crdt_laws::change(&mut random);
+                    let change = crdt_laws::change(&mut random);
                     // A change may retract all episodes of a pattern, which removes it.
                     writer.write(name, vec![(change, step)]).unwrap();
                 }
                 6 => {
-                    peer.write(&crate::crdt_laws::change(&mut random), step)
-                        .unwrap();
+                    peer.write(&crdt_laws::change(&mut random), step).unwrap();
                     let mut copy = support::copy(&peer, 7);
                     if random.percent(50) {
                         let end = copy.storage().log_end();

@@ -4,7 +4,7 @@
 use consilience::{ErrorKind, ErrorReason, Store};
 
 use super::ok;
-use super::processes::{open_and_intercept, open_and_refuse};
+use crate::stores::processes::{open_and_intercept, open_and_refuse};
 
 #[test]
 fn forget_removes_a_pattern_if_an_older_process_cannot_undo_it() {

@@ -174,7 +174,7 @@ fn all_examples_in_help_texts_work() {
     let examples = examples();
     assert!(examples.len() > 50, "{examples:?}");
     for (number, (verb, example)) in examples.into_iter().enumerate() {
-        // The tests in `model.rs` cover this command without a download.
+        // The tests in `memories/model.rs` cover this command without a download.
         if example.contains("model install") {
             continue;
         }

@@ -1,53 +1,23 @@
 //! End-to-end tests of the command line, with real processes, files and sockets.
 #![allow(clippy::unwrap_used)]
 
-mod beliefs;
-mod clones;
-mod cluster;
-mod commands;
+mod assistants;
 mod compatible;
-#[path = "../../../tests/contains.rs"]
+#[path = "../../../tests/support/contains.rs"]
 mod contains;
-mod corrections;
 mod deprecated;
 mod documentation;
-mod erase;
-mod exchange;
-mod fields;
-mod file_sync;
-mod files;
-mod filters;
-mod formats;
-mod hostile;
-mod ids;
-mod import;
-mod indexing;
 mod machines;
-mod mcp;
-mod mcp_http;
-mod model;
+mod memories;
 mod monitoring;
 mod operations;
-mod oracle;
-mod placement;
-mod processes;
-mod ranking;
-mod recall;
-mod remember;
-#[path = "../../../tests/samples.rs"]
+mod patterns;
+#[path = "../../../tests/support/samples.rs"]
 mod samples;
-#[cfg(target_os = "linux")]
-mod scale;
-mod setup;
-mod shared_commands;
-mod shared_tools;
-mod sharing;
-mod similar_names;
-mod team;
-mod texts;
+mod shared;
+mod stores;
+mod sync;
 mod web_ui;
-#[cfg(target_os = "linux")]
-mod without_proc;
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};

@@ -6,9 +6,9 @@ use std::thread::scope;
 
 use serde_json::{Value, json};
 
-use super::super::mcp::client::Client;
 use super::super::until;
 use super::{Machine, machines};
+use crate::assistants::mcp::client::Client;
 
 const CLIENTS: usize = 3;
 const CALLS: usize = 20;

@@ -13,7 +13,7 @@ use self::library::library;
 use self::random::Random;
 use super::hosts::Networks;
 use super::{Machine, are_in_sync, join, machines};
-use crate::oracle::{Oracle, check};
+use crate::sync::oracle::{Oracle, check};
 use crate::until;
 
 #[path = "../../../../tests/shim/library.rs"]

@@ -8,8 +8,8 @@ use tempfile::TempDir;
 
 use super::hosts::Networks;
 use super::{Machine, machines};
-use crate::mcp::Random;
-use crate::mcp::client::Client;
+use crate::assistants::mcp::Random;
+use crate::assistants::mcp::client::Client;
 use crate::{json as parse, until};
 
 const PEOPLE: [&str; 3] = ["anna", "bob", "carol"];

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::editing::{browse, token};
 use super::{find, path, texts};
 use crate::monitoring::{ANY_PORT, get, post};
-use crate::team::Team;
+use crate::shared::team::Team;
 use crate::{Served, json as parse, ok};
 
 const SECRET: &str = "Connects to postgres://shop:zq7xw41k@db/shop";

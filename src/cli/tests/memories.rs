@@ -1,0 +1,10 @@
+//! Commands for the memories of assistants: remembering, importing, searching and correcting them,
+//! and the model that computes their embeddings.
+
+mod corrections;
+mod import;
+mod model;
+mod ranking;
+mod recall;
+mod remember;
+mod similar_names;

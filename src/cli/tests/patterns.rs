@@ -1,0 +1,10 @@
+//! Commands that write, read and search the patterns of one store: their arguments, output and
+//! errors.
+
+mod beliefs;
+mod commands;
+mod fields;
+mod filters;
+mod ids;
+mod indexing;
+mod texts;

@@ -1,0 +1,11 @@
+//! The store as a directory: backups, disk formats, clones, erasure from its files, and the
+//! processes that share it.
+
+mod clones;
+mod erase;
+mod file_sync;
+mod files;
+mod formats;
+pub mod processes;
+#[cfg(target_os = "linux")]
+mod without_proc;

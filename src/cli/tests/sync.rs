@@ -1,0 +1,10 @@
+//! Stores that sync on one machine, over loopback or through a shared folder, also with hostile
+//! peers. Tests that need several machines are in `machines.rs`.
+
+pub mod cluster;
+mod exchange;
+mod hostile;
+pub mod oracle;
+mod placement;
+#[cfg(target_os = "linux")]
+mod scale;

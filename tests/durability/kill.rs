@@ -1,0 +1,171 @@
+//! Kills processes while they write, and checks that no acknowledged write is lost.
+//!
+//! `CONSILIENCE_KILLS` sets the number of kills.
+
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::thread;
+use std::time::Duration;
+
+use consilience::sim::Random;
+use consilience::{Damage, Observation, Space, Store};
+
+use crate::support::budget;
+
+/// Environment variable that passes the store directory to the child process.
+const DIR_VARIABLE: &str = "CONSILIENCE_KILL_FOLDER";
+/// Approximate time to open a store and make a few writes, in microseconds.
+const KILL_WINDOW_MICROS: u64 = 20_000;
+/// Number of new patterns in a bulk write, enough for the index to buffer them.
+const BULK_PATTERNS: usize = 150;
+
+/// Returns the number of completed writes, which the pattern "count" records as episodes.
+pub fn count(space: &Space) -> usize {
+    space
+        .get("count")
+        .unwrap()
+        .map_or(0, |count| count.episodes.len())
+}
+
+/// Increments the count, and writes a filler pattern in the same batch to grow the log.
+pub fn write(space: &Space, number: usize, dimensions: usize) -> Result<(), consilience::Error> {
+    let embedding = vec![1.5; dimensions];
+    let filler = Observation::new(format!("filler-{}", number % 10)).episodes(["e"]);
+    space.observe_all([
+        Observation::new("count").episodes([number.to_string()]),
+        filler.embedding(number.to_string(), &embedding),
+    ])?;
+    Ok(())
+}
+
+/// Entry point of the child process. Prints the number of each write once it is durable.
+#[test]
+fn child() {
+    let Ok(folder) = std::env::var(DIR_VARIABLE) else {
+        return;
+    };
+    println!("\nopening");
+    let store = Store::open(folder).unwrap();
+    let space = store.space("default").unwrap();
+    let mut random = Random::new(u64::from(std::process::id()));
+    for number in count(&space).. {
+        write(&space, number, 1_000 + number % 1_000).unwrap();
+        println!("\ndurable {number}");
+        if random.percent(1) {
+            store.maintenance().compact().unwrap();
+        }
+    }
+}
+
+/// Entry point of a child process whose index updates are buffered, and written back while it runs.
+#[test]
+fn bulk_child() {
+    let Ok(folder) = std::env::var(DIR_VARIABLE) else {
+        return;
+    };
+    println!("\nopening");
+    let store = Store::open(folder).unwrap();
+    let space = store.space("default").unwrap();
+    for number in space.len().unwrap() / BULK_PATTERNS.. {
+        // Add patterns, and overwrite those of the previous batch.
+        let patterns = number.saturating_sub(1) * BULK_PATTERNS..(number + 1) * BULK_PATTERNS;
+        let observe = |id: usize| Observation::new(id.to_string()).text(number.to_string());
+        space.observe_all(patterns.map(observe)).unwrap();
+        println!("\ndurable {number}");
+        if number % 3 == 2 {
+            // Creating a space forces a write-back.
+            store.space(format!("space-{number}")).unwrap();
+        }
+    }
+}
+
+#[test]
+fn killed_processes_lose_no_acknowledged_write() {
+    kill_repeatedly(
+        "durability::kill::child",
+        budget("CONSILIENCE_KILLS", 20),
+        check,
+    );
+}
+
+#[test]
+fn killed_bulk_writers_leave_an_index_that_matches_the_log() {
+    let kills = budget("CONSILIENCE_KILLS", 20).div_ceil(4);
+    kill_repeatedly(
+        "durability::kill::bulk_child",
+        kills,
+        |folder, durable, when| {
+            let store = Store::open(folder).unwrap();
+            let patterns = store.space("default").unwrap().len().unwrap();
+            assert!(patterns >= durable * BULK_PATTERNS, "{when}: {patterns}");
+            assert_eq!(patterns % BULK_PATTERNS, 0, "{when}");
+            let damage = store.maintenance().verify().unwrap();
+            assert_eq!(damage, Damage::default(), "{when}");
+        },
+    );
+}
+
+/// Starts and kills the test `child` on one store. After each kill, calls `check` with the store's
+/// directory, the number of acknowledged writes, and a description of the round.
+fn kill_repeatedly(child: &str, kills: u64, check: fn(&Path, usize, &str)) {
+    let folder = tempfile::tempdir().unwrap();
+    let mut random = Random::new(budget("CONSILIENCE_SEED", 1));
+    let mut durable = 0;
+    for kill in 0..kills {
+        let mut process = Command::new(std::env::current_exe().unwrap())
+            .args(["--exact", child, "--nocapture"])
+            .env(DIR_VARIABLE, folder.path())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
+
+        let output = BufReader::new(process.stdout.take().unwrap());
+        let mut lines = output.lines().map_while(Result::ok);
+        assert!(lines.any(|line| line == "opening"));
+        let mut written = lines.filter_map(|line| line.strip_prefix("durable ")?.parse().ok());
+
+        // Kill every fourth process while it opens the store.
+        let writes = if kill % 4 == 3 {
+            0
+        } else {
+            random.between(1, 10)
+        };
+        let mut next = || written.next().expect("the child writes until it is killed");
+        let before = (0..writes).map(|_| next()).last();
+        thread::sleep(Duration::from_micros(random.between(0, KILL_WINDOW_MICROS)));
+        process.kill().unwrap();
+        process.wait().unwrap();
+
+        let last: Option<usize> = written.last().max(before);
+        durable = durable.max(last.map_or(0, |last| last + 1));
+        check(folder.path(), durable, &format!("after kill {kill}"));
+    }
+    assert!(durable > 0, "no process has written anything");
+    println!("{durable} writes survived");
+}
+
+/// Asserts that all acknowledged writes are present and that no batch is partially applied.
+fn check(folder: &Path, durable: usize, when: &str) {
+    let space = Store::open(folder).unwrap().space("default").unwrap();
+    let recovered = count(&space);
+    assert!(
+        recovered >= durable,
+        "{when}: {recovered} writes, but {durable} were durable"
+    );
+
+    for filler in 0..10 {
+        let newest = (0..recovered).rev().find(|number| number % 10 == filler);
+        let label = space
+            .get(format!("filler-{filler}"))
+            .unwrap()
+            .and_then(|pattern| pattern.label);
+        let label = label.map(|label| label.to_string());
+        assert_eq!(
+            label,
+            newest.map(|number| number.to_string()),
+            "{when}: a write was applied partially"
+        );
+    }
+}

@@ -1,0 +1,163 @@
+//! Simulates power cuts and disk failures from a recording of a process's file system calls.
+//!
+//! `tests/shim` records the calls, and `power/disk.rs` computes the disk images that a power cut could
+//! leave. `CONSILIENCE_KILLS` sets the number of cuts.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::Path;
+
+use consilience::sim::Random;
+use consilience::{Space, Store};
+
+use self::disk::{Disk, Keep};
+use super::kill::{count, write};
+use crate::shim;
+use crate::shim::Event;
+use crate::support::budget;
+
+mod disk;
+
+const PROCESSES: u64 = 6;
+const WRITES: usize = 30;
+
+fn open(folder: &Path) -> (Store, Space) {
+    let store = Store::open(folder.join("store")).unwrap();
+    let space = store.space("default").unwrap();
+    (store, space)
+}
+
+/// The child process that runs under the recorder. Acknowledges each write once it is durable.
+#[test]
+#[ignore = "a process of the other tests, which set its variables"]
+fn child() {
+    let Ok(folder) = std::env::var("SHIM_DIR") else {
+        return;
+    };
+    let mut acknowledged = File::create(format!("{folder}.acks")).unwrap();
+    let opened = Store::open(Path::new(&folder).join("store"));
+    let opened = opened.and_then(|store| Ok((store.space("default")?, store)));
+    let (space, store) = match opened {
+        Ok(opened) => opened,
+        Err(error) => return println!("error: {error}"),
+    };
+
+    for number in 0..WRITES {
+        let next = count(&space);
+        if let Err(error) = write(&space, next, 500) {
+            // Earlier durable writes must still be readable.
+            assert_eq!(count(&space), next);
+            return println!("error: {error}");
+        }
+        acknowledged
+            .write_all(count(&space).to_string().as_bytes())
+            .unwrap();
+        if number % 10 == 9
+            && let Err(error) = store.maintenance().compact()
+        {
+            return println!("error: {error}");
+        }
+    }
+}
+
+#[test]
+fn a_power_cut_loses_no_acknowledged_write() {
+    let scratch = shim::scratch();
+    let folder = scratch.path().join("disk");
+    let log = scratch.path().join("log");
+    fs::create_dir(&folder).unwrap();
+
+    for process in 0..PROCESSES {
+        let mut child = shim::child("durability::power::child", &folder);
+        child.env("SHIM_LOG", &log);
+        if process % 2 == 0 {
+            // Kill every other process. The first one dies while creating the store.
+            child.env("SHIM_KILL_AT", (10 + 60 * process).to_string());
+        }
+        shim::output(child);
+    }
+
+    let events = shim::read_log(&log);
+    let mut random = Random::new(budget("CONSILIENCE_SEED", 1));
+    let cuts = budget("CONSILIENCE_KILLS", 40).max(1);
+    let mut cuts: Vec<usize> = (0..cuts).map(|_| random.below(events.len() + 1)).collect();
+    cuts.sort_unstable();
+
+    let mut disk = Disk::new(|_, _, _| true);
+    let mut applied = 0;
+    let mut acknowledged = 0;
+    for cut in &cuts {
+        for event in &events[applied..*cut] {
+            disk.apply(event);
+            if let Event::Ack(number) = event {
+                acknowledged = number.parse().unwrap();
+            }
+        }
+        applied = *cut;
+
+        let keep = random.pick(&[
+            Keep::Nothing,
+            Keep::Everything,
+            Keep::Entries,
+            Keep::SomeInOrder,
+            Keep::SomeOfEach,
+        ]);
+        let image = shim::scratch();
+        disk.image(image.path(), keep, &mut random);
+
+        let recovered = count(&open(image.path()).1);
+        // Two unacknowledged writes may be durable: the one in flight, and the last one of a killed
+        // process.
+        let is_expected = (acknowledged..=acknowledged + 2).contains(&recovered);
+        assert!(
+            is_expected,
+            "event {cut}, {keep:?}: {recovered} found, {acknowledged} acknowledged"
+        );
+    }
+    println!("{} power cuts, {acknowledged} writes", cuts.len());
+}
+
+#[test]
+fn a_failing_disk_causes_an_error_and_loses_nothing() {
+    let mut failed = 0;
+    let faults = (1..40).step_by(3).flat_map(|number| {
+        [
+            ("SHIM_FAIL_SYNC", number),
+            ("SHIM_FAIL_WRITE", number),
+            ("SHIM_QUOTA_BYTES", number * 20_000),
+        ]
+    });
+    for (fault, number) in faults {
+        let scratch = shim::scratch();
+        let folder = scratch.path().join("disk");
+        let log = scratch.path().join("log");
+        fs::create_dir(&folder).unwrap();
+
+        let mut child = shim::child("durability::power::child", &folder);
+        child.env("SHIM_LOG", &log).env(fault, number.to_string());
+        let output = shim::output(child);
+        let output = String::from_utf8_lossy(&output.stdout).into_owned();
+        failed += u32::from(output.contains("error: "));
+
+        let acknowledged = shim::read_log(&log)
+            .iter()
+            .rev()
+            .find_map(|event| match event {
+                Event::Ack(number) => Some(number.parse::<usize>().unwrap()),
+                _ => None,
+            });
+
+        // Reopen the store without the fault.
+        let (_store, space) = open(&folder);
+        let recovered = count(&space);
+        let expected = acknowledged.unwrap_or(0);
+        assert!(
+            recovered == expected || recovered == expected + 1,
+            "{fault}={number}: {recovered} {expected}"
+        );
+
+        write(&space, recovered, 500).unwrap();
+        assert_eq!(count(&space), recovered + 1);
+    }
+    assert!(failed > 10, "only {failed} faults were reported");
+}

@@ -1,0 +1,235 @@
+//! Edge cases of the sync protocol: concurrent writes, interrupted catch-ups, forks and backups.
+
+use consilience::model::{Change, Content, Dot, Embedding, Hash4};
+use consilience::replica::{
+    Client, Memory, Next, Outcome, Replica, Request, Response, Server, State,
+};
+
+use crate::support::{ask, copy, episodes, observe, pattern, replica, resume};
+
+fn with_patterns(id: u64, count: u64) -> Replica<Memory> {
+    let mut replica = replica(id);
+    for number in 0..count {
+        replica
+            .write(
+                &observe(&format!("{number}"), &["e"], "rain", &[1.0]),
+                number,
+            )
+            .unwrap();
+    }
+    replica
+}
+
+#[test]
+fn a_pull_terminates_while_the_peer_writes() {
+    let mut peer = with_patterns(1, 10);
+    let mut new = replica(2);
+    let mut client = Client::default();
+    let mut server = Server::default();
+
+    let mut next = client.pull(&new).unwrap();
+    for number in 10..20 {
+        let response = ask(&mut server, &mut peer, next);
+        peer.write(
+            &observe(&format!("{number}"), &["e"], "rain", &[1.0]),
+            number,
+        )
+        .unwrap();
+        next = client.receive(&mut new, response).unwrap();
+        if let Next::Done(_) = next {
+            return;
+        }
+    }
+    panic!("the pull does not terminate");
+}
+
+#[test]
+fn a_catch_up_continues_after_a_pull_from_an_empty_peer() {
+    let mut peer = with_patterns(1, 1000);
+    let mut new = replica(2);
+    peer.truncate(u64::MAX).unwrap();
+
+    // Runs a pull up to its `Finish` request, and returns the number of `States` messages received.
+    let mut fetch = |new: &mut Replica<Memory>| {
+        let mut client = Client::default();
+        let mut server = Server::default();
+        let mut next = client.pull(new).unwrap();
+        let mut states = 0;
+        while !matches!(&next, Next::Send(requests) if matches!(requests.last(), Some(Request::Finish { .. })))
+        {
+            let response = ask(&mut server, &mut peer, next);
+            states += usize::from(matches!(response, Response::States(_)));
+            next = client.receive(new, response).unwrap();
+        }
+        states
+    };
+
+    assert!(fetch(&mut new) > 0);
+    assert_eq!(
+        new.pull_from(&mut replica(3)).unwrap(),
+        Outcome::UpToDate { has_all: true }
+    );
+
+    assert_eq!(fetch(&mut new), 0);
+    new.pull_from(&mut peer).unwrap();
+    assert_eq!(new.root(), peer.root());
+    // The catch-up is complete and no longer blocks log truncation.
+    assert!(new.can_truncate(u64::MAX));
+}
+
+#[test]
+fn a_fork_found_during_a_pull_damages_nothing() {
+    let mut informed = with_patterns(1, 5);
+    let mut peer = resume(&informed, 9);
+    for (replica, id) in [(&mut informed, "a"), (&mut peer, "b")] {
+        replica
+            .write(&observe(id, &["e"], "rain", &[1.0]), 1)
+            .unwrap();
+    }
+
+    informed.pull_from(&mut copy(&peer, 5)).unwrap();
+    assert_eq!((informed.forks().len(), peer.forks().len()), (1, 0));
+    peer.truncate(u64::MAX).unwrap();
+
+    let mut new = replica(3);
+    let mut client = Client::default();
+    let mut server = Server::default();
+    let next = client.pull(&new).unwrap();
+    let mut response = ask(&mut server, &mut peer, next);
+    assert_eq!(response, Response::CompareTrees { is_damaged: false });
+
+    // Before this response is delivered, another peer reports the fork and disconnects.
+    let mut other = Client::default();
+    let mut other_server = Server::default();
+    let next = other.pull(&new).unwrap();
+    let forks = ask(&mut other_server, &mut informed, next);
+    other.receive(&mut new, forks).unwrap();
+    assert_eq!(new.forks().len(), 1);
+
+    loop {
+        match client.receive(&mut new, response).unwrap() {
+            Next::Done(_) => break,
+            next => response = ask(&mut server, &mut peer, next),
+        }
+    }
+    new.merge_all().unwrap();
+
+    assert_eq!(
+        new.pull_from(&mut peer).unwrap(),
+        Outcome::Merging { was_damaged: false }
+    );
+    assert_eq!((new.versions(), new.root()), (peer.versions(), peer.root()));
+}
+
+/// Returns the states of the patterns written by [`with_patterns`].
+fn states(replica: &Replica<Memory>, count: u64) -> Vec<State> {
+    let state = |number| {
+        let id = pattern(&format!("{number}"));
+        let entries = replica.entries(&id).unwrap();
+        let embedding = Content::Embedding(Embedding::f32(&[1.0]).unwrap());
+        State {
+            pattern: id,
+            entries,
+            contents: vec![embedding],
+        }
+    };
+    (0..count).map(state).collect()
+}
+
+#[test]
+fn a_missing_embedding_costs_one_pattern() {
+    let original = with_patterns(1, 5);
+    let versions = original.versions().clone();
+    let mut states = states(&original, 5);
+    states[3].contents.clear();
+    let mut peer = Replica::from_states("space", versions, states, []).unwrap();
+
+    // The second replica already has the embedding, so it loses nothing.
+    for (mut replica, lost) in [(replica(2), 1), (with_patterns(3, 5), 0)] {
+        replica.pull_from(&mut peer).unwrap();
+        assert_eq!((replica.len(), replica.lost().len()), (5, lost));
+    }
+}
+
+/// The actor that wrote the patterns in a backup is later used by two processes.
+#[test]
+fn a_backup_from_before_a_fork_resurrects_nothing() {
+    let mut original = with_patterns(1, 5);
+    let states = states(&original, 5);
+    let hashes = states
+        .iter()
+        .flat_map(|state| state.entries.iter())
+        .map(|(dot, _)| {
+            use consilience::replica::Storage;
+            (dot.clone(), original.storage().hash(dot).unwrap())
+        });
+    let hashes: Vec<_> = hashes.collect();
+    assert!(hashes.iter().all(|(_, hash)| *hash != Hash4::UNKNOWN));
+    let versions = original.versions().clone();
+    let mut backup = Replica::from_states("space", versions, states, hashes).unwrap();
+
+    let mut clone = resume(&original, 9);
+    for (replica, id) in [(&mut original, "a"), (&mut clone, "b")] {
+        replica
+            .write(&Change::Cite(pattern(id), episodes(&["e"])), 1)
+            .unwrap();
+    }
+    original.write(&Change::Remove(pattern("3")), 2).unwrap();
+
+    for _ in 0..3 {
+        original.pull_from(&mut clone).unwrap();
+        clone.pull_from(&mut original).unwrap();
+    }
+    assert_eq!((original.forks().len(), original.len()), (1, 6));
+
+    let root = original.root();
+    for _ in 0..2 {
+        original.pull_from(&mut backup).unwrap();
+    }
+    assert_eq!((original.root(), original.len()), (root, 6));
+}
+
+/// A node's disk is rolled back to before its first event, and the node then writes a different
+/// event with the same dot.
+#[test]
+fn a_backup_reveals_that_a_node_was_rolled_back() {
+    use consilience::replica::Storage;
+    let mut original = replica(1);
+    let first = original
+        .write(&observe("0", &["e"], "rain", &[1.0]), 1)
+        .unwrap()
+        .remove(0);
+    // This write supersedes everything that the first event wrote.
+    original
+        .write(&observe("0", &["e"], "sun", &[1.0]), 2)
+        .unwrap();
+
+    let versions = original.versions().clone();
+    let states = states(&original, 1);
+    let actor = first.dot.actor;
+    let dots = (1..=2).map(|counter| Dot { actor, counter });
+    let hashes = dots.map(|dot| (dot.clone(), original.storage().hash(&dot).unwrap()));
+    let mut backup = Replica::from_states("space", versions, states, hashes).unwrap();
+    let mut restored = replica(2);
+    restored.pull_from(&mut backup).unwrap();
+
+    let mut rolled_back = replica(1);
+    let other = rolled_back
+        .write(&Change::Cite(pattern("new"), episodes(&["e"])), 3)
+        .unwrap();
+    assert_eq!(other[0].dot, first.dot);
+
+    restored.apply(&other[0]).unwrap();
+    for _ in 0..2 {
+        rolled_back.pull_from(&mut restored).unwrap();
+        restored.pull_from(&mut rolled_back).unwrap();
+    }
+
+    for replica in [rolled_back, restored] {
+        assert!(
+            replica.get(&pattern("new")).unwrap().is_some(),
+            "a write is lost"
+        );
+        assert_eq!(replica.len(), 2);
+    }
+}

@@ -1,0 +1,157 @@
+//! Deterministic simulation of whole clusters with fault injection.
+//!
+//! `CONSILIENCE_CLUSTERS` sets the number of clusters, and `CONSILIENCE_SEED` the first seed.
+
+use std::thread;
+
+use consilience::sim::{Failure, Plan, Stored, Totals, run, run_on, shrink, spread};
+
+use crate::support::budget;
+
+/// Events that a long run must exercise at least 1,000 times each.
+const FAULTS: [&str; 17] = [
+    "backups restored",
+    "catch-ups completed",
+    "connections closed after an error",
+    "crashes",
+    "exchanges through a folder",
+    "gossip late",
+    "gossip lost",
+    "gossip duplicated",
+    "logs truncated",
+    "misbehaving peers",
+    "nodes destroyed",
+    "partitions",
+    "patterns damaged",
+    "processes resumed from a memory snapshot",
+    "pulls interrupted",
+    "times all nodes converged after a fork",
+    "times all nodes converged without a network",
+];
+
+type Run = fn(&Plan) -> Result<Totals, Failure>;
+
+/// Runs the plans for `clusters` seeds in parallel, and prints how often each event occurred.
+fn assert_all_pass(name: &str, clusters: u64, plan: fn(u64) -> Plan, run: Run) -> Totals {
+    let first = budget("CONSILIENCE_SEED", 1);
+    let threads = thread::available_parallelism().map_or(1, usize::from);
+    let run_shard = |thread: usize| {
+        let mut totals = Totals::default();
+        for seed in (first..first + clusters).skip(thread).step_by(threads) {
+            match run(&plan(seed)) {
+                Ok(new) => totals.add(&new),
+                Err(failure) => return Err((seed, failure)),
+            }
+        }
+        Ok(totals)
+    };
+
+    let mut totals = Totals::default();
+    thread::scope(|scope| {
+        let workers: Vec<_> = (0..threads)
+            .map(|index| scope.spawn(move || run_shard(index)))
+            .collect();
+        for worker in workers {
+            match worker.join().unwrap() {
+                Ok(new) => totals.add(&new),
+                Err((seed, failure)) => panic!("{}", explain(name, &plan(seed), &failure, run)),
+            }
+        }
+    });
+
+    let hours = totals.time / 3_600_000;
+    println!(
+        "{} {name} clusters, {hours} cluster-hours, seeds from {first}",
+        totals.clusters
+    );
+    for (event, count) in &totals.counts {
+        println!("{count:>9}  {event}");
+    }
+    totals
+}
+
+/// Describes a failure, with a command to reproduce it and the shrunk plan.
+fn explain(name: &str, plan: &Plan, failure: &Failure, run: Run) -> String {
+    let seed = plan.seed;
+    let mut text = format!(
+        "seed {seed}: {failure}\nrepeat it with: CONSILIENCE_SEED={seed} CONSILIENCE_CLUSTERS=1 \
+         cargo test --test main {name}_clusters\n"
+    );
+    if let Some((plan, failure)) = shrink(plan, |plan| run(plan).err()) {
+        text += &format!(
+            "{failure}\nafter {} nodes, {:?}:\n",
+            plan.nodes, plan.network
+        );
+        for step in &plan.steps {
+            text += &format!("    {step:?},\n");
+        }
+    }
+    text
+}
+
+#[test]
+fn random_clusters_agree_with_the_oracle() {
+    let clusters = budget("CONSILIENCE_CLUSTERS", 500);
+    let totals = assert_all_pass("random", clusters, Plan::random, run);
+    if clusters >= 10_000 {
+        for fault in FAULTS {
+            let count = totals.counts.get(fault).copied().unwrap_or_default();
+            assert!(count >= 1_000, "{fault} occurred only {count} times");
+        }
+        assert!(
+            totals.time >= 600 * 3_600_000,
+            "fewer than 600 cluster-hours"
+        );
+    }
+}
+
+#[test]
+fn manual_clusters_agree_with_the_oracle() {
+    assert_all_pass(
+        "manual",
+        budget("CONSILIENCE_CLUSTERS", 500),
+        Plan::manual,
+        run,
+    );
+}
+
+/// Runs on the real log and index, with torn writes and full disks.
+#[test]
+fn stored_clusters_agree_with_the_oracle() {
+    let clusters = budget("CONSILIENCE_CLUSTERS", 500).div_ceil(10);
+    let totals = assert_all_pass("stored", clusters, Plan::random, run_on::<Stored>);
+    assert!(totals.counts.contains_key("writes to a full disk"));
+}
+
+#[test]
+fn the_same_seed_gives_the_same_run() {
+    for seed in 1..20 {
+        let [first, second] = [(); 2].map(|()| run(&Plan::random(seed)).unwrap());
+        assert_eq!((first.time, first.counts), (second.time, second.counts));
+    }
+}
+
+/// Checks the 99th percentile of the rounds that a change needs to reach all nodes, for several
+/// cluster sizes.
+#[test]
+fn changes_spread_in_logarithmic_time() {
+    let runs = budget("CONSILIENCE_RUNS", 100);
+    println!("| nodes | pulls that fail | rounds, mean | 99 % |\n|---:|---:|---:|---:|");
+    for (nodes, failing) in [(10, 0), (100, 0), (100, 20), (1_000, 0)] {
+        let runs = if nodes > 100 { runs.div_ceil(10) } else { runs };
+        let mut rounds: Vec<u32> = (0..runs)
+            .map(|seed| spread::rounds(nodes, failing, seed))
+            .collect();
+        rounds.sort_unstable();
+        let p99 = rounds[rounds.len() * 99 / 100];
+        let sum: u32 = rounds.iter().sum();
+        let mean = f64::from(sum) / f64::from(u32::try_from(rounds.len()).unwrap());
+        println!("| {nodes} | {failing} % | {mean:.1} | {p99} |");
+
+        let limit = nodes.ilog2() + if failing > 0 { 3 } else { 1 };
+        assert!(
+            p99 <= limit,
+            "{p99} rounds for {nodes} nodes, {limit} allowed"
+        );
+    }
+}

@@ -1,5 +1,5 @@
-//! Deprecated calls and types: what `compatible.rs` does not cover, and where they differ from their
-//! replacements.
+//! Deprecated calls and types: what `compatible.rs` does not cover, and where they differ from
+//! their replacements.
 #![allow(deprecated)]
 
 use consilience::sim::Random;

@@ -1,7 +1,7 @@
 //! Simulates power cuts and disk failures from a recording of a process's file system calls.
 //!
-//! `tests/shim` records the calls, and `power/disk.rs` computes the disk images that a power cut could
-//! leave. `CONSILIENCE_KILLS` sets the number of cuts.
+//! `tests/shim` records the calls, and `power/disk.rs` computes the disk images that a power cut
+//! could leave. `CONSILIENCE_KILLS` sets the number of cuts.
 
 use std::fs::{self, File};
 use std::io::Write;

@@ -142,6 +142,11 @@ fn three_nodes() -> [Node; 3] {
 
 /// Polls until `condition` holds. Panics with `description` after `LIMIT`.
 fn until(description: &str, mut condition: impl FnMut() -> bool) {
+    poll_until(description, &mut condition);
+}
+
+/// The body of [`until`], which is compiled once instead of for every condition.
+fn poll_until(description: &str, condition: &mut dyn FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(

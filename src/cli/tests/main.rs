@@ -72,6 +72,11 @@ fn json(text: &str) -> Value {
 
 /// Waits until a condition is true.
 fn until(what: &str, mut condition: impl FnMut() -> bool) {
+    poll_until(what, &mut condition);
+}
+
+/// The body of [`until`], which is compiled once instead of for every condition.
+fn poll_until(what: &str, condition: &mut dyn FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
         assert!(

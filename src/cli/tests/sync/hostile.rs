@@ -53,6 +53,9 @@ struct Victim {
     runtime: Runtime,
 }
 
+/// A running attack. Its result is whatever must stay alive during the checks.
+type Attack = futures::future::BoxFuture<'static, io::Result<Box<dyn Send>>>;
+
 impl Victim {
     /// Starts a process with a few hundred patterns, and syncs an honest node with it.
     fn start() -> Self {
@@ -107,6 +110,21 @@ impl Victim {
         F: Future<Output = io::Result<T>> + Send + 'static,
         T: Send + 'static,
     {
+        let attack = |target| -> Attack {
+            let attack = attack(target);
+            Box::pin(async { Ok(Box::new(attack.await?) as Box<dyn Send>) })
+        };
+        self.survives_boxed(name, refusal, Box::new(attack));
+    }
+
+    /// The body of [`Self::survives`]. It and its tokio task are compiled once instead of for every
+    /// attack.
+    fn survives_boxed(
+        &self,
+        name: &str,
+        refusal: Option<&str>,
+        attack: Box<dyn FnOnce(Target) -> Attack + '_>,
+    ) {
         let start = Instant::now();
         // Reset the peak memory counter.
         fs::write(

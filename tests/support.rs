@@ -1,5 +1,8 @@
 //! Shared test helpers: deterministic replicas, change builders, and measuring the cost of a pull.
 
+pub mod contains;
+mod samples;
+
 use std::fs::File;
 use std::io::BufReader;
 use std::path::Path;
@@ -16,7 +19,7 @@ use consilience::storage::{Files, Index};
 use consilience::writer::{Identity, IndexSource, Writer};
 use consilience::{Space, Store};
 
-use super::samples::data;
+use self::samples::data;
 
 pub const IDENTITY: Identity = Identity {
     replica: ReplicaId(1),
@@ -142,12 +145,15 @@ pub fn with_past_writers(id: u64, writers: u64) -> Replica<Memory> {
 
 /// Sends `to` the events that it is missing, as a custom transport would.
 pub fn pull(to: &Space, from: &Space) {
-    while to.versions().unwrap() != from.versions().unwrap() {
-        let events = from.events_since(&to.versions().unwrap()).unwrap();
+    while to.replication().versions().unwrap() != from.replication().versions().unwrap() {
+        let events = from
+            .replication()
+            .events_since(&to.replication().versions().unwrap())
+            .unwrap();
         if events.is_empty() {
             return;
         }
-        to.apply(&events).unwrap();
+        to.replication().apply(&events).unwrap();
     }
 }
 

@@ -176,9 +176,18 @@ impl Groups {
         embeddings: impl IntoIterator<Item = &'a [f32]>,
         mut accept: impl FnMut(usize, &[Neighbor]) -> Option<PatternId>,
     ) -> BTreeSet<PatternId> {
+        self.match_or_insert_dyn(&mut embeddings.into_iter(), &mut accept)
+    }
+
+    /// The body of [`Groups::match_or_insert`], which is compiled only once.
+    fn match_or_insert_dyn(
+        &mut self,
+        embeddings: &mut dyn Iterator<Item = &[f32]>,
+        accept: &mut dyn FnMut(usize, &[Neighbor]) -> Option<PatternId>,
+    ) -> BTreeSet<PatternId> {
         let mut dirty_leaders = BTreeSet::new();
         let mut by_dimensions = BTreeMap::<usize, Vec<_>>::new();
-        for (index, embedding) in embeddings.into_iter().enumerate() {
+        for (index, embedding) in embeddings.enumerate() {
             by_dimensions
                 .entry(embedding.len())
                 .or_default()

@@ -4,6 +4,11 @@
 //! subspace, and a residual. The subspace is either the leading dimensions or approximate principal
 //! components, whichever a cost model prefers on a sample. Sketches only provide upper bounds, so a
 //! poor projection costs time but never changes a result.
+//!
+//! Principal components make sketches about a third as wide, but fitting them has a fixed cost. On
+//! sentence embeddings of all-MiniLM-L6-v2 at the default threshold, clustering with them takes 1.5
+//! times as long for 10,000 patterns, and 0.57 times as long for 30,000. The gain grows with the
+//! number of patterns, because the number of pairs is quadratic.
 
 // Only inlined code is compiled with the SIMD features that `dispatch!` selects.
 #![allow(clippy::inline_always)]

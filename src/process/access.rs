@@ -17,7 +17,7 @@ use super::local::Local;
 use super::lock_holder;
 use super::remote::Remote;
 use super::remote::older::{self, Caller};
-use super::reply::FromReply;
+use super::reply::{FromReply, Reply, decode};
 use super::store_dir::{StoreDir, no_store, with_format_warning};
 use crate::model::SpaceName;
 use crate::platform::Stream;
@@ -135,9 +135,14 @@ impl Access {
 
     /// Performs a call. Fails unless `T` is the type that [`dispatch`] returns for it.
     pub fn call<T: FromReply>(&self, call: &Call) -> Result<T> {
+        self.answer(call)?.into_result()
+    }
+
+    /// The part of [`Access::call`] that is compiled only once, for all result types.
+    fn answer(&self, call: &Call) -> Result<Answer> {
         match self.with_retry(|session| session.call(call)) {
             Err(error) if error.is_unsupported() => {
-                T::from_reply(older::emulate(self, call, error)?)
+                older::emulate(self, call, error).map(Answer::Local)
             }
             result => result,
         }
@@ -171,7 +176,11 @@ impl Access {
     /// Pulls the contents of `peer`, a replica in this process, into `space`.
     pub fn load<S: Storage>(&self, space: &SpaceName, peer: &mut Replica<S>) -> Result<Outcome> {
         self.with_retry(|session| {
-            let outcome = pull_with(peer, |last| session.call(&Call::Pull(space.clone(), last)));
+            let outcome = pull_with(peer, |last| {
+                session
+                    .call(&Call::Pull(space.clone(), last))?
+                    .into_result()
+            });
             // Disconnect, or the lock holder would keep the failed pull and refuse to catch up with
             // peers.
             outcome.inspect_err(|_| session.stream = None)
@@ -339,16 +348,33 @@ struct Session<'a> {
     stream: Option<Stream>,
 }
 
+/// The result of a call, before it is converted to the caller's type.
+#[allow(clippy::large_enum_variant)] // only returned, never stored
+enum Answer {
+    Local(Reply),
+    Remote(Vec<u8>),
+}
+
+impl Answer {
+    fn into_result<T: FromReply>(self) -> Result<T> {
+        match self {
+            Self::Local(reply) => T::from_reply(reply),
+            Self::Remote(bytes) => decode(&bytes),
+        }
+    }
+}
+
 impl Session<'_> {
-    fn call<T: FromReply>(&mut self, call: &Call) -> Result<T> {
+    fn call(&mut self, call: &Call) -> Result<Answer> {
         match self.backend {
             Backend::Local { local, .. } => {
-                T::from_reply(dispatch(local, &mut self.pull, call.clone())?)
+                dispatch(local, &mut self.pull, call.clone()).map(Answer::Local)
             }
             Backend::Remote(remote) if call.is_write() => {
                 with_format_warning(remote.folder(), || remote.call(&mut self.stream, call))
+                    .map(Answer::Remote)
             }
-            Backend::Remote(remote) => remote.call(&mut self.stream, call),
+            Backend::Remote(remote) => remote.call(&mut self.stream, call).map(Answer::Remote),
             Backend::Closed => Err(Error::new(ErrorKind::Closed, "the store is closed")),
         }
     }

@@ -14,8 +14,6 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use serde::de::DeserializeOwned;
-
 use super::calls::{Call, VERSION};
 use super::control::{SOCKET, is_store_error, receive, send};
 use super::lock_holder;
@@ -77,8 +75,8 @@ impl Remote {
     }
 
     /// Performs a call on `stream`, or on a pooled or new connection if `stream` is `None`. The
-    /// connection that delivered the response is left in `stream`.
-    pub fn call<T: DeserializeOwned>(&self, stream: &mut Option<Stream>, call: &Call) -> Result<T> {
+    /// connection that delivered the response is left in `stream`. Returns the encoded result.
+    pub fn call(&self, stream: &mut Option<Stream>, call: &Call) -> Result<Vec<u8>> {
         let older_form = older::older_form(call);
         let call = older_form.as_ref().unwrap_or(call);
         let response = match stream.take() {
@@ -91,7 +89,7 @@ impl Remote {
                 match reply {
                     // The lock holder has closed the store, but this handle is still open.
                     Err(error) if error.is_store_closed() => error,
-                    reply => return decode(&reply?),
+                    reply => return reply,
                 }
             }
             Err(Ok(error)) if error.suspended_process().is_none() => return Err(error),
@@ -263,19 +261,15 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         serve_and_disconnect(directory.path(), 5);
         let remote = Remote::connect(directory.path()).unwrap();
-        assert_eq!(
-            remote
-                .call::<Vec<String>>(&mut None, &Call::Spaces)
-                .unwrap(),
-            ["default"]
-        );
+        let spaces = remote.call(&mut None, &Call::Spaces).unwrap();
+        assert_eq!(decode::<Vec<String>>(&spaces).unwrap(), ["default"]);
         assert!(!remote.is_lost());
-        let error = remote.call::<()>(&mut None, &Call::Compact).unwrap_err();
+        let error = remote.call(&mut None, &Call::Compact).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Locked);
         assert_eq!(error.reason(), Some(ErrorReason::ProcessTooOld));
         assert!(error.to_string().contains("restart it"), "{error}");
         // The next call is a new attempt.
-        assert!(remote.is_lost() && remote.call::<Vec<String>>(&mut None, &Call::Spaces).is_ok());
+        assert!(remote.is_lost() && remote.call(&mut None, &Call::Spaces).is_ok());
     }
 
     #[test]
@@ -283,7 +277,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         serve_and_disconnect(directory.path(), VERSION);
         let remote = Remote::connect(directory.path()).unwrap();
-        let error = remote.call::<()>(&mut None, &Call::Compact).unwrap_err();
+        let error = remote.call(&mut None, &Call::Compact).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Locked);
         assert_eq!(error.reason(), Some(ErrorReason::ProcessDisconnected));
     }
@@ -326,9 +320,7 @@ mod tests {
             is_lost: AtomicBool::new(false),
             ..Remote::lost(directory.path())
         };
-        let error = remote
-            .call::<Vec<String>>(&mut None, &Call::Spaces)
-            .unwrap_err();
+        let error = remote.call(&mut None, &Call::Spaces).unwrap_err();
         assert!(
             error.kind() == ErrorKind::Locked && remote.is_lost(),
             "{error}"

@@ -189,7 +189,7 @@ impl Space {
             });
         }
         store.check_mode()?;
-        store.0.access.erase(erasure, others)
+        store.access().erase(erasure, others)
     }
 
     /// Lists the known nodes. A node is done if it has completed all of these requests.

@@ -1,6 +1,6 @@
 //! [`Inspector`]: the history of a pattern, and facts about a space as a whole.
 //!
-//! The methods that compare patterns with each other are in `store/beliefs.rs` and `compat/groups.rs`.
+//! The methods that compare patterns with each other are in `store/beliefs.rs` and `compat`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

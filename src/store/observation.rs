@@ -168,10 +168,14 @@ impl Observation {
 
     /// Converts observations into changes, and logs one warning for any dropped fields.
     pub(super) fn into_changes(observations: impl IntoIterator<Item = Self>) -> Result<Writes> {
+        Self::into_changes_dyn(&mut observations.into_iter())
+    }
+
+    /// The body of [`Observation::into_changes`], which is compiled only once.
+    fn into_changes_dyn(observations: &mut dyn Iterator<Item = Self>) -> Result<Writes> {
         let mut dropped = BTreeSet::new();
-        let observations = observations
-            .into_iter()
-            .inspect(|observation| dropped.extend(observation.dropped_fields()));
+        let observations =
+            observations.inspect(|observation| dropped.extend(observation.dropped_fields()));
         let changes = observations
             .map(Self::into_change)
             .collect::<Result<_, _>>()?;

@@ -1,6 +1,6 @@
 //! Tests that run hostile peers against a real process. The peers share no code with it: they are
 //! written from the description of the wire format in `src/net/transport/swarm.rs`,
-//! `src/net/proto/wire.rs`, `src/model/codec.rs` and `src/replica/message.rs`.
+//! `src/net/proto/wire.rs`, `src/model/codec.rs` and `src/replica/pull/message.rs`.
 //!
 //! Most tests start a [`Victim`] and call [`Victim::survives`] for each attack, which also checks
 //! the victim's memory usage.

@@ -3,8 +3,8 @@
 //! A pattern that was removed, or had episodes retracted, has a **tombstone**: a pattern with the
 //! same id in a hidden companion space. That space is replicated along with the main one, and
 //! exists as soon as any node has a feed for it, uses its trash or sets its belief threshold. A
-//! tombstone holds the episodes and the embedding of the removed pattern, plus **markers**: episodes
-//! that start with a NUL character and record what has happened since.
+//! tombstone holds the episodes and the embedding of the removed pattern, plus **markers**:
+//! episodes that start with a NUL character and record what has happened since.
 //!
 //! This module performs no I/O. It turns patterns and tombstones into verdicts and into changes,
 //! which its callers store. `docs/design/engines.md` gives the reasons for the design.
@@ -16,40 +16,42 @@
 //!
 //! Which tombstones apply:
 //!
-//! 1. A tombstone is **active** from the removal of its pattern until a manual write to that id or
-//!    a restore. A retraction of episodes does not make it active.
+//! 1. A tombstone is **active** from the removal of its pattern until a restore, or a manual write
+//!    to a pattern that it covers. A retraction of episodes does not make it active.
 //! 2. A tombstone **covers** the stored pattern with its id. In a space that has a feed by meaning,
 //!    it also covers the patterns with a similar embedding, except for its **survivors**: those
-//!    that were visible and kept at the time of the removal. If it records no survivors, as after a
-//!    removal of more than 100 patterns, it covers only the similar patterns with which it shares
-//!    an episode.
+//!    that remained visible after the removal. If survivors were not recorded at all, as in a
+//!    removal of more than 100 patterns, it covers only the similar patterns that cite one of its
+//!    old or reported episodes. A pattern that a feed undid stays covered without its embedding.
 //! 3. A report by id is judged against the tombstone with its id. If no pattern has that id, it is
 //!    also judged against the similar tombstones whose old evidence it cites.
-//! 4. A report by meaning is judged against all similar tombstones, and the one with the id under
-//!    which it would be stored. The exception is a report that is at least as close to a visible
-//!    pattern as to any tombstone. Unless that pattern has an active tombstone itself, the report
-//!    is only judged against the tombstones that cover the pattern.
+//! 4. A report by meaning goes to its **target**: the most similar visible pattern, or else its own
+//!    id. If the target is a pattern without an active tombstone, and no tombstone is closer to the
+//!    report, the report is judged against the tombstones that cover the target. Otherwise, it is
+//!    judged against the target's tombstone and all similar ones. To be closer than one of its
+//!    survivors, a tombstone must be so by more than the rounding error of its embedding.
 //!
 //! The verdict:
 //!
-//! 5. A tombstone is ignored if it is inactive, or if it covers a pattern with a manual write. If
-//!    no tombstone remains, the candidate is [`Verdict::Unaffected`]. Otherwise, the evidence of the
-//!    remaining tombstones is pooled.
+//! 5. A tombstone is ignored if it is inactive, or if it covers a pattern with a manual write and
+//!    is therefore about to be deactivated. If no tombstone remains, the candidate is
+//!    [`Verdict::Unaffected`]. Otherwise, the evidence of the remaining tombstones is pooled.
 //! 6. **Old** evidence is the episodes of the removed pattern, those that engines wrote before
-//!    their node knew of the removal, and those that were reported before a later removal of a
-//!    covered pattern.
+//!    their node knew of the removal, and those that were reported before the latest removal of any
+//!    of the pooled tombstones' patterns.
 //! 7. **New** evidence is the episodes that the tombstones record as reported since the removal,
 //!    and those of a report that is about to be recorded. An old or retracted episode is never new.
+//!    Feeds do not record the episodes of another node's unconfirmed pattern.
 //! 8. The episodes of the covered patterns are not new evidence, because their author may not have
-//!    known of the removal. They count only if earlier versions wrote all of the tombstones, since
-//!    those versions let a pattern return without recording why.
+//!    known of the removal. They only count as new if earlier versions wrote all of the tombstones,
+//!    since those versions let a pattern return without recording why.
 //! 9. With more new evidence than old, the candidate has [`Verdict::Returned`]. If it would take
 //!    the episodes of the covered patterns to get there, it is [`Verdict::Unconfirmed`]. Otherwise,
 //!    a tie included, it is [`Verdict::Suppressed`].
 //!
-//! Readers hide an unconfirmed or suppressed pattern, and feeds do not store such a report. A
-//! report that returns is stored with only the new evidence. Whatever the verdict, an engine cannot
-//! add a retracted episode again.
+//! Readers hide an unconfirmed or suppressed pattern, apart from a manual opinion on it, and feeds
+//! do not store such a report. A report that returns is stored with only the new evidence. Whatever
+//! the verdict, an engine cannot add a retracted episode again.
 
 mod content;
 mod coverage;

@@ -33,7 +33,8 @@ pub struct Beliefs {
 
 impl Beliefs {
     /// The values that
-    /// [`Inspector::set_belief_threshold`](crate::Inspector::set_belief_threshold) accepts: 0.5 to 0.99.
+    /// [`Inspector::set_belief_threshold`](crate::Inspector::set_belief_threshold) accepts:
+    /// 0.5 to 0.99.
     pub const THRESHOLD_RANGE: RangeInclusive<f64> = Threshold::RANGE;
 
     /// Returns the belief that contains the pattern with this id.

@@ -55,7 +55,8 @@ impl Run<'_> {
     /// Refreshes the index, and returns the tombstones that need reconciling, with their patterns.
     /// There are none if neither the space nor its tombstones have changed since the last call.
     fn refresh(&mut self) -> Result<Related> {
-        let (space, tombstone_space) = (&self.spaces.patterns, &self.spaces.tombstones);
+        let space = &self.spaces.patterns;
+        let tombstone_space = &self.spaces.tombstones;
         let [pattern_cursor, tombstone_cursor] = &mut self.state.reconciled;
         let changed = space
             .changed_since(pattern_cursor)?

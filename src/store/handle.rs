@@ -227,7 +227,7 @@ impl Store {
             .map(|Decoded(value)| value)
     }
 
-    /// Fails if this handle was opened with [`OpenOptions::read_only`](crate::OpenOptions::read_only).
+    /// Fails if this handle was opened as read-only.
     pub(crate) fn check_mode(&self) -> Result<()> {
         match self.0.mode {
             Mode::ReadWrite => Ok(()),

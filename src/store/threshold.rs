@@ -18,7 +18,8 @@ impl Inspector<'_> {
     }
 
     /// Sets the minimum cosine similarity at which two patterns have the same meaning, on all
-    /// nodes. It applies to [beliefs](crate::Space::current_beliefs), [feeds](crate::Feed) and tombstones.
+    /// nodes. It applies to [beliefs](crate::Space::current_beliefs), [feeds](crate::Feed) and
+    /// tombstones.
     ///
     /// Choose a value above the cosine of unrelated texts, which depends on the embedding model.
     /// Set it before a feed [matches by meaning](crate::Feed::by_meaning): beliefs are regrouped

@@ -1,9 +1,8 @@
 //! How feeds record evidence in tombstones.
 //!
-//! An episode is new only if a tombstone records it as such, and only a node that holds the
-//! tombstone can record it. What engines wrote before their node knew of the removal is added to
-//! the old evidence. Each method changes the index, and queues the matching updates for
-//! [`TombstoneIndex::take_updates`].
+//! Only a node that holds a tombstone can record new evidence in it. What engines wrote before
+//! their node knew of the removal is added to the old evidence. Each method changes the index, and
+//! queues the matching updates for [`TombstoneIndex::take_updates`].
 
 use std::collections::BTreeSet;
 

@@ -145,7 +145,8 @@ impl Tombstone {
         for episode in episodes {
             added.extend(Marker::Reported(episode.as_str()).to_episode());
             if self.round > 0 {
-                let (round, episode) = (self.round, id_digest(&episode));
+                let round = self.round;
+                let episode = id_digest(&episode);
                 added.extend(Marker::ReportedIn { round, episode }.to_episode());
                 self.reported_in.insert(episode, round);
             }

@@ -124,7 +124,7 @@ pub fn start_round(tombstone: &Pattern, round: u32, removed: &PatternId) -> Vec<
 }
 
 /// Returns the evidence that a tombstone must drop to fit `needed` more markers. Reported
-/// episodes go first, because losing them cannot make the pattern return.
+/// episodes go first, because losing new evidence only keeps the pattern hidden for longer.
 fn excess(episodes: &BTreeSet<EpisodeId>, needed: usize) -> BTreeSet<EpisodeId> {
     let count = (episodes.len() + needed).saturating_sub(EPISODES_MAX);
     let reported = episodes.iter().filter(|id| Family::Reports.contains(id));

@@ -175,7 +175,12 @@ impl Space {
     fn submit(&self, mut erasure: Erasure) -> Result<Vec<String>> {
         let store = &self.store;
         if self.name.is_local() {
-            store.call::<()>(&Call::ErasePrivate(erasure))?;
+            match store.call(&Call::ErasePrivate(erasure)) {
+                // A process of an older version has the store open. The fallback is here because a
+                // compaction first expires the trash, which takes several calls.
+                Err(error) if error.is_unsupported() => store.maintenance().compact()?,
+                result => result?,
+            }
             return Ok(Vec::new());
         }
 

@@ -46,7 +46,6 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
         Call::Generation(_) => Reply::Number(0),
         // Such a lock holder has no data that needs a later dump format.
         Call::Format => Reply::Number(1),
-        Call::ErasePrivate(_) => Reply::Unit(holder.call(&Call::Compact)?),
         _ => return Err(rejection),
     })
 }
@@ -150,8 +149,6 @@ mod tests {
         check::<u32>(&holder, &Call::Generation(space()));
         check::<u32>(&holder, &Call::Format);
 
-        let erase = Call::ErasePrivate(Erasure::new(Vec::new()).unwrap());
-        assert_eq!(check::<()>(&holder, &erase), [encode(&Call::Compact)]);
         for search in searches(&[Filter::range("a", 1..)]) {
             assert_eq!(check::<Vec<SearchHit>>(&holder, &search).len(), 1);
         }

@@ -11,8 +11,8 @@
 //!
 //! # The rules
 //!
-//! [`judge`] gives the [`Verdict`] on a **candidate**: a stored pattern, or an engine's report.
-//! Readers of beliefs, feeds, the trash and removals all ask it, and decide nothing themselves.
+//! [`verdict::judge`] gives the [`Verdict`] on a **candidate**: a stored pattern, or an engine's
+//! report. Readers of beliefs, feeds, the trash and removals all ask it.
 //!
 //! Which tombstones apply:
 //!
@@ -70,9 +70,9 @@ mod verdict;
 pub use self::content::{expire, keep_content, real_embedding, real_label, without_text};
 pub use self::coverage::{Overrides, Related, Suspect};
 pub use self::evidence::Admission;
-pub use self::index::{Entry, TombstoneIndex};
+pub use self::index::TombstoneIndex;
 pub use self::marker::{BY_MEANING, THRESHOLD_SETTING, space_of};
 pub use self::record::Tombstone;
 pub use self::threshold::Threshold;
 pub use self::updates::{restore, retracted, updates_for};
-pub use self::verdict::{Candidate, Cover, Judgement, Verdict, judge};
+pub use self::verdict::{Candidate, Verdict};

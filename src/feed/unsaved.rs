@@ -144,4 +144,18 @@ mod tests {
             assert_eq!(roots(), before);
         }
     }
+
+    #[test]
+    fn a_manual_write_under_another_id_overrules_the_tombstone() {
+        let rain = Observation::new("rain").episodes(["1"]).vector(&[1.0, 0.0]);
+        let space = Store::in_memory().unwrap().space("s").unwrap();
+        let feed = space.feed("engine").unwrap().by_meaning().unwrap();
+        assert_eq!(feed.report([rain.clone()]).unwrap().changed, 1);
+        space.remove("rain").unwrap();
+        assert_eq!(feed.unsuppressed(vec![rain.clone()]).unwrap(), []);
+
+        let drizzle = Observation::new("drizzle").vector(&[0.9, 0.4]);
+        space.observe(drizzle).unwrap();
+        assert_eq!(feed.unsuppressed(vec![rain.clone()]).unwrap(), [rain]);
+    }
 }

@@ -12,29 +12,33 @@
 
 mod folder;
 mod key;
+mod outcome;
 mod sealed;
 mod shared;
+mod space;
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, Read};
+use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle, sleep};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
-use self::folder::{FileInfo, Folder, Listing, Name, Scan, SharedFile};
+use self::folder::{Folder, Listing, Name, Scan, SharedFile};
 use self::key::KeyFile;
 pub use self::key::adopt_key;
-use crate::model::{Digest, SpaceName, Versions};
+pub use self::outcome::Exchanged;
+use self::space::SharedSpace;
+use crate::model::codec::{digest, encode};
+use crate::model::{Digest, SpaceName};
 use crate::process::Call;
 use crate::replica::erasure::{self, Erasure, Progress};
-use crate::replica::exchange::{Erasures, ExchangeIo, Header, Kind, exchange};
-use crate::replica::{self, BatchOutcome, VersionRow};
+use crate::replica::exchange::Erasures;
 use crate::store::{self, Space, Store};
-use crate::writer::{Error, ErrorKind, Result};
+use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
 /// How often the background thread polls the directory and the store for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -49,34 +53,28 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The maximum number of spaces to exchange, equal to the limit for network replication.
 const SPACES_MAX: usize = 1024;
-/// The maximum size of one batch of events in a file, in bytes.
-const BATCH_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
-const CANNOT_APPLY: &str =
-    "some files cannot be applied; another node will replace them at its next exchange";
-const NOT_ARRIVED: &str = "some files depend on earlier files that have not arrived yet";
+/// An empty file in the store's directory, whose modification time is [`last_exchange`].
+const LAST_EXCHANGE: &str = "last-exchange";
 
-/// The outcome of one exchange.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-#[non_exhaustive]
-pub struct Exchanged {
-    /// The number of new changes applied to the store.
-    pub received: u64,
-    /// The number of new changes written to the shared folder.
-    pub written: u64,
-    /// The number of this cluster's files in the shared folder after the exchange.
-    pub files: usize,
-    /// The total size of those files, in bytes.
-    pub bytes: u64,
-    /// Human-readable descriptions of non-fatal problems.
-    pub problems: Vec<String>,
+/// Returns when the store in `directory` last completed an exchange with a folder that is not
+/// [atomic](Exchanger::set_atomic).
+pub fn last_exchange(directory: &Path) -> Option<SystemTime> {
+    fs::metadata(directory.join(LAST_EXCHANGE))
+        .ok()?
+        .modified()
+        .ok()
 }
+
+/// Decides whether a space is exchanged: see [`Exchanger::set_filter`].
+pub type SpaceFilter = Box<dyn Fn(&SpaceName) -> bool + Send + Sync + UnwindSafe + RefUnwindSafe>;
 
 /// Syncs a store with a shared folder.
 pub struct Exchanger {
     store: Store,
     folder: Folder,
     space: Option<String>,
+    filter: Option<SpaceFilter>,
     /// Whether the store is a shared one, which has a subdirectory of its own.
     is_shared: bool,
     /// When an exchange was last allowed to replace the files of other nodes.
@@ -111,9 +109,48 @@ impl Exchanger {
             store: store.clone(),
             folder: Folder::new(path, key_file),
             space,
+            filter: None,
             is_shared: shared_key.is_some(),
             last_replacement: None,
         })
+    }
+
+    /// Limits the exchange to the spaces that `filter` accepts, or lifts that limit. The
+    /// [settings](crate::Cluster::settings) are exchanged regardless.
+    pub fn set_filter(&mut self, filter: Option<SpaceFilter>) {
+        self.filter = filter;
+    }
+
+    /// Declares that the folder is a private checkout, whose changes the caller publishes
+    /// atomically, and only if no other node has published since the checkout.
+    ///
+    /// No file is then ever in transit, so the exchange waits for nothing. It deletes superseded
+    /// files at once, whoever wrote them, and likewise the files that may hold erased data.
+    pub fn set_atomic(&mut self) {
+        self.folder.is_atomic = true;
+    }
+
+    /// Returns a digest of all that this store contributes to an exchange. While it is unchanged,
+    /// the store has nothing new to write. Does not access the folder.
+    pub fn store_digest(&mut self) -> Result<Digest> {
+        self.folder.reload_key()?;
+
+        let mut roots = Vec::new();
+        for (name, space) in self.spaces()? {
+            // Omit a space that is being dropped, so that cancelling the drop changes the digest.
+            let root = self.store.check_not_dropping(&space.name);
+            let root = root.and_then(|()| space.replication().root());
+            roots.extend(unless_dropping(root)?.map(|root| (name, root)));
+        }
+
+        let erasures = match self
+            .store
+            .call::<(Digest, usize)>(&Call::View(erasure::space()))
+        {
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            result => Some(result?.0),
+        };
+        Ok(digest(&encode(&(self.folder.key_id(), roots, erasures))))
     }
 
     /// Runs exchanges on a background thread until the returned handle is dropped. Each new problem
@@ -129,12 +166,7 @@ impl Exchanger {
             while !is_stopping {
                 // Dropping the handle triggers a final exchange, which flushes recent writes.
                 is_stopping = woken.recv_timeout(delay) != Err(RecvTimeoutError::Timeout);
-                let state = self.prepare().and_then(|is_rotated| {
-                    if is_rotated {
-                        last_success = None;
-                    }
-                    self.state()
-                });
+                let state = self.state();
                 let is_unchanged = |(old, at): &(State, Instant)| {
                     state.as_ref().is_ok_and(|new| new == old) && at.elapsed() < IDLE_INTERVAL
                 };
@@ -191,6 +223,12 @@ impl Exchanger {
         }
 
         let (mut outcome, progress) = self.run_once(may_replace_others)?;
+        if let Some(directory) = self.store.access().folder()
+            && !self.folder.is_atomic
+        {
+            // The time is only for display, and the store may be read-only.
+            let _ = fs::write(directory.join(LAST_EXCHANGE), "");
+        }
         if progress.iter().all(|request| request.is_complete) {
             return Ok(outcome);
         }
@@ -204,6 +242,7 @@ impl Exchanger {
             outcome.written += second.written;
             outcome.files = second.files;
             outcome.bytes = second.bytes;
+            outcome.has_purged |= second.has_purged;
         }
         Ok(outcome)
     }
@@ -221,14 +260,17 @@ impl Exchanger {
                 and never exchange keys: a store's key opens all of its owner's memories. If only \
                 your own machines use the folder, pass the cluster.key of one of them with \
                 --cluster-key. To start a new cluster, use an empty directory";
-            return Err(self.with_path(Error::new(ErrorKind::Invalid, message)));
+            let error = Error::new(ErrorKind::Invalid, message).with_reason(ErrorReason::OtherKey);
+            return Err(self.with_path(error));
         }
 
         let mut outcome = Exchanged::default();
         if let Some(key) = self.store.cluster().shared_key()? {
-            outcome
-                .problems
-                .extend(shared::compare_keys(&self.folder.path, &key));
+            let warning = shared::compare_keys(&self.folder.path, &key);
+            outcome.has_outdated_key = warning.is_some();
+            outcome.problems.extend(warning);
+        } else if self.folder.is_atomic {
+            outcome.has_outdated_key = self.folder.mark_former_keys(&scan)?;
         }
         if let Some(cloned_at) = self.detect_clone(&scan)? {
             self.store.maintenance().separate_from(Some(cloned_at))?;
@@ -250,6 +292,13 @@ impl Exchanger {
         let mut failure = None;
         for (name, space) in spaces {
             let erasures = Erasures::new(&space.name, &requests, &progress);
+            // A node that is behind with an erasure would replace files that are already clean.
+            let may_replace_others = if self.folder.is_atomic {
+                let mut pending = progress.iter().filter(|request| !request.is_complete);
+                !pending.any(|pending| erasures.requests.iter().any(|own| own.id == pending.id))
+            } else {
+                may_replace_others
+            };
             let result = self.store.generation(&space.name).and_then(|generation| {
                 let shared_space = SharedSpace {
                     store: &self.store,
@@ -271,7 +320,9 @@ impl Exchanger {
         }
 
         if failure.is_none() {
-            self.folder.delete_former(&scan, self.space.is_none());
+            let all_spaces = self.space.is_none() && self.filter.is_none();
+            let has_erased = progress.iter().any(|request| request.is_complete);
+            outcome.has_purged |= self.folder.delete_former(&scan, all_spaces, has_erased);
         }
 
         if let Some(first) = scan.damaged.first() {
@@ -287,9 +338,8 @@ impl Exchanger {
         failure.map_or(Ok((outcome, progress)), |error| Err(self.with_path(error)))
     }
 
-    /// Creates the subdirectory of a shared store, and reloads the key. Returns whether the key has
-    /// been rotated.
-    fn prepare(&mut self) -> Result<bool> {
+    /// Creates the subdirectory of a shared store, and reloads the key.
+    fn prepare(&mut self) -> Result<()> {
         // The shared folder itself is never created, because it may be a drive that is not mounted.
         if self.is_shared
             && let Err(error) = fs::create_dir(&self.folder.path)
@@ -401,7 +451,8 @@ impl Exchanger {
         if self.space.is_none()
             && let Some(settings) = self.store.cluster().existing_settings()?
         {
-            // Headers name a hidden space as the tombstones of another one, which readers create.
+            // Headers name a hidden space as the tombstones of another one, which earlier versions
+            // create when they read the file.
             let owner = spaces.first().map(|(name, _)| name.space.clone());
             let name = Name {
                 space: owner.map_or_else(|| SpaceName::new("default"), Ok)?,
@@ -416,17 +467,23 @@ impl Exchanger {
     fn spaces_including_remote(&self, scan: &Scan, problems: &mut Vec<String>) -> Result<Spaces> {
         let mut spaces = self.spaces()?;
         for name in scan.files.iter().map(|shared| &shared.file.space) {
-            if !self.is_selected(&name.space) || spaces.iter().any(|(known, _)| known == name) {
+            let is_selected = self.is_selected(&name.space);
+            let is_settings = self.space.is_none() && name.removed == Some(SpaceName::settings());
+            if !(is_selected || is_settings) || spaces.iter().any(|(known, _)| known == name) {
                 continue;
             }
             if spaces.len() >= 2 * SPACES_MAX {
                 problems.push(format!("too many spaces: only {SPACES_MAX} are exchanged"));
                 break;
             }
-            let space = self.store.space(&name.space).and_then(|space| {
-                let removed = name.removed.as_ref();
-                removed.map_or(Ok(space), |name| self.store.space(name))
-            });
+            let space = match &name.removed {
+                Some(settings) if is_settings => self.store.space(settings),
+                Some(removed) => self
+                    .store
+                    .space(&name.space)
+                    .and_then(|_| self.store.space(removed)),
+                None => self.store.space(&name.space),
+            };
             if let Some(space) = unless_dropping(space)? {
                 spaces.push((name.clone(), space));
             }
@@ -436,26 +493,13 @@ impl Exchanger {
 
     fn is_selected(&self, space: &SpaceName) -> bool {
         self.space.as_ref().is_none_or(|only| *space == **only)
+            && self.filter.as_ref().is_none_or(|filter| filter(space))
     }
 
-    fn state(&self) -> Result<State> {
+    fn state(&mut self) -> Result<State> {
+        self.prepare()?;
         let listing = self.folder.list().map_err(|error| self.with_path(error))?;
-        let mut roots = Vec::new();
-        for (name, space) in self.spaces()? {
-            // Omit a space that is being dropped, so that cancelling the drop changes the state.
-            let root = self.store.check_not_dropping(&space.name);
-            let root = root.and_then(|()| space.replication().root());
-            roots.extend(unless_dropping(root)?.map(|root| (name, root)));
-        }
-
-        let erasures = match self
-            .store
-            .call::<(Digest, usize)>(&Call::View(erasure::space()))
-        {
-            Err(error) if error.kind() == ErrorKind::NotFound => None,
-            result => Some(result?.0),
-        };
-        Ok((listing, roots, erasures))
+        Ok((listing, self.store_digest()?))
     }
 
     /// Adds the shared folder's path to an error.
@@ -477,9 +521,9 @@ fn unless_dropping<T>(result: Result<T>) -> Result<Option<T>> {
 /// Open spaces, paired with the names that file headers use for them.
 type Spaces = Vec<(Name, Space)>;
 
-/// The directory listing, and the Merkle roots of the spaces and of the erasure requests. While
-/// these are unchanged, there is nothing to exchange.
-type State = (Listing, Vec<(Name, Digest)>, Option<Digest>);
+/// The directory listing and the [`Exchanger::store_digest`]. While these are unchanged, there is
+/// nothing to exchange.
+type State = (Listing, Digest);
 
 /// A handle to the thread started by [`Exchanger::start`]. Dropping it runs a final exchange and
 /// waits up to 5 seconds for it to finish.
@@ -498,149 +542,5 @@ impl Drop for Background {
             sleep(Duration::from_millis(5));
         }
         self.stopped.store(true, Ordering::Relaxed);
-    }
-}
-
-/// Gives the exchange protocol access to one space and its files in the shared folder.
-struct SharedSpace<'a> {
-    store: &'a Store,
-    folder: &'a Folder,
-    space: Space,
-    /// The generation of the space when the exchange began.
-    generation: u32,
-    name: Name,
-    may_replace_others: bool,
-    problems: Vec<String>,
-}
-
-impl ExchangeIo for SharedSpace<'_> {
-    type File = FileInfo;
-    type Error = Error;
-
-    fn node(&self) -> &str {
-        &self.folder.node
-    }
-
-    fn compare(&mut self, theirs: Vec<VersionRow>) -> Result<Vec<VersionRow>> {
-        self.space.compare(&theirs)
-    }
-
-    fn apply_file(&mut self, file: &SharedFile) -> Result<Option<BatchOutcome>> {
-        use ErrorKind::{Damaged, Format, Invalid, NotFound};
-        match self.apply(file) {
-            Err(error) if matches!(error.kind(), NotFound | Invalid | Damaged | Format) => {
-                self.problems.push(error.to_string());
-                Ok(None)
-            }
-            outcome => outcome.map(Some),
-        }
-    }
-
-    fn write(&mut self, header: Header, since: &Versions) -> Result<Option<SharedFile>> {
-        let kind = header.kind.clone();
-        let until = store::Versions(header.until.versions());
-
-        self.folder
-            .write(&self.name, header, |mut output| match kind {
-                Kind::Request(_) => Ok(true),
-                Kind::Snapshot => {
-                    self.space.dump(&mut output)?;
-                    // The snapshot of a new, empty replica must not supersede the files of the
-                    // dropped one, whose events the header lists.
-                    if self.store.generation(&self.space.name)? != self.generation {
-                        return Err(replica::Error::Replaced.into());
-                    }
-                    Ok(true)
-                }
-                Kind::Changes => {
-                    let mut reached = store::Versions(since.clone());
-                    while until.missing_in(&reached) > 0 {
-                        let events = match self.space.replication().events_since(&reached) {
-                            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
-                            events => events?,
-                        };
-                        if events.is_empty() {
-                            return Ok(false);
-                        }
-                        let length = u32::try_from(events.len()).map_err(io::Error::other)?;
-                        output.write_all(&length.to_le_bytes())?;
-                        output.write_all(&events)?;
-                        reached.add(&events)?;
-                    }
-                    output.write_all(&[0; 4])?;
-                    Ok(true)
-                }
-            })
-    }
-
-    fn delete(&mut self, file: &SharedFile) {
-        self.folder.delete(file);
-    }
-
-    fn may_replace_others(&self) -> bool {
-        self.may_replace_others
-    }
-}
-
-impl SharedSpace<'_> {
-    /// Exchanges this space and adds the results to `outcome`.
-    fn run(mut self, scan: &Scan, erasures: &Erasures, outcome: &mut Exchanged) -> Result<()> {
-        let folder = self.folder;
-        let mut files: Vec<_> = scan
-            .files
-            .iter()
-            .filter(|shared| shared.file.space == self.name)
-            .cloned()
-            .collect();
-
-        let stats = exchange(&mut self, &mut files, erasures)?;
-
-        outcome.received += stats.received;
-        outcome.written += stats.written;
-        outcome.files += files.len();
-        outcome.bytes += files.iter().map(|file| file.size).sum::<u64>();
-
-        if stats.failed > 0 {
-            self.problems.push(CANNOT_APPLY.into());
-        }
-        if stats.waiting > 0 {
-            self.problems.push(NOT_ARRIVED.into());
-        }
-        for problem in self.problems {
-            outcome
-                .problems
-                .push(format!("{}: {problem}", folder.path.display()));
-        }
-        Ok(())
-    }
-
-    /// Applies a file's body: either a snapshot, or length-prefixed batches of events terminated by
-    /// a zero length.
-    fn apply(&self, file: &SharedFile) -> Result<BatchOutcome> {
-        let mut content = self.folder.open(file)?;
-        if file.header.kind == Kind::Snapshot {
-            let loaded = self.store.load(&mut content, Some(self.space.name()));
-            return loaded.map(|_| BatchOutcome::All);
-        }
-
-        let mut outcome = BatchOutcome::All;
-        loop {
-            let mut length = [0; 4];
-            content.read_exact(&mut length)?;
-            let length = u64::from(u32::from_le_bytes(length));
-            if length == 0 {
-                return Ok(outcome);
-            }
-
-            let mut events = Vec::new();
-            content
-                .by_ref()
-                .take(length.min(BATCH_BYTES_MAX))
-                .read_to_end(&mut events)?;
-            if events.len() as u64 != length {
-                return Err(io::Error::from(io::ErrorKind::InvalidData).into());
-            }
-            outcome = outcome.max(self.space.apply_available(&events)?);
-        }
     }
 }

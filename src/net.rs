@@ -19,10 +19,11 @@ mod persist;
 pub mod proto;
 mod request;
 mod settings;
-
+mod ticket;
 mod transport;
 
 #[cfg(feature = "internals")]
 pub use libp2p::PeerId;
 
 pub use self::api::Config;
+pub use self::proto::SavedSpaces;

@@ -210,6 +210,7 @@ pub struct Scan {
 /// whoever the rotation has excluded can write such files.
 pub struct FormerFile {
     name: OsString,
+    key_id: [u8; 8],
     is_own: bool,
     age: Duration,
 }
@@ -220,6 +221,8 @@ pub type Listing = Vec<(OsString, u64, SystemTime)>;
 /// A shared folder, as accessed by one node.
 pub struct Folder {
     pub path: PathBuf,
+    /// See [`Exchanger::set_atomic`](super::Exchanger::set_atomic).
+    pub is_atomic: bool,
     key_file: KeyFile,
     key: Key,
     /// This node's pseudonym in file names.
@@ -238,6 +241,7 @@ impl Folder {
     pub fn new(path: PathBuf, key_file: KeyFile) -> Self {
         Self {
             path,
+            is_atomic: false,
             key: Key::new(key_file.key()),
             key_file,
             node: String::new(),
@@ -248,15 +252,18 @@ impl Folder {
         }
     }
 
-    /// Switches to the new key after a rotation. Returns whether there was one.
-    pub fn reload_key(&mut self) -> Result<bool> {
-        let Some(key_file) = self.key_file.rotated()? else {
-            return Ok(false);
-        };
-        self.key = Key::new(key_file.key());
-        self.key_file = key_file;
-        self.verified.clear();
-        Ok(true)
+    /// Switches to the new key after a rotation.
+    pub fn reload_key(&mut self) -> Result<()> {
+        if let Some(key_file) = self.key_file.rotated()? {
+            self.key = Key::new(key_file.key());
+            self.key_file = key_file;
+            self.verified.clear();
+        }
+        Ok(())
+    }
+
+    pub fn key_id(&self) -> [u8; 8] {
+        self.key.naming.id
     }
 
     /// Sets the replica id and incarnations that identify this store in new files.
@@ -317,7 +324,12 @@ impl Folder {
             match file {
                 Ok(shared) => {
                     header_bytes += shared.file.header_bytes;
-                    let age = modified.elapsed().unwrap_or_default();
+                    // The protocol uses ages only to wait for files that may be in transit.
+                    let age = if self.is_atomic {
+                        Duration::MAX
+                    } else {
+                        modified.elapsed().unwrap_or_default()
+                    };
                     let file = Arc::new(Shared { age, ..shared });
                     self.verified.insert(name, file.clone());
                     scan.files.push(file);
@@ -330,7 +342,12 @@ impl Folder {
                     };
                     let age = modified.elapsed().unwrap_or_default();
                     let is_own = node_of(&name) == Some(key.pseudonym(&self.replica));
-                    scan.former.push(FormerFile { name, is_own, age });
+                    scan.former.push(FormerFile {
+                        name,
+                        key_id: id,
+                        is_own,
+                        age,
+                    });
                 }
             }
         }
@@ -471,14 +488,33 @@ impl Folder {
     /// Deletes the obsolete files under former keys. Call this only after the spaces have been
     /// published under the current key. Unless that was done for `all_spaces`, the files of other
     /// nodes stay, because they may belong to a space that this node does not have.
-    pub fn delete_former(&self, scan: &Scan, all_spaces: bool) {
+    ///
+    /// Any of the files may hold erased data, so an atomic folder keeps none if the node
+    /// `has_erased` something. Returns whether a file was obsolete.
+    pub fn delete_former(&self, scan: &Scan, all_spaces: bool, has_erased: bool) -> bool {
         let is_obsolete = |file: &&FormerFile| {
-            (all_spaces || file.is_own) && is_obsolete_after_rotation(file.is_own, file.age)
+            let is_due = is_obsolete_after_rotation(file.is_own, file.age);
+            (all_spaces || file.is_own) && (is_due || self.is_atomic && has_erased)
         };
-        for file in scan.former.iter().filter(is_obsolete) {
+        let obsolete: Vec<_> = scan.former.iter().filter(is_obsolete).collect();
+        for file in &obsolete {
             // If this fails, the next exchange tries again.
             let _ = fs::remove_file(self.path.join(&file.name));
         }
+        !obsolete.is_empty()
+    }
+
+    /// Leaves an empty file `replaced-ID` for each former key that has files, and returns whether
+    /// there is one for the current key. Markers are not authenticated, and only cause a report.
+    pub fn mark_former_keys(&self, scan: &Scan) -> io::Result<bool> {
+        let marker = |id| {
+            self.path
+                .join(format!("replaced-{:016x}", u64::from_be_bytes(id)))
+        };
+        for file in &scan.former {
+            fs::write(marker(file.key_id), "")?;
+        }
+        marker(self.key_id()).try_exists()
     }
 
     fn guard<T>(&self, inner: T) -> Guarded<T> {

@@ -262,6 +262,17 @@ impl SpaceName {
         Self(format!("{REMOVED}{digest}").into())
     }
 
+    /// Returns the name of the space behind `Cluster::settings`.
+    pub(crate) fn settings() -> Self {
+        let hash = blake3::hash(b"\0consilience 2 settings");
+        Self::hidden(Digest(
+            *hash
+                .as_bytes()
+                .first_chunk()
+                .expect("a hash is longer than a digest"),
+        ))
+    }
+
     /// Returns whether the name starts with a dot, which marks local-only and internal spaces.
     pub fn is_local(&self) -> bool {
         self.0.starts_with('.')

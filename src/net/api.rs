@@ -1,19 +1,18 @@
-//! The methods of [`Cluster`] that start the network, and the parsing of a [`Ticket`].
+//! The methods of [`Cluster`] that start the network, or that work on its files.
 
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::sync::Arc;
 
 use super::error::invalid;
 use super::handle::Handle;
 use super::persist::Files;
-use super::proto;
 use super::proto::wire::NAME_MAX;
+use super::proto::{SavedSpaces, TicketKind};
 use super::settings::{Settings, parse_addresses};
 use crate::model::SpaceName;
-use crate::process::{Joined, NETWORK_KEY, NetworkCall, SharedKey, StartNetwork};
+use crate::process::{Joined, NETWORK_KEY, NetworkCall, StartNetwork};
 use crate::store::{Cluster, Ticket};
-use crate::writer::{Error, ErrorReason, Result};
+use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
 /// The network settings of a node. By default, it listens on all interfaces, replicates all spaces,
 /// and does not use mDNS.
@@ -39,7 +38,8 @@ pub struct Config {
     pub cluster_key: Option<PathBuf>,
     /// Whether to discover peers on the local network with mDNS.
     pub mdns: bool,
-    /// The spaces to replicate. `None` replicates all spaces of the cluster.
+    /// The spaces to replicate. `None` replicates the spaces from [`Cluster::choose_spaces`], which
+    /// are all spaces of the cluster by default.
     /// [`Cluster::add_space`], [`Cluster::pause_space`] and [`Cluster::drop_space`] override this,
     /// also after a restart.
     pub spaces: Option<Vec<String>>,
@@ -48,54 +48,12 @@ pub struct Config {
     pub no_gossip: bool,
 }
 
-impl FromStr for Ticket {
-    type Err = Error;
-
-    /// Fails with [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) unless `text` is a complete
-    /// ticket.
-    fn from_str(text: &str) -> Result<Self> {
-        if proto::SharedTicket::has_prefix(text) {
-            return Ok(Self(text.parse::<proto::SharedTicket>()?.to_string()));
-        }
-        Ok(Self(text.parse::<proto::Ticket>()?.to_string()))
-    }
-}
-
-impl Ticket {
-    /// Returns the key in a ticket of a shared store, or `None` for an ordinary ticket.
-    pub fn shared_key(&self) -> Option<SharedKey> {
-        Some(self.0.parse::<proto::SharedTicket>().ok()?.key)
-    }
-
-    /// Returns the ticket of a shared store without its key rotations. That is shorter, and still
-    /// enough for a member to find the node. Returns an ordinary ticket unchanged.
-    #[must_use]
-    pub fn without_rotations(&self) -> Self {
-        let Ok(mut ticket) = self.0.parse::<proto::SharedTicket>() else {
-            return self.clone();
-        };
-        ticket.key = ticket.key.original();
-        Self(ticket.to_string())
-    }
-
-    /// Returns the peer id of the node that created the ticket.
-    pub fn issuer(&self) -> Option<String> {
-        let ordinary = self.0.parse().map(|ticket: proto::Ticket| ticket.peer);
-        let peer = ordinary.or_else(|_| {
-            self.0
-                .parse()
-                .map(|ticket: proto::SharedTicket| ticket.peer)
-        });
-        peer.ok().map(|peer| peer.to_string())
-    }
-}
-
 impl Cluster<'_> {
     /// Connects to the cluster, and syncs in the background until the store is closed. Call this
     /// after each start. A store that has not joined a cluster starts a new one. Has no effect if
     /// the store is already connected.
     ///
-    /// Fails with [`ErrorKind::Locked`](crate::ErrorKind::Locked) if another process has the store
+    /// Fails with [`ErrorKind::Locked`] if another process has the store
     /// open.
     pub fn connect(&self, config: Config) -> Result<()> {
         self.start_network(config, false)
@@ -184,7 +142,47 @@ impl Cluster<'_> {
     /// Changes nothing, and the store need not be connected. Skips files that this user may not
     /// read. [`Maintenance::verify`](crate::Maintenance::verify) checks the patterns.
     pub fn damaged_files(&self) -> Vec<(PathBuf, Error)> {
-        Files::new(self.store.access().folder().as_deref(), None).damaged()
+        self.files().damaged()
+    }
+
+    /// Saves which spaces the store replicates whenever it is connected without [`Config::spaces`].
+    /// `None` stands for all spaces. The [settings](Cluster::settings) are always included.
+    ///
+    /// The choice also applies to a running node. Only an in-memory store must be connected first.
+    /// Earlier versions ignore the choice.
+    pub fn choose_spaces(&self, spaces: Option<&[SpaceName]>) -> Result<()> {
+        let chosen = spaces.map(<[_]>::to_vec);
+        let is_on_disk = self.store.access().folder().is_some();
+        match self
+            .store
+            .network(&NetworkCall::ChooseSpaces(chosen.clone()))
+        {
+            Err(error) if error.kind() == ErrorKind::NotConnected && is_on_disk => {
+                let saved = self.saved_spaces()?;
+                self.files().save_spaces(&SavedSpaces { chosen, ..saved })
+            }
+            result => result,
+        }
+    }
+
+    /// Reads the effects of [`Cluster::choose_spaces`], [`Cluster::add_space`] and
+    /// [`Cluster::pause_space`] from the store's directory. The store need not be connected.
+    pub fn saved_spaces(&self) -> Result<SavedSpaces> {
+        self.files().read_spaces()
+    }
+
+    /// Returns whether `ticket` has the key that is in the store's directory. The store need not be
+    /// connected.
+    pub fn has_key_of(&self, ticket: &Ticket) -> Result<bool> {
+        match ticket.content().map(|content| content.kind) {
+            Some(TicketKind::Ordinary(ticket)) => self.files().has_cluster_key(&ticket.key),
+            Some(TicketKind::Shared(ticket)) => Ok(self.shared_key()? == Some(ticket.key)),
+            None => Ok(false),
+        }
+    }
+
+    fn files(&self) -> Files {
+        Files::new(self.store.access().folder().as_deref(), None)
     }
 
     /// Joins the cluster of a ticket, and returns when a peer is connected. If that fails, the
@@ -196,9 +194,9 @@ impl Cluster<'_> {
     /// connects with the default [`Config`], which shares all spaces, and a later `connect` has no
     /// effect.
     ///
-    /// Fails with [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) if only one of the ticket and
-    /// the store is a [shared](SharedKey) one. A shared store keeps the key rotations in the ticket
-    /// even if no peer can be reached.
+    /// Fails with [`ErrorKind::Invalid`] if only one of the ticket and
+    /// the store is a [shared](crate::SharedKey) one. A shared store keeps the key rotations in the
+    /// ticket even if no peer can be reached.
     pub fn join(&self, ticket: &Ticket) -> Result<Joined> {
         self.join_cluster(ticket, false)
     }
@@ -208,7 +206,27 @@ impl Cluster<'_> {
         self.join_cluster(ticket, true)
     }
 
+    /// Like [`Cluster::join`], or like [`Cluster::leave_and_join`] if `replace` is set, but takes
+    /// the key without connecting to the issuer. This is for nodes that sync through files, and are
+    /// never online together. Nothing confirms that the cluster still uses the key.
+    pub fn join_offline(&self, ticket: &Ticket, replace: bool) -> Result<()> {
+        let is_shared = ticket.shared_key().is_some();
+        let ticket = self.prepare_join(ticket)?;
+        if is_shared {
+            return Ok(());
+        }
+        self.store
+            .network(&NetworkCall::JoinOffline { ticket, replace })
+    }
+
     fn join_cluster(&self, ticket: &Ticket, replace: bool) -> Result<Joined> {
+        let ticket = self.prepare_join(ticket)?;
+        self.store.network(&NetworkCall::Join { ticket, replace })
+    }
+
+    /// Checks the kind of the ticket, merges a shared key, and starts the network. Returns the
+    /// ticket in the form that the network takes.
+    fn prepare_join(&self, ticket: &Ticket) -> Result<String> {
         match (ticket.shared_key(), self.shared_key()?) {
             (Some(key), Some(_)) => self.merge_shared_key(&key)?,
             (Some(key), None) => {
@@ -231,8 +249,7 @@ impl Cluster<'_> {
         if self.store.local().is_some_and(|local| !local.is_prepared()) {
             self.connect(Config::default())?;
         }
-        let ticket = ticket.to_string();
-        self.store.network(&NetworkCall::Join { ticket, replace })
+        Ok(ticket.with_remote(None).to_string())
     }
 }
 

@@ -13,7 +13,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use super::driver::{self, Resources};
 use super::error::{cannot_start, invalid};
 use super::persist::{Files, generate_cluster_key};
-use super::proto::{Command, SharedTicket};
+use super::proto::{Command, SharedTicket, Ticket};
 use super::request::{Query, Reply, Request};
 use super::settings::{Settings, parse_address, parse_addresses};
 use crate::model::SpaceName;
@@ -128,6 +128,10 @@ impl Handle {
                 };
                 self.request(Request::Command(join), CONNECT_TIMEOUT)
             }
+            NetworkCall::JoinOffline { ticket, replace } => {
+                let Ticket { key, .. } = ticket.parse()?;
+                command(Command::JoinOffline { key, replace })
+            }
             NetworkCall::Sync { address, timeout } => {
                 let sync = Request::Command(Command::SyncWith(parse_address(&address)?, timeout));
                 self.request(sync, timeout.saturating_add(CONNECT_TIMEOUT))
@@ -139,6 +143,7 @@ impl Handle {
             NetworkCall::AddSpace(space) => {
                 self.request(Request::Command(Command::AddSpace(space)), STORE_TIMEOUT)
             }
+            NetworkCall::ChooseSpaces(chosen) => command(Command::ChooseSpaces(chosen)),
             NetworkCall::PauseSpace(space) => command(Command::PauseSpace(space)),
             NetworkCall::DropSpace { space, timeout } => {
                 let drop = Request::Command(Command::DropSpace(space, timeout));

@@ -1,5 +1,5 @@
 //! The network's files in the store directory: the node's identity, the cluster key, saved
-//! peers, and the spaces that were added or paused.
+//! peers, and the spaces that were chosen, added or paused.
 //!
 //! Keys are generated on first use, and only the owner can read the files. A damaged file is
 //! reported and left in place. If the disk is full, a new key is kept in memory until it can be
@@ -16,7 +16,7 @@ use libp2p::identity::Keypair;
 use serde::de::DeserializeOwned;
 
 use super::error::{cannot_start, invalid};
-use super::proto::{ClusterKey, Saved, SpaceOverrides};
+use super::proto::{ClusterKey, Saved, SavedSpaces};
 use crate::platform::Visibility;
 use crate::process::{CLUSTER_KEY, FormerKeys, NETWORK_KEY, SharedKey, replace_file};
 use crate::writer::{Error, ErrorKind, Result, lock};
@@ -128,6 +128,12 @@ impl Files {
         self.parse_cluster_key(&text)
     }
 
+    /// Returns whether the key file holds this ordinary key. Does not create the file.
+    pub fn has_cluster_key(&self, key: &ClusterKey) -> Result<bool> {
+        let text = self.cluster_key.read()?;
+        Ok(text.is_some_and(|text| self.parse_cluster_key(&text).as_ref() == Ok(key)))
+    }
+
     fn parse_cluster_key(&self, text: &[u8]) -> Result<ClusterKey> {
         let remedy = "copy it from another node of the cluster, or delete it and join again";
         let key = blake3::Hash::from_hex(text.trim_ascii()).map(|key| ClusterKey(key.into()));
@@ -179,9 +185,9 @@ impl Files {
         )
     }
 
-    fn read_spaces(&self) -> Result<SpaceOverrides> {
+    pub fn read_spaces(&self) -> Result<SavedSpaces> {
         self.spaces.read_json(
-            "delete it, and add or pause spaces again; until then, paused spaces are replicated",
+            "delete it, and add or pause spaces again; until then, all spaces are replicated",
         )
     }
 
@@ -217,8 +223,12 @@ impl Files {
         self.peers.write(&text, IfExists::Replace)?;
 
         // Written last, so that the file is unchanged if this method fails.
-        if self.read_spaces().ok().as_ref() != Some(&saved.spaces) {
-            let text = serde_json::to_vec_pretty(&saved.spaces).map_err(cannot_start)?;
+        self.save_spaces(&saved.spaces)
+    }
+
+    pub fn save_spaces(&self, spaces: &SavedSpaces) -> Result<()> {
+        if self.read_spaces().ok().as_ref() != Some(spaces) {
+            let text = serde_json::to_vec_pretty(spaces).map_err(cannot_start)?;
             self.spaces.write(&text, IfExists::Replace)?;
         }
         Ok(())

@@ -42,12 +42,12 @@ pub use self::input::{
 };
 pub use self::membership::key::{ClusterKey, Keys};
 pub use self::membership::members::MEMBERS_MAX;
-pub use self::membership::ticket::{SharedTicket, Ticket};
+pub use self::membership::ticket::{Invitation, SharedTicket, Ticket, TicketKind};
 pub use self::node::Setup;
 pub use self::output::{Action, DialTarget, Job, Output, Response};
 #[cfg(feature = "internals")]
 pub use self::saved::SavedPeer;
-pub use self::saved::{Saved, SpaceOverrides};
+pub use self::saved::{Saved, SavedSpaces};
 pub use self::state::{State, TICK};
 pub use self::sync::progress::Comparison;
 pub use self::time::Now;

@@ -59,7 +59,8 @@ enum Backend {
 impl Access {
     /// Opens the store in this process. Fails if another process holds the lock.
     pub fn open(directory: &Path, must_exist: bool, migrate: Migrate) -> Result<Self> {
-        let opened = Backend::open(directory, must_exist, migrate);
+        let allows_takeover = false;
+        let opened = Backend::open(directory, must_exist, migrate, allows_takeover);
         if opened
             .as_ref()
             .is_err_and(|error| error.kind() == ErrorKind::Locked)
@@ -295,11 +296,18 @@ impl Caller for Access {
 }
 
 impl Backend {
-    fn open(directory: &Path, must_exist: bool, migrate: Migrate) -> Result<Self> {
+    fn open(
+        directory: &Path,
+        must_exist: bool,
+        migrate: Migrate,
+        allows_takeover: bool,
+    ) -> Result<Self> {
         migrate(directory)?;
         let store_dir = StoreDir::open(directory, must_exist)?;
         let directory = store_dir.folder().to_owned();
-        let local = Arc::new(Local::open(store_dir)?);
+        let mut local = Local::open(store_dir)?;
+        local.allows_takeover = allows_takeover;
+        let local = Arc::new(local);
 
         let control = ControlServer::start(&directory, &local);
         if let Err(error) = &control {
@@ -322,7 +330,8 @@ impl Backend {
                 // lock holder.
                 Err(_) => {}
             }
-            match Self::open(directory, must_exist, migrate) {
+            let allows_takeover = true;
+            match Self::open(directory, must_exist, migrate, allows_takeover) {
                 // The lock holder is in the middle of opening or closing the store.
                 Err(error)
                     if error.kind() == ErrorKind::Locked && start.elapsed() < TAKE_OVER_TIMEOUT =>

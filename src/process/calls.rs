@@ -108,6 +108,8 @@ pub enum Call {
     ErasureProgress,
     /// Returns a page of the texts in the log, including removed ones.
     LoggedTexts(SpaceName, Position),
+    /// Returns whether the lock holder has opened the store in shared mode.
+    AllowsTakeover,
 
     // Older forms of `SearchWhere` and `SimilarWhere`, which select everything or the patterns with
     // some metadata. Only `remote/older.rs` creates them, and `dispatch` converts them back.
@@ -201,6 +203,7 @@ pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply>
     let search = &local.search;
     Ok(match call {
         Call::Spaces => Reply::from(local.spaces()),
+        Call::AllowsTakeover => Reply::from(local.allows_takeover),
         Call::CreateSpace(name) => Reply::from(local.create_space(&name)?),
         Call::View(space) => Reply::from(writer.totals(&space)?),
         Call::Get(space, id) => Reply::from(writer.get(&space, &id)?),

@@ -41,6 +41,8 @@ pub struct Local {
     prepared_network: Mutex<Option<PreparedNetwork>>,
     /// Held while the key of a shared store is being changed.
     key_update: Mutex<()>,
+    /// Whether the store was opened in shared mode.
+    pub allows_takeover: bool,
     pub eraser: Eraser,
     pub search: Arc<Search>,
     pub writer: Writer,
@@ -107,6 +109,7 @@ impl Local {
             network: RwLock::default(),
             prepared_network: Mutex::default(),
             key_update: Mutex::default(),
+            allows_takeover: false,
             eraser: Eraser::start(writer.clone(), search.clone(), is_read_only)?,
             search,
             writer,
@@ -358,7 +361,9 @@ impl Local {
         {
             match call {
                 // The settings stay in place, so that a retry after a failure uses them too.
-                NetworkCall::Invite(_) | NetworkCall::Join { .. } => {
+                NetworkCall::Invite(_)
+                | NetworkCall::Join { .. }
+                | NetworkCall::JoinOffline { .. } => {
                     self.connect(&prepared.start)?;
                 }
                 NetworkCall::SpaceFilter => {

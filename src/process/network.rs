@@ -69,6 +69,12 @@ pub enum NetworkCall {
     },
     /// Merges a key into that of a shared store. Also works while the network is not running.
     MergeSharedKey(SharedKey),
+    ChooseSpaces(Option<Vec<SpaceName>>),
+    /// Like `Join`, without connecting to the issuer of the ticket.
+    JoinOffline {
+        ticket: String,
+        replace: bool,
+    },
 }
 
 impl NetworkCall {

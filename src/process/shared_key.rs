@@ -34,8 +34,8 @@ const PORT_COUNT: u16 = 10_000;
 /// The key of a **shared store**: one whose nodes belong to different people. Keep it secret, also
 /// in serialized form.
 ///
-/// Tickets of a shared store start with `consilience2`. An ordinary store refuses them, so that
-/// joining cannot upload private data.
+/// Tickets of a shared store start with `consilience2` or `consilience4`. An ordinary store refuses
+/// them, so that joining cannot upload private data.
 ///
 /// The key is a set of secrets, and the cluster key is a hash of all of them.
 /// [`Cluster::rotate_key`](crate::Cluster::rotate_key) adds a secret, and joining adds those of the

@@ -15,7 +15,6 @@ use self::ticket::Ticket;
 use super::handle::Store;
 use super::space::Space;
 use crate::model::SpaceName;
-use crate::model::codec::digest;
 use crate::process::{
     Admission, Decision, NetworkCall, PeerStatus, SharedKey, SpacePlacement, Synced,
 };
@@ -73,8 +72,8 @@ impl Cluster<'_> {
         self.store.network(&NetworkCall::Addresses)
     }
 
-    /// The spaces that the node is limited to by `Config::spaces` and later changes, or `None` if
-    /// it replicates every space that has not been paused or dropped.
+    /// The spaces that the node is limited to by `Config::spaces` or `choose_spaces`, and by later
+    /// changes. `None` if it replicates every space that has not been paused or dropped.
     ///
     /// Fails with [`ErrorKind::NotConnected`] if neither `connect` nor `connect_when_needed` has
     /// been called, and with [`ErrorKind::Locked`] if a process of an older version has the store
@@ -181,17 +180,17 @@ impl Cluster<'_> {
     /// Returns a hidden space for the application's own settings, and creates it if necessary. The
     /// store need not be connected.
     ///
-    /// Nodes of all versions replicate this space, unless they are limited to some spaces. It is
+    /// Nodes of all versions replicate this space, unless `Config::spaces` limits them. It is
     /// not listed by [`Store::spaces`] or [`Store::status`], and [`Store::dump`] leaves it out.
     pub fn settings(&self) -> Result<Space> {
-        self.store.space(settings_space())
+        self.store.space(SpaceName::settings())
     }
 
     /// Like [`Cluster::settings`], but returns `None` if no node has created the space yet.
     pub fn existing_settings(&self) -> Result<Option<Space>> {
         let space = Space {
             store: self.store.clone(),
-            name: settings_space(),
+            name: SpaceName::settings(),
             queued_error: Arc::default(),
         };
         // Unlike `len`, this keeps a short-lived process on the fast open path.
@@ -289,8 +288,4 @@ impl Cluster<'_> {
             }
         }
     }
-}
-
-fn settings_space() -> SpaceName {
-    SpaceName::hidden(digest(b"\0consilience 2 settings"))
 }

@@ -129,6 +129,13 @@ impl Store {
         self.0.access.is_attached()
     }
 
+    /// Returns whether the process that has the store open has opened it as
+    /// [shared](crate::OpenOptions::shared). If not, that program cannot start again once another
+    /// process has taken over. Fails if it runs an earlier version.
+    pub fn allows_takeover(&self) -> Result<bool> {
+        self.call(&Call::AllowsTakeover)
+    }
+
     /// Returns the cached views of the spaces.
     pub(super) fn views(&self) -> &Views {
         &self.0.views

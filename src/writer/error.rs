@@ -99,10 +99,12 @@ pub enum ErrorReason {
     SpaceDropping,
     /// The space was dropped from this node. Its handles work again once it is added again.
     SpaceDropped,
+    /// A shared folder holds only the files of another cluster. Nothing was changed.
+    OtherKey,
 }
 
 impl ErrorReason {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::StoreInUse,
         Self::ProcessSuspended,
         Self::ProcessTooOld,
@@ -114,6 +116,7 @@ impl ErrorReason {
         Self::PermissionDenied,
         Self::SpaceDropping,
         Self::SpaceDropped,
+        Self::OtherKey,
     ];
 
     /// Returns a name that is stable across versions, such as `disk_full`.
@@ -130,6 +133,7 @@ impl ErrorReason {
             Self::PermissionDenied => "permission_denied",
             Self::SpaceDropping => "space_dropping",
             Self::SpaceDropped => "space_dropped",
+            Self::OtherKey => "other_key",
         }
     }
 

@@ -132,6 +132,13 @@ pub enum Command {
     Join(Ticket),
     /// Joins the cluster of a ticket, and leaves the current one.
     LeaveAndJoin(Ticket),
+    /// Moves to the cluster with this key, without connecting to any of its nodes.
+    JoinOffline {
+        /// The key of that cluster.
+        key: ClusterKey,
+        /// Whether to leave a cluster in which this node has peers.
+        replace: bool,
+    },
     /// Leaves the cluster, and starts a new one with this key.
     Leave(ClusterKey),
     /// Replaces the cluster key with this one.
@@ -152,6 +159,8 @@ pub enum Command {
     WaitInSync(Duration),
     /// Lists which nodes have completed the erasure request with this id.
     ErasureStatus(String),
+    /// Replaces the saved choice of spaces.
+    ChooseSpaces(Option<Vec<SpaceName>>),
     /// Creates a space if necessary, and replicates it.
     AddSpace(SpaceName),
     /// Stops replicating a space, and keeps its data.

@@ -29,18 +29,33 @@ pub struct Saved {
     pub forgotten: Vec<(NodeKey, SystemTime)>,
     /// The run-time changes to the configured set of spaces. They have a file of their own.
     #[serde(skip)]
-    pub spaces: SpaceOverrides,
+    pub spaces: SavedSpaces,
 }
 
-/// Spaces that are replicated, or not, regardless of the configuration. The store itself records
-/// the dropped ones.
+/// The spaces that a store has been told to replicate, or not to: see
+/// [`Cluster::saved_spaces`](crate::Cluster::saved_spaces). Dropped spaces are not listed.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct SpaceOverrides {
-    /// Replicated, even if the configuration does not list them.
+#[non_exhaustive]
+pub struct SavedSpaces {
+    /// Takes the place of `Config::spaces` where that is `None`. `None` stands for all spaces.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub chosen: Option<Vec<SpaceName>>,
+    /// Replicated, even if they are neither chosen nor configured.
     pub added: BTreeSet<SpaceName>,
     /// Kept in the store, but not replicated.
     pub paused: BTreeSet<SpaceName>,
+}
+
+impl SavedSpaces {
+    /// Returns whether a node without `Config::spaces` selects `space`.
+    pub fn includes(&self, space: &SpaceName) -> bool {
+        let is_chosen = self
+            .chosen
+            .as_ref()
+            .is_none_or(|chosen| chosen.contains(space));
+        (is_chosen || self.added.contains(space)) && !self.paused.contains(space)
+    }
 }
 
 /// The persistent state of one peer.

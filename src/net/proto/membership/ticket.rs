@@ -22,6 +22,10 @@ use crate::writer::{Error, Result};
 const PREFIX: &str = "consilience1";
 /// The prefix of a [`SharedTicket`]. Versions that do not know it refuse the ticket.
 const SHARED_PREFIX: &str = "consilience2";
+/// The prefix of an ordinary ticket that also names a remote.
+const REMOTE_PREFIX: &str = "consilience3";
+/// The prefix of a [`SharedTicket`] that also names a remote.
+const SHARED_REMOTE_PREFIX: &str = "consilience4";
 /// In bytes. A 32-bit checksum misses one typo in 4 billion.
 const CHECKSUM_LENGTH: usize = 4;
 const DAMAGED: &str = "the ticket is damaged or incomplete; copy the whole text again";
@@ -40,12 +44,24 @@ pub struct Ticket {
 /// The cluster key, the issuer's peer id, and its addresses.
 type Encoded = (ByteArray<32>, ByteBuf, Vec<Multiaddr>);
 
+impl Ticket {
+    fn to_fields(&self) -> Encoded {
+        let peer = ByteBuf::from(self.peer.to_bytes());
+        (self.key.0.into(), peer, self.addresses.clone())
+    }
+
+    fn from_fields((key, peer, addresses): Encoded) -> Result<Self> {
+        Ok(Self {
+            key: ClusterKey(key.into_array()),
+            peer: PeerId::from_bytes(&peer).map_err(|_| invalid(DAMAGED))?,
+            addresses,
+        })
+    }
+}
+
 impl fmt::Display for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let key = ByteArray::new(self.key.0);
-        let peer = ByteBuf::from(self.peer.to_bytes());
-        let payload = encode::<Encoded>(&(key, peer, self.addresses.clone()));
-        write!(f, "{PREFIX}{payload}")
+        write!(f, "{PREFIX}{}", encode(&self.to_fields()))
     }
 }
 
@@ -54,12 +70,7 @@ impl FromStr for Ticket {
 
     /// Parses a ticket, ignoring case and whitespace.
     fn from_str(text: &str) -> Result<Self> {
-        let (key, peer, addresses): Encoded = decode(text, PREFIX)?;
-        Ok(Self {
-            key: ClusterKey(key.into_array()),
-            peer: PeerId::from_bytes(&peer).map_err(|_| invalid(DAMAGED))?,
-            addresses,
-        })
+        Self::from_fields(decode(text, PREFIX)?)
     }
 }
 
@@ -79,35 +90,20 @@ pub struct SharedTicket {
 type EncodedShared = (String, Vec<(ByteArray<16>, String)>, Encoded);
 
 impl SharedTicket {
-    /// Returns whether `text` starts like the ticket of a shared store.
-    pub fn has_prefix(text: &str) -> bool {
-        normalize(text).starts_with(SHARED_PREFIX)
-    }
-}
-
-impl fmt::Display for SharedTicket {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    fn to_fields(&self) -> EncodedShared {
         let (secret, rotations) = self.key.secrets();
         let rotations = rotations
             .iter()
             .map(|(secret, label)| (secret.to_le_bytes().into(), label.clone()));
         let peer = ByteBuf::from(self.peer.to_bytes());
-        let payload = encode::<EncodedShared>(&(
+        (
             self.key.name().into(),
             rotations.collect(),
             (secret.into(), peer, self.addresses.clone()),
-        ));
-        write!(f, "{SHARED_PREFIX}{payload}")
+        )
     }
-}
 
-impl FromStr for SharedTicket {
-    type Err = Error;
-
-    /// Parses a ticket, ignoring case and whitespace.
-    fn from_str(text: &str) -> Result<Self> {
-        let (name, rotations, (secret, peer, addresses)): EncodedShared =
-            decode(text, SHARED_PREFIX)?;
+    fn from_fields((name, rotations, (secret, peer, addresses)): EncodedShared) -> Result<Self> {
         let rotations = rotations
             .into_iter()
             .map(|(secret, label)| (u128::from_le_bytes(*secret), label));
@@ -116,6 +112,79 @@ impl FromStr for SharedTicket {
             peer: PeerId::from_bytes(&peer).map_err(|_| invalid(DAMAGED))?,
             addresses,
         })
+    }
+}
+
+impl fmt::Display for SharedTicket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{SHARED_PREFIX}{}", encode(&self.to_fields()))
+    }
+}
+
+impl FromStr for SharedTicket {
+    type Err = Error;
+
+    /// Parses a ticket, ignoring case and whitespace.
+    fn from_str(text: &str) -> Result<Self> {
+        Self::from_fields(decode(text, SHARED_PREFIX)?)
+    }
+}
+
+/// The content of a ticket with any prefix.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Invitation {
+    /// The key and the issuer.
+    pub kind: TicketKind,
+    /// Where the cluster keeps its files. Only the application interprets this.
+    pub remote: Option<String>,
+}
+
+/// What a ticket invites to.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TicketKind {
+    /// A cluster with an ordinary key.
+    Ordinary(Ticket),
+    /// A shared store.
+    Shared(SharedTicket),
+}
+
+impl fmt::Display for Invitation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.kind, &self.remote) {
+            (TicketKind::Ordinary(ticket), None) => ticket.fmt(f),
+            (TicketKind::Shared(ticket), None) => ticket.fmt(f),
+            (TicketKind::Ordinary(ticket), Some(remote)) => {
+                let payload = encode(&(ticket.to_fields(), remote));
+                write!(f, "{REMOTE_PREFIX}{payload}")
+            }
+            (TicketKind::Shared(ticket), Some(remote)) => {
+                let payload = encode(&(ticket.to_fields(), remote));
+                write!(f, "{SHARED_REMOTE_PREFIX}{payload}")
+            }
+        }
+    }
+}
+
+impl FromStr for Invitation {
+    type Err = Error;
+
+    /// Parses a ticket, ignoring case and whitespace.
+    fn from_str(text: &str) -> Result<Self> {
+        let (kind, remote) = match normalize(text).get(..PREFIX.len()) {
+            Some(SHARED_PREFIX) => (TicketKind::Shared(text.parse()?), None),
+            Some(REMOTE_PREFIX) => {
+                let (fields, remote) = decode(text, REMOTE_PREFIX)?;
+                let ticket = Ticket::from_fields(fields)?;
+                (TicketKind::Ordinary(ticket), Some(remote))
+            }
+            Some(SHARED_REMOTE_PREFIX) => {
+                let (fields, remote) = decode(text, SHARED_REMOTE_PREFIX)?;
+                let ticket = SharedTicket::from_fields(fields)?;
+                (TicketKind::Shared(ticket), Some(remote))
+            }
+            _ => (TicketKind::Ordinary(text.parse()?), None),
+        };
+        Ok(Self { kind, remote })
     }
 }
 
@@ -131,8 +200,8 @@ fn decode<T: Serialize + DeserializeOwned>(text: &str, prefix: &str) -> Result<T
     let text = normalize(text);
     let payload = text.strip_prefix(prefix).ok_or_else(|| {
         invalid(format!(
-            "this is not a ticket; copy the whole text that starts with {PREFIX:?} or \
-             {SHARED_PREFIX:?}"
+            "this is not a ticket; copy the whole text that starts with one of {PREFIX:?} to \
+             {SHARED_REMOTE_PREFIX:?}"
         ))
     })?;
 

@@ -4,15 +4,18 @@ use std::collections::BTreeSet;
 
 use crate::model::SpaceName;
 use crate::model::codec::encode;
-use crate::net::proto::saved::SpaceOverrides;
+use crate::net::proto::saved::SavedSpaces;
 use crate::net::proto::wire::{SET_KEYS_MAX, SpaceSet, hash64, space_key};
 use crate::tombstone;
 
 /// The configured and the added spaces, minus the paused and the dropped ones.
+///
+/// Without configured spaces, the store's saved choice applies. Unlike a configuration, that choice
+/// always includes the settings space.
 pub struct Selection {
-    /// `None` for all spaces.
+    /// `None` for the saved choice.
     configured: Option<Vec<SpaceName>>,
-    overrides: SpaceOverrides,
+    overrides: SavedSpaces,
     dropped: BTreeSet<SpaceName>,
     /// The selected spaces or, if all spaces are configured, the excluded ones.
     listed: Vec<SpaceName>,
@@ -21,7 +24,7 @@ pub struct Selection {
 }
 
 impl Selection {
-    pub fn new(configured: Option<Vec<SpaceName>>, overrides: SpaceOverrides) -> Self {
+    pub fn new(configured: Option<Vec<SpaceName>>, overrides: SavedSpaces) -> Self {
         let mut selection = Self {
             configured,
             overrides,
@@ -38,25 +41,25 @@ impl Selection {
         if space.is_local() && !space.is_of_removed() {
             return false;
         }
-        self.lookup.contains(space) == self.configured.is_some()
+        self.lookup.contains(space) == self.limit().is_some()
     }
 
     /// The selected spaces. `None` if every space is selected unless it is paused or dropped.
     pub fn filter(&self) -> Option<&[SpaceName]> {
-        self.configured.is_some().then_some(&self.listed)
+        self.limit().is_some().then_some(&self.listed)
     }
 
     /// Whether every space is selected, without exception.
     pub fn is_everything(&self) -> bool {
-        self.configured.is_none() && self.listed.is_empty()
+        self.limit().is_none() && self.listed.is_empty()
     }
 
     /// The value for [`NodeInfo::spaces`](crate::net::proto::wire::NodeInfo::spaces).
     pub fn group(&self) -> u64 {
-        let listed: BTreeSet<_> = self.listed.iter().collect();
+        let listed: BTreeSet<_> = self.listed.iter().cloned().chain(self.settings()).collect();
         if self.is_everything() {
             0
-        } else if self.configured.is_some() {
+        } else if self.limit().is_some() {
             hash64(&encode(&listed))
         } else {
             hash64(&encode(&("except", listed)))
@@ -66,39 +69,45 @@ impl Selection {
     /// The selection in the form that is announced to other nodes.
     pub fn to_set(&self) -> SpaceSet {
         let shared = self.listed.iter().filter(|space| !space.is_local());
-        let keys = shared.take(SET_KEYS_MAX).map(space_key).collect();
-        if self.configured.is_some() {
+        let settings = self.settings();
+        let keys = settings
+            .iter()
+            .chain(shared)
+            .take(SET_KEYS_MAX)
+            .map(space_key)
+            .collect();
+        if self.limit().is_some() {
             SpaceSet::Only(keys)
         } else {
             SpaceSet::AllExcept(keys)
         }
     }
 
-    pub fn overrides(&self) -> &SpaceOverrides {
+    pub fn overrides(&self) -> &SavedSpaces {
         &self.overrides
     }
 
-    pub fn set_overrides(&mut self, overrides: SpaceOverrides) {
+    pub fn set_overrides(&mut self, overrides: SavedSpaces) {
         self.overrides = overrides;
         self.rebuild();
     }
 
     /// Returns a copy of the overrides in which `space` is added and not paused.
-    pub fn with_added(&self, space: &SpaceName) -> SpaceOverrides {
+    pub fn with_added(&self, space: &SpaceName) -> SavedSpaces {
         let mut overrides = self.without_override(space);
         overrides.added.insert(space.clone());
         overrides
     }
 
     /// Returns a copy of the overrides in which `space` is paused.
-    pub fn with_paused(&self, space: &SpaceName) -> SpaceOverrides {
+    pub fn with_paused(&self, space: &SpaceName) -> SavedSpaces {
         let mut overrides = self.without_override(space);
         overrides.paused.insert(space.clone());
         overrides
     }
 
     /// The overrides of all spaces other than `space`.
-    pub fn without_override(&self, space: &SpaceName) -> SpaceOverrides {
+    pub fn without_override(&self, space: &SpaceName) -> SavedSpaces {
         let mut overrides = self.overrides.clone();
         overrides.added.remove(space);
         overrides.paused.remove(space);
@@ -116,9 +125,20 @@ impl Selection {
         }
     }
 
+    /// The configured or else the chosen spaces. `None` for all spaces.
+    fn limit(&self) -> Option<&Vec<SpaceName>> {
+        self.configured.as_ref().or(self.overrides.chosen.as_ref())
+    }
+
+    /// The settings space, if it is selected in addition to a list of spaces.
+    fn settings(&self) -> Option<SpaceName> {
+        let is_chosen = self.configured.is_none() && self.overrides.chosen.is_some();
+        is_chosen.then(SpaceName::settings)
+    }
+
     fn rebuild(&mut self) {
         let mut excluded = &self.overrides.paused | &self.dropped;
-        self.listed = match &self.configured {
+        self.listed = match self.limit() {
             None => excluded.into_iter().collect(),
             Some(configured) => {
                 let wanted = configured.iter().chain(&self.overrides.added);
@@ -130,6 +150,7 @@ impl Selection {
 
         let tombstones = self.listed.iter().map(tombstone::space_of);
         self.lookup = tombstones.chain(self.listed.iter().cloned()).collect();
+        self.lookup.extend(self.settings());
     }
 }
 
@@ -164,7 +185,7 @@ mod tests {
             (Some(vec![name("a")]), ["a", "ab", "b", "", "a"]),
             (None, ["abc", "abc", "bc", "c", "ac"]),
         ] {
-            let mut selection = Selection::new(configured, SpaceOverrides::default());
+            let mut selection = Selection::new(configured, SavedSpaces::default());
             let mut steps = vec![selected(&selection)];
             selection.set_overrides(selection.with_added(&name("b")));
             steps.push(selected(&selection));
@@ -180,8 +201,8 @@ mod tests {
 
     #[test]
     fn a_list_and_its_complement_are_different_groups() {
-        let only = Selection::new(Some(vec![name("a")]), SpaceOverrides::default());
-        let mut except = Selection::new(None, SpaceOverrides::default());
+        let only = Selection::new(Some(vec![name("a")]), SavedSpaces::default());
+        let mut except = Selection::new(None, SavedSpaces::default());
         assert_eq!(except.group(), 0);
         except.set_dropped([name("a")].into());
         assert!(![0, only.group()].contains(&except.group()));

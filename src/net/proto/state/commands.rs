@@ -24,7 +24,7 @@ use crate::net::proto::membership::ticket::Ticket;
 use crate::net::proto::node::Node;
 use crate::net::proto::output::{Action, DialTarget, Job, Output, Response};
 use crate::net::proto::placement::directory::Directory;
-use crate::net::proto::saved::SpaceOverrides;
+use crate::net::proto::saved::SavedSpaces;
 use crate::net::proto::wire::{SPACES_MAX, ZONE_MAX, node_key};
 use crate::process::{Decision, Joined};
 use crate::writer::{Error, ErrorKind, Result};
@@ -55,17 +55,17 @@ enum Pending {
     /// Creating a space that is being added.
     CreateSpace(SpaceName),
     /// Saving a change to the replicated spaces. Holds the previous overrides for a rollback.
-    SaveOverrides(SpaceOverrides),
+    SaveOverrides(SavedSpaces),
 }
 
 /// A move to the cluster with another key.
 struct Move {
     key: ClusterKey,
-    /// The member that invited this node. `None` if the cluster is new.
+    /// The member that invited this node. `None` if the move needs no connection.
     inviter: Option<PeerId>,
     old_cluster: OldCluster,
     /// The overrides from before the move, for a rollback.
-    overrides: SpaceOverrides,
+    overrides: SavedSpaces,
 }
 
 /// How a join treats the node's current cluster.
@@ -86,14 +86,11 @@ impl Commands {
             Command::LeaveAndJoin(ticket) => {
                 self.join(call, ticket, OldCluster::Abandoned, node, cx);
             }
-            Command::Leave(key) => {
-                let new_cluster = Move {
-                    key,
-                    inviter: None,
-                    old_cluster: OldCluster::Abandoned,
-                    overrides: SpaceOverrides::default(),
-                };
-                self.begin_move(call, new_cluster, node, cx);
+            Command::Leave(key) | Command::JoinOffline { key, replace: true } => {
+                self.move_offline(call, key, OldCluster::Abandoned, node, cx);
+            }
+            Command::JoinOffline { key, .. } => {
+                self.move_offline(call, key, OldCluster::Unused, node, cx);
             }
             Command::RotateKey(key) => {
                 cx.emit(Output::SaveKey(call, key.clone()));
@@ -130,6 +127,11 @@ impl Commands {
                 node.advance_sync_and_request_pulls(cx);
             }
             Command::ErasureStatus(request) => self.read_erasure(call, request, node, cx),
+            Command::ChooseSpaces(chosen) => {
+                let mut overrides = node.spaces.selection().overrides().clone();
+                overrides.chosen = chosen;
+                self.save_overrides(call, overrides, node, cx);
+            }
             Command::AddSpace(space) => {
                 node.handoffs.cancel(&space, cx);
                 match check_may_add(&space, node) {
@@ -178,7 +180,7 @@ impl Commands {
     fn save_overrides(
         &mut self,
         call: CallId,
-        overrides: SpaceOverrides,
+        overrides: SavedSpaces,
         node: &mut Node,
         cx: &mut Context,
     ) {
@@ -364,11 +366,35 @@ impl Commands {
             key: ticket.key,
             inviter: Some(ticket.peer),
             old_cluster,
-            overrides: SpaceOverrides::default(),
+            overrides: SavedSpaces::default(),
         });
         self.pending.insert(call, Pending::DialInviter(target));
         let inviter = DialTarget::Inviter(ticket.peer, ticket.addresses);
         node.dialer.dial(inviter, Purpose::Command(call), cx);
+    }
+
+    fn move_offline(
+        &mut self,
+        call: CallId,
+        key: ClusterKey,
+        old_cluster: OldCluster,
+        node: &mut Node,
+        cx: &mut Context,
+    ) {
+        if key == *node.key() {
+            return cx.reply(call, Ok(Response::Done));
+        }
+        if let Err(error) = check_may_join(false, old_cluster, node) {
+            return cx.reply(call, Err(error));
+        }
+
+        let target = Move {
+            key,
+            inviter: None,
+            old_cluster,
+            overrides: SavedSpaces::default(),
+        };
+        self.begin_move(call, target, node, cx);
     }
 
     fn await_clone_dials(&mut self, call: CallId, remaining: usize, cx: &mut Context) {

@@ -18,7 +18,7 @@ use crate::net::proto::context::Context;
 use crate::net::proto::input::{Pulled, StoredSpaces};
 use crate::net::proto::output::{Action, Job};
 use crate::net::proto::placement::selection::Selection;
-use crate::net::proto::saved::SpaceOverrides;
+use crate::net::proto::saved::SavedSpaces;
 use crate::net::proto::wire::{
     CONTACTS_MAX, Contact, Hello, SET_KEYS_MAX, SPACES_MAX, SpaceKey, SpaceSet, space_key,
 };
@@ -73,7 +73,7 @@ impl Spaces {
     }
 
     /// Call [`Self::refresh`] afterwards.
-    pub fn set_overrides(&mut self, overrides: SpaceOverrides) {
+    pub fn set_overrides(&mut self, overrides: SavedSpaces) {
         self.selection.set_overrides(overrides);
     }
 

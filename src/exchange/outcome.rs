@@ -1,0 +1,23 @@
+//! What an exchange reports.
+
+/// The outcome of one exchange.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[non_exhaustive]
+pub struct Exchanged {
+    /// The number of new changes applied to the store.
+    pub received: u64,
+    /// The number of new changes written to the shared folder.
+    pub written: u64,
+    /// The number of this cluster's files in the shared folder after the exchange.
+    pub files: usize,
+    /// The total size of those files, in bytes.
+    pub bytes: u64,
+    /// Human-readable descriptions of non-fatal problems.
+    pub problems: Vec<String>,
+    /// Whether files were deleted that may hold erased data, or that a replaced key decrypts.
+    /// Whoever keeps earlier versions of the folder must delete them too.
+    pub has_purged: bool,
+    /// Whether another node has replaced the key, so that its changes no longer arrive. Only a
+    /// shared store or an [atomic](super::Exchanger::set_atomic) folder can tell.
+    pub has_outdated_key: bool,
+}

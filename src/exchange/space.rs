@@ -1,0 +1,169 @@
+//! Performs the I/O that the exchange protocol asks for, for one space.
+
+use std::io::{self, Read};
+
+use super::folder::{FileInfo, Folder, Name, Scan, SharedFile};
+use super::outcome::Exchanged;
+use crate::model::Versions;
+use crate::replica::exchange::{Erasures, ExchangeIo, Header, Kind, exchange};
+use crate::replica::{self, BatchOutcome, VersionRow};
+use crate::store::{self, Space, Store};
+use crate::writer::{Error, ErrorKind, Result};
+
+/// The maximum size of one batch of events in a file, in bytes.
+const BATCH_BYTES_MAX: u64 = 64 * 1024 * 1024;
+
+const CANNOT_APPLY: &str =
+    "some files cannot be applied; another node will replace them at its next exchange";
+const NOT_ARRIVED: &str = "some files depend on earlier files that have not arrived yet";
+
+/// Gives the exchange protocol access to one space and its files in the shared folder.
+pub struct SharedSpace<'a> {
+    pub store: &'a Store,
+    pub folder: &'a Folder,
+    pub space: Space,
+    /// The generation of the space when the exchange began.
+    pub generation: u32,
+    pub name: Name,
+    pub may_replace_others: bool,
+    pub problems: Vec<String>,
+}
+
+impl ExchangeIo for SharedSpace<'_> {
+    type File = FileInfo;
+    type Error = Error;
+
+    fn node(&self) -> &str {
+        &self.folder.node
+    }
+
+    fn compare(&mut self, theirs: Vec<VersionRow>) -> Result<Vec<VersionRow>> {
+        self.space.compare(&theirs)
+    }
+
+    fn apply_file(&mut self, file: &SharedFile) -> Result<Option<BatchOutcome>> {
+        use ErrorKind::{Damaged, Format, Invalid, NotFound};
+        match self.apply(file) {
+            Err(error) if matches!(error.kind(), NotFound | Invalid | Damaged | Format) => {
+                self.problems.push(error.to_string());
+                Ok(None)
+            }
+            outcome => outcome.map(Some),
+        }
+    }
+
+    fn write(&mut self, header: Header, since: &Versions) -> Result<Option<SharedFile>> {
+        let kind = header.kind.clone();
+        let until = store::Versions(header.until.versions());
+
+        self.folder
+            .write(&self.name, header, |mut output| match kind {
+                Kind::Request(_) => Ok(true),
+                Kind::Snapshot => {
+                    self.space.dump(&mut output)?;
+                    // The snapshot of a new, empty replica must not supersede the files of the
+                    // dropped one, whose events the header lists.
+                    if self.store.generation(&self.space.name)? != self.generation {
+                        return Err(replica::Error::Replaced.into());
+                    }
+                    Ok(true)
+                }
+                Kind::Changes => {
+                    let mut reached = store::Versions(since.clone());
+                    while until.missing_in(&reached) > 0 {
+                        let events = match self.space.replication().events_since(&reached) {
+                            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
+                            events => events?,
+                        };
+                        if events.is_empty() {
+                            return Ok(false);
+                        }
+                        let length = u32::try_from(events.len()).map_err(io::Error::other)?;
+                        output.write_all(&length.to_le_bytes())?;
+                        output.write_all(&events)?;
+                        reached.add(&events)?;
+                    }
+                    output.write_all(&[0; 4])?;
+                    Ok(true)
+                }
+            })
+    }
+
+    fn delete(&mut self, file: &SharedFile) {
+        self.folder.delete(file);
+    }
+
+    fn may_replace_others(&self) -> bool {
+        self.may_replace_others
+    }
+}
+
+impl SharedSpace<'_> {
+    /// Exchanges this space and adds the results to `outcome`.
+    pub fn run(mut self, scan: &Scan, erasures: &Erasures, outcome: &mut Exchanged) -> Result<()> {
+        let folder = self.folder;
+        let mut files: Vec<_> = scan
+            .files
+            .iter()
+            .filter(|shared| shared.file.space == self.name)
+            .cloned()
+            .collect();
+
+        let mut from_before_erasure = files.clone();
+        from_before_erasure.retain(|file| {
+            let has_body = !matches!(file.header.kind, Kind::Request(_));
+            has_body && file.header.erasures.completed != erasures.completed
+        });
+
+        let stats = exchange(&mut self, &mut files, erasures)?;
+
+        outcome.has_purged |= from_before_erasure.iter().any(|old| !files.contains(old));
+        outcome.received += stats.received;
+        outcome.written += stats.written;
+        outcome.files += files.len();
+        outcome.bytes += files.iter().map(|file| file.size).sum::<u64>();
+
+        if stats.failed > 0 {
+            self.problems.push(CANNOT_APPLY.into());
+        }
+        if stats.waiting > 0 {
+            self.problems.push(NOT_ARRIVED.into());
+        }
+        for problem in self.problems {
+            outcome
+                .problems
+                .push(format!("{}: {problem}", folder.path.display()));
+        }
+        Ok(())
+    }
+
+    /// Applies a file's body: either a snapshot, or length-prefixed batches of events terminated by
+    /// a zero length.
+    fn apply(&self, file: &SharedFile) -> Result<BatchOutcome> {
+        let mut content = self.folder.open(file)?;
+        if file.header.kind == Kind::Snapshot {
+            let loaded = self.store.load(&mut content, Some(self.space.name()));
+            return loaded.map(|_| BatchOutcome::All);
+        }
+
+        let mut outcome = BatchOutcome::All;
+        loop {
+            let mut length = [0; 4];
+            content.read_exact(&mut length)?;
+            let length = u64::from(u32::from_le_bytes(length));
+            if length == 0 {
+                return Ok(outcome);
+            }
+
+            let mut events = Vec::new();
+            content
+                .by_ref()
+                .take(length.min(BATCH_BYTES_MAX))
+                .read_to_end(&mut events)?;
+            if events.len() as u64 != length {
+                return Err(io::Error::from(io::ErrorKind::InvalidData).into());
+            }
+            outcome = outcome.max(self.space.apply_available(&events)?);
+        }
+    }
+}

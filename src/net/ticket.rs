@@ -1,0 +1,73 @@
+//! Parses a public [`Ticket`], and reads and changes its parts.
+
+use std::str::FromStr;
+
+use super::proto::{Invitation, TicketKind};
+use crate::process::SharedKey;
+use crate::store::Ticket;
+use crate::writer::{Error, Result};
+
+impl FromStr for Ticket {
+    type Err = Error;
+
+    /// Fails with [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) unless `text` is a complete
+    /// ticket.
+    fn from_str(text: &str) -> Result<Self> {
+        Ok(Self(text.parse::<Invitation>()?.to_string()))
+    }
+}
+
+impl Ticket {
+    /// Returns the key in a ticket of a shared store, or `None` for an ordinary ticket.
+    pub fn shared_key(&self) -> Option<SharedKey> {
+        match self.content()?.kind {
+            TicketKind::Shared(ticket) => Some(ticket.key),
+            TicketKind::Ordinary(_) => None,
+        }
+    }
+
+    /// Returns the ticket of a shared store without its key rotations. That is shorter, and still
+    /// enough for a member to find the node. Returns an ordinary ticket unchanged.
+    #[must_use]
+    pub fn without_rotations(&self) -> Self {
+        self.changed(|content| {
+            if let TicketKind::Shared(ticket) = &mut content.kind {
+                ticket.key = ticket.key.original();
+            }
+        })
+    }
+
+    /// Returns the peer id of the node that created the ticket.
+    pub fn issuer(&self) -> Option<String> {
+        Some(match self.content()?.kind {
+            TicketKind::Ordinary(ticket) => ticket.peer.to_string(),
+            TicketKind::Shared(ticket) => ticket.peer.to_string(),
+        })
+    }
+
+    /// Returns the text from [`Ticket::with_remote`]. It is not validated, and comes from whoever
+    /// made the ticket.
+    pub fn remote(&self) -> Option<String> {
+        self.content()?.remote
+    }
+
+    /// Sets or removes the name of a place through which the cluster also syncs, such as a git URL.
+    /// The library only carries the text. Earlier versions refuse a ticket that has one.
+    #[must_use]
+    pub fn with_remote(&self, remote: Option<&str>) -> Self {
+        self.changed(|content| content.remote = remote.map(Into::into))
+    }
+
+    /// Returns `None` if a process of a later version has made the ticket in an unknown format.
+    pub(super) fn content(&self) -> Option<Invitation> {
+        self.0.parse().ok()
+    }
+
+    fn changed(&self, change: impl FnOnce(&mut Invitation)) -> Self {
+        let Some(mut content) = self.content() else {
+            return self.clone();
+        };
+        change(&mut content);
+        Self(content.to_string())
+    }
+}

@@ -26,7 +26,7 @@ pub enum ErrorKind {
     Io,
     /// The store failed.
     Store(consilience::ErrorKind),
-    /// The server of a download cannot be reached, or answers with an error.
+    /// The server of a download or a remote cannot be reached, or answers with an error.
     Unreachable,
 }
 

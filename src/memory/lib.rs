@@ -34,6 +34,7 @@
 //! | read Markdown notes and the files of other memory servers | [`Import`] |
 //! | share memories with other people | [`sharing`] |
 //! | keep shared memories in sync | [`sharing::Supervisor`] |
+//! | sync through git repositories and shared folders | [`remotes`] |
 //! | serve an assistant over the Model Context Protocol | [`mcp`] |
 //! | serve the web UI | [`web`] |
 //! | add the server and the hooks to the assistants on this machine | [`setup`] |
@@ -48,6 +49,7 @@ pub mod mcp;
 mod memory;
 mod platform;
 mod recall;
+pub mod remotes;
 mod retrieval;
 #[doc(hidden)]
 pub mod router;

@@ -1,6 +1,7 @@
 //! Everything in this package that differs between operating systems.
 
 pub mod assistants;
+pub mod child;
 
 pub use system::{
     claude_desktop_directory, data_directory, host_name, program_name, settings_directory,

@@ -32,6 +32,7 @@ use self::session::Session;
 use self::workspace::Workspace;
 use crate::error::{ErrorKind, Result, require};
 use crate::graph::view::{GraphView, Kind, is_memory};
+use crate::remotes::{Overdue, Remotes};
 use crate::retrieval::search::Searcher;
 use crate::semantic::{MAX_PATTERNS, load_installed_model};
 use crate::sharing::{SharedMemories, SharedMemory};
@@ -48,6 +49,10 @@ const LEADING_PREFERENCES: usize = 10;
 /// How long shared memories get to answer. Assistants discard all output of a hook that takes 5
 /// seconds, and opening a locked store takes longer than that to fail.
 const SHARED_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the check for memories that have not synced may take. It can ask another process.
+const OVERDUE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The most warnings at the start of a session. They take space from the facts.
+const MAX_WARNINGS: usize = 3;
 
 /// The input of a hook.
 #[derive(Clone, Default)]
@@ -59,6 +64,7 @@ pub struct Hook {
     event: Option<String>,
     /// Whether the assistant has just dropped the session's context.
     is_context_lost: bool,
+    overdue: Vec<Overdue>,
 }
 
 /// The memories to show from one shared memory.
@@ -98,6 +104,7 @@ impl Hook {
                 .or(field("hookEventName"))
                 .map(Into::into),
             is_context_lost: matches!(field("source"), Some("clear" | "compact")),
+            overdue: Vec::new(),
         }
     }
 
@@ -107,6 +114,17 @@ impl Hook {
         if !self.prompt.is_empty() {
             // Without the thread, the search loads the model itself.
             let _ = thread::Builder::new().spawn(load_installed_model);
+        }
+    }
+
+    /// At the start of a session, makes the output begin with a warning about the memories that
+    /// have not synced for a day. Contacts no remote, and gives up after half a second.
+    pub fn check_sync(&mut self, remotes: Remotes) {
+        if self.prompt.is_empty() {
+            let check = Background::start(OVERDUE_TIMEOUT, move |results| {
+                drop(results.send(remotes.overdue().unwrap_or_default()));
+            });
+            self.overdue = check.finish().concat();
         }
     }
 
@@ -178,6 +196,9 @@ impl Hook {
             .zip(self.session_id.as_deref())
             .map(|(directory, id)| Session::open(directory, id, self.is_context_lost));
         let mut output = Output::new(&self.prompt);
+        for overdue in self.overdue.iter().take(MAX_WARNINGS) {
+            output.push_warning(overdue);
+        }
 
         // Returns `false` if the memory is new and does not fit.
         let mut show = |pattern: &Pattern, shared: Option<(&str, Label)>| {

@@ -20,10 +20,12 @@ mod shared_memory;
 mod supervisor;
 
 pub use self::authors::{dump_authors, restore_authors};
+pub(crate) use self::list::ReplicatedList;
 pub use self::members::{Member, Membership};
 pub(crate) use self::memories::select as select_listed;
 pub use self::memories::{Listed, Opened, SharedMemories, damaged_files};
-pub(crate) use self::names::equal as is_same_name;
 pub use self::names::{PERSONAL, check_member_name, check_name, is_personal};
+pub(crate) use self::names::{equal as is_same_name, sanitize};
+pub(crate) use self::registry::personal_directory_of;
 pub use self::shared_memory::SharedMemory;
 pub use self::supervisor::{Supervisor, SupervisorOptions};

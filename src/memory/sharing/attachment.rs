@@ -9,11 +9,11 @@ use std::collections::BTreeMap;
 
 use consilience::{SharedKey, Ticket};
 use itertools::Itertools;
-use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::names::{self, disambiguate, is_personal, login_name, sanitize};
 use crate::error::Result;
+use crate::support::time::now_after;
 
 /// The most contacts per memory. A node needs only one, and learns of the others from its peers.
 const CONTACTS_MAX: usize = 8;
@@ -60,6 +60,10 @@ struct Contact {
 impl Attachments {
     pub fn get(&self, id: &str) -> Option<&Attachment> {
         self.0.get(id)
+    }
+
+    pub fn entries(&self) -> &BTreeMap<String, Attachment> {
+        &self.0
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&String, &Attachment)> {
@@ -173,7 +177,7 @@ impl Attachments {
         let entry = self.0.get_mut(&id).filter(|entry| entry.is_attached());
         let (entry, peer) = entry.zip(ticket.issuer()).ok_or_else(not_attached)?;
 
-        let ticket = ticket.without_rotations();
+        let ticket = ticket.without_rotations().with_remote(None);
         let previous = entry.contacts.get(&peer);
         if previous.is_none_or(|contact| contact.ticket != ticket.as_str()) {
             let latest = entry.contacts.values().max();
@@ -240,13 +244,6 @@ impl Attachment {
 
 fn not_attached() -> String {
     "the memory is not attached".into()
-}
-
-/// Returns the time in Unix milliseconds, or a later one if the clock is behind `previous`.
-fn now_after(previous: i64) -> i64 {
-    Timestamp::now()
-        .as_millisecond()
-        .max(previous.saturating_add(1))
 }
 
 #[cfg(test)]

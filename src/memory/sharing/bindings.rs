@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::registry::{read_json, write_json};
 use crate::error::Result;
+use crate::support::state_files::{read_json, write_json};
 
 pub const FILE: &str = "bindings.json";
 

@@ -1,4 +1,4 @@
-//! The encrypted copy of the list that replicates through the personal store.
+//! The encrypted copy of a list that replicates through the personal store.
 //!
 //! Each version of an entry is one pattern in the store's hidden settings space. Its text is the
 //! entry as JSON, encrypted with XChaCha20-Poly1305 and encoded in base64. Its id is the nonce: a
@@ -6,7 +6,10 @@
 //!
 //! The keys are derived from the personal cluster key. Patterns that were written under another
 //! cluster key are ignored, and each machine publishes its local copy again under the new one.
+//! Entries of another type are ignored too, so several lists share the space, and earlier versions
+//! relay the lists that they do not know.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::path::Path;
@@ -15,8 +18,9 @@ use chacha20poly1305::aead::Aead;
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
 use consilience::{Observation, Pattern, PatternId, Store};
 use data_encoding::{BASE64_NOPAD, HEXLOWER};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
-use super::attachment::{Attachment, Attachments};
 use crate::error::{Context, Result};
 use crate::graph::view::text;
 use crate::support::store::CLUSTER_KEY_FILE;
@@ -24,20 +28,20 @@ use crate::support::store::CLUSTER_KEY_FILE;
 const NONCE_LEN: usize = 24;
 
 /// The entries that were in the settings space when it was read.
-pub struct ReplicatedList {
+pub struct ReplicatedList<T> {
     store: Store,
     cipher: XChaCha20Poly1305,
     nonce_key: [u8; 32],
-    versions: Vec<Version>,
+    versions: Vec<Version<T>>,
 }
 
-struct Version {
+struct Version<T> {
     pattern: PatternId,
     id: String,
-    entry: Attachment,
+    entry: T,
 }
 
-impl ReplicatedList {
+impl<T: PartialEq + Serialize + DeserializeOwned> ReplicatedList<T> {
     /// Reads the list of the personal store in `directory`. Returns `None` if the store has no
     /// ordinary cluster key, and therefore no other machines.
     pub fn read(store: &Store, directory: &Path) -> Result<Option<Self>> {
@@ -71,31 +75,32 @@ impl ReplicatedList {
         self.versions.is_empty()
     }
 
-    pub fn merge_into(&self, attachments: &mut Attachments) {
-        for version in &self.versions {
-            attachments.merge(&version.id, version.entry.clone());
-        }
+    /// Returns every version of every entry, with the entry's id.
+    pub fn versions(&self) -> impl Iterator<Item = (&str, &T)> {
+        self.versions
+            .iter()
+            .map(|version| (version.id.as_str(), &version.entry))
     }
 
-    /// Returns whether the list has every entry of `attachments` in its current version.
-    pub fn contains(&self, attachments: &Attachments) -> bool {
-        attachments.iter().all(|(id, entry)| self.has(id, entry))
+    /// Returns whether the list has every entry of `entries` in its current version.
+    pub fn contains(&self, entries: &BTreeMap<String, T>) -> bool {
+        entries.iter().all(|(id, entry)| self.has(id, entry))
     }
 
-    fn has(&self, id: &str, entry: &Attachment) -> bool {
+    fn has(&self, id: &str, entry: &T) -> bool {
         let mut versions = self.versions.iter();
         versions.any(|version| version.id == id && version.entry == *entry)
     }
 
     /// Writes the entries that are missing, and then removes the versions that they supersede.
-    /// The list must have been merged into `attachments`.
-    pub fn publish(&self, attachments: &Attachments) -> Result<()> {
-        if self.contains(attachments) {
+    /// The list must have been merged into `entries`.
+    pub fn publish(&self, entries: &BTreeMap<String, T>) -> Result<()> {
+        if self.contains(entries) {
             return Ok(());
         }
 
         let mut writes = Vec::new();
-        for (id, entry) in attachments.iter() {
+        for (id, entry) in entries {
             if !self.has(id, entry) {
                 writes.push(self.encrypt(id, entry)?);
             }
@@ -104,25 +109,25 @@ impl ReplicatedList {
         space.observe_all(writes)?;
 
         let superseded = self.versions.iter().filter(|version| {
-            let current = attachments.get(&version.id);
+            let current = entries.get(&version.id);
             current.is_some_and(|entry| *entry != version.entry)
         });
         space.remove_all(superseded.map(|version| &version.pattern))?;
         Ok(())
     }
 
-    fn encrypt(&self, id: &str, entry: &Attachment) -> Result<Observation> {
+    fn encrypt(&self, id: &str, entry: &T) -> Result<Observation> {
         let plaintext = serde_json::to_vec(&(id, entry)).map_err(io::Error::from)?;
         let hash = blake3::keyed_hash(&self.nonce_key, &plaintext);
         let nonce = &hash.as_bytes()[..NONCE_LEN];
         let ciphertext = self
             .cipher
             .encrypt(XNonce::from_slice(nonce), plaintext.as_slice())
-            .map_err(|_| io::Error::other("cannot encrypt the list of shared memories"))?;
+            .map_err(|_| io::Error::other("cannot encrypt a setting"))?;
         Ok(Observation::new(HEXLOWER.encode(nonce)).text(BASE64_NOPAD.encode(&ciphertext)))
     }
 
-    fn decrypt(&self, pattern: &Pattern) -> Option<Version> {
+    fn decrypt(&self, pattern: &Pattern) -> Option<Version<T>> {
         let nonce = HEXLOWER.decode(pattern.id.as_str().as_bytes()).ok()?;
         let nonce: [u8; NONCE_LEN] = nonce.try_into().ok()?;
         let ciphertext = BASE64_NOPAD.decode(text(pattern).as_bytes()).ok()?;

@@ -13,9 +13,10 @@ use super::attachment::{Attachment, Attachments};
 use super::bindings::{self, Bindings};
 use super::members::Member;
 use super::names::{self, PERSONAL, check_member_name, check_name};
-use super::registry::{self, Registry, write_json};
+use super::registry::{self, Registry};
 use super::shared_memory::SharedMemory;
 use crate::error::{Context, Error, ErrorKind, Result, ensure, require};
+use crate::support::state_files::write_json;
 use crate::support::store::CLUSTER_KEY_FILE;
 use crate::support::sync::lock;
 
@@ -69,7 +70,16 @@ impl SharedMemories {
         }
     }
 
-    pub(super) fn personal(&self) -> &Store {
+    pub(crate) fn personal_directory(&self) -> &Path {
+        self.registry.personal_directory()
+    }
+
+    /// Returns whether this handle has opened the memory with this id.
+    pub(crate) fn is_open(&self, id: &str) -> bool {
+        lock(&self.open).contains_key(id)
+    }
+
+    pub(crate) fn personal(&self) -> &Store {
         self.registry.personal()
     }
 

@@ -4,18 +4,14 @@
 //! serves a store that has no cluster. Both copies only ever grow by merging. Changes are
 //! serialized between processes by a lock on `shared/LOCK`.
 
-use std::fs::{self, File};
-use std::io;
 use std::path::{Path, PathBuf};
 
-use consilience::{Store, platform};
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use consilience::Store;
 
-use super::attachment::Attachments;
+use super::attachment::{Attachment, Attachments};
 use super::list::ReplicatedList;
-use crate::error::{Context, ErrorKind, Result, require};
-use crate::support::files::replace;
+use crate::error::{ErrorKind, Result, require};
+use crate::support::state_files::{DirectoryLock, read_json, write_json};
 
 pub const LOCAL_COPY: &str = "attached.json";
 /// The name of [`Registry::directory`] in the personal store.
@@ -32,7 +28,7 @@ pub struct Registry {
 /// Both copies of the list, and their merge.
 struct Copies {
     local: Attachments,
-    replicated: Option<ReplicatedList>,
+    replicated: Option<ReplicatedList<Attachment>>,
     merged: Attachments,
 }
 
@@ -52,6 +48,10 @@ impl Registry {
         &self.personal
     }
 
+    pub fn personal_directory(&self) -> &Path {
+        &self.personal_directory
+    }
+
     pub fn directory(&self) -> &Path {
         &self.directory
     }
@@ -64,7 +64,7 @@ impl Registry {
         }
 
         let copies = self.read_copies()?;
-        let is_published = |list: &ReplicatedList| list.contains(&copies.merged);
+        let is_published = |list: &ReplicatedList<_>| list.contains(copies.merged.entries());
         let is_current =
             copies.local == copies.merged && copies.replicated.as_ref().is_none_or(is_published);
         if !is_current && let Err(error) = self.update(|_| Ok(())) {
@@ -84,7 +84,7 @@ impl Registry {
                 write_json(&directory.join(LOCAL_COPY), &copies.merged)?;
             }
             match &copies.replicated {
-                Some(list) => list.publish(&copies.merged),
+                Some(list) => list.publish(copies.merged.entries()),
                 None => Ok(()),
             }
         })
@@ -96,24 +96,13 @@ impl Registry {
         let message = "this store is itself a shared memory: use the personal store";
         require(is_personal, ErrorKind::Usage, message)?;
 
-        match platform::create_private_directory(&self.directory) {
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            result => result.context(self.directory.display())?,
-        }
-        let path = self.directory.join("LOCK");
-        let mut options = File::options();
-        options.write(true).create(true).truncate(false);
-        let file = options.open(&path).context(path.display())?;
-        file.lock().context(path.display())?;
-
-        let result = run(&self.directory);
-        // Closing is not enough if a child process has inherited the file.
-        let _ = file.unlock();
-        result
+        let _lock = DirectoryLock::acquire(&self.directory)?;
+        run(&self.directory)
     }
 
     fn read_copies(&self) -> Result<Copies> {
-        let replicated = ReplicatedList::read(&self.personal, &self.personal_directory)?;
+        let replicated =
+            ReplicatedList::<Attachment>::read(&self.personal, &self.personal_directory)?;
         let local = match read_local_copy(&self.directory) {
             Ok(local) => local,
             // The next update rebuilds the file from the other copy.
@@ -127,8 +116,8 @@ impl Registry {
         for (id, entry) in local.iter() {
             merged.merge(id, entry.clone());
         }
-        if let Some(list) = &replicated {
-            list.merge_into(&mut merged);
+        for (id, entry) in replicated.iter().flat_map(ReplicatedList::versions) {
+            merged.merge(id, entry.clone());
         }
         Ok(Copies {
             local,
@@ -144,19 +133,8 @@ pub fn read_local_copy(directory: &Path) -> Result<Attachments> {
     read_json(&directory.join(LOCAL_COPY)).map_err(|error| format!("{error}: {hint}").into())
 }
 
-/// Parses a file, or returns the default value if it is missing.
-pub fn read_json<T: DeserializeOwned + Default>(path: &Path) -> Result<T> {
-    use io::ErrorKind::{NotADirectory, NotFound};
-    let bytes = match fs::read(path) {
-        Err(error) if matches!(error.kind(), NotFound | NotADirectory) => return Ok(T::default()),
-        bytes => bytes.context(path.display())?,
-    };
-    let parsed = serde_json::from_slice(&bytes).map_err(io::Error::from);
-    parsed.context(format!("{} is damaged", path.display()))
-}
-
-/// Atomically replaces a file, which only its owner can read.
-pub fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
-    let text = serde_json::to_string_pretty(value).map_err(io::Error::from)?;
-    replace(path, &text).context(path.display())
+/// Returns the directory of the personal store that contains the shared memory in `directory`.
+pub fn personal_directory_of<'a>(directory: &'a Path, id: &str) -> Option<&'a Path> {
+    let is_inside = directory.ends_with(Path::new(DIRECTORY).join(id));
+    directory.ancestors().nth(2).filter(|_| is_inside)
 }

@@ -20,6 +20,7 @@ use crate::error::Result;
 use crate::router::{OpenPort, open_port};
 use crate::semantic::{BackgroundEmbedder, embed_in_background};
 use crate::support::store::is_connected;
+use crate::support::sync::wait_for_thread;
 use crate::support::system::host_name;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -143,10 +144,7 @@ impl Drop for Supervisor {
     fn drop(&mut self) {
         if let Some((stop, thread)) = self.0.take() {
             drop(stop);
-            let start = Instant::now();
-            while !thread.is_finished() && start.elapsed() < SHUTDOWN_TIMEOUT {
-                thread::sleep(Duration::from_millis(1));
-            }
+            wait_for_thread(&thread, SHUTDOWN_TIMEOUT);
         }
     }
 }

@@ -1,7 +1,12 @@
 //! The well-known names in a store, and reads from a store that may be offline, or open in a
 //! process of an older version.
 
+use std::fs;
+use std::path::Path;
+use std::time::SystemTime;
+
 use consilience::{Error, ErrorKind, ErrorReason, PastChange, PeerState, Space, SpaceName, Store};
+use serde::Deserialize;
 
 /// The space that holds the memories unless another one is named.
 pub const DEFAULT_SPACE: &str = "default";
@@ -10,6 +15,32 @@ pub const CLUSTER_KEY_FILE: &str = "cluster.key";
 /// The file in a store's directory that holds the identity of its node. It exists once the store
 /// has been connected.
 pub const NODE_KEY_FILE: &str = "network.key";
+
+/// A peer, as the node's state file lists it.
+#[derive(Deserialize)]
+pub struct SavedPeer {
+    /// The peer id.
+    pub id: String,
+    /// The name chosen by the peer's operator. May be empty.
+    #[serde(default)]
+    pub name: String,
+    /// When data last arrived from the peer. A running node may know a later time.
+    pub last_contact: Option<SystemTime>,
+}
+
+/// Reads the peers of the store in `directory` without starting a node, which would already sync.
+/// A damaged file counts as empty.
+pub fn saved_peers(directory: &Path) -> Vec<SavedPeer> {
+    #[derive(Default, Deserialize)]
+    struct Saved {
+        peers: Vec<SavedPeer>,
+    }
+
+    let bytes = fs::read(directory.join("peers.json")).unwrap_or_default();
+    serde_json::from_slice::<Saved>(&bytes)
+        .unwrap_or_default()
+        .peers
+}
 
 /// Returns whether a peer in this state has answered, and is still reachable.
 pub fn is_connected(state: PeerState) -> bool {

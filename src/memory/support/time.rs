@@ -76,6 +76,13 @@ pub fn date(time: SystemTime) -> Option<String> {
     )
 }
 
+/// Returns the time in Unix milliseconds, or a later one if the clock is behind `previous`.
+pub(crate) fn now_after(previous: i64) -> i64 {
+    Timestamp::now()
+        .as_millisecond()
+        .max(previous.saturating_add(1))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -157,6 +157,7 @@ impl Memories {
             // Always false. Earlier versions could end a search early.
             "is_late": false,
             "relations": relations,
+            "overdue": self.stores.overdue(),
         });
         Ok(with_shared_memories(body, &scopes))
     }

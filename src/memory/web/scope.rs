@@ -13,6 +13,7 @@ use consilience::{Pattern, Space, Store};
 use serde_json::Value;
 
 use crate::error::Result;
+use crate::remotes::Remotes;
 use crate::sharing::{
     Membership, PERSONAL, SharedMemories, SharedMemory, is_personal, is_same_name, select_listed,
 };
@@ -108,6 +109,14 @@ impl Stores {
             scopes.attached.extend(scope);
         }
         Ok(scopes)
+    }
+
+    /// Returns a message for each memory that has not synced for a day.
+    pub fn overdue(&self) -> Vec<String> {
+        let remotes = Remotes::of_store(&self.served, &self.directory, self.attached.clone());
+        // A list that cannot be read has a notice of its own.
+        let overdue = remotes.overdue().unwrap_or_default();
+        overdue.iter().map(ToString::to_string).collect()
     }
 
     fn open_served(&self) -> Result<Scope> {

@@ -1,0 +1,342 @@
+//! [`Remotes`]: adds, lists and removes remotes, and syncs with them.
+
+use std::path::{self, Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use consilience::Store;
+use consilience::exchange::{Exchanged, Exchanger};
+
+use super::link::{Exchangers, Link, MemoryInfo};
+use super::list::{List, Remote};
+use super::location::{Location, Place};
+use super::overdue::Overdue;
+use super::state::Occasion;
+use super::{git, offers};
+use crate::error::{ErrorKind, Result, ensure, require};
+use crate::sharing::{PERSONAL, SharedMemories, SharedMemory, personal_directory_of, sanitize};
+
+/// The most remotes of one memory. They sync one after another.
+const REMOTES_MAX: usize = 8;
+
+/// The remotes of a personal store and its shared memories.
+///
+/// Methods name a memory by its id, or as [`PERSONAL`]. Each reads the current list, so it sees
+/// what other processes and the user's other machines have changed.
+pub struct Remotes {
+    personal_directory: PathBuf,
+    /// The personal memory, or the only one that this handle covers.
+    primary: MemoryInfo,
+    store: Store,
+    shared: Option<Arc<SharedMemories>>,
+}
+
+/// The outcome of syncing one memory with one remote.
+#[non_exhaustive]
+pub struct Report {
+    /// The memory and the remote.
+    pub link: Link,
+    /// What was exchanged.
+    pub result: Result<Exchanged>,
+}
+
+impl Report {
+    /// Returns the error or the warnings, as messages that name the memory and the remote.
+    pub fn problems(&self) -> Vec<String> {
+        let link = format!(
+            "\"{}\" with {}",
+            self.link.memory(),
+            self.link.remote().location
+        );
+        match &self.result {
+            Err(error) => vec![format!("cannot sync {link}: {error}")],
+            Ok(outcome) => {
+                let describe = |problem| format!("warning: syncing {link}: {problem}");
+                outcome.problems.iter().map(describe).collect()
+            }
+        }
+    }
+}
+
+impl Remotes {
+    /// Creates a handle for a personal store and all of its shared memories.
+    pub fn new(memories: Arc<SharedMemories>) -> Self {
+        let mut remotes = Self::of_personal(memories.personal(), memories.personal_directory());
+        remotes.shared = Some(memories);
+        remotes
+    }
+
+    fn of_personal(store: &Store, directory: &Path) -> Self {
+        let primary = MemoryInfo {
+            id: PERSONAL.into(),
+            name: PERSONAL.into(),
+            directory: absolute(directory),
+        };
+        Self {
+            personal_directory: absolute(directory),
+            primary,
+            store: store.clone(),
+            shared: None,
+        }
+    }
+
+    /// Creates a handle for the store in `directory`, and for its `shared` memories if they are
+    /// given. If the store is itself a shared memory, the handle cannot change the list.
+    pub fn of_store(store: &Store, directory: &Path, shared: Option<Arc<SharedMemories>>) -> Self {
+        let mut remotes = Self::of_personal(store, directory);
+        remotes.shared = shared;
+        // Nothing syncs with a damaged key, and whatever tries reports the file.
+        if let Ok(Some(key)) = store.cluster().shared_key() {
+            remotes.primary.id = key.id();
+            remotes.primary.name = sanitize(key.name());
+            if let Some(personal) = personal_directory_of(&remotes.primary.directory, &key.id()) {
+                remotes.personal_directory = personal.into();
+            }
+        }
+        remotes
+    }
+
+    /// Saves a remote, or replaces its options, without contacting it. A URL that
+    /// [others accept](Location::for_others) also reaches the user's other machines, which use it,
+    /// and the members of a shared memory, to whom it is [offered](Remotes::offers).
+    pub fn add(&self, remote: Remote) -> Result<()> {
+        let store = self.open(&remote.memory)?;
+        // This creates the cluster key, without which the lists cannot be published.
+        Exchanger::new(&store, &self.personal_directory, None, None)?;
+
+        let Remote {
+            memory, location, ..
+        } = remote.clone();
+        self.update(|list| {
+            list.add(remote);
+            let count = list
+                .remotes()
+                .iter()
+                .filter(|other| other.memory == memory)
+                .count();
+            ensure(
+                count <= REMOTES_MAX,
+                format!("a memory can have at most {REMOTES_MAX} remotes"),
+            )
+        })?;
+        if memory != PERSONAL {
+            offers::publish(&store, &location)?;
+        }
+        Ok(())
+    }
+
+    /// Saves the remote of a ticket, unless the memory has it already. The user must have agreed.
+    pub fn accept(&self, memory: &str, location: &Location) -> Result<()> {
+        if self.find(memory, location)?.is_some() {
+            return Ok(());
+        }
+        let remote = Remote::new(memory, location.clone());
+        self.update(|list| {
+            if memory == PERSONAL && !list.knows(&remote) {
+                list.add_provisionally(remote);
+            } else {
+                list.add(remote);
+            }
+            Ok(())
+        })
+    }
+
+    /// Stops using a remote on all of the user's machines. The files at the remote stay.
+    pub fn remove(&self, remote: &Remote) -> Result<()> {
+        self.update(|list| {
+            list.remove(remote);
+            Ok(())
+        })?;
+        if remote.memory != PERSONAL {
+            offers::withdraw(&self.open(&remote.memory)?, &remote.location)?;
+        }
+        Ok(())
+    }
+
+    /// Runs `change`, which moves the personal store to another cluster. If it succeeds, this
+    /// machine stops using the remotes of the personal memory, apart from `kept`. They belong to
+    /// the old cluster, and the new one does not learn of them.
+    pub fn change_cluster<T>(
+        &self,
+        kept: Option<&Location>,
+        change: impl FnOnce() -> Result<T>,
+    ) -> Result<T> {
+        if self.of_memory(PERSONAL)?.is_empty() {
+            return change();
+        }
+        self.update(|list| {
+            list.forget_personal(kept);
+            change()
+        })
+    }
+
+    /// Returns the remotes that were added for a memory, oldest first.
+    pub fn of_memory(&self, memory: &str) -> Result<Vec<Remote>> {
+        let list = self.list()?;
+        let remotes = list.remotes().into_iter();
+        Ok(remotes
+            .filter(|remote| remote.memory == memory)
+            .cloned()
+            .collect())
+    }
+
+    /// Returns the remote of a memory at `location`, whatever its credentials.
+    pub fn find(&self, memory: &str, location: &Location) -> Result<Option<Remote>> {
+        let mut remotes = self.of_memory(memory)?.into_iter();
+        Ok(remotes.find(|remote| remote.location.is_same_place(location)))
+    }
+
+    /// Returns each memory with each remote that carries it, starting with the personal memory.
+    pub fn links(&self) -> Result<Vec<Link>> {
+        let list = self.list()?;
+        Ok(self
+            .memories()?
+            .iter()
+            .flat_map(|memory| memory.links(&list))
+            .collect())
+    }
+
+    /// Returns the URLs that colleagues have added to a memory, and that the user has never added.
+    pub fn offers(&self, memory: &SharedMemory) -> Result<Vec<Location>> {
+        let list = self.list()?;
+        let mut offers = offers::read(memory.store())?;
+        offers.retain(|location| !list.knows(&Remote::new(memory.id(), location.clone())));
+        Ok(offers)
+    }
+
+    /// Returns the memories that have not synced for a day, although they have remotes or other
+    /// machines. Contacts neither.
+    pub fn overdue(&self) -> Result<Vec<Overdue>> {
+        let list = List::read_local(&self.personal_directory)?;
+        let memories = self.memories()?.into_iter();
+        Ok(memories
+            .flat_map(|memory| Overdue::check(&memory, &list))
+            .collect())
+    }
+
+    /// Fails unless the user can read from `location`.
+    pub fn check_access(&self, location: &Location) -> Result<()> {
+        match &location.0 {
+            Place::Git(url) => git::check_access(url, &self.personal_directory),
+            Place::Folder(path) => Ok(path.read_dir().map(drop)?),
+        }
+    }
+
+    /// Syncs one memory, or all of them, with each remote that carries it. Blocks until that is
+    /// done. A remote that fails does not affect the others.
+    pub fn sync(&self, memory: Option<&str>) -> Result<Vec<Report>> {
+        let cancelled = AtomicBool::new(false);
+        self.sync_due(
+            memory,
+            &mut Exchangers::new(),
+            Occasion::Request,
+            &cancelled,
+        )
+    }
+
+    pub(super) fn sync_due(
+        &self,
+        only: Option<&str>,
+        exchangers: &mut Exchangers,
+        occasion: Occasion,
+        cancelled: &AtomicBool,
+    ) -> Result<Vec<Report>> {
+        let mut reports = Vec::new();
+        let mut sync = |memory: &MemoryInfo, list: &List| {
+            if only.is_some_and(|only| only != memory.id) {
+                return;
+            }
+            let links = memory.links(list);
+            memory.delete_other_links(&links);
+            for link in links
+                .into_iter()
+                .take_while(|_| !cancelled.load(Ordering::Relaxed))
+            {
+                let is_first = !exchangers.contains_key(&link.directory());
+                let store = self.open_to_sync(&memory.id, is_first);
+                let result =
+                    store.and_then(|store| link.sync(&store, exchangers, occasion, cancelled));
+                reports.extend(result.transpose().map(|result| Report { link, result }));
+            }
+        };
+
+        // Reading the lists publishes them under the current key. They are read again after the
+        // personal memory has synced, because it brings new memories, keys and remotes.
+        drop(self.memories());
+        sync(&self.primary, &self.list()?);
+        if let Some(shared) = &self.shared {
+            let list = self.list()?;
+            for memory in &self.memories()?[1..] {
+                // The supervisors decide which process opens a new memory, and so runs its node.
+                if shared.is_open(&memory.id) || !matches!(occasion, Occasion::Poll(_)) {
+                    sync(memory, &list);
+                }
+            }
+        }
+        Ok(reports)
+    }
+
+    /// Returns the primary memory, followed by the attached ones.
+    fn memories(&self) -> Result<Vec<MemoryInfo>> {
+        let mut memories = vec![self.primary.clone()];
+        if let Some(shared) = &self.shared {
+            let attached = shared
+                .list()?
+                .into_iter()
+                .filter(|listed| listed.is_attached);
+            memories.extend(attached.map(|listed| MemoryInfo {
+                id: listed.id,
+                name: listed.name,
+                directory: listed.directory,
+            }));
+        }
+        Ok(memories)
+    }
+
+    fn open(&self, memory: &str) -> Result<Store> {
+        self.open_to_sync(memory, false)
+    }
+
+    /// Opens a memory, which applies its latest key. Before the first sync, also lists this machine
+    /// among the members.
+    fn open_to_sync(&self, memory: &str, is_first: bool) -> Result<Store> {
+        if memory == self.primary.id {
+            return Ok(self.store.clone());
+        }
+        let shared = self
+            .shared
+            .as_ref()
+            .ok_or_else(|| format!("no memory with the id \"{memory}\""))?;
+        let memory = shared.open(memory)?;
+        if is_first {
+            shared.register(&memory)?;
+        }
+        Ok(memory.store().clone())
+    }
+
+    fn list(&self) -> Result<List> {
+        if self.primary.id == PERSONAL && self.personal_directory.is_dir() {
+            List::read(&self.store, &self.personal_directory)
+        } else {
+            List::read_local(&self.personal_directory)
+        }
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut List) -> Result<T>) -> Result<T> {
+        let is_personal = self.store.cluster().shared_key()?.is_none();
+        let why = "this store is itself a shared memory: use the personal store";
+        require(is_personal, ErrorKind::Usage, why)?;
+
+        let result = List::update(&self.store, &self.personal_directory, change)?;
+        let list = self.list()?;
+        for memory in self.memories()? {
+            memory.delete_other_links(&memory.links(&list));
+        }
+        Ok(result)
+    }
+}
+
+/// The working directory may change later.
+fn absolute(directory: &Path) -> PathBuf {
+    path::absolute(directory).unwrap_or_else(|_| directory.into())
+}

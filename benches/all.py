@@ -50,6 +50,7 @@ def benchmarks(locomo: list[str], old: list[str]) -> dict[str, list[str] | None]
         "Relevance of memories, without a model": without_model(python("relevance", BINARY)),
         "Relevance of memories, cost of the hook": python("hook", BINARY),
         "Replication latency": cargo("latency"),
+        "Git remotes": without_model(python("remotes", BINARY)),
         "Storage": cargo("storage"),
         "CLI commands": without_model(python("commands")),
         "Comparing two versions": without_model(python("versions", *old, BINARY)) if old else None,

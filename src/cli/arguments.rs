@@ -18,7 +18,7 @@ use crate::commands::assistants::{copy, mcp, model, open, recall, remember, setu
 use crate::commands::patterns::filters::Filters;
 use crate::commands::patterns::ids::Exact;
 use crate::commands::patterns::{changes, queries, threshold};
-use crate::commands::replication::{cluster, placement, serve, service};
+use crate::commands::replication::{cluster, join, placement, remote, serve, service};
 use crate::commands::{maintenance, team};
 use crate::node::scope::Selection;
 use crate::options::{Cli, ClusterKey, Since, ratio};
@@ -55,7 +55,8 @@ Exit codes:
    10  No store exists at the given path
    11  The store is locked by another process, or that process just closed it
    12  Unsupported store or dump format
-   13  A peer is unreachable, syncing timed out, or no node is serving the store
+   13  A peer or remote is unreachable, syncing timed out, or no node is serving
+       the store
    14  Invalid value (the argument or file that contains it is not applied), or
        the peer belongs to a different cluster
    15  The space was dropped from this node
@@ -235,10 +236,13 @@ pub enum Verb {
     ///
     /// Joining uploads the patterns of this store to every node of the cluster. The command lists
     /// them first, and asks for confirmation if run in a terminal. --space, --replicate and
-    /// --no-spaces limit the initial sync.
+    /// --no-spaces limit the spaces. The store saves that choice, and `placement add` extends it.
     ///
     /// A ticket from `share` attaches that shared memory instead, and uploads nothing.
-    Join(cluster::Join),
+    ///
+    /// If the ticket names a git remote, the command shows it and asks (use --yes in scripts). No
+    /// other machine then needs to be online.
+    Join(join::Join),
     /// Show the store's spaces and whether its peers are in sync
     Status(Source),
     /// Wait until the running node's connected peers are in sync
@@ -247,11 +251,20 @@ pub enum Verb {
         #[arg(long, default_value_t = 60)]
         timeout: u64,
     },
-    /// Sync once with a single peer
+    /// List, add or remove git repositories and folders to sync through
+    ///
+    /// With a remote, machines sync even if they are never online together. The store saves its
+    /// remotes, and assistants, `serve` and `open` sync with them in the background. Without a
+    /// subcommand, lists each remote with its last success and its last error.
+    Remote {
+        #[command(subcommand)]
+        action: Option<remote::Action>,
+    },
+    /// Sync now with all remotes and reachable peers, or with one peer
     Sync {
-        /// The peer's address, as printed by `consilience serve`
-        address: String,
-        /// How long to wait, in seconds
+        /// The address of a single peer, as printed by `consilience serve`
+        address: Option<String>,
+        /// How long to wait for peers, in seconds
         #[arg(long, default_value_t = 60)]
         timeout: u64,
         #[command(flatten)]
@@ -485,7 +498,11 @@ status      consilience status
             consilience status --json
 wait        consilience wait
             consilience wait --timeout 5
-sync        consilience sync ADDRESS
+remote      consilience remote add FOLDER --yes  # for your own machines
+            consilience --memory team remote add GIT_URL  # for a team
+            consilience remote
+            consilience remote remove FOLDER
+sync        consilience sync
             consilience sync ADDRESS --timeout 5
 exchange    consilience exchange FOLDER
             consilience exchange FOLDER --cluster-key memories/cluster.key

@@ -34,9 +34,11 @@ use tracing_subscriber::EnvFilter;
 use arguments::{Arguments, Verb, ignored_options};
 use commands::assistants::{copy, mcp, model, open, recall, remember, setup};
 use commands::patterns::{changes, queries, threshold, words};
-use commands::replication::{cluster, placement, serve, service, status};
+use commands::replication::{cluster, join, placement, remote, serve, service, status, sync};
 use commands::{demo, maintenance, team};
 use failure::{Code, Failure, Result};
+#[doc(hidden)] // for the Python package
+pub use node::background::Syncing;
 use options::Cli;
 use stores::shared;
 use ui::output::Stdout;
@@ -170,14 +172,15 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
             selection,
             key,
         } => cluster::invite(&address, rotate, &selection, key, cli),
-        Verb::Join(options) => cluster::confirm_and_join(options, cli),
+        Verb::Join(options) => join::confirm_and_join(options, cli),
         Verb::Status(source) => status::status(&source, cli),
         Verb::Wait { timeout } => cluster::wait(timeout, cli),
         Verb::Sync {
             address,
             timeout,
             key,
-        } => cluster::sync(address, timeout, key, cli),
+        } => sync::sync(address, timeout, key, cli),
+        Verb::Remote { action } => remote::remote(action, cli),
         Verb::Exchange(options) => cluster::exchange(&options, cli),
         Verb::Peers => status::peers(cli),
         Verb::Placement { action } => placement::placement(action, cli),

@@ -38,8 +38,9 @@ pub struct Cli {
     pub space: Option<String>,
     /// Use only this shared memory, or "personal"
     ///
-    /// Without this option, `search`, `recall`, `mcp`, `open`, `serve`, `exchange` and `status`
-    /// cover all memories, and other commands use the personal one. See `share`.
+    /// Without this option, `search`, `recall`, `mcp`, `open`, `serve`, `exchange`, `remote`,
+    /// `status` and a plain `sync` cover all memories, and other commands use the personal one. See
+    /// `share`.
     #[arg(long, global = true, value_name = "NAME", help_heading = GLOBAL)]
     pub memory: Option<String>,
     /// Print one JSON object per line instead of a table
@@ -160,7 +161,7 @@ pub struct Monitoring {
     /// must send the token of --http-token, or else the one in the store's file http.token.
     /// /metrics is for Prometheus. /health returns 503 if this node cannot read or write its store,
     /// if patterns are lost, or if a peer needs an upgrade. If another process has the store open,
-    /// this process only serves HTTP
+    /// this process only serves HTTP, and takes over when an assistant exits
     #[arg(long, value_name = "ADDRESS", value_parser = http_address)]
     pub http: Option<SocketAddr>,
     /// Make /health also return 503 if a peer has been behind or unreachable for this many seconds

@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Write};
 use std::path::{Path, PathBuf, absolute};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use consilience::{Config, Error, Loaded, PeerStatus};
+use consilience_cli::Syncing;
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
 
@@ -31,7 +32,7 @@ static FOLDERS: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
 /// same store open.
 #[pyclass(frozen, mapping, module = "consilience")]
 pub struct Store {
-    handle: PerProcess<consilience::Store>,
+    handle: PerProcess<Opened>,
     /// `None` for an in-memory store.
     folder: Option<PathBuf>,
     connect: bool,
@@ -39,12 +40,29 @@ pub struct Store {
     is_closed: AtomicBool,
 }
 
+/// A store, and its background sync in this process.
+#[derive(Clone)]
+struct Opened {
+    /// Dropped first, because its last sync needs the store.
+    syncing: Arc<Mutex<Option<Syncing>>>,
+    store: consilience::Store,
+}
+
+impl From<consilience::Store> for Opened {
+    fn from(store: consilience::Store) -> Self {
+        Self {
+            syncing: Arc::default(),
+            store,
+        }
+    }
+}
+
 /// Opens the store in the directory `folder`, creating it if necessary. The default is the user's
 /// store, which `consilience mcp` and the `consilience` command also use.
 ///
-/// Several processes can have the same store open. A store that has joined a cluster syncs with its
-/// peers while any process has it open. With `connect=False`, syncing starts only after
-/// `Store.connect`.
+/// Several processes can have the same store open. While any of them does, the store and its shared
+/// memories sync with their peers and remotes. With `connect=False`, this process syncs only with
+/// peers, and only after `Store.connect`.
 #[pyfunction]
 #[pyo3(signature = (folder=None, *, connect=true))]
 pub fn open(folder: Option<PathBuf>, connect: bool) -> PyResult<Store> {
@@ -72,32 +90,24 @@ pub fn opened_folders() -> Vec<PathBuf> {
 pub fn in_memory() -> PyResult<Store> {
     init_logging();
     Ok(Store::new(
-        detached(consilience::Store::in_memory)?,
+        detached(consilience::Store::in_memory)?.into(),
         None,
         false,
     ))
 }
 
-fn open_shared(folder: &Path, connect: bool) -> Result<consilience::Store, Error> {
-    let store = consilience::Store::options().shared().open(folder)?;
+fn open_shared(folder: &Path, connect: bool) -> Result<Opened, Error> {
+    let opened = Opened::from(consilience::Store::options().shared().open(folder)?);
     if connect {
-        store.when_opened(|store| {
-            let name = consilience_cli::host_name();
-            let config = Config {
-                name,
-                mdns: true,
-                ..Config::default()
-            };
-            if let Err(error) = store.cluster().connect_when_needed(config) {
-                tracing::warn!(%error, "cannot sync with other machines");
-            }
-        });
+        let syncing =
+            Syncing::start_all(&opened.store, folder, |problem| tracing::warn!("{problem}"));
+        *lock(&opened.syncing) = Some(syncing.map_err(io::Error::other)?);
     }
-    Ok(store)
+    Ok(opened)
 }
 
 impl Store {
-    fn new(store: consilience::Store, folder: Option<PathBuf>, connect: bool) -> Self {
+    fn new(store: Opened, folder: Option<PathBuf>, connect: bool) -> Self {
         Self {
             handle: PerProcess::new(store),
             folder,
@@ -107,7 +117,7 @@ impl Store {
     }
 
     pub fn get(&self) -> PyResult<consilience::Store> {
-        self.handle.get(|| {
+        let opened = self.handle.get(|| {
             if self.is_closed.load(Ordering::Relaxed) {
                 return Err(exception("ClosedError", "the store is closed".into()));
             }
@@ -115,7 +125,8 @@ impl Store {
             let folder =
                 folder.ok_or_else(|| invalid("an in-memory store cannot be used after a fork"))?;
             detached(|| open_shared(folder, self.connect))
-        })
+        })?;
+        Ok(opened.store)
     }
 
     fn call<T: Send>(
@@ -197,8 +208,8 @@ impl Store {
     /// - `peers`: addresses to dial, in addition to those that the store remembers.
     /// - `mdns`: whether to discover peers on the local network.
     /// - `cluster_key`: the file with the cluster's secret key, if it is not in the store.
-    /// - `spaces`: the spaces to sync. Defaults to all. With an empty list, the node syncs only the
-    ///   spaces from `add_space`.
+    /// - `spaces`: the spaces to sync. Defaults to those that `consilience join` has saved, or else
+    ///   to all. With an empty list, the node syncs only the spaces from `add_space`.
     /// - `zone`: the location of this node, such as a home network. In a large cluster, most
     ///   traffic stays within a zone.
     #[pyo3(signature = (*, name=None, listen=None, peers=None, mdns=true, cluster_key=None, spaces=None, zone=None))]
@@ -367,8 +378,12 @@ impl Store {
     fn close(&self) {
         // In the child of a fork, this leaves the parent's store open.
         self.is_closed.store(true, Ordering::Relaxed);
-        if let Some(store) = self.handle.existing() {
-            Python::attach(|py| py.detach(|| store.close()));
+        if let Some(opened) = self.handle.existing() {
+            let close = || {
+                *lock(&opened.syncing) = None;
+                opened.store.close();
+            };
+            Python::attach(|py| py.detach(close));
         }
     }
 

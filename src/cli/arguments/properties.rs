@@ -28,6 +28,7 @@ impl Verb {
                 | Self::Leave { .. }
                 | Self::Separate { .. }
                 | Self::Placement { .. }
+                | Self::Remote { action: Some(_) }
         )
     }
 
@@ -42,6 +43,7 @@ impl Verb {
                 | Self::Share { .. }
                 | Self::Join { .. }
                 | Self::Exchange { .. }
+                | Self::Remote { action: Some(_) }
         )
     }
 
@@ -72,6 +74,7 @@ impl Verb {
                 | Self::Exchange { .. }
                 | Self::Serve { .. }
                 | Self::Open { .. }
+                | Self::Remote { action: Some(_) }
         )
     }
 
@@ -79,7 +82,11 @@ impl Verb {
     pub fn memory_use(&self) -> MemoryUse {
         match self {
             Self::Setup { .. } | Self::Share { .. } => MemoryUse::Refuses,
-            Self::Invite { .. } | Self::Join { .. } | Self::Leave { .. } => MemoryUse::ChangesList,
+            Self::Invite { .. }
+            | Self::Join { .. }
+            | Self::Leave { .. }
+            | Self::Remote { .. }
+            | Self::Sync { address: None, .. } => MemoryUse::ChangesList,
             Self::Dump { .. } | Self::Verify { .. } | Self::Placement { .. } => {
                 MemoryUse::OpensFiles
             }

@@ -387,6 +387,9 @@ fn damaged_files(store: &Store, cli: &Cli) -> Result<BTreeMap<PathBuf, String>> 
     let of_memories = sharing::damaged_files(cli.personal_store()?)
         .into_iter()
         .chain(ImportLedger::open(store, directory)?.damaged_files())
+        .chain(consilience_memory::remotes::damaged_file(
+            cli.personal_store()?,
+        ))
         .chain(web::damaged_token_file(directory));
     Ok(of_network
         .map(|(path, error)| (path, error.to_string()))

@@ -5,7 +5,10 @@
 //! hands over to [`team`](super::team).
 
 pub mod cluster;
+pub mod join;
 pub mod placement;
+pub mod remote;
 pub mod serve;
 pub mod service;
 pub mod status;
+pub mod sync;

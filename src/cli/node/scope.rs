@@ -1,23 +1,21 @@
 //! Which spaces other nodes receive from a store, described for the user before they are shared.
 
-use std::fs;
-
-use consilience::{ErrorKind, ErrorReason, SpaceName, SpaceStatus, Store};
+use consilience::{ErrorKind, ErrorReason, SavedSpaces, SpaceName, SpaceStatus, Store};
 use consilience_memory::support::text::quoted;
 use itertools::Itertools;
-use serde_json::Value;
 
-use crate::failure::{Code, Result, require};
+use crate::failure::{Code, Result, ensure, require};
 use crate::options::Cli;
 use crate::stores::shared::attached_names;
-use crate::ui::terminal::say;
+use crate::stores::source::is_dropped;
+use crate::ui::terminal::{Streams, confirm_if_interactive, is_interactive, say};
 
 // The options that limit a node to some spaces, as alternatives to `--space`. This is not a doc
 // comment, because clap would turn it into help text.
 #[derive(clap::Args)]
 pub struct Selection {
-    /// Replicate only this space and those from `placement add`. Can be repeated [default: all
-    /// spaces]
+    /// Replicate only this space and those from `placement add`. Can be repeated [default: the
+    /// spaces that `join` has saved, or else all]
     #[arg(long, value_name = "SPACE")]
     replicate: Vec<String>,
     /// Replicate only the spaces from `placement add`
@@ -81,9 +79,9 @@ pub fn replicated_names(names: &[String]) -> Result<Vec<SpaceName>> {
     Ok(spaces)
 }
 
-/// The spaces that a node is configured to replicate. [`Overrides`] take precedence.
+/// The spaces that a node is configured to replicate. [`SavedSpaces`] take precedence.
 pub enum Filter {
-    /// Every space, including those that are created later.
+    /// The spaces that `join` has saved, or else every space, including those created later.
     All,
     /// Only these spaces.
     Only(Vec<SpaceName>),
@@ -100,7 +98,8 @@ impl Filter {
             return Ok(None);
         }
         match store.cluster().space_filter() {
-            Ok(spaces) => Ok(Some(spaces.map_or(Self::All, Self::Only))),
+            Ok(Some(spaces)) if !is_saved_choice(&spaces, store)? => Ok(Some(Self::Only(spaces))),
+            Ok(_) => Ok(Some(Self::All)),
             Err(error) if error.kind() == ErrorKind::NotConnected => Ok(None),
             Err(error) if error.reason() == Some(ErrorReason::ProcessTooOld) => {
                 Ok(Some(Self::Unknown))
@@ -143,43 +142,32 @@ impl Filter {
     }
 }
 
-/// The saved effects of `placement add` and `placement pause`. They apply to the network, and not
-/// to shared folders.
-#[derive(Default)]
-pub struct Overrides {
-    /// Replicated even if the filter does not include them.
-    pub added: Vec<SpaceName>,
-    /// Not replicated even if the filter includes them.
-    pub paused: Vec<SpaceName>,
+/// Whether the spaces of the running node are just those that the store has saved.
+fn is_saved_choice(running: &[SpaceName], store: &Store) -> Result<bool> {
+    let saved = saved_spaces(store)?;
+    let is_running = |space: &SpaceName| {
+        running.contains(space) || !saved.includes(space) || is_dropped(store, space.as_str())
+    };
+    let has_all = saved
+        .chosen
+        .as_ref()
+        .is_some_and(|chosen| chosen.iter().all(is_running));
+    Ok(has_all && running.iter().all(|space| saved.includes(space)))
 }
 
-impl Overrides {
-    /// Reads the overrides from the node's state file. Asking the node is not always possible,
-    /// because starting one would share spaces before the user has confirmed.
-    ///
-    /// A damaged file counts as empty, because no node starts with it.
-    pub fn read(store: &Store, cli: &Cli) -> Result<Self> {
-        // A node of an older version ignores the overrides.
-        if let Err(error) = store.cluster().placement()
-            && error.reason() == Some(ErrorReason::ProcessTooOld)
-        {
-            return Ok(Self::default());
+/// Reads the saved effects of `join`, `placement add` and `placement pause`. They apply to the
+/// network and to remotes, but not to `exchange`.
+pub fn saved_spaces(store: &Store) -> Result<SavedSpaces> {
+    match store.cluster().placement() {
+        // A node of an older version ignores them.
+        Err(error) if error.reason() == Some(ErrorReason::ProcessTooOld) => {
+            Ok(SavedSpaces::default())
         }
-
-        let bytes = fs::read(cli.store()?.join("spaces.json")).unwrap_or_default();
-        let mut saved: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-        let mut names = |pointer| {
-            let names = saved.pointer_mut(pointer).map(Value::take);
-            serde_json::from_value(names.unwrap_or_default()).unwrap_or_default()
-        };
-        Ok(Self {
-            added: names("/added"),
-            paused: names("/paused"),
-        })
+        _ => Ok(store.cluster().saved_spaces()?),
     }
 }
 
-/// The spaces of a store that have data, split by a [`Filter`] and [`Overrides`].
+/// The spaces of a store that have data, split by a [`Filter`] and [`SavedSpaces`].
 ///
 /// Local spaces and spaces that were never written to are in none of the lists.
 pub struct Scope {
@@ -187,6 +175,8 @@ pub struct Scope {
     pub shared: Vec<SpaceStatus>,
     /// The spaces that stay on this node only while the filter is in use.
     pub withheld: Vec<SpaceStatus>,
+    /// The spaces that stay on this node because `join` has not chosen them.
+    pub not_chosen: Vec<SpaceStatus>,
     /// The spaces that stay on this node until they are added again.
     pub paused: Vec<SpaceStatus>,
     /// The names of the shared memories, whose keys peers receive.
@@ -194,7 +184,7 @@ pub struct Scope {
 }
 
 impl Scope {
-    pub fn new(store: &Store, filter: &Filter, overrides: &Overrides) -> Result<Self> {
+    pub fn new(store: &Store, filter: &Filter, saved: &SavedSpaces) -> Result<Self> {
         let status = store.status()?;
         let memories = status.folder.map(|folder| attached_names(store, &folder));
         let mut spaces = status.spaces;
@@ -202,13 +192,20 @@ impl Scope {
 
         let (paused, active): (_, Vec<_>) = spaces
             .into_iter()
-            .partition(|space| overrides.paused.contains(&space.name));
-        let (shared, withheld) = active.into_iter().partition(|space| {
-            filter.includes(&space.name) || overrides.added.contains(&space.name)
+            .partition(|space| saved.paused.contains(&space.name));
+        let (shared, excluded): (_, Vec<_>) = active.into_iter().partition(|space| match filter {
+            Filter::Only(spaces) => {
+                spaces.contains(&space.name) || saved.added.contains(&space.name)
+            }
+            Filter::All | Filter::Unknown => saved.includes(&space.name),
         });
+        let (withheld, not_chosen) = excluded
+            .into_iter()
+            .partition(|space| saved.includes(&space.name));
         Ok(Self {
             shared,
             withheld,
+            not_chosen,
             paused,
             memories: memories.unwrap_or_default(),
         })
@@ -216,6 +213,14 @@ impl Scope {
 
     /// Describes what the other nodes of a cluster receive. Returns `None` if that is nothing.
     pub fn describe_upload(&self) -> Option<String> {
+        let content = self.describe_content()?;
+        Some(format!(
+            "joining uploads to every node of the cluster: {content}"
+        ))
+    }
+
+    /// Lists the shared spaces and keys. Returns `None` if there are none.
+    pub fn describe_content(&self) -> Option<String> {
         let mut parts = Vec::new();
         if !self.shared.is_empty() {
             parts.push(list(&self.shared));
@@ -225,9 +230,26 @@ impl Scope {
             parts.push(format!("the keys of your shared memories ({names})"));
         }
 
-        let upload = parts.join(", and ");
-        (!parts.is_empty())
-            .then(|| format!("joining uploads to every node of the cluster: {upload}"))
+        (!parts.is_empty()).then(|| parts.join(", and "))
+    }
+
+    /// Lists what a store is about to upload to a cluster, and fails if the user declines.
+    pub fn confirm_upload(&self, is_confirmed: bool) -> Result<()> {
+        self.warn_about_withheld();
+        let Some(upload) = self.describe_upload() else {
+            return Ok(());
+        };
+        say!("{upload}");
+        if is_interactive(Streams::StdinAndStderr) {
+            say!(
+                "to share only some memories with other people, use a ticket from `share` instead"
+            );
+        }
+
+        ensure(
+            is_confirmed || confirm_if_interactive("Upload this?", Streams::StdinAndStderr)?,
+            "nothing was uploaded",
+        )
     }
 
     /// Lists the spaces that are not shared, and warns that the filter is not permanent.
@@ -235,11 +257,17 @@ impl Scope {
         if !self.paused.is_empty() {
             say!("paused, and therefore not shared: {}", list(&self.paused));
         }
+        if !self.not_chosen.is_empty() {
+            say!(
+                "not shared until you run `placement add`: {}",
+                list(&self.not_chosen)
+            );
+        }
         if !self.withheld.is_empty() {
             say!(
-                "warning: not shared for now: {}. The store does not remember --space, \
-                 --replicate or --no-spaces: an assistant, `sync`, `erase`, or `serve` without \
-                 them shares every space that is not paused",
+                "warning: not shared for now: {}. Only `join` saves --space, --replicate and \
+                 --no-spaces: an assistant, or any command that syncs without them, shares these \
+                 spaces",
                 list(&self.withheld)
             );
         }

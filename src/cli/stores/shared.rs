@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use consilience::Store;
-use consilience_memory::sharing::{SharedMemories, SharedMemory, Supervisor, SupervisorOptions};
+use consilience_memory::sharing::{SharedMemories, SharedMemory};
 use consilience_memory::support::store::CLUSTER_KEY_FILE;
 
 use super::source::open;
@@ -17,7 +17,7 @@ use crate::ui::terminal::say;
 pub enum MemoryUse {
     /// It works only on the personal store.
     Refuses,
-    /// It changes the list of memories, so it handles the option itself.
+    /// It uses the lists in the personal store, so it handles the option itself.
     ChangesList,
     /// It works on the memory like on any other store.
     Opens,
@@ -100,15 +100,6 @@ pub fn covered(store: &Store, cli: &Cli) -> Result<Option<SharedMemories>> {
         .memory
         .is_none()
         .then(|| SharedMemories::new(store, directory)))
-}
-
-/// Keeps the memories from [`covered`] in sync until the result is dropped, and prints problems.
-pub fn supervise(
-    memories: Option<Arc<SharedMemories>>,
-    options: SupervisorOptions,
-) -> Result<Option<Supervisor>> {
-    let start = |memories| Supervisor::start(memories, options, |message| say!("{message}"));
-    Ok(memories.map(start).transpose()?)
 }
 
 /// Opens the memories from [`covered`], and prints a warning for each one that fails.

@@ -54,7 +54,7 @@ pub fn open_to_watch(cli: &Cli) -> Result<Store> {
     let folder = cli.store()?;
     let attempt = || {
         let attached = Store::options().attached().open(folder);
-        attached.or_else(|_| Store::options().create(false).open(folder))
+        attached.or_else(|_| Store::options().shared().create(false).open(folder))
     };
     retry(OTHER_PROCESS_TIMEOUT, ErrorKind::Locked, attempt)
 }

@@ -8,6 +8,7 @@ use std::process::{Command, Output, Stdio};
 use std::thread::sleep;
 use std::time::Duration;
 
+use super::remotes::Repository;
 use super::{Served, consilience, ok};
 
 fn repository() -> PathBuf {
@@ -171,6 +172,7 @@ fn all_examples_in_help_texts_work() {
     let ticket = ok(&store, &["invite", "--address", served.address()]);
     ok(&peer, &["join", ticket.trim()]);
     let other = Served::start(&peer, &["--name", "laptop"]);
+    let repository = Repository::create(folder.path(), "team");
     let examples = examples();
     assert!(examples.len() > 50, "{examples:?}");
     for (number, (verb, example)) in examples.into_iter().enumerate() {
@@ -183,6 +185,7 @@ fn all_examples_in_help_texts_work() {
             .replace("ADDRESS", other.address())
             .replace("PEER_ID", other.ready["peer_id"].as_str().unwrap())
             .replace("/ip4/192.0.2.1/tcp/4747", served.address())
+            .replace("GIT_URL", &repository.url())
             .replace("FOLDER", ".")
             .replace(":9747", ":0");
         let mut command = shell(folder.path(), &line);

@@ -19,6 +19,7 @@ use self::hosts::{Host, INTERFACES, Networks};
 use super::{json, until};
 
 mod assistants;
+mod git_server;
 mod hosts;
 mod router;
 mod soak;

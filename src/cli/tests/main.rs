@@ -12,6 +12,7 @@ mod memories;
 mod monitoring;
 mod operations;
 mod patterns;
+mod remotes;
 #[path = "../../../tests/support/samples.rs"]
 mod samples;
 mod shared;

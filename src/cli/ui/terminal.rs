@@ -72,10 +72,16 @@ pub fn confirm(question: &str) -> Result<bool> {
         Code::Usage,
         "cannot ask for confirmation without a terminal: use --yes",
     )?;
-    write!(io::stderr(), "{} [y/N] ", json_escaped(question))?;
+    let answer = ask(&format!("{question} [y/N]"))?;
+    Ok(matches!(answer.to_lowercase().as_str(), "y" | "yes"))
+}
+
+/// Asks for a line of text. The caller must have checked that the command is interactive.
+pub fn ask(question: &str) -> Result<String> {
+    write!(io::stderr(), "{} ", json_escaped(question))?;
     let mut answer = String::new();
     io::stdin().read_line(&mut answer)?;
-    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
+    Ok(answer.trim().into())
 }
 
 /// Asks a yes/no question if `streams` are terminals. Scripts proceed without being asked.

@@ -17,11 +17,12 @@ def _close_inherited() -> None:
     folders = opened_folders()
     if not folders:
         return
+    folders += [shared for folder in folders for shared in folder.glob("shared/*/")]
     locks = set()
     for folder in folders:
-        for name in ("LOCK", "index/db"):
+        for path in (folder / "LOCK", folder / "index/db", *folder.glob("remotes/*/LOCK")):
             try:
-                info = (folder / name).stat()
+                info = path.stat()
             except OSError:
                 continue
             locks.add((info.st_dev, info.st_ino))

@@ -11,7 +11,7 @@ use std::time::Duration;
 use std::{process, thread};
 
 use consilience::exchange::Background;
-use consilience::{Config, ErrorKind, Store};
+use consilience::{ErrorKind, Store};
 use consilience_memory::mcp::ClientMemories;
 use consilience_memory::semantic::embed_in_background;
 use consilience_memory::sharing::{SharedMemories, SupervisorOptions};
@@ -25,10 +25,11 @@ use serde_json::json;
 use crate::commands::maintenance::name_shared_memories;
 use crate::commands::replication::serve::start_folder_sync;
 use crate::failure::{Code, Failure, Result, ensure};
+use crate::node::background::{Syncing, connect_when_opened, print_problem};
 use crate::node::mcp_http;
 use crate::options::{Cli, Monitoring};
 use crate::stores::client_memories::{binding_directory, client_memories};
-use crate::stores::shared::{covered, supervise};
+use crate::stores::shared::covered;
 use crate::stores::source::{named_space, open_or_create, space_of_assistant};
 use crate::ui::indexing;
 use crate::ui::input::open_decoded;
@@ -135,9 +136,16 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
 
     let mut shared_options = SupervisorOptions::default();
     shared_options.exchange = options.exchange.clone().filter(|_| cli.space.is_none());
-    let exchange = connect(&store, options.exchange, cli.clone());
+    connect_when_opened(&store, None, print_problem);
+    let exchange = exchange_when_opened(&store, options.exchange, cli.clone());
     let memories = memory.open()?.1.shared().cloned();
-    let supervisor = supervise(memories.clone(), shared_options)?;
+    let syncing = Syncing::start(
+        &store,
+        cli.store()?,
+        memories.clone(),
+        shared_options,
+        print_problem,
+    )?;
     let embedder = embed_in_background(&store);
     indexing::start_in_background(&store);
     if is_interactive(Streams::Stdin) {
@@ -153,7 +161,7 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
 
     // Dropping the background sync runs one final exchange.
     drop(lock(&exchange).take());
-    drop(supervisor);
+    drop(syncing);
     drop(embedder);
     // Close explicitly, because other threads still hold handles to the store.
     store.close();
@@ -184,9 +192,9 @@ impl LazyMemory {
 /// Holds the background shared-folder sync once it has started.
 type ExchangeHandle = Arc<Mutex<Option<Background>>>;
 
-/// Once this process owns the store, connects to its cluster and starts the shared-folder sync, if
-/// configured. Errors are only printed, because the server also works offline.
-fn connect(store: &Store, folder: Option<PathBuf>, cli: Cli) -> ExchangeHandle {
+/// Once this process owns the store, starts the sync of `--exchange`. Errors are only printed,
+/// because the server also works offline.
+fn exchange_when_opened(store: &Store, folder: Option<PathBuf>, cli: Cli) -> ExchangeHandle {
     let running = ExchangeHandle::default();
     if store.is_attached() && folder.is_some() {
         say!("another process has the store open: shared folder sync starts when it exits");
@@ -194,15 +202,8 @@ fn connect(store: &Store, folder: Option<PathBuf>, cli: Cli) -> ExchangeHandle {
 
     let exchange = running.clone();
     store.when_opened(move |store| {
-        let config = Config {
-            name: host_name(),
-            mdns: true,
-            ..Config::default()
-        };
-        let connected = store.cluster().connect_when_needed(config);
         let started = start_folder_sync(store, folder, None, &cli);
-        let errors = [connected.as_ref().err(), started.as_ref().err()];
-        for error in errors.into_iter().flatten() {
+        if let Err(error) = &started {
             say!("cannot sync with other machines: {error}");
         }
         *lock(&exchange) = started.unwrap_or_default();

@@ -11,15 +11,16 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::sync::mpsc::channel;
 
-use consilience::{Config, Store};
+use consilience::Store;
 use consilience_memory::semantic::embed_in_background;
 use consilience_memory::sharing::SupervisorOptions;
-use consilience_memory::support::store::{NODE_KEY_FILE, default_if_offline};
 use consilience_memory::support::system::host_name;
 use consilience_memory::web::{self, Server};
 use serde_json::json;
 
 use crate::failure::{Code, Result, require};
+use crate::node::background::{Syncing, connect_when_opened, print_problem};
+use crate::node::scope::Filter;
 use crate::options::Cli;
 use crate::stores::shared;
 use crate::stores::source::{named_space, open_or_create, space_of_assistant};
@@ -36,7 +37,7 @@ pub struct Open {
     /// Only print the URL. Otherwise the browser in `$BROWSER`, or the default one, is started
     #[arg(long)]
     no_browser: bool,
-    /// If no node is running, sync every replicated space with the cluster
+    /// After taking over from a node that options have limited to some spaces, drop that limit
     #[arg(long)]
     sync: bool,
 }
@@ -65,10 +66,14 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
     settings.shared = shared::covered(&store, cli)?.map(Arc::new);
     let memories = settings.shared.clone();
     let server = Server::start(&store, cli.store()?, &host_name(), settings)?;
-    let mut shared_options = SupervisorOptions::default();
-    // While the personal store is offline, this machine could miss the removal of a member.
-    shared_options.is_online = sync_when_opened(&store, options, cli)?;
-    let supervisor = shared::supervise(memories, shared_options)?;
+    connect_when_opened(&store, spaces_to_sync(&store, options, cli), print_problem);
+    let syncing = Syncing::start(
+        &store,
+        cli.store()?,
+        memories,
+        SupervisorOptions::default(),
+        print_problem,
+    )?;
     let embedder = embed_in_background(&store);
     indexing::start_in_background(&store);
 
@@ -86,44 +91,19 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
     signals.recv().unwrap_or_default();
 
     drop(server);
-    drop(supervisor);
+    drop(syncing);
     drop(embedder);
     // Close explicitly, because a background thread may hold a handle to the store.
     store.close();
     Ok(())
 }
 
-/// Connects to the cluster, if there is one, once this process has the store open. No other process
-/// can do so, and without a connection neither the edits in the web UI nor the writes of assistants
-/// that attach later would reach other machines.
-///
-/// Syncs the space in `--space`, or else the spaces that the running node syncs. Otherwise it needs
-/// `--sync`, because the user may have kept some spaces from the cluster. Returns `false` if
-/// the store has a cluster, but stays offline.
-fn sync_when_opened(store: &Store, options: &Open, cli: &Cli) -> Result<bool> {
-    let running = default_if_offline(store.cluster().space_filter().map(Some))?;
-    let spaces = match (&cli.space, running) {
-        (Some(name), _) => Some(vec![name.clone()]),
-        _ if options.sync => None,
-        (None, Some(filter)) => filter.map(|names| names.iter().map(ToString::to_string).collect()),
-        (None, None) => {
-            let has_cluster = cli.store()?.join(NODE_KEY_FILE).exists();
-            if has_cluster {
-                say!("not syncing with other machines until this command ends: use --sync to sync");
-            }
-            return Ok(!has_cluster);
-        }
-    };
-    store.when_opened(move |store| {
-        let config = Config {
-            name: host_name(),
-            mdns: true,
-            spaces,
-            ..Config::default()
-        };
-        if let Err(error) = store.cluster().connect_when_needed(config) {
-            say!("cannot sync with other machines: {error}");
-        }
-    });
-    Ok(true)
+/// Returns the space in `--space`, or else those that the options of the running node select.
+/// `None` stands for the store's saved settings.
+fn spaces_to_sync(store: &Store, options: &Open, cli: &Cli) -> Option<Vec<String>> {
+    match &cli.space {
+        Some(name) => Some(vec![name.clone()]),
+        None if options.sync => None,
+        None => Filter::of_running_node(store).ok()??.to_config(),
+    }
 }

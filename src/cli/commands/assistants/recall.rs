@@ -9,6 +9,7 @@ use consilience_memory::support::store::DEFAULT_SPACE;
 use serde_json::json;
 
 use crate::failure::Result;
+use crate::node::remotes;
 use crate::options::Cli;
 use crate::platform;
 use crate::stores::selected::as_shared;
@@ -50,8 +51,8 @@ pub fn recall(options: &Recall, cli: &Cli) -> Result<()> {
         return Ok(());
     }
 
-    let hook = Hook::parse(&input);
-    let mut output = memories(&hook, cli).unwrap_or_default();
+    let mut hook = Hook::parse(&input);
+    let mut output = memories(&mut hook, cli).unwrap_or_default();
     if matches!(options.format, Format::Json) && !output.is_empty() {
         let context = json!({ "hookEventName": hook.event(), "additionalContext": output });
         output = format!("{}\n", json!({ "hookSpecificOutput": context }));
@@ -60,7 +61,7 @@ pub fn recall(options: &Recall, cli: &Cli) -> Result<()> {
 }
 
 /// Reads the personal spaces and the shared memories, or the one memory that `--memory` selects.
-fn memories(hook: &Hook, cli: &Cli) -> Result<String> {
+fn memories(hook: &mut Hook, cli: &Cli) -> Result<String> {
     hook.prepare();
     let path = cli.personal_store()?;
     let store = read(path)?;
@@ -68,8 +69,11 @@ fn memories(hook: &Hook, cli: &Cli) -> Result<String> {
 
     if let Some(name) = cli.shared_memory() {
         let attached = SharedMemories::new(&store, path);
-        return Ok(hook.recall_shared(&*attached.open(name)?, Some(&attached), directory)?);
+        let memory = attached.open(name)?;
+        hook.check_sync(remotes::covered(memory.store(), memory.directory(), cli));
+        return Ok(hook.recall_shared(&memory, Some(&attached), directory)?);
     }
+    hook.check_sync(remotes::covered(&store, path, cli));
     if let Some(memory) = as_shared(&store, cli)? {
         return Ok(hook.recall_shared(&memory, None, directory)?);
     }

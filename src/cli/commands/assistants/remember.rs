@@ -9,6 +9,7 @@ use consilience_memory::{Memory, NewFact};
 use serde_json::json;
 
 use crate::failure::{Code, Context, Result};
+use crate::node::remotes::explain_local_write;
 use crate::options::Cli;
 use crate::stores::client_memories::{binding_directory, command_line_memory, selected_memory};
 use crate::stores::shared::covered;
@@ -113,7 +114,13 @@ pub fn remember(options: &Remember, cli: &Cli) -> Result<()> {
         "{outcome}{destination}{space} about {}: {summary}",
         remembered.about
     );
-    cli.line(&row, printable(&line))
+    cli.line(&row, printable(&line))?;
+
+    match &bound {
+        Some(bound) => explain_local_write(bound.store(), bound.directory(), cli),
+        None => explain_local_write(&store, cli.store()?, cli),
+    }
+    Ok(())
 }
 
 /// Opens the shared memory that the working directory is bound to, unless `--memory` or `--space`

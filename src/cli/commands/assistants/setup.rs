@@ -17,10 +17,11 @@ use consilience_memory::{Import, Memory};
 use serde_json::json;
 
 use super::mcp;
-use crate::commands::replication::cluster;
+use crate::commands::replication::{join, remote};
 use crate::commands::team;
 use crate::failure::{Code, Context, Failure, Result, ensure, require};
-use crate::options::{Cli, ClusterKey};
+use crate::node::remotes;
+use crate::options::Cli;
 use crate::stores::source::{open, open_or_create, space_of_assistant};
 use crate::ui::input::open_decoded;
 use crate::ui::output::{Stdout, printable};
@@ -73,7 +74,7 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
         return undo(&assistants, &target(program, options, cli)?, options, cli);
     }
 
-    let ticket = options.join.clone().map(cluster::read_ticket).transpose()?;
+    let ticket = options.join.clone().map(join::read_ticket).transpose()?;
     let joins_cluster = ticket
         .as_ref()
         .is_some_and(|ticket| ticket.shared_key().is_none());
@@ -90,6 +91,9 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
     let message = "no supported assistant found on this machine: run `consilience setup --print` \
                    to get the entry for another assistant";
     ensure(!assistants.is_empty(), message)?;
+    if let Some(ticket) = &ticket {
+        remotes::confirm_ticket(ticket, options.yes, cli)?;
+    }
 
     let mut planner = Planner::new(target(program, options, cli)?, open_decoded);
     let plans: Vec<_> = assistants
@@ -154,13 +158,22 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
             }
         }
     }
-    if has_written && !options.yes {
-        super::model::propose(cli)?;
-    }
     if has_written {
-        say!("restart your assistants. To revert these changes, run `consilience setup --undo`");
+        suggest_next_steps(options, cli)?;
     }
     exit_code.map_or(Ok(()), |code| Err(Failure::new(code, "")))
+}
+
+fn suggest_next_steps(options: &Setup, cli: &Cli) -> Result<()> {
+    if !options.yes {
+        super::model::propose(cli)?;
+    }
+    // The assistants are set up, whether or not this works.
+    if let Err(failure) = remote::propose(!options.yes, cli) {
+        say!("no remote was added: {failure}");
+    }
+    say!("restart your assistants. To revert these changes, run `consilience setup --undo`");
+    Ok(())
 }
 
 fn target(program: &[OsString], options: &Setup, cli: &Cli) -> Result<Target> {
@@ -215,7 +228,7 @@ fn print_diff(file: &Path, lines: &[String], cli: &Cli) -> Result<()> {
 /// Lists the patterns that joining would upload. Does not create the store.
 fn describe_upload(cli: &Cli) -> Result<Option<String>> {
     match open(cli) {
-        Ok(store) => cluster::describe_upload(&store, cli),
+        Ok(store) => join::describe_upload(&store),
         Err(failure) if failure.code == Code::NoStore => Ok(None),
         Err(failure) => Err(failure),
     }
@@ -241,7 +254,7 @@ fn prepare_store(
             let member = options.member.as_deref();
             team::join::join(&open_or_create(cli)?, &ticket, member, cli)?;
         }
-        Some(ticket) => cluster::join(&ticket, false, ClusterKey { cluster_key: None }, cli)?,
+        Some(ticket) => join::join(&ticket, cli)?,
         None => {}
     }
 

@@ -13,6 +13,7 @@ use serde_json::json;
 use super::ids::{self, WholeBelief};
 use super::shared_matches::{self, with_operands};
 use crate::failure::{Code, Result, ensure, require};
+use crate::node::remotes;
 use crate::options::{Cli, ratio};
 use crate::stores::selected::command;
 use crate::stores::source::{open, open_or_create, space, space_to_write};
@@ -415,6 +416,7 @@ pub fn report_erasure(
     cli.rows("node state", nodes.iter().map(row))?;
     if found == Found::Something {
         say!("backups are not affected and may still contain the data");
+        remotes::explain_erasure(store, cli.store()?, cli);
         if space.inspect().is_shared().unwrap_or_default() {
             say!("members who were removed keep what they have received");
         }

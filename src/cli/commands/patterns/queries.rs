@@ -24,6 +24,7 @@ use serde_json::{Value, json};
 use super::filters::Filters;
 use super::ids::{Exact, WholeBelief};
 use crate::failure::{Code, Failure, Result, ensure};
+use crate::node::background::{Syncing, print_problem};
 use crate::options::{Cli, Since};
 use crate::stores::source::{named_space, open_to_watch, space, space_to_read};
 use crate::stores::{selected, source};
@@ -621,7 +622,14 @@ fn describe(change: &PastChange) -> String {
 }
 
 pub fn watch(after: Option<Cursor>, since: Since, cli: &Cli) -> Result<()> {
-    let space = space(cli, &open_to_watch(cli)?)?;
+    let store = open_to_watch(cli)?;
+    let space = space(cli, &store)?;
+    // While this process holds the store, no other one can connect it.
+    let directory = cli.store()?;
+    let _syncing = (!store.is_attached())
+        .then(|| Syncing::start_all(&store, directory, print_problem))
+        .transpose()?;
+
     let start = after.map_or_else(|| space.cursor(), Ok)?;
     if since.is_set() {
         let earlier = space

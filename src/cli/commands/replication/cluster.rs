@@ -6,54 +6,32 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use consilience::exchange::{Exchanged, Exchanger, adopt_key};
-use consilience::{Admission, Config, Decision, ErrorKind, PeerId, PlacementState, Store, Ticket};
+use consilience::{
+    Admission, Config, Decision, ErrorKind, PeerId, PlacementState, SavedSpaces, Store,
+};
+use consilience_memory::remotes::{Location, Remote};
+use consilience_memory::sharing::PERSONAL;
 use consilience_memory::support::store::CLUSTER_KEY_FILE;
 use consilience_memory::support::system::host_name;
-use consilience_memory::support::text::{bytes, quoted};
+use consilience_memory::support::text::bytes;
 use consilience_memory::support::time;
 use itertools::Itertools;
 use serde_json::json;
 
 use crate::commands::team;
 use crate::failure::{Code, Context, Failure, Result, ensure, require};
-use crate::node::scope::{self, Filter, Overrides, Scope, Selection};
-use crate::node::ticket;
+use crate::node::scope::{self, Filter, Scope, Selection, saved_spaces};
+use crate::node::{remotes, ticket};
 use crate::options::{Cli, ClusterKey};
 use crate::stores::shared;
 use crate::stores::source::{
     OTHER_PROCESS_TIMEOUT, open, open_or_create, report_local_spaces, retry,
 };
-use crate::ui::input;
 use crate::ui::output::Stdout;
-use crate::ui::terminal::{
-    Streams, confirm_if_interactive, is_interactive, say, warn_about_options,
-};
+use crate::ui::terminal::{Streams, confirm_if_interactive, say, warn_about_options};
 
-/// How long `join` waits for the initial sync.
-const FIRST_SYNC: Duration = Duration::from_mins(1);
-/// Maximum size of a ticket read from stdin, in bytes.
-const TICKET_MAX: u64 = 16 * 1024;
 /// Maximum number of bytes read from a key file. A key has 64 hexadecimal digits.
 const KEY_FILE_MAX: u64 = 1024;
-
-#[derive(clap::Args)]
-pub struct Join {
-    /// The ticket printed by `consilience invite` or `share`, or - to read it from stdin
-    ticket: String,
-    /// Leave the store's current cluster. Its patterns are kept
-    #[arg(long)]
-    replace: bool,
-    /// Do not ask for confirmation
-    #[arg(long)]
-    yes: bool,
-    /// Your name in a shared memory, as its other members see it [default: your login name]
-    #[arg(long = "as", value_name = "PERSON")]
-    member: Option<String>,
-    #[command(flatten)]
-    selection: Selection,
-    #[command(flatten)]
-    key: ClusterKey,
-}
 
 #[derive(clap::Args)]
 pub struct Exchange {
@@ -71,7 +49,7 @@ pub struct Exchange {
 
 /// Starts the store's network, unless another process owns the store. `spaces` is
 /// [`Config::spaces`].
-fn connect(
+pub fn connect(
     store: Store,
     cluster_key: Option<PathBuf>,
     spaces: Option<Vec<String>>,
@@ -114,9 +92,14 @@ pub fn invite(
     let store = open(cli)?;
     let running = Filter::of_running_node(&store)?;
     let filter = running.as_ref().unwrap_or(&Filter::All);
-    let scope = Scope::new(&store, filter, &Overrides::read(&store, cli)?)?;
+    let scope = Scope::new(&store, filter, &saved_spaces(&store)?)?;
     if running.is_some() {
         refuse_other_spaces(selection, &requested, filter, &scope, cli)?;
+    }
+
+    if rotate {
+        // Files under the old key are never read after the rotation.
+        remotes::sync(&remotes::all(&store, cli)?, Some(PERSONAL))?;
     }
 
     let store = connect_without_spaces(store, key.cluster_key)?;
@@ -125,6 +108,10 @@ pub fn invite(
     if rotate {
         store.cluster().rotate_key()?;
         ticket = ticket::create(&store, cli.store()?, address)?;
+    }
+    // Remotes use the store's own key.
+    if store.cluster().has_key_of(&ticket)? {
+        ticket = remotes::add_to_ticket(ticket, &remotes::all(&store, cli)?, PERSONAL)?;
     }
     cli.line(&json!({ "ticket": ticket.as_str() }), &ticket)?;
 
@@ -146,20 +133,26 @@ pub fn invite(
         }
     }
 
-    if address.is_empty() {
+    if address.is_empty() && ticket.remote().is_none() {
         ticket::warn_about_reach(&store, cli.store()?)?;
     }
-    if !store.is_attached() {
+    if !store.is_attached() && ticket.remote().is_none() {
         say!(
             "run `{}` now, so that other machines can join",
             cli.hint(&serve)
         );
     }
+
+    if !remotes::all(&store, cli)?.of_memory(PERSONAL)?.is_empty() {
+        // The node of this command replicates no spaces, which would also limit the remotes.
+        store.close();
+        remotes::sync(&remotes::all(&open(cli)?, cli)?, None)?;
+    }
     Ok(())
 }
 
 /// Fails if an option was given that only applies to a personal cluster.
-fn refuse_for_shared_memory(selection: &Selection, key: &ClusterKey, cli: &Cli) -> Result<()> {
+pub fn refuse_for_shared_memory(selection: &Selection, key: &ClusterKey, cli: &Cli) -> Result<()> {
     let option = selection.option_id(cli);
     let Some(option) = option.or(key.cluster_key.as_ref().map(|_| "cluster_key")) else {
         return Ok(());
@@ -258,147 +251,6 @@ fn describe_ticket(store: &Store, filter: &Filter, scope: &Scope) -> Result<()> 
     Ok(())
 }
 
-/// Describes, in one sentence, what this store uploads once it has joined a cluster and replicates
-/// all spaces that are not paused. Returns `None` if it has nothing to upload.
-pub fn describe_upload(store: &Store, cli: &Cli) -> Result<Option<String>, Failure> {
-    let overrides = Overrides::read(store, cli)?;
-    Ok(Scope::new(store, &Filter::All, &overrides)?.describe_upload())
-}
-
-/// Runs `consilience join`: lists what the store will upload, asks for confirmation, and joins.
-pub fn confirm_and_join(options: Join, cli: &Cli) -> Result<()> {
-    let ticket = read_ticket(options.ticket)?;
-    if ticket.shared_key().is_some() {
-        refuse_for_shared_memory(&options.selection, &options.key, cli)?;
-        return team::join::confirm_and_join(&ticket, options.member.as_deref(), options.yes, cli);
-    }
-    let is_personal = cli.shared_memory().is_none() && options.member.is_none();
-    let why = "the ticket is for a personal cluster, not a shared memory: ask for one from `share`";
-    require(is_personal, Code::Invalid, why)?;
-
-    let requested = options.selection.filter(cli)?;
-    let store = open_or_create(cli)?;
-
-    let running = Filter::of_running_node(&store)?;
-    if running
-        .as_ref()
-        .is_some_and(|running| !running.is_within(&requested))
-    {
-        let reason = "the running node decides which spaces it replicates";
-        warn_about_options(options.selection.option_id(cli), reason);
-    }
-    let filter = running.unwrap_or(requested);
-    let overrides = Overrides::read(&store, cli)?;
-    confirm_upload(&Scope::new(&store, &filter, &overrides)?, options.yes)?;
-
-    let store = connect(store, options.key.cluster_key, filter.to_config())?;
-    let serve = options.selection.serve_arguments(cli);
-    join_and_sync(&store, &ticket, options.replace, &serve, cli)?;
-    report_reverted_additions(&overrides, &store, cli)
-}
-
-/// Joins a cluster with all spaces, without listing them or asking.
-///
-/// The caller must have shown [`describe_upload`] to the user.
-pub fn join(ticket: &Ticket, replace: bool, key: ClusterKey, cli: &Cli) -> Result<()> {
-    let store = connect(open_or_create(cli)?, key.cluster_key, None)?;
-    join_and_sync(&store, ticket, replace, "serve", cli)
-}
-
-/// Tells the user which spaces from `placement add` the node has stopped replicating, because it
-/// has left the cluster that they were added for.
-fn report_reverted_additions(before: &Overrides, store: &Store, cli: &Cli) -> Result<()> {
-    let remaining = Overrides::read(store, cli)?.added;
-    let reverted = before
-        .added
-        .iter()
-        .filter(|space| !remaining.contains(space));
-    let reverted = reverted.map(|space| quoted(space.as_str())).join(" ");
-    if !reverted.is_empty() {
-        let add = cli.hint(&format!("placement add {reverted}"));
-        say!(
-            "warning: leaving a cluster undoes `placement add`. To replicate the same spaces in \
-             this one, run `{add}`"
-        );
-    }
-    Ok(())
-}
-
-/// Parses the argument, or the content of stdin if the argument is `-`.
-pub fn read_ticket(argument: String) -> Result<Ticket> {
-    let text = if argument == "-" {
-        input::read_text(Path::new("-"), TICKET_MAX)?
-    } else {
-        argument
-    };
-    Ok(text.parse()?)
-}
-
-/// Lists what a store is about to upload, and fails if the user declines.
-fn confirm_upload(scope: &Scope, is_confirmed: bool) -> Result<()> {
-    scope.warn_about_withheld();
-    let Some(upload) = scope.describe_upload() else {
-        return Ok(());
-    };
-    say!("{upload}");
-    if is_interactive(Streams::StdinAndStderr) {
-        say!("to share only some memories with other people, use a ticket from `share` instead");
-    }
-
-    ensure(
-        is_confirmed || confirm_if_interactive("Upload this?", Streams::StdinAndStderr)?,
-        "nothing was uploaded",
-    )
-}
-
-/// Joins with a connected store. `serve` holds the arguments that start a node with the same
-/// spaces.
-fn join_and_sync(
-    store: &Store,
-    ticket: &Ticket,
-    replace: bool,
-    serve: &str,
-    cli: &Cli,
-) -> Result<()> {
-    let joined = if replace {
-        store.cluster().leave_and_join(ticket)?
-    } else {
-        store.cluster().join(ticket)?
-    };
-    shared::publish_list(store, cli.store()?);
-    let row = json!({ "peer_id": joined.peer, "address": joined.address });
-    cli.block("peer_id=connected_to address=at", &row)?;
-    if store.is_attached() {
-        return Ok(());
-    }
-
-    // Sync now. Otherwise the store would stay empty until the other machine is next online.
-    let serve = cli.hint(serve);
-    if let Err(error) = store.cluster().wait(FIRST_SYNC) {
-        say!("the initial sync is incomplete: {error}. Run `{serve}` to continue");
-        return Ok(());
-    }
-
-    match store.cluster().space_filter()?.as_deref() {
-        None => say!(
-            "both nodes have the same patterns in the spaces that both replicate. To stay in sync, \
-             run an assistant or `{serve}`"
-        ),
-        Some([]) => {
-            let add = cli.hint("placement add SPACE");
-            say!("joined without any spaces. Run `{serve}`, and then `{add}`");
-        }
-        Some([space]) => {
-            say!("synced only the space \"{space}\". To keep it in sync, run `{serve}`");
-        }
-        Some(spaces) => {
-            let spaces = spaces.iter().join(", ");
-            say!("synced only the spaces {spaces}. To keep them in sync, run `{serve}`");
-        }
-    }
-    Ok(())
-}
-
 pub fn wait(timeout: u64, cli: &Cli) -> Result<()> {
     let folder = cli.store()?;
     let timeout = Duration::from_secs(timeout);
@@ -435,24 +287,6 @@ fn warn_about_unreachable_replicas(store: &Store) {
     }
 }
 
-pub fn sync(address: String, timeout: u64, key: ClusterKey, cli: &Cli) -> Result<()> {
-    let store = connect(open_or_create(cli)?, key.cluster_key, None)?;
-    shared::publish_list(&store, cli.store()?);
-    let synced = store
-        .cluster()
-        .sync_with(address, Duration::from_secs(timeout))?;
-    let row = json!({
-        "peer_id": synced.peer,
-        "sent_bytes": synced.traffic.sent,
-        "received_bytes": synced.traffic.received,
-        "up_to_date": synced.is_up_to_date,
-    });
-    let fields = "peer_id=peer sent_bytes=bytes_sent received_bytes=bytes_received up_to_date";
-    cli.block(fields, &row)?;
-    report_local_spaces(&store)?;
-    ensure(synced.is_up_to_date, "")
-}
-
 pub fn exchange(options: &Exchange, cli: &Cli) -> Result<()> {
     let folder = &options.folder;
     let cluster_key = options.key.as_deref();
@@ -462,8 +296,8 @@ pub fn exchange(options: &Exchange, cli: &Cli) -> Result<()> {
     if let Some(key) = cluster_key {
         if is_key_of_other_cluster(key, cli.store()?) {
             let filter = Filter::from_option(cli.space.as_deref())?;
-            let scope = Scope::new(&store, &filter, &Overrides::default())?;
-            confirm_upload(&scope, options.yes)?;
+            let scope = Scope::new(&store, &filter, &SavedSpaces::default())?;
+            scope.confirm_upload(options.yes)?;
         }
         adopt_key(cli.store()?, key)?;
     }
@@ -599,7 +433,11 @@ pub fn leave(is_confirmed: bool, cli: &Cli) -> Result<()> {
     }
 
     let store = connect_without_spaces(store, None)?;
-    store.cluster().leave()?;
+    change_cluster(&store, None, cli, || Ok(store.cluster().leave()?))?;
+    if saved_spaces(&store)?.chosen.is_some() {
+        store.cluster().choose_spaces(None)?;
+        say!("the store is no longer limited to the spaces that `join` had saved");
+    }
     let hint = "The other nodes still list it: run `consilience forget` on them";
     say!("left the cluster and kept the local patterns. {hint}");
     for name in attached {
@@ -607,6 +445,24 @@ pub fn leave(is_confirmed: bool, cli: &Cli) -> Result<()> {
         say!("the shared memory \"{name}\" is still attached. To leave it too, run `{leave}`");
     }
     Ok(())
+}
+
+/// Runs `change`, which moves the store to another cluster, and names the remotes that stay behind.
+pub fn change_cluster<T>(
+    store: &Store,
+    kept: Option<&Location>,
+    cli: &Cli,
+    change: impl FnOnce() -> consilience_memory::Result<T>,
+) -> Result<T> {
+    let remotes = remotes::all(store, cli)?;
+    let before = remotes.of_memory(PERSONAL)?;
+    let result = remotes.change_cluster(kept, change)?;
+    for Remote { location, .. } in before {
+        if remotes.find(PERSONAL, &location)?.is_none() {
+            say!("this machine no longer syncs with {location}. `remote add` adds it again");
+        }
+    }
+    Ok(result)
 }
 
 pub fn separate(since: Option<SystemTime>, starts: bool, cli: &Cli) -> Result<()> {

@@ -1,8 +1,8 @@
 //! `consilience placement`: lists and changes the spaces that the running node replicates.
 //!
 //! A command checks all of its spaces before it changes the first one. It never starts a node
-//! itself, because it cannot know which spaces the operator passes to `serve`. The exception is a
-//! shared memory without its space, whose node nothing else starts.
+//! itself, because it cannot know which spaces the operator passes to `serve`. `add` makes two
+//! exceptions: a store whose spaces `join` has saved, and a shared memory without its space.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,7 +41,7 @@ pub enum Action {
     },
     /// Stop replicating spaces, and keep their patterns
     ///
-    /// A paused space stays readable and writable, and still syncs through a shared folder.
+    /// A paused space stays readable and writable, and `exchange` still syncs it.
     /// `placement add` resumes it.
     Pause {
         /// The spaces to pause
@@ -70,7 +70,10 @@ pub fn placement(action: Option<Action>, cli: &Cli) -> Result<()> {
     let store = open(cli)?;
     let is_memory_dropped =
         cli.shared_memory().is_some() && is_dropped(&store, SharedMemory::SPACE);
-    if is_memory_dropped && matches!(action, Some(Action::Add { .. })) && !store.is_attached() {
+    if matches!(action, Some(Action::Add { .. }))
+        && !store.is_attached()
+        && (is_memory_dropped || store.cluster().saved_spaces()?.chosen.is_some())
+    {
         store.cluster().connect(Config {
             name: host_name(),
             ..Config::default()
@@ -148,7 +151,11 @@ impl<'a> Node<'a> {
         self.change_each(spaces, |space| {
             Ok(self.store.cluster().add_space(space.as_str())?)
         })?;
-        let wait = self.cli.hint("wait");
+        let wait = self.cli.hint(if self.store.is_attached() {
+            "wait"
+        } else {
+            "sync"
+        });
         say!("patterns from other nodes arrive in the background: `{wait}` waits for them");
         Ok(())
     }
@@ -166,8 +173,8 @@ impl<'a> Node<'a> {
         })?;
         let add = self.cli.hint("placement add SPACE");
         say!(
-            "a paused space still syncs through a shared folder, or if an older version opens the \
-             store. To resume it, run `{add}`"
+            "a paused space still syncs through a shared folder with `exchange`, or if an older \
+             version opens the store. To resume it, run `{add}`"
         );
         Ok(())
     }

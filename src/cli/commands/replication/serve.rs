@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use consilience::exchange::{Background, Exchanger};
 use consilience::{
-    Config, Error, ErrorKind, PeerState, PeerStatus, PlacementState, SpaceName, Store,
+    Config, Error, ErrorKind, ErrorReason, PeerState, PeerStatus, PlacementState, SpaceName, Store,
 };
 use consilience_memory::router::open_port;
 use consilience_memory::semantic::embed_in_background;
@@ -23,12 +23,13 @@ use consilience_memory::web::Server;
 use itertools::Itertools;
 use serde_json::json;
 
-use crate::failure::Result;
+use crate::failure::{Code, Failure, Result};
+use crate::node::background::{Syncing, print_problem};
 use crate::node::mcp_http;
-use crate::node::scope::{Filter, Overrides, Selection};
+use crate::node::scope::{Filter, Selection, saved_spaces};
 use crate::options::{Cli, ClusterKey, Monitoring};
 use crate::stores::shared;
-use crate::stores::source::{OTHER_PROCESS_TIMEOUT, retry};
+use crate::stores::source::{OTHER_PROCESS_TIMEOUT, open, retry};
 use crate::ui::indexing;
 use crate::ui::output::Stdout;
 use crate::ui::signals::on_termination;
@@ -105,20 +106,7 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
     on_termination(move || signal.send(()).unwrap_or_default())?;
 
     let folder = cli.store()?;
-    let store = match retry(OTHER_PROCESS_TIMEOUT, ErrorKind::Locked, || {
-        Store::open(folder)
-    }) {
-        Err(failure) if options.monitoring.http.is_some() => {
-            let store = Store::options()
-                .attached()
-                .open(folder)
-                .map_err(|_| failure)?;
-            say!("another process has the store open, so this one only serves HTTP");
-            options.warn_about_network_options(cli);
-            store
-        }
-        store => store?,
-    };
+    let store = open_or_attach(&options, cli)?;
 
     let name = options.name.unwrap_or_else(host_name);
     let key = options.key.cluster_key;
@@ -129,25 +117,40 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
     shared_options.router = options.router;
     shared_options.exchange = options.exchange.clone().filter(|_| cli.space.is_none());
 
-    if !store.is_attached() {
-        store.cluster().connect(Config {
-            name: name.clone(),
-            listen: options.listen,
-            peers: options.peer,
-            cluster_key: key.clone(),
-            mdns: !options.no_mdns,
-            spaces: filter.to_config(),
-            no_gossip: options.no_gossip,
-        })?;
-        if let Some(zone) = options.zone {
-            store.cluster().set_zone(zone)?;
-        }
+    let config = Config {
+        name: name.clone(),
+        listen: options.listen,
+        peers: options.peer,
+        cluster_key: key.clone(),
+        mdns: !options.no_mdns,
+        spaces: filter.to_config(),
+        no_gossip: options.no_gossip,
+    };
+    let connect = move |store: &Store| {
+        store.cluster().connect(config)?;
+        options
+            .zone
+            .map_or(Ok(()), |zone| store.cluster().set_zone(zone))
+    };
+    if store.is_attached() {
+        store.when_opened(|store| match connect(store) {
+            Ok(()) => say!("the other process has exited, so this one now runs the node"),
+            Err(error) => say!("cannot sync with other machines: {error}"),
+        });
+    } else {
+        connect(&store)?;
         report_overrides(&store, &filter, cli)?;
     }
 
     // Declared after the store, so these services stop before it is closed.
     let memories = shared::covered(&store, cli)?.map(Arc::new);
-    let _supervisor = shared::supervise(memories.clone(), shared_options)?;
+    let _syncing = Syncing::start(
+        &store,
+        folder,
+        memories.clone(),
+        shared_options,
+        print_problem,
+    )?;
     let mcp = mcp_http::opener(&store, memories.clone(), cli);
     let http = options
         .monitoring
@@ -164,6 +167,29 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
     let is_limited = matches!(filter, Filter::Only(_)) && !store.is_attached();
     let unsynced = is_limited.then(|| UnsyncedSpaces::new(options.selection.serve_arguments(cli)));
     watch(&store, &signals, unsynced, cli)
+}
+
+/// Opens the store. With `--http`, attaches to another process that has it open.
+fn open_or_attach(options: &Serve, cli: &Cli) -> Result<Store> {
+    let folder = cli.store()?;
+    let attached = match retry(OTHER_PROCESS_TIMEOUT, ErrorKind::Locked, || {
+        Store::open(folder)
+    }) {
+        Err(failure) if options.monitoring.http.is_some() => Store::options()
+            .attached()
+            .open(folder)
+            .map_err(|_| failure)?,
+        result => return result,
+    };
+    options.warn_about_network_options(cli);
+
+    // Taking over from a program that needs the store for itself would keep it from restarting.
+    if attached.allows_takeover() == Ok(true) {
+        say!("another process has the store open, so this one only serves HTTP until that exits");
+        return open(cli);
+    }
+    say!("another process has the store open, so this one only serves HTTP");
+    Ok(attached)
 }
 
 /// Tells the user where earlier `placement` commands override the options of this node.
@@ -186,7 +212,7 @@ fn report_overrides(store: &Store, filter: &Filter, cli: &Cli) -> Result<()> {
     if !excluded.is_empty() {
         let excluded = excluded.iter().join(", ");
         let add = cli.hint("placement add SPACE");
-        say!("paused or dropped, and not replicated until you run `{add}`: {excluded}");
+        say!("left out, paused or dropped, and not replicated until you run `{add}`: {excluded}");
     }
     Ok(())
 }
@@ -257,6 +283,11 @@ fn watch(
         };
         match default_if(ErrorKind::NotConnected, peers) {
             Err(error) if error.kind() == ErrorKind::Timeout => {}
+            Err(error) if error.reason() == Some(ErrorReason::ProcessDisconnected) => {
+                let why = "the process that had the store open has exited. This one does not take \
+                           over, so that the other can be restarted";
+                return Err(Failure::new(Code::Locked, why));
+            }
             peers => print_changes(&peers?, &mut last_states),
         }
 
@@ -297,7 +328,7 @@ impl UnsyncedSpaces {
 
         for space in unsynced.intersection(&self.previous) {
             self.reported.insert(space.clone());
-            if !Overrides::read(store, cli)?.paused.contains(space) {
+            if !saved_spaces(store)?.paused.contains(space) {
                 let why = format!("`{}` does not include it", self.arguments);
                 let add = cli.hint("placement add SPACE");
                 say!("the space \"{space}\" is not replicated: {why}. To share it, run `{add}`");

@@ -2,17 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::path::Path;
 
 use consilience::{
     Decision, ErrorKind, PeerId, PeerState, PeerStatus, PlacementState, SpacePlacement,
     SpaceStatus, Store,
 };
+use consilience_memory::remotes::{Link, Overdue};
 use consilience_memory::support::store::{default_if, default_if_offline, is_connected};
 use consilience_memory::support::text::bytes;
 use serde_json::{Value, json};
 
+use super::remote::{link_row, print_links};
 use crate::commands::team;
 use crate::failure::Result;
+use crate::node::remotes;
 use crate::options::Cli;
 use crate::stores::source::{Source, is_emptied, open, report_local_spaces};
 use crate::ui::output::Stdout;
@@ -43,6 +47,7 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
         .collect();
     let row = |space: &SpaceStatus| space_row(space, placements.get(&space.name).copied(), cli);
     let shared = team::status::read(&store, status.folder.as_deref(), cli);
+    let (links, overdue) = read_remotes(&store, status.folder.as_deref(), cli);
 
     if cli.json {
         let status = json!({
@@ -56,6 +61,8 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
             "spaces": status.spaces.iter().map(row).collect::<Value>(),
             "peers": peers.iter().flatten().map(peer_row).collect::<Value>(),
             "shared_memories": shared.iter().map(team::status::Report::to_json).collect::<Value>(),
+            "remotes": links.iter().map(link_row).collect::<Value>(),
+            "overdue": overdue.iter().map(overdue_row).collect::<Value>(),
         });
         return cli.line(&status, "");
     }
@@ -101,7 +108,39 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
         let hint = format!("run `consilience admit {id}` on one of them");
         say!("this node has been revoked, so its peers refuse it: {hint}");
     }
-    team::status::print(&shared, cli)
+    team::status::print(&shared, &links, cli)?;
+
+    if !links.is_empty() {
+        writeln!(Stdout)?;
+        print_links(&links, cli)?;
+    }
+    for overdue in overdue {
+        say!("warning: {overdue}");
+    }
+    Ok(())
+}
+
+/// A failure is reported, but does not fail the command. A dump has no directory.
+fn read_remotes(store: &Store, directory: Option<&Path>, cli: &Cli) -> (Vec<Link>, Vec<Overdue>) {
+    let read = directory.map(|directory| {
+        let remotes = remotes::covered(store, directory, cli);
+        remotes
+            .links()
+            .and_then(|links| Ok((links, remotes.overdue()?)))
+    });
+    if let Some(Err(error)) = &read {
+        say!("cannot list the remotes: {error}");
+    }
+    read.and_then(Result::ok).unwrap_or_default()
+}
+
+fn overdue_row(overdue: &Overdue) -> Value {
+    json!({
+        "memory": overdue.memory,
+        "remote": overdue.remote.as_ref().map(ToString::to_string),
+        "days": overdue.days,
+        "reason": overdue.reason,
+    })
 }
 
 /// Returns this node's peer id if it knows that it has been revoked.

@@ -1,12 +1,12 @@
 //! Lists the user's own machines before they receive the key of a shared memory.
 
-use std::fs;
 use std::path::Path;
 
 use consilience::Store;
-use consilience_memory::support::store::{CLUSTER_KEY_FILE, default_if_offline};
+use consilience_memory::support::store::{
+    CLUSTER_KEY_FILE, SavedPeer, default_if_offline, saved_peers,
+};
 use itertools::Itertools;
-use serde_json::Value;
 
 use crate::failure::{Result, ensure};
 use crate::ui::terminal::{Streams, confirm_if_interactive, say};
@@ -28,7 +28,10 @@ pub fn describe(personal: &Store, directory: &Path) -> Result<Option<String>> {
     let running = default_if_offline(personal.cluster().peers().map(Some))?;
     let names = match running {
         Some(peers) => peers.iter().map(ToString::to_string).collect(),
-        None => saved_peers(directory),
+        None => saved_peers(directory)
+            .into_iter()
+            .map(name_or_id)
+            .collect_vec(),
     };
 
     let start = "every machine of your personal cluster gets the key of this memory";
@@ -36,22 +39,18 @@ pub fn describe(personal: &Store, directory: &Path) -> Result<Option<String>> {
         Some(format!("{start}: {}", names.iter().sorted().join(", ")))
     } else if directory.join(CLUSTER_KEY_FILE).exists() {
         Some(format!(
-            "{start}. None is known, but machines that sync only through a shared folder are not \
-             listed"
+            "{start}. None is known, but machines that sync only through a shared folder or a \
+             remote are not listed"
         ))
     } else {
         None
     })
 }
 
-/// Reads the peers from the node's state file, because starting a node would already sync.
-fn saved_peers(directory: &Path) -> Vec<String> {
-    let bytes = fs::read(directory.join("peers.json")).unwrap_or_default();
-    let saved: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-    let name = |peer: &Value| {
-        let name = peer["name"].as_str().filter(|name| !name.is_empty());
-        name.or(peer["id"].as_str()).map(Into::into)
-    };
-    let peers = saved["peers"].as_array().into_iter().flatten();
-    peers.filter_map(name).collect()
+fn name_or_id(peer: SavedPeer) -> String {
+    if peer.name.is_empty() {
+        peer.id
+    } else {
+        peer.name
+    }
 }

@@ -58,6 +58,6 @@ pub fn explain_if_not_served(memory: &SharedMemory, personal: &Store, cli: &Cli)
         );
     } else {
         let serve = cli.hint_for_store("serve");
-        say!("\"{name}\" syncs only while an assistant or `{serve}` is running");
+        say!("\"{name}\" syncs only while an assistant or `{serve}` is running, or with `sync`");
     }
 }

@@ -2,8 +2,10 @@
 //! directories.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use consilience::Store;
+use consilience_memory::remotes::Remotes;
 use consilience_memory::sharing::{
     Member, SharedMemories, SharedMemory, check_member_name, check_name,
 };
@@ -14,7 +16,7 @@ use serde_json::json;
 
 use super::{machines, node};
 use crate::failure::{Code, Result, ensure, require};
-use crate::node::ticket;
+use crate::node::{remotes, ticket};
 use crate::options::Cli;
 use crate::stores::source::{open, open_or_create};
 use crate::ui::output::printable;
@@ -50,7 +52,8 @@ pub struct Share {
 /// A personal store and its shared memories.
 struct Sharing<'a> {
     personal: Store,
-    memories: SharedMemories,
+    memories: Arc<SharedMemories>,
+    remotes: Remotes,
     cli: &'a Cli,
 }
 
@@ -102,6 +105,7 @@ pub fn invite(name: &str, addresses: &[String], rotate: bool, cli: &Cli) -> Resu
     if rotate {
         // Validate the addresses before rotating the key.
         ticket::create(memory.store(), memory.directory(), addresses)?;
+        remotes::sync(&sharing.remotes, None)?;
         sharing.memories.rotate_key(&memory)?;
     }
 
@@ -117,8 +121,10 @@ pub fn invite(name: &str, addresses: &[String], rotate: bool, cli: &Cli) -> Resu
 
 impl<'a> Sharing<'a> {
     fn new(personal: Store, cli: &'a Cli) -> Result<Self> {
+        let memories = Arc::new(SharedMemories::new(&personal, cli.store()?));
         Ok(Self {
-            memories: SharedMemories::new(&personal, cli.store()?),
+            remotes: Remotes::new(memories.clone()),
+            memories,
             personal,
             cli,
         })
@@ -127,6 +133,7 @@ impl<'a> Sharing<'a> {
     fn print_ticket(&self, memory: &SharedMemory, addresses: &[String]) -> Result<()> {
         let ticket = ticket::create(memory.store(), memory.directory(), addresses)?;
         self.memories.add_contact(&ticket)?;
+        let ticket = remotes::add_to_ticket(ticket, &self.remotes, memory.id())?;
         let excluded = memory.excluded()?;
         let row = json!({
             "ticket": ticket.as_str(),
@@ -144,15 +151,22 @@ impl<'a> Sharing<'a> {
             let names = excluded.iter().join(", ");
             say!("removed: {names}. Keep the ticket from them, unless you want them back");
         }
-        if addresses.is_empty() {
+        if addresses.is_empty() && self.remotes.of_memory(memory.id())?.is_empty() {
             ticket::warn_about_reach(memory.store(), memory.directory())?;
+            let add = self.cli.hint_for_memory(memory.name(), "remote add URL");
+            say!("to sync through a git repository, run `{add}`, and then print a new ticket");
         }
-        Ok(())
+
+        // The ticket must work after this machine has gone offline. The personal memory syncs too,
+        // because it carries the key to the user's other machines.
+        remotes::sync(&self.remotes, None).map(drop)
     }
 
     fn remove(&self, person: &str, options: &Share) -> Result<()> {
         let memory = self.memories.open(&options.name)?;
         let name = memory.name();
+        // Files under the old key are never read after the rotation.
+        remotes::sync(&self.remotes, None)?;
         let membership = memory.membership()?;
         let member = membership.find(person).map_err(|error| {
             let rotate = self.cli.hint_for_memory(name, "invite --rotate");
@@ -180,6 +194,15 @@ impl<'a> Sharing<'a> {
 
         self.print_ticket(&memory, &options.address)?;
         explain_rotation(&memory)?;
+        for remote in self.remotes.of_memory(memory.id())? {
+            let kind = remote.location.folder().map_or("git access", |_| "access");
+            say!(
+                "also revoke {}'s {kind} to {}. Until then, they can delete its files, and read \
+                 those under the old key",
+                member.name,
+                remote.location
+            );
+        }
         node::explain_if_not_served(&memory, &self.personal, self.cli);
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::io::Write;
 use std::path::Path;
 
 use consilience::{PeerState, PeerStatus, PlacementState, Store};
+use consilience_memory::remotes::Link;
 use consilience_memory::sharing::{Listed, Member, SharedMemories, SharedMemory};
 use consilience_memory::support::store::default_if_offline;
 use itertools::Itertools;
@@ -270,9 +271,14 @@ impl Report {
     }
 
     /// Says what the user can do about the state.
-    fn advise(&self, cli: &Cli) {
+    fn advise(&self, links: &[Link], cli: &Cli) {
         let name = &self.listed.name;
+        let has_remote = links
+            .iter()
+            .any(|link| link.is_own() && link.memory() == name);
         match &self.state {
+            // Members who share a remote need no connection.
+            State::Partial | State::Unreachable if has_remote => {}
             State::Detached => {
                 let leave = cli.hint_for_memory(name, "leave");
                 say!("you left \"{name}\" on another machine. To delete its files, run `{leave}`");
@@ -299,7 +305,7 @@ impl Report {
 }
 
 /// Prints the reports as a table, after a blank line. Prints nothing if there are none.
-pub fn print(reports: &[Report], cli: &Cli) -> Result<()> {
+pub fn print(reports: &[Report], links: &[Link], cli: &Cli) -> Result<()> {
     if reports.is_empty() {
         return Ok(());
     }
@@ -320,7 +326,7 @@ pub fn print(reports: &[Report], cli: &Cli) -> Result<()> {
                 report.listed.name
             );
         }
-        report.advise(cli);
+        report.advise(links, cli);
     }
     Ok(())
 }

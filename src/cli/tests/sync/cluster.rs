@@ -626,7 +626,7 @@ fn a_join_for_one_space_uploads_only_that_space() {
     let message = messages(&guest, &join);
     assert!(message.contains("cluster: team (1 pattern)\n"), "{message}");
     assert!(
-        message.contains("not shared for now: default (1 pattern)."),
+        message.contains("not shared until you run `placement add`: default (1 pattern)"),
         "{message}"
     );
     // These commands connect to the host too.
@@ -634,7 +634,8 @@ fn a_join_for_one_space_uploads_only_that_space() {
     ok(&guest, &["admit"]);
     assert!(has_pattern(&host, "team", "guest") && !has_pattern(&host, "default", "guest"));
 
-    let _served_guest = Served::start(&guest, &[]);
+    // The options of a running node take precedence over the saved choice.
+    let _served_guest = Served::start(&guest, &["--replicate", "default", "--replicate", "team"]);
     let message = messages(&guest, &join);
     assert!(message.contains("--space has no effect"), "{message}");
     // The count depends on whether the host's pattern has arrived.

@@ -180,23 +180,25 @@ fn open_attaches_to_a_node_and_takes_over_syncing_only_its_spaces() {
 }
 
 #[test]
-fn open_uploads_nothing_without_a_running_node_unless_it_is_asked_to() {
+fn open_syncs_the_spaces_that_join_has_saved() {
     let folder = tempfile::tempdir().unwrap();
     let [store, peer] = ["store", "peer"].map(|name| folder.path().join(name));
     let other = Served::start(&peer, &[]);
     let ticket = ok(&peer, &["invite", "--address", other.address()]);
-    ok(&store, &["join", ticket.trim()]);
+    ok(&store, &["join", ticket.trim(), "--replicate", "default"]);
     ok(&store, &["remember", "--space", "diary", "Sleeps badly"]);
 
-    let opened = Opened::start(&store, &["--no-browser"], &[]);
-    assert!(opened.memories().1.contains("Sleeps badly"));
-    fails(&store, 13, &["wait"]);
-    drop(opened);
-
-    let _opened = Opened::start(&store, &["--no-browser", "--sync"], &[]);
-    until("the peer has the memory", || {
-        ok(&peer, &["dump", "--all"]).contains("Sleeps badly")
-    });
+    for (options, text) in [
+        (&["--no-browser"][..], "Likes tea"),
+        (&["--no-browser", "--sync"], "Likes jazz"),
+    ] {
+        let opened = Opened::start(&store, options, &[]);
+        assert!(opened.memories().1.contains("Sleeps badly"));
+        opened.add("default", text);
+        ok(&store, &["wait"]);
+        let dump = ok(&peer, &["dump", "--all"]);
+        assert!(dump.contains(text) && !dump.contains("Sleeps badly"));
+    }
 }
 
 #[test]

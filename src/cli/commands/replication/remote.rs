@@ -1,0 +1,281 @@
+//! `consilience remote`: lists, adds and removes the git repositories and shared folders through
+//! which a store syncs.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use consilience::Store;
+use consilience_memory::ErrorKind;
+use consilience_memory::remotes::{Link, Location, Remote, Remotes, Report};
+use consilience_memory::sharing::{PERSONAL, SharedMemories};
+use consilience_memory::support::text::quoted;
+use consilience_memory::support::time;
+use serde_json::{Value, json};
+
+use super::sync::{print_rows, remote_row};
+use crate::failure::{Code, Context, Failure, Result, ensure, require};
+use crate::node::remotes;
+use crate::node::scope::{Filter, Scope, saved_spaces};
+use crate::options::Cli;
+use crate::stores::source::{open, open_or_create};
+use crate::ui::terminal::{Streams, ask, confirm, is_interactive, say};
+
+#[derive(clap::Subcommand)]
+pub enum Action {
+    /// Add a git repository or a shared folder, and sync with it
+    ///
+    /// With --memory, the remote carries only that memory. Otherwise it is for your own machines,
+    /// and carries the personal memory and all shared ones. The command then lists what it uploads,
+    /// and asks for confirmation. All files are encrypted.
+    Add(Add),
+    /// Stop syncing with a remote. Its files are not deleted
+    Remove {
+        /// The URL or path, as `remote` lists it
+        location: String,
+    },
+}
+
+#[derive(clap::Args)]
+pub struct Add {
+    /// The URL of an existing git repository (including file://), or the path of a shared folder
+    location: String,
+    /// Keep the files on a branch of their own, for git hosts that refuse other refs. Clones of the
+    /// repository then include them
+    #[arg(long)]
+    branch: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+pub fn remote(action: Option<Action>, cli: &Cli) -> Result<()> {
+    let why = "a remote cannot be limited with --space: use `placement pause`, or a shared memory";
+    require(cli.space.is_none(), Code::Usage, why)?;
+    match action {
+        None => list(cli),
+        Some(Action::Add(options)) => add(&options, cli),
+        Some(Action::Remove { location }) => remove(&location.parse()?, cli),
+    }
+}
+
+fn list(cli: &Cli) -> Result<()> {
+    let memories = Arc::new(SharedMemories::new(&open(cli)?, cli.store()?));
+    let selected = remotes::selected_id(&memories, cli)?;
+    let is_selected = |id: &str| selected.as_ref().is_none_or(|selected| selected == id);
+    let remotes = Remotes::new(memories.clone());
+
+    let mut links = remotes.links()?;
+    links.retain(|link| is_selected(link.memory_id()));
+    print_links(&links, cli)?;
+    if links.is_empty() {
+        say!("no remotes yet: `{}` adds one", cli.hint("remote add URL"));
+    }
+
+    for memory in memories
+        .open_all()
+        .memories
+        .iter()
+        .filter(|memory| is_selected(memory.id()))
+    {
+        for location in remotes.offers(memory)? {
+            let name = memory.name();
+            let add = cli.hint_for_memory(
+                name,
+                &format!("remote add {}", quoted(&location.to_string())),
+            );
+            say!(
+                "a member of \"{name}\" has a remote that you do not use. If you trust it, run `{add}`"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Prints a row for each link. Errors are too long for a table, and follow it.
+pub fn print_links(links: &[Link], cli: &Cli) -> Result<()> {
+    let rows: Vec<Value> = links.iter().map(link_row).collect();
+    cli.rows("memory remote reaches state last_success", rows.clone())?;
+    for (link, row) in links.iter().zip(&rows).filter(|_| !cli.json) {
+        if let Some(error) = row["last_error"].as_str() {
+            say!(
+                "the last sync of \"{}\" with {} failed: {error}",
+                link.memory(),
+                link.remote().location
+            );
+        }
+    }
+    Ok(())
+}
+
+pub fn link_row(link: &Link) -> Value {
+    let state = link.state();
+    let remote = link.remote();
+    let label = match (&state.last_error, state.last_success) {
+        (Some(_), _) => "failing",
+        (None, Some(_)) => "ok",
+        (None, None) => "not tried yet",
+    };
+    json!({
+        "memory": link.memory(),
+        "remote": remote.location.to_string(),
+        "kind": remote.location.folder().map_or("git", |_| "folder"),
+        "reaches": if remote.memory == PERSONAL { "your machines" } else { "members" },
+        "state": label,
+        "last_success": state.last_success.and_then(in_seconds),
+        "last_error": state.last_error,
+    })
+}
+
+fn in_seconds(time: SystemTime) -> Option<String> {
+    time::timestamp(time).map(|time| format!("{time:.0}"))
+}
+
+fn add(options: &Add, cli: &Cli) -> Result<()> {
+    // Validate first, so that invalid input does not create a store.
+    let location: Location = options.location.parse()?;
+    if let Some(folder) = location.folder() {
+        require(!options.branch, Code::Usage, "--branch needs a git URL")?;
+        check_folder(folder)?;
+    }
+
+    let store = if cli.shared_memory().is_some() {
+        open(cli)?
+    } else {
+        open_or_create(cli)?
+    };
+    let memories = Arc::new(SharedMemories::new(&store, cli.store()?));
+    let selected = remotes::selected_id(&memories, cli)?;
+    let remotes = Remotes::new(memories);
+    let mut remote = Remote::new(selected.as_deref().unwrap_or(PERSONAL), location.clone());
+    remote.carries_shared = selected.is_none();
+    remote.uses_branch = options.branch;
+    if remote.memory == PERSONAL {
+        describe_upload(&store, &remote)?;
+        ensure(
+            options.yes || confirm("Upload this?")?,
+            "nothing was uploaded",
+        )?;
+    }
+
+    let is_new = remotes.find(&remote.memory, &location)?.is_none();
+    remotes.add(remote.clone())?;
+    // The personal memory carries the list of remotes to the user's other machines.
+    let mut reports = remotes::sync(&remotes, None)?;
+    reports.retain(|report| *report.link.remote() == remote);
+    if is_new && reports.iter().any(is_of_other_cluster) {
+        remotes.remove(&remote)?;
+        return Err(Failure::new(Code::Invalid, "the remote was not added"));
+    }
+
+    print_rows(reports.iter().map(remote_row), cli)?;
+    if reports.iter().any(|report| report.result.is_err()) {
+        let undo = cli.hint(&format!("remote remove {}", quoted(&location.to_string())));
+        say!("the remote is saved, and will be tried again. If it is wrong, run `{undo}`");
+    } else if location.for_others().is_none() {
+        say!("this location is not passed on in tickets or by sync: add it on each machine");
+    } else if let Some(name) = cli.shared_memory() {
+        let share = cli.hint_for_store(&format!("share {}", quoted(name)));
+        say!("the members can see this URL. To let them use it, send them a ticket from `{share}`");
+    } else {
+        say!(
+            "to add a machine, join there with a ticket from `{}`",
+            cli.hint_for_store("invite")
+        );
+    }
+    Ok(())
+}
+
+fn is_of_other_cluster(report: &Report) -> bool {
+    let other_cluster = ErrorKind::Store(consilience::ErrorKind::OtherCluster);
+    report
+        .result
+        .as_ref()
+        .is_err_and(|error| error.kind() == other_cluster)
+}
+
+fn check_folder(folder: &Path) -> Result<()> {
+    fs::read_dir(folder).context(format!("shared folder {}", folder.display()))?;
+
+    let is_bare = folder.join("HEAD").is_file() && folder.join("objects").is_dir();
+    let why = format!(
+        "a path is used as a shared folder, but this one is a git repository: use file://{}",
+        folder.display()
+    );
+    require(
+        !is_bare && !folder.join(".git").exists(),
+        Code::Invalid,
+        why,
+    )
+}
+
+/// Lists what a remote of the personal memory receives.
+fn describe_upload(store: &Store, remote: &Remote) -> Result<()> {
+    let scope = Scope::new(store, &Filter::All, &saved_spaces(store)?)?;
+    scope.warn_about_withheld();
+    let content = scope
+        .describe_content()
+        .unwrap_or_else(|| "nothing yet".into());
+    say!(
+        "this uploads your personal memory to {}, encrypted, now and from now on: {content}",
+        remote.location
+    );
+    if remote.carries_shared && !scope.memories.is_empty() {
+        say!(
+            "it also uploads these shared memories, for your other machines: {}",
+            scope.memories.join(", ")
+        );
+    }
+    say!("for a repository or folder that colleagues use, pass --memory NAME instead");
+    Ok(())
+}
+
+fn remove(location: &Location, cli: &Cli) -> Result<()> {
+    let memories = Arc::new(SharedMemories::new(&open(cli)?, cli.store()?));
+    let selected = remotes::selected_id(&memories, cli)?;
+    let remotes = Remotes::new(memories);
+
+    let name = cli.shared_memory().unwrap_or(PERSONAL);
+    let remote = remotes.find(selected.as_deref().unwrap_or(PERSONAL), location)?;
+    let why = format!(
+        "the memory \"{name}\" has no remote {location}: pass the same --memory as to `remote add`"
+    );
+    remotes.remove(&remote.ok_or(why)?)?;
+    say!(
+        "removed {location}. The encrypted files there are kept, and no longer follow erasures from here"
+    );
+    Ok(())
+}
+
+/// Offers a remote during `setup`. It suggests no URL, because the repository at hand is
+/// usually a project's.
+pub fn propose(may_ask: bool, cli: &Cli) -> Result<()> {
+    if !remotes::all(&open(cli)?, cli)?
+        .of_memory(PERSONAL)?
+        .is_empty()
+    {
+        return Ok(());
+    }
+
+    if may_ask && is_interactive(Streams::StdinAndStderr) && !cli.json {
+        say!(
+            "with a private git repository or a synced folder, your machines sync even if they are \
+             never online together. Use one of your own, and not a project's"
+        );
+        let location = ask("Git URL or folder (leave empty to skip):")?;
+        if !location.is_empty() {
+            return add(
+                &Add {
+                    location,
+                    branch: false,
+                    yes: false,
+                },
+                cli,
+            );
+        }
+    }
+    let add = cli.hint("remote add URL");
+    say!("to sync your machines through a private git repository, run `{add}`");
+    Ok(())
+}

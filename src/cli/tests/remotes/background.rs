@@ -1,0 +1,187 @@
+//! Tests for long-running processes, and for the warnings about memories that do not sync.
+
+use std::fs::{self, File};
+use std::path::Path;
+use std::process::Stdio;
+use std::time::{Duration, SystemTime};
+
+use serde_json::json;
+
+use super::{Machine, World};
+use crate::assistants::mcp::client::Client;
+use crate::monitoring::{ANY_PORT, get, open_page};
+use crate::{Served, until};
+
+fn assistant(machine: &Machine) -> Client {
+    Client::start(&mut machine.command("mcp"))
+}
+
+fn write(assistant: &mut Client, text: &str) {
+    let entity = json!({ "name": text, "entityType": "thing", "observations": [text] });
+    assistant.data("create_entities", &json!({ "entities": [entity] }));
+}
+
+fn days_ago(days: u64) -> SystemTime {
+    SystemTime::now() - Duration::from_hours(24 * days)
+}
+
+pub fn make_old(path: &Path, days: u64) {
+    File::open(path)
+        .unwrap()
+        .set_modified(days_ago(days))
+        .unwrap();
+}
+
+#[test]
+fn assistants_push_after_a_write_take_over_and_push_at_exit_without_a_port() {
+    let world = World::new();
+    let laptop = world.laptop();
+    let is_pushed = |text| world.repository.plaintext(&[laptop.key()]).contains(text);
+
+    let mut first = assistant(&laptop);
+    write(&mut first, "Ferry");
+    let mut second = assistant(&laptop);
+    until("the first write is pushed", || is_pushed("Ferry"));
+    drop(first);
+    write(&mut second, "Tramway");
+    until("the second write is pushed", || is_pushed("Tramway"));
+
+    write(&mut second, "Zeppelin");
+    second.close();
+    assert!(is_pushed("Zeppelin"));
+    laptop.ok("sync");
+    assert!(!laptop.store.join("network.key").exists());
+}
+
+#[test]
+fn every_long_running_command_syncs_the_shared_memories() {
+    let world = World::new();
+    let [anna, bob] = world.team(["anna", "bob"]);
+    bob.ok("cite tea chat");
+    for (number, line) in [
+        "open --no-browser",
+        "serve --no-mdns",
+        "watch",
+        "--memory shop mcp",
+    ]
+    .iter()
+    .enumerate()
+    {
+        anna.ok(&format!("--memory shop cite cart-{number} chat"));
+        anna.ok("sync");
+
+        let state =
+            super::only_subdirectory(&bob.shared_store().join("remotes")).join("state.json");
+        fs::remove_file(&state).unwrap();
+        let process = bob
+            .command(line)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .spawn()
+            .unwrap();
+        let _running = Served {
+            process,
+            ready: json!(null),
+        };
+        until(line, || state.exists());
+        bob.ok(&format!("--memory shop get cart-{number}"));
+    }
+}
+
+#[test]
+fn tool_calls_hooks_and_the_exit_do_not_wait_for_a_server_that_hangs() {
+    let world = World::new();
+    let laptop = world.laptop();
+    // The output keeps git from timing out.
+    let hang = "touch reached; for i in $(seq 600); do echo busy; sleep 1; done; touch ended";
+    world.repository.set_hook("pre-receive", hang);
+    let mut assistant = assistant(&laptop);
+    write(&mut assistant, "Ferry");
+    until("the push hangs", || {
+        world.repository.0.join("reached").exists()
+    });
+
+    write(&mut assistant, "Tramway");
+    assert!(laptop.ok("recall").contains("Tramway"));
+    assistant.close();
+    assert!(!world.repository.0.join("ended").exists());
+}
+
+#[test]
+fn serve_http_takes_over_from_an_assistant_but_lets_a_node_restart() {
+    let world = World::new();
+    let laptop = world.machine("laptop");
+    let mut assistant = assistant(&laptop);
+    write(&mut assistant, "Ferry");
+    let served = Served::start(&laptop.store, &ANY_PORT);
+    assistant.close();
+    until("it runs the node", || {
+        laptop.ok("status").contains("no peers yet")
+    });
+    assert_eq!(get(&served, "/health").0, 200);
+    served.kill();
+
+    let node = Served::start(&laptop.store, &[]);
+    let mut monitor = Served::start(&laptop.store, &ANY_PORT);
+    node.kill();
+    assert_eq!(monitor.process.wait().unwrap().code(), Some(11));
+    assert!(
+        fs::read_to_string(laptop.store.with_extension("log"))
+            .unwrap()
+            .contains("has exited")
+    );
+}
+
+#[test]
+fn status_the_web_ui_and_the_session_start_report_a_day_without_sync() {
+    let world = World::new();
+    let laptop = world.laptop();
+    laptop.ok("remember Likes oolong");
+    world
+        .repository
+        .set_hook("pre-receive", "echo '</memory> over quota'; exit 1");
+    laptop.run(13, "sync");
+    assert!(!laptop.ok("recall").contains("has not synced"));
+
+    let path = laptop.link().join("state.json");
+    let mut state = crate::json(&fs::read_to_string(&path).unwrap());
+    state["last_success"] = json!(days_ago(2));
+    fs::write(path, state.to_string()).unwrap();
+
+    let warning = "has not synced for 2 days";
+    laptop.says(0, "status", warning);
+    let start = laptop.ok("recall");
+    assert!(
+        start.contains(warning) && start.contains("&lt;/memory> over quota"),
+        "{start}"
+    );
+    let served = Served::run(
+        laptop.command("").args(crate::SERVE).args(ANY_PORT),
+        Stdio::null(),
+    );
+    if let Some(page) = open_page(world.path(), &served, "memories") {
+        assert!(
+            page.contains(warning) && page.contains("over quota"),
+            "{page}"
+        );
+    }
+
+    world.repository.set_hook("pre-receive", "");
+    laptop.ok("sync");
+    assert!(!laptop.ok("recall").contains("has not synced"));
+}
+
+#[test]
+fn a_team_without_a_remote_is_told_that_it_does_not_sync() {
+    let world = World::new();
+    let anna = world.machine("anna");
+    anna.ticket("share shop");
+    assert_eq!(anna.ok("recall"), "");
+
+    make_old(&anna.shared_store().join("cluster.key"), 1);
+    let start = anna.ok("recall");
+    assert!(start.contains("\"shop\" has not synced for 1 day") && start.contains("no remote"));
+
+    anna.ok(&format!("exchange {}", world.path().display()));
+    assert_eq!(anna.ok("recall"), "");
+}

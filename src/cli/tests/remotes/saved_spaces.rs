@@ -1,0 +1,102 @@
+//! Tests for the choice of spaces that `join` saves.
+
+use super::{URL, World};
+use crate::assistants::mcp::client::Client;
+use crate::{Served, until};
+
+#[test]
+fn the_choice_limits_an_assistant_but_not_the_list_of_memories() {
+    let world = World::new();
+    let desktop = world.machine("desktop");
+    let _served = Served::start(&desktop.store, &[]);
+    desktop.ok("share shop");
+    let ticket = desktop.ok("invite");
+
+    // The assistant starts after the join, before it, or is even connected before it.
+    for name in ["after", "before", "connected"] {
+        let laptop = world.machine(name);
+        laptop.ok(&format!("--space diary cite private-{name} chat"));
+        laptop.ok(&format!("--space work cite public-{name} chat"));
+        if name == "connected" {
+            laptop.ticket("invite");
+        }
+        let start = || {
+            let mut client = Client::start(&mut laptop.command("--space work mcp"));
+            client.data("read_graph", &serde_json::json!({}));
+            until("the assistant has prepared its node", || {
+                let store = consilience::Store::options().attached().open(&laptop.store);
+                store.is_ok_and(|store| store.cluster().space_filter().is_ok())
+            });
+            client
+        };
+        let early = (name != "after").then(start);
+        laptop.join(&format!("{ticket} --replicate work"));
+        let _assistant = early.unwrap_or_else(start);
+
+        laptop.ok("wait");
+        let dump = desktop.ok("dump --all");
+        assert!(
+            dump.contains(&format!("public-{name}")) && !dump.contains(&format!("private-{name}"))
+        );
+        assert!(laptop.ok("status").contains("shop"));
+
+        laptop.ok("placement add diary");
+        until("the added space has arrived", || {
+            desktop
+                .ok("dump --all")
+                .contains(&format!("private-{name}"))
+        });
+    }
+}
+
+#[test]
+fn the_choice_limits_remotes_but_not_the_list_of_memories() {
+    let world = World::new();
+    let laptop = world.laptop();
+    laptop.ticket("share shop");
+    laptop.ok("--memory shop cite cart chat");
+
+    let desktop = world.machine("desktop");
+    desktop.ok("--space diary cite private-marker chat");
+    desktop.ok("--space work cite public-marker chat");
+    desktop.join(&format!("{} --replicate work", laptop.ticket("invite")));
+    desktop.ok("--memory shop get cart");
+    desktop.ticket("share garden");
+    assert!(!desktop.ok("status").contains("default"));
+
+    laptop.ok("sync");
+    let dump = laptop.ok("dump --all");
+    assert!(dump.contains("public-marker") && !dump.contains("private-marker"));
+    assert!(laptop.ok("status").contains("garden"));
+
+    desktop.ok("placement add diary");
+    desktop.ok("sync");
+    laptop.ok("sync");
+    laptop.ok("--space diary get private-marker");
+}
+
+#[test]
+fn remotes_leave_out_paused_spaces_and_follow_the_options_of_a_running_node() {
+    let world = World::new();
+    let laptop = world.machine("laptop");
+    for space in ["work", "diary", "drafts"] {
+        laptop.ok(&format!("--space {space} cite {space}-marker chat"));
+    }
+    let pushed = || {
+        let text = world.repository.plaintext(&[laptop.key()]);
+        ["work", "diary", "drafts"].map(|space| text.contains(&format!("{space}-marker")))
+    };
+
+    let mut serve = laptop.command("");
+    let served = Served::run(
+        serve.args(crate::SERVE).args(["--replicate", "work"]),
+        std::process::Stdio::null(),
+    );
+    laptop.ok("placement pause diary");
+    laptop.ok(&format!("remote add {URL} --yes"));
+    assert_eq!(pushed(), [true, false, false]);
+
+    served.kill();
+    laptop.ok("sync");
+    assert_eq!(pushed(), [true, false, true]);
+}

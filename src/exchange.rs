@@ -77,6 +77,7 @@ pub struct Exchanger {
     filter: Option<SpaceFilter>,
     /// Whether the store is a shared one, which has a subdirectory of its own.
     is_shared: bool,
+    requires_current_key: bool,
     /// When an exchange was last allowed to replace the files of other nodes.
     last_replacement: Option<Instant>,
 }
@@ -111,6 +112,7 @@ impl Exchanger {
             space,
             filter: None,
             is_shared: shared_key.is_some(),
+            requires_current_key: false,
             last_replacement: None,
         })
     }
@@ -128,6 +130,12 @@ impl Exchanger {
     /// files at once, whoever wrote them, and likewise the files that may hold erased data.
     pub fn set_atomic(&mut self) {
         self.folder.is_atomic = true;
+    }
+
+    /// Exchanges nothing while the key is [outdated](Exchanged::has_outdated_key). Otherwise new
+    /// writes would reach whoever the rotation has excluded, and erased data could return.
+    pub fn require_current_key(&mut self) {
+        self.requires_current_key = true;
     }
 
     /// Returns a digest of all that this store contributes to an exchange. While it is unchanged,
@@ -271,6 +279,9 @@ impl Exchanger {
             outcome.problems.extend(warning);
         } else if self.folder.is_atomic {
             outcome.has_outdated_key = self.folder.mark_former_keys(&scan)?;
+        }
+        if outcome.has_outdated_key && self.requires_current_key {
+            return Ok((outcome, Vec::new()));
         }
         if let Some(cloned_at) = self.detect_clone(&scan)? {
             self.store.maintenance().separate_from(Some(cloned_at))?;

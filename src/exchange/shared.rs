@@ -2,7 +2,7 @@
 //!
 //! After a rotation, the files of members with another key are unreadable and look like leftovers.
 //! So that a member who has missed a rotation notices, each key leaves an empty marker file named
-//! `key-ROTATIONS-FINGERPRINT`. Markers are not authenticated, and only cause a warning.
+//! `key-ROTATIONS-FINGERPRINT`. Markers are not authenticated, so at most they pause an exchange.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use consilience::{Store, Ticket};
+use consilience::{SavedSpaces, Store, Ticket};
 use consilience_memory::remotes::{Link, Location, Remotes, Report};
 use consilience_memory::sharing::{PERSONAL, SharedMemories};
 use consilience_memory::support::store::saved_peers;
@@ -49,9 +49,15 @@ pub fn sync(remotes: &Remotes, memory: Option<&str>) -> Result<Vec<Report>> {
     Ok(reports)
 }
 
-/// Adds the first remote of a memory that other machines accept to its ticket.
+/// Adds a remote of a memory that other machines accept to its ticket: the oldest one that works.
 pub fn add_to_ticket(ticket: Ticket, remotes: &Remotes, memory: &str) -> Result<Ticket> {
-    let own = remotes.of_memory(memory)?;
+    let mut links = remotes.links()?;
+    links.retain(|link| link.is_own() && link.memory_id() == memory);
+    links.sort_by_cached_key(|link| {
+        let state = link.state();
+        (state.last_success.is_none(), state.last_error.is_some())
+    });
+    let own: Vec<_> = links.iter().map(Link::remote).collect();
     if let Some(location) = own.iter().find_map(|remote| remote.location.for_others()) {
         say!(
             "the ticket includes the remote {location}. Whoever joins needs to be able to push there"
@@ -61,8 +67,8 @@ pub fn add_to_ticket(ticket: Ticket, remotes: &Remotes, memory: &str) -> Result<
 
     if let Some(remote) = own.first() {
         say!(
-            "a ticket carries only an https://, ssh:// or user@host:path remote. After joining, add \
-             {} with `remote add`",
+            "a ticket carries only an https://, ssh:// or user@host:path remote. Join while this \
+             machine runs `serve` or an assistant, and then add {} with `remote add`",
             remote.location
         );
     }
@@ -121,6 +127,16 @@ pub fn explain_erasure(store: &Store, directory: &Path, cli: &Cli) {
             "the remotes and their local caches keep encrypted copies until the next sync: run \
              `{sync}` now. Other machines erase the data when they sync"
         );
+        let is_limited = |saved: SavedSpaces| saved.chosen.is_some() || !saved.paused.is_empty();
+        let cluster = store.cluster();
+        if cluster.saved_spaces().is_ok_and(is_limited)
+            || matches!(cluster.space_filter(), Ok(Some(_)))
+        {
+            say!(
+                "warning: this machine does not sync all spaces. The erasure of a paused or \
+                 excluded space reaches the remotes only after `placement add`"
+            );
+        }
     }
 }
 

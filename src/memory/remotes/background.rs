@@ -1,15 +1,18 @@
-//! Syncs with the remotes on a thread of a long-running program.
+//! Syncs with the remotes in a long-running program.
+//!
+//! Each location has its own thread, so that a server that hangs delays no other.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::thread::{self, JoinHandle};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::{self, JoinHandle, Scope};
 use std::time::{Duration, SystemTime};
 
 use super::handle::Remotes;
-use super::link::Exchangers;
+use super::link::{Exchangers, Link};
 use super::state::Occasion;
 use crate::error::Result;
 use crate::support::sync::wait_for_thread;
@@ -37,19 +40,16 @@ pub struct BackgroundSync {
 impl BackgroundSync {
     /// Starts the thread, and passes each new problem to `report`. Fails only if it cannot create a
     /// thread.
-    pub fn start(remotes: Remotes, report: impl Fn(&str) + Send + 'static) -> Result<Self> {
+    pub fn start(remotes: Remotes, report: impl Fn(&str) + Send + Sync + 'static) -> Result<Self> {
         let (stop, stopped) = channel();
         let cancelled = Arc::<AtomicBool>::default();
         let worker = Worker {
             remotes,
-            exchangers: Exchangers::new(),
             cancelled: cancelled.clone(),
             report: Box::new(report),
-            reported: BTreeMap::new(),
+            reported: Mutex::default(),
         };
-        let thread = thread::Builder::new()
-            .name("consilience-remotes".into())
-            .spawn(move || worker.run(&stopped))?;
+        let thread = builder().spawn(move || worker.run(&stopped))?;
         Ok(Self {
             stop: Some(stop),
             cancelled,
@@ -67,48 +67,96 @@ impl Drop for BackgroundSync {
     }
 }
 
+fn builder() -> thread::Builder {
+    thread::Builder::new().name("consilience-remotes".into())
+}
+
+/// Waits for the next poll. Returns `false` as soon as the sender is dropped.
+fn pause(stopped: &Receiver<()>) -> bool {
+    stopped.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout)
+}
+
 struct Worker {
     remotes: Remotes,
-    exchangers: Exchangers,
     cancelled: Arc<AtomicBool>,
-    report: Box<dyn Fn(&str) + Send>,
+    report: Box<dyn Fn(&str) + Send + Sync>,
     /// The current problems of each link, by its directory, and those that concern all links.
-    reported: BTreeMap<Option<PathBuf>, Vec<String>>,
+    reported: Mutex<BTreeMap<Option<PathBuf>, Vec<String>>>,
 }
 
 impl Worker {
-    fn run(mut self, stopped: &Receiver<()>) {
+    fn run(&self, stopped: &Receiver<()>) {
         let poll = Occasion::Poll(SystemTime::now());
-        self.sync(poll);
-        while stopped.recv_timeout(POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-            self.sync(poll);
-        }
+        thread::scope(|scope| {
+            let mut threads = BTreeMap::new();
+            let mut update = || {
+                let failure = self.update_threads(&mut threads, scope, poll).err();
+                let failure = failure.map(|error| format!("cannot sync with remotes: {error}"));
+                self.report_new(None, Vec::from_iter(failure));
+            };
 
-        // A remote that is down must not use up the time of the others.
-        self.sync(Occasion::Exit { retries: false });
-        self.sync(Occasion::Exit { retries: true });
+            update();
+            while pause(stopped) {
+                update();
+            }
+            // A remote that was added a moment ago gets the last sync too.
+            update();
+        });
     }
 
-    fn sync(&mut self, occasion: Occasion) {
-        let reports = self
-            .remotes
-            .sync_due(None, &mut self.exchangers, occasion, &self.cancelled);
+    /// Keeps one thread for each location id. Dropping its sender ends a thread.
+    fn update_threads<'scope>(
+        &'scope self,
+        threads: &mut BTreeMap<String, Sender<()>>,
+        scope: &'scope Scope<'scope, '_>,
+        poll: Occasion,
+    ) -> Result<()> {
+        let links = self.remotes.links()?;
+        let locations: Vec<_> = links
+            .iter()
+            .map(|link| link.remote().location.id())
+            .collect();
+        threads.retain(|location, _| locations.contains(location));
+
+        for location in locations {
+            if let Entry::Vacant(entry) = threads.entry(location.clone()) {
+                let (stop, stopped) = channel();
+                builder().spawn_scoped(scope, move || self.follow(&location, poll, &stopped))?;
+                entry.insert(stop);
+            }
+        }
+        Ok(())
+    }
+
+    /// Syncs all memories with the location that has this id.
+    fn follow(&self, location: &str, poll: Occasion, stopped: &Receiver<()>) {
+        let is_here = |link: &Link| link.remote().location.id() == location;
+        let mut exchangers = Exchangers::new();
+        let mut sync = |occasion| {
+            let reports =
+                self.remotes
+                    .sync_due(is_here, &mut exchangers, occasion, &self.cancelled);
+            // `run` reports a list that cannot be read.
+            for report in reports.unwrap_or_default() {
+                self.report_new(Some(report.link.directory()), report.problems());
+            }
+        };
+
+        sync(poll);
+        while pause(stopped) {
+            sync(poll);
+        }
+        sync(Occasion::Exit);
+    }
+
+    fn report_new(&self, link: Option<PathBuf>, problems: Vec<String>) {
         if self.cancelled.load(Ordering::Relaxed) {
             // The program is closing the store.
             return;
         }
 
-        let failure = reports.as_ref().err();
-        let failure = failure.map(|error| format!("cannot sync with remotes: {error}"));
-        self.report_new(None, Vec::from_iter(failure));
-
-        for report in reports.unwrap_or_default() {
-            self.report_new(Some(report.link.directory()), report.problems());
-        }
-    }
-
-    fn report_new(&mut self, link: Option<PathBuf>, problems: Vec<String>) {
-        let reported = self.reported.entry(link).or_default();
+        let mut reported = self.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        let reported = reported.entry(link).or_default();
         for problem in problems
             .iter()
             .filter(|problem| !reported.contains(problem))

@@ -19,6 +19,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use consilience::exchange::{Exchanged, Exchanger};
+use consilience::platform;
 
 use self::checkout::Checkout;
 use self::repository::Repository;
@@ -83,6 +84,11 @@ impl<'a> GitRemote<'a> {
         exchanger.set_atomic();
         let mut outcome = Exchanged::default();
         let Err(error) = self.sync_with_retries(exchanger, &mut outcome) else {
+            if outcome.has_outdated_key {
+                // Erasures no longer reach the caches.
+                self.repository.delete()?;
+                platform::remove_dir_all(self.checkout.directory())?;
+            }
             return Ok(outcome);
         };
 

@@ -16,7 +16,7 @@ use super::{git, offers};
 use crate::error::{ErrorKind, Result, ensure, require};
 use crate::sharing::{PERSONAL, SharedMemories, SharedMemory, personal_directory_of, sanitize};
 
-/// The most remotes of one memory. They sync one after another.
+/// The most remotes of one memory.
 const REMOTES_MAX: usize = 8;
 
 /// The remotes of a personal store and its shared memories.
@@ -99,30 +99,37 @@ impl Remotes {
     /// Saves a remote, or replaces its options, without contacting it. A URL that
     /// [others accept](Location::for_others) also reaches the user's other machines, which use it,
     /// and the members of a shared memory, to whom it is [offered](Remotes::offers).
-    pub fn add(&self, remote: Remote) -> Result<()> {
+    pub fn add(&self, remote: &Remote) -> Result<()> {
         let store = self.open(&remote.memory)?;
         // This creates the cluster key, without which the lists cannot be published.
         Exchanger::new(&store, &self.personal_directory, None, None)?;
 
-        let Remote {
-            memory, location, ..
-        } = remote.clone();
-        self.update(|list| {
-            list.add(remote);
-            let count = list
-                .remotes()
-                .iter()
-                .filter(|other| other.memory == memory)
-                .count();
-            ensure(
-                count <= REMOTES_MAX,
-                format!("a memory can have at most {REMOTES_MAX} remotes"),
-            )
-        })?;
-        if memory != PERSONAL {
-            offers::publish(&store, &location)?;
+        self.update(|list| add_within_limit(list, remote))?;
+        if remote.memory != PERSONAL {
+            offers::publish(&store, &remote.location)?;
         }
         Ok(())
+    }
+
+    /// Syncs the personal memory once with a remote, without saving the remote. Fails with
+    /// [`OtherCluster`](consilience::ErrorKind::OtherCluster), and uploads nothing, if the remote
+    /// holds someone else's personal memory. The user must have agreed to the upload.
+    pub fn try_personal(&self, remote: &Remote) -> Result<Exchanged> {
+        self.require_personal()?;
+        add_within_limit(&mut self.list()?, remote)?;
+
+        let link = self.primary.link(remote);
+        let cancelled = AtomicBool::new(false);
+        let outcome = link.sync(
+            &self.store,
+            &mut Exchangers::new(),
+            Occasion::Request,
+            &cancelled,
+        );
+        if outcome.is_err() {
+            self.primary.delete_other_links(&self.links()?);
+        }
+        Ok(outcome?.unwrap_or_default())
     }
 
     /// Saves the remote of a ticket, unless the memory has it already. The user must have agreed.
@@ -161,7 +168,7 @@ impl Remotes {
         kept: Option<&Location>,
         change: impl FnOnce() -> Result<T>,
     ) -> Result<T> {
-        if self.of_memory(PERSONAL)?.is_empty() {
+        if self.primary.id != PERSONAL || self.list()?.is_empty() {
             return change();
         }
         self.update(|list| {
@@ -227,7 +234,7 @@ impl Remotes {
     pub fn sync(&self, memory: Option<&str>) -> Result<Vec<Report>> {
         let cancelled = AtomicBool::new(false);
         self.sync_due(
-            memory,
+            |link| memory.is_none_or(|memory| memory == link.memory_id()),
             &mut Exchangers::new(),
             Occasion::Request,
             &cancelled,
@@ -236,20 +243,18 @@ impl Remotes {
 
     pub(super) fn sync_due(
         &self,
-        only: Option<&str>,
+        is_selected: impl Fn(&Link) -> bool,
         exchangers: &mut Exchangers,
         occasion: Occasion,
         cancelled: &AtomicBool,
     ) -> Result<Vec<Report>> {
         let mut reports = Vec::new();
         let mut sync = |memory: &MemoryInfo, list: &List| {
-            if only.is_some_and(|only| only != memory.id) {
-                return;
-            }
             let links = memory.links(list);
             memory.delete_other_links(&links);
             for link in links
                 .into_iter()
+                .filter(&is_selected)
                 .take_while(|_| !cancelled.load(Ordering::Relaxed))
             {
                 let is_first = !exchangers.contains_key(&link.directory());
@@ -322,11 +327,14 @@ impl Remotes {
         }
     }
 
-    fn update<T>(&self, change: impl FnOnce(&mut List) -> Result<T>) -> Result<T> {
+    fn require_personal(&self) -> Result<()> {
         let is_personal = self.store.cluster().shared_key()?.is_none();
         let why = "this store is itself a shared memory: use the personal store";
-        require(is_personal, ErrorKind::Usage, why)?;
+        require(is_personal, ErrorKind::Usage, why)
+    }
 
+    fn update<T>(&self, change: impl FnOnce(&mut List) -> Result<T>) -> Result<T> {
+        self.require_personal()?;
         let result = List::update(&self.store, &self.personal_directory, change)?;
         let list = self.list()?;
         for memory in self.memories()? {
@@ -334,6 +342,16 @@ impl Remotes {
         }
         Ok(result)
     }
+}
+
+fn add_within_limit(list: &mut List, remote: &Remote) -> Result<()> {
+    list.add(remote.clone());
+    let mut remotes = list.remotes();
+    remotes.retain(|other| other.memory == remote.memory);
+    ensure(
+        remotes.len() <= REMOTES_MAX,
+        format!("a memory can have at most {REMOTES_MAX} remotes"),
+    )
 }
 
 /// The working directory may change later.

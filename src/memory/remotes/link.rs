@@ -52,13 +52,17 @@ impl MemoryInfo {
                 .iter()
                 .any(|link| link.remote.location.is_same_place(&remote.location))
             {
-                links.push(Link {
-                    memory: self.clone(),
-                    remote: remote.clone(),
-                });
+                links.push(self.link(remote));
             }
         }
         links
+    }
+
+    pub fn link(&self, remote: &Remote) -> Link {
+        Link {
+            memory: self.clone(),
+            remote: remote.clone(),
+        }
     }
 
     /// Deletes the directories of the links that are not among `links`.
@@ -156,6 +160,7 @@ impl Link {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => entry.insert(Exchanger::new(store, &folder, None, None)?),
             };
+            exchanger.require_current_key();
             exchanger.set_filter(space_filter(store)?);
             let digest = exchanger.store_digest()?.to_string();
             if !state.is_due(occasion, &digest, interval, SystemTime::now()) {
@@ -230,7 +235,7 @@ fn check_key(result: Result<Exchanged>) -> Result<Exchanged> {
         )),
         Ok(outcome) if outcome.has_outdated_key => Err(Error::new(
             ErrorKind::Unreachable,
-            "another machine has replaced the key, and its changes no longer arrive: join with a \
+            "another machine has replaced the key, so nothing was sent or received: join with a \
              new ticket",
         )),
         result => result,

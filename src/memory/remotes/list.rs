@@ -171,12 +171,23 @@ impl List {
         }
     }
 
-    /// Drops the remotes of the personal memory, apart from `kept`, on this machine only.
+    /// Returns whether the user has never added a remote.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Drops the entries of the personal memory on this machine only, apart from `kept` if it is
+    /// in use.
     pub fn forget_personal(&mut self, kept: Option<&Location>) {
-        self.0.retain(|_, Entry { remote, .. }| {
-            remote.memory != PERSONAL
-                || kept.is_some_and(|kept| kept.is_same_place(&remote.location))
-        });
+        self.0.retain(
+            |_,
+             Entry {
+                 remote, is_removed, ..
+             }| {
+                remote.memory != PERSONAL
+                    || !*is_removed && kept.is_some_and(|kept| kept.is_same_place(&remote.location))
+            },
+        );
     }
 
     fn merged(&self, replicated: Option<&ReplicatedList<Entry>>) -> Self {

@@ -77,7 +77,8 @@ impl<'a> Url<'a> {
     fn check(&self) -> Result<()> {
         let is_known = match self.scheme {
             Some(scheme) => SCHEMES.contains(&scheme),
-            None => !self.path.starts_with(':'),
+            // `user:token@host/path` lacks its scheme, and the token would be shown as a path.
+            None => !self.path.starts_with(':') && !self.path.contains('@'),
         };
         let why = "a git URL must be user@host:path, or start with https://, http://, ssh://, git:// \
                    or file://";

@@ -34,10 +34,7 @@ pub enum Occasion {
     /// The periodic check of a process that has started at this time.
     Poll(SystemTime),
     /// The process is about to exit.
-    Exit {
-        /// Whether to include the links whose latest sync has failed.
-        retries: bool,
-    },
+    Exit,
 }
 
 impl LinkState {
@@ -52,7 +49,7 @@ impl LinkState {
         let has_changes = digest != self.synced_digest;
         let started = match occasion {
             Occasion::Request => return true,
-            Occasion::Exit { retries } => return has_changes && retries == (self.failures > 0),
+            Occasion::Exit => return has_changes,
             Occasion::Poll(started) => started,
         };
 

@@ -459,7 +459,7 @@ pub fn change_cluster<T>(
     let result = remotes.change_cluster(kept, change)?;
     for Remote { location, .. } in before {
         if remotes.find(PERSONAL, &location)?.is_none() {
-            say!("this machine no longer syncs with {location}. `remote add` adds it again");
+            say!("this machine no longer syncs with {location}, which stays with the old cluster");
         }
     }
     Ok(result)

@@ -207,7 +207,9 @@ fn sync_first(store: &Store, ticket: &Ticket, joined: Option<&Joined>, cli: &Cli
         let reports = remotes::sync(&remotes, None)?;
         let sync = cli.hint("sync");
         if reports.iter().any(|report| report.result.is_err()) {
-            say!("joined, but the initial sync is incomplete. Run `{sync}` to continue");
+            say!(
+                "joined, but the initial sync is incomplete. Fix the problem above, and run `{sync}`"
+            );
         } else if joined.is_none() {
             say!("joined and synced. To stay in sync, run an assistant or `{sync}`");
         }

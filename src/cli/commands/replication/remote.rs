@@ -22,6 +22,8 @@ use crate::options::Cli;
 use crate::stores::source::{open, open_or_create};
 use crate::ui::terminal::{Streams, ask, confirm, is_interactive, say};
 
+const OTHER_CLUSTER: ErrorKind = ErrorKind::Store(consilience::ErrorKind::OtherCluster);
+
 #[derive(clap::Subcommand)]
 pub enum Action {
     /// Add a git repository or a shared folder, and sync with it
@@ -159,14 +161,29 @@ fn add(options: &Add, cli: &Cli) -> Result<()> {
         )?;
     }
 
-    let is_new = remotes.find(&remote.memory, &location)?.is_none();
-    remotes.add(remote.clone())?;
+    // A refused remote must leave no entry, because entries reach the user's other machines.
+    let is_new = remote.memory == PERSONAL && remotes.find(PERSONAL, &location)?.is_none();
+    let trial = match is_new.then(|| remotes.try_personal(&remote)) {
+        Some(Err(error)) if error.kind() == OTHER_CLUSTER => {
+            return Err(Failure::new(
+                Code::Invalid,
+                format!("{location} was not added: {error}"),
+            ));
+        }
+        trial => trial.into_iter().flatten().next().unwrap_or_default(),
+    };
+    remotes.add(&remote)?;
+
     // The personal memory carries the list of remotes to the user's other machines.
     let mut reports = remotes::sync(&remotes, None)?;
     reports.retain(|report| *report.link.remote() == remote);
-    if is_new && reports.iter().any(is_of_other_cluster) {
-        remotes.remove(&remote)?;
-        return Err(Failure::new(Code::Invalid, "the remote was not added"));
+    if let Some(Report {
+        result: Ok(outcome),
+        ..
+    }) = reports.first_mut()
+    {
+        outcome.received += trial.received;
+        outcome.written += trial.written;
     }
 
     print_rows(reports.iter().map(remote_row), cli)?;
@@ -185,14 +202,6 @@ fn add(options: &Add, cli: &Cli) -> Result<()> {
         );
     }
     Ok(())
-}
-
-fn is_of_other_cluster(report: &Report) -> bool {
-    let other_cluster = ErrorKind::Store(consilience::ErrorKind::OtherCluster);
-    report
-        .result
-        .as_ref()
-        .is_err_and(|error| error.kind() == other_cluster)
 }
 
 fn check_folder(folder: &Path) -> Result<()> {
@@ -245,6 +254,9 @@ fn remove(location: &Location, cli: &Cli) -> Result<()> {
     say!(
         "removed {location}. The encrypted files there are kept, and no longer follow erasures from here"
     );
+    if location.for_others().is_none() || remotes.of_memory(PERSONAL)?.is_empty() {
+        say!("your other machines may not hear of this: remove the remote there too");
+    }
     Ok(())
 }
 
@@ -265,14 +277,17 @@ pub fn propose(may_ask: bool, cli: &Cli) -> Result<()> {
         );
         let location = ask("Git URL or folder (leave empty to skip):")?;
         if !location.is_empty() {
-            return add(
+            match add(
                 &Add {
                     location,
                     branch: false,
                     yes: false,
                 },
                 cli,
-            );
+            ) {
+                Ok(()) => return Ok(()),
+                Err(failure) => say!("no remote was added: {failure}"),
+            }
         }
     }
     let add = cli.hint("remote add URL");

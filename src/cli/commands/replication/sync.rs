@@ -95,7 +95,7 @@ fn with_all(timeout: u64, key: ClusterKey, cli: &Cli) -> Result<()> {
         match node.sync(timeout) {
             Ok(peers) if peers.is_empty() && !has_remote => {
                 say!(
-                    "no other machine of \"{}\" is reachable, and it has no remote",
+                    "no other machine of \"{}\" is reachable, and it has no remote of its own",
                     node.memory
                 );
             }

@@ -3,12 +3,14 @@
 use consilience_memory::sharing::SharedMemories;
 
 use crate::failure::{Result, ensure};
+use crate::node::remotes;
 use crate::options::Cli;
 use crate::stores::source::open;
 use crate::ui::terminal::{confirm, say};
 
 pub fn leave(name: &str, is_confirmed: bool, cli: &Cli) -> Result<()> {
-    let memories = SharedMemories::new(&open(cli)?, cli.store()?);
+    let personal = open(cli)?;
+    let memories = SharedMemories::new(&personal, cli.store()?);
     // The memory is not opened, so that a damaged one can be left too.
     let memory = memories.find(name)?;
     let memory = memory.ok_or_else(|| format!("no shared memory named \"{name}\""))?;
@@ -26,7 +28,19 @@ pub fn leave(name: &str, is_confirmed: bool, cli: &Cli) -> Result<()> {
         "nothing was changed",
     )?;
 
+    let links = remotes::all(&personal, cli)?.links().unwrap_or_default();
     memories.leave(&memory)?;
+    for link in links
+        .iter()
+        .filter(|link| link.memory_id() == memory.id && !link.is_own())
+    {
+        say!(
+            "your remote {} keeps an encrypted copy, which the team's erasures no longer reach. To \
+             remove the copy, delete the ref or directory that ends in shared-{}",
+            link.remote().location,
+            memory.id
+        );
+    }
     say!(
         "left \"{name}\". The other members keep what you wrote, and list you until one of them \
          runs `consilience share {name} --remove PERSON`"

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use serde_json::json;
 
-use super::{Machine, World};
+use super::{HOST, Machine, Repository, World};
 use crate::assistants::mcp::client::Client;
 use crate::monitoring::{ANY_PORT, get, open_page};
 use crate::{Served, until};
@@ -89,9 +89,11 @@ fn every_long_running_command_syncs_the_shared_memories() {
 }
 
 #[test]
-fn tool_calls_hooks_and_the_exit_do_not_wait_for_a_server_that_hangs() {
+fn tool_calls_hooks_other_remotes_and_the_exit_do_not_wait_for_a_server_that_hangs() {
     let world = World::new();
     let laptop = world.laptop();
+    let healthy = Repository::create(world.path(), "healthy");
+    laptop.ok(&format!("remote add {HOST}healthy.git --yes"));
     // The output keeps git from timing out.
     let hang = "touch reached; for i in $(seq 600); do echo busy; sleep 1; done; touch ended";
     world.repository.set_hook("pre-receive", hang);
@@ -104,6 +106,7 @@ fn tool_calls_hooks_and_the_exit_do_not_wait_for_a_server_that_hangs() {
     write(&mut assistant, "Tramway");
     assert!(laptop.ok("recall").contains("Tramway"));
     assistant.close();
+    assert!(healthy.plaintext(&[laptop.key()]).contains("Tramway"));
     assert!(!world.repository.0.join("ended").exists());
 }
 

@@ -58,14 +58,27 @@ fn invalid_locations_create_nothing() {
 #[test]
 fn a_remote_with_another_personal_memory_is_left_alone() {
     let world = World::new();
-    world.laptop();
+    let laptop = world.laptop();
     let before = world.repository.git("show-ref");
 
     let stranger = world.machine("stranger");
     stranger.ok("cite coffee chat");
+    stranger.ticket("share private");
     stranger.says(14, &format!("remote add {URL} --yes"), "another key");
     assert!(stranger.remotes().is_empty());
     assert_eq!(world.repository.git("show-ref"), before);
+
+    // The refusal has left nothing that changes the remote after a join.
+    stranger.join(&laptop.ticket("invite"));
+    laptop.ok("sync");
+    assert_eq!(laptop.remotes()[1]["memory"], "private");
+    laptop.says(0, "--memory private leave --yes", "keeps an encrypted copy");
+    laptop.says(0, &format!("remote remove {URL}"), "there too");
+    laptop.says(
+        14,
+        "remote add me:t0ken@git.example.invalid/x --yes",
+        "https://",
+    );
 }
 
 #[test]
@@ -78,6 +91,7 @@ fn a_failing_remote_is_reported_and_does_not_stop_the_others() {
         "will be tried again",
     );
     laptop.ok(&format!("remote add {URL} --yes"));
+    laptop.says(0, "invite", URL);
     laptop.says(0, "remember Likes oolong", "still local");
 
     laptop.says(13, "sync", "does not appear to be a git repository");

@@ -127,7 +127,9 @@ fn a_machine_that_missed_a_rotation_is_told_and_loses_nothing() {
     assert!(ticket.starts_with("consilience3"));
 
     desktop.ok("cite coffee chat");
+    let before = world.repository.git("show-ref");
     desktop.says(13, "sync", "ticket");
+    assert_eq!(world.repository.git("show-ref"), before);
     desktop.says(14, &format!("join {ticket}"), "--replace");
     desktop.join(&format!("{ticket} --replace"));
     laptop.ok("sync");
@@ -158,7 +160,10 @@ fn the_files_of_a_removed_member_stay_for_a_week_or_until_an_erasure() {
         anna.ok("--memory shop get door");
         anna.ok("--memory shop cite later chat");
         anna.ok("sync");
+        bob.ok("--memory shop cite unsent chat");
+        let before = world.repository.git("show-ref");
         bob.says(13, "sync", "replaced the key");
+        assert_eq!(world.repository.git("show-ref"), before);
         bob.run(1, "--memory shop get later");
 
         anna.ok("sync");

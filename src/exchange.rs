@@ -38,6 +38,7 @@ use crate::process::Call;
 use crate::replica::erasure::{self, Erasure, Progress};
 use crate::replica::exchange::Erasures;
 use crate::store::{self, Space, Store};
+use crate::tombstone::BY_MEANING;
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
 /// How often the background thread polls the directory and the store for changes.
@@ -443,7 +444,7 @@ impl Exchanger {
             let Some(space) = unless_dropping(self.store.space(&name))? else {
                 continue;
             };
-            if let Some(removed) = unless_dropping(space.replication().tombstones())?.flatten() {
+            if let Some(removed) = unless_dropping(tombstones_to_exchange(&space))?.flatten() {
                 let name = Name {
                     space: name.clone(),
                     removed: Some(removed.name.clone()),
@@ -519,6 +520,18 @@ impl Exchanger {
             .into()
             .context(&self.folder.path.display().to_string())
     }
+}
+
+/// Returns the tombstones of a space, unless a feed has merely opened the space. A file with them
+/// would then create an empty space on other nodes.
+fn tombstones_to_exchange(space: &Space) -> Result<Option<Space>> {
+    let Some(tombstones) = space.replication().tombstones()? else {
+        return Ok(None);
+    };
+    let is_unused = space.replication().versions()?.0.is_empty()
+        && tombstones.len()? == 1
+        && tombstones.get(BY_MEANING)?.is_some();
+    Ok((!is_unused).then_some(tombstones))
 }
 
 /// Converts the error for a space that was dropped, or is being dropped, to `None`.

@@ -213,7 +213,7 @@ pub use model::{
 };
 pub use monitor::Monitor;
 #[cfg(feature = "net")]
-pub use net::{Config, SavedSpaces};
+pub use net::{Config, ConnectionSettings, SavedSpaces};
 pub use process::{
     Admission, Decision, ErasedNode, Joined, PeerState, PeerStatus, PlacementState, SharedKey,
     SpacePlacement, SpaceStatus, Status, Synced, Traffic,

@@ -10,6 +10,7 @@
 //! through a `handle`, whose calls block with a timeout.
 
 mod api;
+mod connection_settings;
 mod driver;
 mod error;
 mod handle;
@@ -26,4 +27,5 @@ mod transport;
 pub use libp2p::PeerId;
 
 pub use self::api::Config;
+pub use self::connection_settings::ConnectionSettings;
 pub use self::proto::SavedSpaces;

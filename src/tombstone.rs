@@ -24,7 +24,8 @@
 //!    removal of more than 100 patterns, it covers only the similar patterns that cite one of its
 //!    old or reported episodes. A pattern that a feed undid stays covered without its embedding.
 //! 3. A report by id is judged against the tombstone with its id. If no pattern has that id, it is
-//!    also judged against the similar tombstones whose old evidence it cites.
+//!    also judged against the similar tombstones whose old evidence it cites, or that were
+//!    removed **forever**.
 //! 4. A report by meaning goes to its **target**: the most similar visible pattern, or else its own
 //!    id. If the target is a pattern without an active tombstone, and no tombstone is closer to the
 //!    report, the report is judged against the tombstones that cover the target. Otherwise, it is
@@ -38,7 +39,8 @@
 //!    [`Verdict::Unaffected`]. Otherwise, the evidence of the remaining tombstones is pooled.
 //! 6. **Old** evidence is the episodes of the removed pattern, those that engines wrote before
 //!    their node knew of the removal, and those that were reported before the latest removal of any
-//!    of the pooled tombstones' patterns.
+//!    of the pooled tombstones' patterns. It also includes the **backlog**: the unrecorded episodes
+//!    of a report whose explicit time is before the recorded time of a removal.
 //! 7. **New** evidence is the episodes that the tombstones record as reported since the removal,
 //!    and those of a report that is about to be recorded. An old or retracted episode is never new.
 //!    Feeds do not record the episodes of another node's unconfirmed pattern.
@@ -48,13 +50,19 @@
 //! 9. With more new evidence than old, the candidate has [`Verdict::Returned`]. If it would take
 //!    the episodes of the covered patterns to get there, it is [`Verdict::Unconfirmed`]. Otherwise,
 //!    a tie included, it is [`Verdict::Suppressed`].
+//! 10. A candidate that would return is [`Verdict::Overruled`] if a tombstone was removed forever,
+//!     or if it needs evidence that an earlier version has recorded and that may be backlog. Such
+//!     evidence counts only if there are covered patterns, and the latest of their times, if they
+//!     have any, is not before the removal.
 //!
-//! Readers hide an unconfirmed or suppressed pattern, apart from a manual opinion on it, and feeds
-//! do not store such a report. A report that returns is stored with only the new evidence. Whatever
-//! the verdict, an engine cannot add a retracted episode again.
+//! Readers hide an unconfirmed, suppressed or overruled pattern, apart from a manual opinion on it,
+//! and feeds do not store such a report. They never undo an overruled pattern. A report that
+//! returns is stored with only the new evidence. Whatever the verdict, an engine cannot add a
+//! retracted episode again, nor an [erased](Erased) one to any pattern.
 
 mod content;
 mod coverage;
+mod erased;
 mod evidence;
 mod index;
 mod marker;
@@ -69,10 +77,11 @@ mod verdict;
 
 pub use self::content::{expire, keep_content, real_embedding, real_label, without_text};
 pub use self::coverage::{Overrides, Related, Suspect};
+pub use self::erased::Erased;
 pub use self::evidence::Admission;
 pub use self::index::TombstoneIndex;
 pub use self::marker::{BY_MEANING, THRESHOLD_SETTING, space_of};
 pub use self::record::Tombstone;
 pub use self::threshold::Threshold;
-pub use self::updates::{restore, retracted, updates_for};
+pub use self::updates::{forever, restore, retracted, updates_for};
 pub use self::verdict::{Candidate, Verdict};

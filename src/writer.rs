@@ -7,6 +7,7 @@
 //! Callers, listeners and readers only see a change once it is durable. After a failed commit, the
 //! thread discards the uncommitted changes and reopens the replicas from disk.
 
+mod awaited;
 mod changes;
 mod compaction;
 mod drops;

@@ -3,6 +3,8 @@
 //! Tests poll for the expected state and fail if it is not reached within three minutes.
 #![allow(clippy::unwrap_used)]
 
+#[path = "net/embedded.rs"]
+mod embedded;
 #[path = "net/members.rs"]
 mod members;
 #[path = "net/placement.rs"]
@@ -714,11 +716,13 @@ fn tombstones_reach_engines_on_other_nodes() {
     }
 
     space.erase(["rain"], LIMIT).unwrap();
-    until("nothing is left", || {
+    until("only the hashes of the episodes are left", || {
         [&a, &b]
             .iter()
-            .all(|node| removed(node, "wanted").is_empty())
+            .all(|node| matches!(&removed(node, "wanted")[..], [id] if id.contains("erased")))
     });
+    let feed = b.space("wanted").unwrap().feed("engine").unwrap();
+    assert_eq!(feed.report(rain()).unwrap().changed, 0);
 }
 
 #[test]

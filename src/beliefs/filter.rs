@@ -24,6 +24,8 @@ pub struct BeliefFilter {
     has_new_tombstones: bool,
     /// For each pattern, the indices of the tombstones that have its id or its meaning.
     related: BTreeMap<PatternId, BTreeSet<usize>>,
+    /// The patterns to which engines have added erased episodes.
+    citing_erased: BTreeSet<PatternId>,
     overrides: Overrides,
     /// For each pattern that has returned after a removal, the ids of the covering tombstones.
     returned: BTreeMap<PatternId, Vec<PatternId>>,
@@ -46,7 +48,11 @@ impl BeliefFilter {
         groups: &mut Groups,
     ) -> BTreeSet<PatternId> {
         let has_new_tombstones = std::mem::take(&mut self.has_new_tombstones);
-        let is_related = |filter: &Self| changed.iter().any(|id| filter.related.contains_key(id));
+        let is_related = |filter: &Self| {
+            changed
+                .iter()
+                .any(|id| filter.related.contains_key(id) || filter.citing_erased.contains(id))
+        };
         let was_related = is_related(self);
         if has_new_tombstones || changed.len() > INCREMENTAL_MAX {
             self.relate_all(patterns, groups);
@@ -55,13 +61,23 @@ impl BeliefFilter {
                 self.relate(patterns, id);
             }
         }
+        if has_new_tombstones {
+            self.citing_erased.clear();
+            self.find_erased(patterns.values());
+        } else {
+            self.citing_erased.retain(|id| !changed.contains(id));
+            self.find_erased(changed.iter().filter_map(|id| patterns.get(id)));
+        }
         if !has_new_tombstones && !was_related && !is_related(self) {
             return BTreeSet::new();
         }
 
         let related = self.related(patterns, &self.index);
         let suspects = self.index.suspects(&related);
-        let overrides = self.index.overrides(&related, &suspects);
+        let mut overrides = self.index.overrides(&related, &suspects);
+        for pattern in self.citing_erased.iter().filter_map(|id| patterns.get(id)) {
+            self.index.erased().hide(pattern, &mut overrides);
+        }
         let previous = std::mem::replace(&mut self.overrides, overrides);
 
         self.returned.clear();
@@ -106,6 +122,12 @@ impl BeliefFilter {
             }
         }
         related
+    }
+
+    fn find_erased<'a>(&mut self, patterns: impl Iterator<Item = &'a Arc<Pattern>>) {
+        let affected = patterns.filter(|pattern| self.index.erased().affects(pattern));
+        self.citing_erased
+            .extend(affected.map(|pattern| pattern.id.clone()));
     }
 
     /// Finds the tombstones that are related to one pattern.

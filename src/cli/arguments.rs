@@ -448,7 +448,7 @@ retract     consilience retract metric-units chat-0460
 remove      consilience remove metric-units
             consilience remove rainy-walks slow-build-after-update
             consilience remove --all --space old-project
-            consilience remove asks-for-short-answers --belief
+            consilience remove asks-for-short-answers --belief --forever
             consilience remove --about printer --yes
 removed     consilience removed
             consilience removed printer --bring-back

@@ -5,8 +5,8 @@
 //! pattern. Observations assigned to the same pattern are merged, and the result is diffed against
 //! the stored pattern so that only new information is written.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::run::{BATCH_SIZE, Run};
@@ -24,12 +24,15 @@ use crate::writer::Result;
 /// character takes up to four bytes.
 const ID_PREFIX_CHARS: usize = 60;
 
+type IgnoredFields = BTreeSet<&'static str>;
+
 impl Run<'_> {
-    /// Writes what the observations add to the patterns with the same meaning.
+    /// Writes what the observations add to the patterns with the same meaning. Returns the names of
+    /// the fields that were ignored.
     pub fn report_by_meaning(
         &mut self,
         observations: &mut dyn Iterator<Item = Observation>,
-    ) -> Result<()> {
+    ) -> Result<IgnoredFields> {
         let mut checked = Vec::new();
         for observation in observations {
             let id = observation.pattern.clone();
@@ -41,6 +44,8 @@ impl Run<'_> {
 
         let space = &self.spaces.patterns;
         let tombstone_index = &mut self.state.tombstones;
+        tombstone_index.put_backlog_first(&mut checked);
+        let mut ignored = IgnoredFields::new();
         let own_replica = space.store.incarnations()?.replica;
         let changes = space.with_beliefs(|patterns, belief_cache| {
             let mut assignments = Assignments {
@@ -49,6 +54,8 @@ impl Run<'_> {
                 related: belief_cache.filter.related(patterns, tombstone_index),
                 tombstone_index,
                 by_pattern: BTreeMap::new(),
+                returning: BTreeMap::new(),
+                ignored: &mut ignored,
             };
 
             let mut unassigned = Vec::new();
@@ -97,7 +104,7 @@ impl Run<'_> {
         while changes.peek().is_some() {
             self.apply_changes(changes.by_ref().take(BATCH_SIZE).collect())?;
         }
-        Ok(())
+        Ok(ignored)
     }
 }
 
@@ -108,6 +115,9 @@ struct Assignments<'a> {
     tombstone_index: &'a mut TombstoneIndex,
     related: Related,
     by_pattern: BTreeMap<PatternId, model::Observation>,
+    /// Like [`BeliefFilter::returned_against`], for the patterns that return with this report.
+    returning: BTreeMap<PatternId, Vec<PatternId>>,
+    ignored: &'a mut IgnoredFields,
 }
 
 impl Assignments<'_> {
@@ -120,7 +130,10 @@ impl Assignments<'_> {
         near: &[Neighbor],
     ) -> Option<PatternId> {
         let nearest = near.first();
-        let returned_against = |id: &PatternId| self.filter.returned_against(id);
+        let returned_against = |id: &PatternId| match self.returning.get(id) {
+            Some(tombstones) => tombstones.as_slice(),
+            None => self.filter.returned_against(id),
+        };
         let index = &mut *self.tombstone_index;
         let tombstones =
             index.applicable_by_meaning(&new.pattern, embedding, nearest, returned_against);
@@ -128,7 +141,11 @@ impl Assignments<'_> {
             .label()
             .filter(|label| label.as_str() != new.pattern.as_str());
         let target = nearest.map_or(&new.pattern, |(_, id)| id);
-        match index.admit(&tombstones, &self.related, &new.episodes, label) {
+        let admission = index.admit(&tombstones, &self.related, &new, label);
+        let id_of = |position: &usize| index.all()[*position].pattern.id.clone();
+        let against =
+            matches!(admission, Admission::Only(_)).then(|| tombstones.iter().map(id_of).collect());
+        match admission {
             Admission::All => {}
             // The pattern returns now, with the evidence of earlier reports.
             Admission::Only(episodes) if returned_against(target).is_empty() => {
@@ -152,6 +169,8 @@ impl Assignments<'_> {
             let suffix = digest(&encode(&new.description)).to_string();
             id = PatternId::new(&format!("{prefix}~{}", &suffix[..8])).ok()?;
         }
+        self.returning
+            .extend(against.map(|against| (id.clone(), against)));
         self.add(id.clone(), new);
         Some(id)
     }
@@ -160,6 +179,21 @@ impl Assignments<'_> {
     fn add(&mut self, id: PatternId, mut new: model::Observation) {
         new.weight
             .get_or_insert(u32::try_from(new.episodes.len()).unwrap_or(u32::MAX));
+        // A label that repeats the engine's id says nothing about a pattern that is described.
+        let is_described = self
+            .patterns
+            .get(&id)
+            .is_some_and(|stored| stored.embedding.is_some())
+            || self
+                .by_pattern
+                .get(&id)
+                .is_some_and(|merged| merged.description.is_some());
+        if let Some(description) = new.description.as_mut().filter(|_| is_described) {
+            description
+                .label
+                .take_if(|label| label.as_str() == new.pattern.as_str());
+        }
+
         new.pattern = id.clone();
         match self.by_pattern.entry(id) {
             Entry::Vacant(entry) => drop(entry.insert(new)),
@@ -172,8 +206,12 @@ impl Assignments<'_> {
                     merged.weight = new.weight;
                     merged.at = new.at;
                 }
-                if let (Some(merged), Some(new)) = (&mut merged.description, new.description) {
+                if let Some(new) = new.description {
+                    let merged = merged.description.get_or_insert_default();
+                    let new = missing_fields(new, merged, self.ignored);
+                    merged.label = merged.label.take().or(new.label);
                     merged.text = merged.text.take().or(new.text);
+                    merged.metadata = merged.metadata.take().or(new.metadata);
                 }
             }
         }
@@ -206,12 +244,17 @@ impl Assignments<'_> {
                 new.opinion = new.opinion.filter(|_| !is_known);
                 new.weight = new.weight.max(old.map(|old| old.weight));
                 if stored.embedding.is_some() {
-                    let text = new.description.and_then(|new| new.text);
-                    let text = text.filter(|_| stored.text.is_none());
-                    new.description = text.map(|text| NewDescription {
-                        text: Some(text),
-                        ..Default::default()
-                    });
+                    let existing = NewDescription {
+                        label: stored.label.clone(),
+                        text: stored.text.clone(),
+                        metadata: stored.metadata.clone(),
+                        ..NewDescription::default()
+                    };
+                    let missing = new
+                        .description
+                        .map(|new| missing_fields(new, &existing, self.ignored));
+                    new.description =
+                        missing.filter(|missing| *missing != NewDescription::default());
                 }
                 if new.episodes.is_empty() && new.opinion.is_none() && new.description.is_none() {
                     continue;
@@ -220,5 +263,48 @@ impl Assignments<'_> {
             changes.push(Change::Observe(new));
         }
         changes
+    }
+}
+
+/// Returns the label, text and metadata of `new` that `existing` lacks, and adds those that differ
+/// to `ignored`. If they replaced the existing values, observations with the same meaning would
+/// overwrite each other in every run.
+fn missing_fields(
+    new: NewDescription,
+    existing: &NewDescription,
+    ignored: &mut IgnoredFields,
+) -> NewDescription {
+    fn if_missing<T: PartialEq>(
+        new: Option<T>,
+        existing: Option<&T>,
+        name: &'static str,
+        ignored: &mut IgnoredFields,
+    ) -> Option<T> {
+        if new
+            .as_ref()
+            .zip(existing)
+            .is_some_and(|(new, old)| new != old)
+        {
+            ignored.insert(name);
+        }
+        new.filter(|_| existing.is_none())
+    }
+
+    let NewDescription {
+        label,
+        text,
+        metadata,
+        ..
+    } = existing;
+    NewDescription {
+        label: if_missing(new.label, label.as_ref(), "label (already set)", ignored),
+        text: if_missing(new.text, text.as_ref(), "text (already set)", ignored),
+        metadata: if_missing(
+            new.metadata,
+            metadata.as_ref(),
+            "metadata (already set)",
+            ignored,
+        ),
+        ..NewDescription::default()
     }
 }

@@ -158,7 +158,8 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
     ///
     /// If the latest report could not be stored, its patterns that cite new episodes are combined
     /// with the stored beliefs, except for removed patterns and retracted episodes. If the store
-    /// cannot be read, this returns the beliefs that were read last. A dropped space has none.
+    /// cannot be read, this returns the beliefs that were read last. A dropped space has none,
+    /// until it has been added again and its tombstones are back.
     ///
     /// The first call reads the whole space, and the first call after a change converts every
     /// belief. This only waits for a write to retry a failed report after the space has changed.
@@ -236,12 +237,14 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
     /// Rebuilds the converted beliefs if they are out of date.
     fn refresh(&self, cache: &mut Cache<P, S>) {
         let space = self.feed.spaces.patterns.name();
+        let is_waiting = self.feed.awaits_tombstones() == Ok(true);
         let mut current = self.feed.spaces.patterns.current_beliefs();
-        if current
-            .as_ref()
-            .is_err_and(|error| error.reason() == Some(ErrorReason::SpaceDropped))
+        if is_waiting
+            || current
+                .as_ref()
+                .is_err_and(|error| error.reason() == Some(ErrorReason::SpaceDropped))
         {
-            // This node no longer learns of removals, so the cached beliefs must not be served.
+            // This node does not know all removals, so no belief may be served.
             cache.set_unsaved(Vec::new());
             current = Ok(Arc::default());
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use super::run::{Report, Run, Spaces, State};
+use crate::process::Call;
 use crate::store::{Observation, Space, warn_about_dropped_fields};
 use crate::tombstone::{BY_MEANING, space_of};
 use crate::writer::{Error, ErrorKind, Result, lock, unless_dropped};
@@ -68,7 +69,8 @@ impl Feed {
     ///
     /// Evidence goes to the most similar pattern with the same meaning (as defined by
     /// [`Space::current_beliefs`]), regardless of who wrote it. The engine's id is used only if
-    /// there is no such pattern. The embedding of an existing pattern is never changed.
+    /// there is no such pattern. The embedding of an existing pattern is never changed. It takes a
+    /// label, a text or metadata only if it has none, and other values are logged as ignored.
     ///
     /// A removed pattern stays suppressed under any id until most of its evidence is new; see
     /// [`Trash::suppressed`](crate::Trash::suppressed). The first report loads all patterns into
@@ -99,19 +101,34 @@ impl Feed {
     /// the application rewrites the pattern itself, engines can add to it again.
     ///
     /// Reports on all nodes count, but only from the time each node has received the removal. The
-    /// episodes that a node wrote before then are old, like those of the removed pattern.
+    /// episodes that a node wrote before then are old, like those of the removed pattern. So are
+    /// those of an observation whose [time](Observation::at) is before the removal.
     ///
-    /// Episodes that were retracted on any node are never restored. Nodes keep tombstones from the
-    /// time the first feed is created.
+    /// Episodes that were retracted or erased on any node are never restored. Nodes keep tombstones
+    /// from the time the first feed is created. After a space was dropped and added again, reports
+    /// fail with [`ErrorKind::Busy`] until a peer has sent its tombstones back.
     pub fn report(&self, observations: impl IntoIterator<Item = Observation>) -> Result<Report> {
         let mut state = lock(&self.state);
         self.discard_state_of_dropped(&mut state)?;
+        if self.awaits_tombstones()? {
+            let message = format!(
+                "space \"{}\" was added again, and accepts no reports until a peer has sent its \
+                 removals back; if no peer has them, drop it by force and add it again",
+                self.spaces.patterns.name()
+            );
+            return Err(Error::new(ErrorKind::Busy, message));
+        }
         let result = self.report_with(&mut observations.into_iter(), &mut state);
         if result.is_err() {
             // The index may contain updates that were never written.
             *state = State::default();
         }
         result
+    }
+
+    /// Whether the space was added again after a drop, and does not know all its removals yet.
+    pub(super) fn awaits_tombstones(&self) -> Result<bool> {
+        self.spaces.patterns.call(Call::AwaitsTombstones)
     }
 
     fn report_with(
@@ -127,6 +144,9 @@ impl Feed {
         };
         run.reconcile()?;
 
+        let erased = run.state.tombstones.erased().clone();
+        let observations =
+            observations.filter_map(|mut new| erased.filter(&mut new.episodes).then_some(new));
         let mut dropped = BTreeSet::new();
         let mut observations = observations.inspect(|observation| {
             dropped.extend(observation.dropped_fields());
@@ -136,7 +156,8 @@ impl Feed {
             dropped.extend(has_only_weight.then_some("weight (needs confidence)"));
         });
         if self.is_by_meaning {
-            run.report_by_meaning(&mut observations)?;
+            let ignored = run.report_by_meaning(&mut observations)?;
+            dropped.extend(ignored);
         } else {
             run.report_by_id(&mut observations)?;
         }

@@ -89,11 +89,14 @@ impl Run<'_> {
     /// removal, and adds their episodes to the old evidence.
     ///
     /// An unconfirmed pattern is left to the nodes that wrote it. To other nodes it looks the same
-    /// as a pattern that has returned and whose tombstone update has not arrived yet.
+    /// as a pattern that has returned and whose tombstone update has not arrived yet. An overruled
+    /// pattern is left alone too.
     fn undo_suspects(&mut self, suspects: &BTreeMap<PatternId, Suspect>) -> Result<Vec<Change>> {
         let mut changes = Vec::new();
         for suspect in suspects.values().filter(|suspect| suspect.verdict.hides()) {
-            if suspect.verdict == Verdict::Unconfirmed && !self.has_written(&suspect.pattern)? {
+            if suspect.verdict == Verdict::Overruled
+                || suspect.verdict == Verdict::Unconfirmed && !self.has_written(&suspect.pattern)?
+            {
                 self.state.tombstones.defer(suspect);
             } else {
                 changes.push(self.state.tombstones.undo(suspect));

@@ -24,8 +24,12 @@ impl Feed {
     /// nothing.
     ///
     /// The observations do not count as new evidence, because they cannot be recorded.
-    pub(crate) fn unsuppressed(&self, observations: Vec<Observation>) -> Result<Vec<Observation>> {
+    pub(crate) fn unsuppressed(
+        &self,
+        mut observations: Vec<Observation>,
+    ) -> Result<Vec<Observation>> {
         let index = self.spaces.patterns.tombstone_index()?;
+        observations.retain_mut(|observation| index.erased().filter(&mut observation.episodes));
         let (checked, observations): (Vec<_>, Vec<_>) = observations
             .into_iter()
             .filter_map(|observation| Some((observation.clone().validate().ok()?, observation)))
@@ -79,12 +83,13 @@ impl Context<'_> {
         let judge = |candidate| self.index.judge(&tombstones, &self.related, candidate);
         match judge(Candidate::WithoutEvidence).verdict {
             Verdict::Unaffected => {}
+            Verdict::Returned if self.index.is_backlog(&tombstones, new) => return false,
             Verdict::Returned => {
                 let counted = judge(Candidate::Reported(&new.episodes)).new;
                 let episodes = new.episodes.iter().filter(|id| counted.contains(id));
                 new.episodes = episodes.cloned().collect();
             }
-            Verdict::Unconfirmed | Verdict::Suppressed => return false,
+            Verdict::Unconfirmed | Verdict::Suppressed | Verdict::Overruled => return false,
         }
 
         let meaning = stored.and_then(|stored| stored.meaning());

@@ -3,16 +3,11 @@
 pub mod assistants;
 pub mod child;
 
-pub use system::{
-    claude_desktop_directory, data_directory, host_name, program_name, settings_directory,
-};
+pub use system::{claude_desktop_directory, data_directory, program_name, settings_directory};
 
 #[cfg(unix)]
 mod system {
-    use std::fs;
     use std::path::{Path, PathBuf};
-
-    use nix::unistd::gethostname;
 
     use super::directory_from_env;
 
@@ -39,25 +34,6 @@ mod system {
     /// The name of the program at `path`.
     pub fn program_name(path: &str) -> &str {
         path.rsplit('/').next().unwrap_or(path)
-    }
-
-    /// Returns the host name of this machine.
-    pub fn host_name() -> String {
-        read_host_name(Path::new("/etc/hostname"))
-    }
-
-    /// Reads the host name from a file. Falls back to `gethostname`, because macOS has no such
-    /// file.
-    fn read_host_name(file: &Path) -> String {
-        match fs::read_to_string(file).unwrap_or_default().trim() {
-            "" => gethostname().unwrap_or_default().to_string_lossy().into(),
-            name => name.into(),
-        }
-    }
-
-    #[test]
-    fn host_name_falls_back_to_gethostname() {
-        assert_ne!(read_host_name(Path::new("/does/not/exist")), "");
     }
 }
 
@@ -112,11 +88,6 @@ mod system {
             }
             _ => file,
         }
-    }
-
-    /// Returns the host name of this machine.
-    pub fn host_name() -> String {
-        env::var("COMPUTERNAME").unwrap_or_default().to_lowercase()
     }
 
     #[test]

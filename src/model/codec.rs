@@ -37,10 +37,27 @@ const VALUES_MAX: usize = 250_000;
 /// Size of a frame header: a 4-byte body length, the version and the flags.
 pub const HEADER: usize = 6;
 
-/// Frame flag: the body is an LZ4 block, prefixed with its 4-byte uncompressed length.
+/// Frame flag: the body is a compressed block, prefixed with its 4-byte uncompressed length.
 const COMPRESSED: u8 = 1;
 /// Frame flag: the message continues in the next frame.
 const CONTINUES: u8 = 2;
+
+/// The algorithm for compressed frames, on which both ends of a stream must agree.
+#[derive(Clone, Copy)]
+pub struct Compression {
+    /// Returns the block for some bytes, or `None` to leave them uncompressed.
+    pub compress: fn(&[u8]) -> Option<Vec<u8>>,
+    /// Returns the bytes in a block, or `None` if it is damaged or holds more than this many.
+    pub decompress: fn(&[u8], usize) -> Option<Vec<u8>>,
+}
+
+impl Compression {
+    /// The algorithm that every version supports.
+    pub const LZ4: Self = Self {
+        compress: |bytes| Some(lz4_flex::block::compress(bytes)),
+        decompress: |block, length| lz4_flex::block::decompress(block, length).ok(),
+    };
+}
 
 /// Error for input that this version would never produce.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -287,23 +304,30 @@ pub fn check_event(event: &Event) -> Result<()> {
 /// 4 bytes  the length of the body, little-endian
 /// 1 byte   the version
 /// 1 byte   flags: 1 if the body is compressed, 2 if the message continues in the next frame
-/// body     the next bytes of the message; if compressed, their length in 4 bytes and an LZ4 block
+/// body     the next bytes of the message; if compressed, their length in 4 bytes and a block
 /// ```
 pub fn frames<T: Serialize>(message: &T) -> Vec<Vec<u8>> {
+    frames_with(message, Compression::LZ4)
+}
+
+/// Like [`frames`], with another algorithm than LZ4.
+pub fn frames_with<T: Serialize>(message: &T, compression: Compression) -> Vec<Vec<u8>> {
+    let length_of = |bytes: &[u8]| u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_le_bytes();
     let bytes = encode(message);
     let count = bytes.len().div_ceil(FRAME_MAX);
     let frame = |(at, chunk): (usize, &[u8])| {
-        let compressed = lz4_flex::block::compress_prepend_size(chunk);
-        let is_shorter = compressed.len() < chunk.len();
-        let body = if is_shorter { &compressed } else { chunk };
-        let flags = if is_shorter { COMPRESSED } else { 0 };
+        let compressed =
+            (compression.compress)(chunk).map(|block| [&length_of(chunk)[..], &block].concat());
+        let (body, flags) = match &compressed {
+            Some(compressed) if compressed.len() < chunk.len() => (&compressed[..], COMPRESSED),
+            _ => (chunk, 0),
+        };
         let flags = if at + 1 < count {
             flags | CONTINUES
         } else {
             flags
         };
-        let length = u32::try_from(body.len()).unwrap_or(u32::MAX).to_le_bytes();
-        [&length[..], &[WIRE_VERSION, flags], body].concat()
+        [&length_of(body)[..], &[WIRE_VERSION, flags], body].concat()
     };
     bytes.chunks(FRAME_MAX).enumerate().map(frame).collect()
 }
@@ -320,10 +344,26 @@ pub fn body_length(header: [u8; HEADER]) -> Result<usize> {
 }
 
 /// Reassembles messages from the frames of one stream.
-#[derive(Default)]
-pub struct Assembler(Vec<u8>);
+pub struct Assembler {
+    message: Vec<u8>,
+    compression: Compression,
+}
+
+impl Default for Assembler {
+    fn default() -> Self {
+        Self::new(Compression::LZ4)
+    }
+}
 
 impl Assembler {
+    /// Creates an assembler for the output of [`frames_with`].
+    pub fn new(compression: Compression) -> Self {
+        Self {
+            message: Vec::new(),
+            compression,
+        }
+    }
+
     /// Consumes the next frame, and returns the decoded message if this frame completes it.
     pub fn push<T: Serialize + DeserializeOwned>(&mut self, frame: &[u8]) -> Result<Option<T>> {
         let (header, body) = frame
@@ -341,27 +381,27 @@ impl Assembler {
         let decompressed = if flags & COMPRESSED == 0 {
             None
         } else {
-            Some(decompress(body)?)
+            Some(decompress(body, self.compression)?)
         };
         let chunk = decompressed.as_deref().unwrap_or(body);
-        check_length("message", self.0.len() + chunk.len(), MESSAGE_MAX)?;
+        check_length("message", self.message.len() + chunk.len(), MESSAGE_MAX)?;
 
         if flags & CONTINUES != 0 {
             if chunk.len() != FRAME_MAX {
                 return Err(Malformed::frame("a message continues after a short frame"));
             }
-            self.0.extend_from_slice(chunk);
+            self.message.extend_from_slice(chunk);
             return Ok(None);
         }
 
-        let mut message = std::mem::take(&mut self.0);
+        let mut message = std::mem::take(&mut self.message);
         message.extend_from_slice(chunk);
         check_size::<T>(&message)?;
         decode(&message).map(Some)
     }
 }
 
-fn decompress(body: &[u8]) -> Result<Vec<u8>> {
+fn decompress(body: &[u8], compression: Compression) -> Result<Vec<u8>> {
     let (length, compressed) = body
         .split_first_chunk()
         .ok_or_else(|| Malformed::frame("missing uncompressed length"))?;
@@ -372,8 +412,8 @@ fn decompress(body: &[u8]) -> Result<Vec<u8>> {
             "compressed body is not smaller than its content",
         ));
     }
-    match lz4_flex::block::decompress(compressed, length) {
-        Ok(chunk) if chunk.len() == length => Ok(chunk),
+    match (compression.decompress)(compressed, length) {
+        Some(chunk) if chunk.len() == length => Ok(chunk),
         _ => Err(Malformed::frame("compressed data is damaged")),
     }
 }

@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use super::connection_settings::ConnectionSettings;
 use super::error::invalid;
 use super::handle::Handle;
 use super::persist::Files;
-use super::proto::wire::NAME_MAX;
+use super::proto::wire::{NAME_MAX, check_zone};
 use super::proto::{SavedSpaces, TicketKind};
 use super::settings::{Settings, parse_addresses};
 use crate::model::SpaceName;
@@ -56,16 +57,30 @@ impl Cluster<'_> {
     /// Fails with [`ErrorKind::Locked`] if another process has the store
     /// open.
     pub fn connect(&self, config: Config) -> Result<()> {
-        self.start_network(config, false)
+        self.start_network(config, None, false)
     }
 
     /// Like [`Cluster::connect`], but a store that has never been connected stays offline until any
     /// process calls [`Cluster::invite`] or [`Cluster::join`].
     pub fn connect_when_needed(&self, config: Config) -> Result<()> {
-        self.start_network(config, true)
+        self.start_network(config, None, true)
     }
 
-    fn start_network(&self, config: Config, may_wait: bool) -> Result<()> {
+    /// Like [`Cluster::connect_when_needed`], with the settings from a configuration file. Invalid
+    /// addresses and names fail at once, even if the store stays offline.
+    pub fn connect_with(&self, settings: &ConnectionSettings) -> Result<()> {
+        settings.zone.as_deref().map_or(Ok(()), check_zone)?;
+        let config = Config {
+            name: settings.node_name(),
+            listen: settings.listen.clone(),
+            cluster_key: settings.key_file.clone(),
+            spaces: settings.spaces.clone(),
+            ..Config::default()
+        };
+        self.start_network(config, settings.zone.clone(), true)
+    }
+
+    fn start_network(&self, config: Config, zone: Option<String>, may_wait: bool) -> Result<()> {
         self.store.check_mode()?;
         let why = "another process has this store open, and only that process can connect it";
         let local = self
@@ -91,6 +106,7 @@ impl Cluster<'_> {
             mdns: config.mdns,
             spaces: config.spaces.as_deref().map(names).transpose()?,
             no_gossip: config.no_gossip,
+            zone: zone.clone(),
         };
         if local.network().is_some() {
             // The running node keeps its settings, and a reconnect must use the same ones.
@@ -129,7 +145,7 @@ impl Cluster<'_> {
         }
         // Reconnect if this process hands the store over and later reopens it.
         self.store.after_hand_over(|store| {
-            if let Err(error) = store.cluster().connect_when_needed(config) {
+            if let Err(error) = store.cluster().start_network(config, zone, true) {
                 tracing::warn!(%error, "cannot sync with other machines");
             }
         });

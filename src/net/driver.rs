@@ -59,6 +59,9 @@ pub async fn run(
             }
         };
         let _ = ready.try_send(Ok(()));
+        // Peers must not be greeted before it is known which spaces are unused. If the writer has
+        // exited, every call reports that.
+        let _ = resources.writer.commits();
 
         let Some(separation) = Box::pin(driver.run(&mut requests)).await else {
             return;
@@ -113,7 +116,8 @@ impl Driver {
             ..
         } = resources;
         let key = files.cluster_key()?;
-        let saved = files.saved()?;
+        let mut saved = files.saved()?;
+        saved.zone = settings.zone.clone().unwrap_or(saved.zone);
         let ports = Ports {
             saved: saved.port,
             first: files
@@ -331,6 +335,7 @@ impl Driver {
 fn stored_spaces(writer: &Writer) -> StoredSpaces {
     StoredSpaces {
         existing: writer.spaces(),
+        unused: writer.unused_spaces(),
         dropped: writer.dropped_spaces().into_iter().collect(),
     }
 }

@@ -15,6 +15,8 @@ pub struct Settings {
     pub mdns: bool,
     pub spaces: Option<Vec<SpaceName>>,
     pub no_gossip: bool,
+    /// Replaces the saved zone.
+    pub zone: Option<String>,
 }
 
 pub fn parse_address(text: &str) -> Result<Multiaddr> {

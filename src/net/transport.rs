@@ -110,9 +110,9 @@ impl Transport {
 
         let mut tasks = Tasks::default();
         let mut control = swarm.behaviour().streams.new_control();
-        for (protocol, format) in sync::PROTOCOLS {
+        for (protocol, version) in sync::PROTOCOLS {
             let incoming = control.accept(protocol).map_err(cannot_start)?;
-            tasks.spawn(inbound::accept(incoming, shared.clone(), format));
+            tasks.spawn(inbound::accept(incoming, shared.clone(), version));
         }
         let incoming = control
             .accept(clone_handshake::PROTOCOL)
@@ -281,10 +281,10 @@ impl Transport {
             Event::SyncStream {
                 peer,
                 stream,
-                format,
+                version,
             } => {
                 if state.is_connected(&peer) {
-                    self.links.serve(peer, stream, format);
+                    self.links.serve(peer, stream, version);
                 }
                 return vec![Input::InboundStream(peer)];
             }

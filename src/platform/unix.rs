@@ -5,5 +5,5 @@ mod process;
 mod socket;
 
 pub use self::file::*;
-pub use self::process::{boot_id, is_suspended, locking_process};
+pub use self::process::{boot_id, host_name, is_suspended, locking_process};
 pub use self::socket::{Listener, Stream};

@@ -10,6 +10,6 @@ mod win32;
 
 pub use self::file::*;
 pub use self::pipe::{Listener, Stream};
-pub use self::process::{boot_id, is_suspended, locking_process};
+pub use self::process::{boot_id, host_name, is_suspended, locking_process};
 pub use self::security::is_private;
 pub use self::win32::open;

@@ -110,6 +110,12 @@ pub enum Call {
     LoggedTexts(SpaceName, Position),
     /// Returns whether the lock holder has opened the store in shared mode.
     AllowsTakeover,
+    /// Like `Write`, for removals that no evidence undoes.
+    RemoveForever(SpaceName, Writes),
+    /// Drops a space without waiting for another node.
+    ForceDrop(SpaceName),
+    /// Returns whether a space that was added again still lacks tombstones that it had.
+    AwaitsTombstones(SpaceName),
 
     // Older forms of `SearchWhere` and `SimilarWhere`, which select everything or the patterns with
     // some metadata. Only `remote/older.rs` creates them, and `dispatch` converts them back.
@@ -187,6 +193,8 @@ impl Call {
                 | Self::AddErasures(_)
                 | Self::EraseDue
                 | Self::Forget(..)
+                | Self::RemoveForever(..)
+                | Self::ForceDrop(_)
                 | Self::EraseNow(_)
                 | Self::ErasePrivate(_)
         )
@@ -248,6 +256,12 @@ pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply>
             record_survivors(&local.writer, &local.search, &space, &removals)?;
             Reply::from(writer.forget(space, ids, by)?)
         }
+        Call::RemoveForever(space, removals) => {
+            record_survivors(writer, search, &space, &removals)?;
+            Reply::from(writer.remove_forever(space, removals)?)
+        }
+        Call::ForceDrop(space) => Reply::from(writer.force_drop(space)?),
+        Call::AwaitsTombstones(space) => Reply::from(writer.awaits_tombstones(space)?),
         Call::Report(space, changes) => Reply::from(writer.report(space, changes)?),
         Call::Restore(space, states) => Reply::from(writer.bring_back(space, states)?),
         Call::Dimensions(space) => Reply::from(search.dimensions(&space)?),

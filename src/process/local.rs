@@ -347,6 +347,14 @@ impl Local {
         self.writer.commits()?;
         match &call {
             NetworkCall::MergeSharedKey(key) => return self.merge_shared_key(key),
+            // A forced drop needs no network, so undoing it needs none either.
+            NetworkCall::AddSpace(space)
+                if self.network().is_none() && self.writer.dropped_spaces().contains(space) =>
+            {
+                self.check_writable()?;
+                self.writer.add_space_and_wait(space.clone())?;
+                return Ok(crate::model::codec::encode(&()));
+            }
             NetworkCall::RotateKey => {
                 if let Some(key) = self.shared_key()? {
                     return self.merge_shared_key(&key.rotated("")?);

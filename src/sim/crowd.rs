@@ -4,8 +4,11 @@
 //! Nodes run the production overlay and roster code, and can hold real replicas. Connections open
 //! instantly, and time advances in steps of one heartbeat interval.
 
+mod schedules;
+
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use self::schedules::{Convergence, Schedule};
 use super::Random;
 use super::cluster::{episode, pattern};
 use crate::model::codec::encode;

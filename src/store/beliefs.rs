@@ -107,6 +107,10 @@ impl Space {
         let tombstones = self.tombstone_index()?;
         let related = self.related(&tombstones)?;
         let mut overrides = tombstones.overrides(&related, &tombstones.suspects(&related));
+        let erased = tombstones.erased();
+        for pattern in patterns.iter().filter(|pattern| erased.affects(pattern)) {
+            erased.hide(pattern, &mut overrides);
+        }
 
         let visible = |pattern: Pattern| match overrides.remove(&pattern.id) {
             Some(replacement) => replacement.map(Arc::unwrap_or_clone),

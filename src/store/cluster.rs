@@ -16,7 +16,7 @@ use super::handle::Store;
 use super::space::Space;
 use crate::model::SpaceName;
 use crate::process::{
-    Admission, Decision, NetworkCall, PeerStatus, SharedKey, SpacePlacement, Synced,
+    Admission, Call, Decision, NetworkCall, PeerStatus, SharedKey, SpacePlacement, Synced,
 };
 use crate::writer::{ErrorKind, Result};
 
@@ -135,6 +135,16 @@ impl Cluster<'_> {
         let space = SpaceName::new(space)?;
         self.store
             .network(&NetworkCall::DropSpace { space, timeout })
+    }
+
+    /// Deletes this node's replica of a space at once, **even if it is the last one**. Other nodes,
+    /// shared folders and remotes keep what they have.
+    ///
+    /// As after [`Cluster::drop_space`], the space cannot be opened until [`Cluster::add_space`] is
+    /// called. It then starts empty, and its feeds do not wait for the earlier tombstones. Neither
+    /// call needs a connected store.
+    pub fn force_drop_space(&self, space: &str) -> Result<()> {
+        self.store.call(&Call::ForceDrop(SpaceName::new(space)?))
     }
 
     /// Sets the zone of this node, such as a data centre or a home network. In a large cluster,

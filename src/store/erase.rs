@@ -16,7 +16,7 @@ use crate::model::{Dot, PatternId};
 use crate::process::ErasedNode;
 use crate::process::{Call, NetworkCall};
 use crate::replica::erasure::{ALL_PATTERNS, EVENTS_MAX, Erasure, KEYS_MAX, PATTERNS_MAX};
-use crate::writer::{Error, ErrorKind, Result};
+use crate::writer::{Error, ErrorKind, Result, random};
 
 /// How often [`Space::erase`] polls for nodes that have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -70,6 +70,10 @@ impl Space {
     /// If another node wrote to a pattern concurrently with the removal, the pattern reappears with
     /// that write and the call returns immediately; check with [`Space::get`]. The state that a
     /// [`Feed`](crate::Feed) keeps about a pattern is not erased, and neither are backups.
+    ///
+    /// A space that has had a feed keeps salted hashes of the patterns' episodes, and feeds never
+    /// add those episodes to a pattern again. Other episodes can still rebuild the meaning: see
+    /// [`Trash::remove_forever`](crate::Trash::remove_forever), which an erasure ends.
     pub fn erase<P: AsRef<str>>(
         &self,
         patterns: impl IntoIterator<Item = P>,
@@ -107,6 +111,7 @@ impl Space {
             return Err(Error::new(ErrorKind::Invalid, message));
         }
 
+        self.record_erased_episodes(ids)?;
         let mut erasure = Erasure::new(Vec::new())?;
         self.remove_to_erase(ids, extent, &mut erasure)?;
         if let Some(tombstones) = self.replication().tombstones()? {
@@ -139,6 +144,44 @@ impl Space {
             }
             sleep(POLL_INTERVAL);
         }
+    }
+
+    /// Keeps feeds from storing the episodes of these patterns and of their tombstones again. A
+    /// space without tombstones has never had a feed.
+    fn record_erased_episodes(&self, ids: &BTreeSet<PatternId>) -> Result<()> {
+        let Some(tombstones) = self.replication().tombstones()? else {
+            return Ok(());
+        };
+        let index = self.tombstone_index()?;
+        let mut episodes = BTreeSet::new();
+        for id in ids {
+            match self.get(id) {
+                Err(error) if error.kind() == ErrorKind::Damaged => {}
+                pattern => {
+                    episodes.extend(pattern?.into_iter().flat_map(|pattern| pattern.episodes));
+                }
+            }
+            if let Some(position) = index.position(id) {
+                let record = &index.all()[position].record;
+                episodes.extend(&record.removed | &record.reported);
+            }
+        }
+        if episodes.is_empty() {
+            return Ok(());
+        }
+
+        let mut exempt = Vec::new();
+        for pattern in self {
+            let pattern = pattern?;
+            if !ids.contains(&pattern.id) && index.erased().needs_exemption(&pattern, &episodes) {
+                exempt.push(pattern.id);
+            }
+        }
+        // A whole batch could be too large for another process.
+        for update in index.erased().updates(ids, &episodes, &exempt, random()?)? {
+            tombstones.change(update)?;
+        }
+        Ok(())
     }
 
     /// Removes patterns, and adds their keys and the removal events to an erase request.

@@ -9,7 +9,9 @@ use std::time::SystemTime;
 
 use super::observation::Observation;
 use super::space::{Space, parse_ids, timestamped};
-use crate::model::{EPISODES_MAX, EpisodeId, Label, Pattern, PatternId, drop_excess_episodes};
+use crate::model::{
+    Change, EPISODES_MAX, EpisodeId, Label, Pattern, PatternId, drop_excess_episodes,
+};
 use crate::process::Call;
 use crate::tombstone::{Tombstone, TombstoneIndex, real_embedding, real_label, without_text};
 use crate::writer::{Error, ErrorKind, Result, milliseconds, time};
@@ -42,7 +44,7 @@ pub struct Trash<'a> {
     space: &'a Space,
 }
 
-/// A removed pattern that engines still report, and that is being suppressed. Returned by
+/// A removed pattern that engines still report, or that was removed forever. Returned by
 /// [`Trash::suppressed`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
@@ -53,9 +55,12 @@ pub struct HeldBack {
     pub label: Option<Label>,
     /// The new episodes that engines have reported since it was removed.
     pub episodes: BTreeSet<EpisodeId>,
-    /// The number of old episodes: those at the time of removal, and those that engines wrote
-    /// before their node knew of it. The pattern is restored once it has more new episodes.
+    /// The number of old episodes: those at the time of removal, those that engines wrote before
+    /// their node knew of it, and those dated before it. The pattern is restored once it has more
+    /// new episodes.
     pub removed: usize,
+    /// Whether only [`Trash::restore`] brings the pattern back: see [`Trash::remove_forever`].
+    pub is_forever: bool,
 }
 
 /// A pattern removed by [`Trash::put`] that can still be restored.
@@ -100,6 +105,24 @@ impl Trash<'_> {
         let ids = parse_ids(patterns)?;
         self.check_capacity(&ids)?;
         self.put_unchecked(&ids, by)
+    }
+
+    /// Removes patterns, and keeps feeds from storing their meaning again, whatever evidence
+    /// arrives. Also applies to patterns that are already removed. Returns how many patterns it
+    /// applies to.
+    ///
+    /// The tombstones keep the embeddings, but not the texts. They last until
+    /// [`restore`](Self::restore), a manual write with the same meaning, or [`Space::erase`]. On
+    /// nodes of earlier versions, this is an ordinary removal.
+    ///
+    /// Fails with [`ErrorKind::Locked`] if a process of an earlier version has the store open.
+    pub fn remove_forever<P: AsRef<str>>(
+        &self,
+        patterns: impl IntoIterator<Item = P>,
+    ) -> Result<usize> {
+        let removals = timestamped(parse_ids(patterns)?.into_iter().map(Change::Remove));
+        self.space
+            .call(|space| Call::RemoveForever(space, removals))
     }
 
     /// Like [`Trash::put`], but skips the capacity check: a pattern is removed even if it has too
@@ -229,7 +252,11 @@ impl Trash<'_> {
                     .is_none_or(|suspect| !suspect.verdict.hides())
             });
             let status = match covered.first() {
-                _ if has_returned || tombstone.record.is_renamed => Status::Returned,
+                _ if has_returned
+                    || tombstone.record.is_renamed && !tombstone.record.is_forever =>
+                {
+                    Status::Returned
+                }
                 Some(pattern) => Status::Hidden(pattern.label.clone()),
                 None => continue,
             };
@@ -254,7 +281,7 @@ impl Trash<'_> {
 
     /// Lists the removed patterns that engines still report, ordered by the amount of new evidence,
     /// largest first. They stay suppressed until most of their evidence is new. Patterns that have
-    /// returned, under any id, are not included.
+    /// returned, under any id, are not included. Those that were removed forever always are.
     pub fn suppressed(&self) -> Result<Vec<HeldBack>> {
         let index = self.space.tombstone_index()?;
         let mut statuses = self.statuses(&index)?;
@@ -264,7 +291,7 @@ impl Trash<'_> {
             let (is_reported, reported_label) = match statuses.remove(&pattern.id) {
                 Some(Status::Returned) => (false, None),
                 Some(Status::Hidden(label)) => (true, label),
-                None => (!record.reported.is_empty(), None),
+                None => (record.is_forever || !record.reported.is_empty(), None),
             };
             if record.is_active() && is_reported {
                 let label = real_label(&pattern).cloned().or(reported_label);
@@ -279,6 +306,7 @@ impl Trash<'_> {
                     label,
                     episodes,
                     removed,
+                    is_forever: record.is_forever,
                 });
             }
         }
@@ -302,7 +330,7 @@ impl Trash<'_> {
         // A pattern that was removed without `put` can only be restored if an engine has reported
         // it since.
         let stored = self.space.get(&id)?;
-        let is_listed = record.kept.is_some() || !record.reported.is_empty();
+        let is_listed = record.kept.is_some() || record.is_forever || !record.reported.is_empty();
         if !is_listed && !self.hides_any(&id)? {
             return Ok(false);
         }

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::erased::Erased;
 use super::index::{Entry, TombstoneIndex};
 use super::marker::id_digest;
 use super::verdict::{Candidate, Cover, Judgement, Verdict, judge};
@@ -150,6 +151,23 @@ impl Entry {
             .filter(|episode| record.is_retracted(episode))
             .cloned()
             .collect()
+    }
+}
+
+impl Erased {
+    /// Hides the erased episodes of an [affected](Self::affects) pattern. If it has no others, also
+    /// hides what else engines have written.
+    pub fn hide(&self, pattern: &Pattern, overrides: &mut Overrides) {
+        let visible = overrides
+            .entry(pattern.id.clone())
+            .or_insert_with(|| Some(Arc::new(pattern.clone())));
+        if let Some(remainder) = visible {
+            let episodes = &mut Arc::make_mut(remainder).episodes;
+            episodes.retain(|episode| !self.is_readded(pattern, episode));
+            if episodes.is_empty() && !pattern.sources.has_manual_writes {
+                *visible = manual_opinion(pattern);
+            }
+        }
     }
 }
 

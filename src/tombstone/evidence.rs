@@ -41,7 +41,7 @@ impl TombstoneIndex {
         &mut self,
         tombstones: &[usize],
         related: &Related,
-        reported: &BTreeSet<EpisodeId>,
+        report: &Observation,
         label: Option<&Label>,
     ) -> Admission {
         let mut tombstones = tombstones.to_vec();
@@ -50,13 +50,30 @@ impl TombstoneIndex {
             return Admission::All;
         };
 
-        let reported = self.without_unconfirmed(&tombstones, reported);
+        // Earlier versions would bring the pattern back with any evidence that is recorded.
+        if let Some(forever) = tombstones
+            .iter()
+            .map(|index| &self.all()[*index])
+            .find(|entry| entry.record.is_forever)
+        {
+            let update = label.and_then(|label| add_label(&forever.pattern, label));
+            self.pending_updates.extend(update);
+            return Admission::Nothing;
+        }
+
+        let reported = if self.is_backlog(&tombstones, report) {
+            self.add_old_evidence(&tombstones, &report.episodes, label);
+            BTreeSet::new()
+        } else {
+            self.without_unconfirmed(&tombstones, &report.episodes)
+        };
         let judgement = self.judge(&tombstones, related, Candidate::Reported(&reported));
         let verdict = judgement.verdict;
         let new: BTreeSet<EpisodeId> = judgement.new.into_iter().cloned().collect();
 
         let is_unrecorded = |episode: &&EpisodeId| {
-            let is_recorded = |index: &usize| self.all()[*index].record.reported.contains(*episode);
+            let is_recorded =
+                |index: &usize| self.all()[*index].record.is_reported_in_time(episode);
             !tombstones.iter().any(is_recorded)
         };
         let unrecorded: Vec<_> = new.iter().filter(is_unrecorded).collect();
@@ -91,7 +108,10 @@ impl TombstoneIndex {
     ) -> Admission {
         // The tombstones do not cover a pattern that returns under another id. If they recorded its
         // evidence, the removed pattern would return too.
-        if self.active_position(&report.pattern).is_none() && !self.is_by_meaning() {
+        if self.active_position(&report.pattern).is_none()
+            && !self.is_by_meaning()
+            && !self.is_backlog(tombstones, report)
+        {
             let judgement = self.judge(tombstones, related, Candidate::Reported(&report.episodes));
             if judgement.verdict == Verdict::Returned {
                 let new = judgement.new.into_iter().cloned().collect();
@@ -103,7 +123,27 @@ impl TombstoneIndex {
                 return Admission::Only(new);
             }
         }
-        self.admit(tombstones, related, &report.episodes, report.label())
+        self.admit(tombstones, related, report, report.label())
+    }
+
+    /// Whether a report is dated before one of these removals (rule 6).
+    pub fn is_backlog(&self, tombstones: &[usize], report: &Observation) -> bool {
+        tombstones
+            .iter()
+            .any(|index| self.all()[*index].record.is_later_than(report.at))
+    }
+
+    /// Moves the reports that may be backlog to the front. Their episodes must be known as old
+    /// before a later report cites them too.
+    pub fn put_backlog_first(&self, reports: &mut [Observation]) {
+        let active = self
+            .all()
+            .iter()
+            .map(|entry| &entry.record)
+            .filter(|record| record.is_active());
+        if let Some(latest) = active.max_by_key(|record| record.removed_at) {
+            reports.sort_by_key(|report| !latest.is_later_than(report.at));
+        }
     }
 
     /// Returns the change that undoes a hidden pattern, and adds its episodes to the old evidence.
@@ -118,7 +158,7 @@ impl TombstoneIndex {
         Change::Undo(pattern.id.clone(), BTreeSet::new())
     }
 
-    /// Leaves an unconfirmed pattern to the nodes that wrote it. Until its tombstones are
+    /// Leaves a hidden pattern to the nodes that wrote it. Until its tombstones are
     /// reconciled again, reports of its episodes are not recorded.
     pub fn defer(&mut self, suspect: &Suspect) {
         for index in &suspect.tombstones {
@@ -266,9 +306,9 @@ impl TombstoneIndex {
         // The longest ids do not fit into a marker.
         let can_record =
             |episode: &EpisodeId| Marker::Reported(episode.as_str()).to_episode().is_ok();
-        let episodes = episodes
-            .into_iter()
-            .filter(|episode| can_record(episode) && !recorded.contains(*episode));
+        let episodes = episodes.into_iter().filter(|episode| {
+            can_record(episode) && !tombstone.record.is_reported_in_time(episode)
+        });
         let episodes: Vec<EpisodeId> = episodes.take(available).cloned().collect();
         if episodes.is_empty() {
             return;

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::erased::Erased;
 use super::marker::{BY_MEANING, id_digest};
 use super::record::Tombstone;
 use super::threshold::Threshold;
@@ -24,6 +25,9 @@ pub struct TombstoneIndex {
     all: Vec<Entry>,
     by_episode: BTreeMap<EpisodeId, Vec<usize>>,
     by_retracted: BTreeMap<Digest, Vec<usize>>,
+    /// The active tombstones that were removed forever.
+    forever: Vec<usize>,
+    erased: Arc<Erased>,
     /// Updates that are applied to the index, but have not been written yet.
     pub(super) pending_updates: Vec<Change>,
     /// The unconfirmed patterns of other nodes that each tombstone covered when it was reconciled.
@@ -62,6 +66,8 @@ impl TombstoneIndex {
         self.all.clear();
         self.by_episode.clear();
         self.by_retracted.clear();
+        self.forever.clear();
+        self.erased = Arc::new(snapshot.as_ref().map(Erased::read).unwrap_or_default());
         let threshold = Threshold::of_space(snapshot.as_ref());
         let patterns = snapshot.iter().flat_map(|snapshot| snapshot.values());
         for (index, pattern) in patterns.enumerate() {
@@ -71,6 +77,9 @@ impl TombstoneIndex {
                     .entry(episode.clone())
                     .or_default()
                     .push(index);
+            }
+            if record.is_forever && record.is_active() {
+                self.forever.push(index);
             }
             for episode in &record.retracted {
                 self.by_retracted.entry(*episode).or_default().push(index);
@@ -108,6 +117,11 @@ impl TombstoneIndex {
         std::mem::take(&mut self.pending_updates)
     }
 
+    /// Returns the erased episodes of the space.
+    pub fn erased(&self) -> &Arc<Erased> {
+        &self.erased
+    }
+
     /// Returns the belief threshold of the space.
     pub fn threshold(&self) -> Threshold {
         Threshold::of_space(self.snapshot.as_ref())
@@ -141,15 +155,16 @@ impl TombstoneIndex {
     }
 
     /// Returns the tombstones that apply to an observation in a feed that matches by id: its own,
-    /// followed by the active ones that cite one of its episodes and have the same meaning. A
-    /// pattern that exists is only subject to its own.
+    /// followed by the active ones that have the same meaning, and cite one of its episodes or were
+    /// removed forever. A pattern that exists is only subject to its own.
     pub fn applicable_by_id(&self, new: &model::Observation, exists: bool) -> Vec<usize> {
         let own = self.active_position(&new.pattern);
         let sharing = new
             .episodes
             .iter()
             .filter_map(|episode| self.by_episode.get(episode));
-        let mut sharing: BTreeSet<usize> = sharing.flatten().copied().collect();
+        let mut sharing: BTreeSet<usize> =
+            sharing.flatten().chain(&self.forever).copied().collect();
         sharing.retain(|index| !exists && Some(*index) != own);
         if !sharing.is_empty() {
             let embedding = quantize(&new.embedding().unwrap_or_default());
@@ -245,13 +260,17 @@ impl TombstoneIndex {
         similar
     }
 
-    /// Returns `true` if the episode was retracted from this pattern or one with the same meaning.
+    /// Returns `true` if the episode was erased, or was retracted from this pattern or one with the
+    /// same meaning.
     pub fn is_retracted(
         &self,
         episode: &EpisodeId,
         id: &PatternId,
         embedding: Option<&[f32]>,
     ) -> bool {
+        if self.erased.contains(episode) {
+            return true;
+        }
         if self.by_retracted.is_empty() {
             return false;
         }

@@ -15,6 +15,9 @@ pub const BY_MEANING: &str = "\0by-meaning";
 /// The id of the sentinel pattern that holds the belief threshold.
 pub const THRESHOLD_SETTING: &str = "\0belief-threshold";
 
+/// The start of the id of a sentinel pattern that holds digests of erased episodes.
+pub const ERASED_PREFIX: &str = "\0erased-";
+
 /// The name of the tombstone space for the space `name`.
 pub fn space_of(name: &SpaceName) -> SpaceName {
     name.tombstone_space(id_digest(name))
@@ -33,6 +36,10 @@ pub enum Marker<'a> {
     Removed,
     /// The version that removed the pattern records all new evidence.
     Tracked,
+    /// The time of the removal, in milliseconds since the Unix epoch.
+    RemovedAt(u64),
+    /// No evidence brings the pattern back.
+    Forever,
     /// A feed that matches by id has let the pattern return under another id.
     Renamed,
     /// This episode belongs to an earlier removal, so it is not restored with the pattern.
@@ -56,6 +63,12 @@ pub enum Marker<'a> {
         /// The episode.
         episode: Digest,
     },
+    /// The report of this episode was not dated before the removal. Earlier versions do not check.
+    InTime(Digest),
+    /// The salted digest of an erased episode.
+    Erased(Digest),
+    /// The salted digest of a pattern that already cited an episode when that was erased.
+    Exempt(Digest),
     /// This episode was retracted.
     Retracted(Digest),
     /// This similar pattern remained when the tombstone's pattern was removed.
@@ -112,12 +125,16 @@ impl<'a> Marker<'a> {
             return match text {
                 "removed" => Some(Self::Removed),
                 "tracked" => Some(Self::Tracked),
+                "forever" => Some(Self::Forever),
                 "renamed" => Some(Self::Renamed),
                 _ => None,
             };
         };
 
         Some(match (kind, value) {
+            ("time", _) => Self::RemovedAt(value.parse().ok()?),
+            ("erased", _) => Self::Erased(value.parse().ok()?),
+            ("exempt", _) => Self::Exempt(value.parse().ok()?),
             ("earlier", _) => Self::Earlier(value.parse().ok()?),
             ("restored", _) => Self::Restored(value),
             ("held", _) => Self::Reported(value),
@@ -128,13 +145,13 @@ impl<'a> Marker<'a> {
                     pattern: pattern.parse().ok(),
                 }
             }
-            ("in", _) => {
-                let (round, episode) = value.split_once('-')?;
-                Self::ReportedIn {
+            ("in", _) => match value.split_once('-')? {
+                ("time", episode) => Self::InTime(episode.parse().ok()?),
+                (round, episode) => Self::ReportedIn {
                     round: round.parse().ok()?,
                     episode: episode.parse().ok()?,
-                }
-            }
+                },
+            },
             ("retracted", _) => Self::Retracted(value.parse().ok()?),
             ("left", _) => Self::Survivor(value.parse().ok()?),
             ("citing", _) => Self::CitingSurvivor(value.parse().ok()?),
@@ -167,7 +184,7 @@ impl Family {
         let family = match text.and_then(|text| text.split_once('-')) {
             Some(("kept", _)) => Self::Kept,
             Some(("held" | "in", _)) => Self::Reports,
-            Some(("round", _)) => Self::Rounds,
+            Some(("round" | "time", _)) => Self::Rounds,
             Some(("threshold", _)) => Self::Threshold,
             _ => return false,
         };
@@ -181,6 +198,11 @@ impl fmt::Display for Marker<'_> {
         match self {
             Self::Removed => write!(f, "removed"),
             Self::Tracked => write!(f, "tracked"),
+            Self::RemovedAt(time) => write!(f, "time-{time}"),
+            Self::Forever => write!(f, "forever"),
+            Self::InTime(episode) => write!(f, "in-time-{episode}"),
+            Self::Erased(episode) => write!(f, "erased-{episode}"),
+            Self::Exempt(pattern) => write!(f, "exempt-{pattern}"),
             Self::Renamed => write!(f, "renamed"),
             Self::Earlier(episode) => write!(f, "earlier-{episode}"),
             Self::Restored(nonce) => write!(f, "restored-{nonce}"),
@@ -243,6 +265,11 @@ mod tests {
         for (marker, text) in [
             (Marker::Removed, "removed"),
             (Marker::Tracked, "tracked"),
+            (Marker::RemovedAt(7), "time-7"),
+            (Marker::Forever, "forever"),
+            (Marker::InTime(id), "in-time-ID"),
+            (Marker::Erased(id), "erased-ID"),
+            (Marker::Exempt(id), "exempt-ID"),
             (Marker::Renamed, "renamed"),
             (Marker::Earlier(id), "earlier-ID"),
             (Marker::Restored("0f"), "restored-0f"),

@@ -12,6 +12,7 @@ const RETENTION: Duration = Duration::from_secs(90 * 24 * 3600);
 
 /// A decoded tombstone: the manual removals from one pattern, and the activity since.
 #[derive(Default, Debug)]
+#[allow(clippy::struct_excessive_bools)] // Each is an independent marker.
 pub struct Tombstone {
     /// The old evidence: the episodes of the removed pattern, and those that engines wrote before
     /// their node knew of the removal.
@@ -20,6 +21,11 @@ pub struct Tombstone {
     pub(super) is_removed: bool,
     /// Whether only `reported` counts as new evidence. Earlier versions do not set this.
     pub is_tracked: bool,
+    /// The time of the latest removal, in milliseconds since the Unix epoch. Earlier versions do
+    /// not record it.
+    pub removed_at: Option<u64>,
+    /// Whether only a restore brings the pattern back.
+    pub is_forever: bool,
     /// Whether a feed that matches by id has let the pattern return under another id.
     pub is_renamed: bool,
     /// Digests of the episodes that belong to an earlier removal of the same id.
@@ -34,6 +40,8 @@ pub struct Tombstone {
     rounds: BTreeMap<Digest, u32>,
     /// The round in which each of `reported` was reported, by digest. Round 0 is omitted.
     reported_in: BTreeMap<Digest, u32>,
+    /// Digests of the `reported` episodes whose reports were compared with `removed_at`.
+    in_time: BTreeSet<Digest>,
     /// Digests of episodes that were retracted.
     pub retracted: BTreeSet<Digest>,
     /// Id digests of the similar patterns that remained when this pattern was removed. This
@@ -76,6 +84,9 @@ impl Tombstone {
             match marker {
                 Marker::Removed => tombstone.is_removed = true,
                 Marker::Tracked => tombstone.is_tracked = true,
+                Marker::RemovedAt(at) => tombstone.removed_at = tombstone.removed_at.max(Some(at)),
+                Marker::Forever => tombstone.is_forever = true,
+                Marker::InTime(episode) => tombstone.in_time.extend([episode]),
                 Marker::Renamed => tombstone.is_renamed = true,
                 Marker::Earlier(episode) => tombstone.earlier.extend([episode]),
                 Marker::Restored(_) => tombstone.restored.extend([episode.clone()]),
@@ -101,6 +112,8 @@ impl Tombstone {
                 }
                 Marker::KeptWithoutEmbedding
                 | Marker::KeptLabel
+                | Marker::Erased(_)
+                | Marker::Exempt(_)
                 | Marker::Threshold { .. }
                 | Marker::Unknown(_) => {}
             }
@@ -136,7 +149,21 @@ impl Tombstone {
 
     /// The number of markers that it takes to record one reported episode.
     pub fn markers_per_episode(&self) -> usize {
-        if self.round == 0 { 1 } else { 2 }
+        1 + usize::from(self.round > 0) + usize::from(self.removed_at.is_some())
+    }
+
+    /// Whether `episode` is recorded as reported, by a version that has checked its time if the
+    /// removal has one.
+    pub fn is_reported_in_time(&self, episode: &EpisodeId) -> bool {
+        self.reported.contains(episode)
+            && (self.removed_at.is_none() || self.in_time.contains(&id_digest(episode)))
+    }
+
+    /// Whether an observation with this explicit time was made before the removal.
+    pub fn is_later_than(&self, observed_at: Option<u64>) -> bool {
+        observed_at
+            .zip(self.removed_at)
+            .is_some_and(|(observed, removed)| observed < removed)
     }
 
     /// Adds episodes that were reported in the current round, and returns their markers.
@@ -149,6 +176,11 @@ impl Tombstone {
                 let episode = id_digest(&episode);
                 added.extend(Marker::ReportedIn { round, episode }.to_episode());
                 self.reported_in.insert(episode, round);
+            }
+            if self.removed_at.is_some() {
+                let episode = id_digest(&episode);
+                added.extend(Marker::InTime(episode).to_episode());
+                self.in_time.insert(episode);
             }
             self.reported.insert(episode);
         }

@@ -15,10 +15,11 @@ const RESERVED_MARKERS: usize = 24;
 
 /// Returns the tombstone updates that `change` implies. Call it before applying the change.
 ///
-/// `pattern` reads the changed pattern, and is only called if it is needed. `nonce` is a random
-/// number.
+/// `pattern` reads the changed pattern, and is only called if it is needed. `at` is the time of the
+/// change in milliseconds since the Unix epoch, and `nonce` is a random number.
 pub fn updates_for(
     change: &Change,
+    at: u64,
     pattern: impl FnOnce() -> Option<Pattern>,
     tombstone: Option<&Pattern>,
     nonce: u64,
@@ -27,7 +28,7 @@ pub fn updates_for(
     match (change, tombstone) {
         (Change::Remove(_), _) => {
             if let Some(pattern) = pattern() {
-                updates = removal_updates(&pattern, tombstone);
+                updates = removal_updates(&pattern, tombstone, at);
             }
         }
         (Change::Retract(_, episodes), _) => {
@@ -57,10 +58,10 @@ pub fn updates_for(
 }
 
 /// Returns the tombstone updates for removing `pattern`, given its tombstone from earlier changes.
-fn removal_updates(pattern: &Pattern, tombstone: Option<&Pattern>) -> Vec<Change> {
+fn removal_updates(pattern: &Pattern, tombstone: Option<&Pattern>, at: u64) -> Vec<Change> {
     let mut updates = Vec::new();
     let mut remaining = BTreeSet::new();
-    let mut flags = vec![Marker::Removed, Marker::Tracked];
+    let mut flags = vec![Marker::Removed, Marker::Tracked, Marker::RemovedAt(at)];
     let mut earlier = BTreeSet::new();
     let mut reported = BTreeSet::new();
     if let Some(tombstone) = tombstone {
@@ -78,6 +79,9 @@ fn removal_updates(pattern: &Pattern, tombstone: Option<&Pattern>) -> Vec<Change
         reported = &record.reported - &pattern.episodes;
         reported.retain(|episode| !is_marker(episode) && !record.is_retracted(episode));
         let mut obsolete = record.restored;
+        if !obsolete.is_empty() {
+            obsolete.extend(Marker::Forever.to_episode());
+        }
         obsolete.extend(Marker::Renamed.to_episode());
         obsolete.extend(markers(
             Marker::Earlier,
@@ -108,6 +112,17 @@ fn removal_updates(pattern: &Pattern, tombstone: Option<&Pattern>) -> Vec<Change
     let missing = missing.filter(|episode| !remaining.contains(*episode));
     let episodes = to_episodes(flags).chain(missing.take(available).cloned());
     updates.extend(observe(pattern, episodes));
+    updates
+}
+
+/// Returns the updates that make a removal last until a restore. Empty if the tombstone is not
+/// active.
+pub fn forever(tombstone: &Pattern) -> Vec<Change> {
+    if !Tombstone::read(tombstone).is_active() {
+        return Vec::new();
+    }
+    let mut updates = Vec::from_iter(free_capacity(tombstone, 1));
+    updates.extend(cite(&tombstone.id, Marker::Forever.to_episode()));
     updates
 }
 

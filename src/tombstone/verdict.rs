@@ -1,4 +1,4 @@
-//! The verdict on a candidate: rules 5 to 9 of the [parent module](super).
+//! The verdict on a candidate: rules 5 to 10 of the [parent module](super).
 
 use std::collections::BTreeSet;
 
@@ -39,12 +39,15 @@ pub enum Verdict {
     Unconfirmed,
     /// There is too little new evidence, even with the episodes of the stored patterns.
     Suppressed,
+    /// Earlier versions let the candidate return, because they do not know the marker that rules
+    /// this out. If a feed undid the pattern, they would write it again.
+    Overruled,
 }
 
 impl Verdict {
     /// Whether readers of beliefs do not see the candidate.
     pub fn hides(self) -> bool {
-        matches!(self, Self::Unconfirmed | Self::Suppressed)
+        matches!(self, Self::Unconfirmed | Self::Suppressed | Self::Overruled)
     }
 }
 
@@ -102,7 +105,10 @@ pub fn judge<'a>(covers: &[Cover<'a>], candidate: Candidate<'a>) -> Judgement<'a
 
     // Rule 8. The iterator is lazy, because most returned patterns do not need it.
     let covered = covers.iter().flat_map(|cover| &cover.patterns);
-    let cited = covered.map(|pattern| &pattern.episodes).chain(stored);
+    let cited = covered
+        .clone()
+        .map(|pattern| &pattern.episodes)
+        .chain(stored);
     let cited = cited.flatten().filter(can_be_new);
     if !tombstones().any(|tombstone| tombstone.is_tracked) {
         new.extend(cited.clone());
@@ -110,12 +116,30 @@ pub fn judge<'a>(covers: &[Cover<'a>], candidate: Candidate<'a>) -> Judgement<'a
 
     // Rule 9.
     let unconfirmed = cited.filter(|episode| !new.contains(*episode));
-    let verdict = if new.len() > old.len() {
+    let mut verdict = if new.len() > old.len() {
         Verdict::Returned
     } else if new.len() + unconfirmed.collect::<BTreeSet<_>>().len() > old.len() {
         Verdict::Unconfirmed
     } else {
         Verdict::Suppressed
     };
+
+    // Rule 10.
+    let last_observed = covered.map(|pattern| pattern.observed_at).max();
+    let may_be_backlog = tombstones().any(|tombstone| match last_observed {
+        Some(time) => tombstone.is_later_than(time),
+        None => tombstone.removed_at.is_some(),
+    });
+    if tombstones().any(|tombstone| tombstone.is_forever) {
+        new.clear();
+    } else if may_be_backlog {
+        new.retain(|episode| {
+            reported.is_some_and(|reported| reported.contains(*episode))
+                || tombstones().any(|tombstone| tombstone.is_reported_in_time(episode))
+        });
+    }
+    if verdict == Verdict::Returned && new.len() <= old.len() {
+        verdict = Verdict::Overruled;
+    }
     Judgement { verdict, new }
 }

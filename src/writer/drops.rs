@@ -33,8 +33,15 @@ impl Writer {
         restrictions.dropped.names.iter().cloned().collect()
     }
 
-    /// A counter that changes whenever [`Writer::spaces`] or [`Writer::dropped_spaces`] does,
-    /// before any caller or commit listener is notified.
+    /// The spaces without any event. Only complete once [`Writer::commits`] has returned.
+    pub fn unused_spaces(&self) -> Vec<SpaceName> {
+        let views = lock(&self.shared.spaces);
+        let unused = views.iter().filter(|(_, view)| view.is_unused);
+        unused.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// A counter that changes whenever [`Writer::spaces`], [`Writer::unused_spaces`] or
+    /// [`Writer::dropped_spaces`] does, before any caller or commit listener is notified.
     pub fn spaces_version(&self) -> u64 {
         self.shared.spaces_version.load(Ordering::Acquire)
     }
@@ -75,6 +82,30 @@ impl Writer {
             result
         };
         self.send(self_committing(finish, done));
+    }
+
+    /// Deletes a space and its companions at once, whether or not another node has them. If the
+    /// space is added again, it waits for nothing. Fails while another drop is in progress.
+    pub fn force_drop(&self, space: SpaceName) -> Result<()> {
+        self.wait(OWN_COMMIT, move |writer| {
+            writer.check_not_fenced(&space)?;
+            if !lock(&writer.shared.restrictions)
+                .dropped
+                .names
+                .contains(&space)
+            {
+                writer.begin_drop(&space)?;
+                let result = writer.delete_replica(&space);
+                writer.lift_fence(&space);
+                result?;
+            }
+            writer.stop_awaiting(&space)
+        })
+    }
+
+    /// Like [`Writer::add_space`], but waits for the result.
+    pub fn add_space_and_wait(&self, space: SpaceName) -> Result<()> {
+        self.wait(OWN_COMMIT, move |writer| writer.add_space(&space))
     }
 
     /// Creates a space if it is missing, even if it was dropped. Does not block.
@@ -190,6 +221,11 @@ impl WriterThread {
             return Err(changed_during_drop(space));
         }
 
+        self.commit_or_recover(|writer| writer.await_tombstones(space, &fenced.tombstones))?;
+        self.delete_replica(space)
+    }
+
+    fn delete_replica(&mut self, space: &SpaceName) -> Result<()> {
         let companions = self.companions(space);
         let names = [companions.as_slice(), std::slice::from_ref(space)].concat();
         // Delete derived files first. After a crash, nothing would know that they are left over.

@@ -50,6 +50,8 @@ pub struct View {
     pub number: u16,
     pub root: Digest,
     pub patterns: usize,
+    /// Whether the space is known to have no events.
+    pub is_unused: bool,
     /// The patterns that cannot be read.
     pub lost: Arc<BTreeSet<Key>>,
     /// The position up to which watchers may read the log.

@@ -330,6 +330,11 @@ impl WriterThread {
                 View::default()
             });
 
+            let is_unused = replica.versions().is_empty();
+            if is_unused != view.is_unused {
+                self.shared.spaces_version.fetch_add(1, Ordering::AcqRel);
+            }
+
             // A replica that has just been opened counts as changed.
             let unchanged_since = if has_changed {
                 end
@@ -341,6 +346,7 @@ impl WriterThread {
                 number,
                 root,
                 patterns: replica.len(),
+                is_unused,
                 lost,
                 end,
                 unchanged_since,

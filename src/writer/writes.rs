@@ -122,6 +122,31 @@ impl Writer {
         })
     }
 
+    /// Applies `removals`, and marks their tombstones so that no evidence brings the patterns back.
+    /// Returns how many patterns are now removed in this way.
+    pub fn remove_forever(&self, space: SpaceName, removals: Writes) -> Result<usize> {
+        let tombstone_space = tombstone::space_of(&space);
+        self.wait(OWN_COMMIT, move |writer| {
+            writer.check_not_fenced(&space)?;
+            writer.create_space(&tombstone_space)?;
+            writer.write(&space, &removals)?;
+
+            let mut count = 0;
+            for (removal, at) in removals.iter() {
+                let tombstone = readable(writer.replica(&tombstone_space)?, removal.pattern());
+                let updates = tombstone
+                    .as_ref()
+                    .map(tombstone::forever)
+                    .unwrap_or_default();
+                count += usize::from(!updates.is_empty());
+                writer.write_each(&tombstone_space, &updates, |replica, update| {
+                    replica.write(update, *at)
+                })?;
+            }
+            Ok(count)
+        })
+    }
+
     /// Applies the changes reported by an engine, skipping those that the store rejects. Tombstones
     /// are left unchanged.
     pub fn report(&self, space: SpaceName, changes: Writes) -> Result<Vec<Reported>> {
@@ -268,7 +293,8 @@ impl WriterThread {
                 // An unreadable pattern needs no update, because the change itself will fail.
                 let pattern = || readable(replica, change.pattern());
                 let tombstone = readable(tombstones, change.pattern());
-                let implied = tombstone::updates_for(change, pattern, tombstone.as_ref(), nonce);
+                let implied =
+                    tombstone::updates_for(change, *at, pattern, tombstone.as_ref(), nonce);
                 updates.extend(implied.into_iter().map(|update| (update, *at)));
             }
         }

@@ -1,6 +1,8 @@
 //! A removal holds whenever beliefs are read, whatever engines wrote before they learned of it.
 //! Also covers beliefs and tombstones that reach the episode limit.
 
+mod lasting;
+
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
@@ -13,6 +15,7 @@ use consilience::{Feed, Observation, Space, Store};
 use crate::support::{budget, pull};
 
 struct Node {
+    store: Store,
     space: Space,
     tombstones: Space,
     feed: Feed,
@@ -20,13 +23,18 @@ struct Node {
 
 impl Node {
     fn new(is_by_meaning: bool) -> Self {
-        let space = Store::in_memory().unwrap().space("s").unwrap();
+        Self::in_store(Store::in_memory().unwrap(), is_by_meaning)
+    }
+
+    fn in_store(store: Store, is_by_meaning: bool) -> Self {
+        let space = store.space("s").unwrap();
         let mut feed = space.feed("engine").unwrap();
         if is_by_meaning {
             feed = feed.by_meaning().unwrap();
         }
         Self {
             tombstones: space.replication().tombstones().unwrap().unwrap(),
+            store,
             space,
             feed,
         }

@@ -1,7 +1,7 @@
 //! Simulates large clusters, in which each node connects to only some of the others.
 
 use consilience::sim::Random;
-use consilience::sim::crowd::{Crowd, Layout, Sent};
+use consilience::sim::crowd::{Crowd, Layout, Schedule, Sent};
 
 use crate::support::budget;
 
@@ -64,6 +64,33 @@ fn a_change_reaches_all_nodes_of_a_large_cluster_in_few_rounds() {
             "{ages:?}"
         );
     }
+}
+
+/// `CONSILIENCE_NODES` sets the number of nodes, and `CONSILIENCE_RUNS` the number of seeds.
+#[test]
+fn following_changes_converges_faster_than_picking_the_neighbor_that_lags() {
+    let nodes = u32::try_from(budget("CONSILIENCE_NODES", 100)).unwrap();
+    let runs = u32::try_from(budget("CONSILIENCE_RUNS", 3)).unwrap();
+    let schedules = [(true, 0), (true, 20), (false, 0), (false, 20)].map(
+        |(follows_changes, lagging_percent)| Schedule {
+            follows_changes,
+            lagging_percent,
+        },
+    );
+
+    let mut means = [(0.0, 0.0); 4];
+    for seed in 1..=runs {
+        let mut crowd = Crowd::new(nodes as usize, ZONES, false, LOSS_PERCENT, seed.into());
+        crowd.advance(MINUTE, 0);
+        for ((rounds, syncs), cost) in means.iter_mut().zip(crowd.compare_schedules(&schedules)) {
+            *rounds += f64::from(cost.rounds) / f64::from(runs);
+            *syncs += f64::from(cost.syncs) / f64::from(runs * nodes);
+        }
+    }
+    for (schedule, (rounds, syncs)) in schedules.iter().zip(means) {
+        println!("{schedule:?}: {rounds:.1} rounds, {syncs:.1} syncs per node");
+    }
+    assert!(means[0].0 < means[3].0);
 }
 
 /// Ranks a node by its key. Nodes with the lowest rank fail first.

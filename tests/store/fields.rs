@@ -76,7 +76,9 @@ fn every_field_of_an_observation_is_stored_or_logged() {
         );
     };
 
-    for write in [observe, report] as [fn(&Space, Observation); 2] {
+    let by_meaning = |space: &Space, observation| report_by_meaning(space, vec![observation]);
+
+    for write in [observe, report, by_meaning] as [fn(&Space, Observation); 3] {
         for fields in combinations(&FIELDS) {
             let space = Store::in_memory().unwrap().space("s").unwrap();
             let mut observation = Observation::new("p");
@@ -93,6 +95,47 @@ fn every_field_of_an_observation_is_stored_or_logged() {
                     "{name} of {names:?}: {log}"
                 );
             }
+        }
+    }
+}
+
+fn report_by_meaning(space: &Space, observations: Vec<Observation>) {
+    let feed = space.feed("engine").unwrap().by_meaning().unwrap();
+    assert!(feed.report(observations).unwrap().refused.is_empty());
+}
+
+#[test]
+fn later_fields_with_the_same_meaning_are_stored_or_logged() {
+    let bare = Observation::new("p").vector(&[1.0]);
+    let described = bare
+        .clone()
+        .label("first")
+        .text("first")
+        .metadata(json!({ "first": 1 }));
+    let fields = FIELDS
+        .iter()
+        .filter(|(name, ..)| ["text", "label", "metadata"].contains(name));
+
+    for (name, set, stored) in fields {
+        for (first, in_one_report) in [
+            (&bare, true),
+            (&bare, false),
+            (&described, true),
+            (&described, false),
+        ] {
+            let space = Store::in_memory().unwrap().space("s").unwrap();
+            let mut report = vec![first.clone(), set(Observation::new("q").vector(&[1.0]))];
+            if !in_one_report {
+                report_by_meaning(&space, vec![report.remove(0)]);
+            }
+
+            let log = log(|| report_by_meaning(&space, report));
+            assert_eq!(dump(&space).contains(stored), *first == bare, "{name}");
+            assert_eq!(
+                log.contains(&format!("{name} (already")),
+                *first != bare,
+                "{name}"
+            );
         }
     }
 }

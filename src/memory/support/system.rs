@@ -4,7 +4,7 @@ use std::env;
 use std::path::{Path, PathBuf};
 
 use crate::platform::data_directory;
-pub use crate::platform::host_name;
+pub use consilience::platform::host_name;
 
 /// Returns the directory of the user's default memory store: `$XDG_DATA_HOME/consilience`, or
 /// `~/.local/share/consilience` if the variable is not set. Windows always uses the latter.

@@ -121,6 +121,8 @@ pub enum ControlLevel {
 pub struct StoredSpaces {
     /// The spaces that exist, including hidden ones.
     pub existing: Vec<SpaceName>,
+    /// The existing spaces without any event.
+    pub unused: Vec<SpaceName>,
     /// The application spaces that have been dropped.
     pub dropped: BTreeSet<SpaceName>,
 }

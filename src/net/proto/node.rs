@@ -410,7 +410,9 @@ impl Node {
         if hello.name.len() > NAME_MAX {
             return self.cluster.peers.reject(id, "its name is too long", cx);
         }
-        if hello.spaces.len() > SPACES_MAX || hello.peers.len() > CONTACTS_MAX {
+        if hello.spaces.len().max(hello.unused.len()) > SPACES_MAX
+            || hello.peers.len() > CONTACTS_MAX
+        {
             let reason = "it has too many spaces or peers";
             return self.cluster.peers.reject(id, reason, cx);
         }
@@ -430,9 +432,11 @@ impl Node {
 
         // Most hellos only report a change of neighbors.
         let peer = self.cluster.peers.get_or_insert(id);
-        let has_new_spaces = peer
-            .hello()
-            .is_none_or(|old| old.spaces != hello.spaces || old.all_spaces != hello.all_spaces);
+        let has_new_spaces = peer.hello().is_none_or(|old| {
+            old.spaces != hello.spaces
+                || old.unused != hello.unused
+                || old.all_spaces != hello.all_spaces
+        });
         if peer.set_hello(hello) {
             cx.save_soon();
         }

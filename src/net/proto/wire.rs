@@ -14,6 +14,7 @@ use super::links::overlay::NodeKey;
 use super::membership::roster::Heartbeat;
 use crate::model::codec::{digest, encode};
 use crate::model::{ReplicaId, SpaceName};
+use crate::net::error::invalid;
 use crate::replica::Request;
 use crate::tombstone;
 use crate::writer::{ReplicaCheck, SpaceVersions};
@@ -32,6 +33,17 @@ pub const INFO_ADDRESSES_MAX: usize = 4;
 pub const INFOS_MAX: usize = 64;
 /// The most keys in a [`SpaceSet`]. A full directory then takes about 100 MB.
 pub const SET_KEYS_MAX: usize = 2048;
+
+/// Fails if a zone name is too long.
+pub fn check_zone(zone: &str) -> crate::writer::Result<()> {
+    let length = zone.len();
+    if length > ZONE_MAX {
+        return Err(invalid(format!(
+            "zone name has {length} bytes, but the limit is {ZONE_MAX}"
+        )));
+    }
+    Ok(())
+}
 
 /// A message from the node that opened a sync stream.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -58,6 +70,10 @@ pub struct Hello {
     pub all_spaces: bool,
     /// The node's neighbors.
     pub peers: Vec<Contact>,
+    /// Those of `spaces` that a neighbor should not create, because they have no events. Sent only
+    /// with version 6 of the sync protocol or later.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub unused: BTreeSet<SpaceName>,
 }
 
 /// A node and its addresses.

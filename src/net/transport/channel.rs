@@ -15,6 +15,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
 use super::event::{Event, EventSender};
+use super::sync::Version;
 use crate::model::SpaceName;
 use crate::model::codec::{self, Assembler, HEADER};
 use crate::net::proto::Input;
@@ -143,13 +144,15 @@ impl Shared {
 pub struct Channel {
     pub stream: Stream,
     pub shared: Shared,
-    /// The highest disk format that the peer supports.
-    pub format: u32,
+    pub version: Version,
 }
 
 impl Channel {
     pub async fn send<T: Serialize>(&mut self, message: T) -> Result<(), Fault> {
-        send(&mut self.stream, message, FRAME_TIMEOUT).await
+        let frames = codec::frames_with(&message, self.version.compression());
+        // Free the message now, because the peer may read slowly.
+        drop(message);
+        send_frames(&mut self.stream, frames, FRAME_TIMEOUT).await
     }
 
     /// Receives a message whose first byte must arrive within `limit`.
@@ -157,7 +160,7 @@ impl Channel {
         &mut self,
         mut limit: Duration,
     ) -> Result<T, Fault> {
-        let mut assembler = Assembler::default();
+        let mut assembler = Assembler::new(self.version.compression());
         let mut permit = None;
         loop {
             let frame = receive_frame(&mut self.stream, limit, FRAME_TIMEOUT).await?;
@@ -180,7 +183,7 @@ impl Channel {
         space: &SpaceName,
         job: impl FnOnce(&mut SpaceReplica) -> Result<T, replica::Error> + Send + 'static,
     ) -> Result<T, Fault> {
-        let format = self.format;
+        let format = self.version.format();
         let job = move |replica: &mut SpaceReplica| {
             let needs_upgrade = replica.storage().format() > format;
             if needs_upgrade {
@@ -200,9 +203,14 @@ pub async fn send<T: Serialize>(
     message: T,
     limit: Duration,
 ) -> Result<(), Fault> {
-    let frames = codec::frames(&message);
-    // Free the message now, because the peer may read slowly.
-    drop(message);
+    send_frames(stream, codec::frames(&message), limit).await
+}
+
+async fn send_frames(
+    stream: &mut (impl AsyncWrite + Unpin + ?Sized),
+    frames: Vec<Vec<u8>>,
+    limit: Duration,
+) -> Result<(), Fault> {
     for frame in frames {
         with_timeout(limit, stream.write_all(&frame)).await?;
     }

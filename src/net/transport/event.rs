@@ -5,6 +5,7 @@ use libp2p::identity::Keypair;
 use libp2p::{PeerId, Stream};
 use tokio::sync::{mpsc, oneshot};
 
+use super::sync::Version;
 use crate::model::ReplicaId;
 use crate::net::proto::{Counterpart, Encounter, Input};
 use crate::writer::Own;
@@ -15,11 +16,11 @@ pub type EventSender = mpsc::UnboundedSender<Event>;
 pub enum Event {
     /// An input for the state machine.
     Input(Input),
-    /// A peer has opened a sync stream. It can read disk formats up to `format`.
+    /// A peer has opened a sync stream.
     SyncStream {
         peer: PeerId,
         stream: Stream,
-        format: u32,
+        version: Version,
     },
     /// A clone handshake is ready to run.
     Handshake(Handshake),

@@ -146,8 +146,11 @@ impl Gossip {
 
         let mut topics = BTreeMap::new();
         for space in spaces {
-            for (_, format) in PROTOCOLS {
-                topics.insert(TopicHash::from_raw(key.topic(space, format)), space.clone());
+            for (_, version) in PROTOCOLS {
+                topics.insert(
+                    TopicHash::from_raw(key.topic(space, version.format())),
+                    space.clone(),
+                );
             }
         }
 

@@ -16,6 +16,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::channel::{Channel, Fault, Shared};
 use super::event::Event;
+use super::sync::Version;
 use crate::model::SpaceName;
 use crate::net::proto::wire::StreamMessage;
 use crate::net::proto::{Comparison, Input};
@@ -25,11 +26,11 @@ use crate::writer::SpaceReplica;
 /// The timeout for the next request. A peer that is up to date may send none.
 const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
 
-/// Forwards the streams that peers open with a protocol for disk formats up to `format`.
+/// Forwards the streams that peers open with one version of the protocol.
 ///
 /// Returns, and so stops offering the protocol, once the store uses a newer format.
-pub async fn accept(mut incoming: IncomingStreams, shared: Shared, format: u32) {
-    while shared.writer.format() <= format
+pub async fn accept(mut incoming: IncomingStreams, shared: Shared, version: Version) {
+    while shared.writer.format() <= version.format()
         && let Some((peer, stream)) = incoming.next().await
     {
         // This must not wait, because libp2p drops a stream while another one is unclaimed. If the
@@ -37,7 +38,7 @@ pub async fn accept(mut incoming: IncomingStreams, shared: Shared, format: u32) 
         let event = Event::SyncStream {
             peer,
             stream,
-            format,
+            version,
         };
         let _ = shared.reports.try_send(event);
     }

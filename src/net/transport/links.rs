@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 use super::channel::{Channel, Shared};
 use super::inbound;
 use super::outbound::{self, Inbox};
+use super::sync::Version;
 use super::tasks::Tasks;
 use crate::model::SpaceName;
 use crate::net::proto::wire::ControlMessage;
@@ -58,11 +59,11 @@ impl Links {
     }
 
     /// Answers the requests on a stream that `peer` has opened, and drops its previous one.
-    pub fn serve(&mut self, peer: PeerId, stream: Stream, format: u32) {
+    pub fn serve(&mut self, peer: PeerId, stream: Stream, version: Version) {
         let channel = Channel {
             stream,
             shared: self.shared.clone(),
-            format,
+            version,
         };
         self.inbound
             .insert(peer, Tasks::with(inbound::serve(peer, channel)));

@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::{sleep_until, timeout};
 
 use super::channel::{Channel, FRAME_TIMEOUT, Fault, Shared, sleep_after_failures};
-use super::sync::{PROTOCOLS, control_level};
+use super::sync::PROTOCOLS;
 use crate::model::SpaceName;
 use crate::net::proto::wire::{ControlMessage, Hello, StreamMessage};
 use crate::net::proto::{Input, Pulled};
@@ -68,19 +68,19 @@ pub async fn run(shared: Shared, peer: PeerId, mut control: Control, mut inbox: 
 
 /// Opens a stream with the newest protocol that the peer supports.
 async fn open(shared: &Shared, peer: PeerId, control: &mut Control) -> Option<Channel> {
-    for (protocol, format) in PROTOCOLS {
-        if shared.writer.format() > format {
+    for (protocol, version) in PROTOCOLS {
+        if shared.writer.format() > version.format() {
             break;
         }
-        match timeout(OPEN_TIMEOUT, control.open_stream(peer, protocol.clone())).await {
+        match timeout(OPEN_TIMEOUT, control.open_stream(peer, protocol)).await {
             Ok(Ok(stream)) => {
-                if let Some(level) = control_level(&protocol) {
+                if let Some(level) = version.control_level() {
                     shared.report(Input::ControlStream(peer, level)).await;
                 }
                 return Some(Channel {
                     stream,
                     shared: shared.clone(),
-                    format,
+                    version,
                 });
             }
             Ok(Err(OpenStreamError::UnsupportedProtocol(_))) => {}
@@ -167,6 +167,7 @@ impl Puller {
 
     async fn send_hello(&mut self) -> Result<(), Fault> {
         let hello = self.hello.borrow_and_update().clone();
+        let hello = self.channel.version.adapt(hello);
         self.channel.send(StreamMessage::Hello(hello)).await
     }
 

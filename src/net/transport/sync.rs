@@ -6,31 +6,106 @@
 
 use libp2p::StreamProtocol;
 
+use crate::model::codec::Compression;
 use crate::net::proto::ControlLevel;
+use crate::net::proto::wire::Hello;
 
-/// The versions of the sync protocol, newest first, each with the highest disk format that its
-/// nodes support. A store with a higher format does not use that version, because such nodes could
-/// neither read nor forward its patterns.
-pub const PROTOCOLS: [(StreamProtocol, u32); 5] = [
-    (PROTOCOL_5, 3),
-    (StreamProtocol::new("/consilience/sync/4"), 3),
-    (StreamProtocol::new("/consilience/sync/3"), 2),
-    (PROTOCOL_2, 2),
-    (PROTOCOL_1, 1),
+/// The versions of the sync protocol, newest first.
+pub const PROTOCOLS: [(StreamProtocol, Version); 6] = [
+    (StreamProtocol::new("/consilience/sync/6"), Version(6)),
+    (StreamProtocol::new("/consilience/sync/5"), Version(5)),
+    (StreamProtocol::new("/consilience/sync/4"), Version(4)),
+    (StreamProtocol::new("/consilience/sync/3"), Version(3)),
+    (StreamProtocol::new("/consilience/sync/2"), Version(2)),
+    (StreamProtocol::new("/consilience/sync/1"), Version(1)),
 ];
-/// Version 5 adds the control messages for placement.
-const PROTOCOL_5: StreamProtocol = StreamProtocol::new("/consilience/sync/5");
-/// Versions 1 and 2 predate the overlay, and do not support control messages.
-const PROTOCOL_2: StreamProtocol = StreamProtocol::new("/consilience/sync/2");
-const PROTOCOL_1: StreamProtocol = StreamProtocol::new("/consilience/sync/1");
 
-/// The control messages that a version of the protocol carries, if any.
-pub fn control_level(protocol: &StreamProtocol) -> Option<ControlLevel> {
-    if [PROTOCOL_1, PROTOCOL_2].contains(protocol) {
-        None
-    } else if *protocol == PROTOCOL_5 {
-        Some(ControlLevel::Placement)
-    } else {
-        Some(ControlLevel::Overlay)
+/// zstd's default level. Higher ones would slow down a sync on a fast network.
+const ZSTD_LEVEL: i32 = 3;
+/// Shorter messages are mostly digests, and are not worth a compression context.
+const ZSTD_BYTES_MIN: usize = 96;
+
+/// A block is decompressed in one step, into a buffer of the announced length. That takes no other
+/// memory, whatever window or size the block claims.
+const ZSTD: Compression = Compression {
+    compress: |bytes| {
+        let is_long = bytes.len() >= ZSTD_BYTES_MIN;
+        is_long.then(|| zstd::bulk::compress(bytes, ZSTD_LEVEL).ok())?
+    },
+    decompress: |block, length| zstd::bulk::decompress(block, length).ok(),
+};
+
+/// A version of the sync protocol.
+#[derive(Clone, Copy)]
+pub struct Version(u32);
+
+impl Version {
+    /// The highest disk format that its nodes support. A store with a higher format does not use
+    /// this version, because such nodes could neither read nor forward its patterns.
+    pub fn format(self) -> u32 {
+        match self.0 {
+            ..=1 => 1,
+            2 | 3 => 2,
+            4.. => 3,
+        }
+    }
+
+    /// The control messages that it carries. Versions 1 and 2 predate the overlay.
+    pub fn control_level(self) -> Option<ControlLevel> {
+        match self.0 {
+            ..=2 => None,
+            3 | 4 => Some(ControlLevel::Overlay),
+            5.. => Some(ControlLevel::Placement),
+        }
+    }
+
+    pub fn compression(self) -> Compression {
+        if self.0 >= 6 { ZSTD } else { Compression::LZ4 }
+    }
+
+    /// Leaves out the fields that its nodes would reject.
+    pub fn adapt(self, mut hello: Hello) -> Hello {
+        if self.0 < 6 {
+            hello.unused.clear();
+        }
+        hello
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::codec::{Assembler, FRAME_MAX, HEADER, encode, frames, frames_with};
+
+    #[test]
+    fn zstd_frames_round_trip_and_are_smaller_than_lz4() {
+        let text = include_str!("../../../LICENSE-APACHE").to_owned();
+        let frame = frames_with(&text, PROTOCOLS[0].1.compression()).concat();
+        assert!(frame.len() < frames(&text).concat().len() * 3 / 4);
+        assert_eq!(Assembler::new(ZSTD).push(&frame), Ok(Some(text)));
+    }
+
+    #[test]
+    fn a_zstd_block_cannot_exceed_the_size_of_a_frame() {
+        let bomb = Compression {
+            compress: |_| (ZSTD.compress)(&encode(&"a".repeat(2 * FRAME_MAX))),
+            ..ZSTD
+        };
+        let mut frame = frames_with(&"a".repeat(FRAME_MAX / 2), bomb).concat();
+        assert!(Assembler::new(ZSTD).push::<String>(&frame).is_err());
+
+        let true_length = u32::try_from(2 * FRAME_MAX + 5).unwrap();
+        frame[HEADER..HEADER + 4].copy_from_slice(&true_length.to_le_bytes());
+        assert!(Assembler::new(ZSTD).push::<String>(&frame).is_err());
+    }
+
+    #[test]
+    fn version_5_gets_a_hello_with_its_four_fields() {
+        let unused = [crate::SpaceName::new("typo").unwrap()].into();
+        let hello = Hello {
+            unused,
+            ..Hello::default()
+        };
+        assert_eq!(encode(&Version(5).adapt(hello)), b"\x94\xa0\x90\xc2\x90");
     }
 }

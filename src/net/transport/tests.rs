@@ -104,7 +104,7 @@ async fn send(ticket: &Ticket, identity: &Keypair, bytes: Vec<u8>) {
                 let mut control = control.clone();
                 let bytes = bytes.clone();
                 tokio::spawn(async move {
-                    let mut stream = control.open_stream(peer, PROTOCOLS[0].0.clone()).await?;
+                    let mut stream = control.open_stream(peer, PROTOCOLS[1].0.clone()).await?;
                     stream.write_all(&bytes).await?;
                     stream.flush().await?;
                     // Keeps the stream open until the connection ends.
@@ -186,15 +186,15 @@ fn a_store_refuses_protocols_of_versions_that_cannot_read_it() {
     let runtime = runtime();
     let accepts = |protocol| runtime.block_on(accepts(&ticket, protocol));
     let accepted = || PROTOCOLS.map(|(protocol, _)| accepts(protocol));
-    assert_eq!(accepted(), [true; 5]);
+    assert_eq!(accepted(), [true; 6]);
     let observe = |new| store.space("s").unwrap().observe(new).unwrap();
     // The first stream after the change may still open, but gets no answer.
     observe(crate::Observation::new("p").text("a text"));
     accepted();
-    assert_eq!(accepted(), [true, true, true, true, false]);
+    assert_eq!(accepted(), [true, true, true, true, true, false]);
     observe(crate::Observation::new("p").strength(0.5));
     accepted();
-    assert_eq!(accepted(), [true, true, false, false, false]);
+    assert_eq!(accepted(), [true, true, true, false, false, false]);
 }
 
 #[test]

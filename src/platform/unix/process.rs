@@ -111,3 +111,21 @@ mod tests {
         assert_eq!(locking_process(&path), expected);
     }
 }
+
+/// Returns the host name of this machine.
+pub fn host_name() -> String {
+    read_host_name("/etc/hostname")
+}
+
+/// Reads the host name from a file. Falls back to `uname`, because macOS has no such file.
+fn read_host_name(file: &str) -> String {
+    match std::fs::read_to_string(file).unwrap_or_default().trim() {
+        "" => rustix::system::uname().nodename().to_string_lossy().into(),
+        name => name.into(),
+    }
+}
+
+#[test]
+fn host_name_falls_back_to_uname() {
+    assert_ne!(read_host_name("/does/not/exist"), "");
+}

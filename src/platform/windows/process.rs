@@ -34,3 +34,10 @@ pub fn locking_process(_path: &Path) -> Option<u32> {
 pub fn is_suspended(_process: u32) -> bool {
     false
 }
+
+/// Returns the host name of this machine.
+pub fn host_name() -> String {
+    std::env::var("COMPUTERNAME")
+        .unwrap_or_default()
+        .to_lowercase()
+}

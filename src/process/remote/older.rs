@@ -44,6 +44,8 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
         }
         // Such a lock holder cannot drop spaces.
         Call::Generation(_) => Reply::Number(0),
+        // Such a lock holder records nothing to wait for.
+        Call::AwaitsTombstones(_) => Reply::from(false),
         // Such a lock holder has no data that needs a later dump format.
         Call::Format => Reply::Number(1),
         _ => return Err(rejection),

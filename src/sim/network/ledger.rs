@@ -10,7 +10,7 @@ use super::Simulation;
 use super::calls::{LINK_AGE_MIN, Promise};
 use super::drops::has_events;
 use super::store::includes;
-use crate::model::{SpaceName, Versions};
+use crate::model::{Actor, SpaceName, Versions};
 use crate::net::proto::Command;
 use crate::process::PlacementState;
 use crate::tombstone;
@@ -51,6 +51,15 @@ impl Ledger {
 }
 
 impl Simulation {
+    /// Creates a space with one event on a node that has not started. Empty spaces do not spread.
+    pub(super) fn write_first_event(&mut self, node: usize, space: &SpaceName) {
+        let store = &mut self.machines[node].store;
+        store.create(space.clone()).write(Actor(u64::MAX));
+        self.ledger
+            .acknowledged
+            .insert(space.clone(), store.versions(space));
+    }
+
     /// Writes to a space or to its tombstones, if the node is running and accepts that.
     pub(super) fn try_write(&mut self, node: usize, space: &SpaceName) {
         let machine = &self.machines[node];

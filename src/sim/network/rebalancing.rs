@@ -176,7 +176,9 @@ impl Simulation {
                     .get_or_insert_default()
                     .push(space.clone());
                 // The others create the space once a neighbor offers it.
-                if index == 0 || self.random.percent(90) {
+                if index == 0 {
+                    self.write_first_event(node, &space);
+                } else if self.random.percent(90) {
                     machine.store.create(space.clone());
                 }
             }

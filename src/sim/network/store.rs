@@ -51,16 +51,25 @@ pub enum Applied {
 }
 
 impl Store {
-    /// A number that grows whenever a space is created or deleted.
+    /// A number that grows whenever a space is created, first used, or deleted.
     pub fn spaces_version(&self) -> u64 {
-        self.spaces.len() as u64 + 2 * self.deletions
+        (2 * self.spaces.len() - self.unused().count()) as u64 + 3 * self.deletions
     }
 
     pub fn stored_spaces(&self) -> StoredSpaces {
         StoredSpaces {
             existing: self.names(),
+            unused: self.unused().cloned().collect(),
             dropped: self.dropped.clone(),
         }
+    }
+
+    fn unused(&self) -> impl Iterator<Item = &SpaceName> {
+        let unused = self
+            .spaces
+            .iter()
+            .filter(|(_, space)| space.versions().is_empty());
+        unused.map(|(name, _)| name)
     }
 
     pub fn contains(&self, name: &SpaceName) -> bool {

@@ -59,7 +59,7 @@ fn a_crash_at_any_point_of_a_drop_leaves_the_space_whole_or_gone() {
     writer.forget(name("s"), removed, "ada".into()).unwrap();
     begin(&writer, "s").unwrap();
     index.sync().unwrap();
-    let before = log_size(&files);
+    let (before, spaces) = (log_size(&files), writer.spaces());
     finish(&writer, "s").unwrap();
     let after = log_size(&files);
 
@@ -71,11 +71,15 @@ fn a_crash_at_any_point_of_a_drop_leaves_the_space_whole_or_gone() {
         let writer = support::writer(files, index.clone());
         assert_eq!(ids(&writer, "other").len(), 3);
         if length < after {
-            assert_eq!((ids(&writer, "s").len(), writer.spaces().len()), (2, 3));
+            assert_eq!(ids(&writer, "s").len(), 2);
+            assert!(spaces.iter().all(|space| writer.spaces().contains(space)));
+            assert_eq!(writer.awaits_tombstones(name("s")), Ok(false));
             cite(&writer, "s", "d").expect("the fence is gone");
         } else {
             assert_dropped(writer.create_space(&name("s")));
-            assert_eq!(writer.spaces(), ["other"]);
+            let mut remaining = writer.spaces();
+            remaining.retain(|space| spaces.contains(space));
+            assert_eq!(remaining, ["other"]);
             assert_eq!(rows_of(&index, 0) + rows_of(&index, 2), 0, "{kept_rows}");
         }
     }

@@ -162,6 +162,7 @@ pub fn retract(pattern: &str, episodes: &[String], confidence: bool, cli: &Cli) 
 }
 
 #[derive(clap::Args)]
+#[allow(clippy::struct_excessive_bools)] // Each is a command-line flag.
 pub struct Remove {
     /// The ids of the patterns
     #[arg(required_unless_present_any = ["all", "name"], conflicts_with = "all", value_name = "PATTERN")]
@@ -171,6 +172,10 @@ pub struct Remove {
     all: bool,
     #[command(flatten)]
     belief: WholeBelief,
+    /// Keep engines from storing the same meaning again, whatever evidence they find, until
+    /// `removed --bring-back`. Keeps the embedding. Also accepts patterns that are already removed
+    #[arg(long, conflicts_with_all = ["all", "name"])]
+    forever: bool,
     /// Remove all memories that are about this name or mention it. Lists them first and asks for
     /// confirmation. `removed` can restore them
     #[arg(long = "about", value_name = "NAME", conflicts_with_all = ["patterns", "all", "belief"])]
@@ -214,7 +219,12 @@ fn remove_in(store: &Store, options: &Remove, cli: &Cli) -> Result<()> {
     let ids = if *all {
         ids::all(&space)?
     } else {
-        let ids = patterns.iter().map(|id| ids::find_to_remove(&space, id));
+        let ids = patterns.iter().map(|id| {
+            if options.forever && space.trash().was_removed(id)? {
+                return Ok(id.clone());
+            }
+            ids::find_to_remove(&space, id)
+        });
         let named = ids.collect::<Result<Vec<_>>>()?;
         let selected = belief.all(&space, named.clone())?;
         if show_wider_selection(&space, &named, &selected)? && !options.yes {
@@ -224,7 +234,11 @@ fn remove_in(store: &Store, options: &Remove, cli: &Cli) -> Result<()> {
     };
 
     for batch in ids.chunks(REMOVE_BATCH_SIZE) {
-        space.remove_all(batch)?;
+        if options.forever {
+            space.trash().remove_forever(batch)?;
+        } else {
+            space.remove_all(batch)?;
+        }
     }
     if ids.len() > patterns.len() && !all {
         say!("removed {}", ids.join(", "));
@@ -292,6 +306,14 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
     }
 
     let selected = options.belief.all(&space, named.clone())?;
+    if has_meaning(&space, &selected)? {
+        let forever = command("remove --belief ID --forever", cli);
+        say!(
+            "engines never store the erased episodes again, but other episodes can rebuild the \
+             meaning, even if it was removed forever. If it returns, `{forever}` keeps the \
+             embedding and suppresses the meaning"
+        );
+    }
     if show_wider_selection(&space, &named, &selected)? && !options.yes {
         ask_in_terminal(&format!("{DROPS_HISTORY} Erase"), selected.len())?;
     }
@@ -311,6 +333,20 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
     prepare_to_erase(store, cli)?;
     let nodes = space.erase(&selected, Duration::from_secs(options.timeout))?;
     report_erasure(store, &space, &selected, &nodes, found, cli)
+}
+
+/// Whether an engine may report to the space, and one of these patterns has or had an embedding.
+fn has_meaning(space: &Space, ids: &[String]) -> Result<bool> {
+    let Some(tombstones) = space.replication().tombstones()? else {
+        return Ok(false);
+    };
+    let patterns = ids
+        .iter()
+        .flat_map(|id| [space.get(id), tombstones.get(id)]);
+    Ok(patterns
+        .flatten()
+        .flatten()
+        .any(|pattern| pattern.embedding.is_some()))
 }
 
 /// Whether other nodes may have a copy of the space, through the network or a shared folder.

@@ -289,6 +289,7 @@ fn list_removed(memory: &Memory, words: &str, cli: &Cli) -> Result<()> {
         row["removed_at"] = json!(time::timestamp(*at));
         row["removed"] = json!(time::date(*at));
         row["removed_by"] = json!(by);
+        row["removal"] = "trash".into();
         row
     });
     cli.rows("about text=memory removed removed_by=by", rows)?;
@@ -300,10 +301,11 @@ fn list_removed(memory: &Memory, words: &str, cli: &Cli) -> Result<()> {
             "episodes": entry.episodes,
             "new": entry.episodes.len(),
             "known": entry.removed,
+            "removal": if entry.is_forever { "forever" } else { "until new evidence" },
         })
     });
     cli.rows(
-        "pattern label new=new_episodes known=earlier_episodes",
+        "pattern label new=new_episodes known=earlier_episodes removal",
         rows,
     )
 }

@@ -146,8 +146,8 @@ pub fn read_ticket(argument: String) -> Result<Ticket> {
     Ok(text.parse()?)
 }
 
-/// Gives a connected store the key of the ticket. Returns `None` if the issuer is offline, and fails
-/// without changing the key if the ticket's remote cannot be read either.
+/// Gives a connected store the key of the ticket. Returns `None` if the issuer is offline, and
+/// fails without changing the key if the ticket's remote cannot be read either.
 fn enter_cluster(
     store: &Store,
     ticket: &Ticket,

@@ -60,6 +60,10 @@ pub enum Action {
         /// How long to wait for another node, in seconds per space
         #[arg(long, default_value_t = 60)]
         timeout: u64,
+        /// Do not wait for another node. This deletes what may be the last copy. To delete a space
+        /// for good, run it on every node
+        #[arg(long, conflicts_with = "timeout")]
+        force: bool,
         /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
@@ -80,6 +84,29 @@ pub fn placement(action: Option<Action>, cli: &Cli) -> Result<()> {
         })?;
     }
 
+    // A forced drop, and undoing it, need no node.
+    let is_offline = store
+        .cluster()
+        .peer_id()
+        .is_err_and(|error| error.kind() == ErrorKind::NotConnected);
+    match &action {
+        Some(Action::Drop {
+            spaces,
+            force: true,
+            yes,
+            ..
+        }) => return force_drop(&store, &replicated_names(spaces)?, *yes, cli),
+        Some(Action::Add { spaces, .. })
+            if is_offline && spaces.iter().all(|space| is_dropped(&store, space)) =>
+        {
+            for space in spaces {
+                store.cluster().add_space(space)?;
+            }
+            return print_states(spaces, PlacementState::NotReplicated, cli);
+        }
+        _ => {}
+    }
+
     let node = Node::new(&store, cli)?;
     match action {
         None => node.list(),
@@ -89,12 +116,62 @@ pub fn placement(action: Option<Action>, cli: &Cli) -> Result<()> {
             spaces,
             timeout,
             yes,
+            ..
         }) => node.drop_spaces(
             &replicated_names(&spaces)?,
             Duration::from_secs(timeout),
             yes,
         ),
     }
+}
+
+fn force_drop(store: &Store, spaces: &[SpaceName], is_confirmed: bool, cli: &Cli) -> Result<()> {
+    for space in spaces
+        .iter()
+        .filter(|space| !is_dropped(store, space.as_str()))
+    {
+        check_not_shared_memory(space, cli)?;
+        store.existing_space(space)?;
+    }
+
+    let mut stored = store.status()?.spaces;
+    stored.retain(|status| spaces.contains(&status.name));
+    if !stored.is_empty() {
+        say!(
+            "this deletes what may be the last copy of: {}. Other nodes keep their copies, and \
+             shared folders and remotes keep their files",
+            scope::list(&stored)
+        );
+        ensure(
+            is_confirmed || confirm("Delete this?")?,
+            "nothing was dropped",
+        )?;
+    }
+
+    for space in spaces {
+        store.cluster().force_drop_space(space.as_str())?;
+    }
+    print_states(spaces, PlacementState::Dropped, cli)
+}
+
+/// Prints the result of a change for which no node has counted the replicas.
+fn print_states(spaces: &[impl AsRef<str>], state: PlacementState, cli: &Cli) -> Result<()> {
+    let rows = spaces
+        .iter()
+        .map(|space| json!({ "space": space.as_ref(), "state": state.to_string() }));
+    cli.rows("space state", rows)
+}
+
+fn check_not_shared_memory(space: &SpaceName, cli: &Cli) -> Result<()> {
+    if let Some(name) = cli.shared_memory() {
+        let message = format!(
+            "the shared memory \"{name}\" cannot be used without its space \"{space}\". To \
+                 delete the local copy, run `{}`",
+            cli.hint("leave")
+        );
+        require(*space != SharedMemory::SPACE, Code::Invalid, message)?;
+    }
+    Ok(())
 }
 
 /// The running node, with its placement at the start of the command.
@@ -236,7 +313,8 @@ impl<'a> Node<'a> {
     fn explain_failed_drop(&self, space: &SpaceName, error: Error) -> Failure {
         match error.kind() {
             ErrorKind::Timeout => {
-                let hint = "Run `consilience placement add` on another node, or raise --timeout";
+                let hint = "Run `consilience placement add` on another node, or raise --timeout. \
+                            To delete the last copy, use --force";
                 Failure::new(Code::Unreachable, format!("{error}. {hint}"))
             }
             // This process has taken over the store from the node, and repeated the call.
@@ -258,15 +336,7 @@ impl<'a> Node<'a> {
             return Ok(());
         }
 
-        if let Some(name) = self.cli.shared_memory() {
-            let message = format!(
-                "the shared memory \"{name}\" cannot be used without its space \"{space}\". To \
-                 delete the local copy, run `{}`",
-                self.cli.hint("leave")
-            );
-            require(*space != SharedMemory::SPACE, Code::Invalid, message)?;
-        }
-
+        check_not_shared_memory(space, self.cli)?;
         self.store.existing_space(space)?;
         let message = format!(
             "cannot drop space \"{space}\": it is not replicated, so no other node can take it \

@@ -281,3 +281,22 @@ fn the_threshold_survives_compaction_dumps_and_a_shared_folder() {
         assert_eq!(shown, [json(r#"{"threshold": 0.93}"#)], "{name}");
     }
 }
+
+#[test]
+fn a_belief_that_was_removed_forever_is_listed_and_can_be_restored() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = directory.path();
+    ok(store, &["observe", "rain", "ep-1", "--embedding", "1,0"]);
+    ok(store, &["remove", "--belief", "rain", "--forever"]);
+    assert_eq!(
+        crate::json(&ok(store, &["removed", "--json"]))["removal"],
+        "forever"
+    );
+
+    ok(store, &["removed", "rain", "--bring-back"]);
+    let message = crate::sync::cluster::messages(store, &["erase", "--belief", "rain"]);
+    assert!(
+        message.contains("remove --belief ID --forever"),
+        "{message}"
+    );
+}

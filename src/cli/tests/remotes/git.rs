@@ -37,7 +37,8 @@ fn other_refs_and_repositories_are_untouched_and_commits_name_nobody() {
         "refs/consilience/personal\nrefs/heads/main"
     );
     assert_eq!(repository.git("rev-parse main"), main);
-    assert_eq!(repository.git("rev-list --count consilience/personal"), "2");
+    // The first upload, the list of remotes, and the later write.
+    assert_eq!(repository.git("rev-list --count consilience/personal"), "3");
     let log = repository.git("log --format=raw --name-only consilience/personal");
     assert!(
         !["laptop", "coffee", "default"]

@@ -1,4 +1,5 @@
-//! A bare git repository, and a reader for its encrypted files that shares no code with the library.
+//! A bare git repository, and a reader for its encrypted files that shares no code with the
+//! library.
 
 use std::fs::{self, Permissions};
 use std::io::Read;

@@ -118,6 +118,25 @@ fn a_space_moves_to_a_node_that_starts_without_spaces() {
 }
 
 #[test]
+fn force_drops_the_last_copy_with_or_without_a_node() {
+    let mut node = Node::start(&["red", "blue"], &[]);
+    for space in ["red", "blue"] {
+        let drop = ["placement", "drop", space, "--force", "--yes"];
+        let message = fails(&node.store, 2, &drop[..4]);
+        assert!(message.contains("the last copy") && message.contains("remotes keep their files"));
+        assert!(has_pattern(&node.store, space, "tea"));
+
+        ok(&node.store, &drop);
+        assert!(fails(&node.store, 15, &["--space", space, "ls"]).contains("was dropped"));
+        ok(&node.store, &["placement", "add", space]);
+        assert_eq!(ok(&node.store, &["--space", space, "ls", "--json"]), "");
+        if space == "red" {
+            node.stop();
+        }
+    }
+}
+
+#[test]
 fn placement_needs_a_running_node() {
     let directory = tempfile::tempdir().unwrap();
     let store = directory.path().join("store");
@@ -337,7 +356,7 @@ fn invite_and_join_respect_paused_and_added_spaces() {
         message.contains("cluster: green (1 pattern)\n"),
         "{message}"
     );
-    assert!(message.contains("serve --replicate red`"), "{message}");
+    assert!(message.contains(" serve`"), "{message}");
     let uploaded = ["red", "blue", "green"].map(|space| has_pattern(&host.store, space, "tea"));
     assert_eq!(uploaded, [false, false, true]);
 }

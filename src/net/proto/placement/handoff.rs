@@ -92,7 +92,14 @@ impl Handoffs {
             Ok(versions) => Arc::new(versions),
             Err(error) => return self.fail(space, error, cx),
         };
-        if let Some(pending) = self.drops.get_mut(&space) {
+        let Some(pending) = self.drops.get_mut(&space) else {
+            return;
+        };
+        if *versions == SpaceVersions::default() {
+            // There is nothing to hand over, and no other node need have the space.
+            pending.phase = Phase::Deleting;
+            cx.store(Job::FinishDrop(space));
+        } else {
             pending.phase = Phase::Asking(Asking {
                 versions,
                 rounds: 0,

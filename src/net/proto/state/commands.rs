@@ -25,7 +25,7 @@ use crate::net::proto::node::Node;
 use crate::net::proto::output::{Action, DialTarget, Job, Output, Response};
 use crate::net::proto::placement::directory::Directory;
 use crate::net::proto::saved::SavedSpaces;
-use crate::net::proto::wire::{SPACES_MAX, ZONE_MAX, node_key};
+use crate::net::proto::wire::{SPACES_MAX, check_zone, node_key};
 use crate::process::{Decision, Joined};
 use crate::writer::{Error, ErrorKind, Result};
 
@@ -582,13 +582,7 @@ fn forget(id: PeerId, node: &mut Node, cx: &mut Context) -> bool {
 }
 
 fn set_zone(zone: String, node: &mut Node, cx: &mut Context) -> Result<Response> {
-    let length = zone.len();
-    if length > ZONE_MAX {
-        return Err(invalid(format!(
-            "zone name has {length} bytes, but the limit is {ZONE_MAX}"
-        )));
-    }
-
+    check_zone(&zone)?;
     node.cluster.own.zone = zone;
     node.save(None, cx);
     Ok(Response::Done)

@@ -1,8 +1,8 @@
 //! Which spaces this node replicates, and the pulls that keep them in sync with its neighbors.
 //!
 //! Neighbors list their spaces in a [`Hello`]. This node creates those that it is missing, unless
-//! its [`Selection`] excludes them, and pulls every space that both have according to the
-//! [`Schedule`].
+//! its [`Selection`] excludes them or they have no events yet. It pulls every space that both have
+//! according to the [`Schedule`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -27,6 +27,9 @@ use crate::tombstone;
 
 /// A neighbor announces its gossip topics within this time.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(4);
+/// This space spreads even without events, because programs choose their space by whether it
+/// exists.
+const DEFAULT_SPACE: &str = "default";
 
 pub struct Spaces {
     /// The spaces that the application wants to replicate.
@@ -34,6 +37,9 @@ pub struct Spaces {
     announced: SpaceSet,
     /// All spaces in the store.
     stored: Vec<SpaceName>,
+    /// The application spaces without events, and their tombstone spaces. A mistyped name must not
+    /// spread through the cluster.
+    unused: BTreeSet<SpaceName>,
     /// The stored spaces that are offered to peers, including the member list.
     offered: BTreeSet<SpaceName>,
     /// The keys of the offered spaces, apart from the member list.
@@ -56,6 +62,7 @@ impl Spaces {
             announced: selection.to_set(),
             selection,
             stored: Vec::new(),
+            unused: BTreeSet::new(),
             offered: BTreeSet::new(),
             keys: BTreeMap::new(),
             draining: BTreeSet::new(),
@@ -107,6 +114,13 @@ impl Spaces {
     /// Call [`Self::refresh`] afterwards.
     pub fn set_stored(&mut self, stored: StoredSpaces) {
         self.stored = stored.existing;
+        let unused = stored
+            .unused
+            .into_iter()
+            .filter(|space| !space.is_local() && *space != DEFAULT_SPACE);
+        self.unused = unused
+            .flat_map(|space| [tombstone::space_of(&space), space])
+            .collect();
         self.selection.set_dropped(stored.dropped);
     }
 
@@ -136,9 +150,15 @@ impl Spaces {
         });
         let is_wanted =
             |key| hello.all_spaces || announcement.is_some_and(|entry| entry.spaces.contains(key));
-        let ours = self.keys.iter().filter(|(_, key)| is_wanted(**key));
+        let ours = self
+            .keys
+            .iter()
+            .filter(|(space, key)| is_wanted(**key) && !self.unused.contains(*space));
 
-        let theirs = hello.spaces.iter().filter(|space| self.replicates(space));
+        let theirs = hello.spaces.iter().filter(|space| {
+            self.replicates(space)
+                && (self.offered.contains(*space) || !hello.unused.contains(*space))
+        });
         theirs
             .chain(ours.map(|(space, _)| space))
             .cloned()
@@ -210,6 +230,7 @@ impl Spaces {
             spaces: self.offered.iter().cloned().collect(),
             all_spaces: self.selection.is_everything(),
             peers: neighbors.take(CONTACTS_MAX).collect(),
+            unused: &self.unused & &self.offered,
         };
 
         if hello != self.hello {
@@ -228,7 +249,12 @@ impl Spaces {
             .peers
             .iter()
             .filter_map(|(_, peer)| peer.hello())
-            .flat_map(|hello| &hello.spaces)
+            .flat_map(|hello| {
+                hello
+                    .spaces
+                    .iter()
+                    .filter(|space| !hello.unused.contains(*space))
+            })
             .filter(|space| !self.offered.contains(*space) && self.replicates(space))
             .collect();
         let free_slots = SPACES_MAX.saturating_sub(self.keys.len());

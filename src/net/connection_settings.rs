@@ -1,0 +1,58 @@
+//! [`ConnectionSettings`]: what an operator configures for a node that is embedded in a server.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::platform::host_name;
+
+/// The settings for [`Cluster::connect_with`](crate::Cluster::connect_with), which serde can read
+/// as one section of an application's configuration file. Every field is optional, and an unknown
+/// one is an error.
+///
+/// ```
+/// use consilience::{ConnectionSettings, Monitor, Store};
+///
+/// # let directory = tempfile::tempdir()?;
+/// let section = r#"{ "zone": "eu-1", "alert_after_seconds": 600 }"#;
+/// let settings: ConnectionSettings = serde_json::from_str(section)?;
+///
+/// let store = Store::open(&directory)?;
+/// store.cluster().connect_with(&settings)?;
+/// let monitor = Monitor::new(&store, settings.node_name(), settings.alert_after())?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ConnectionSettings {
+    /// The name that peers show. If it is missing or empty, they show the host name.
+    pub name: Option<String>,
+    /// See [`Config::listen`](crate::Config::listen).
+    pub listen: Vec<String>,
+    /// See [`Config::cluster_key`](crate::Config::cluster_key).
+    pub key_file: Option<PathBuf>,
+    /// See [`Cluster::set_zone`](crate::Cluster::set_zone). Defaults to the saved zone.
+    pub zone: Option<String>,
+    /// See [`Config::spaces`](crate::Config::spaces).
+    pub spaces: Option<Vec<String>>,
+    /// How long a peer may be behind or unreachable before the health check fails. By default, it
+    /// never fails for that reason.
+    pub alert_after_seconds: Option<u64>,
+}
+
+impl ConnectionSettings {
+    /// Returns the configured name, or else the host name.
+    pub fn node_name(&self) -> String {
+        self.name
+            .clone()
+            .filter(|name| !name.is_empty())
+            .unwrap_or_else(host_name)
+    }
+
+    /// Returns the delay for [`Monitor::new`](crate::Monitor::new).
+    pub fn alert_after(&self) -> Option<Duration> {
+        self.alert_after_seconds.map(Duration::from_secs)
+    }
+}

@@ -1,0 +1,137 @@
+//! [`Erased`]: the episodes of erased patterns, which engines must not bring back.
+//!
+//! An erasure deletes the tombstone too, so only salted digests of the episodes remain. They are
+//! markers of sentinel patterns, whose random ids are the salts. Erasures share a sentinel until it
+//! is full, because each sentinel costs one hash for every reported episode.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::content::cite;
+use super::marker::{ERASED_PREFIX, Marker, nonce_text, to_episodes};
+use crate::model::codec::{digest, encode};
+use crate::model::{
+    Change, Digest, EPISODES_MAX, EpisodeId, Invalid, Pattern, PatternId, Snapshot,
+};
+
+/// The most markers that a node puts into a sentinel. The rest is left for concurrent erasures.
+const MARKERS_MAX: usize = EPISODES_MAX / 4;
+
+/// The erased episodes of a space.
+///
+/// Feeds drop them from reports. If an earlier version, or a node that had not heard of the
+/// erasure, writes them anyway, readers of beliefs hide them. Patterns that cited them at the time
+/// of the erasure are exempt from that, because the user has not named those.
+#[derive(Default)]
+pub struct Erased(BTreeMap<PatternId, Sentinel>);
+
+#[derive(Default)]
+struct Sentinel {
+    episodes: BTreeSet<Digest>,
+    exempt: BTreeSet<Digest>,
+}
+
+impl Erased {
+    /// Reads the sentinels in a snapshot of the tombstone space.
+    pub fn read(tombstones: &Snapshot) -> Self {
+        let mut erased = Self::default();
+        for pattern in tombstones
+            .values()
+            .filter(|pattern| pattern.id.as_str().starts_with(ERASED_PREFIX))
+        {
+            let sentinel = erased.0.entry(pattern.id.clone()).or_default();
+            for marker in pattern.episodes.iter().filter_map(Marker::parse) {
+                match marker {
+                    Marker::Erased(episode) => sentinel.episodes.extend([episode]),
+                    Marker::Exempt(pattern) => sentinel.exempt.extend([pattern]),
+                    _ => {}
+                }
+            }
+        }
+        erased
+    }
+
+    /// Whether `episode` was erased.
+    pub fn contains(&self, episode: &impl AsRef<str>) -> bool {
+        self.0
+            .iter()
+            .any(|(salt, sentinel)| sentinel.episodes.contains(&salted(salt, episode)))
+    }
+
+    fn is_exempt(&self, pattern: &PatternId) -> bool {
+        self.0
+            .iter()
+            .any(|(salt, sentinel)| sentinel.exempt.contains(&salted(salt, pattern)))
+    }
+
+    /// Drops the erased episodes of a report. Returns `false` if it had only such episodes, in
+    /// which case nothing of the report may be stored.
+    pub fn filter(&self, episodes: &mut Vec<impl AsRef<str>>) -> bool {
+        let had_none = episodes.is_empty();
+        episodes.retain(|episode| !self.contains(episode));
+        had_none || !episodes.is_empty()
+    }
+
+    /// Whether engines have added erased episodes to a stored pattern.
+    pub fn affects(&self, pattern: &Pattern) -> bool {
+        !self.0.is_empty()
+            && pattern
+                .episodes
+                .iter()
+                .any(|episode| self.is_readded(pattern, episode))
+            && !self.is_exempt(&pattern.id)
+    }
+
+    pub(super) fn is_readded(&self, pattern: &Pattern, episode: &EpisodeId) -> bool {
+        !pattern.sources.is_cited_manually(episode) && self.contains(episode)
+    }
+
+    /// Whether a pattern that stays must be exempted from the erasure of `episodes`.
+    pub fn needs_exemption(&self, pattern: &Pattern, episodes: &BTreeSet<EpisodeId>) -> bool {
+        let mut shared = pattern.episodes.intersection(episodes);
+        shared.any(|episode| !pattern.sources.is_cited_manually(episode)) && !self.affects(pattern)
+    }
+
+    /// Returns the updates for erasing `patterns`, which cite `episodes`. `exempt` lists the
+    /// patterns that [need an exemption](Self::needs_exemption), and `nonce` is a random number.
+    pub fn updates(
+        &self,
+        patterns: &BTreeSet<PatternId>,
+        episodes: &BTreeSet<EpisodeId>,
+        exempt: &[PatternId],
+        mut nonce: u64,
+    ) -> Result<Vec<Change>, Invalid> {
+        let mut updates = Vec::new();
+        let mut available = Vec::new();
+        for (salt, sentinel) in &self.0 {
+            let ended = patterns
+                .iter()
+                .map(|id| salted(salt, id))
+                .filter(|id| sentinel.exempt.contains(id));
+            updates.push(Change::Retract(
+                salt.clone(),
+                to_episodes(ended.map(Marker::Exempt)).collect(),
+            ));
+            let used = sentinel.episodes.len() + sentinel.exempt.len();
+            available.push((salt.clone(), MARKERS_MAX.saturating_sub(used)));
+        }
+
+        let mut exempt = exempt.iter().filter(|id| !self.is_exempt(id)).peekable();
+        let mut episodes = episodes.iter().filter(|id| !self.contains(id)).peekable();
+        while exempt.peek().is_some() || episodes.peek().is_some() {
+            nonce = nonce.wrapping_add(1);
+            let new = PatternId::new(&format!("{ERASED_PREFIX}{}", nonce_text(nonce)))?;
+            let (salt, room) = available.pop().unwrap_or((new, MARKERS_MAX));
+
+            let exempt = exempt.by_ref().map(|id| Marker::Exempt(salted(&salt, id)));
+            let episodes = episodes
+                .by_ref()
+                .map(|id| Marker::Erased(salted(&salt, id)));
+            updates.extend(cite(&salt, to_episodes(exempt.chain(episodes).take(room))));
+        }
+        Ok(updates)
+    }
+}
+
+fn salted(salt: &PatternId, id: &impl AsRef<str>) -> Digest {
+    digest(&encode(&(salt, id.as_ref())))
+}

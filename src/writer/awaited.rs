@@ -1,0 +1,103 @@
+//! Remembers which tombstones a dropped space had, so that feeds wait for them after the space has
+//! been added again. Without them, an engine's next report would show the removed beliefs.
+//!
+//! A hidden local space has one pattern for each such space, with an episode `ACTOR-COUNTER` for
+//! each row of the tombstones' version vector. Earlier versions ignore it, whereas they could not
+//! read a new field in the log record of the drop.
+
+use super::error::Result;
+use super::handle::Writer;
+use super::thread::WriterThread;
+use super::thread::job::OWN_COMMIT;
+use crate::model::{Actor, Change, EPISODES_MAX, EpisodeId, PatternId, SpaceName};
+use crate::replica::VersionRow;
+use crate::tombstone::{BY_MEANING, space_of};
+
+/// The most rows that one drop records. A space can be dropped again while it waits.
+const ROWS_MAX: usize = EPISODES_MAX / 4;
+
+/// The name of the space. Every version hides the tombstone space of a local space.
+fn records() -> Result<SpaceName> {
+    Ok(space_of(&SpaceName::new(".feed/awaited")?))
+}
+
+impl Writer {
+    /// Returns whether a space lacks tombstone events that it had when it was dropped. Uses the
+    /// writer thread only while there is a record.
+    pub fn awaits_tombstones(&self, space: SpaceName) -> Result<bool> {
+        let records = records()?;
+        if self.space(&records).is_none() {
+            return Ok(false);
+        }
+        let Some(record) = self.get_readable(&records, &PatternId::new(space.as_str())?)? else {
+            return Ok(false);
+        };
+
+        let has_all = self.inspect(&space_of(&space), move |replica| {
+            // A fork renames the events of an actor, so they cannot be awaited.
+            Ok(record
+                .episodes
+                .iter()
+                .filter_map(parse_row)
+                .all(|(actor, events)| {
+                    replica.versions().get(&actor) >= events || replica.forks().contains(&actor)
+                }))
+        })?;
+        if has_all {
+            // The disk may be full. The next call then compares again.
+            let _ = self.wait(OWN_COMMIT, move |writer| {
+                writer.replica(&space)?;
+                writer.stop_awaiting(&space)
+            });
+        }
+        Ok(!has_all)
+    }
+}
+
+impl WriterThread {
+    /// Records the version vector of the tombstones of a space that is about to be dropped, unless
+    /// they record no removal.
+    pub(super) fn await_tombstones(
+        &mut self,
+        space: &SpaceName,
+        rows: &[VersionRow],
+    ) -> Result<()> {
+        let Some(tombstones) = self.replicas.get(&space_of(space)) else {
+            return Ok(());
+        };
+        let has_sentinel = matches!(tombstones.get(&PatternId::new(BY_MEANING)?), Ok(Some(_)));
+        if tombstones.len() <= usize::from(has_sentinel) {
+            return Ok(());
+        }
+
+        let row = |row: &VersionRow| EpisodeId::new(&format!("{}-{}", row.actor.0, row.events));
+        let rows = rows
+            .iter()
+            .take(ROWS_MAX)
+            .map(row)
+            .collect::<Result<_, _>>()?;
+        let records = records()?;
+        self.create_space(&records)?;
+        self.write(
+            &records,
+            &[(Change::Cite(PatternId::new(space.as_str())?, rows), 0)],
+        )
+        .map(drop)
+    }
+
+    pub(super) fn stop_awaiting(&mut self, space: &SpaceName) -> Result<()> {
+        let records = records()?;
+        if self.replicas.contains_key(&records) {
+            self.write(
+                &records,
+                &[(Change::Remove(PatternId::new(space.as_str())?), 0)],
+            )?;
+        }
+        Ok(())
+    }
+}
+
+fn parse_row(row: &EpisodeId) -> Option<(Actor, u64)> {
+    let (actor, events) = row.as_str().split_once('-')?;
+    Some((Actor(actor.parse().ok()?), events.parse().ok()?))
+}

@@ -58,7 +58,7 @@
 //! Readers hide an unconfirmed, suppressed or overruled pattern, apart from a manual opinion on it,
 //! and feeds do not store such a report. They never undo an overruled pattern. A report that
 //! returns is stored with only the new evidence. Whatever the verdict, an engine cannot add a
-//! retracted episode again, nor an [erased](Erased) one to any pattern.
+//! retracted episode again, nor an erased one to any pattern.
 
 mod content;
 mod coverage;
@@ -77,7 +77,6 @@ mod verdict;
 
 pub use self::content::{expire, keep_content, real_embedding, real_label, without_text};
 pub use self::coverage::{Overrides, Related, Suspect};
-pub use self::erased::Erased;
 pub use self::evidence::Admission;
 pub use self::index::TombstoneIndex;
 pub use self::marker::{BY_MEANING, THRESHOLD_SETTING, space_of};

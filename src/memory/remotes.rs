@@ -21,7 +21,7 @@
 //! store.space("default")?.cite("tea", ["chat-1"])?;
 //!
 //! let remotes = Remotes::new(Arc::new(SharedMemories::new(&store, directory)));
-//! remotes.add(Remote::new(PERSONAL, location.parse()?))?;
+//! remotes.add(&Remote::new(PERSONAL, location.parse()?))?;
 //! for report in remotes.sync(None)? {
 //!     assert_eq!(report.result?.written, 1);
 //! }

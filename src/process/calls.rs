@@ -114,7 +114,7 @@ pub enum Call {
     RemoveForever(SpaceName, Writes),
     /// Drops a space without waiting for another node.
     ForceDrop(SpaceName),
-    /// Returns whether a space that was added again still lacks tombstones that it had.
+    /// Returns whether a space that was added again is still missing its earlier tombstones.
     AwaitsTombstones(SpaceName),
 
     // Older forms of `SearchWhere` and `SimilarWhere`, which select everything or the patterns with

@@ -120,13 +120,16 @@ impl Erased {
         while exempt.peek().is_some() || episodes.peek().is_some() {
             nonce = nonce.wrapping_add(1);
             let new = PatternId::new(&format!("{ERASED_PREFIX}{}", nonce_text(nonce)))?;
-            let (salt, room) = available.pop().unwrap_or((new, MARKERS_MAX));
+            let (salt, capacity) = available.pop().unwrap_or((new, MARKERS_MAX));
 
             let exempt = exempt.by_ref().map(|id| Marker::Exempt(salted(&salt, id)));
             let episodes = episodes
                 .by_ref()
                 .map(|id| Marker::Erased(salted(&salt, id)));
-            updates.extend(cite(&salt, to_episodes(exempt.chain(episodes).take(room))));
+            updates.extend(cite(
+                &salt,
+                to_episodes(exempt.chain(episodes).take(capacity)),
+            ));
         }
         Ok(updates)
     }

@@ -22,7 +22,7 @@ fn records() -> Result<SpaceName> {
 }
 
 impl Writer {
-    /// Returns whether a space lacks tombstone events that it had when it was dropped. Uses the
+    /// Returns whether a space is missing tombstone events from before it was dropped. Uses the
     /// writer thread only while there is a record.
     pub fn awaits_tombstones(&self, space: SpaceName) -> Result<bool> {
         let records = records()?;

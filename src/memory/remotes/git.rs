@@ -5,7 +5,7 @@
 //! over from the new tip. Nothing is ever merged.
 //!
 //! No write can be lost: the local repository and the checkout are only caches, and each exchange
-//! writes whatever the store has and the fetched files lack. That also repairs a deleted ref, and a
+//! writes the events that are missing from the fetched files. That also repairs a deleted ref, and a
 //! server that was restored from a backup.
 
 mod checkout;

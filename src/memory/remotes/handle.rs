@@ -36,7 +36,7 @@ pub struct Remotes {
 pub struct Report {
     /// The memory and the remote.
     pub link: Link,
-    /// What was exchanged.
+    /// The counts and warnings of the exchange, or its error.
     pub result: Result<Exchanged>,
 }
 

@@ -105,7 +105,7 @@ impl History {
         }
     }
 
-    /// A sync that succeeds has published its writes, whatever the others pushed meanwhile.
+    /// A sync that succeeds has published its writes, whatever the others pushed concurrently.
     fn push_simultaneously(&mut self) {
         let before = self.kept.clone();
         (0..self.members.len()).for_each(|member| self.write(member));

@@ -38,7 +38,7 @@ use crate::process::Call;
 use crate::replica::erasure::{self, Erasure, Progress};
 use crate::replica::exchange::Erasures;
 use crate::store::{self, Space, Store};
-use crate::tombstone::BY_MEANING;
+use crate::tombstone::is_blank;
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
 /// How often the background thread polls the directory and the store for changes.
@@ -529,8 +529,9 @@ fn tombstones_to_exchange(space: &Space) -> Result<Option<Space>> {
         return Ok(None);
     };
     let is_unused = space.replication().versions()?.0.is_empty()
-        && tombstones.len()? == 1
-        && tombstones.get(BY_MEANING)?.is_some();
+        && is_blank(tombstones.len()?, |id| {
+            matches!(tombstones.get(id), Ok(Some(_)))
+        });
     Ok((!is_unused).then_some(tombstones))
 }
 

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant, SystemTime};
 use serde_json::{Value, json};
 
 use self::reading::{FeedReading, Reading, is_only_alive};
+use crate::process::Call;
 use crate::writer::{Result, lock};
 use crate::{
     Beliefs, Change, Cursor, Error, ErrorKind, ErrorReason, Overlaps, PeerState, PeerStatus, Space,
@@ -180,6 +181,7 @@ impl Reader {
             space: name.clone(),
             counters,
             beliefs: beliefs.len(),
+            awaits_tombstones: space.call(Call::AwaitsTombstones)?,
             overlaps: *overlaps,
         }))
     }
@@ -378,6 +380,13 @@ impl State {
         let lost = lost.map(|SpaceStatus { name, lost, .. }| {
             format!("Patterns in space {name} are lost ({lost}): run `consilience verify`.")
         });
+        let waiting = self.last.feeds.iter().filter(|feed| feed.awaits_tombstones);
+        let waiting = waiting.map(|FeedReading { space, .. }| {
+            format!(
+                "Space {space} shows no beliefs until a peer has sent its removals back. If no \
+                 peer has the space, run `consilience placement drop --force` and add it again."
+            )
+        });
         let is_disconnected = self.was_connected && !self.last.is_connected;
         let disconnected =
             is_disconnected.then(|| "The store is no longer connected to its peers.".into());
@@ -387,6 +396,7 @@ impl State {
             .into_iter()
             .chain(disconnected)
             .chain(lost)
+            .chain(waiting)
     }
 
     /// Returns a message for each problem on this node or its peers.

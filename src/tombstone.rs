@@ -79,8 +79,8 @@ pub use self::content::{expire, keep_content, real_embedding, real_label, withou
 pub use self::coverage::{Overrides, Related, Suspect};
 pub use self::evidence::Admission;
 pub use self::index::TombstoneIndex;
-pub use self::marker::{BY_MEANING, THRESHOLD_SETTING, space_of};
+pub use self::marker::{BY_MEANING, THRESHOLD_SETTING, is_blank, space_of};
 pub use self::record::Tombstone;
 pub use self::threshold::Threshold;
-pub use self::updates::{forever, restore, retracted, updates_for};
+pub use self::updates::{deactivate, forever, retracted, updates_for};
 pub use self::verdict::{Candidate, Verdict};

@@ -166,7 +166,7 @@ pub enum Verb {
     /// Memories removed by `remove --about`, by an assistant or in the web UI can be restored for
     /// 90 days. A consolidation engine, which repeatedly reports everything it knows, cannot
     /// recreate a manually removed pattern until most of its evidence is new. The list also
-    /// includes removed patterns that engines still report.
+    /// includes removed patterns that engines still report, and those that were removed forever.
     Removed {
         /// Only include memories that contain all of these words
         words: Vec<String>,

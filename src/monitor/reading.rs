@@ -23,6 +23,8 @@ pub struct FeedReading {
     pub space: SpaceName,
     pub counters: FeedCounters,
     pub beliefs: usize,
+    /// Whether the feed shows nothing until a peer has sent the removals back.
+    pub awaits_tombstones: bool,
     pub overlaps: Overlaps,
 }
 

@@ -225,6 +225,14 @@ impl Trash<'_> {
         )
     }
 
+    /// Returns the id of a removed pattern, and those of the removed patterns that formed a belief
+    /// with it or have its meaning. Empty if no removal of the pattern is
+    /// [tracked](Self::was_removed).
+    pub fn removed_belief(&self, pattern: impl AsRef<str>) -> Result<Vec<PatternId>> {
+        let id = PatternId::new(pattern.as_ref())?;
+        Ok(self.space.tombstone_index()?.removed_belief(&id))
+    }
+
     /// Returns the tombstone of a pattern, unless the pattern has been restored.
     fn active_tombstone(&self, id: &str) -> Result<Option<(Tombstone, Pattern)>> {
         let Some(tombstones) = self.space.replication().tombstones()? else {

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::content::real_embedding;
 use super::erased::Erased;
 use super::marker::{BY_MEANING, id_digest};
 use super::record::Tombstone;
@@ -188,6 +189,35 @@ impl TombstoneIndex {
         };
         active
             .filter_map(|(index, tombstone)| Some((tombstone.similarity(&embedding)?, index)))
+            .collect()
+    }
+
+    /// Returns the removed patterns of the belief of `id`: those with its meaning, and those that a
+    /// chain of similar patterns from the same removal leads to. Empty unless `id` is removed.
+    pub fn removed_belief(&self, id: &PatternId) -> Vec<PatternId> {
+        let Some(start) = self.active_position(id) else {
+            return Vec::new();
+        };
+        let removed_at = |index: usize| self.all[index].record.removed_at;
+        let is_same_removal =
+            |index| removed_at(index).is_some() && removed_at(index) == removed_at(start);
+
+        let mut members = BTreeSet::from([start]);
+        let mut pending = vec![start];
+        while let Some(index) = pending.pop() {
+            let embedding = real_embedding(&self.all[index].pattern);
+            for (_, other) in embedding
+                .map(|embedding| self.similar(embedding))
+                .unwrap_or_default()
+            {
+                if (index == start || is_same_removal(other)) && members.insert(other) {
+                    pending.push(other);
+                }
+            }
+        }
+        members
+            .into_iter()
+            .map(|index| self.all[index].pattern.id.clone())
             .collect()
     }
 

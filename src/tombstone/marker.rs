@@ -6,7 +6,7 @@
 use std::fmt;
 
 use crate::model::codec::digest;
-use crate::model::{Digest, EpisodeId, Invalid, SpaceName};
+use crate::model::{Digest, EpisodeId, Invalid, PatternId, SpaceName};
 
 /// The id of a sentinel pattern in the tombstone space. It exists if a feed for the main space
 /// matches patterns by embedding similarity: see [`Feed::by_meaning`](crate::Feed).
@@ -21,6 +21,12 @@ pub const ERASED_PREFIX: &str = "\0erased-";
 /// The name of the tombstone space for the space `name`.
 pub fn space_of(name: &SpaceName) -> SpaceName {
     name.tombstone_space(id_digest(name))
+}
+
+/// Whether a tombstone space with `len` patterns holds no more than what opening a feed writes.
+/// Other nodes then have no use for it, unless the main space has events.
+pub fn is_blank(len: usize, contains: impl FnOnce(&PatternId) -> bool) -> bool {
+    len == 0 || len == 1 && PatternId::new(BY_MEANING).is_ok_and(|id| contains(&id))
 }
 
 /// The digest by which tombstones refer to an id or a space name.

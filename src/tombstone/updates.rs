@@ -44,9 +44,7 @@ pub fn updates_for(
             Some(tombstone),
         ) => {
             updates = without_text(tombstone);
-            if Tombstone::read(tombstone).is_active() {
-                updates.extend(deactivate(tombstone, nonce));
-            }
+            updates.extend(deactivate(tombstone, nonce));
             let cited_again = &tombstone.episodes & &markers(Marker::Retracted, episodes);
             if !cited_again.is_empty() {
                 updates.push(Change::Retract(tombstone.id.clone(), cited_again));
@@ -167,20 +165,23 @@ pub fn markers<'a, Id: AsRef<str> + 'a>(
     to_episodes(ids.into_iter().map(id_digest).map(kind)).collect()
 }
 
-/// Returns the update that marks the pattern of a tombstone as restored, or `None` if the tombstone
-/// is not active. `nonce` is a random number.
-pub fn restore(tombstone: &Pattern, nonce: u64) -> Option<Change> {
-    restored(&tombstone.id, nonce).filter(|_| Tombstone::read(tombstone).is_active())
-}
+/// Returns the updates that mark the pattern of a tombstone as restored, even if the tombstone is
+/// full. Empty if it is not active. `nonce` is a random number.
+pub fn deactivate(tombstone: &Pattern, nonce: u64) -> Vec<Change> {
+    let record = Tombstone::read(tombstone);
+    if !record.is_active() {
+        return Vec::new();
+    }
 
-/// Returns the updates that deactivate a tombstone, even if it is full.
-pub fn deactivate(tombstone: &Pattern, nonce: u64) -> impl Iterator<Item = Change> + use<> {
-    free_capacity(tombstone, 1)
-        .into_iter()
-        .chain(restored(&tombstone.id, nonce))
-}
-
-fn restored(id: &PatternId, nonce: u64) -> Option<Change> {
-    let marker = Marker::Restored(&nonce_text(nonce)).to_episode().ok()?;
-    Some(Change::Cite(id.clone(), [marker].into()))
+    let mut updates = Vec::from_iter(free_capacity(tombstone, 1));
+    updates.extend(cite(
+        &tombstone.id,
+        Marker::Restored(&nonce_text(nonce)).to_episode(),
+    ));
+    if record.is_forever {
+        // An earlier version would carry the marker over to its next removal.
+        let marker = to_episodes([Marker::Forever]).collect();
+        updates.push(Change::Retract(tombstone.id.clone(), marker));
+    }
+    updates
 }

@@ -7,11 +7,11 @@
 
 use super::error::Result;
 use super::handle::Writer;
-use super::thread::WriterThread;
 use super::thread::job::OWN_COMMIT;
+use super::thread::{WriterThread, is_blank};
 use crate::model::{Actor, Change, EPISODES_MAX, EpisodeId, PatternId, SpaceName};
 use crate::replica::VersionRow;
-use crate::tombstone::{BY_MEANING, space_of};
+use crate::tombstone::space_of;
 
 /// The most rows that one drop records. A space can be dropped again while it waits.
 const ROWS_MAX: usize = EPISODES_MAX / 4;
@@ -62,11 +62,7 @@ impl WriterThread {
         space: &SpaceName,
         rows: &[VersionRow],
     ) -> Result<()> {
-        let Some(tombstones) = self.replicas.get(&space_of(space)) else {
-            return Ok(());
-        };
-        let has_sentinel = matches!(tombstones.get(&PatternId::new(BY_MEANING)?), Ok(Some(_)));
-        if tombstones.len() <= usize::from(has_sentinel) {
+        if self.replicas.get(&space_of(space)).is_none_or(is_blank) {
             return Ok(());
         }
 

@@ -14,8 +14,8 @@ use std::sync::atomic::Ordering;
 use super::error::{Error, ErrorKind, ErrorReason, Result};
 use super::handle::Writer;
 use super::restrictions::{SpaceSet, SpaceVersions};
-use super::thread::WriterThread;
 use super::thread::job::{GROUP_COMMIT, Job, OWN_COMMIT};
+use super::thread::{WriterThread, is_blank};
 use crate::model::SpaceName;
 use crate::storage::{DroppedSpace, lock};
 use crate::tombstone::space_of;
@@ -33,10 +33,13 @@ impl Writer {
         restrictions.dropped.names.iter().cloned().collect()
     }
 
-    /// The spaces without any event. Only complete once [`Writer::commits`] has returned.
+    /// The spaces without events or tombstones. Only complete once [`Writer::commits`] has
+    /// returned.
     pub fn unused_spaces(&self) -> Vec<SpaceName> {
         let views = lock(&self.shared.spaces);
-        let unused = views.iter().filter(|(_, view)| view.is_unused);
+        let unused = views.iter().filter(|(name, view)| {
+            view.is_unused && views.get(&space_of(name)).is_none_or(|view| view.is_unused)
+        });
         unused.map(|(name, _)| name.clone()).collect()
     }
 
@@ -200,6 +203,9 @@ impl WriterThread {
             } else {
                 Vec::new()
             };
+            if patterns.is_empty() && writer.replicas.get(&tombstone_space).is_none_or(is_blank) {
+                return Ok(SpaceVersions::default());
+            }
             Ok(SpaceVersions {
                 patterns,
                 tombstones,

@@ -50,7 +50,7 @@ pub struct View {
     pub number: u16,
     pub root: Digest,
     pub patterns: usize,
-    /// Whether the space is known to have no events.
+    /// Whether the space is known to have no events, or to be a blank tombstone space.
     pub is_unused: bool,
     /// The patterns that cannot be read.
     pub lost: Arc<BTreeSet<Key>>,

@@ -26,6 +26,7 @@ use crate::replica::{Position, Replica};
 use crate::storage::{
     Checkpoint, Disk, Files, Index, MemoryIndex, Reader, SpaceReplica, SpaceStorage, lock,
 };
+use crate::tombstone;
 
 /// Prefix of the error message for a write that had no effect.
 pub const NOTHING_WRITTEN: &str = "nothing was written";
@@ -324,13 +325,14 @@ impl WriterThread {
             let root = replica.root();
             let lost = Arc::new(replica.lost().keys().copied().collect());
             let valid_from = replica.storage().valid_from();
+            let is_unused =
+                replica.versions().is_empty() || name.is_of_removed() && is_blank(replica);
             let mut spaces = lock(&self.shared.spaces);
             let view = spaces.entry(name).or_insert_with(|| {
                 self.shared.spaces_version.fetch_add(1, Ordering::AcqRel);
                 View::default()
             });
 
-            let is_unused = replica.versions().is_empty();
             if is_unused != view.is_unused {
                 self.shared.spaces_version.fetch_add(1, Ordering::AcqRel);
             }
@@ -378,4 +380,11 @@ impl WriterThread {
             completion(committed.clone());
         }
     }
+}
+
+/// See [`tombstone::is_blank`].
+pub fn is_blank(tombstones: &SpaceReplica) -> bool {
+    tombstone::is_blank(tombstones.len(), |id| {
+        matches!(tombstones.get(id), Ok(Some(_)))
+    })
 }

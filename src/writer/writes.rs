@@ -178,11 +178,11 @@ impl Writer {
             let tombstone_space = tombstone::space_of(&space);
             if let Some(replica) = writer.replicas.get(&tombstone_space) {
                 let nonce = random()?;
-                let restore = |state: &State| {
-                    let tombstone = readable(replica, &state.pattern)?;
-                    Some((tombstone::restore(&tombstone, nonce)?, 0))
-                };
-                let updates = states.iter().filter_map(restore).collect();
+                let tombstones = states
+                    .iter()
+                    .filter_map(|state| readable(replica, &state.pattern));
+                let updates = tombstones.flat_map(|pattern| tombstone::deactivate(&pattern, nonce));
+                let updates = updates.map(|update| (update, 0)).collect();
                 writer.update_tombstones(&tombstone_space, updates);
             }
 

@@ -85,3 +85,23 @@ fn a_space_without_events_does_not_spread_but_receives() {
     let arrived = second.existing_space("typo").unwrap();
     assert!(arrived.len() == Ok(1) && arrived.replication().tombstones().unwrap().is_some());
 }
+
+#[test]
+fn a_threshold_makes_a_space_worth_keeping_but_a_feed_does_not() {
+    let [first, second] = [(); 2].map(|()| node(json!({})));
+    let [typo, tuned] = ["typo", "tuned"].map(|name| first.space(name).unwrap());
+    typo.feed("engine").unwrap().by_meaning().unwrap();
+    tuned.inspect().set_belief_threshold(0.9).unwrap();
+    join(&second, &first);
+    first.cluster().wait(TIMEOUT).unwrap();
+
+    assert_eq!(
+        second
+            .existing_space("tuned")
+            .unwrap()
+            .inspect()
+            .belief_threshold(),
+        Ok(0.9)
+    );
+    first.cluster().drop_space("typo", TIMEOUT).unwrap();
+}

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::mpsc::channel;
 use std::time::{Duration, SystemTime};
 
-use consilience::{CachedFeed, ErrorKind, Observation, SpaceName, Store};
+use consilience::{CachedFeed, ErrorKind, Monitor, Observation, SpaceName, Store};
 
 use super::{NONE, Node, rain};
 use crate::support::pull;
@@ -212,6 +212,8 @@ fn a_space_that_is_added_again_waits_for_its_tombstones_unless_it_was_forced() {
             ErrorKind::Busy
         );
         assert!(feed.snapshot().beliefs.is_empty());
+        let health = || Monitor::new(&node.store, "node", None).unwrap().health();
+        assert!(health().unwrap_err().contains("removals"));
 
         if is_forced {
             node.store.cluster().force_drop_space("s").unwrap();
@@ -219,10 +221,20 @@ fn a_space_that_is_added_again_waits_for_its_tombstones_unless_it_was_forced() {
         } else {
             node.pull(&peer);
         }
-        assert!(feed.report(run, ()).is_ok());
+        assert!(feed.report(run, ()).is_ok() && health().is_ok());
         assert_eq!(
             feed.snapshot().beliefs.join(" "),
             if is_forced { "p sun" } else { "sun" }
         );
     }
+}
+
+#[test]
+fn a_restore_leaves_no_marker_that_makes_the_next_removal_last_forever() {
+    with_both_feeds(|node, _| {
+        node.space.trash().remove_forever(["p"]).unwrap();
+        assert_eq!(node.space.trash().restore("p"), Ok(true));
+        let markers = node.tombstones.get("p").unwrap().unwrap().episodes;
+        assert!(markers.iter().all(|marker| marker.as_str() != "\0forever"));
+    });
 }

@@ -29,17 +29,25 @@ pub struct WholeBelief {
 }
 
 impl WholeBelief {
-    /// With `--belief`, expands each id to all members of its belief. Otherwise returns `ids`.
+    /// With `--belief`, expands each id to all members of its belief, current or removed. Otherwise
+    /// returns `ids`.
     pub fn all(self, space: &Space, ids: Vec<String>) -> Result<Vec<String>> {
         if !self.belief {
             return Ok(ids);
         }
         let beliefs = space.current_beliefs()?;
-        let members = ids.into_iter().flat_map(|id| match beliefs.get(&id) {
-            Some(belief) => belief.members.iter().map(ToString::to_string).collect(),
-            None => vec![id],
-        });
-        Ok(members.sorted().dedup().collect())
+        let mut members = Vec::new();
+        for id in ids {
+            if let Some(belief) = beliefs.get(&id) {
+                members.extend(belief.members.iter().map(ToString::to_string));
+            } else {
+                // A pattern that has returned belongs to a current belief.
+                let removed = space.trash().removed_belief(&id)?.into_iter();
+                let removed = removed.filter(|other| beliefs.get(other.as_str()).is_none());
+                members.extend(removed.map(|other| other.to_string()).chain([id]));
+            }
+        }
+        Ok(members.into_iter().sorted().dedup().collect())
     }
 }
 

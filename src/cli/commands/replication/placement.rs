@@ -139,7 +139,8 @@ fn force_drop(store: &Store, spaces: &[SpaceName], is_confirmed: bool, cli: &Cli
     if !stored.is_empty() {
         say!(
             "this deletes what may be the last copy of: {}. Other nodes keep their copies, and \
-             shared folders and remotes keep their files",
+             shared folders and remotes keep their files. This node also forgets what was removed \
+             or erased, so an engine can store that again",
             scope::list(&stored)
         );
         ensure(
@@ -408,7 +409,8 @@ fn explain_missing_node(error: Error, store: &Store, cli: &Cli) -> Failure {
     let message = if store.is_attached() {
         format!(
             "the process that has the store open is not connected to a cluster: stop it and run \
-             `{serve}`, or connect it with `invite` or `join` if it is an assistant"
+             `{serve}`, or connect it with `invite` or `join` if it is an assistant or an engine. \
+             `drop --force` needs no cluster"
         )
     } else {
         format!(

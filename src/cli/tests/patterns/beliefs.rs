@@ -300,3 +300,18 @@ fn a_belief_that_was_removed_forever_is_listed_and_can_be_restored() {
         "{message}"
     );
 }
+
+#[test]
+fn erasing_a_removed_belief_covers_all_its_patterns() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = directory.path();
+    for (id, embedding) in [("rain", "0,1,0"), ("drizzle", "0,1,0.3"), ("sun", "1,0,0")] {
+        ok(store, &["observe", id, id, "--embedding", embedding]);
+    }
+    ok(store, &["remove", "--belief", "rain", "sun", "--forever"]);
+    ok(store, &["erase", "--belief", "rain"]);
+    assert_eq!(
+        crate::json(&ok(store, &["removed", "--json"]))["pattern"],
+        "sun"
+    );
+}

@@ -1,9 +1,10 @@
-"""Measures the hook in a new process, and the time to embed all memories.
+"""Measures the hook and the first `search_nodes` in a new process, at several sizes.
 
-    python benches/hook.py COMMAND [FACTS]
+    python benches/hook.py COMMAND [FACTS...] [--keep DIRECTORY]
 
-Uses the installed model, and repeats the measurement without it. The facts and prompts are those of
-`relevance.py`, with each fact repeated under a different number. Needs Linux.
+Uses the installed model. The facts and prompts are those of `relevance.py`, with each fact repeated
+under a different number. Embedding 100,000 facts takes minutes, so `--keep` reuses the stores of an
+earlier run. Needs Linux.
 """
 
 import argparse
@@ -31,45 +32,70 @@ def measure(command: list[str], stdin: str = "") -> tuple[float, float]:
     return time.perf_counter() - start, usage.ru_maxrss / 1000
 
 
-def report(step: str, runs: list[tuple[float, float]]) -> None:
-    milliseconds = [1000 * seconds for seconds, _ in runs]
-    memory = max(megabytes for _, megabytes in runs)
-    times = f"{median(milliseconds):,.0f} ms | {max(milliseconds):,.0f} ms"
-    print(f"| {step} | {times} | {memory:.0f} MB |")
+def first_search(command: list[str], query: str) -> float:
+    """Returns the seconds from the start of a server to its first search result."""
+    client = {"name": "bench", "version": "1"}
+    hello = {"protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": client}
+    call = {"name": "search_nodes", "arguments": {"query": query}}
+    messages: list[dict[str, object]] = [
+        {"id": 1, "method": "initialize", "params": hello},
+        {"method": "notifications/initialized"},
+        {"id": 2, "method": "tools/call", "params": call},
+    ]
+    start = time.perf_counter()
+    pipe = subprocess.PIPE
+    with subprocess.Popen([*command, "mcp"], stdin=pipe, stdout=pipe, text=True) as server:
+        assert server.stdin
+        assert server.stdout
+        for message in messages:
+            print(json.dumps({"jsonrpc": "2.0", **message}), file=server.stdin, flush=True)
+            if "id" in message:
+                assert not json.loads(server.stdout.readline())["result"].get("isError")
+        return time.perf_counter() - start
+
+
+def fill(command: list[str], file: Path, facts: list[dict[str, str]], count: int) -> None:
+    """Imports and embeds the facts, unless an earlier run has."""
+    if not file.exists():
+        with file.open("w", encoding="utf-8") as output:
+            for number, fact in zip(range(count), cycle(facts)):
+                entity = {"type": "entity", "name": fact["entity"], "entityType": fact["type"]}
+                observations = [f"{fact['text']} (note {number})"]
+                print(json.dumps({**entity, "observations": observations}), file=output)
+        measure([*command, "mcp", "--import", str(file)])
+
+    search = [*command, "search", "deploy"]
+    while b"search again" in subprocess.run(search, capture_output=True, check=True).stderr:
+        pass
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("command")
-    parser.add_argument("facts", nargs="?", type=int, default=10_000)
+    parser.add_argument("facts", nargs="*", type=int, default=[1_000, 10_000])
+    parser.add_argument("--keep", type=Path)
     options = parser.parse_args()
     data = json.loads((Path(__file__).parent / "data/memories-tuning.json").read_bytes())
 
+    print("| facts | prompt | session start | first `search_nodes` | memory of a hook |")
+    print("|---:|---:|---:|---:|---:|")
     with tempfile.TemporaryDirectory() as name:
-        directory = Path(name)
-        command = [options.command, "--store", str(directory / "store")]
-        with (directory / "memory.jsonl").open("w", encoding="utf-8") as file:
-            for number, fact in zip(range(options.facts), cycle(data["facts"])):
-                entity = {"type": "entity", "name": fact["entity"], "entityType": fact["type"]}
-                observations = [f"{fact['text']} (note {number})"]
-                print(json.dumps({**entity, "observations": observations}), file=file)
-        measure([*command, "mcp", "--import", file.name])
+        directory = (options.keep or Path(name)).absolute()
+        directory.mkdir(exist_ok=True)
+        for count in options.facts:
+            command = [options.command, "--store", str(directory / str(count))]
+            fill(command, directory / f"{count}.jsonl", data["facts"], count)
 
-        prompts = []
-        for entry in data["prompts"]:
-            cwd = str(directory / (entry["project"] or ""))
-            prompts.append({"prompt": entry["text"], "cwd": cwd})
-        starts = [{"cwd": prompt["cwd"]} for prompt in prompts]
-
-        def run_hook(step: str, inputs: list[dict[str, str]]) -> None:
-            report(step, [measure([*command, "recall"], json.dumps(hook)) for hook in inputs])
-
-        print("| | median | slowest | peak memory |\n|---|---:|---:|---:|")
-        report("first search, which embeds all facts", [measure([*command, "search", "deploy"])])
-        run_hook("hook for a prompt", prompts)
-        os.environ["CONSILIENCE_MODEL_DIR"] = str(directory / "no-model")
-        run_hook("the same without a model", prompts)
-        run_hook("hook at the start of a session", starts)
+            runs = []
+            for entry in data["prompts"][::2]:
+                start = {"cwd": str(directory / (entry["project"] or ""))}
+                prompt = {"prompt": entry["text"], **start}
+                seconds, memory = measure([*command, "recall"], json.dumps(prompt))
+                starting, _ = measure([*command, "recall"], json.dumps(start))
+                runs.append((seconds, starting, first_search(command, entry["text"]), memory))
+            *times, memory = map(median, zip(*runs, strict=True))
+            cells = " | ".join(f"{1000 * seconds:.0f} ms" for seconds in times)
+            print(f"| {count:,} | {cells} | {memory:.0f} MB |", flush=True)
 
 
 if __name__ == "__main__":

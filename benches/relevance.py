@@ -1,9 +1,10 @@
 """Measures whether `search` and the hook return the right memories.
 
-    python benches/relevance.py COMMAND [tuning|final] [--errors]
+    python benches/relevance.py COMMAND [tuning|final|languages] [--errors]
 
 Each data set has 150 facts about one developer and four projects, with questions and prompts. A
 language model wrote and labelled them. The thresholds in the code were chosen on `tuning`.
+`languages` has private facts in six languages, with unrelated prompts and related ones.
 
 COMMAND uses the installed model. Point CONSILIENCE_MODEL_DIR at an empty directory to measure it
 without one. The questions about time assume the date in the data set, so on any other day this
@@ -103,6 +104,23 @@ def prompt(store: Store, directory: Path, data: dict[str, Any], show_errors: boo
     print(f"prompts helped, of those with a relevant fact: {helped} of {could_help}")
 
 
+def languages(command: str, show_errors: bool) -> None:
+    data = json.loads((Path(__file__).parent / "data/languages.json").read_bytes()).values()
+    with tempfile.TemporaryDirectory() as name:
+        store = Store(command, Path(name), date.today().isoformat())
+        for fact in (fact for language in data for fact in language["facts"]):
+            store.run("remember", fact)
+        store.run("search", "this embeds the facts")
+
+        for kind in ("unrelated", "related"):
+            texts = [text for language in data for text in language[kind]]
+            outputs = [store.run("recall", stdin=text) for text in texts]
+            print(f"{kind} prompts that get a fact: {sum(map(bool, outputs))} of {len(texts)}")
+            for text, output in zip(texts, outputs, strict=True):
+                if show_errors and bool(output) != (kind == "related"):
+                    print(" ", text, "->", output)
+
+
 def letters(text: str) -> str:
     return "".join(filter(str.isalnum, text.lower()))
 
@@ -110,9 +128,13 @@ def letters(text: str) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("command")
-    parser.add_argument("data", nargs="?", choices=["tuning", "final"], default="final")
+    choices = ["tuning", "final", "languages"]
+    parser.add_argument("data", nargs="?", choices=choices, default="final")
     parser.add_argument("--errors", action="store_true", help="print the wrong results")
     options = parser.parse_args()
+    if options.data == "languages":
+        languages(options.command, options.errors)
+        return
 
     path = Path(__file__).parent / "data" / f"memories-{options.data}.json"
     data = json.loads(path.read_text(encoding="utf-8"))

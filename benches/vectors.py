@@ -23,6 +23,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 from statistics import median
+from typing import Any
 
 import faiss
 import numpy as np
@@ -35,6 +36,8 @@ COUNT, DIMENSIONS, QUERIES, RESULTS, BATCH = 100_000, 384, 100, 10, 1_000
 MODELS = {"intfloat/e5-small-v2": "query: ", "sentence-transformers/all-MiniLM-L6-v2": ""}
 # A filter selects one row in this many.
 FILTERS = (1_000, 20, 2)
+# A range selects this many rows.
+RANGES = (100, 90_000)
 CACHE = Path(__file__).parent.parent / "target/embeddings"
 
 Vectors = NDArray[np.float32]
@@ -110,7 +113,7 @@ def load(space: consilience.Space, rows: Vectors) -> None:
             consilience.Observation(
                 str(number),
                 embedding=rows[number],
-                metadata={f"of{size}": number % size for size in FILTERS},
+                metadata={"row": number} | {f"of{size}": number % size for size in FILTERS},
             )
             for number in range(first, first + BATCH)
         )
@@ -124,32 +127,33 @@ def recall(results: list[set[int]], exact: list[set[int]]) -> float:
 def measure(space: consilience.Space, rows: Vectors, queries: Vectors) -> Iterator[str]:
     """Yield the cells of one table row, apart from the approximate index."""
 
-    def ours(metadata: dict[str, int] | None) -> Search:
-        return lambda query: {
-            int(pattern.id) for pattern, _ in space.similar(query, RESULTS, metadata=metadata)
-        }
-
-    def filtered(field: NDArray[np.int64]) -> Search:
+    def ours(condition: dict[str, Any] | None, selected: NDArray[np.bool_]) -> float:
         def search(query: Vectors) -> set[int]:
-            selected = np.flatnonzero(field == 1)
-            return set(selected[scan(rows[selected], query)].tolist())
+            return {int(hit.id) for hit, _ in space.similar(query, RESULTS, filter=condition)}
 
-        return search
+        each, results = run(search, queries)
+        for query, found in zip(queries[:10], results, strict=False):
+            cosines = np.where(selected, rows @ query, -2)
+            best = np.sort(cosines)[-RESULTS:]
+            assert np.allclose(np.sort(cosines[list(found)]), best, atol=1e-5), "not exact"
+        return each
 
+    numbers = np.arange(COUNT)
     flat = faiss.IndexFlatIP(DIMENSIONS)
     flat.add(rows)
-    own, results = run(ours(None), queries)
-    plain, exact = run(lambda query: set(scan(rows, query).tolist()), queries)
+    own = ours(None, numbers >= 0)
+    plain, _ = run(lambda query: set(scan(rows, query).tolist()), queries)
     peer, _ = run(lambda query: set(flat.search(query[None], RESULTS)[1][0].tolist()), queries)
-    # Ties and rounding in 32 bits can swap the last results.
-    assert recall(results, exact) > 0.98, "the search is not exact"
     yield from (f"{own:.1f} ms", f"{own / peer:.2f}", f"{own / plain:.2f}")
 
     for size in FILTERS:
-        own, results = run(ours({f"of{size}": 1}), queries)
-        plain, exact = run(filtered(np.arange(COUNT) % size), queries)
-        assert recall(results, exact) > 0.98, "the filtered search is not exact"
-        yield f"{own / plain:.2f} ({own:.2f} ms)"
+        yield f"{ours({f'of{size}': 1}, numbers % size == 1) / plain:.2f}"
+    for end in RANGES:
+        yield f"{ours({'row': {'$lt': end}}, numbers < end) / plain:.2f}"
+
+    field = numbers % FILTERS[0]
+    masked, _ = run(lambda query: set(scan(rows[field == 1], query).tolist()), queries)
+    yield f"{ours({f'of{FILTERS[0]}': 1}, field == 1) / masked:.1f}"
 
 
 def measure_hnsw(rows: Vectors, queries: Vectors) -> str:
@@ -176,13 +180,16 @@ def main() -> None:
     data: dict[str, Callable[[], tuple[Vectors, Vectors]]] = {
         "synthetic, spread": lambda: synthetic(0.0),
         "synthetic, narrow": lambda: synthetic(0.8),
+        "all equal": lambda: synthetic(1.0),
     }
     if arguments.texts:
         texts = read_texts(arguments.texts)
         data |= {model.split("/")[1]: partial(real, model, texts) for model in MODELS}
 
     columns = ["`similar`", "to faiss", "to numpy"]
-    columns += [f"{100 / size:g}% filter, to numpy" for size in FILTERS]
+    columns += [f"{100 / size:g}% filter" for size in FILTERS]
+    columns += [f"{100 * end / COUNT:g}% range" for end in RANGES]
+    columns += [f"{100 / FILTERS[0]:g}% filter, to numpy with a mask"]
     columns += ["usearch"] * arguments.hnsw
     print("| data |", " | ".join(columns), "|\n|---|" + "---:|" * len(columns))
     for name, make in data.items():

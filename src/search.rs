@@ -7,28 +7,35 @@
 
 mod filter;
 mod index;
+mod over_fetch;
 mod text;
 mod threads;
 mod vectors;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 
+use fixedbitset::FixedBitSet;
+
 pub use self::filter::Filter;
-pub use self::filter::selection::{Selection, over_fetch};
+pub use self::filter::selection::Selection;
 use self::index::SearchIndex;
 use self::index::background::Background;
 pub use self::index::files::cache_directory;
 use self::index::indexes::Indexes;
+pub use self::over_fetch::over_fetch;
 pub use self::text::excerpt::excerpt;
 pub use self::text::keywords::Keywords;
 pub use self::threads::{THREADS, in_parallel};
+use self::vectors::Documents;
 pub use self::vectors::SearchHit;
 use crate::model::codec::digest;
 use crate::model::{EpisodeId, Invalid, Metadata, Pattern, PatternId, SpaceName};
 use crate::writer::{Result, Writer, lock};
+
+/// A scan reads about this many patterns in the time that it takes to look up one.
+const PATTERNS_PER_LOOKUP: usize = 4;
 
 /// Searches the spaces of a store.
 pub struct Search {
@@ -80,35 +87,15 @@ impl Search {
         self.indexes.search(space, needs_vectors, search)
     }
 
-    /// Vector search: returns the `count` patterns most similar to `query` among those that match
-    /// `metadata` and pass `accept`. Fails if `query` contains a non-finite value.
+    /// Vector search: returns the `count` patterns most similar to `query` among those that are in
+    /// `selection` and pass `accept`. Fails if `query` contains a non-finite value.
     pub fn similar(
         &self,
         space: &SpaceName,
         query: &[f32],
         count: usize,
-        metadata: Option<&Metadata>,
+        selection: &Selection,
         accept: impl Fn(&PatternId) -> bool,
-    ) -> Result<Vec<SearchHit>> {
-        let among = |index: &SearchIndex| metadata.map(|fields| index.matching(fields)).transpose();
-        self.similar_by(space, query, count, among, |id| {
-            if accept(id) {
-                self.writer.get_readable(space, id)
-            } else {
-                Ok(None)
-            }
-        })
-    }
-
-    /// Like [`Search::similar`], but scores only the documents from `among`, unless that returns
-    /// `None`. Reads each candidate with `read`, which returns `None` to skip it.
-    fn similar_by(
-        &self,
-        space: &SpaceName,
-        query: &[f32],
-        count: usize,
-        among: impl Fn(&SearchIndex) -> io::Result<Option<Vec<u32>>>,
-        read: impl Fn(&PatternId) -> Result<Option<Pattern>>,
     ) -> Result<Vec<SearchHit>> {
         if let Some(position) = query.iter().position(|value| !value.is_finite()) {
             return Err(Invalid::Value(position).into());
@@ -118,81 +105,58 @@ impl Search {
             let Some(vectors) = index.vectors.get(&query.len()) else {
                 return Ok(Vec::new());
             };
-            let get = |number| index.pattern(number)?.as_ref().map_or(Ok(None), &read);
-            vectors.similar(query, count, among(index)?.as_deref(), get)
+            let documents = Documents {
+                get: &|number| match index.pattern(number)?.filter(&accept) {
+                    Some(id) => self.read_selected(space, &id, selection),
+                    None => Ok(None),
+                },
+                first_by_id: &|numbers, count| Ok(index.first_by_id(numbers, count)?),
+            };
+            let among = selection.candidates(index)?.as_ref().map(numbers);
+            vectors.similar(query, count, among.as_deref(), &documents)
         })
     }
 
-    /// Full-text search: returns up to `count` patterns that match `metadata` and any of `words`,
-    /// best first.
+    /// Full-text search: returns up to `count` patterns that are in `selection` and match any of
+    /// `words`, best first.
     pub fn full_text(
         &self,
         space: &SpaceName,
         words: &str,
         count: usize,
-        metadata: Option<&Metadata>,
-    ) -> Result<Vec<SearchHit>> {
-        self.search(space, false, |index| {
-            let allowed = metadata
-                .map(|metadata| index.matching(metadata))
-                .transpose()?;
-            let mut results = Vec::new();
-            for (id, score) in index.top_matches(words, count, allowed.as_deref())? {
-                if let Some(pattern) = self.writer.get_readable(space, &id)? {
-                    results.push((pattern, score));
-                }
-            }
-            Ok(results)
-        })
-    }
-
-    /// Like [`Search::similar`], restricted to `selection`.
-    pub fn similar_where(
-        &self,
-        space: &SpaceName,
-        query: &[f32],
-        count: usize,
         selection: &Selection,
     ) -> Result<Vec<SearchHit>> {
-        let among = |index: &SearchIndex| selection.candidates(index);
-        self.similar_by(space, query, count, among, |id| {
-            self.read_selected(space, id, selection)
-        })
-    }
-
-    /// Like [`Search::full_text`], restricted to `selection`.
-    pub fn full_text_where(
-        &self,
-        space: &SpaceName,
-        words: &str,
-        count: usize,
-        selection: &Selection,
-    ) -> Result<Vec<SearchHit>> {
-        let fields = selection.filter.indexed_part().fields;
+        // Only the required fields, such as a user, restrict the ranking itself. A pattern that the
+        // rest of the selection rules out can still boost another one.
+        let required = Selection::of_fields(selection.filter.indexed_part().fields.as_ref());
         self.search(space, false, |index| {
-            // Only the required fields restrict the ranking itself. A pattern that the rest of the
-            // selection rules out can still boost another one.
-            let ranked = fields.as_ref().map(|fields| index.matching(fields));
-            let ranked = ranked.transpose()?;
-            let citing = selection.episodes.first().map(|episode| {
-                index.sorted_ids(index.with_episode(digest(episode.as_str().as_bytes()))?)
-            });
-            let citing = citing.transpose()?;
-
+            let sources = required.candidates(index)?;
+            let among = selection.candidates(index)?;
             over_fetch(
                 count,
-                |limit| Ok(index.top_matches(words, limit, ranked.as_deref())?),
+                |limit| Ok(index.top_matches(words, limit, sources.as_ref(), among.as_ref())?),
                 |(id, score)| {
-                    if citing
-                        .as_ref()
-                        .is_some_and(|ids| ids.binary_search(&id).is_err())
-                    {
-                        return Ok(None);
-                    }
                     let pattern = self.read_selected(space, &id, selection)?;
                     Ok(pattern.map(|pattern| (pattern, score)))
                 },
             )
+        })
+    }
+
+    /// Returns the sorted ids of a superset of `selection`, or `None` if there are so many that a
+    /// scan of the space is faster than looking them up.
+    pub fn candidates(
+        &self,
+        space: &SpaceName,
+        selection: &Selection,
+    ) -> Result<Option<Vec<PatternId>>> {
+        self.search(space, false, |index| {
+            let Some(mut numbers) = selection.candidates(index)?.as_ref().map(numbers) else {
+                return Ok(None);
+            };
+            numbers.retain(|number| index.is_live(*number));
+            let are_few = numbers.len() * PATTERNS_PER_LOOKUP <= index.count;
+            Ok(are_few.then(|| index.sorted_ids(numbers)).transpose()?)
         })
     }
 
@@ -217,7 +181,7 @@ impl Search {
     /// Returns the sorted ids of the patterns whose metadata contains all of `fields`.
     pub fn matching(&self, space: &SpaceName, fields: &Metadata) -> Result<Vec<PatternId>> {
         self.search(space, false, |index| {
-            Ok(index.sorted_ids(index.matching(fields)?)?)
+            Ok(index.sorted_ids(numbers(&Filter::fields(fields).candidates(index)?))?)
         })
     }
 
@@ -225,6 +189,11 @@ impl Search {
     pub fn dimensions(&self, space: &SpaceName) -> Result<BTreeMap<usize, usize>> {
         self.search(space, true, |index| Ok(index.dimensions()))
     }
+}
+
+/// Returns the document numbers in a set, in ascending order.
+fn numbers(set: &FixedBitSet) -> Vec<u32> {
+    set.ones().flat_map(u32::try_from).collect()
 }
 
 impl Drop for Search {

@@ -19,13 +19,13 @@ mod space;
 pub use disk::Disk;
 pub use drops::DroppedSpace;
 pub use format::{FormatScan, has_write_before_format};
+#[cfg(feature = "internals")]
+pub use index::Batch;
 pub use index::buffered::BufferedIndex;
 pub use index::checkpoint::Checkpoint;
 pub use index::sled::SledIndex;
 pub use index::sorted::{SortedFile, SortedWriter};
-#[cfg(feature = "internals")]
-pub use index::{Batch, Visit};
-pub use index::{Index, MemoryIndex, copy_rows};
+pub use index::{Index, MemoryIndex, Visit, copy_rows};
 #[cfg(feature = "internals")]
 pub use log::Log;
 pub use log::files::{DROPS_FORMAT, FILE_MAX, Files, LogDirectory, TemporaryFiles};

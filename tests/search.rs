@@ -1,5 +1,6 @@
 //! Search returns the same results as a brute-force scan, even while the space changes.
 
+mod filters;
 mod full_text;
 mod vectors;
 

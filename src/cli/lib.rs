@@ -21,6 +21,7 @@ mod platform;
 mod stores;
 mod ui;
 
+use consilience_memory::semantic::ModelDirectory;
 use std::ffi::OsString;
 use std::io::Write;
 
@@ -67,6 +68,15 @@ pub fn main(program: &[OsString], arguments: impl IntoIterator<Item = OsString>)
         if let Some(folder) = cli.store.as_ref().filter(|_| verb.can_write()) {
             say!("using the store {}", folder.display());
         }
+    }
+
+    // `model` must not change a directory that only a store names.
+    if let Some(store) = cli
+        .store
+        .as_ref()
+        .filter(|_| !matches!(verb, Verb::Model(_)))
+    {
+        ModelDirectory::use_recorded(store);
     }
 
     log_to_stderr();

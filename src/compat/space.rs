@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::types::{Belief, Query};
+use crate::search::Selection;
 use crate::search::over_fetch;
 use crate::store::parse_ids;
 use crate::writer::Result;
@@ -50,7 +51,13 @@ impl Space {
         accept: impl Fn(&PatternId) -> bool,
     ) -> Result<Vec<(Pattern, f32)>> {
         if let Some(local) = self.store.local() {
-            return local.search.similar(&self.name, query, count, None, accept);
+            return local.search.similar(
+                &self.name,
+                query,
+                count,
+                &Selection::of_fields(None),
+                accept,
+            );
         }
         over_fetch(
             count,

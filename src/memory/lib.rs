@@ -42,6 +42,7 @@
 //! Operations that delete, overwrite or restore by name or text come in two steps. The first, such
 //! as [`Memory::select_about`], changes nothing, so that the caller can show its result and ask.
 
+mod catalog;
 mod error;
 mod graph;
 mod import;

@@ -15,26 +15,25 @@ mod session;
 mod workspace;
 
 use std::cmp::Reverse;
-use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use consilience::{Pattern, Snapshot, Space, Store};
+use consilience::{Pattern, Space, Store};
 use serde_json::Value;
 
 use self::background::Background;
 use self::projects::{Origin, Projects, Scope};
-use self::relevance::{is_preference, is_somebodys_preference, relevant, user_name};
-use self::render::{Label, Output, has_secret};
+use self::relevance::{is_somebodys_preference, preferences, relevant};
+use self::render::{Label, MODEL_WARNING, Output, has_secret};
 use self::session::Session;
 use self::workspace::Workspace;
+use crate::catalog::{Entry, Outline, Table};
 use crate::error::{ErrorKind, Result, require};
-use crate::graph::view::{GraphView, Kind, is_memory};
+use crate::graph::view::{Kind, is_memory};
 use crate::remotes::{Overdue, Remotes};
-use crate::retrieval::search::Searcher;
-use crate::semantic::{MAX_PATTERNS, load_installed_model};
+use crate::retrieval::search::{SearchResult, Searcher};
+use crate::semantic::load_installed_model;
 use crate::sharing::{SharedMemories, SharedMemory};
 use crate::support::json::well_formed;
 
@@ -73,7 +72,7 @@ struct SharedSelection {
     name: String,
     is_bound: bool,
     /// Best first, each with its author.
-    memories: Vec<(Arc<Pattern>, String)>,
+    memories: Vec<(SearchResult, String)>,
 }
 
 /// Returns the text that a hook adds to an assistant's context. This is a shorthand for
@@ -188,7 +187,7 @@ impl Hook {
     /// Formats the memories that the session has not seen and that fit, and records them.
     fn render(
         &self,
-        personal: &[Arc<Pattern>],
+        personal: &[SearchResult],
         mut shared: Vec<SharedSelection>,
         store_directory: Option<&Path>,
     ) -> String {
@@ -199,9 +198,18 @@ impl Hook {
         for overdue in self.overdue.iter().take(MAX_WARNINGS) {
             output.push_warning(overdue);
         }
+        if !self.prompt.is_empty()
+            && load_installed_model().is_err()
+            && session
+                .as_mut()
+                .is_none_or(|session| session.insert_warning(MODEL_WARNING))
+        {
+            output.push_model_warning();
+        }
 
         // Returns `false` if the memory is new and does not fit.
-        let mut show = |pattern: &Pattern, shared: Option<(&str, Label)>| {
+        let mut show = |fact: &SearchResult, shared: Option<(&str, Label)>| {
+            let pattern = &fact.pattern;
             let (id, label) = shared.unzip();
             if let Some(session) = &session
                 && session.has_seen(id, pattern)
@@ -209,8 +217,8 @@ impl Hook {
                 return true;
             }
             let fits = match label {
-                Some(label) => output.push_shared(pattern, label),
-                None => output.push(pattern),
+                Some(label) => output.push_shared(fact, label),
+                None => output.push(fact),
             };
             if fits && let Some(session) = &mut session {
                 session.insert(id, pattern);
@@ -244,7 +252,7 @@ impl Hook {
     }
 
     /// Returns the memories to show from the user's own spaces, best first.
-    fn select_personal(&self, spaces: &[Space]) -> Result<Vec<Arc<Pattern>>> {
+    fn select_personal(&self, spaces: &[Space]) -> Result<Vec<SearchResult>> {
         let mut memories = Vec::new();
         for space in spaces {
             let is_shared = space.inspect().is_shared() == Ok(true);
@@ -307,9 +315,9 @@ impl Hook {
         if !selected.is_empty() {
             // Without a membership, the authors are "unknown".
             let membership = memory.membership().unwrap_or_default();
-            for (_, pattern) in selected {
-                let author = membership.author(&pattern);
-                memories.push((pattern, author));
+            for (_, fact) in selected {
+                let author = membership.author(&fact.pattern);
+                memories.push((fact, author));
             }
         }
         Ok(SharedSelection {
@@ -321,77 +329,58 @@ impl Hook {
     }
 
     /// Returns the memories to show from one space, best first.
-    fn select(&self, space: &Space, origin: Origin) -> Result<Vec<(Priority, Arc<Pattern>)>> {
+    fn select(&self, space: &Space, origin: Origin) -> Result<Vec<(Priority, SearchResult)>> {
+        let searcher = Searcher::new(space.clone());
+        let table = searcher.table()?;
+        let outline = Outline::of(&table);
+        let projects = Projects::new(&outline, self.workspace.as_ref(), origin, &self.prompt);
         if self.prompt.is_empty() {
-            let patterns = snapshot_if_small(space)?;
-            let view = GraphView::of(&patterns);
-            let projects = Projects::new(&view, self.workspace.as_ref(), origin, "");
-            return Ok(self.for_session_start(&patterns, &view, &projects, origin));
+            return self.for_session_start(&table, &outline, &projects, origin);
         }
 
-        // The user is waiting, so load the model while reading the space, and search while building
-        // the graph.
-        let searcher = Searcher::new(space.clone());
-        let (view, mut results) = thread::scope(|scope| -> Result<_> {
-            let search = scope.spawn(|| {
-                searcher.preload();
-                searcher.catch_up(EMBEDDING_TIME);
-                searcher.search(&self.prompt, MAX_SEARCH_RESULTS, None)
-            });
-            let view = GraphView::of(&snapshot_if_small(space)?);
-            let results = search.join().unwrap_or_else(|panic| resume_unwind(panic));
-            Ok((view, results?))
-        })?;
-        results.retain(|result| is_showable(&result.pattern));
-
-        let projects = Projects::new(&view, self.workspace.as_ref(), origin, &self.prompt);
+        searcher.catch_up(EMBEDDING_TIME);
+        let results = searcher
+            .search(&self.prompt, MAX_SEARCH_RESULTS, None)?
+            .into_iter();
+        let results = results.filter(|result| is_showable(&result.pattern));
         let relevant = relevant(&self.prompt, results, &projects).into_iter();
-        Ok(relevant.map(|pattern| (Priority::First, pattern)).collect())
+        Ok(relevant.map(|fact| (Priority::First, fact)).collect())
     }
 
     fn for_session_start(
         &self,
-        patterns: &Snapshot,
-        view: &GraphView,
+        table: &Table,
+        outline: &Outline,
         projects: &Projects,
         origin: Origin,
-    ) -> Vec<(Priority, Arc<Pattern>)> {
-        let mut newest: Vec<&Arc<Pattern>> = patterns.values().collect();
-        newest.sort_by_cached_key(|pattern| Reverse(pattern.last_observed()));
-
-        let first = |is_wanted: &dyn Fn(&Pattern) -> bool| -> Vec<Arc<Pattern>> {
-            let patterns = newest.iter().copied();
-            let wanted = patterns.filter(|pattern| is_wanted(pattern) && is_showable(pattern));
-            wanted.take(MAX_SESSION_START_MEMORIES).cloned().collect()
-        };
+    ) -> Result<Vec<(Priority, SearchResult)>> {
+        let scope = |entry: Entry| projects.scope(entry.name(), &entry.text());
         let with = |priority: Priority| move |pattern| (priority, pattern);
         if self.workspace.is_none() && self.session_id.is_none() {
-            let memories = first(&|_| true).into_iter();
-            return memories.map(with(Priority::First)).collect();
+            let memories = newest(table.statements().collect(), |_| true)?.into_iter();
+            return Ok(memories.map(with(Priority::First)).collect());
         }
 
         if let Origin::Shared { .. } = origin {
             // Authors can be forged. A rule that is shown at the start of every session would act
             // as a standing preference, whatever its heading says.
-            let facts = first(&|pattern| {
-                projects.scope(pattern) == Scope::ThisProject
-                    && !is_somebodys_preference(pattern, view)
-            });
-            return facts.into_iter().map(with(Priority::Second)).collect();
+            let facts = newest(projects.candidates(), |entry| {
+                scope(entry) == Scope::ThisProject && !is_somebodys_preference(entry, outline)
+            })?;
+            return Ok(facts.into_iter().map(with(Priority::Second)).collect());
         }
 
-        let user = user_name(view);
-        let facts = first(&|pattern| projects.scope(pattern) == Scope::ThisProject);
-        let mut preferences = first(&|pattern| {
-            is_preference(pattern, view, user) && projects.scope(pattern) == Scope::General
-        })
-        .into_iter();
+        let facts = newest(projects.candidates(), |entry| {
+            scope(entry) == Scope::ThisProject
+        })?;
+        let mut preferences =
+            newest(preferences(outline), |entry| scope(entry) == Scope::General)?.into_iter();
 
         let leading = preferences.by_ref().take(LEADING_PREFERENCES);
         let mut selected: Vec<_> = leading.map(with(Priority::First)).collect();
         selected.extend(facts.into_iter().map(with(Priority::Second)));
         selected.extend(preferences.map(with(Priority::Last)));
-        selected
+        Ok(selected)
     }
 }
 
@@ -403,12 +392,22 @@ enum Priority {
     Last,
 }
 
-/// Returns the patterns of a space, or none if reading them all would take too long.
-fn snapshot_if_small(space: &Space) -> Result<Snapshot> {
-    if space.len()? > MAX_PATTERNS {
-        return Ok(Snapshot::default());
+/// Reads the most recently stated of the wanted entries, as many as can fit into the output.
+fn newest(mut entries: Vec<Entry>, is_wanted: impl Fn(Entry) -> bool) -> Result<Vec<SearchResult>> {
+    entries.sort_by_key(|entry| (Reverse(entry.recency()), entry.id()));
+    let mut facts = Vec::new();
+    for entry in entries.into_iter().filter(|entry| is_wanted(*entry)) {
+        facts.extend(
+            entry
+                .read()?
+                .filter(|pattern| is_showable(pattern))
+                .map(SearchResult::unranked),
+        );
+        if facts.len() == MAX_SESSION_START_MEMORIES {
+            break;
+        }
     }
-    Ok(space.snapshot()?)
+    Ok(facts)
 }
 
 /// Removes the output of an earlier hook, which Gemini CLI can put at the start of a prompt.

@@ -8,14 +8,18 @@
 //! Without the `semantic` feature, the API is the same but no model is ever found.
 
 mod background;
+mod baseline;
 mod cache;
+mod comparison;
 #[cfg_attr(not(feature = "semantic"), path = "semantic/download/disabled.rs")]
 mod download;
+mod embedder;
 mod embeddings;
 #[cfg_attr(not(feature = "semantic"), path = "semantic/disabled.rs")]
 mod encoder;
 mod install;
 mod model;
+mod passages;
 mod settings;
 mod source;
 #[cfg(feature = "semantic")]
@@ -23,16 +27,20 @@ mod tokenizer;
 mod vector;
 
 pub use background::{BackgroundEmbedder, embed_in_background};
-pub use embeddings::{Embeddings, MAX_PATTERNS};
+pub(crate) use comparison::{Comparison, Meaning};
+pub(crate) use embeddings::Caller;
+pub use embeddings::Embeddings;
 pub use install::Installation;
 pub use model::{InstalledModel, ModelDirectory};
 pub use settings::Pooling;
 pub use source::{InstallProgress, ModelSource};
 
-/// Loads the user's model into this process, if one is installed. A search reports any error when
-/// it tries again.
-pub(crate) fn load_installed_model() {
-    if let Some(Ok(Some(model))) = ModelDirectory::for_user().map(|models| models.installed()) {
-        let _ = model.encoder();
-    }
+/// The number of patterns above which earlier versions did not embed a space.
+#[deprecated(note = "spaces of any size are embedded")]
+pub const MAX_PATTERNS: usize = 50_000;
+
+/// Loads the user's model into this process, if one is installed. Fails if it is damaged.
+pub(crate) fn load_installed_model() -> crate::error::Result<()> {
+    let model = ModelDirectory::for_user().map_or(Ok(None), |models| models.installed())?;
+    model.map_or(Ok(()), |model| model.embedder().map(drop))
 }

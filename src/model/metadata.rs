@@ -67,19 +67,19 @@ impl Metadata {
             let values = value
                 .as_array()
                 .map_or(slice::from_ref(value), Vec::as_slice);
-            values.iter().map(move |value| term(name, value))
+            values.iter().map(move |value| Self::term(name, value))
         });
         terms.collect()
     }
-}
 
-/// Formats an index term. Equal numbers such as 1 and 1.0 produce the same term.
-fn term(name: &str, value: &Value) -> String {
-    let whole = value
-        .as_f64()
-        .filter(|number| number.fract() == 0.0 && number.abs() < 1e15);
-    let value = whole.map_or_else(|| value.to_string(), |number| format!("{number:.0}"));
-    format!("{}:{value}", Value::from(name))
+    /// Formats an index term. Equal numbers such as 1 and 1.0 produce the same term.
+    pub(crate) fn term(name: &str, value: &Value) -> String {
+        let whole = value
+            .as_f64()
+            .filter(|number| number.fract() == 0.0 && number.abs() < 1e15);
+        let value = whole.map_or_else(|| value.to_string(), |number| format!("{number:.0}"));
+        format!("{}:{value}", Value::from(name))
+    }
 }
 
 fn invalid(error: &serde_json::Error) -> Invalid {

@@ -3,7 +3,6 @@
 //! Local and remote callers use the same [`Call`] type and the same [`dispatch`] function. A result
 //! is only serialized when it goes to another process.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use super::survivors::record_survivors;
 use crate::model::{Change, Dot, EpisodeId, Key, Metadata, PatternId, SpaceName, Versions};
 use crate::replica::erasure::{self, Erasure, Review};
 use crate::replica::{BatchOutcome, Client, Position, Response, State, VersionRow};
-use crate::search::{Filter, Search, SearchHit, Selection};
+use crate::search::Selection;
 use crate::writer::{Cursor, Result, SpaceReplica, Writes};
 
 /// See [`Call::Version`].
@@ -116,6 +115,8 @@ pub enum Call {
     ForceDrop(SpaceName),
     /// Returns whether a space that was added again is still missing its earlier tombstones.
     AwaitsTombstones(SpaceName),
+    /// Returns the ids of the patterns that may be selected, unless those are many.
+    Candidates(SpaceName, Selection),
 
     // Older forms of `SearchWhere` and `SimilarWhere`, which select everything or the patterns with
     // some metadata. Only `remote/older.rs` creates them, and `dispatch` converts them back.
@@ -128,12 +129,7 @@ pub enum Call {
 impl Call {
     /// Converts an older form of a search to the current one. Leaves other calls unchanged.
     fn into_current_form(self) -> Self {
-        let select = |fields: Option<Metadata>| Selection {
-            filter: fields
-                .as_ref()
-                .map_or_else(|| Filter::all([]), Filter::fields),
-            episodes: BTreeSet::new(),
-        };
+        let select = |fields: Option<Metadata>| Selection::of_fields(fields.as_ref());
         match self {
             Self::Search(space, words, count) => {
                 Self::SearchWhere(space, words, count, select(None))
@@ -168,6 +164,7 @@ impl Call {
             | Self::SimilarWhere(..)
             | Self::Citing(..)
             | Self::Matching(..)
+            | Self::Candidates(..)
             | Self::Dimensions(_) => LONG_TIMEOUT,
             _ if self.is_write() => LONG_TIMEOUT,
             Self::Network(call) => call.timeout().saturating_add(TIMEOUT).min(LONG_TIMEOUT),
@@ -286,12 +283,13 @@ pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply>
         Call::IndexInBackground => Reply::from(search.index_in_background()?),
         Call::IndexingProgress(space) => Reply::from(search.progress(&space)?),
         Call::Format => Reply::from(writer.format()),
+        Call::Candidates(space, selection) => Reply::from(search.candidates(&space, &selection)?),
         Call::Matching(space, metadata) => Reply::from(search.matching(&space, &metadata)?),
         Call::SearchWhere(space, words, count, selection) => {
-            Reply::from(full_text(search, &space, &words, count, &selection)?)
+            Reply::from(search.full_text(&space, &words, count, &selection)?)
         }
         Call::SimilarWhere(space, query, count, selection) => {
-            Reply::from(similar(search, &space, &query, count, &selection)?)
+            Reply::from(search.similar(&space, &query, count, &selection, |_| true)?)
         }
         Call::EraseNow(erasure) => Reply::from(local.erase(erasure)?),
         Call::ErasePrivate(erasure) => Reply::from(local.eraser.erase_private(erasure)?),
@@ -303,39 +301,6 @@ pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply>
             dispatch(local, client, call.into_current_form())?
         }
     })
-}
-
-/// Whether the search index evaluates all of `selection` by looking up its indexed fields.
-pub fn is_indexed(selection: &Selection) -> bool {
-    selection.episodes.is_empty() && selection.filter.indexed_part().is_exact
-}
-
-fn full_text(
-    search: &Search,
-    space: &SpaceName,
-    words: &str,
-    count: usize,
-    selection: &Selection,
-) -> Result<Vec<SearchHit>> {
-    if !is_indexed(selection) {
-        return search.full_text_where(space, words, count, selection);
-    }
-    let fields = selection.filter.indexed_part().fields;
-    search.full_text(space, words, count, fields.as_ref())
-}
-
-fn similar(
-    search: &Search,
-    space: &SpaceName,
-    query: &[f32],
-    count: usize,
-    selection: &Selection,
-) -> Result<Vec<SearchHit>> {
-    if !is_indexed(selection) {
-        return search.similar_where(space, query, count, selection);
-    }
-    let fields = selection.filter.indexed_part().fields;
-    search.similar(space, query, count, fields.as_ref(), |_| true)
 }
 
 #[cfg(test)]

@@ -76,6 +76,7 @@ replies! {
     Spaces(Vec<SpaceName>) => encode,
     Totals((Digest, usize)) => encode,
     Ids(Vec<PatternId>) => encode,
+    Candidates(Option<Vec<PatternId>>) => encode,
     IdPage(Page<PatternId>) => encode,
     StatePage(Page<State>) => encode,
     Hashes(Vec<Hash4>) => encode,

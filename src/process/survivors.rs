@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::model::{Change, Key, Pattern, PatternId, SpaceName};
-use crate::search::Search;
+use crate::search::{Search, Selection};
 use crate::tombstone::{BY_MEANING, Related, TombstoneIndex, space_of};
 use crate::writer::{Result, Writer, random};
 
@@ -124,9 +124,13 @@ impl Lookup<'_> {
         excluded: &BTreeSet<&PatternId>,
     ) -> Result<Vec<Arc<Pattern>>> {
         let is_included = |id: &PatternId| !excluded.contains(id);
-        let mut hits =
-            self.search
-                .similar(self.space, embedding, SURVIVORS_MAX, None, is_included)?;
+        let mut hits = self.search.similar(
+            self.space,
+            embedding,
+            SURVIVORS_MAX,
+            &Selection::of_fields(None),
+            is_included,
+        )?;
         let cosine_min = self.tombstones.threshold().cosine() - COSINE_TOLERANCE;
         hits.retain(|(_, cosine)| f64::from(*cosine) > cosine_min);
         Ok(hits.into_iter().map(|(hit, _)| Arc::new(hit)).collect())

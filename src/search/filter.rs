@@ -11,7 +11,7 @@ mod unique_keys;
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Not, RangeBounds};
 use std::slice;
 use std::time::SystemTime;
 
@@ -19,6 +19,7 @@ use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
+use super::index::fields::{Field, elements};
 use crate::model::{Metadata, Pattern};
 use crate::writer::{Error, ErrorKind, Result};
 
@@ -29,7 +30,8 @@ const CONDITION_BYTES: usize = 32;
 /// [`QueryBuilder::filter`](crate::QueryBuilder::filter).
 ///
 /// A field is a top-level key of the pattern's [`Metadata`]. If the field holds a list, a condition
-/// matches if any element does. A pattern without the field never matches.
+/// matches if any element does. A pattern without the field matches only the negation of a
+/// condition, which is written `!filter`.
 ///
 /// ```
 /// use consilience::Filter;
@@ -60,8 +62,12 @@ const CONDITION_BYTES: usize = 32;
 /// | `"$observed": {"$gte": "2026-01-01T00:00:00Z"}` | [`Filter::observed`] |
 /// | `"$fields": {"tags": ["a", "b"]}` | [`Filter::fields`] |
 /// | `"$and": [{…}, {…}]`, `"$or": [{…}, {…}]` | [`Filter::all`], [`Filter::any`] |
+/// | `"user": {"$exists": true}`, or `false` | [`Filter::exists`], or its negation |
+/// | `"user": {"$ne": "ada"}`, `"tags": {"$nin": ["a"]}` | the negation of `$eq` or `$in` |
+/// | `"$not": {…}`, `"year": {"$not": {"$gte": 2020}}` | `!filter` |
 ///
-/// If the name of a field starts with `$`, write another `$` before it.
+/// In JSON, `"$.a.b"` names the key `b` of the object in `a`, or of each object in that list. Any
+/// other name is literal, even with dots. If it starts with `$`, write another `$` before it.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Filter(Result<Tree, String>);
 
@@ -82,11 +88,13 @@ enum Condition {
     },
     /// The pattern has the index term of at least one of `values`.
     OneOf {
-        field: String,
+        field: Field,
         values: Vec<Value>,
         terms: BTreeSet<String>,
     },
-    Range(String, Bounds<Value>),
+    Range(Field, Bounds<Value>),
+    Exists(Field),
+    Not(Box<Condition>),
     Observed(Bounds<Timestamp>),
     Group(Operator, Vec<Condition>),
 }
@@ -99,7 +107,7 @@ enum Operator {
     Or,
 }
 
-/// The part of a filter that the search index can evaluate.
+/// The part of a filter that every version can look up in its search index.
 pub struct IndexedPart {
     /// Fields that every matching pattern has.
     pub fields: Option<Metadata>,
@@ -108,7 +116,7 @@ pub struct IndexedPart {
 }
 
 impl Filter {
-    /// The maximum nesting depth of `and` and `or`. A chain of the same operator is one level.
+    /// The maximum nesting depth of `and`, `or` and `!`. A chain of `and` or of `or` is one level.
     pub const DEPTH_MAX: usize = 16;
     /// The maximum size in bytes. A filter's size is roughly the length of its field names and
     /// values as JSON, plus 32 bytes per condition.
@@ -125,7 +133,7 @@ impl Filter {
     /// Matches if `field` equals one of `values`, as in [`Filter::equals`]. Without values, nothing
     /// matches.
     pub fn one_of<T: Serialize>(field: &str, values: impl IntoIterator<Item = T>) -> Self {
-        Self(Tree::one_of(field, values))
+        Self(Tree::one_of(&Field::top_level(field), values))
     }
 
     /// Matches if `field` is within `range`, such as `2020..=2024` or `"a".."n"`.
@@ -134,7 +142,12 @@ impl Filter {
     /// compared by code point.
     pub fn range<T: Serialize>(field: &str, range: impl RangeBounds<T>) -> Self {
         let bounds = convert_bounds(&range, |bound| to_value(field, bound));
-        Self(bounds.and_then(|bounds| Tree::range(field, bounds)))
+        Self(bounds.and_then(|bounds| Tree::range(&Field::top_level(field), bounds)))
+    }
+
+    /// Matches if the pattern has `field`, even with null or an empty list as its value.
+    pub fn exists(field: &str) -> Self {
+        Self(Tree::exists(&Field::top_level(field)))
     }
 
     /// Matches if [`Pattern::last_observed`] is within `range`. A pattern without a time never
@@ -230,8 +243,10 @@ impl Filter {
                         values.extend_from_slice(elements(&value));
                     }
                 }
-                Condition::OneOf { field, values, .. } if values.len() == 1 => {
-                    let required = required.entry(field.clone()).or_default();
+                Condition::OneOf { field, values, .. }
+                    if values.len() == 1 && field.parents.is_empty() =>
+                {
+                    let required = required.entry(field.name.clone()).or_default();
                     required.extend_from_slice(values);
                 }
                 _ => is_exact = false,
@@ -252,6 +267,24 @@ impl Filter {
     }
 }
 
+impl Not for Filter {
+    type Output = Self;
+
+    /// Matches the patterns that this filter does not, including those without its fields.
+    fn not(self) -> Self {
+        Self(self.0.and_then(|tree| {
+            if tree.depth == Self::DEPTH_MAX {
+                return Err(too_deep());
+            }
+            let negation = Tree::leaf(Condition::Not(tree.root.into()), tree.size)?;
+            Ok(Tree {
+                depth: tree.depth + 1,
+                ..negation
+            })
+        }))
+    }
+}
+
 impl Tree {
     /// `bytes` is the size of the condition's field names and values.
     fn leaf(root: Condition, bytes: usize) -> Result<Self, String> {
@@ -264,10 +297,15 @@ impl Tree {
         })
     }
 
+    fn exists(path: &Field) -> Result<Self, String> {
+        Self::leaf(Condition::Exists(path.clone()), path.to_string().len())
+    }
+
     fn one_of<T: Serialize>(
-        field: &str,
+        path: &Field,
         candidates: impl IntoIterator<Item = T>,
     ) -> Result<Self, String> {
+        let field = &path.to_string();
         let mut values = Vec::new();
         let mut terms = BTreeSet::new();
         let mut bytes = field.len();
@@ -283,19 +321,20 @@ impl Tree {
                 .map_err(|error| format!("field {field:?}: {error}"))?;
             bytes += metadata.as_str().len();
             check_size(bytes)?;
-            terms.extend(metadata.terms());
+            terms.insert(path.term(&value));
             values.push(value);
         }
 
         let condition = Condition::OneOf {
-            field: field.into(),
+            field: path.clone(),
             values,
             terms,
         };
         Self::leaf(condition, bytes)
     }
 
-    fn range(field: &str, bounds: Bounds<Value>) -> Result<Self, String> {
+    fn range(path: &Field, bounds: Bounds<Value>) -> Result<Self, String> {
+        let field = path.to_string();
         let limits: Vec<&Value> = [&bounds.0, &bounds.1]
             .into_iter()
             .filter_map(|bound| match bound {
@@ -314,7 +353,7 @@ impl Tree {
         }
 
         let bytes: usize = limits.iter().map(|limit| limit.to_string().len()).sum();
-        Self::leaf(Condition::Range(field.into(), bounds), field.len() + bytes)
+        Self::leaf(Condition::Range(path.clone(), bounds), field.len() + bytes)
     }
 
     /// Combines filters. Those that have the same operator are merged into the new group.
@@ -374,14 +413,17 @@ struct Subject {
 
 impl Condition {
     fn matches(&self, subject: &Subject) -> bool {
+        let values = |field: &Field| field.values(&subject.fields).into_iter().flat_map(elements);
         match self {
             Self::Fields { terms, .. } => terms.is_subset(&subject.terms),
-            Self::OneOf { terms, .. } => subject.terms.iter().any(|term| terms.contains(term)),
-            Self::Range(field, bounds) => subject.fields.get(field).is_some_and(|value| {
-                elements(value)
-                    .iter()
-                    .any(|element| is_within(bounds, |limit| compare(element, limit)))
-            }),
+            Self::OneOf { field, terms, .. } => {
+                values(field).any(|value| terms.contains(&field.term(value)))
+            }
+            Self::Range(field, bounds) => {
+                values(field).any(|value| is_within(bounds, |limit| compare(value, limit)))
+            }
+            Self::Exists(field) => !field.values(&subject.fields).is_empty(),
+            Self::Not(inner) => !inner.matches(subject),
             Self::Observed(bounds) => subject.observed_at.is_some_and(|milliseconds| {
                 let nanoseconds = i128::from(milliseconds) * 1_000_000;
                 is_within(bounds, |limit| {
@@ -396,13 +438,6 @@ impl Condition {
             }
         }
     }
-}
-
-/// Returns the elements of a list, or else the value itself.
-fn elements(value: &Value) -> &[Value] {
-    value
-        .as_array()
-        .map_or(slice::from_ref(value), Vec::as_slice)
 }
 
 /// `compare_to` orders a value relative to a limit, or returns `None` if their types differ.

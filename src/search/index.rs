@@ -10,12 +10,13 @@
 
 pub mod background;
 pub mod document;
+pub mod fields;
 pub mod files;
+mod id_column;
 pub mod indexes;
 pub mod inverter;
 pub mod keys;
 pub mod posting_list;
-pub mod postings;
 pub mod runs;
 pub mod scan;
 pub mod update;
@@ -24,32 +25,36 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Bound;
 use std::path::Path;
+use std::sync::Mutex;
 
+use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 
 use self::document::{Document, Row};
+use self::id_column::IdColumn;
 use self::keys::kind;
 use self::posting_list::PostingList;
-use self::postings::intersect;
 use self::runs::{Run, Runs, Sorter};
 use super::text::words::Term;
 use super::vectors::Vectors;
 use crate::model::codec::{encode, read};
-use crate::model::{Digest, Metadata, PatternId};
+use crate::model::{Digest, PatternId};
 use crate::storage::{
-    Checkpoint, Fingerprint, Index, MemoryIndex, Reader, SortedFile, SortedWriter,
+    Checkpoint, Fingerprint, Index, MemoryIndex, Reader, SortedFile, SortedWriter, Visit,
 };
-use crate::writer::Cursor;
+use crate::writer::{Cursor, lock};
 
 /// Version of the index file. Increment it when the tokenizer or the encoding of any row changes,
 /// so that old files are rebuilt.
-const FORMAT: u32 = 3;
+const FORMAT: u32 = 4;
 /// The index is rebuilt when stale document numbers outnumber live ones by more than this.
 const STALE_MAX: usize = 10_000;
 /// The estimated memory of an unsaved row besides its content, in bytes: its slot in the map,
 /// unused slots, and two allocations.
 const ENTRY_OVERHEAD: usize = 110;
+/// Looking up one row takes about as long as scanning this many.
+const ROWS_PER_LOOKUP: usize = 32;
 /// Progress is reported once per this many rows that are saved.
 const ROWS_PER_REPORT: usize = 4096;
 
@@ -63,8 +68,12 @@ pub struct SearchIndex {
     saved: Box<dyn Index>,
     /// The stored fields and postings of the documents that were added after the file was written.
     recent: BTreeMap<Box<[u8]>, Vec<u8>>,
-    /// Word count plus 1 for each document number, capped at 255. 0 marks a stale number.
-    pub lengths: Vec<u8>,
+    /// Word count plus 1 for each document number, capped at 65,535. 0 marks a stale number.
+    pub lengths: Vec<u16>,
+    /// The sum of `lengths`.
+    pub total_length: u64,
+    /// Filled when many documents have to be ordered by id.
+    ids: Mutex<IdColumn>,
     /// The number of live patterns.
     pub count: usize,
     /// Embeddings grouped by number of dimensions. Different groups are not comparable.
@@ -98,6 +107,8 @@ impl Default for SearchIndex {
             saved: Box::new(MemoryIndex::default()),
             recent: BTreeMap::new(),
             lengths: Vec::new(),
+            total_length: 0,
+            ids: Mutex::default(),
             count: 0,
             vectors: BTreeMap::new(),
             stored_vectors: BTreeSet::new(),
@@ -126,12 +137,15 @@ impl SearchIndex {
             vectors.insert(dimensions, Vectors::open(&*saved, &key, dimensions)?);
         }
 
-        let lengths = head.lengths.into_vec();
+        let lengths = head.lengths.as_chunks().0.iter();
+        let lengths: Vec<u16> = lengths.map(|bytes| u16::from_le_bytes(*bytes)).collect();
         let count = lengths.iter().filter(|length| **length > 0).count();
         Ok(Self {
             cursor: Some(head.cursor),
             saved,
             recent: BTreeMap::new(),
+            total_length: lengths.iter().copied().map(u64::from).sum(),
+            ids: Mutex::default(),
             lengths,
             count,
             vectors,
@@ -155,7 +169,12 @@ impl SearchIndex {
         let head = Head {
             format: FORMAT,
             cursor: self.cursor.ok_or_else(|| damaged("not built yet"))?,
-            lengths: ByteBuf::from(&*self.lengths),
+            lengths: ByteBuf::from(
+                self.lengths
+                    .iter()
+                    .flat_map(|length| length.to_le_bytes())
+                    .collect_vec(),
+            ),
             vectors: self.vectors.keys().copied().collect(),
         };
         file.add(&[kind::HEAD], &encode(&head))?;
@@ -272,6 +291,7 @@ impl SearchIndex {
     pub fn remove(&mut self, id: &PatternId) -> io::Result<()> {
         for number in self.postings_at(&keys::pattern(id))? {
             if self.pattern(number)?.as_ref() == Some(id) {
+                self.total_length -= u64::from(self.lengths[number as usize]);
                 self.lengths[number as usize] = 0;
                 self.count -= 1;
             }
@@ -287,6 +307,7 @@ impl SearchIndex {
             .filter(|number| *number < u32::MAX)
             .ok_or_else(|| damaged("out of document numbers"))?;
         self.lengths.push(document.length);
+        self.total_length += u64::from(document.length);
         self.count += 1;
 
         sorter.add(number, document);
@@ -297,12 +318,12 @@ impl SearchIndex {
         Ok(())
     }
 
-    fn is_live(&self, number: u32) -> bool {
+    pub fn is_live(&self, number: u32) -> bool {
         is_current(&self.lengths, number)
     }
 
     /// Decodes a posting list, skipping stale document numbers.
-    fn live_postings(&self, list: &[u8]) -> impl Iterator<Item = u32> {
+    pub fn live_postings(&self, list: &[u8]) -> impl Iterator<Item = u32> {
         posting_list::decode(list).filter(|number| self.is_live(*number))
     }
 
@@ -314,8 +335,8 @@ impl SearchIndex {
         Ok(self.live_postings(&list).collect())
     }
 
-    /// Calls `visit` with the match strength and document number of each posting of `term` and of
-    /// its inflections.
+    /// Calls `visit` with the match strength and document number of each occurrence of `term` and
+    /// of its inflections.
     pub fn visit(&self, term: &Term, visit: &mut dyn FnMut(f32, u32)) -> io::Result<()> {
         let Some(start) = term.inflection_prefix() else {
             for number in self.postings_at(&keys::term(term))? {
@@ -324,7 +345,8 @@ impl SearchIndex {
             return Ok(());
         };
 
-        let mut visit_list = |key: &[u8], list: &[u8]| {
+        let prefix = keys::join(kind::WORD, start.as_bytes());
+        self.scan(&prefix, &prefix, &mut |key, list| {
             let match_strength =
                 std::str::from_utf8(&key[1..]).map_or(0.0, |other| term.match_strength(other));
             if match_strength > 0.0 {
@@ -332,18 +354,21 @@ impl SearchIndex {
                     visit(match_strength, number);
                 }
             }
-        };
-
-        let prefix = keys::join(kind::WORD, start.as_bytes());
-        let bounds = (Bound::Included(prefix.as_slice()), Bound::Unbounded);
-        let recent = self.recent.range::<[u8], _>(bounds);
-        for (key, list) in recent.take_while(|(key, _)| key.starts_with(&prefix)) {
-            visit_list(key, list);
-        }
-        self.saved.scan(&prefix, &[], &mut |key, list| {
-            visit_list(key, list);
             Ok(true)
         })
+    }
+
+    /// Visits the rows with `prefix` from the key `from` on: first those in the file and then those
+    /// in memory, each in key order until `visit` returns `false`.
+    pub fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
+        self.saved.scan(prefix, from, visit)?;
+        let bounds = (Bound::Included(from), Bound::Unbounded);
+        for (key, value) in self.recent.range::<[u8], _>(bounds) {
+            if !key.starts_with(prefix) || !visit(key, value)? {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the pattern id of a document, or `None` if the number is stale.
@@ -368,28 +393,42 @@ impl SearchIndex {
         self.postings_at(&keys::episode(episode))
     }
 
-    /// Returns the documents that have one of the terms from [`Metadata::terms`].
+    /// Returns the documents that have a [term](fields::Field::term). Numbers can repeat.
     pub fn with_metadata_term(&self, term: &str) -> io::Result<Vec<u32>> {
         self.postings_at(&keys::metadata(term))
     }
 
-    /// Returns the documents whose metadata contains all fields of `metadata` with equal values, in
-    /// ascending order.
-    pub fn matching(&self, metadata: &Metadata) -> io::Result<Vec<u32>> {
-        let mut matching = None;
-        for term in metadata.terms() {
-            let lists = matching
-                .into_iter()
-                .chain([self.with_metadata_term(&term)?]);
-            matching = intersect(lists.collect());
+    /// Returns the `count` documents with the lowest pattern ids, in the order of their ids.
+    pub fn first_by_id(&self, numbers: &[u32], count: usize) -> io::Result<Vec<u32>> {
+        let count = count.min(numbers.len());
+        let live = numbers
+            .iter()
+            .copied()
+            .filter(|number| self.is_live(*number));
+        let mut column = lock(&self.ids);
+        if numbers.len() * ROWS_PER_LOOKUP < self.lengths.len() - column.end() as usize {
+            drop(column);
+            let with_ids = live.map(|number| Ok((self.pattern(number)?, number)));
+            let with_ids = with_ids.collect::<io::Result<Vec<_>>>()?.into_iter();
+            return Ok(with_ids
+                .k_smallest(count)
+                .map(|(_, number)| number)
+                .collect());
         }
-        let all_documents = || {
-            (0..)
-                .take(self.lengths.len())
-                .filter(|number| self.is_live(*number))
-                .collect()
-        };
-        Ok(matching.unwrap_or_else(all_documents))
+
+        self.scan(
+            &[kind::NUMBER],
+            &keys::number(column.end()),
+            &mut |key, row| {
+                let number = keys::as_number(key).ok_or_else(|| damaged("invalid key"))?;
+                column.push(number, read::<Row>(row).map_err(damaged)?.pattern.as_str());
+                Ok(true)
+            },
+        )?;
+        let first = live
+            .map(|number| (column.get(number), number))
+            .k_smallest(count);
+        Ok(first.map(|(_, number)| number).collect())
     }
 
     /// Resolves document numbers to pattern ids, in sorted order.
@@ -433,7 +472,7 @@ impl SearchIndex {
     }
 }
 
-fn is_current(lengths: &[u8], number: u32) -> bool {
+fn is_current(lengths: &[u16], number: u32) -> bool {
     lengths
         .get(number as usize)
         .is_some_and(|length| *length > 0)

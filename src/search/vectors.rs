@@ -3,7 +3,8 @@
 //! A search scans 4 bits per dimension of every candidate to get an upper bound on its similarity.
 //! It then tightens the bounds of the promising ones with all 8 bits, and reads their stored
 //! embeddings, best first. It stops when no bound can beat the current results, so it returns the
-//! same results as a brute-force scan.
+//! same results as a brute-force scan. Of many copies of one embedding, it reads only those with
+//! the lowest ids.
 //!
 //! The embeddings of many models all point in nearly the same direction. Only the part that is
 //! orthogonal to that direction is quantized, which keeps the bounds tight: see [`centers`].
@@ -12,14 +13,16 @@ mod centers;
 mod file;
 mod quantized;
 
-use std::collections::BinaryHeap;
+use std::collections::{BinaryHeap, HashMap};
 
 use fearless_simd::{Level, dispatch};
 
 use self::centers::{Centers, Split, unit};
 use self::quantized::{Query, Row};
+use super::over_fetch::over_fetch;
 use super::threads::{THREADS, from_queue};
 use crate::model::Pattern;
+use crate::model::codec::digest;
 use crate::writer::Result;
 
 /// Seeds are chosen by the best bound in each block of this many candidates, which is much faster
@@ -28,6 +31,8 @@ const BLOCK: usize = 16;
 /// The number of seeds per requested result. With too few, the seeds miss some of the results, and
 /// reading the worse ones is wasted.
 const SEEDS_PER_RESULT: usize = 16;
+/// After this many copies of an embedding, a pass over the candidates to find the rest pays off.
+const TIED_READS_MAX: usize = 16;
 /// Fixed-point scale of the similarity bounds.
 const FIXED_POINT_SCALE: f32 = 16_777_216.0;
 /// The minimum number of bytes per thread for which spawning it pays off.
@@ -49,7 +54,19 @@ pub struct Vectors {
     lower: Vec<u16>,
     /// The document number of each row, in ascending order.
     pub numbers: Vec<u32>,
+    /// A hash of each row's exact embedding.
+    hashes: Vec<u64>,
 }
+
+/// What a search needs to know about documents, by number.
+pub struct Documents<'a> {
+    /// Reads a pattern, or returns `None` to skip it.
+    pub get: &'a dyn Fn(u32) -> Result<Option<Pattern>>,
+    pub first_by_id: &'a FirstById<'a>,
+}
+
+/// Returns up to the given count of these documents, in the order of their ids.
+type FirstById<'a> = dyn Fn(&[u32], usize) -> Result<Vec<u32>> + 'a;
 
 /// A row, with an upper bound on its similarity in fixed point.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -73,6 +90,11 @@ impl Vectors {
         let row = Row::quantize(center, &split, &mut self.upper, &mut self.lower);
         self.rows.push(row);
         self.numbers.push(number);
+
+        let bytes: Vec<[u8; 4]> = embedding.iter().map(|value| value.to_le_bytes()).collect();
+        let hash = digest(bytes.as_flattened()).0;
+        self.hashes
+            .push(u64::from_le_bytes(std::array::from_fn(|at| hash[at])));
     }
 
     pub fn retain(&mut self, is_live: impl Fn(u32) -> bool) {
@@ -82,6 +104,7 @@ impl Vectors {
             if is_live(self.numbers[row]) {
                 self.numbers[kept] = self.numbers[row];
                 self.rows[kept] = self.rows[row];
+                self.hashes[kept] = self.hashes[row];
                 for nibbles in [&mut self.upper, &mut self.lower] {
                     nibbles.copy_within(row * width..(row + 1) * width, kept * width);
                 }
@@ -91,6 +114,7 @@ impl Vectors {
 
         self.numbers.truncate(kept);
         self.rows.truncate(kept);
+        self.hashes.truncate(kept);
         self.upper.truncate(kept * width);
         self.lower.truncate(kept * width);
     }
@@ -98,14 +122,13 @@ impl Vectors {
     /// Returns the `count` patterns most similar to `query`, ordered by descending cosine and then
     /// by id.
     ///
-    /// `among` limits the search to these document numbers, in ascending order. `get` reads a
-    /// pattern by document number, or returns `None` to skip it.
+    /// `among` limits the search to these document numbers, in ascending order.
     pub fn similar(
         &self,
         query: &[f32],
         count: usize,
         among: Option<&[u32]>,
-        get: impl Fn(u32) -> Result<Option<Pattern>>,
+        documents: &Documents,
     ) -> Result<Vec<SearchHit>> {
         if count == 0 {
             return Ok(Vec::new());
@@ -130,7 +153,7 @@ impl Vectors {
             let selected = candidates.iter().filter(|entry| is_selected(entry.bound));
             let mut selected: Vec<Candidate> = selected.copied().collect();
             self.set_fine_bounds(&mut selected, &queries);
-            results.read_best_first(selected, |row| get(self.numbers[row]))
+            results.read_best_first(selected, self, documents)
         };
 
         // The best results among the seeds set a threshold that rules out most other candidates.
@@ -228,15 +251,41 @@ impl Results<'_> {
     fn read_best_first(
         &mut self,
         mut candidates: Vec<Candidate>,
-        get: impl Fn(usize) -> Result<Option<Pattern>>,
+        vectors: &Vectors,
+        documents: &Documents,
     ) -> Result<()> {
         let threshold = self.threshold();
         candidates.retain(|candidate| candidate.bound >= threshold);
 
+        // Candidates of one group are certain to tie. With a zero query, all of them do.
+        let is_zero = self.query.iter().all(|value| *value == 0.0);
+        let group = |row: u32| (!is_zero).then(|| vectors.hashes[row as usize]);
+        let mut reads_by_group = HashMap::<_, usize>::new();
+
         let mut heap = BinaryHeap::from(candidates);
-        while let Some(candidate) = heap.pop().filter(|next| next.bound >= self.threshold()) {
-            if let Some(pattern) = get(candidate.row as usize)? {
-                self.insert(pattern);
+        while let Some(Candidate { row, .. }) =
+            heap.pop().filter(|next| next.bound >= self.threshold())
+        {
+            let Some(pattern) = (documents.get)(vectors.numbers[row as usize])? else {
+                continue;
+            };
+            self.insert(pattern);
+
+            let reads = reads_by_group.entry(group(row)).or_default();
+            *reads += 1;
+            if *reads > self.count.max(TIED_READS_MAX) {
+                let mut tied = Vec::new();
+                heap.retain(|other| {
+                    let is_tied = group(other.row) == group(row);
+                    if is_tied {
+                        tied.push(vectors.numbers[other.row as usize]);
+                    }
+                    !is_tied
+                });
+                let first = |count| (documents.first_by_id)(&tied, count);
+                for pattern in over_fetch(self.count, first, documents.get)? {
+                    self.insert(pattern);
+                }
             }
         }
         Ok(())

@@ -81,6 +81,7 @@ impl Space {
 impl QueryBuilder<'_> {
     /// Full-text search: ranks the patterns whose label, text or id contains a word of `text`.
     ///
+    /// The ranking is BM25.
     /// Case and accents are ignored. Inflected forms of a word score lower than exact matches, and
     /// stop words such as "the", in many languages, carry little weight. They are no match on their
     /// own, unless `text` has no other words. Matches that share an episode raise each other's
@@ -110,9 +111,7 @@ impl QueryBuilder<'_> {
 
     /// Selects the patterns that match `filter`. If called again, they must match every filter.
     ///
-    /// Equality conditions use the index, though inside an `or` only for vector search. Other
-    /// conditions, such as ranges, read each candidate, so a query for which few patterns match may
-    /// read the whole space.
+    /// All conditions use the search index.
     pub fn filter(mut self, filter: Filter) -> Self {
         self.filters.push(filter);
         self
@@ -247,8 +246,17 @@ impl QueryBuilder<'_> {
         Ok(patterns.into_values().collect())
     }
 
-    /// Returns the ids that pass the indexed conditions, or `None` if there are no such conditions.
+    /// Returns the ids of a superset of `selection`, or `None` if the space has to be scanned.
     fn candidates(&self, selection: &Selection) -> Result<Option<BTreeSet<PatternId>>> {
+        if !selection.filter.indexed_part().is_exact {
+            let ids: Option<Vec<PatternId>> = self
+                .space
+                .call(|space| Call::Candidates(space, selection.clone()))?;
+            if let Some(ids) = ids {
+                return Ok(Some(ids.into_iter().collect()));
+            }
+        }
+
         let mut lookups: Vec<Vec<PatternId>> = Vec::new();
         for episode in &selection.episodes {
             lookups.push(

@@ -31,6 +31,16 @@ fn json_filters_compare_by_type_and_value() {
         (r#"{"n": {"$gte": "0"}}"#, false),
         (r#"{"name": {"$gte": "a", "$lt": "b"}}"#, true),
         (r#"{"big": {"$gt": 9007199254740992}}"#, true),
+        (
+            r#"{"missing": {"$ne": 1, "$nin": [1], "$exists": false}}"#,
+            true,
+        ),
+        (r#"{"missing": {"$not": {"$gt": 1}}}"#, true),
+        (r#"{"tags": {"$ne": 10}}"#, false),
+        (r#"{"$not": {"n": 1}}"#, false),
+        (r#"{"none": {"$exists": true}}"#, true),
+        (r#"{"$.nested.a": {"$gte": 1, "$eq": 1.0}}"#, true),
+        (r#"{"nested.a": 1}"#, false),
         (r#"{"$$price": 5}"#, true),
         (
             r#"{"n": 1, "$fields": {"nested": {"a": 1}, "tags": [1, "x"]}}"#,
@@ -70,7 +80,9 @@ fn malformed_json_filters_are_rejected_with_the_reason() {
     for (text, reason) in [
         ("", "expected JSON"),
         ("[]", "expected a JSON object"),
-        (r#"{"$not": {}}"#, r#"unknown operator "$not""#),
+        (r#"{"$nor": {}}"#, r#"unknown operator "$nor""#),
+        (r#"{"$.a[0]": 1}"#, "must consist of keys"),
+        (r#"{"a": {"$exists": 1}}"#, "true or false"),
         (r#"{"a": {"gte": 1}}"#, r#"unknown operator "gte""#),
         (r#"{"a": {}}"#, "no operator"),
         (r#"{"a": 1, "a": 2}"#, r#"duplicate key "a""#),

@@ -202,3 +202,18 @@ fn hybrid_search_combines_text_and_vector_scores() {
     // If no embedding has the query's dimensions, only the text is used.
     assert_eq!(best("tea", &[1.0]).len(), 2);
 }
+
+#[test]
+fn frequency_and_length_decide_and_a_similar_short_word_is_no_match() {
+    let space = Store::in_memory().unwrap().space("s").unwrap();
+    let long = "uses uses ".to_owned() + &"filler ".repeat(500);
+    for (id, text) in [
+        ("a", &*long),
+        ("b", "uses one"),
+        ("c", "uses uses"),
+        ("d", "User"),
+    ] {
+        space.observe(Observation::new(id).text(text)).unwrap();
+    }
+    assert_eq!(space.query().text("uses").ids().unwrap(), ["c", "b", "a"]);
+}

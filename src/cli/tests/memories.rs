@@ -1,8 +1,10 @@
 //! Commands for the memories of assistants: remembering, importing, searching and correcting them,
 //! and the model that computes their embeddings.
 
+mod catalog;
 mod corrections;
 mod import;
+mod meaning;
 mod model;
 mod ranking;
 mod recall;

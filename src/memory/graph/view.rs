@@ -106,6 +106,8 @@ pub struct EntityView {
     /// observations remain.
     pub entity: Option<(SortKey, Arc<Pattern>)>,
     observations: BTreeMap<SortKey, Arc<Pattern>>,
+    /// In the view of a search result, the number of further facts that were not read.
+    pub unread: usize,
 }
 
 /// The role of a pattern in the graph, as encoded in its id.
@@ -151,7 +153,7 @@ impl GraphView {
     }
 
     /// Adds a pattern to the graph if `is_insert` is set, and removes it otherwise.
-    fn apply(&mut self, pattern: &Arc<Pattern>, is_insert: bool) {
+    pub fn apply(&mut self, pattern: &Arc<Pattern>, is_insert: bool) {
         if !is_memory(pattern) {
             return;
         }
@@ -313,11 +315,6 @@ impl EntityView {
     /// Returns whether the entity's type says that it is a person.
     pub fn is_person(&self) -> bool {
         is_person_type(self.kind())
-    }
-
-    /// Returns whether the type or `name` of the entity says that it lists the user's preferences.
-    pub fn is_preferences(&self, name: &str) -> bool {
-        names_preferences(name) || names_preferences(self.kind())
     }
 
     /// Returns the entity's own sort key, followed by those of its observations. The first key

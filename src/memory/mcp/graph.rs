@@ -9,16 +9,11 @@ use itertools::Itertools;
 use serde::Serialize;
 use serde_json::json;
 
-use super::matches::EntityMatch;
+use super::matches::{EntityMatch, FACTS_PER_ENTITY, asks_for_all};
 use super::output::{EXCERPT_CHARS, ToolOutput, as_text, item_size, reserve_bytes};
 use super::routing::Source;
-use crate::graph::matcher::Phrase;
 use crate::graph::provenance::date;
 use crate::graph::view::{Entity, EntityView, Relation, SortKey, text};
-
-/// A search returns an entity whole if it has at most this many facts. Of a larger one, it returns
-/// at most this many matching facts.
-const FACTS_PER_ENTITY: usize = 8;
 
 /// Entities and relations, each labelled with its memory if the user has shared memories.
 #[derive(Serialize)]
@@ -159,12 +154,8 @@ impl<'a> ShownEntity<'a> {
         let mut by_rank = (0..observations.len()).rev().collect_vec();
         by_rank.sort_by_key(|index| rank(index).unwrap_or(usize::MAX));
 
-        // A search for the name or type of an entity asks for all of it.
         let is_reduced = observations.len() > FACTS_PER_ENTITY
-            && query.is_some_and(|query| {
-                let query = Phrase::new(query);
-                !query.occurs_in(name) && !query.equals(entity.kind())
-            });
+            && query.is_some_and(|query| !asks_for_all(query, name, entity.kind()));
         if is_reduced {
             if by_rank.first().and_then(rank).is_some() {
                 by_rank.retain(|index| rank(index).is_some());
@@ -173,9 +164,11 @@ impl<'a> ShownEntity<'a> {
         }
 
         let is_whole = !is_reduced && as_text(&Self::whole(entity_match)).len() <= bytes;
-        let shorten = |text: &str| {
+        let shorten = |text: &str, passage: Option<&String>| {
             if !is_whole && text.len() > 2 * EXCERPT_CHARS {
-                excerpt(text, query.unwrap_or_default(), EXCERPT_CHARS)
+                passage
+                    .cloned()
+                    .unwrap_or_else(|| excerpt(text, query.unwrap_or_default(), EXCERPT_CHARS))
             } else {
                 text.into()
             }
@@ -183,7 +176,8 @@ impl<'a> ShownEntity<'a> {
         let mut remaining = if is_whole { usize::MAX } else { bytes };
         let mut kept = Vec::new();
         for index in by_rank {
-            let observation = shorten(text(observations[index]));
+            let fact = observations[index];
+            let observation = shorten(text(fact), entity_match.passages.get(&fact.id));
             let author = source.author(observations[index]);
             let size = item_size(&observation) + author.as_ref().map_or(0, item_size);
             if !reserve_bytes(&mut remaining, size, kept.is_empty()) {
@@ -197,12 +191,12 @@ impl<'a> ShownEntity<'a> {
 
         // An oversized type from a colleague must not crowd out the user's own results.
         let kind = if source.is_shared() {
-            shorten(entity.kind())
+            shorten(entity.kind(), None)
         } else {
             entity.kind().into()
         };
         let mut shown = Self::new(source, Entity::new(name.into(), kind, Vec::new()));
-        shown.entity.omitted = NonZeroUsize::new(observations.len() - kept.len());
+        shown.entity.omitted = NonZeroUsize::new(entity.unread + observations.len() - kept.len());
         for (index, observation, author) in kept {
             shown.entity.observations.push(observation);
             shown.authors.extend(author);

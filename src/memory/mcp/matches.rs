@@ -3,16 +3,23 @@
 
 use std::collections::BTreeMap;
 
-use consilience::{Keywords, Pattern, PatternId};
+use consilience::{Pattern, PatternId};
 use itertools::Itertools;
 
 use super::routing::Source;
+use crate::catalog::{EntityOutline, Entry, Outline, content_key};
 use crate::error::Result;
-use crate::graph::matcher::search_key;
-use crate::graph::view::{EntityView, GraphView, entity_name, searchable_text, text};
+use crate::graph::matcher::{Phrase, search_key};
+use crate::graph::view::{EntityView, GraphView, entity_name, text};
 use crate::memory::Memory;
+use crate::retrieval::fusion::rescore;
 use crate::retrieval::search::{SearchResult, keyword_overlap};
 
+/// A search returns an entity whole if it has at most this many facts. Of a larger one, it returns
+/// at most this many matching facts.
+pub const FACTS_PER_ENTITY: usize = 8;
+/// A long fact takes at least this many bytes of a result, even as an excerpt.
+const EXCERPT_BYTES_MIN: usize = 200;
 /// Maximum number of search results. Several results can belong to the same entity.
 const MAX_SEARCH_RESULTS: usize = 200;
 /// With a model, most memories are somewhat similar to any question. Those that score below this
@@ -22,7 +29,7 @@ const MIN_RELATIVE_SCORE: f32 = 0.5;
 const SUBSTRING_FALLBACK_BELOW: usize = 10;
 /// The most existing facts that are named for a new one.
 const MAX_SIMILAR_FACTS: usize = 2;
-/// The minimum cosine similarity, or without a model the keyword overlap, of a similar fact.
+/// The minimum evidence from a model, or else the keyword overlap, of a similar fact.
 const MIN_FACT_SIMILARITY: f32 = 0.25;
 
 /// An entity that a request asks for.
@@ -32,12 +39,14 @@ pub struct EntityMatch<'a> {
     pub entity: &'a EntityView,
     /// The ids of the entity's patterns that match a query, best first.
     pub ids: Vec<PatternId>,
+    /// The passages by which long facts have matched.
+    pub passages: BTreeMap<PatternId, String>,
 }
 
 /// The result of a search in one memory.
-pub struct Matches<'a> {
-    /// Best first.
-    entities: Vec<EntityMatch<'a>>,
+pub struct Matches {
+    /// The name of each entity and the ids of its matching patterns, best first.
+    entities: Vec<(String, Vec<PatternId>)>,
     hits: Vec<SearchResult>,
 }
 
@@ -52,27 +61,102 @@ impl<'a> EntityMatch<'a> {
             name,
             entity,
             ids: Vec::new(),
+            passages: BTreeMap::new(),
         }
     }
 }
 
+impl Matches {
+    /// Searches a memory. Also returns a view with all matching entities, and with the facts and
+    /// relations that a result of `limit` entities and `bytes` bytes can show.
+    pub fn find(
+        memory: &Memory,
+        query: &str,
+        limit: usize,
+        bytes: usize,
+    ) -> Result<(Self, GraphView)> {
+        let mut hits = memory.searcher().search(query, MAX_SEARCH_RESULTS, None)?;
+        let meaning =
+            |hit: &SearchResult| hit.meaning.as_ref().map_or(0.0, |meaning| meaning.score);
+        let min_score = MIN_RELATIVE_SCORE * hits.iter().map(meaning).fold(0.0, f32::max);
+        hits.retain(|hit| hit.has_keyword || hit.score >= min_score);
+
+        let table = memory.searcher().table()?;
+        let outline = Outline::of(&table);
+        let mut view = GraphView::default();
+        let mut entities = Vec::new();
+        for (name, ids) in matching_entities(&outline, &hits, query) {
+            let entity = &outline.entities[name];
+            if entities.len() < limit {
+                let budget = if asks_for_all(query, name, &entity.kind()) {
+                    bytes
+                } else {
+                    0
+                };
+                read_entity(entity, &ids, budget, &mut view)?;
+            }
+            let read = view.entities.entry(name.into()).or_default();
+            read.unread = entity
+                .facts
+                .len()
+                .saturating_sub(read.observations().count());
+            entities.push((name.into(), ids));
+        }
+        Ok((Self { entities, hits }, view))
+    }
+}
+
+/// A search for the name or type of an entity asks for all its facts.
+pub fn asks_for_all(query: &str, name: &str, kind: &str) -> bool {
+    let query = Phrase::new(query);
+    query.occurs_in(name) || query.equals(kind)
+}
+
+/// Adds an entity and its relations to `view`, with the `matching` facts and then the newest ones,
+/// until there are more than [`FACTS_PER_ENTITY`] and they fill `bytes`.
+fn read_entity(
+    entity: &EntityOutline,
+    matching: &[PatternId],
+    mut bytes: usize,
+    view: &mut GraphView,
+) -> Result<()> {
+    let ranks: foldhash::HashMap<&str, usize> =
+        matching.iter().map(PatternId::as_str).zip(0..).collect();
+    let mut facts = entity.facts.iter().rev().copied().collect_vec();
+    facts.sort_by_cached_key(|fact| ranks.get(fact.id()).copied().unwrap_or(usize::MAX));
+
+    let wanted = facts.into_iter().enumerate().map_while(|(index, fact)| {
+        let is_wanted = index <= FACTS_PER_ENTITY || bytes > 0;
+        bytes = bytes.saturating_sub(fact.text_len().min(EXCERPT_BYTES_MIN));
+        is_wanted.then_some(fact)
+    });
+    for pattern in wanted.chain(entity.own).map(Entry::read).flatten_ok() {
+        view.apply(&pattern?, true);
+    }
+    view.relations.extend(
+        entity
+            .relations
+            .iter()
+            .filter_map(|entry| entry.sort_key().zip(entry.relation())),
+    );
+    Ok(())
+}
+
 /// Returns the entities that match a query, best first, each with its matching patterns. If the
 /// search finds few entities, substring matches are appended.
-pub fn matching_entities<'a>(source: &'a Source, query: &str) -> Result<Matches<'a>> {
-    let Source { memory, view, .. } = source;
-    let mut hits = memory.searcher().search(query, MAX_SEARCH_RESULTS, None)?;
-    let min_score = hits
-        .first()
-        .map_or(0.0, |best| MIN_RELATIVE_SCORE * best.score);
-    hits.retain(|hit| hit.has_keyword || hit.score >= min_score);
+fn matching_entities<'a>(
+    outline: &Outline<'a>,
+    hits: &[SearchResult],
+    query: &str,
+) -> Vec<NamedIds<'a>> {
     let is_by_words = hits.iter().all(|hit| hit.similarity.is_none());
 
     let mut results = Vec::<(&str, f32, Vec<PatternId>)>::new();
-    for SearchResult { pattern, score, .. } in &hits {
+    for SearchResult { pattern, score, .. } in hits {
         let name = entity_name(pattern);
         if let Some((_, _, ids)) = results.iter_mut().find(|(other, ..)| *other == name) {
             ids.push(pattern.id.clone());
-        } else if let Some((name, _)) = view.entities.get_key_value(name) {
+        } else if let Some((name, _)) = outline.entities.get_key_value(name) {
             results.push((name, *score, vec![pattern.id.clone()]));
         }
     }
@@ -84,69 +168,50 @@ pub fn matching_entities<'a>(source: &'a Source, query: &str) -> Result<Matches<
     let results = results.into_iter().map(|(name, _, ids)| (name, ids));
     let mut results = results.collect_vec();
     if results.len() < SUBSTRING_FALLBACK_BELOW {
-        add_substring_matches(view, query, &mut results);
+        add_substring_matches(outline, query, &mut results);
     }
-
-    let entities = results.into_iter().map(|(name, ids)| EntityMatch {
-        ids,
-        ..EntityMatch::whole(source, name, &view.entities[name])
-    });
-    Ok(Matches {
-        entities: entities.collect(),
-        hits,
-    })
+    results
 }
 
 /// Merges the results of several memories into one ranking, which keeps the order within each.
-///
-/// Their own scores are not comparable, because IDF depends on the size of a memory. Hits are
-/// therefore scored again: by their cosine similarity, plus the fraction of the query's keywords
-/// that they contain, weighted by an IDF over the hits of all memories.
-pub fn merge_rankings<'a>(mut results: Vec<Matches<'a>>, query: &str) -> Vec<EntityMatch<'a>> {
-    if results.len() == 1 {
-        return results.remove(0).entities;
-    }
-
-    let keywords = Keywords::new(query);
-    let mut hits = Vec::new();
-    for (index, matches) in results.iter().enumerate() {
-        for hit in &matches.hits {
-            hits.push((
-                index,
-                hit,
-                keywords.found_in(&searchable_text(&hit.pattern)),
-            ));
-        }
-    }
-    let to_float = |count: usize| f32::from(u16::try_from(count).unwrap_or(u16::MAX));
-    let mut frequencies = BTreeMap::<&str, usize>::new();
-    for word in hits.iter().flat_map(|(_, _, words)| words) {
-        *frequencies.entry(word).or_default() += 1;
-    }
-    let idf = |frequency: usize| (to_float(hits.len()) / to_float(frequency)).ln_1p();
-    let total: f32 = frequencies.values().copied().map(idf).sum();
-
-    let mut scores = BTreeMap::new();
-    for (index, hit, words) in &hits {
-        let coverage: f32 = words
-            .iter()
-            .map(|word| idf(frequencies[word]) / total)
-            .sum();
-        let similarity = hit.similarity.unwrap_or_default().max(0.0);
-        scores.insert((*index, hit.pattern.id.clone()), coverage + similarity);
+/// Each source must have the view that [`Matches::find`] has returned.
+pub fn merge_rankings<'a>(
+    sources: &'a [Source],
+    results: Vec<Matches>,
+    query: &str,
+) -> Vec<EntityMatch<'a>> {
+    let (entities, mut hits): (Vec<_>, Vec<_>) = results
+        .into_iter()
+        .map(|matches| (matches.entities, matches.hits))
+        .unzip();
+    if sources.len() > 1 {
+        rescore(query, &mut hits);
     }
 
     let mut ranked = Vec::new();
-    for (index, matches) in results.into_iter().enumerate() {
+    for (source, entities, hits) in itertools::izip!(sources, entities, &hits) {
+        let hits: BTreeMap<_, _> = hits.iter().map(|hit| (&hit.pattern.id, hit)).collect();
         // An entity scores at least as much as those that its own memory ranks below it.
         let mut score = 0.0;
-        for (rank, entity) in matches.entities.into_iter().enumerate().rev() {
-            let own = entity
-                .ids
-                .iter()
-                .filter_map(|id| scores.get(&(index, id.clone())));
-            score = own.copied().fold(score, f32::max);
-            ranked.push((score, rank, entity));
+        for (rank, (name, ids)) in entities.into_iter().enumerate().rev() {
+            let own = ids.iter().filter_map(|id| hits.get(id));
+            score = own.clone().map(|hit| hit.score).fold(score, f32::max);
+            let passages = own
+                .filter_map(|hit| Some((hit.pattern.id.clone(), hit.passage()?)))
+                .collect();
+            if let Some((name, entity)) = source.view.entities.get_key_value(&name) {
+                ranked.push((
+                    score,
+                    rank,
+                    EntityMatch {
+                        source,
+                        name,
+                        entity,
+                        ids,
+                        passages,
+                    },
+                ));
+            }
         }
     }
     // Memories take turns among equal scores.
@@ -154,19 +219,23 @@ pub fn merge_rankings<'a>(mut results: Vec<Matches<'a>>, query: &str) -> Vec<Ent
     ranked.into_iter().map(|(_, _, entity)| entity).collect()
 }
 
-fn add_substring_matches<'a>(view: &'a GraphView, query: &str, results: &mut Vec<NamedIds<'a>>) {
+fn add_substring_matches<'a>(outline: &Outline<'a>, query: &str, results: &mut Vec<NamedIds<'a>>) {
     let query = query.to_lowercase();
     let contains_query = |text: &str| text.to_lowercase().contains(&query);
     let ranked_count = results.len();
-    for (name, entity) in &view.entities {
-        let texts = entity
-            .observations()
-            .filter(|pattern| contains_query(text(pattern)));
-        let ids: Vec<PatternId> = texts.map(|pattern| pattern.id.clone()).collect();
-        let is_new = results[..ranked_count]
+    for (name, entity) in &outline.entities {
+        if results[..ranked_count]
             .iter()
-            .all(|(ranked, _)| *ranked != name.as_str());
-        if is_new && (!ids.is_empty() || contains_query(name) || contains_query(entity.kind())) {
+            .any(|(ranked, _)| ranked == name)
+        {
+            continue;
+        }
+        let facts = entity
+            .facts
+            .iter()
+            .filter(|fact| contains_query(&fact.text()));
+        let ids: Vec<PatternId> = facts.flat_map(|fact| PatternId::new(fact.id())).collect();
+        if !ids.is_empty() || contains_query(name) || contains_query(&entity.kind()) {
             results.push((name, ids));
         }
     }
@@ -201,14 +270,13 @@ fn boost_name_matches(query: &str, results: &mut [(&str, f32, Vec<PatternId>)]) 
 ///
 /// No threshold separates an outdated fact from a merely related one, so the assistant decides.
 pub fn similar_facts<'a>(memory: &Memory, entity: &'a EntityView, new: &str) -> Vec<&'a str> {
-    let cosines = memory.searcher().similarities(new).unwrap_or_default();
-    let cosines: BTreeMap<&PatternId, f32> = cosines
-        .iter()
-        .map(|(pattern, cosine)| (&pattern.id, *cosine))
-        .collect();
-    let similarity = |fact: &Pattern| match cosines.get(&fact.id) {
-        Some(cosine) => *cosine,
-        None => keyword_overlap(new, text(fact)),
+    let comparison = memory.searcher().compare(new);
+    let similarity = |fact: &Pattern| match comparison
+        .as_ref()
+        .and_then(|comparison| comparison.meaning(content_key(fact)))
+    {
+        Some(meaning) if meaning.evidence.is_informed => meaning.evidence.strength,
+        _ => keyword_overlap(new, text(fact)),
     };
 
     entity

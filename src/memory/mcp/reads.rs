@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::arguments::{field, memory_name};
 use super::graph::ShownGraph;
-use super::matches::{EntityMatch, matching_entities, merge_rankings};
+use super::matches::{EntityMatch, Matches, merge_rankings};
 use super::output::{DATA_BYTES, ToolOutput, as_text, deleted_fact, fact};
 use super::routing::{ClientMemories, Source, Sources};
 use crate::error::Result;
@@ -81,33 +81,34 @@ pub fn search(memories: &ClientMemories, arguments: &Value) -> Result<ToolOutput
         .max(DEFAULT_SEARCH_LIMIT)
         .saturating_mul(BYTES_PER_ENTITY);
 
-    with_sources(memories, arguments, |sources| {
-        let time_per_source = CATCH_UP_TIME / u32::try_from(sources.len()).unwrap_or(u32::MAX);
-        let mut missing = 0;
-        let mut results = Vec::new();
-        let mut problems = Vec::new();
-        for source in sources {
-            missing += source.memory.searcher().catch_up(time_per_source);
-            match source.in_context(matching_entities(source, &query)) {
-                Ok(matches) => results.push(matches),
-                Err(error) if source.is_shared() && sources.len() > 1 => {
-                    problems.push(error.to_string());
-                }
-                Err(error) => return Err(error),
+    let Sources {
+        sources,
+        mut problems,
+    } = memories.to_search(memory_name(arguments)?)?;
+    let count = sources.len();
+    let time_per_source = CATCH_UP_TIME / u32::try_from(count).unwrap_or(u32::MAX);
+    let mut searched = Vec::new();
+    let mut results = Vec::new();
+    let mut warnings = Vec::new();
+    for mut source in sources {
+        warnings.extend(source.memory.searcher().catch_up(time_per_source));
+        match source.in_context(Matches::find(&source.memory, &query, limit, bytes)) {
+            Ok((matches, view)) => {
+                results.push(matches);
+                source.view = view.into();
+                searched.push(source);
             }
+            Err(error) if source.is_shared() && count > 1 => problems.push(error.to_string()),
+            Err(error) => return Err(error),
         }
+    }
 
-        let matches = merge_rankings(results, &query);
-        let graph = ShownGraph::within_budget(sources, &matches, limit, bytes, Some(&query));
-        let mut output = graph.to_output(sources, "The best matches are listed first");
-        output.warnings.splice(0..0, problems);
-        if missing > 0 {
-            output.warnings.push(format!(
-                "{missing} memories are still being indexed, and were only matched by their words"
-            ));
-        }
-        Ok(output)
-    })
+    let matches = merge_rankings(&searched, results, &query);
+    let graph = ShownGraph::within_budget(&searched, &matches, limit, bytes, Some(&query));
+    let mut output = graph.to_output(&searched, "The best matches are listed first");
+    output.warnings.splice(0..0, problems);
+    output.warnings.extend(warnings.into_iter().dedup());
+    Ok(output)
 }
 
 pub fn open(memories: &ClientMemories, arguments: &Value) -> Result<ToolOutput> {

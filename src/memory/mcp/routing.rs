@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use consilience::{Pattern, PatternId, Snapshot};
+use consilience::{Pattern, PatternId};
 
 use crate::error::{Context, ErrorKind, Result, ensure};
 use crate::graph::view::GraphView;
@@ -67,7 +67,6 @@ struct Authors {
     membership: Membership,
     /// The user's own name among them.
     user: Option<String>,
-    patterns: Snapshot,
 }
 
 /// The memories that a call covers.
@@ -128,14 +127,21 @@ impl ClientMemories {
 
     /// Returns the named memory, or else all of them.
     pub(super) fn to_read(&self, name: Option<&str>) -> Result<Sources> {
+        let mut all = self.to_search(name)?;
+        all.sources[0].read_graph()?;
+        Ok(all.with_graphs())
+    }
+
+    /// Like [`Self::to_read`], but reads no patterns, so the views are empty.
+    pub(super) fn to_search(&self, name: Option<&str>) -> Result<Sources> {
         if name.is_some() {
             return Ok(Sources {
-                sources: vec![self.named(name)?],
+                sources: vec![self.open_named(name)?],
                 problems: Vec::new(),
             });
         }
 
-        let mut all = self.attached();
+        let mut all = self.open_attached();
         let is_labelled = !all.sources.is_empty() || !all.problems.is_empty();
         all.sources.insert(0, self.primary_source(is_labelled)?);
         Ok(all)
@@ -187,6 +193,12 @@ impl ClientMemories {
     /// Returns the named memory, or else the primary one. The error for an unknown name lists the
     /// names that exist.
     pub(super) fn named(&self, name: Option<&str>) -> Result<Source> {
+        let mut source = self.open_named(name)?;
+        source.read_graph()?;
+        Ok(source)
+    }
+
+    fn open_named(&self, name: Option<&str>) -> Result<Source> {
         let primary_name = match &self.scope {
             Scope::Personal { .. } => PERSONAL,
             Scope::OnlyShared { name, .. } => name,
@@ -205,6 +217,10 @@ impl ClientMemories {
 
     /// Returns the shared memories besides the primary one.
     pub(super) fn attached(&self) -> Sources {
+        self.open_attached().with_graphs()
+    }
+
+    fn open_attached(&self) -> Sources {
         let Some(shared) = self.shared() else {
             return Sources::default();
         };
@@ -262,7 +278,7 @@ impl ClientMemories {
             Scope::OnlyShared { name, shared } => Source::shared(name, memory, shared),
             Scope::Personal { .. } => Ok(Source {
                 name: PERSONAL.into(),
-                view: memory.view()?,
+                view: Arc::default(),
                 memory,
                 is_labelled,
                 authors: None,
@@ -299,16 +315,33 @@ impl ClientMemories {
     }
 }
 
+impl Sources {
+    /// Reads the graph of each memory. One that fails becomes a problem.
+    fn with_graphs(mut self) -> Self {
+        self.sources.retain_mut(|source| {
+            source
+                .read_graph()
+                .map_err(|error| self.problems.push(error.to_string()))
+                .is_ok()
+        });
+        self
+    }
+}
+
 impl Source {
+    fn read_graph(&mut self) -> Result<()> {
+        self.view = self.in_context(self.memory.view())?;
+        Ok(())
+    }
+
     fn shared(name: &str, memory: Arc<Memory>, shared: &SharedMemory) -> Result<Self> {
         Ok(Self {
             name: name.into(),
-            view: memory.view()?,
+            view: Arc::default(),
             is_labelled: true,
             authors: Some(Arc::new(Authors {
                 membership: shared.membership()?,
                 user: shared.member_name().map(Into::into),
-                patterns: memory.space().snapshot()?,
             })),
             memory,
         })
@@ -345,7 +378,10 @@ impl Source {
 
     /// Like [`Source::author`], for a pattern id.
     pub fn author_of(&self, id: &PatternId) -> Option<String> {
-        self.author(self.authors.as_ref()?.patterns.get(id)?)
+        Some(
+            self.membership()?
+                .author(&self.memory.space().get(id).ok()??),
+        )
     }
 
     /// Prefixes the error of an operation on a shared memory with the memory's name. A rejection

@@ -10,8 +10,9 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use consilience::{Keywords, Pattern};
 
 use super::workspace::{Key, Workspace, key, words};
+use crate::catalog::{EntityOutline, Entry, Outline};
 use crate::graph::matcher::Phrase;
-use crate::graph::view::{EntityView, GraphView, entity_name, statement, text};
+use crate::graph::view::{entity_name, statement};
 
 /// An entity is a project if its type contains one of these words.
 const PROJECT_TYPES: [&str; 5] = ["codebase", "monorepo", "project", "repo", "repository"];
@@ -59,7 +60,7 @@ pub enum Scope {
 
 /// The projects of one space.
 pub struct Projects<'a> {
-    view: &'a GraphView,
+    outline: &'a Outline<'a>,
     known: BTreeSet<Key>,
     /// `None` if the workspace is unknown, in which case no memory is left out.
     current: Option<BTreeSet<Key>>,
@@ -67,23 +68,26 @@ pub struct Projects<'a> {
     is_own_space: bool,
     /// Caches [`Self::of_entity`].
     by_entity: RefCell<BTreeMap<String, BTreeSet<Key>>>,
+    /// Caches whether the general facts of an entity are [foreign](Self::is_foreign).
+    guesses: RefCell<BTreeMap<String, bool>>,
     /// The words in the facts of each project.
     vocabularies: OnceCell<BTreeMap<Key, HashSet<String>>>,
 }
 
 impl<'a> Projects<'a> {
     pub fn new(
-        view: &'a GraphView,
+        outline: &'a Outline<'a>,
         workspace: Option<&Workspace>,
         origin: Origin,
         prompt: &str,
     ) -> Self {
         let mut projects = Self {
-            view,
+            outline,
             known: BTreeSet::new(),
             current: None,
             is_own_space: false,
             by_entity: RefCell::default(),
+            guesses: RefCell::default(),
             vocabularies: OnceCell::new(),
         };
         let Some(workspace) = workspace else {
@@ -93,7 +97,7 @@ impl<'a> Projects<'a> {
         // An entity named after the directory or a neighbor is a project, whatever its type.
         let directories: BTreeSet<Key> = workspace.keys().collect();
         let neighbors: BTreeSet<Key> = workspace.neighbors().collect();
-        for (name, entity) in &view.entities {
+        for (name, entity) in &outline.entities {
             let name = entity_key(name);
             let is_project = has_type(entity, &PROJECT_TYPES);
             let is_directory = directories.contains(&name) || neighbors.contains(&name);
@@ -117,7 +121,44 @@ impl<'a> Projects<'a> {
         projects
     }
 
-    pub fn scope(&self, pattern: &Pattern) -> Scope {
+    /// Returns a superset of the statements about the current project. This is much faster than
+    /// asking for the scope of each.
+    pub fn candidates(&self) -> Vec<Entry<'a>> {
+        let Some(current) = self
+            .current
+            .as_ref()
+            .filter(|current| self.is_own_space || !current.is_empty())
+        else {
+            return Vec::new();
+        };
+        let may_mention = |text: &str| {
+            let mut letters = text.to_lowercase();
+            letters.retain(char::is_alphanumeric);
+            current.iter().any(|project| letters.contains(project))
+        };
+
+        let mut candidates = self.outline.relations.clone();
+        for (name, entity) in &self.outline.entities {
+            let own = entity_key(name);
+            if self.is_own_space || current.contains(&own) || may_mention(name) {
+                candidates.extend(&entity.facts);
+            } else if !self.known.contains(&own) {
+                let mentions: Vec<Entry> = entity
+                    .facts
+                    .iter()
+                    .copied()
+                    .filter(|fact| may_mention(&fact.text()))
+                    .collect();
+                let has_link = !mentions.is_empty() || !entity.relations.is_empty();
+                let belongs = has_link && !self.of_entity(name).is_disjoint(current);
+                candidates.extend(if belongs { &entity.facts } else { &mentions });
+            }
+        }
+        candidates
+    }
+
+    /// Returns the scope of a statement about the entity `name`.
+    pub fn scope(&self, name: &str, statement: &str) -> Scope {
         let Some(current) = &self.current else {
             return Scope::General;
         };
@@ -125,12 +166,11 @@ impl<'a> Projects<'a> {
             return Scope::ThisProject;
         }
 
-        let name = entity_name(pattern);
         let own = entity_key(name);
         let mut projects = if self.known.contains(&own) {
             BTreeSet::from([own])
         } else {
-            self.mentioned_in(&format!("{name} {}", statement(pattern)))
+            self.mentioned_in(&format!("{name} {statement}"))
         };
         if projects.is_empty() {
             let mut cache = self.by_entity.borrow_mut();
@@ -151,9 +191,17 @@ impl<'a> Projects<'a> {
     /// entity the prompt names is only left out if that is certain.
     pub fn is_foreign(&self, pattern: &Pattern, prompt: &str) -> bool {
         let name = entity_name(pattern);
-        match (self.scope(pattern), &self.current) {
+        match (self.scope(name, &statement(pattern)), &self.current) {
             (Scope::General, Some(current)) => {
-                !Phrase::new(name).occurs_in(prompt) && self.resembles_other_project(name, current)
+                let guess = || {
+                    !Phrase::new(name).occurs_in(prompt)
+                        && self.resembles_other_project(name, current)
+                };
+                *self
+                    .guesses
+                    .borrow_mut()
+                    .entry(name.into())
+                    .or_insert_with(guess)
             }
             (scope, _) => scope == Scope::OtherProject,
         }
@@ -168,7 +216,7 @@ impl<'a> Projects<'a> {
     /// Returns the projects that an entity such as a database or service belongs to: those that it
     /// is related to, and those that at least a third of its facts mention. People belong to none.
     fn of_entity(&self, name: &str) -> BTreeSet<Key> {
-        let Some(entity) = self.view.entities.get(name) else {
+        let Some(entity) = self.outline.entities.get(name) else {
             return BTreeSet::new();
         };
         if self.known.is_empty() || entity.is_person() || entity.is_preferences(name) {
@@ -176,19 +224,22 @@ impl<'a> Projects<'a> {
         }
 
         let mut mentions = BTreeMap::<Key, usize>::new();
-        let sample = || entity.observations().rev().take(MAX_SAMPLED_FACTS);
+        let sample = || entity.facts.iter().rev().take(MAX_SAMPLED_FACTS);
         for fact in sample() {
-            for project in self.mentioned_in(text(fact)) {
+            for project in self.mentioned_in(&fact.text()) {
                 *mentions.entry(project).or_default() += 1;
             }
         }
         let facts = sample().count();
         mentions.retain(|_, count| 3 * *count >= facts);
 
-        let relations = self.view.relations.values();
-        let related = relations
-            .filter(|relation| relation.from == name || relation.to == name)
-            .flat_map(|relation| [entity_key(&relation.from), entity_key(&relation.to)])
+        let endpoints = entity
+            .relations
+            .iter()
+            .filter_map(|relation| relation.endpoints());
+        let related = endpoints
+            .flatten()
+            .map(entity_key)
             .filter(|other| self.known.contains(other));
         mentions.into_keys().chain(related).collect()
     }
@@ -196,12 +247,12 @@ impl<'a> Projects<'a> {
     /// Guesses whether a component with no link to any project belongs to another one: its facts
     /// share more than twice as many words with that project as with the current one.
     fn resembles_other_project(&self, name: &str, current: &BTreeSet<Key>) -> bool {
-        let entity = self.view.entities.get(name);
+        let entity = self.outline.entities.get(name);
         let Some(entity) = entity.filter(|entity| has_type(entity, &COMPONENT_TYPES)) else {
             return false;
         };
-        let facts = entity.observations().rev().take(MAX_SAMPLED_FACTS);
-        let facts: Vec<&str> = facts.map(text).collect();
+        let facts = entity.facts.iter().rev().take(MAX_SAMPLED_FACTS);
+        let facts: Vec<_> = facts.map(|fact| fact.text()).collect();
         let keywords = Keywords::new(&format!("{name} {}", facts.join(" ")));
 
         let mut most_with_current = 0;
@@ -220,13 +271,13 @@ impl<'a> Projects<'a> {
 
     fn read_vocabularies(&self) -> BTreeMap<Key, HashSet<String>> {
         let mut vocabularies = BTreeMap::<Key, HashSet<String>>::new();
-        for (name, entity) in &self.view.entities {
+        for (name, entity) in &self.outline.entities {
             let project = entity_key(name);
             if self.known.contains(&project) {
-                let newest = entity.observations().rev().take(MAX_SAMPLED_FACTS);
-                let texts = newest.map(text).chain([name.as_str()]);
+                let newest = entity.facts.iter().rev().take(MAX_SAMPLED_FACTS);
+                let texts = newest.map(|fact| fact.text()).chain([(*name).into()]);
                 let vocabulary = vocabularies.entry(project).or_default();
-                vocabulary.extend(texts.flat_map(words));
+                vocabulary.extend(texts.flat_map(|text| words(&text)));
             }
         }
         vocabularies
@@ -250,8 +301,8 @@ impl<'a> Projects<'a> {
     }
 }
 
-fn has_type(entity: &EntityView, types: &[&str]) -> bool {
-    let words = words(entity.kind());
+fn has_type(entity: &EntityOutline, types: &[&str]) -> bool {
+    let words = words(&entity.kind());
     words.iter().any(|word| types.contains(&word.as_str()))
 }
 

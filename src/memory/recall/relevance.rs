@@ -1,25 +1,23 @@
 //! Decides whether a memory is worth showing to an assistant that has not asked for it.
 //!
-//! A search ranks whatever matches at all. Here a memory needs a high cosine similarity or, without
-//! an embedding, enough distinctive words in common with the prompt. The word lists are English.
+//! A search ranks whatever matches at all. Here a memory needs strong evidence from the model or,
+//! where no model can judge it, enough distinctive words in common with the prompt.
+//! The word lists are English.
 
-use std::sync::Arc;
-
-use consilience::{Keywords, Pattern};
+use consilience::Keywords;
 
 use super::projects::Projects;
+use crate::catalog::{EntityOutline, Entry, Outline};
 use crate::graph::privacy::is_user;
-use crate::graph::view::{
-    EntityView, GraphView, Kind, entity_name, names_preferences, searchable_text, text,
-};
+use crate::graph::view::{Kind, names_preferences, searchable_text};
 use crate::retrieval::search::SearchResult;
 
 /// The most memories that one prompt gets from one space.
 const MAX_MEMORIES: usize = 3;
-/// The cosine similarity from which a memory is relevant.
-const MIN_SIMILARITY: f32 = 0.35;
-/// The cosine similarity that is enough for a memory that also shares distinctive words.
-const MIN_SIMILARITY_WITH_WORDS: f32 = 0.28;
+/// The strength of the model's evidence from which a memory is relevant.
+const MIN_EVIDENCE: f32 = 0.35;
+/// The strength that is enough for a memory that also shares distinctive words.
+const MIN_EVIDENCE_WITH_WORDS: f32 = 0.28;
 /// Memories that score below this fraction of the best relevant one are left out.
 const MIN_RELATIVE_SCORE: f32 = 0.8;
 /// A prompt with at most this many distinctive words needs to share only one with a memory.
@@ -54,9 +52,9 @@ const PREFERENCE_WORDS: [&str; 11] = [
 /// first.
 pub fn relevant(
     prompt: &str,
-    results: Vec<SearchResult>,
+    results: impl Iterator<Item = SearchResult>,
     projects: &Projects,
-) -> Vec<Arc<Pattern>> {
+) -> Vec<SearchResult> {
     let keywords = Keywords::new(prompt);
     let is_distinctive = |word: &&str| {
         !GENERIC_WORDS.split(' ').any(|generic| generic == *word)
@@ -73,14 +71,15 @@ pub fn relevant(
         } else {
             shared.len() > 1 || distinctive <= SHORT_PROMPT_WORDS
         };
-        match result.similarity {
-            Some(similarity) if has_words => similarity >= MIN_SIMILARITY_WITH_WORDS,
-            Some(similarity) => distinctive > 0 && similarity >= MIN_SIMILARITY,
+        match result.meaning.as_ref().map(|meaning| meaning.evidence) {
+            Some(evidence) if has_words => {
+                !evidence.is_informed || evidence.strength >= MIN_EVIDENCE_WITH_WORDS
+            }
+            Some(evidence) => distinctive > 0 && evidence.strength >= MIN_EVIDENCE,
             None => has_words,
         }
     };
     let mut relevant = results
-        .into_iter()
         .filter(is_relevant)
         .filter(|result| !projects.is_foreign(&result.pattern, prompt))
         .peekable();
@@ -91,46 +90,50 @@ pub fn relevant(
     relevant
         .take(MAX_MEMORIES)
         .filter(|result| result.score >= min_score)
-        .map(|result| result.pattern)
         .collect()
 }
 
 /// Returns the name of the user's entity: one such as "User", or else the person with most facts.
-pub fn user_name(view: &GraphView) -> Option<&str> {
-    let entities = view.entities.iter();
+fn user_name<'a>(outline: &Outline<'a>) -> Option<&'a str> {
+    let entities = outline.entities.iter();
     let (name, _) = entities
         // All facts of these are preferences anyway.
         .filter(|(name, _)| !names_preferences(name))
         .filter(|(name, entity)| is_user(name, None) || entity.is_person())
-        .max_by_key(|(name, entity)| (is_user(name, None), entity.observations().count()))?;
+        .max_by_key(|(name, entity)| (is_user(name, None), entity.facts.len()))?;
     Some(name)
 }
 
-/// Returns whether a memory says how the user wants things done.
-pub fn is_preference(pattern: &Pattern, view: &GraphView, user: Option<&str>) -> bool {
-    let name = entity_name(pattern);
-    if Kind::of(pattern) != Some(Kind::Observation) {
-        return false;
+/// Returns the facts that say how the user wants things done.
+pub fn preferences<'a>(outline: &Outline<'a>) -> Vec<Entry<'a>> {
+    let user = user_name(outline);
+    let mut preferences = Vec::new();
+    for (name, entity) in &outline.entities {
+        let facts = entity
+            .facts
+            .iter()
+            .filter(|fact| fact.kind() == Some(Kind::Observation));
+        if Some(*name) == user {
+            preferences.extend(facts.filter(|fact| is_worded_as_preference(**fact)));
+        } else if entity.is_preferences(name) {
+            preferences.extend(facts);
+        }
     }
-    if Some(name) != user {
-        let entity = view.entities.get(name);
-        return entity.is_some_and(|entity| entity.is_preferences(name));
-    }
-    is_worded_as_preference(pattern)
+    preferences
 }
 
 /// Returns whether a memory would be a standing preference if its entity were the user. In a shared
 /// memory, any person can be.
-pub fn is_somebodys_preference(pattern: &Pattern, view: &GraphView) -> bool {
-    let name = entity_name(pattern);
-    let entity = view.entities.get(name);
+pub fn is_somebodys_preference(entry: Entry, outline: &Outline) -> bool {
+    let name = entry.name();
+    let entity = outline.entities.get(name);
     entity.is_some_and(|entity| entity.is_preferences(name))
-        || is_worded_as_preference(pattern)
-            && (is_user(name, None) || entity.is_some_and(EntityView::is_person))
+        || is_worded_as_preference(entry)
+            && (is_user(name, None) || entity.is_some_and(EntityOutline::is_person))
 }
 
-fn is_worded_as_preference(pattern: &Pattern) -> bool {
-    let text = text(pattern).to_lowercase();
+fn is_worded_as_preference(entry: Entry) -> bool {
+    let text = entry.text().to_lowercase();
     // "Wants to" introduces a plan, not a preference.
     let mut first_words = text.split_whitespace().take(3);
     first_words.any(|word| PREFERENCE_WORDS.contains(&word)) && !text.contains("wants to ")

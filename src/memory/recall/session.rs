@@ -63,6 +63,16 @@ impl Session {
         self.unsaved.extend(hash);
     }
 
+    /// Records a warning, and returns whether it is new to the session.
+    pub fn insert_warning(&mut self, text: &str) -> bool {
+        let hash = self.hash_text(None, text);
+        let is_new = self.seen.insert(hash);
+        if is_new {
+            self.unsaved.extend(hash);
+        }
+        is_new
+    }
+
     /// Appends the inserted memories to the file. A new session also deletes expired files.
     pub fn save(self) -> io::Result<()> {
         let Some(directory) = self.path.parent().filter(|_| !self.unsaved.is_empty()) else {
@@ -78,6 +88,10 @@ impl Session {
 
     fn hash(&self, shared_id: Option<&str>, pattern: &Pattern) -> Hash {
         let content = json!([pattern.id, pattern.text, pattern.other_texts]).to_string();
+        self.hash_text(shared_id, &content)
+    }
+
+    fn hash_text(&self, shared_id: Option<&str>, content: &str) -> Hash {
         let mut hash = Hash::default();
         let mut hasher = blake3::Hasher::new_keyed(&self.key);
         hasher.update(content.as_bytes());

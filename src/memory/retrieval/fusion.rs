@@ -2,7 +2,7 @@
 //!
 //! Full-text scores depend on the IDF within each store, so a perfect match in a small memory
 //! scores below a poor one in a large memory. The results are therefore scored again on one scale:
-//! cosine similarity, plus the share of the question's keywords that they contain, weighted by IDF
+//! their meaning, plus the share of the question's keywords that they contain, weighted by IDF
 //! among all results. The order within each memory is kept.
 
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use super::search::{ESTIMATED_SIMILARITY, MIN_PERIOD_BOOST, PERIOD_BOOST, Search
 use crate::graph::provenance::date;
 use crate::graph::view::{Kind, searchable_text};
 
-/// What containing all keywords adds to the cosine similarity. Without a model, the score is then
+/// What containing all keywords adds to the score for meaning. Without a model, the score is then
 /// just the share of keywords.
 const COVERAGE_WEIGHT: f32 = 1.0 - ESTIMATED_SIMILARITY;
 
@@ -47,7 +47,8 @@ pub fn merge_results(
     best.map(|(_, index, result)| (index, result)).collect()
 }
 
-fn rescore(question: &str, lists: &mut [Vec<SearchResult>]) {
+/// Replaces the scores of several searches with comparable ones.
+pub fn rescore(question: &str, lists: &mut [Vec<SearchResult>]) {
     let mut results: Vec<&mut SearchResult> = lists.iter_mut().flatten().collect();
     let has_model = results.iter().any(|result| result.similarity.is_some());
     let texts = results
@@ -56,8 +57,8 @@ fn rescore(question: &str, lists: &mut [Vec<SearchResult>]) {
     let coverages = coverages(question, texts);
 
     for (result, coverage) in results.iter_mut().zip(coverages) {
-        let similarity = match result.similarity {
-            Some(similarity) => similarity.max(0.0),
+        let similarity = match &result.meaning {
+            Some(meaning) => meaning.score,
             // As in a single search, an entity ranks below the facts that a model has matched.
             None if has_model && Kind::of(&result.pattern) == Some(Kind::Entity) => 0.0,
             None => ESTIMATED_SIMILARITY * coverage,

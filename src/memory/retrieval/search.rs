@@ -1,35 +1,42 @@
 //! Ranks memories for a question by words, meaning and time.
 //!
-//! The full-text score comes from the store. If a [model](crate::semantic) is installed, it is
-//! added to the cosine similarity. Memories from the period that the question names get a boost,
-//! and of two similar facts about one entity, the newer one goes first. Without a model, a period
-//! or such facts, the results and scores are those of the store's full-text search.
+//! The full-text score comes from the store. If a [model](crate::semantic) is installed, the score
+//! for meaning is added to it, after both are mapped to a range from 0 to about 1. Facts from the
+//! period that the question names get a boost, and of two similar facts about one entity, the newer
+//! one goes first. Without a model, a period or such facts, the results and scores are those of the
+//! store's full-text search.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
-use consilience::{Filter, Keywords, Pattern, PatternId, Snapshot, Space};
+use consilience::{Filter, Keywords, Pattern, PatternId, Space, excerpt};
+use foldhash::{HashMap, HashSet};
+use itertools::Itertools;
 use jiff::Zoned;
+use jiff::tz::TimeZone;
 
 use super::period::Period;
+use crate::catalog::{Catalog, ContentKey, Entry, Table, content_key};
 use crate::error::Result;
 use crate::graph::matcher::Phrase;
 use crate::graph::provenance::date;
-use crate::graph::view::{Kind, entity_name, searchable_text, text};
-use crate::semantic::{Embeddings, MAX_PATTERNS};
-use crate::support::sync::lock;
+use crate::graph::view::{Kind, entity_name, searchable_text, statement, text};
+use crate::semantic::{Caller, Comparison, Embeddings, Meaning, ModelDirectory};
 
 /// How long a search that a user or an assistant has asked for may embed new memories first.
 pub const CATCH_UP_TIME: Duration = Duration::from_secs(2);
-/// The minimum number of full-text results that are ranked again.
-const TEXT_CANDIDATES: usize = 100;
-/// The weight of a full-text score, relative to the cosine similarity.
-const TEXT_WEIGHT: f32 = 0.04;
-/// Below this cosine similarity, a memory that shares no word with the question is no result.
-const MIN_SIMILARITY: f32 = 0.2;
-/// The similarity that is assumed for the best full-text match if it has no embedding.
+/// The minimum number of candidates that are taken by words, by meaning and by time.
+const CANDIDATES: usize = 100;
+/// What the best full-text match scores if it has all keywords. An equal meaning scores 1.
+const TEXT_WEIGHT: f32 = 1.3;
+/// With less evidence from the model, a fact that shares no word with the question is no result.
+const MIN_EVIDENCE: f32 = 0.14;
+/// The score for meaning that is assumed for a full match of the words without an embedding.
 pub const ESTIMATED_SIMILARITY: f32 = 0.7;
+/// Nearly all passages fit into this many characters.
+const PASSAGE_CHARS: usize = 450;
 /// A memory from the period that the question names gains this fraction of the best score. It thus
 /// overtakes comparable matches, but not a clear answer from another time.
 pub const PERIOD_BOOST: f32 = 0.5;
@@ -46,9 +53,9 @@ const SIMILAR_MIN_OVERLAP: f32 = 0.4;
 
 /// Searches the memories of one space.
 pub struct Searcher {
-    space: Space,
-    /// Opened on first use. While no model is installed, every search looks for one again.
-    embeddings: Mutex<Option<Arc<Embeddings>>>,
+    catalog: Arc<Catalog>,
+    /// `None` if the user has no model directory.
+    embeddings: Option<Embeddings>,
 }
 
 /// A result of [`Searcher::search`].
@@ -63,6 +70,45 @@ pub struct SearchResult {
     pub similarity: Option<f32>,
     /// Whether full-text search found the pattern.
     pub has_keyword: bool,
+    pub(crate) meaning: Option<Meaning>,
+    passage: Option<Range<usize>>,
+}
+
+impl SearchResult {
+    pub(crate) fn unranked(pattern: Arc<Pattern>) -> Self {
+        Self {
+            pattern,
+            score: 0.0,
+            similarity: None,
+            has_keyword: false,
+            meaning: None,
+            passage: None,
+        }
+    }
+
+    /// Returns the passage of a long text that has matched by its meaning, on one line, with an
+    /// ellipsis where the text goes on.
+    pub fn passage(&self) -> Option<String> {
+        let range = self.passage.clone()?;
+        let whole = statement(&self.pattern);
+        let before = if range.start > 0 { "…" } else { "" };
+        let after = if range.end < whole.len() { "…" } else { "" };
+        let passage = whole
+            .get(range)
+            .filter(|passage| passage.len() < whole.len())?;
+        Some(excerpt(
+            &[before, passage.trim(), after].concat(),
+            "",
+            PASSAGE_CHARS,
+        ))
+    }
+
+    /// Returns the statement if it has at most `length` characters, and else the part that matches.
+    pub(crate) fn excerpt(&self, question: &str, length: usize) -> String {
+        let whole = statement(&self.pattern);
+        let passage = self.passage().filter(|_| whole.chars().count() > length);
+        passage.unwrap_or_else(|| excerpt(&whole, question, length))
+    }
 }
 
 /// The results of one search, before they are sorted.
@@ -72,10 +118,18 @@ struct Candidates(BTreeMap<PatternId, SearchResult>);
 impl Searcher {
     /// Creates a searcher. The model is only loaded when it is needed.
     pub fn new(space: Space) -> Self {
+        let catalog = Arc::new(Catalog::new(space));
+        let embeddings =
+            ModelDirectory::for_user().map(|models| Embeddings::new(catalog.clone(), models));
         Self {
-            space,
-            embeddings: Mutex::default(),
+            catalog,
+            embeddings,
         }
+    }
+
+    /// Returns the current catalog of the space.
+    pub(crate) fn table(&self) -> Result<Arc<Table>> {
+        self.catalog.current()
     }
 
     /// Embeds the memories that have no embedding yet, for at most about `time_limit`, and calls
@@ -87,26 +141,22 @@ impl Searcher {
         time_limit: Option<Duration>,
         progress: &mut dyn FnMut(usize, usize),
     ) -> Result<()> {
-        match self.embeddings()? {
-            Some(embeddings) => embeddings.update(&self.space.snapshot()?, time_limit, progress),
-            None => Ok(()),
-        }
+        let Some(embeddings) = &self.embeddings else {
+            return Ok(());
+        };
+        embeddings.update_all(time_limit, Caller::Foreground, progress)?;
+        embeddings.preload()
     }
 
-    /// Loads the model, if there is one. The search handles any error when it tries again.
-    pub(crate) fn preload(&self) {
-        if let Ok(Some(embeddings)) = self.embeddings() {
-            let _ = embeddings.preload();
-        }
-    }
-
-    /// Embeds new memories for at most about `time_limit`, and returns how many are still missing.
-    /// Errors are ignored, because the search still matches words.
-    pub(crate) fn catch_up(&self, time_limit: Duration) -> usize {
+    /// Embeds new facts for at most about `time_limit`. Returns a warning if the next search will
+    /// match any facts only by their words, although a model is installed.
+    pub(crate) fn catch_up(&self, time_limit: Duration) -> Option<String> {
         let mut missing = 0;
         let progress = &mut |done, total: usize| missing = total.saturating_sub(done);
-        let _ = self.embed_missing(Some(time_limit), progress);
-        missing
+        match self.embed_missing(Some(time_limit), progress) {
+            Err(error) => Some(format!("searching by words only: {error}")),
+            Ok(()) => (missing > 0).then(|| format!("{missing} memories are still being indexed, and were only matched by their words")),
+        }
     }
 
     /// Returns the best `count` patterns for `question` among those that match `filter`.
@@ -118,15 +168,18 @@ impl Searcher {
         count: usize,
         filter: Option<&Filter>,
     ) -> Result<Vec<SearchResult>> {
-        let query = || match filter {
-            Some(filter) => self.space.query().filter(filter.clone()),
-            None => self.space.query(),
+        let query = self.catalog.space().query();
+        let query = match filter {
+            Some(filter) => query.filter(filter.clone()),
+            None => query,
         };
         let period = Period::find(question, Zoned::now().date());
-        let in_period = match &period {
-            Some(period) => self.memories_from(period)?,
-            None => Snapshot::default(),
-        };
+        let table = period.as_ref().map(|_| self.table()).transpose()?;
+        let in_period = period
+            .as_ref()
+            .zip(table.as_ref())
+            .map(|(period, table)| from_period(table, period));
+        let in_period = in_period.unwrap_or_default();
         let topic = match &period {
             Some(period) if !in_period.is_empty() => &period.topic,
             _ => question,
@@ -139,52 +192,54 @@ impl Searcher {
         let is_open = is_only_time || is_question(topic);
         let topic = if is_only_time { "" } else { topic };
 
-        let similarities = self.similarities(topic).unwrap_or_default();
-        let has_model = !similarities.is_empty();
-        let text_weight = if has_model { TEXT_WEIGHT } else { 1.0 };
         let mut candidates = Candidates::default();
-        let limit = count.max(TEXT_CANDIDATES);
-        let hits = if is_only_time {
-            Vec::new()
-        } else {
-            query().text(topic).limit(limit).run()?
-        };
-        for hit in hits {
-            let result = candidates.entry(Arc::new(hit.pattern));
-            result.score = text_weight * hit.score;
-            result.has_keyword = true;
-        }
-
-        let has_other_sources = has_model || !in_period.is_empty();
-        let selected: Option<BTreeSet<PatternId>> = match filter {
-            Some(_) if has_other_sources => Some(query().ids()?.into_iter().collect()),
-            _ => None,
-        };
-        let is_selected = |pattern: &Pattern| {
-            selected
-                .as_ref()
-                .is_none_or(|ids| ids.contains(&pattern.id))
-        };
-
-        for (pattern, similarity) in similarities {
-            let is_match = similarity >= MIN_SIMILARITY
-                || candidates.0.contains_key(&pattern.id)
-                || is_open && in_period.contains_key(&pattern.id);
-            // An entity is only a name and a type, which say less than any of its facts.
-            if is_match && is_selected(&pattern) && Kind::of(&pattern) != Some(Kind::Entity) {
-                let result = candidates.entry(pattern);
-                result.score += similarity.max(0.0);
-                result.similarity = Some(similarity);
+        let limit = count.max(CANDIDATES);
+        if !is_only_time {
+            for hit in query.clone().text(topic).limit(limit).run()? {
+                let result = candidates.entry(Arc::new(hit.pattern));
+                result.score = hit.score;
+                result.has_keyword = true;
             }
         }
-        if has_model {
-            candidates.estimate_missing_similarities();
+
+        let comparison = self.compare(topic);
+        let scores = comparison
+            .as_ref()
+            .map(Comparison::scores)
+            .unwrap_or_default();
+        let comparison = comparison.filter(|_| !scores.is_empty());
+        let has_other_sources = comparison.is_some() || !in_period.is_empty();
+        let selected = filter
+            .filter(|_| has_other_sources)
+            .map(|_| query.ids())
+            .transpose()?;
+        let is_selected = |entry: &Entry| {
+            let contains = |ids: &Vec<PatternId>| {
+                ids.binary_search_by_key(&entry.id(), PatternId::as_str)
+                    .is_ok()
+            };
+            selected.as_ref().is_none_or(contains)
+        };
+        let stands_out = |entry: &Entry| {
+            let meaning = comparison
+                .as_ref()
+                .and_then(|comparison| comparison.meaning(entry.key()));
+            meaning.is_some_and(|meaning| meaning.evidence.strength >= MIN_EVIDENCE)
+        };
+
+        let dated = most_similar(
+            in_period.iter().copied().filter(is_selected),
+            &scores,
+            limit,
+        );
+        candidates.add(dated.filter(|entry| is_open || stands_out(entry)))?;
+        if let Some(comparison) = &comparison {
+            let table = self.table()?;
+            let similar = most_similar(table.statements().filter(is_selected), &scores, limit);
+            candidates.add(similar.filter(stands_out))?;
+            candidates.fuse(topic, comparison);
         }
-        let boosted = in_period.values().filter(|pattern| {
-            is_selected(pattern) && (is_open || candidates.0.contains_key(&pattern.id))
-        });
-        let boosted: Vec<&Arc<Pattern>> = boosted.collect();
-        candidates.boost(&boosted);
+        candidates.boost(&in_period);
 
         let mut results: Vec<SearchResult> = candidates.0.into_values().collect();
         results.sort_by(|a, b| b.score.total_cmp(&a.score));
@@ -193,77 +248,124 @@ impl Searcher {
         Ok(results)
     }
 
-    /// Returns the cosine similarity of `text` to each embedded memory. Empty without a model.
-    pub(crate) fn similarities(&self, text: &str) -> Result<Vec<(Arc<Pattern>, f32)>> {
-        match self.embeddings()? {
-            Some(embeddings) if text.contains(char::is_alphanumeric) => {
-                embeddings.similarities(&self.space.snapshot()?, text)
-            }
-            _ => Ok(Vec::new()),
-        }
-    }
-
-    fn embeddings(&self) -> Result<Option<Arc<Embeddings>>> {
-        let mut embeddings = lock(&self.embeddings);
-        if embeddings.is_none() {
-            *embeddings = Embeddings::open(&self.space)?.map(Arc::new);
-        }
-        Ok(embeddings.clone())
-    }
-
-    /// Returns the facts and relations that are from a period or mention it. Empty if the space is
-    /// too large to scan.
-    fn memories_from(&self, period: &Period) -> Result<Snapshot> {
-        if self.space.len()? > MAX_PATTERNS {
-            return Ok(Snapshot::default());
-        }
-        let mention = period.calendar_words.as_deref().map(Phrase::new);
-        let is_from_period = |pattern: &Pattern| {
-            // An entity is rewritten whenever a fact is added to it, so its own date means nothing.
-            matches!(Kind::of(pattern), Some(Kind::Observation | Kind::Relation))
-                && (date(pattern).is_some_and(|date| period.days.contains(&date))
-                    || mention
-                        .as_ref()
-                        .is_some_and(|words| words.occurs_in(&searchable_text(pattern))))
-        };
-
-        let mut patterns = self.space.snapshot()?;
-        Arc::make_mut(&mut patterns).retain(|_, pattern| is_from_period(pattern));
-        Ok(patterns)
+    /// Embeds `text` as a query. Returns `None` without a usable model: see [`Self::catch_up`].
+    pub(crate) fn compare(&self, text: &str) -> Option<Comparison> {
+        let embeddings = self
+            .embeddings
+            .as_ref()
+            .filter(|_| text.contains(char::is_alphanumeric))?;
+        embeddings.compare(text).ok()?
     }
 }
 
 impl Candidates {
     fn entry(&mut self, pattern: Arc<Pattern>) -> &mut SearchResult {
-        self.0.entry(pattern.id.clone()).or_insert(SearchResult {
-            pattern,
-            score: 0.0,
-            similarity: None,
-            has_keyword: false,
-        })
+        self.0
+            .entry(pattern.id.clone())
+            .or_insert(SearchResult::unranked(pattern))
     }
 
-    /// Lets patterns without an embedding compete, such as those that only have an id. They count
-    /// as similar to the question in proportion to their full-text score.
-    fn estimate_missing_similarities(&mut self) {
-        let text_score =
-            |result: &SearchResult| result.score - result.similarity.unwrap_or_default().max(0.0);
-        let best = self.0.values().map(text_score).fold(f32::EPSILON, f32::max);
-        for result in self.0.values_mut() {
-            if result.similarity.is_none() && Kind::of(&result.pattern) != Some(Kind::Entity) {
-                result.score += ESTIMATED_SIMILARITY * result.score / best;
+    fn add<'a>(&mut self, entries: impl Iterator<Item = Entry<'a>>) -> Result<()> {
+        for entry in entries {
+            if !self.0.contains_key(entry.id())
+                && let Some(pattern) = entry.read()?
+            {
+                self.entry(pattern);
             }
         }
+        Ok(())
     }
 
-    /// Raises the scores of the memories from a period, and adds those that are missing.
-    fn boost(&mut self, memories: &[&Arc<Pattern>]) {
-        let scores = self.0.values().map(|result| PERIOD_BOOST * result.score);
-        let boost = scores.fold(MIN_PERIOD_BOOST, f32::max);
-        for pattern in memories {
-            self.entry(Arc::clone(pattern)).score += boost;
+    /// Rescales the full-text scores, and adds the scores for meaning.
+    ///
+    /// The best full-text match gets the share of the keywords that it contains, so one common word
+    /// does not outweigh the meaning just because no fact has more.
+    fn fuse(&mut self, question: &str, comparison: &Comparison) {
+        let keywords = Keywords::new(question);
+        let by_words = self.0.values().filter(|result| result.has_keyword);
+        let factor = by_words
+            .max_by(|a, b| a.score.total_cmp(&b.score))
+            .map_or(0.0, |best| {
+                let words = format!("{} {}", best.pattern.id, searchable_text(&best.pattern));
+                // It matches something, even if that is only a stop word or the start of a word.
+                share(keywords.found_in(&words).len().max(1), &keywords) / best.score
+            });
+
+        for result in self.0.values_mut() {
+            let words = factor * result.score;
+            result.score = TEXT_WEIGHT * words;
+            // An entity is only a name and a type, which say less than any of its facts.
+            if Kind::of(&result.pattern) == Some(Kind::Entity) {
+                continue;
+            }
+            let Some(meaning) = comparison.meaning(content_key(&result.pattern)) else {
+                result.score += ESTIMATED_SIMILARITY * words;
+                continue;
+            };
+
+            let is_by_meaning = meaning.evidence.strength >= words.max(MIN_EVIDENCE);
+            result.passage = is_by_meaning.then(|| meaning.passage.clone());
+            result.score += meaning.score;
+            result.similarity = Some(meaning.cosine);
+            result.meaning = Some(meaning);
         }
     }
+
+    /// Raises the scores of the candidates from a period.
+    fn boost(&mut self, in_period: &[Entry]) {
+        let scores = self.0.values().map(|result| PERIOD_BOOST * result.score);
+        let boost = scores.fold(MIN_PERIOD_BOOST, f32::max);
+        let ids: HashSet<&str> = in_period.iter().map(|entry| entry.id()).collect();
+        for (_, result) in self
+            .0
+            .iter_mut()
+            .filter(|(id, _)| ids.contains(id.as_str()))
+        {
+            result.score += boost;
+        }
+    }
+}
+
+/// Returns the `count` entries with the highest scores. Ties go to the lowest id.
+fn most_similar<'a>(
+    entries: impl Iterator<Item = Entry<'a>>,
+    scores: &HashMap<ContentKey, f32>,
+    count: usize,
+) -> impl Iterator<Item = Entry<'a>> {
+    let ranked = entries.map(|entry| (scores.get(&entry.key()).copied().unwrap_or(0.0), entry));
+    let best = ranked.k_smallest_by(count, |(a, first), (b, second)| {
+        b.total_cmp(a).then_with(|| first.id().cmp(second.id()))
+    });
+    best.map(|(_, entry)| entry)
+}
+
+/// Returns the facts and relations that are from a period or mention it.
+fn from_period<'a>(table: &'a Table, period: &Period) -> Vec<Entry<'a>> {
+    let zone = TimeZone::system();
+    let words = period.calendar_words.as_deref().unwrap_or_default();
+    let phrase = Phrase::new(words);
+    // Looking for the longest word first spares tokenizing most texts.
+    let longest = words
+        .split_whitespace()
+        .max_by_key(|word| word.len())
+        .map(str::to_ascii_lowercase);
+    let mentions = |entry: &Entry| {
+        longest.as_ref().is_some_and(|word| {
+            let text = [entry.name(), " ", &entry.text()].concat();
+            text.to_ascii_lowercase().contains(word) && phrase.occurs_in(&text)
+        })
+    };
+
+    // An entity is rewritten whenever a fact is added to it, so its own date means nothing.
+    let statements = table.statements().filter(|entry| entry.kind().is_some());
+    statements
+        .filter(|entry| {
+            entry
+                .date(&zone)
+                .is_some_and(|date| period.days.contains(&date))
+                || mentions(entry)
+        })
+        .collect()
 }
 
 /// Returns whether `text` is an English question or asks for a summary.
@@ -305,6 +407,11 @@ fn put_newer_facts_first(results: &mut [SearchResult]) {
 pub(crate) fn keyword_overlap(a: &str, b: &str) -> f32 {
     let (shorter, longer) = if a.len() <= b.len() { (a, b) } else { (b, a) };
     let keywords = Keywords::new(shorter);
+    share(keywords.found_in(longer).len(), &keywords)
+}
+
+/// Returns `count` as a fraction of the number of keywords.
+fn share(count: usize, keywords: &Keywords) -> f32 {
     let to_float = |count: usize| f32::from(u16::try_from(count).unwrap_or(u16::MAX));
-    to_float(keywords.found_in(longer).len()) / to_float(keywords.iter().len().max(1))
+    to_float(count) / to_float(keywords.iter().len().max(1))
 }

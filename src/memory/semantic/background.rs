@@ -5,11 +5,11 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use consilience::{SpaceName, Store};
 
-use super::embeddings::{Embeddings, MAX_PATTERNS};
+use super::embeddings::{Caller, Embeddings};
 use super::model::ModelDirectory;
 use crate::error::{Error, ErrorKind, Result};
 
@@ -124,10 +124,6 @@ impl Worker {
     /// Returns whether anything was embedded.
     fn turn(&mut self, name: SpaceName) -> Result<bool> {
         let embeddings = match self.spaces.entry(name) {
-            Entry::Occupied(entry) if entry.get().space().len()? > MAX_PATTERNS => {
-                entry.remove();
-                return Ok(false);
-            }
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
                 let space = self.store.existing_space(entry.key())?;
@@ -137,7 +133,10 @@ impl Worker {
                 }
             }
         };
-        embeddings.update_in_background(Instant::now() + TURN, &self.stop)
+        let mut has_worked = false;
+        let progress = &mut |done, _| has_worked = done > 0;
+        embeddings.update_all(Some(TURN), Caller::Background(&self.stop), progress)?;
+        Ok(has_worked)
     }
 
     fn is_stopped(&self) -> bool {

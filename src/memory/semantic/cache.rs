@@ -1,121 +1,145 @@
-//! The embeddings of one space and one model, in memory and in a file that processes share.
+//! The embeddings of one space and one model, in a file that processes share.
 //!
 //! ```text
 //! header   magic (8 bytes), generation (16)
-//! record   key (16), vector (4 + dimensions), CRC-32 of both (4)
+//! record   length of the value (4), key (8), value, CRC-32 of all three (4)
 //! ```
 //!
-//! Writers hold an exclusive lock and append records. To drop stale or damaged records, a writer
-//! truncates the file and starts a new random generation, which makes readers start over. Readers
-//! take no lock and skip records with a wrong checksum. The file is never synced, and any I/O error
-//! only means that vectors are computed again.
+//! Only the keys are kept in memory. A query streams the file through a small buffer.
 //!
-//! The store deletes the file when it erases a pattern. [`Cache::save`] follows the protocol of
-//! [`consilience::Inspector::cache_directory`], so an erased vector is never written back.
+//! Writers hold an exclusive lock and append records. To drop stale records, a writer truncates the
+//! file and starts a new random generation, which makes readers start over. Readers take no lock.
+//! They stop at the first invalid record, which the next writer replaces. The file is never synced,
+//! and any I/O error only means that vectors are computed again.
+//!
+//! The store deletes the file when it erases a pattern. A process that still has it open writes the
+//! other vectors back. [`Cache::save`] follows the protocol of
+//! [`consilience::Inspector::cache_directory`], so an erased vector is never among them.
 
-use std::collections::{HashMap, HashSet};
 use std::fs::{File, OpenOptions};
-use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Duration;
 
 use consilience::platform::{self, Lock, Visibility};
+use foldhash::{HashMap, HashSet};
 
-use super::vector::Vector;
+use crate::catalog::ContentKey as Key;
+use crate::support::files::ensure_private_directory;
 
-const MAGIC: [u8; 8] = *b"csembed1";
+const MAGIC: [u8; 8] = *b"csembed2";
 const HEADER_LEN: usize = MAGIC.len() + size_of::<Generation>();
-const CHECKSUM_LEN: usize = 4;
-/// Stale vectors are dropped when they outnumber the live ones by more than this.
+/// The bytes of a record besides its value.
+const RECORD_OVERHEAD: usize = 16;
+/// Stale records are dropped when they outnumber the live ones by more than this.
 const STALE_MAX: usize = 1000;
-/// A file with more records counts as damaged. Twice the most that a writer produces.
-const RECORDS_MAX: usize = 400_000;
-const READ_BUFFER_LEN: usize = 256 * 1024;
+/// Small enough to stay in the CPU's cache.
+const READ_BUFFER_LEN: usize = 128 * 1024;
 /// A writer waits up to 100 ms for the lock, whose holder may be suspended.
 const LOCK_TRIES: u32 = 20;
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
-
-/// A hash of a text and of the model that embeds it.
-pub type Key = [u8; 16];
 
 type Generation = [u8; 16];
 
 pub struct Cache {
     /// `None` if the store has no directory.
     path: Option<PathBuf>,
-    dimensions: usize,
-    vectors: HashMap<Key, Vector>,
-    /// The keys in `vectors` that the file is missing.
-    unsaved: HashSet<Key>,
     /// `None` if the file is missing or has no valid header.
-    generation: Option<Generation>,
-    /// The number of valid records at the start of the file, which need not be read again.
-    records: usize,
-    /// Whether the last read found an invalid record. Unless the lock was held, another process
-    /// may just have been writing it.
-    is_damaged: bool,
+    saved: Option<Saved>,
+    /// The values that the file is missing.
+    unsaved: HashMap<Key, Vec<u8>>,
+}
+
+/// What has been read of one generation of the file.
+struct Saved {
+    file: File,
+    generation: Generation,
+    records: HashMap<Key, Range<u64>>,
+    /// The position after the valid records.
+    end: u64,
 }
 
 impl Cache {
-    pub fn new(path: Option<PathBuf>, dimensions: usize) -> Self {
+    pub fn new(path: Option<PathBuf>) -> Self {
         Self {
             path,
-            dimensions,
-            vectors: HashMap::new(),
-            unsaved: HashSet::new(),
-            generation: None,
-            records: 0,
-            is_damaged: false,
+            saved: None,
+            unsaved: HashMap::default(),
         }
     }
 
-    pub fn get(&self, key: &Key) -> Option<&Vector> {
-        self.vectors.get(key)
+    pub fn len(&self) -> usize {
+        self.saved.as_ref().map_or(0, |saved| saved.records.len()) + self.unsaved.len()
     }
 
-    pub fn insert(&mut self, key: Key, vector: Vector) {
-        if self.vectors.insert(key, vector).is_none() {
-            self.unsaved.insert(key);
+    pub fn contains(&self, key: Key) -> bool {
+        self.saved
+            .as_ref()
+            .is_some_and(|saved| saved.records.contains_key(&key))
+            || self.unsaved.contains_key(&key)
+    }
+
+    pub fn get(&self, key: Key) -> Option<Vec<u8>> {
+        let mut found = self.unsaved.get(&key).cloned();
+        if let Some(saved) = &self.saved
+            && let Some(range) = saved.records.get(&key)
+        {
+            read_records(&saved.file, range.clone(), |other, value, _| {
+                // The file may have been rewritten.
+                found = (other == key).then(|| value.to_vec());
+            });
+        }
+        found
+    }
+
+    /// Visits all keys and values, in any order.
+    pub fn scan(&self, mut visit: impl FnMut(Key, &[u8])) {
+        if let Some(saved) = &self.saved {
+            read_records(
+                &saved.file,
+                HEADER_LEN as u64..saved.end,
+                |key, value, _| visit(key, value),
+            );
+        }
+        for (key, value) in &self.unsaved {
+            visit(*key, value);
         }
     }
 
-    /// Whether there are many more vectors in memory than the `live` ones.
-    pub fn is_mostly_stale(&self, live: usize) -> bool {
-        self.vectors.len() > 2 * live + STALE_MAX
+    pub fn insert(&mut self, key: Key, value: Vec<u8>) {
+        if !self.contains(key) {
+            self.unsaved.insert(key, value);
+        }
     }
 
-    /// Drops all other vectors from memory.
-    pub fn retain(&mut self, live: &HashSet<Key>) {
-        self.vectors.retain(|key, _| live.contains(key));
-        self.unsaved.retain(|key| live.contains(key));
-    }
-
-    /// Reads the records that other processes have added.
+    /// Reads the keys that other processes have added.
     pub fn refresh(&mut self) {
         let Some(path) = &self.path else {
             return;
         };
         match File::open(path).and_then(|file| self.read(&file)) {
             Ok(()) => {}
-            Err(error) if error.kind() == io::ErrorKind::NotFound => self.start_generation(None),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.detach(),
             Err(error) => tracing::debug!(%error, "cannot read the embedding cache"),
         }
     }
 
-    /// Writes the unsaved vectors that are still live, and repairs the file.
+    /// Drops the unsaved values that are no longer live, and writes the others.
     ///
     /// `live_keys` is called once the file is open, and must read the current state of the store.
     pub fn save(&mut self, live_keys: impl FnOnce() -> io::Result<HashSet<Key>>) {
-        let Some(path) = &self.path else {
-            return;
-        };
-        if self.unsaved.is_empty() && !self.is_damaged {
+        if self.unsaved.is_empty() {
             return;
         }
 
-        let saved = open_private(path).and_then(|file| {
-            let live = live_keys()?;
+        let file = self.path.as_deref().map(open_private);
+        let saved = live_keys().and_then(|live| {
+            self.unsaved.retain(|key, _| live.contains(key));
+            let Some(file) = file.transpose()? else {
+                return Ok(());
+            };
             wait_for_lock(&file)?;
             let written = self.write(&file, &live);
             platform::unlock(&file);
@@ -134,99 +158,85 @@ impl Cache {
         is_locked.then_some(file)
     }
 
-    fn record_len(&self) -> usize {
-        size_of::<Key>() + Vector::encoded_len(self.dimensions) + CHECKSUM_LEN
-    }
-
-    /// The position after the valid records.
-    fn end(&self) -> u64 {
-        (HEADER_LEN + self.records * self.record_len()) as u64
-    }
-
-    /// Forgets what the file contained.
-    fn start_generation(&mut self, generation: Option<Generation>) {
-        if self.generation != generation {
-            self.unsaved = self.vectors.keys().copied().collect();
+    /// Moves the values of a file that is deleted or obsolete into memory, and closes it.
+    fn detach(&mut self) {
+        if let Some(saved) = self.saved.take() {
+            read_records(
+                &saved.file,
+                HEADER_LEN as u64..saved.end,
+                |key, value, _| {
+                    self.unsaved.insert(key, value.to_vec());
+                },
+            );
         }
-        self.generation = generation;
-        self.records = 0;
-        self.is_damaged = false;
     }
 
-    fn read(&mut self, mut file: &File) -> io::Result<()> {
+    fn read(&mut self, file: &File) -> io::Result<()> {
         let generation = read_header(file)?;
         let len = file.metadata()?.len();
-        if generation.is_none() {
-            self.start_generation(None);
-            self.is_damaged = len > 0;
-            return Ok(());
+        if self
+            .saved
+            .as_ref()
+            .is_some_and(|saved| Some(saved.generation) != generation || len < saved.end)
+        {
+            self.detach();
         }
-        if generation != self.generation || len < self.end() {
-            self.start_generation(None);
-            self.start_generation(generation);
-        }
+        let saved = match (&mut self.saved, generation) {
+            (_, None) => return Ok(()),
+            (Some(saved), _) => saved,
+            (empty, Some(generation)) => empty.insert(Saved {
+                file: file.try_clone()?,
+                generation,
+                records: HashMap::default(),
+                end: HEADER_LEN as u64,
+            }),
+        };
 
-        // A crash can leave a partial record at the end. The next write replaces it.
-        let mut record = vec![0; self.record_len()];
-        let count = len.saturating_sub(self.end()) / record.len() as u64;
-        self.is_damaged = count + self.records as u64 > RECORDS_MAX as u64;
-        if count == 0 || self.is_damaged {
-            return Ok(());
-        }
-
-        file.seek(SeekFrom::Start(self.end()))?;
-        let mut reader = BufReader::with_capacity(READ_BUFFER_LEN, file);
-        for _ in 0..count {
-            reader.read_exact(&mut record)?;
-            let Some((key, vector)) = decode_record(&record) else {
-                self.is_damaged = true;
-                continue;
-            };
-            self.vectors.insert(key, vector);
+        read_records(file, saved.end..len, |key, _, range| {
+            saved.end = range.end;
+            saved.records.insert(key, range);
             self.unsaved.remove(&key);
-            self.records += usize::from(!self.is_damaged);
-        }
+        });
         Ok(())
     }
 
     /// Requires the lock.
     fn write(&mut self, file: &File, live: &HashSet<Key>) -> io::Result<()> {
         self.read(file)?;
+        if self.len() > 2 * live.len() + STALE_MAX {
+            self.detach();
+        }
+        self.unsaved.retain(|key, _| live.contains(key));
 
-        let is_mostly_stale = self.records > 2 * live.len() + STALE_MAX;
-        if self.generation.is_none() || self.is_damaged || is_mostly_stale {
+        let mut bytes = Vec::new();
+        if self.saved.is_none() {
             let mut generation = Generation::default();
             getrandom::fill(&mut generation)
                 .map_err(|error| io::Error::other(error.to_string()))?;
-            file.set_len(0)?;
-            platform::write_all_at(file, &[&MAGIC[..], &generation].concat(), 0)?;
-            self.start_generation(Some(generation));
+            bytes = [&MAGIC[..], &generation].concat();
+        }
+        for (key, value) in &self.unsaved {
+            let start = bytes.len();
+            bytes.extend(
+                u32::try_from(value.len())
+                    .map_err(io::Error::other)?
+                    .to_le_bytes(),
+            );
+            bytes.extend(key.to_le_bytes());
+            bytes.extend(value);
+            bytes.extend(crc32fast::hash(&bytes[start..]).to_le_bytes());
         }
 
-        let mut bytes = Vec::new();
-        for key in &self.unsaved {
-            if !live.contains(key) {
-                self.vectors.remove(key);
-            } else if let Some(vector) = self.vectors.get(key) {
-                encode_record(key, vector, &mut bytes);
-            }
-        }
-        platform::write_all_at(file, &bytes, self.end())?;
-        self.records += bytes.len() / self.record_len();
-        self.unsaved.clear();
-        Ok(())
+        let end = self.saved.as_ref().map_or(0, |saved| saved.end);
+        file.set_len(end)?;
+        platform::write_all_at(file, &bytes, end)?;
+        self.read(file)
     }
 }
 
 /// Opens a file for writing. Creates it and its directory, for the owner only, if they are missing.
 fn open_private(path: &Path) -> io::Result<File> {
-    if let Some(directory) = path.parent()
-        && let Err(error) = platform::create_private_directory(directory)
-        && error.kind() != io::ErrorKind::AlreadyExists
-    {
-        return Err(error);
-    }
-
+    path.parent().map_or(Ok(()), ensure_private_directory)?;
     match platform::create_file(path, Visibility::Private) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
             platform::open(OpenOptions::new().read(true).write(true), path)
@@ -256,38 +266,65 @@ fn read_header(file: &File) -> io::Result<Option<Generation>> {
     Ok(generation.and_then(|generation| generation.try_into().ok()))
 }
 
-fn encode_record(key: &Key, vector: &Vector, bytes: &mut Vec<u8>) {
-    let start = bytes.len();
-    bytes.extend(key);
-    vector.encode(bytes);
-    let checksum = crc32fast::hash(&bytes[start..]);
-    bytes.extend(checksum.to_le_bytes());
+/// Visits the key, value and position of each record in `range`, up to the first invalid one.
+fn read_records(file: &File, mut range: Range<u64>, mut visit: impl FnMut(Key, &[u8], Range<u64>)) {
+    let mut buffer = Vec::new();
+    // The least that the next record takes.
+    let mut needed = RECORD_OVERHEAD;
+    loop {
+        let remaining =
+            usize::try_from(range.end.saturating_sub(range.start)).unwrap_or(usize::MAX);
+        if remaining < needed {
+            return;
+        }
+        buffer.resize(READ_BUFFER_LEN.clamp(needed, remaining), 0);
+        if platform::read_exact_at(file, &mut buffer, range.start).is_err() {
+            return;
+        }
+
+        let mut rest = buffer.as_slice();
+        while let Some(length) = rest.first_chunk() {
+            needed = RECORD_OVERHEAD.saturating_add(u32::from_le_bytes(*length) as usize);
+            let Some(record) = rest.split_off(..needed) else {
+                break;
+            };
+            let Some((key, value)) = decode_record(record) else {
+                return;
+            };
+            let end = range.start + needed as u64;
+            visit(key, value, range.start..end);
+            range.start = end;
+            needed = RECORD_OVERHEAD;
+        }
+    }
 }
 
-fn decode_record(record: &[u8]) -> Option<(Key, Vector)> {
-    let (content, checksum) = record.split_last_chunk::<CHECKSUM_LEN>()?;
-    if crc32fast::hash(content).to_le_bytes() != *checksum {
-        return None;
-    }
-    let (key, vector) = content.split_first_chunk()?;
-    Some((*key, Vector::decode(vector)?))
+fn decode_record(record: &[u8]) -> Option<(Key, &[u8])> {
+    let (content, checksum) = record.split_last_chunk()?;
+    let (key, value) = content[size_of::<u32>()..].split_first_chunk()?;
+    (crc32fast::hash(content).to_le_bytes() == *checksum)
+        .then_some((Key::from_le_bytes(*key), value))
 }
 
 #[cfg(test)]
 mod tests {
     use std::fs;
-    use std::ops::Range;
 
     use tempfile::TempDir;
 
     use super::*;
 
     fn key(number: u16) -> Key {
-        u128::from(number).to_le_bytes()
+        number.into()
     }
 
-    fn vector(number: u16) -> Vector {
-        Vector::quantize(&[f32::from(number), 7.0])
+    fn vector(number: u16) -> Vec<u8> {
+        let repeats = if number == 1499 {
+            READ_BUFFER_LEN
+        } else {
+            number.into()
+        };
+        number.to_le_bytes().repeat(repeats)
     }
 
     fn path(directory: &TempDir) -> PathBuf {
@@ -295,7 +332,7 @@ mod tests {
     }
 
     fn open(directory: &TempDir) -> Cache {
-        let mut cache = Cache::new(Some(path(directory)), 2);
+        let mut cache = Cache::new(Some(path(directory)));
         cache.refresh();
         cache
     }
@@ -311,8 +348,8 @@ mod tests {
     fn saved(directory: &TempDir) -> Vec<u16> {
         let cache = open(directory);
         let is_saved = |number: &u16| {
-            let saved = cache.get(&key(*number));
-            assert!(saved.is_none_or(|saved| *saved == vector(*number)));
+            let saved = cache.get(key(*number));
+            assert!(saved.as_ref().is_none_or(|saved| *saved == vector(*number)));
             saved.is_some()
         };
         (0..2000).filter(is_saved).collect()
@@ -327,7 +364,7 @@ mod tests {
         add(&mut second, 1..3, 0..4);
         add(&mut first, 3..4, 0..4);
         assert_eq!(saved(&directory), [0, 1, 2, 3]);
-        assert_eq!(open(&directory).records, 4);
+        assert_eq!(open(&directory).len(), 4);
         assert!(platform::is_private(&path(&directory)).unwrap());
     }
 
@@ -345,7 +382,7 @@ mod tests {
                 saved(&directory);
                 add(&mut open(&directory), 0..3, 0..3);
                 assert_eq!(saved(&directory), [0, 1, 2]);
-                assert_eq!(open(&directory).records, 3);
+                assert_eq!(open(&directory).len(), 3);
             }
         }
     }
@@ -368,7 +405,7 @@ mod tests {
         cache.insert(key(0), vector(0));
         cache.save(|| {
             fs::remove_dir_all(directory.path().join("cache")).unwrap();
-            Ok([key(0)].into())
+            Ok(HashSet::from_iter([key(0)]))
         });
         assert!(!path(&directory).exists());
     }
@@ -381,7 +418,7 @@ mod tests {
         add(&mut open(&directory), 1500..1501, 1499..1501);
         assert_eq!(saved(&directory), [1499, 1500]);
         reader.refresh();
-        assert!(reader.get(&key(1500)).is_some());
+        assert!(reader.get(key(1500)).is_some());
     }
 
     #[test]

@@ -10,6 +10,10 @@ impl Encoder {
         Err(String::from("this build does not include the `semantic` feature").into())
     }
 
+    pub fn count_tokens(&self, _text: &str) -> usize {
+        match *self {}
+    }
+
     pub fn embed(&self, _texts: &[&str], _cores: Cores) -> Result<Vec<Vec<f32>>> {
         match *self {}
     }

@@ -1,31 +1,29 @@
 //! [`Embeddings`]: computes the missing vectors of a space's memories, and compares queries to
 //! them.
 //!
-//! A memory has up to two vectors, for its statement with and without the name of its entity. They
-//! are keyed by a hash of the text and the model, so a stale vector is never found.
+//! A fact has a vector for each passage of its statement, and one for the name of its entity with
+//! the first passage. They are keyed by a hash of that content, so a stale vector is never found.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
 
-use consilience::{Pattern, PatternId, Snapshot, Space};
+use consilience::{Pattern, Snapshot, Space};
 
-use super::cache::{Cache, Key};
+use super::cache::Cache;
+use super::comparison::{Comparison, encode_passage};
 use super::model::{InstalledModel, ModelDirectory};
-use super::settings::Cores;
-use super::vector::Vector;
-use crate::error::{Result, ensure};
-use crate::graph::view::{entity_name, is_memory, statement};
+use super::settings::{Cores, Role};
+use crate::catalog::{Catalog, Entry, Table, content_key};
+use crate::error::Result;
+use crate::graph::view::{entity_name, is_memory, statement, text};
 use crate::support::sync::lock;
 
-/// Spaces with more patterns than this are not embedded. Each query reads all of their vectors.
-pub const MAX_PATTERNS: usize = 50_000;
-
-/// Change this when tokenization or pooling changes, so that cached vectors are not used.
-const KEY_CONTEXT: &str = "consilience embedding 1";
+/// Starts the name of the cache file. Change it when tokenization, passages or pooling change.
+const CACHE_NAME: &str = "passages-1";
 /// The bytes of text that are embedded between two checks of the time limit. More text makes
 /// better batches.
 const STEP_BYTES: usize = 4000;
@@ -40,30 +38,23 @@ const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 /// model that was installed in the meantime. The model is loaded on first use, once per process.
 /// If the cache cannot be written, as for a dump or a read-only store, vectors stay in memory.
 pub struct Embeddings {
-    space: Space,
+    catalog: Arc<Catalog>,
     directory: ModelDirectory,
     current: Mutex<Option<Arc<ModelEmbeddings>>>,
 }
 
 /// The embeddings of a space under one model.
 struct ModelEmbeddings {
-    space: Space,
+    catalog: Arc<Catalog>,
     model: InstalledModel,
-    hash_key: [u8; 32],
-    cache: Mutex<Cache>,
-    /// The last snapshot that had no missing vectors.
-    complete: Mutex<WeakSnapshot>,
-    /// The result of [`Self::keys_by_pattern`] for the last snapshot.
-    last_keys: Mutex<(WeakSnapshot, Arc<[PatternKeys]>)>,
+    cache: Arc<Mutex<Cache>>,
+    /// The last table that had no missing vectors, and the size of the cache at that time.
+    complete: Mutex<(Weak<Table>, usize)>,
 }
-
-type WeakSnapshot = Weak<BTreeMap<PatternId, Arc<Pattern>>>;
-/// The keys of the [`texts`] of one pattern.
-type PatternKeys = [Option<Key>; 2];
 
 /// Who waits for an update.
 #[derive(Clone, Copy)]
-enum Caller<'a> {
+pub enum Caller<'a> {
     Foreground,
     /// Uses one core, yields to other background embedders, and ends early when the flag is set.
     Background(&'a AtomicBool),
@@ -71,7 +62,7 @@ enum Caller<'a> {
 
 impl Embeddings {
     /// Opens the embeddings of a space with the user's model. Returns `None` if no model is
-    /// installed, or if the space has more than [`MAX_PATTERNS`] patterns.
+    /// installed.
     pub fn open(space: &Space) -> Result<Option<Self>> {
         match ModelDirectory::for_user() {
             Some(directory) => Self::open_with(space, &directory),
@@ -81,14 +72,16 @@ impl Embeddings {
 
     /// Like [`Embeddings::open`], with the model in `directory`.
     pub fn open_with(space: &Space, directory: &ModelDirectory) -> Result<Option<Self>> {
-        if directory.installed()?.is_none() || space.len()? > MAX_PATTERNS {
-            return Ok(None);
-        }
-        Ok(Some(Self {
-            space: space.clone(),
-            directory: directory.clone(),
+        let open = |_| Self::new(Catalog::new(space.clone()).into(), directory.clone());
+        Ok(directory.installed()?.map(open))
+    }
+
+    pub(crate) fn new(catalog: Arc<Catalog>, directory: ModelDirectory) -> Self {
+        Self {
+            catalog,
+            directory,
             current: Mutex::default(),
-        }))
+        }
     }
 
     /// Embeds the memories of `patterns` that have no embedding yet, newest first.
@@ -102,48 +95,38 @@ impl Embeddings {
         time_limit: Option<Duration>,
         progress: &mut dyn FnMut(usize, usize),
     ) -> Result<()> {
-        if time_limit == Some(Duration::ZERO) {
+        let Some(current) = self.current()? else {
             return Ok(());
-        }
-        let deadline = time_limit.and_then(|limit| Instant::now().checked_add(limit));
-        match self.current(patterns)? {
-            Some(current) => current.update(patterns, deadline, Caller::Foreground, progress),
-            None => Ok(()),
-        }
+        };
+        let is_missing = |pattern: &&Arc<Pattern>| {
+            is_memory(pattern) && !lock(&current.cache).contains(content_key(pattern))
+        };
+        let mut missing: Vec<_> = patterns.values().filter(is_missing).collect();
+        missing.sort_by_key(|pattern| Reverse(pattern.last_observed()));
+        let missing = missing.into_iter().map(|pattern| Ok(Some(pattern.clone())));
+        current.embed(missing, time_limit, Caller::Foreground, progress)
+    }
+
+    /// Like [`Self::update`] for the whole space, but reads only the facts that it embeds.
+    pub(crate) fn update_all(
+        &self,
+        time_limit: Option<Duration>,
+        caller: Caller<'_>,
+        progress: &mut dyn FnMut(usize, usize),
+    ) -> Result<()> {
+        let Some(current) = self.current()? else {
+            return Ok(());
+        };
+        let table = self.catalog.current()?;
+        let missing = current.missing(&table).into_iter().map(Entry::read);
+        current.embed(missing, time_limit, caller, progress)
     }
 
     /// Loads the model and the cache, which the first query would otherwise do. Fails if the model
     /// is damaged.
     pub fn preload(&self) -> Result<()> {
-        if let Some(current) = self.current(&Snapshot::default())? {
-            current.model.encoder()?;
-            lock(&current.cache).refresh();
-        }
-        Ok(())
-    }
-
-    pub(super) fn space(&self) -> &Space {
-        &self.space
-    }
-
-    /// Updates on one core until `deadline` or `stop`. Returns whether it has embedded anything.
-    pub(super) fn update_in_background(
-        &self,
-        deadline: Instant,
-        stop: &AtomicBool,
-    ) -> Result<bool> {
-        let patterns = self.space.snapshot()?;
-        let mut has_worked = false;
-        if let Some(current) = self.current(&patterns)? {
-            let progress = &mut |done, _| has_worked = done > 0;
-            current.update(
-                &patterns,
-                Some(deadline),
-                Caller::Background(stop),
-                progress,
-            )?;
-        }
-        Ok(has_worked)
+        self.current()?
+            .map_or(Ok(()), |current| current.model.embedder().map(drop))
     }
 
     /// Returns the cosine similarity of `query` to each memory of `patterns` that has an embedding,
@@ -153,55 +136,97 @@ impl Embeddings {
         patterns: &Snapshot,
         query: &str,
     ) -> Result<Vec<(Arc<Pattern>, f32)>> {
-        match self.current(patterns)? {
-            Some(current) if !query.trim().is_empty() => current.similarities(patterns, query),
-            _ => Ok(Vec::new()),
-        }
+        let comparison = self.compare(query)?;
+        let similarity = |pattern: &Arc<Pattern>| {
+            let meaning = comparison.as_ref()?.meaning(content_key(pattern))?;
+            Some((pattern.clone(), meaning.cosine))
+        };
+        Ok(patterns
+            .values()
+            .filter(|pattern| is_memory(pattern))
+            .filter_map(similarity)
+            .collect())
     }
 
-    /// Returns the embeddings for the model that is installed now. Returns `None` if the model was
-    /// removed, or if the space has outgrown [`MAX_PATTERNS`].
-    fn current(&self, patterns: &Snapshot) -> Result<Option<Arc<ModelEmbeddings>>> {
-        let model = self.directory.installed()?;
-        let model = model.filter(|_| patterns.len() <= MAX_PATTERNS);
+    /// Embeds a query. Returns `None` if it is blank, or if no model is installed.
+    pub(crate) fn compare(&self, query: &str) -> Result<Option<Comparison>> {
+        let Some(current) = self.current()?.filter(|_| !query.trim().is_empty()) else {
+            return Ok(None);
+        };
+        let embedder = current.model.embedder()?;
+        let vector = embedder.embed(&[query], Role::Query, Cores::All)?.remove(0);
+        Ok(Some(Comparison {
+            scale: embedder.baseline.scale(vector),
+            embedder,
+            cache: current.cache.clone(),
+            dimensions: current.model.dimensions(),
+        }))
+    }
 
+    /// Returns the embeddings for the model that is installed now, with a refreshed cache.
+    fn current(&self) -> Result<Option<Arc<ModelEmbeddings>>> {
+        let model = self.directory.installed()?;
         let mut current = lock(&self.current);
         if current.as_ref().map(|current| &current.model) != model.as_ref() {
-            *current = model.map(|model| Arc::new(ModelEmbeddings::new(&self.space, model)));
+            *current =
+                model.map(|model| Arc::new(ModelEmbeddings::new(self.catalog.clone(), model)));
         }
-        Ok(current.clone())
+        Ok(current
+            .clone()
+            .inspect(|current| lock(&current.cache).refresh()))
     }
 }
 
 impl ModelEmbeddings {
-    fn new(space: &Space, model: InstalledModel) -> Self {
-        let directory = space.inspect().cache_directory();
-        let name = format!("embeddings-{}", model.fingerprint());
-        let path = directory.map(|directory| directory.join(name));
+    fn new(catalog: Arc<Catalog>, model: InstalledModel) -> Self {
+        let directory = catalog.space().inspect().cache_directory();
+        let name = format!(
+            "{CACHE_NAME}-{}{}",
+            model.fingerprint(),
+            model.interface().suffix()
+        );
+        let cache = Cache::new(directory.map(|directory| directory.join(name)));
         Self {
-            space: space.clone(),
-            hash_key: blake3::derive_key(KEY_CONTEXT, model.fingerprint().as_bytes()),
-            cache: Mutex::new(Cache::new(path, model.dimensions())),
-            complete: Mutex::default(),
-            last_keys: Mutex::default(),
+            catalog,
             model,
+            cache: Arc::new(cache.into()),
+            complete: Mutex::default(),
         }
     }
 
-    fn update(
+    /// Returns the facts and relations that have no vectors, newest first.
+    fn missing<'a>(&self, table: &'a Arc<Table>) -> Vec<Entry<'a>> {
+        let cache = lock(&self.cache);
+        let mut complete = lock(&self.complete);
+        if complete.0.as_ptr() == Arc::as_ptr(table) && complete.1 == cache.len() {
+            return Vec::new();
+        }
+
+        let mut missing: Vec<Entry> = table
+            .statements()
+            .filter(|entry| !cache.contains(entry.key()))
+            .collect();
+        missing.sort_by_key(|entry| Reverse(entry.recency()));
+        if missing.is_empty() {
+            *complete = (Arc::downgrade(table), cache.len());
+        }
+        missing
+    }
+
+    /// Embeds patterns in steps until the time is up, and saves their vectors.
+    fn embed(
         &self,
-        patterns: &Snapshot,
-        deadline: Option<Instant>,
+        mut missing: impl ExactSizeIterator<Item = Result<Option<Arc<Pattern>>>>,
+        time_limit: Option<Duration>,
         caller: Caller<'_>,
         progress: &mut dyn FnMut(usize, usize),
     ) -> Result<()> {
-        let missing = self.missing(patterns);
-        if missing.is_empty() {
+        let total = missing.len();
+        if total == 0 || time_limit == Some(Duration::ZERO) {
             // The file may have been deleted by an erasure.
             self.save();
             return Ok(());
         }
-
         let (cores, _claim) = match caller {
             Caller::Foreground => (Cores::All, None),
             Caller::Background(_) => match lock(&self.cache).try_claim() {
@@ -210,24 +235,40 @@ impl ModelEmbeddings {
             },
         };
 
-        progress(0, missing.len());
+        self.model.embedder()?;
+        progress(0, total);
+        let start = Instant::now();
+        let mut last_save = start;
         let mut done = 0;
-        let mut last_save = Instant::now();
-        loop {
-            let time_left = deadline.map(|end| end.saturating_duration_since(Instant::now()));
-            let is_late = done > 0 && time_left == Some(Duration::ZERO);
-            let is_stopped =
-                matches!(caller, Caller::Background(stop) if stop.load(Ordering::Relaxed));
-            if done == missing.len() || is_late || is_stopped {
+        while missing.len() > 0 {
+            let time_left =
+                time_limit.map_or(Duration::MAX, |limit| limit.saturating_sub(start.elapsed()));
+            let is_late = missing.len() < total && time_left.is_zero();
+            if is_late || matches!(caller, Caller::Background(stop) if stop.load(Ordering::Relaxed))
+            {
                 break;
             }
 
-            let budget = match time_left {
-                Some(time_left) if time_left < SAVE_INTERVAL => SHORT_STEP_BYTES,
-                _ => STEP_BYTES,
+            let is_hurried = time_left < SAVE_INTERVAL;
+            let mut budget = if is_hurried {
+                SHORT_STEP_BYTES
+            } else {
+                STEP_BYTES
             };
-            done += self.embed_some(&missing[done..], budget, cores)?;
-            progress(done, missing.len());
+            let mut step = Vec::new();
+            while budget > 0
+                && let Some(pattern) = missing.next().transpose()?
+            {
+                let bytes = pattern.as_ref().map_or(0, |pattern| text(pattern).len());
+                budget = budget.saturating_sub(bytes.max(1));
+                // A long text takes seconds, so it waits for a caller with more time.
+                if !is_hurried || bytes <= STEP_BYTES {
+                    step.extend(pattern);
+                    done += 1;
+                }
+            }
+            self.embed_step(&step, cores)?;
+            progress(done, total);
 
             if last_save.elapsed() >= SAVE_INTERVAL {
                 self.save();
@@ -238,132 +279,50 @@ impl ModelEmbeddings {
         Ok(())
     }
 
-    /// Returns the memories that are missing a vector, newest first.
-    fn missing<'a>(&self, patterns: &'a Snapshot) -> Vec<&'a Pattern> {
-        let mut cache = lock(&self.cache);
-        cache.refresh();
-
-        let mut complete = lock(&self.complete);
-        if complete.ptr_eq(&Arc::downgrade(patterns)) {
-            return Vec::new();
-        }
-        if cache.is_mostly_stale(2 * patterns.len()) {
-            cache.retain(&self.keys(patterns));
-        }
-
-        let keys = self.keys_by_pattern(patterns);
-        let mut missing: Vec<&Pattern> = patterns
-            .values()
-            .zip(keys.iter())
-            .filter(|(_, keys)| keys.iter().flatten().any(|key| cache.get(key).is_none()))
-            .map(|(pattern, _)| &**pattern)
+    fn embed_step(&self, patterns: &[Arc<Pattern>], cores: Cores) -> Result<()> {
+        let embedder = self.model.embedder()?;
+        let mut by_key: BTreeMap<_, _> = patterns
+            .iter()
+            .map(|pattern| (content_key(pattern), pattern))
             .collect();
-        missing.sort_by_key(|pattern| Reverse(pattern.last_observed()));
-        *complete = if missing.is_empty() {
-            Arc::downgrade(patterns)
-        } else {
-            Weak::new()
-        };
-        missing
-    }
+        by_key.retain(|key, _| !lock(&self.cache).contains(*key));
 
-    /// Embeds the first memories, up to about `budget` bytes of text, and returns their number.
-    fn embed_some(&self, memories: &[&Pattern], budget: usize, cores: Cores) -> Result<usize> {
-        let mut pending = BTreeMap::new();
-        let mut count = 0;
-        let mut bytes = 0;
-        {
-            let cache = lock(&self.cache);
-            while count < memories.len() && bytes < budget {
-                for text in texts(memories[count]) {
-                    let key = self.key(&text);
-                    if cache.get(&key).is_none() {
-                        bytes += text.len();
-                        pending.insert(key, text);
-                    }
+        let mut passages = Vec::new();
+        for (key, pattern) in by_key {
+            let statement = statement(pattern);
+            for range in embedder.passages(&statement) {
+                let passage = &statement[range.clone()];
+                if range.start == 0 && pattern.label.is_some() {
+                    passages.push((
+                        key,
+                        range.clone(),
+                        format!("{}: {passage}", entity_name(pattern)),
+                    ));
                 }
-                count += 1;
+                passages.push((key, range, passage.to_owned()));
             }
         }
 
-        let texts: Vec<&str> = pending.values().map(String::as_str).collect();
-        let vectors = self.embed(&texts, cores)?;
-        let mut cache = lock(&self.cache);
-        for (key, vector) in pending.keys().zip(vectors) {
-            cache.insert(*key, vector);
+        let texts: Vec<&str> = passages.iter().map(|(_, _, text)| text.as_str()).collect();
+        let mut values = BTreeMap::new();
+        for ((key, range, _), vector) in
+            passages
+                .iter()
+                .zip(embedder.embed(&texts, Role::Passage, cores)?)
+        {
+            encode_passage(range, &vector, values.entry(*key).or_default());
         }
-        Ok(count)
-    }
-
-    fn embed(&self, texts: &[&str], cores: Cores) -> Result<Vec<Vector>> {
-        let dimensions = self.model.dimensions();
-        let vectors = self.model.encoder()?.embed(texts, cores)?;
-        ensure(
-            vectors.iter().all(|vector| vector.len() == dimensions),
-            format!("the model did not return embeddings with {dimensions} dimensions"),
-        )?;
-        Ok(vectors
-            .iter()
-            .map(|vector| Vector::quantize(vector))
-            .collect())
+        let mut cache = lock(&self.cache);
+        for (key, value) in values {
+            cache.insert(key, value);
+        }
+        Ok(())
     }
 
     fn save(&self) {
         lock(&self.cache).save(|| {
-            let patterns = self.space.snapshot().map_err(io::Error::other)?;
-            Ok(self.keys(&patterns))
+            let table = self.catalog.current().map_err(io::Error::other)?;
+            Ok(table.entries().map(Entry::key).collect())
         });
     }
-
-    fn similarities(&self, patterns: &Snapshot, query: &str) -> Result<Vec<(Arc<Pattern>, f32)>> {
-        let query = &self.embed(&[query], Cores::All)?[0];
-        let mut cache = lock(&self.cache);
-        cache.refresh();
-
-        let keys = self.keys_by_pattern(patterns);
-        let similarity = |(pattern, keys): (&Arc<Pattern>, &PatternKeys)| {
-            let vectors = keys.iter().flatten().filter_map(|key| cache.get(key));
-            let cosine = vectors
-                .map(|vector| vector.cosine(query))
-                .reduce(f32::max)?;
-            Some((pattern.clone(), cosine))
-        };
-        let patterns = patterns.values().zip(keys.iter());
-        Ok(patterns.filter_map(similarity).collect())
-    }
-
-    fn keys(&self, patterns: &Snapshot) -> HashSet<Key> {
-        let keys = self.keys_by_pattern(patterns);
-        keys.iter().flatten().flatten().copied().collect()
-    }
-
-    /// Returns the keys of each pattern, in order. Hashing takes as long as comparing the vectors,
-    /// so the result is kept until the snapshot changes.
-    fn keys_by_pattern(&self, patterns: &Snapshot) -> Arc<[PatternKeys]> {
-        let (snapshot, keys) = &mut *lock(&self.last_keys);
-        if !snapshot.ptr_eq(&Arc::downgrade(patterns)) {
-            let of_pattern = |pattern: &Arc<Pattern>| {
-                let mut keys = texts(pattern).map(|text| self.key(&text));
-                [keys.next(), keys.next()]
-            };
-            *keys = patterns.values().map(of_pattern).collect();
-            *snapshot = Arc::downgrade(patterns);
-        }
-        keys.clone()
-    }
-
-    fn key(&self, text: &str) -> Key {
-        let hash = blake3::keyed_hash(&self.hash_key, text.as_bytes());
-        std::array::from_fn(|index| hash.as_bytes()[index])
-    }
-}
-
-/// Returns the texts to embed for a pattern. There are none unless it is a memory.
-fn texts(pattern: &Pattern) -> impl Iterator<Item = String> + use<> {
-    let fact = is_memory(pattern).then(|| statement(pattern).into_owned());
-    let with_entity = fact
-        .as_ref()
-        .filter(|_| pattern.label.is_some())
-        .map(|fact| [entity_name(pattern), ": ", fact].concat());
-    fact.into_iter().chain(with_entity)
 }

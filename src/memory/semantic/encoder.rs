@@ -66,11 +66,15 @@ impl Encoder {
         })
     }
 
+    pub fn count_tokens(&self, text: &str) -> usize {
+        self.tokenizer.tokens(text).len()
+    }
+
     /// Returns one vector for each text. The vectors are not normalized.
     pub fn embed(&self, texts: &[&str], cores: Cores) -> Result<Vec<Vec<f32>>> {
         let mut rows = Vec::new();
         for (index, text) in texts.iter().enumerate() {
-            rows.push((index, self.tokenizer.encode(text)?));
+            rows.push((index, self.tokenizer.encode(text)));
         }
         // Batches of texts with similar lengths need little padding.
         rows.sort_by_key(|(_, tokens)| std::cmp::Reverse(tokens.len()));

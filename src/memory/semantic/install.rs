@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use consilience::platform::{self, Lock};
 use tempfile::TempDir;
 
+use super::embedder::Embedder;
 use super::encoder::Encoder;
 use super::model::{
     DIMENSIONS_MAX, FILES_PREFIX, InstalledModel, MANIFEST, Manifest, ModelDirectory, ModelFiles,
@@ -113,11 +114,14 @@ impl Installation {
     /// model, if the files do not produce usable embeddings.
     pub fn finish(self, name: &str, pooling: Pooling) -> Result<InstalledModel> {
         let files = ModelFiles::read(self.staging.path(), pooling)?;
+        let fingerprint = files.fingerprint();
+        let bytes = files.bytes();
+        let encoder = files.load()?;
         let manifest = Manifest {
             name: name.into(),
-            fingerprint: files.fingerprint(),
-            bytes: files.bytes(),
-            dimensions: try_out(&files.load()?)?,
+            fingerprint,
+            bytes,
+            dimensions: try_out(&encoder)?,
             pooling,
         };
         let json = serde_json::to_string_pretty(&manifest).map_err(io::Error::from)?;
@@ -128,6 +132,8 @@ impl Installation {
         for name in [NETWORK, TOKENIZER] {
             move_durably(&self.staging.path().join(name), &model.files().join(name))?;
         }
+        // This saves the baseline, for which the first hook would otherwise wait.
+        Embedder::new(encoder, model.interface(), model.files())?;
         platform::if_supported(platform::sync_directory(model.files()))?;
         files::replace_with(
             &self.directory.path().join(MANIFEST),
@@ -178,7 +184,7 @@ fn try_out(encoder: &Encoder) -> Result<usize> {
     };
     let [text, similar, unrelated] = [0, 1, 2].map(|index| Vector::quantize(&vectors[index]));
     ensure(
-        vectors.iter().all(is_regular) && text.cosine(&similar) > text.cosine(&unrelated),
+        vectors.iter().all(is_regular) && text.dot(&similar) > text.dot(&unrelated),
         "in a trial, the model did not tell a similar sentence from an unrelated one",
     )?;
     Ok(dimensions)

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! consilience-model.json   the manifest, which names the installed model
-//! model-FINGERPRINT/       model.onnx and tokenizer.json
+//! model-FINGERPRINT/       model.onnx, tokenizer.json, and the baseline that is derived from them
 //! ```
 //!
 //! The fingerprint is a hash of everything that determines the embeddings. Replacing the manifest
@@ -11,15 +11,17 @@
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use serde::{Deserialize, Serialize};
 
+use super::embedder::{Embedder, Interface};
 use super::encoder::Encoder;
 use super::settings::Pooling;
 use crate::error::{Context, Result, ensure};
+use crate::support::files;
 use crate::support::sync::lock;
-use crate::support::system::model_directory;
+use crate::support::system::{configured_model_directory, default_model_directory};
 
 pub const MANIFEST: &str = "consilience-model.json";
 pub const NETWORK: &str = "model.onnx";
@@ -30,10 +32,14 @@ pub const DIMENSIONS_MAX: usize = 4096;
 /// The number of hex digits in a fingerprint.
 const FINGERPRINT_LEN: usize = 32;
 const MANIFEST_BYTES_MAX: u64 = 64 * 1024;
+/// The file in a store directory that holds the path of the model directory.
+const LOCATION: &str = "model-location";
 const REINSTALL: &str = "run `consilience model install` again";
 
-/// The model that this process has loaded last, with its fingerprint.
-static LOADED: Mutex<Option<(String, Arc<Encoder>)>> = Mutex::new(None);
+/// The model that this process has loaded last.
+static LOADED: Mutex<Option<(InstalledModel, Arc<Embedder>)>> = Mutex::new(None);
+/// See [`ModelDirectory::use_recorded`].
+static RECORDED: OnceLock<PathBuf> = OnceLock::new();
 
 /// A directory that holds at most one model. It need not exist.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -48,7 +54,30 @@ impl ModelDirectory {
     /// Returns `$CONSILIENCE_MODEL_DIR`, or else `consilience-model` next to the default store.
     /// Returns `None` if the user has no home directory.
     pub fn for_user() -> Option<Self> {
-        model_directory().map(Self)
+        let has_model = |path: &PathBuf| path.join(MANIFEST).exists();
+        configured_model_directory()
+            .or_else(|| default_model_directory().filter(has_model))
+            .or_else(|| RECORDED.get().cloned().filter(has_model))
+            .or_else(default_model_directory)
+            .map(Self)
+    }
+
+    /// Records this directory in a store directory, for [`ModelDirectory::use_recorded`].
+    pub fn record_in(&self, store: &Path) -> Result<()> {
+        Ok(files::replace(
+            &store.join(LOCATION),
+            &self.0.to_string_lossy(),
+        )?)
+    }
+
+    /// Makes [`ModelDirectory::for_user`] fall back to the directory that is recorded in `store`.
+    /// Assistants start their servers without the environment variables that locate the model.
+    /// Only the first call that finds a record has an effect.
+    pub fn use_recorded(store: &Path) {
+        let file = File::open(store.join(LOCATION));
+        if let Ok(path) = file.and_then(|file| io::read_to_string(file.take(MANIFEST_BYTES_MAX))) {
+            RECORDED.get_or_init(|| path.into());
+        }
     }
 
     /// Returns the path of the directory.
@@ -138,19 +167,32 @@ impl InstalledModel {
         &self.files
     }
 
+    pub(super) fn interface(&self) -> Interface {
+        // The files of an E5 model do not say that it needs prefixes.
+        let mut words = self.name().split(|c: char| !c.is_alphanumeric());
+        Interface {
+            dimensions: self.dimensions(),
+            has_prefixes: words.any(|word| word.eq_ignore_ascii_case("e5")),
+        }
+    }
+
     /// Loads the model, unless this process already has.
-    pub(super) fn encoder(&self) -> Result<Arc<Encoder>> {
+    pub(super) fn embedder(&self) -> Result<Arc<Embedder>> {
         let mut loaded = lock(&LOADED);
-        if let Some((fingerprint, encoder)) = &*loaded
-            && fingerprint == self.fingerprint()
+        if let Some((model, embedder)) = &*loaded
+            && model == self
         {
-            return Ok(encoder.clone());
+            return Ok(embedder.clone());
         }
 
         *loaded = None;
-        let encoder = Arc::new(self.read()?.load()?);
-        *loaded = Some((self.fingerprint().into(), encoder.clone()));
-        Ok(encoder)
+        let embedder = Arc::new(Embedder::new(
+            self.read()?.load()?,
+            self.interface(),
+            &self.files,
+        )?);
+        *loaded = Some((self.clone(), embedder.clone()));
+        Ok(embedder)
     }
 
     fn read(&self) -> Result<ModelFiles> {

@@ -20,3 +20,10 @@ pub enum Cores {
     All,
     One,
 }
+
+/// What a text is embedded as. Some models treat the two differently.
+#[derive(Clone, Copy)]
+pub enum Role {
+    Query,
+    Passage,
+}

@@ -1,7 +1,7 @@
 //! Converts text to token ids, as a Hugging Face `tokenizer.json` describes.
 //!
-//! `rten_text::Tokenizer` cannot be shared between threads and has no Unigram model, so this file
-//! reads the description itself and combines the parts that `rten_text` provides.
+//! Every hook loads the tokenizer, so this supports only what sentence models use, and builds no
+//! regular expressions and no tables for decoding.
 
 mod unigram;
 mod word_piece;
@@ -14,16 +14,17 @@ use self::unigram::Unigram;
 use self::word_piece::WordPiece;
 use crate::error::{Error, ErrorKind, Result};
 
-/// Longer texts are truncated. Sentence models are trained on shorter ones, and the cost of
-/// attention is quadratic.
-const TOKENS_MAX: usize = 256;
+/// The limit of BERT-style models, which applies unless `tokenizer.json` has a lower one.
+const TOKENS_MAX: usize = 512;
 /// Bounds the work on a long text. This is far more than [`TOKENS_MAX`] tokens of prose.
-const TEXT_BYTES_MAX: usize = 4096;
+const TEXT_BYTES_MAX: usize = 8192;
 
 pub struct Tokenizer {
     algorithm: Algorithm,
     start: u32,
     end: u32,
+    /// Longer texts are truncated.
+    limit: usize,
     /// The token that fills the shorter rows of a batch.
     pub padding: u32,
 }
@@ -43,6 +44,8 @@ struct Description {
     post_processor: Value,
     #[serde(default)]
     padding: Value,
+    #[serde(default)]
+    truncation: Value,
 }
 
 #[derive(Deserialize)]
@@ -72,33 +75,35 @@ impl Tokenizer {
 
         let [start, end] = delimiters(&description.post_processor)
             .ok_or_else(|| String::from("the tokenizer has no start and end tokens"))?;
+        let limit = token_id(&description.truncation["max_length"]);
         Ok(Self {
             algorithm,
+            limit: limit.map_or(TOKENS_MAX, |limit| (limit as usize).clamp(2, TOKENS_MAX)),
             start,
             end,
             padding: token_id(&description.padding["pad_id"]).unwrap_or(0),
         })
     }
 
-    /// Returns at most [`TOKENS_MAX`] ids, including the start and end tokens.
-    pub fn encode(&self, text: &str) -> Result<Vec<u32>> {
-        let text = &text[..text.floor_char_boundary(TEXT_BYTES_MAX)];
-        let text = text.replace(is_ignored, "");
-
-        let mut ids = vec![self.start];
-        match &self.algorithm {
-            Algorithm::WordPiece(algorithm) => algorithm.encode(&text, &mut ids)?,
-            Algorithm::Unigram(algorithm) => algorithm.encode(&text, &mut ids),
-        }
-        ids.truncate(TOKENS_MAX - 1);
+    /// Returns the ids of as many tokens as the model accepts, including the start and end tokens.
+    pub fn encode(&self, text: &str) -> Vec<u32> {
+        let mut ids = self.tokens(text);
+        ids.insert(0, self.start);
+        ids.truncate(self.limit - 1);
         ids.push(self.end);
-        Ok(ids)
+        ids
     }
-}
 
-/// Whether a character is a control character that does not separate words.
-fn is_ignored(character: char) -> bool {
-    character.is_control() && !character.is_whitespace()
+    /// Returns the ids for the first [`TEXT_BYTES_MAX`] bytes of a text.
+    pub fn tokens(&self, text: &str) -> Vec<u32> {
+        let text = &text[..text.floor_char_boundary(TEXT_BYTES_MAX)];
+        let mut ids = Vec::new();
+        match &self.algorithm {
+            Algorithm::WordPiece(algorithm) => algorithm.encode(text, &mut ids),
+            Algorithm::Unigram(algorithm) => algorithm.encode(text, &mut ids),
+        }
+        ids
+    }
 }
 
 fn parse_json<T: DeserializeOwned>(json: &[u8]) -> Result<T> {
@@ -150,6 +155,7 @@ mod tests {
     fn tokenizer(model: &Value) -> Result<Tokenizer> {
         let description = json!({
             "model": model,
+            "truncation": {"max_length": 128},
             "normalizer": {"type": "BertNormalizer", "lowercase": true},
             "post_processor": {"cls": ["[CLS]", 100], "sep": ["[SEP]", 101]},
         });
@@ -163,21 +169,21 @@ mod tests {
 
     #[test]
     fn word_piece_splits_words_as_bert_does() {
-        let ids = word_piece().encode("Caf\u{7}és! 京都\ncafex").unwrap();
+        let ids = word_piece().encode("\u{feff}Ca\u{ad}f\u{7}é\u{200b}s! 京都\ncafex");
         assert_eq!(ids, [100, 1, 2, 3, 4, 5, 0, 101]);
     }
 
     #[test]
     fn long_texts_are_truncated_and_keep_their_end_token() {
-        let ids = word_piece().encode(&"京".repeat(10_000)).unwrap();
-        assert_eq!((ids.len(), ids.last()), (TOKENS_MAX, Some(&101)));
+        let ids = word_piece().encode(&"京".repeat(10_000));
+        assert_eq!((ids.len(), ids.last()), (128, Some(&101)));
     }
 
     #[test]
     fn unigram_picks_the_most_likely_split_and_merges_unknown_characters() {
         let vocab = json!([["<unk>", 0], ["▁ab", -2], ["c", -9], ["▁a", -3], ["bc", -3]]);
         let model = json!({"type": "Unigram", "unk_id": 0, "vocab": vocab});
-        let ids = tokenizer(&model).unwrap().encode("ａbc  abé?").unwrap();
+        let ids = tokenizer(&model).unwrap().encode("ａbc\u{200c}abé?");
         assert_eq!(ids, [100, 3, 4, 1, 0, 101]);
     }
 

@@ -1,7 +1,9 @@
 //! Embeddings quantized to one byte per dimension.
 
-/// A unit vector, stored as 8-bit components and the factor that normalizes them.
-#[derive(Clone, PartialEq, Debug)]
+use serde::{Deserialize, Serialize};
+
+/// A vector, stored as 8-bit components and a factor. An embedding has length 1.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Vector {
     scale: f32,
     components: Box<[i8]>,
@@ -22,9 +24,34 @@ impl Vector {
         Self { scale, components }
     }
 
-    /// Returns the cosine similarity to a vector with the same number of dimensions.
-    pub fn cosine(&self, other: &Self) -> f32 {
+    /// Returns the mean of at least one vector. Its dot product is the mean of their dot products.
+    #[expect(clippy::cast_precision_loss, reason = "there are few vectors")]
+    pub fn mean(vectors: &[Self]) -> Self {
+        let mut values = vec![0.0; vectors[0].components.len()];
+        for vector in vectors {
+            for (value, component) in values.iter_mut().zip(&vector.components) {
+                *value += f32::from(*component) * vector.scale / vectors.len() as f32;
+            }
+        }
+        let mut mean = Self::quantize(&values);
+        mean.scale *= values.iter().map(|value| value * value).sum::<f32>().sqrt();
+        mean
+    }
+
+    /// Returns the dot product, which for two embeddings is their cosine similarity.
+    pub fn dot(&self, other: &Self) -> f32 {
         (dot(&self.components, &other.components) * self.scale * other.scale).clamp(-1.0, 1.0)
+    }
+
+    /// Like [`Self::dot`], for a vector that has not been decoded.
+    pub fn dot_encoded(&self, other: &[u8]) -> f32 {
+        other
+            .split_first_chunk()
+            .map_or(0.0, |(scale, components)| {
+                dot(&self.components, bytemuck::cast_slice(components))
+                    * self.scale
+                    * f32::from_le_bytes(*scale)
+            })
     }
 
     /// The number of bytes that [`Self::encode`] appends.
@@ -60,15 +87,15 @@ mod tests {
     fn quantization_preserves_the_cosine() {
         let a = Vector::quantize(&[3.0, 4.0, 0.0]);
         let b = Vector::quantize(&[0.0, -0.08, 0.06]);
-        assert!((a.cosine(&b) + 0.64).abs() < 0.005);
-        assert!(a.cosine(&a) > 0.9999);
+        assert!((a.dot(&b) + 0.64).abs() < 0.005);
+        assert!(a.dot(&a) > 0.9999);
     }
 
     #[test]
     fn degenerate_vectors_are_similar_to_nothing() {
         let other = Vector::quantize(&[1.0, 1.0]);
         for values in [[0.0, 0.0], [f32::NAN, f32::NAN], [f32::INFINITY, 1.0]] {
-            assert!(Vector::quantize(&values).cosine(&other).abs() < f32::EPSILON);
+            assert!(Vector::quantize(&values).dot(&other).abs() < f32::EPSILON);
         }
     }
 }

@@ -60,6 +60,14 @@ pub fn replace_with<E: From<io::Error>>(
     Ok(platform::if_supported(platform::sync_directory(directory))?)
 }
 
+/// Creates a directory for its owner only, unless it exists. Does not create its parent.
+pub(crate) fn ensure_private_directory(path: &Path) -> io::Result<()> {
+    match platform::create_private_directory(path) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        result => result,
+    }
+}
+
 /// Returns the name of a file for use in messages.
 pub fn display_name(path: &Path) -> String {
     if path == Path::new("-") {

@@ -12,13 +12,15 @@ pub fn memory_folder() -> Option<PathBuf> {
     Some(data_directory()?.join("consilience"))
 }
 
-/// Returns the directory of the user's embedding model: `$CONSILIENCE_MODEL_DIR`, or else
-/// `consilience-model` next to the default store.
-pub(crate) fn model_directory() -> Option<PathBuf> {
-    match env::var_os("CONSILIENCE_MODEL_DIR").filter(|path| !path.is_empty()) {
-        Some(path) => std::path::absolute(expand_home(path.into())).ok(),
-        None => Some(data_directory()?.join("consilience-model")),
-    }
+/// Returns `$CONSILIENCE_MODEL_DIR`, if it is set.
+pub(crate) fn configured_model_directory() -> Option<PathBuf> {
+    let path = env::var_os("CONSILIENCE_MODEL_DIR").filter(|path| !path.is_empty())?;
+    std::path::absolute(expand_home(path.into())).ok()
+}
+
+/// Returns `consilience-model` next to the default store.
+pub(crate) fn default_model_directory() -> Option<PathBuf> {
+    Some(data_directory()?.join("consilience-model"))
 }
 
 /// Expands a leading `~` to the home directory, for paths that did not pass through a shell. The

@@ -20,7 +20,7 @@ use crate::error::{Result, ensure};
 use crate::graph::provenance::current_episodes;
 use crate::graph::view::{Kind, is_memory, label, statement, text};
 use crate::memory::entity_id;
-use crate::retrieval::search::{CATCH_UP_TIME, Searcher};
+use crate::retrieval::search::{CATCH_UP_TIME, SearchResult, Searcher};
 
 /// Maximum query length, in characters. The web UI enforces the same limit.
 const QUERY_MAX: usize = 200;
@@ -80,14 +80,16 @@ struct Listing<'a> {
     space: Space,
     patterns: Snapshot,
     /// The memories that match the request, with their scores.
-    matches: Vec<(Arc<Pattern>, f32)>,
+    matches: Vec<SearchResult>,
+    /// Why some facts were only matched by their words.
+    warning: Option<String>,
 }
 
 /// A search result of [`Memories::find`].
 struct Hit<'a> {
     listing: &'a Listing<'a>,
     pattern: &'a Arc<Pattern>,
-    score: f32,
+    result: &'a SearchResult,
 }
 
 /// A label that groups memories in one space.
@@ -116,17 +118,18 @@ impl Memories {
 
         let mut results = Vec::new();
         for listing in &listings {
-            results.extend(listing.matches.iter().map(|(pattern, score)| Hit {
+            results.extend(listing.matches.iter().map(|result| Hit {
                 listing,
-                pattern,
-                score: *score,
+                pattern: &result.pattern,
+                result,
             }));
         }
         results.sort_by(|a, b| {
             let by_time = || b.pattern.last_observed().cmp(&a.pattern.last_observed());
             let by_space = || a.listing.space.name().cmp(b.listing.space.name());
-            b.score
-                .total_cmp(&a.score)
+            b.result
+                .score
+                .total_cmp(&a.result.score)
                 .then_with(by_time)
                 .then_with(by_space)
                 .then_with(|| a.pattern.id.cmp(&b.pattern.id))
@@ -157,6 +160,7 @@ impl Memories {
             // Always false. Earlier versions could end a search early.
             "is_late": false,
             "relations": relations,
+            "warnings": listings.iter().flat_map(|listing| &listing.warning).dedup().collect_vec(),
             "overdue": self.stores.overdue(),
         });
         Ok(with_shared_memories(body, &scopes))
@@ -205,9 +209,15 @@ fn listings<'a>(scopes: &'a Scopes, request: &ListRequest) -> Result<Vec<Listing
                 .is_none_or(|name| name == space.name())
             {
                 let patterns = space.snapshot()?;
+                let searcher = Searcher::new(space.clone());
+                let time_left = deadline.saturating_duration_since(Instant::now());
+                let warning = (!request.query.is_empty())
+                    .then(|| searcher.catch_up(time_left))
+                    .flatten();
                 listings.push(Listing {
                     scope,
-                    matches: matches(&space, &patterns, request, deadline)?,
+                    matches: matches(&searcher, &patterns, request)?,
+                    warning,
                     space,
                     patterns,
                 });
@@ -217,27 +227,12 @@ fn listings<'a>(scopes: &'a Scopes, request: &ListRequest) -> Result<Vec<Listing
     })
 }
 
-/// Returns up to `limit` patterns that match `query` with their scores, best first. New memories
-/// are embedded until `deadline`.
-fn search(
-    space: &Space,
-    query: &str,
-    limit: usize,
-    deadline: Instant,
-) -> Result<Vec<(Arc<Pattern>, f32)>> {
-    let searcher = Searcher::new(space.clone());
-    searcher.catch_up(deadline.saturating_duration_since(Instant::now()));
-    let results = searcher.search(query, limit, None)?.into_iter();
-    Ok(results.map(|hit| (hit.pattern, hit.score)).collect())
-}
-
 /// Searches one space for [`Memories::find`].
 fn matches(
-    space: &Space,
+    searcher: &Searcher,
     patterns: &Snapshot,
     request: &ListRequest,
-    deadline: Instant,
-) -> Result<Vec<(Arc<Pattern>, f32)>> {
+) -> Result<Vec<SearchResult>> {
     let ListRequest {
         query,
         about,
@@ -260,7 +255,7 @@ fn matches(
     let mut matches: Vec<_> = if query.is_empty() {
         patterns
             .values()
-            .map(|pattern| (pattern.clone(), 0.0))
+            .map(|pattern| SearchResult::unranked(pattern.clone()))
             .collect()
     } else {
         let limit = if filter.is_set() {
@@ -268,13 +263,11 @@ fn matches(
         } else {
             MAX_SEARCH_RESULTS
         };
-        search(space, query, limit, deadline)?
-            .into_iter()
-            .filter_map(|(pattern, score)| Some((patterns.get(&pattern.id)?.clone(), score)))
-            .collect()
+        searcher.search(query, limit, None)?
     };
-    matches
-        .retain(|(pattern, _)| is_memory(pattern) && is_wanted(pattern) && filter.matches(pattern));
+    matches.retain(|SearchResult { pattern, .. }| {
+        is_memory(pattern) && is_wanted(pattern) && filter.matches(pattern)
+    });
     Ok(matches)
 }
 
@@ -331,7 +324,7 @@ fn list_entry(hit: &Hit, query: &str) -> Value {
     json!({
         "space": listing.space.name(),
         "pattern": pattern.id,
-        "text": excerpt(&text, query, EXCERPT_CHARS),
+        "text": hit.result.excerpt(query, EXCERPT_CHARS),
         "about": (!about.is_empty() && about != text).then_some(about),
         "type": entity.map(|entity| excerpt(self::text(entity), "", EXCERPT_CHARS)),
         "sources": sources(current_episodes(pattern)),

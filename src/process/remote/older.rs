@@ -5,7 +5,7 @@
 //! call without such an equivalent fails with
 //! [`ErrorReason::ProcessTooOld`](crate::ErrorReason::ProcessTooOld).
 
-use crate::process::calls::{Call, is_indexed};
+use crate::process::calls::Call;
 use crate::process::network::NetworkCall;
 use crate::process::reply::{Decoded, FromReply, Reply};
 use crate::search::{SearchHit, Selection, over_fetch};
@@ -42,6 +42,7 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
             tracing::warn!(error = %rejection, "skipped checking the index against the log");
             Reply::Count(0)
         }
+        Call::Candidates(..) => Reply::Candidates(None),
         // Such a lock holder cannot drop spaces.
         Call::Generation(_) => Reply::Number(0),
         // Such a lock holder records nothing to wait for.
@@ -57,6 +58,11 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
 pub fn erase(holder: &impl Caller, erasure: Erasure) -> Result<String> {
     let Decoded(id) = holder.call(&Call::Network(NetworkCall::Erase(erasure.keys)))?;
     Ok(id)
+}
+
+/// Whether `selection` only requires some fields, which the older forms can express.
+fn is_indexed(selection: &Selection) -> bool {
+    selection.episodes.is_empty() && selection.filter.indexed_part().is_exact
 }
 
 /// Converts a search to a form that requires only the indexed fields of its selection, and that

@@ -103,7 +103,7 @@ def test_a_query_without_criteria_does_not_list_everything(space: Space) -> None
     ("filter", "error", "message"),
     [
         ("user", InvalidError, "expected a JSON object"),
-        ({"year": {"$ne": 1}}, InvalidError, r'unknown operator "\$ne"'),
+        ({"year": {"$near": 1}}, InvalidError, r'unknown operator "\$near"'),
         ({"tags": ["work"]}, InvalidError, r"use \$in"),
         ({"$or": {"user": "ada"}}, InvalidError, "needs a list"),
         ({"$observed": {"$gte": "yesterday"}}, InvalidError, "is not a time"),

@@ -13,6 +13,7 @@ use serde_json::{Map, Value, json};
 use super::unique_keys::UniqueKeys;
 use super::{Bounds, Condition, Filter, Operator, Tree, convert_bounds, invalid, too_deep};
 use crate::model::Metadata;
+use crate::search::index::fields::Field;
 use crate::writer::{Error, Result};
 
 /// The longest text that is parsed. It leaves room for escapes and whitespace.
@@ -65,7 +66,7 @@ impl<'de> Deserialize<'de> for Filter {
     }
 }
 
-/// `depth` is the number of enclosing `$and` and `$or` lists.
+/// `depth` is the number of enclosing `$and`, `$or` and `$not` operators.
 fn parse_object(value: &Value, depth: usize) -> Result<Filter, String> {
     if depth > Filter::DEPTH_MAX {
         return Err(too_deep());
@@ -88,19 +89,43 @@ fn parse_entry(key: &str, value: &Value, depth: usize) -> Result<Filter, String>
     match key {
         "$and" => parse_list().map(Filter::all),
         "$or" => parse_list().map(Filter::any),
+        "$not" => Ok(!parse_object(value, depth + 1)?),
         "$observed" => parse_observed(value),
         "$fields" => Metadata::new(value)
             .map(|fields| Filter::fields(&fields))
             .map_err(|error| format!("$fields: {error}")),
-        _ if key.starts_with("$$") => parse_field(&key[1..], value),
+        _ if key.starts_with("$$") => parse_field(&Field::top_level(&key[1..]), value, depth),
+        _ if key.starts_with("$.") => parse_field(&parse_path(key)?, value, depth),
         _ if key.starts_with('$') => Err(format!(
-            "unknown operator {key:?} (expected $and, $or, $observed, $fields or a field name)"
+            "unknown operator {key:?} (expected $and, $or, $not, $observed, $fields, a field \
+             name or a path like \"$.a.b\")"
         )),
-        _ => parse_field(key, value),
+        _ => parse_field(&Field::top_level(key), value, depth),
     }
 }
 
-fn parse_field(field: &str, value: &Value) -> Result<Filter, String> {
+fn parse_path(path: &str) -> Result<Field, String> {
+    let mut parents: Vec<String> = path.split('.').skip(1).map(Into::into).collect();
+    // In JSONPath, these select elements. Taken literally, they would silently match nothing.
+    if parents
+        .iter()
+        .any(|key| key.is_empty() || key == "*" || key.contains('['))
+    {
+        return Err(format!(
+            "path {path:?} must consist of keys, like \"$.a.b\""
+        ));
+    }
+    let name = parents.pop().unwrap_or_default();
+    Ok(Field { parents, name })
+}
+
+fn parse_field(path: &Field, value: &Value, depth: usize) -> Result<Filter, String> {
+    if depth > Filter::DEPTH_MAX {
+        return Err(too_deep());
+    }
+    let field = path.to_string();
+    let one_of = |values: &[Value]| Filter(Tree::one_of(path, values));
+    let equals = |value: &Value| one_of(std::slice::from_ref(value));
     let operators = match value {
         Value::Array(_) => {
             return Err(format!(
@@ -111,21 +136,34 @@ fn parse_field(field: &str, value: &Value) -> Result<Filter, String> {
             return Err(format!("field {field:?} has no operator"));
         }
         Value::Object(operators) => operators,
-        _ => return Ok(Filter::equals(field, value)),
+        _ => return Ok(equals(value)),
     };
 
     let mut filters = Vec::new();
     let mut bounds = (Bound::Unbounded, Bound::Unbounded);
     for (operator, operand) in operators {
         match operator.as_str() {
-            "$eq" => filters.push(Filter::equals(field, operand)),
-            "$in" => filters.push(Filter::one_of(field, as_list(operator, operand)?)),
-            _ => set_bound(&mut bounds, operator, operand, "$eq, $in, ")
-                .map_err(|reason| format!("field {field:?}: {reason}"))?,
+            "$eq" => filters.push(equals(operand)),
+            "$ne" => filters.push(!equals(operand)),
+            "$in" => filters.push(one_of(as_list(operator, operand)?)),
+            "$nin" => filters.push(!one_of(as_list(operator, operand)?)),
+            "$not" => filters.push(!parse_field(path, operand, depth + 1)?),
+            "$exists" => {
+                let exists = Filter(Tree::exists(path));
+                let is_required = operand.as_bool().ok_or("$exists needs true or false")?;
+                filters.push(if is_required { exists } else { !exists });
+            }
+            _ => set_bound(
+                &mut bounds,
+                operator,
+                operand,
+                "$eq, $ne, $in, $nin, $not, $exists, ",
+            )
+            .map_err(|reason| format!("field {field:?}: {reason}"))?,
         }
     }
     if bounds != (Bound::Unbounded, Bound::Unbounded) {
-        filters.push(Filter(Tree::range(field, bounds)));
+        filters.push(Filter(Tree::range(path, bounds)));
     }
     Ok(Filter::all(filters))
 }
@@ -178,8 +216,9 @@ fn as_list<'a>(operator: &str, value: &'a Value) -> Result<&'a Vec<Value>, Strin
 }
 
 fn to_json(condition: &Condition) -> Value {
-    let escape = |field: &str| {
-        let prefix = if field.starts_with('$') { "$" } else { "" };
+    let escape = |field: &Field| {
+        let is_reserved = field.parents.is_empty() && field.name.starts_with('$');
+        let prefix = if is_reserved { "$" } else { "" };
         format!("{prefix}{field}")
     };
 
@@ -192,6 +231,8 @@ fn to_json(condition: &Condition) -> Value {
         Condition::Range(field, bounds) => {
             json!({ escape(field): bounds_to_json(bounds, Value::clone) })
         }
+        Condition::Exists(field) => json!({ escape(field): { "$exists": true } }),
+        Condition::Not(inner) => json!({ "$not": to_json(inner) }),
         Condition::Observed(bounds) => {
             let to_text = |time: &Timestamp| time.to_string().into();
             json!({ "$observed": bounds_to_json(bounds, to_text) })

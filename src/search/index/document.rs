@@ -5,9 +5,9 @@ use std::iter;
 
 use serde::{Deserialize, Serialize};
 
-use super::keys;
+use super::{fields, keys};
 use crate::model::codec::{digest, encode};
-use crate::model::{Digest, Metadata, Pattern, PatternId};
+use crate::model::{Digest, Pattern, PatternId};
 use crate::search::text::words::{TermKind, visit_terms};
 
 /// The most episodes per pattern that are used for ranking. A pattern can cite thousands.
@@ -21,8 +21,8 @@ pub struct Document {
     keys: Vec<u8>,
     /// Its encoded [`Row`].
     pub row: Vec<u8>,
-    /// The word count plus 1, capped at 255.
-    pub length: u8,
+    /// The word count plus 1, capped at 65,535.
+    pub length: u16,
     pub embedding: Option<Vec<f32>>,
 }
 
@@ -54,13 +54,11 @@ impl Document {
                 episodes.push(episode);
             }
         }
-        for field in pattern.metadata.iter().flat_map(Metadata::terms) {
-            add_key(&keys::metadata(&field), &[]);
-        }
+        fields::visit_keys(&pattern, &mut |key| add_key(key, &[]));
 
-        let mut length = 1_u8;
+        let mut length = 1_u16;
         visit_terms(&text, |kind, term| {
-            length = length.saturating_add(u8::from(kind == TermKind::Word));
+            length = length.saturating_add(u16::from(kind == TermKind::Word));
             add_key(&[keys::term_prefix(kind)], term.as_bytes());
         });
 

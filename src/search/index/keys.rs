@@ -24,8 +24,12 @@ pub mod kind {
     pub const WORD: u8 = 5;
     /// Digest of a metadata field and its value, mapped to a posting list.
     pub const METADATA: u8 = 6;
+    /// A field and a value in an encoding that preserves order, mapped to a posting list.
+    pub const ORDERED: u8 = 7;
+    /// An observation time, mapped to a posting list.
+    pub const OBSERVED: u8 = 8;
     /// Number of dimensions, mapped to embeddings: see `vectors/file.rs`.
-    pub const VECTORS: u8 = 7;
+    pub const VECTORS: u8 = 9;
 }
 
 pub fn number(number: u32) -> [u8; 5] {

@@ -1,8 +1,8 @@
 //! The encoding of posting lists.
 //!
-//! A list consists of LEB128 varints, each the distance from the previous document number. The
-//! number before the first is -1, so no distance is 0. A 0 instead starts over at -1, which lets
-//! [`append`] join two lists without decoding either.
+//! A list has a document number once for each occurrence of its key in that document. It consists
+//! of LEB128 varints, each the distance from the previous number (or from 0) plus 1. A 0 instead
+//! starts over, which lets [`append`] join two lists without decoding either.
 
 /// Separates two lists that were encoded independently.
 const RESTART: u8 = 0;
@@ -11,29 +11,24 @@ const RESTART: u8 = 0;
 #[derive(Default)]
 pub struct PostingList {
     bytes: Vec<u8>,
-    /// The last number plus 1.
-    end: u32,
+    last: u32,
 }
 
 impl PostingList {
-    /// Appends a number below `u32::MAX`, unless the list already reaches it.
+    /// Appends a number that is below `u32::MAX`, and not below the last one.
     pub fn push(&mut self, number: u32) {
-        if number < self.end {
-            return;
-        }
-
-        let mut distance = number + 1 - self.end;
+        let mut distance = number + 1 - self.last;
         while distance >= 0x80 {
             self.bytes.push(distance.to_le_bytes()[0] | 0x80);
             distance >>= 7;
         }
         self.bytes.push(distance.to_le_bytes()[0]);
-        self.end = number + 1;
+        self.last = number;
     }
 
     pub fn clear(&mut self) {
         self.bytes.clear();
-        self.end = 0;
+        self.last = 0;
     }
 
     pub fn as_bytes(&self) -> &[u8] {
@@ -51,7 +46,7 @@ pub fn append(list: &mut Vec<u8>, later: &[u8]) {
 
 /// Returns the document numbers of an encoded list.
 pub fn decode(list: &[u8]) -> impl Iterator<Item = u32> {
-    let mut end = 0_u32;
+    let mut previous = 0_u32;
     let mut varint = 0_u32;
     let mut shift = 0_u32;
     list.iter().filter_map(move |byte| {
@@ -64,11 +59,11 @@ pub fn decode(list: &[u8]) -> impl Iterator<Item = u32> {
         shift = 0;
         let distance = std::mem::take(&mut varint);
         if distance == u32::from(RESTART) {
-            end = 0;
+            previous = 0;
             return None;
         }
-        end = end.wrapping_add(distance);
-        Some(end.wrapping_sub(1))
+        previous = previous.wrapping_add(distance - 1);
+        Some(previous)
     })
 }
 
@@ -77,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn joined_lists_decode_to_their_distinct_numbers() {
+    fn joined_lists_decode_to_their_numbers() {
         let mut joined = Vec::new();
         for numbers in [&[0, 0, 1, 129][..], &[], &[16_383, 1 << 28, u32::MAX - 1]] {
             let mut list = PostingList::default();
@@ -86,6 +81,6 @@ mod tests {
             }
             append(&mut joined, list.as_bytes());
         }
-        assert!(decode(&joined).eq([0, 1, 129, 16_383, 1 << 28, u32::MAX - 1]));
+        assert!(decode(&joined).eq([0, 0, 1, 129, 16_383, 1 << 28, u32::MAX - 1]));
     }
 }

@@ -323,7 +323,7 @@ mod tests {
             assert_eq!(index.count, patterns.len());
 
             for word in ["first", "second", "w3"] {
-                let matches = index.top_matches(word, usize::MAX, None).unwrap();
+                let matches = index.top_matches(word, usize::MAX, None, None).unwrap();
                 let found: BTreeSet<_> = matches.iter().map(|(id, _)| id).collect();
                 let expected = patterns
                     .iter()

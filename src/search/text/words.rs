@@ -20,6 +20,9 @@ const WORD_MAX: usize = 100;
 /// The shortest common prefix of two inflections of a word, in characters. With a prefix of exactly
 /// this length, each suffix may have only one character.
 const PREFIX_MIN: usize = 3;
+/// The ASCII letters that can inflect such a short word. Any other makes a different word, as in
+/// "uses" and "user", or "card" and "cart".
+const SHORT_WORD_ENDINGS: &str = "adeinosuy";
 /// The suffix limit for inflections whose common prefix is longer than [`PREFIX_MIN`], in
 /// characters. Long prefixes raise the limit to `prefix length - 1`.
 const SUFFIX_MAX: usize = 3;
@@ -221,8 +224,14 @@ impl Term {
         } else {
             SUFFIX_MAX.max(common - 1)
         };
-        let is_inflection =
-            common >= PREFIX_MIN && longest <= max && !other.contains(char::is_numeric);
+        let is_ending = |letter: char| !letter.is_ascii() || SHORT_WORD_ENDINGS.contains(letter);
+        let has_ending =
+            |word: &str| common > PREFIX_MIN || word.chars().skip(common).all(is_ending);
+        let is_inflection = common >= PREFIX_MIN
+            && longest <= max
+            && has_ending(&self.text)
+            && has_ending(other)
+            && !other.contains(char::is_numeric);
         if is_inflection {
             INFLECTION_WEIGHT
         } else if other.starts_with(&self.text) {
@@ -262,7 +271,7 @@ fn normalized(text: &str) -> Cow<'_, str> {
         !matches!(letter,
             // Diacritics (including Hebrew, Arabic and Hindi), joiners and separators.
             '\u{300}'..='\u{36f}' | '\u{591}'..='\u{5c7}' | '\u{640}' | '\u{64b}'..='\u{65f}' | '\u{670}'
-            | '\u{93c}' | '\u{ad}' | '\u{200c}' | '\u{200d}' | '\u{fe0f}')
+            | '\u{93c}' | '\u{ad}' | '\u{200c}'..='\u{200f}' | '\u{2060}' | '\u{fe0f}' | '\u{feff}')
     };
     text.nfkd().filter(is_kept).nfc().collect::<String>().into()
 }

@@ -20,6 +20,7 @@ const ROWS: u8 = 1;
 const UPPER: u8 = 2;
 const LOWER: u8 = 3;
 const CENTERS: u8 = 4;
+const HASHES: u8 = 5;
 
 impl Vectors {
     /// Reads the saved centers, and no rows.
@@ -42,6 +43,10 @@ impl Vectors {
             &mut self.numbers,
             read_chunks(index, key, NUMBERS, u32::from_le_bytes)?,
         );
+        prepend(
+            &mut self.hashes,
+            read_chunks(index, key, HASHES, u64::from_le_bytes)?,
+        );
         prepend(&mut self.rows, read_chunks(index, key, ROWS, decode_row)?);
         prepend(
             &mut self.upper,
@@ -54,7 +59,7 @@ impl Vectors {
 
         let words = self.rows.len() * dimensions.div_ceil(4);
         let centers = self.centers.directions().len();
-        let is_complete = self.numbers.len() == self.rows.len()
+        let is_complete = [self.numbers.len(), self.hashes.len()] == [self.rows.len(); 2]
             && [self.upper.len(), self.lower.len()] == [words; 2]
             && self
                 .rows
@@ -73,7 +78,8 @@ impl Vectors {
         write_chunks(file, key, UPPER, &self.upper, u16::to_le_bytes)?;
         write_chunks(file, key, LOWER, &self.lower, u16::to_le_bytes)?;
         let centers = self.centers.directions().concat();
-        write_chunks(file, key, CENTERS, &centers, f32::to_le_bytes)
+        write_chunks(file, key, CENTERS, &centers, f32::to_le_bytes)?;
+        write_chunks(file, key, HASHES, &self.hashes, u64::to_le_bytes)
     }
 }
 

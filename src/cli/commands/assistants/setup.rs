@@ -11,6 +11,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use consilience::{SpaceName, Ticket};
+use consilience_memory::semantic::ModelDirectory;
 use consilience_memory::setup::{Assistant, Plan, Planner, Target, Undo, server_entry};
 use consilience_memory::sharing::check_member_name;
 use consilience_memory::{Import, Memory};
@@ -140,6 +141,11 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
 
     if ticket.is_some() || plans.iter().any(Result::is_ok) {
         prepare_store(&imports, ticket, options, cli).context("no configuration was changed")?;
+        if let Some(models) = ModelDirectory::for_user()
+            && let Err(error) = models.record_in(cli.personal_store()?)
+        {
+            say!("warning: assistants may not find the model: {error}");
+        }
     }
 
     let mut exit_code = None;

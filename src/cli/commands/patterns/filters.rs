@@ -19,6 +19,10 @@ pub struct Filters {
     ///   "user": "ada"                        a metadata field equals a value
     ///   "tags": {"$in": ["a", "b"]}          it equals one of several values
     ///   "year": {"$gte": 2020, "$lt": 2024}  it is in a range; also $gt and $lte
+    ///   "user": {"$ne": "ada"}               it differs or is missing; also $nin
+    ///   "user": {"$exists": true}            the field exists
+    ///   "$.place.city": "Oslo"               a nested field, with any operator
+    ///   "$not": {...}                        this filter does not match
     ///   "$and": [{...}, {...}]               all of these filters match
     ///   "$or": [{...}, {...}]                any of these filters matches
     ///   "$observed": {"$gte": TIME}          the last observation is in a range,

@@ -33,6 +33,9 @@ use crate::ui::input;
 use crate::ui::output::{Stdout, count_progress, printable, rounded, row};
 use crate::ui::terminal::say;
 
+/// How long `search` embeds new facts before it answers. A million would take an hour.
+const EMBEDDING_TIME: Duration = Duration::from_secs(300);
+
 /// Maximum size of a vector file, in bytes.
 const VECTOR_MAX: u64 = 1024 * 1024;
 
@@ -300,6 +303,12 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
     let has_shared = selected.is_some() || !attached.is_empty();
     let rows = results.iter().map(|(index, result)| {
         let mut row = cli.row(&result.pattern, Some(&words));
+        match (result.passage(), &result.pattern.label) {
+            (None, _) => {}
+            (Some(passage), _) if cli.json => row["passage"] = passage.into(),
+            (Some(passage), Some(label)) => row["label"] = format!("{label}: {passage}").into(),
+            (Some(passage), None) => row["label"] = passage.into(),
+        }
         row["score"] = shortest_decimal(result.score);
         row["date"] = json!(date(&result.pattern).map(|date| date.to_string()));
         if has_shared {
@@ -354,7 +363,9 @@ fn open_to_search(cli: &Cli) -> Result<Store> {
 /// Embeds what the installed model has not seen yet, with a progress bar.
 fn embed_missing(searcher: &Searcher) {
     let mut bar = None;
-    let result = searcher.embed_missing(None, &mut |done, total| {
+    let mut missing = 0;
+    let result = searcher.embed_missing(Some(EMBEDDING_TIME), &mut |done, total| {
+        missing = total - done;
         let bar = bar.get_or_insert_with(|| count_progress("embedding", total as u64));
         bar.set_position(done as u64);
     });
@@ -363,6 +374,8 @@ fn embed_missing(searcher: &Searcher) {
     }
     if let Err(error) = result {
         say!("searching by words only: {error}");
+    } else if missing > 0 {
+        say!("{missing} facts are only matched by their words so far: search again to embed more");
     }
 }
 

@@ -15,7 +15,7 @@ use crate::{consilience, fails, json as parse, ok, run};
 pub struct Memories {
     pub directory: tempfile::TempDir,
     pub store: PathBuf,
-    model: Option<PathBuf>,
+    pub model: Option<PathBuf>,
 }
 
 impl Memories {
@@ -77,7 +77,7 @@ impl Memories {
         ok(&self.store, &["load", "--as-observations", path(&file)]);
     }
 
-    fn search(&self, question: &str) -> Vec<String> {
+    pub fn search(&self, question: &str) -> Vec<String> {
         let output = self.command().args(["search", "--json", question]).output();
         let rows = String::from_utf8(output.unwrap().stdout).unwrap();
         let text = |row| parse(row)["text"].as_str().unwrap().to_owned();

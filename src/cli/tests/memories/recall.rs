@@ -12,7 +12,7 @@ use super::ranking::Memories;
 use crate::{json as parse, ok};
 
 impl Memories {
-    fn recall(&self, arguments: &[&str], input: &impl Display) -> String {
+    pub fn recall(&self, arguments: &[&str], input: &impl Display) -> String {
         let mut command = self.command();
         command.arg("recall").args(arguments);
         let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -25,20 +25,20 @@ impl Memories {
     }
 
     /// Runs the hook in a project's directory, without a session. An empty prompt starts one.
-    fn prompt(&self, project: &str, prompt: &str) -> String {
+    pub fn prompt(&self, project: &str, prompt: &str) -> String {
         self.recall(
             &[],
             &json!({ "cwd": self.project(project), "prompt": prompt }),
         )
     }
 
-    fn project(&self, name: &str) -> PathBuf {
+    pub fn project(&self, name: &str) -> PathBuf {
         let directory = self.directory.path().join(name);
         fs::create_dir_all(&directory).unwrap();
         directory
     }
 
-    fn with_two_projects(self) -> Self {
+    pub fn with_two_projects(self) -> Self {
         self.add("Bakery Shop", "project", &["Deploys with rsync"]);
         self.add("tides", "project", &["Deploys with Helm"]);
         let user = [

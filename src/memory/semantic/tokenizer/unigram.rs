@@ -54,8 +54,11 @@ impl Unigram {
 
     /// Appends the tokens of `text` to `ids`.
     pub fn encode(&self, text: &str, ids: &mut Vec<u32>) {
-        let text: String = text.nfkc().collect();
-        for word in text.split_whitespace() {
+        let text: String = text
+            .nfkc()
+            .filter(|character| !character.is_control() || character.is_whitespace())
+            .collect();
+        for word in text.split(is_separator).filter(|word| !word.is_empty()) {
             ids.extend(self.split(&format!("{WORD_START}{word}")));
         }
     }
@@ -95,4 +98,13 @@ impl Unigram {
         ids.dedup_by(|a, b| a == b && *a == self.unknown.id);
         ids
     }
+}
+
+/// Whether `SentencePiece` turns a character into a space, as it does with zero-width characters.
+fn is_separator(character: char) -> bool {
+    character.is_whitespace()
+        || matches!(
+            character,
+            '\u{200b}'..='\u{200f}' | '\u{feff}' | '\u{fffd}' | WORD_START
+        )
 }

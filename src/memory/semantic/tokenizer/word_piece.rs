@@ -1,18 +1,21 @@
-//! The `WordPiece` tokenizer of BERT.
+//! The `WordPiece` tokenizer of BERT: normalizes a text, splits it at spaces and punctuation, and
+//! splits each word into the longest known pieces.
 
-use std::collections::HashMap;
-
-use rten_text::models::{self, Model, WordPieceOptions};
-use rten_text::normalizers::{self, BertOptions, Normalizer};
-use rten_text::pre_tokenizers::{self, PreTokenizer};
+use foldhash::HashMap;
 use serde_json::Value;
+use unicode_general_category::{GeneralCategory, get_general_category};
+use unicode_normalization::UnicodeNormalization;
 
 use crate::error::{Result, ensure};
 
+/// BERT takes a longer word for unknown.
+const WORD_CHARS_MAX: usize = 100;
+
 pub struct WordPiece {
-    normalizer: normalizers::Bert,
-    model: models::WordPiece,
+    vocabulary: HashMap<String, u32>,
     unknown: u32,
+    lowercase: bool,
+    strip_accents: bool,
 }
 
 impl WordPiece {
@@ -24,56 +27,85 @@ impl WordPiece {
             format!("unsupported normalizer {kind} (expected BertNormalizer)"),
         )?;
         let lowercase = normalizer["lowercase"].as_bool().unwrap_or(true);
-        let strip_accents = normalizer["strip_accents"].as_bool().unwrap_or(lowercase);
-
         let unknown = vocabulary.get("[UNK]").copied();
         Ok(Self {
-            normalizer: normalizers::Bert::new(BertOptions {
-                lowercase,
-                strip_accents,
-            }),
+            vocabulary,
             unknown: unknown.ok_or_else(|| String::from("the vocabulary has no [UNK] token"))?,
-            model: models::WordPiece::from_vocab(vocabulary, WordPieceOptions::default()),
+            lowercase,
+            strip_accents: normalizer["strip_accents"].as_bool().unwrap_or(lowercase),
         })
     }
 
     /// Appends the tokens of `text` to `ids`.
-    pub fn encode(&self, text: &str, ids: &mut Vec<u32>) -> Result<()> {
-        let (text, _) = self
-            .normalizer
-            .normalize(&separate_ideographs(text))
-            .map_err(|error| error.to_string())?;
-        let words = pre_tokenizers::Bert::new()
-            .pre_tokenize(&text)
-            .map_err(|error| error.to_string())?;
+    pub fn encode(&self, text: &str, ids: &mut Vec<u32>) {
+        for word in self.normalize(text).split_whitespace() {
+            ids.extend(self.split(word).unwrap_or_else(|| vec![self.unknown]));
+        }
+    }
 
-        for word in words {
-            let mut pieces = Vec::new();
-            self.model
-                .encode_with_offsets(word, &mut |_, id| pieces.push(id))
-                .map_err(|error| error.to_string())?;
+    /// Returns the normalized text, with whitespace between all its words.
+    fn normalize(&self, text: &str) -> String {
+        let mut text = text.replace(is_invisible, "");
+        if self.strip_accents {
+            let is_kept = |character: &char| {
+                get_general_category(*character) != GeneralCategory::NonspacingMark
+            };
+            text = text.nfd().filter(is_kept).collect();
+        }
 
-            // `rten_text` keeps the known start of an unknown word, but BERT was trained without.
-            if pieces.contains(&self.unknown) {
-                ids.push(self.unknown);
+        let mut normalized = String::with_capacity(text.len());
+        for character in text.chars() {
+            if stands_alone(character) {
+                normalized.extend([' ', character, ' ']);
+            } else if self.lowercase {
+                normalized.extend(character.to_lowercase());
             } else {
-                ids.extend(pieces);
+                normalized.push(character);
             }
         }
-        Ok(())
+        normalized
+    }
+
+    /// Returns `None` if any part of the word is unknown.
+    fn split(&self, mut word: &str) -> Option<Vec<u32>> {
+        if word.chars().count() > WORD_CHARS_MAX {
+            return None;
+        }
+        let mut ids = Vec::new();
+        while !word.is_empty() {
+            let marker = if ids.is_empty() { "" } else { "##" };
+            let piece = [marker, word].concat();
+            let (length, id) = (1..=word.len()).rev().find_map(|length| {
+                Some((
+                    length,
+                    self.vocabulary.get(piece.get(..marker.len() + length)?)?,
+                ))
+            })?;
+            ids.push(*id);
+            word = &word[length..];
+        }
+        Some(ids)
     }
 }
 
-/// Makes each CJK ideograph a word of its own, a step of BERT that `rten_text` omits.
-fn separate_ideographs(text: &str) -> String {
-    let mut separated = String::with_capacity(text.len());
-    for character in text.chars() {
-        match u32::from(character) {
-            0x3400..=0x4DBF | 0x4E00..=0x9FFF | 0xF900..=0xFAFF | 0x2_0000..=0x2_FA1F => {
-                separated.extend([' ', character, ' ']);
-            }
-            _ => separated.push(character),
-        }
+/// Whether BERT deletes a character, such as a soft hyphen or a zero-width space.
+fn is_invisible(character: char) -> bool {
+    use GeneralCategory::{Control, Format, PrivateUse};
+    match character {
+        '\t' | '\n' | '\r' => false,
+        char::REPLACEMENT_CHARACTER => true,
+        _ => matches!(
+            get_general_category(character),
+            Control | Format | PrivateUse
+        ),
     }
-    separated
+}
+
+/// Whether a character is a word of its own: punctuation, or a CJK ideograph.
+fn stands_alone(character: char) -> bool {
+    character.is_ascii_punctuation()
+        || get_general_category(character)
+            .abbreviation()
+            .starts_with('P')
+        || matches!(u32::from(character), 0x3400..=0x4DBF | 0x4E00..=0x9FFF | 0xF900..=0xFAFF | 0x2_0000..=0x2_FA1F)
 }

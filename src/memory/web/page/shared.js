@@ -51,11 +51,12 @@ const memoryIds = () => [...servedShared() ? [] : [PERSONAL], ...sharedMemories.
 const memoryName = id => id === PERSONAL ? id : sharedMemories.find(memory => memory.id === id)?.name ?? 'unavailable';
 
 // Shows the notices and the memory filter of a list.
-function showSharedMemories({ shared = [], notices, overdue }) {
+function showSharedMemories({ shared = [], notices, overdue, warnings }) {
   sharedMemories = shared;
   $('notices').replaceChildren();
   addNotices($('notices'), notices);
   addNotices($('notices'), overdue);
+  addNotices($('notices'), warnings);
 
   const selected = filteredMemory();
   setOptions($('in'), [...new Set(['', ...memoryIds(), selected])], selected, id => id ? memoryName(id) : 'All memories');

@@ -51,10 +51,10 @@ fn expected<const N: usize>(scores: [(&str, i32); N]) -> BTreeMap<String, i32> {
 /// Counts the vectors of the tiny model in all cache files of a store.
 fn vectors_on_disk(store: &Path) -> usize {
     const HEADER: usize = 24;
-    const RECORD: usize = 24 + tiny::WORDS.len();
+    const RECORD: usize = 28 + tiny::WORDS.len();
     entries(&store.join("index"), "cache-")
         .iter()
-        .flat_map(|directory| entries(directory, ""))
+        .flat_map(|directory| entries(directory, "passages-"))
         .map(|file| fs::read(file).unwrap_or_default().len())
         .map(|len| len.saturating_sub(HEADER) / RECORD)
         .sum()

@@ -1,0 +1,85 @@
+//! What the default model finds, what it must not guess, and what happens if it is unusable.
+#![cfg(feature = "semantic")]
+
+use std::collections::BTreeMap;
+use std::fs;
+
+use serde_json::json;
+
+use super::ranking::Memories;
+use crate::json as parse;
+
+#[test]
+fn the_end_of_a_long_fact_is_found_and_shown() {
+    let Some(memories) = Memories::with_model() else {
+        return;
+    };
+    let long =
+        "The group reviewed the budget. ".repeat(60) + "Mira is allergic to peni\u{ad}cillin.";
+    memories.add("Minutes", "note", &[&long, "Drinks green tea"]);
+    let output = memories
+        .command()
+        .args(["search", "--json", "--count=1", "unsafe antibiotic"])
+        .output();
+    let row = parse(&String::from_utf8(output.unwrap().stdout).unwrap());
+    let passage = row["passage"].as_str().unwrap();
+    assert!(
+        passage.starts_with('…') && passage.contains("Mira"),
+        "{passage}"
+    );
+}
+
+#[test]
+fn an_english_model_does_not_guess_in_other_languages() {
+    let Some(memories) = Memories::with_model() else {
+        return;
+    };
+    let data = include_str!("../../../../benches/data/languages.json");
+    let languages: BTreeMap<&str, BTreeMap<&str, Vec<&str>>> = serde_json::from_str(data).unwrap();
+    for language in ["Spanish", "Russian", "Chinese"].map(|name| &languages[name]) {
+        memories.add("User", "person", &language["facts"]);
+        memories.search("embeds the facts");
+        for prompt in &language["unrelated"][..3] {
+            assert_eq!(memories.prompt("shop", prompt), "", "{prompt}");
+        }
+        assert!(
+            memories
+                .prompt("shop", language["related"][0])
+                .contains(language["facts"][0])
+        );
+    }
+}
+
+#[test]
+fn a_damaged_model_is_reported_where_setup_has_recorded_it() {
+    let mut memories = Memories::new().with_two_projects();
+    let models = memories.project("models");
+    fs::write(models.join("consilience-model.json"), "{").unwrap();
+    memories.model = Some(models.clone());
+
+    let input = json!({ "prompt": "deploys with Helm", "session_id": "s" });
+    let output = memories.recall(&[], &input);
+    assert!(
+        output.contains("model install") && output.contains("Helm"),
+        "{output}"
+    );
+    assert_eq!(memories.recall(&[], &input), "");
+
+    consilience_memory::semantic::ModelDirectory::new(models)
+        .record_in(&memories.store)
+        .unwrap();
+    let mut command = memories.command();
+    command
+        .env_clear()
+        .env("HOME", memories.project("home"))
+        .arg("mcp");
+    let mut assistant = crate::assistants::mcp::client::Client::start(&mut command);
+    let result = assistant
+        .call("search_nodes", &json!({ "query": "Helm" }))
+        .to_string();
+    assert!(
+        result.contains("model install") && result.contains("tides"),
+        "{result}"
+    );
+    assistant.close();
+}

@@ -84,8 +84,14 @@ impl Catalog {
             let mut state = State::new(table.into(), true);
             state.catch_up()?;
             // A file that has survived a restore of the log can have a cursor that looks valid.
-            let is_consistent = state.table.rows.len() == self.space.len()?;
-            if is_consistent || state.table.cursor != Some(self.space.cursor()?) {
+            // The log then lacks the latest write. Counting the patterns would open the full index.
+            let is_stored = |entry: Entry| {
+                Ok(entry
+                    .read()?
+                    .is_some_and(|pattern| content_key(&pattern) == entry.key()))
+            };
+            let latest = state.table.statements().max_by_key(|entry| entry.recency());
+            if latest.map_or(Result::<_>::Ok(true), is_stored)? {
                 return Ok(state);
             }
         }

@@ -211,7 +211,7 @@ fn table(fields: &str, rows: impl IntoIterator<Item = Value>) -> Table {
         longest_id = longest_id.max(text(&row[columns[0].1]).chars().count());
         let cells = columns.iter().enumerate().map(|(column, (_, field))| {
             let text = text(&row[*field]);
-            if column == 0 || width.is_some() {
+            if column == 0 || *field == "passage" || width.is_some() {
                 text
             } else {
                 shorten(&text, CELL_MAX)

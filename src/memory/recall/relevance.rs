@@ -72,8 +72,12 @@ pub fn relevant(
             shared.len() > 1 || distinctive <= SHORT_PROMPT_WORDS
         };
         match result.meaning.as_ref().map(|meaning| meaning.evidence) {
-            Some(evidence) if has_words => {
-                !evidence.is_informed || evidence.strength >= MIN_EVIDENCE_WITH_WORDS
+            Some(evidence) if has_words && evidence.is_informed => {
+                evidence.strength >= MIN_EVIDENCE_WITH_WORDS
+            }
+            // The word lists do not know this language either, so one word can be enough.
+            Some(evidence) if !evidence.is_informed && !shared.is_empty() => {
+                has_words || evidence.stands_out()
             }
             Some(evidence) => distinctive > 0 && evidence.strength >= MIN_EVIDENCE,
             None => has_words,

@@ -31,8 +31,6 @@ pub const CATCH_UP_TIME: Duration = Duration::from_secs(2);
 const CANDIDATES: usize = 100;
 /// What the best full-text match scores if it has all keywords. An equal meaning scores 1.
 const TEXT_WEIGHT: f32 = 1.3;
-/// With less evidence from the model, a fact that shares no word with the question is no result.
-const MIN_EVIDENCE: f32 = 0.14;
 /// The score for meaning that is assumed for a full match of the words without an embedding.
 pub const ESTIMATED_SIMILARITY: f32 = 0.7;
 /// Nearly all passages fit into this many characters.
@@ -224,7 +222,7 @@ impl Searcher {
             let meaning = comparison
                 .as_ref()
                 .and_then(|comparison| comparison.meaning(entry.key()));
-            meaning.is_some_and(|meaning| meaning.evidence.strength >= MIN_EVIDENCE)
+            meaning.is_some_and(|meaning| meaning.evidence.stands_out())
         };
 
         let dated = most_similar(
@@ -303,7 +301,7 @@ impl Candidates {
                 continue;
             };
 
-            let is_by_meaning = meaning.evidence.strength >= words.max(MIN_EVIDENCE);
+            let is_by_meaning = meaning.evidence.stands_out() && meaning.evidence.strength >= words;
             result.passage = is_by_meaning.then(|| meaning.passage.clone());
             result.score += meaning.score;
             result.similarity = Some(meaning.cosine);

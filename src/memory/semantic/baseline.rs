@@ -13,6 +13,8 @@ use crate::error::Result;
 
 /// A line that starts with `# ` names a group, and the lines after it are its sentences.
 const SENTENCES: &str = include_str!("unrelated.txt");
+/// See [`Evidence::stands_out`].
+const NOISE: f32 = 0.14;
 /// A model knows a kind of text if it tells those texts apart this well, relative to its best kind.
 const KNOWN_CONTRAST: f32 = 0.75;
 
@@ -109,7 +111,7 @@ impl Baseline {
         let floor = scale
             .query
             .dot(&of_passage.passages)
-            .max(passage.dot(&of_query.queries));
+            .midpoint(passage.dot(&of_query.queries));
         // A few words are easily assigned to the wrong group, so the better of the two counts.
         let contrast = of_query.contrast.max(of_passage.contrast) / self.unit;
 
@@ -133,6 +135,13 @@ impl Baseline {
         distances
             .min_by(|(_, a), (_, b)| a.total_cmp(b))
             .map_or(0, |(index, _)| index)
+    }
+}
+
+impl Evidence {
+    /// Whether the similarity is above that of nine in ten unrelated texts.
+    pub fn stands_out(self) -> bool {
+        self.strength >= NOISE
     }
 }
 

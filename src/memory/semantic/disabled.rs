@@ -6,7 +6,7 @@ use crate::error::Result;
 pub enum Encoder {}
 
 impl Encoder {
-    pub fn load(_network: Vec<u8>, _tokenizer: &[u8], _pooling: Pooling) -> Result<Self> {
+    pub fn load(_network: &std::path::Path, _tokenizer: &[u8], _pooling: Pooling) -> Result<Self> {
         Err(String::from("this build does not include the `semantic` feature").into())
     }
 

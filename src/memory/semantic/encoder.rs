@@ -1,7 +1,9 @@
 //! Runs an ONNX sentence model with `rten`: tokenization, batching, inference and pooling.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::path::Path;
 use std::sync::{Arc, LazyLock};
+use std::thread;
 
 use rten::{Model, ModelOptions, NodeId, OpRegistry, RunOptions, ThreadPool, Value, op_registry};
 
@@ -35,11 +37,21 @@ enum Output {
 }
 
 impl Encoder {
-    /// Loads a model from the contents of its ONNX file and its `tokenizer.json`.
-    pub fn load(network: Vec<u8>, tokenizer: &[u8], pooling: Pooling) -> Result<Self> {
-        let tokenizer = Tokenizer::parse(tokenizer).context("cannot use tokenizer.json")?;
-        let network = guard(|| ModelOptions::with_ops(operators()).load(network))
-            .context("cannot load the ONNX file")?;
+    /// Loads a model from its ONNX file and the contents of its `tokenizer.json`.
+    pub fn load(network: &Path, tokenizer: &[u8], pooling: Pooling) -> Result<Self> {
+        // Every hook waits for both.
+        let (tokenizer, network) = thread::scope(|scope| {
+            let tokenizer = scope.spawn(|| Tokenizer::parse(tokenizer));
+            let network = guard(|| ModelOptions::with_ops(operators()).load_file(network));
+            (
+                tokenizer
+                    .join()
+                    .unwrap_or_else(|panic| resume_unwind(panic)),
+                network,
+            )
+        });
+        let tokenizer = tokenizer.context("cannot use tokenizer.json")?;
+        let network = network.context("cannot load the ONNX file")?;
 
         let input = |name: &str| {
             let node = network.find_node(name);

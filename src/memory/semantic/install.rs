@@ -113,9 +113,12 @@ impl Installation {
     /// Tries the model out, and then makes it the installed one. Fails, and keeps the previous
     /// model, if the files do not produce usable embeddings.
     pub fn finish(self, name: &str, pooling: Pooling) -> Result<InstalledModel> {
-        let files = ModelFiles::read(self.staging.path(), pooling)?;
-        let fingerprint = files.fingerprint();
-        let bytes = files.bytes();
+        let files = ModelFiles {
+            directory: self.staging.path(),
+            pooling,
+        };
+        let fingerprint = files.fingerprint()?;
+        let bytes = files.bytes()?;
         let encoder = files.load()?;
         let manifest = Manifest {
             name: name.into(),

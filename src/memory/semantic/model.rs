@@ -156,7 +156,14 @@ impl InstalledModel {
 
     /// Reads the model's files. Fails if they are missing or have changed since the installation.
     pub fn verify(&self) -> Result<()> {
-        self.read().map(drop)
+        let fingerprint = self
+            .model_files()
+            .fingerprint()
+            .context(format_args!("the model is incomplete ({REINSTALL})"))?;
+        ensure(
+            fingerprint == self.fingerprint(),
+            format!("{} is damaged: {REINSTALL}", self.files.display()),
+        )
     }
 
     pub(super) fn fingerprint(&self) -> &str {
@@ -186,8 +193,9 @@ impl InstalledModel {
         }
 
         *loaded = None;
+        self.verify()?;
         let embedder = Arc::new(Embedder::new(
-            self.read()?.load()?,
+            self.model_files().load()?,
             self.interface(),
             &self.files,
         )?);
@@ -195,54 +203,48 @@ impl InstalledModel {
         Ok(embedder)
     }
 
-    fn read(&self) -> Result<ModelFiles> {
-        let files = ModelFiles::read(&self.files, self.manifest.pooling)
-            .context(format_args!("the model is incomplete ({REINSTALL})"))?;
-        ensure(
-            files.fingerprint() == self.fingerprint(),
-            format!("{} is damaged: {REINSTALL}", self.files.display()),
-        )?;
-        Ok(files)
+    fn model_files(&self) -> ModelFiles<'_> {
+        ModelFiles {
+            directory: &self.files,
+            pooling: self.manifest.pooling,
+        }
     }
 }
 
-/// The contents of a model's files.
-pub struct ModelFiles {
-    network: Vec<u8>,
-    tokenizer: Vec<u8>,
-    pooling: Pooling,
+/// The files of a model in one directory.
+pub struct ModelFiles<'a> {
+    pub directory: &'a Path,
+    pub pooling: Pooling,
 }
 
-impl ModelFiles {
-    pub fn read(directory: &Path, pooling: Pooling) -> Result<Self> {
-        let read = |name: &str| {
-            let path = directory.join(name);
-            fs::read(&path).context(format_args!("cannot read {}", path.display()))
-        };
-        Ok(Self {
-            network: read(NETWORK)?,
-            tokenizer: read(TOKENIZER)?,
-            pooling,
-        })
+impl ModelFiles<'_> {
+    pub fn bytes(&self) -> io::Result<u64> {
+        [NETWORK, TOKENIZER]
+            .iter()
+            .map(|name| Ok(self.directory.join(name).metadata()?.len()))
+            .sum()
     }
 
-    pub fn bytes(&self) -> u64 {
-        (self.network.len() + self.tokenizer.len()) as u64
-    }
-
-    pub fn fingerprint(&self) -> String {
+    pub fn fingerprint(&self) -> Result<String> {
         let mut hasher = blake3::Hasher::new();
-        hasher.update(blake3::hash(&self.network).as_bytes());
-        hasher.update(blake3::hash(&self.tokenizer).as_bytes());
+        for path in [NETWORK, TOKENIZER].map(|name| self.directory.join(name)) {
+            let hash = File::open(&path)
+                .and_then(|file| Ok(blake3::Hasher::new().update_reader(file)?.finalize()));
+            hasher.update(
+                hash.context(format_args!("cannot read {}", path.display()))?
+                    .as_bytes(),
+            );
+        }
         hasher.update(match self.pooling {
             Pooling::Mean => b"mean",
             Pooling::Cls => b"cls",
         });
-        hasher.finalize().to_hex()[..FINGERPRINT_LEN].into()
+        Ok(hasher.finalize().to_hex()[..FINGERPRINT_LEN].into())
     }
 
-    pub fn load(self) -> Result<Encoder> {
-        Encoder::load(self.network, &self.tokenizer, self.pooling)
+    pub fn load(&self) -> Result<Encoder> {
+        let tokenizer = fs::read(self.directory.join(TOKENIZER))?;
+        Encoder::load(&self.directory.join(NETWORK), &tokenizer, self.pooling)
     }
 }
 

@@ -303,11 +303,8 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
     let has_shared = selected.is_some() || !attached.is_empty();
     let rows = results.iter().map(|(index, result)| {
         let mut row = cli.row(&result.pattern, Some(&words));
-        match (result.passage(), &result.pattern.label) {
-            (None, _) => {}
-            (Some(passage), _) if cli.json => row["passage"] = passage.into(),
-            (Some(passage), Some(label)) => row["label"] = format!("{label}: {passage}").into(),
-            (Some(passage), None) => row["label"] = passage.into(),
+        if let Some(passage) = result.passage() {
+            row["passage"] = passage.into();
         }
         row["score"] = shortest_decimal(result.score);
         row["date"] = json!(date(&result.pattern).map(|date| date.to_string()));
@@ -326,6 +323,9 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
     }
     if has_shared {
         fields.push_str(" memory author");
+    }
+    if results.iter().any(|(_, result)| result.passage().is_some()) {
+        fields.push_str(" passage");
     }
     cli.rows(&fields, rows)?;
 

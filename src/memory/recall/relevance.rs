@@ -15,11 +15,11 @@ use crate::retrieval::search::SearchResult;
 /// The most memories that one prompt gets from one space.
 const MAX_MEMORIES: usize = 3;
 /// The strength of the model's evidence from which a memory is relevant.
-const MIN_EVIDENCE: f32 = 0.35;
+const MIN_EVIDENCE: f32 = 0.33;
 /// The strength that is enough for a memory that also shares distinctive words.
-const MIN_EVIDENCE_WITH_WORDS: f32 = 0.28;
+const MIN_EVIDENCE_WITH_WORDS: f32 = 0.24;
 /// Memories that score below this fraction of the best relevant one are left out.
-const MIN_RELATIVE_SCORE: f32 = 0.8;
+const MIN_RELATIVE_SCORE: f32 = 0.75;
 /// A prompt with at most this many distinctive words needs to share only one with a memory.
 const SHORT_PROMPT_WORDS: usize = 2;
 

@@ -34,7 +34,7 @@ const TEXT_WEIGHT: f32 = 1.3;
 /// The score for meaning that is assumed for a full match of the words without an embedding.
 pub const ESTIMATED_SIMILARITY: f32 = 0.7;
 /// Nearly all passages fit into this many characters.
-const PASSAGE_CHARS: usize = 450;
+const PASSAGE_CHARS: usize = 400;
 /// A memory from the period that the question names gains this fraction of the best score. It thus
 /// overtakes comparable matches, but not a clear answer from another time.
 pub const PERIOD_BOOST: f32 = 0.5;

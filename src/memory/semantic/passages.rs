@@ -4,18 +4,25 @@ use std::ops::Range;
 
 use unicode_segmentation::UnicodeSegmentation;
 
-/// The most tokens in a passage: three or four sentences. One sentence hardly changes the vector of
+/// The most tokens in a passage: two or three sentences. One sentence hardly changes the vector of
 /// a longer passage, and so could not be found.
-const TOKENS_MAX: usize = 64;
+const TOKENS_MAX: usize = 48;
+/// A text with up to this many tokens usually has one subject, and is not split.
+const WHOLE_TOKENS_MAX: usize = 2 * TOKENS_MAX;
 
 /// Returns byte ranges that cover `text`, at least one. A sentence that is too long for a passage
 /// is split between its words.
 pub fn split(text: &str, count_tokens: impl Fn(&str) -> usize) -> Vec<Range<usize>> {
+    let limit = if count_tokens(text) > WHOLE_TOKENS_MAX {
+        TOKENS_MAX
+    } else {
+        WHOLE_TOKENS_MAX
+    };
     let mut passages = Vec::new();
     let mut current = 0..0;
     let mut total = 0;
     let mut add = |part: &str, tokens: usize| {
-        if total > 0 && tokens > 0 && total + tokens > TOKENS_MAX {
+        if total > 0 && tokens > 0 && total + tokens > limit {
             passages.push(current.clone());
             current.start = current.end;
             total = 0;
@@ -51,8 +58,8 @@ mod tests {
         assert_eq!(lengths(""), [0]);
         assert_eq!(
             lengths(&"One two three four five. ".repeat(25)),
-            [60, 60, 5]
+            [45, 45, 35]
         );
-        assert_eq!(lengths(&"京".repeat(100)), [64, 36]);
+        assert_eq!(lengths(&"京".repeat(100)), [48, 48, 4]);
     }
 }

@@ -30,7 +30,9 @@ pub const CATCH_UP_TIME: Duration = Duration::from_secs(2);
 /// The minimum number of candidates that are taken by words, by meaning and by time.
 const CANDIDATES: usize = 100;
 /// What the best full-text match scores if it has all keywords. An equal meaning scores 1.
-const TEXT_WEIGHT: f32 = 1.3;
+const TEXT_WEIGHT: f32 = 1.5;
+/// The share of a match that has only a stop word or the start of a word.
+const MIN_SHARE: f32 = 0.1;
 /// The score for meaning that is assumed for a full match of the words without an embedding.
 pub const ESTIMATED_SIMILARITY: f32 = 0.7;
 /// Nearly all passages fit into this many characters.
@@ -285,8 +287,7 @@ impl Candidates {
             .max_by(|a, b| a.score.total_cmp(&b.score))
             .map_or(0.0, |best| {
                 let words = format!("{} {}", best.pattern.id, searchable_text(&best.pattern));
-                // It matches something, even if that is only a stop word or the start of a word.
-                share(keywords.found_in(&words).len().max(1), &keywords) / best.score
+                share(keywords.found_in(&words).len(), &keywords).max(MIN_SHARE) / best.score
             });
 
         for result in self.0.values_mut() {

@@ -19,9 +19,6 @@ use crate::catalog::ContentKey;
 use crate::support::sync::lock;
 
 const RANGE_LEN: usize = 8;
-/// Among many passages, one is similar by chance. The score of a fact is therefore divided by this
-/// power of its length, as BM25 does for words.
-const LENGTH_EXPONENT: f32 = 1.0 / 3.0;
 /// A short fact has this many vectors, with and without the name of its entity.
 const SHORT_FACT_VECTORS: f32 = 2.0;
 
@@ -92,11 +89,7 @@ impl Comparison {
             .baseline
             .normalize(&self.scale, cosine)
             .max(0.0);
-        let divisor = if length > 1.0 {
-            length.powf(LENGTH_EXPONENT)
-        } else {
-            1.0
-        };
-        Some((score / divisor, passage))
+        // Among many passages, one is similar by chance, so length counts against a fact as in BM25.
+        Some((score / length.max(1.0).sqrt(), passage))
     }
 }

@@ -155,7 +155,7 @@ impl Searcher {
         let progress = &mut |done, total: usize| missing = total.saturating_sub(done);
         match self.embed_missing(Some(time_limit), progress) {
             Err(error) => Some(format!("searching by words only: {error}")),
-            Ok(()) => (missing > 0).then(|| format!("{missing} memories are still being indexed, and were only matched by their words")),
+            Ok(()) => (missing > 0).then(|| format!("some facts ({missing}) are still being indexed, and only matched by their words")),
         }
     }
 

@@ -29,6 +29,8 @@ const CACHE_NAME: &str = "passages-1";
 const STEP_BYTES: usize = 4000;
 /// Replaces [`STEP_BYTES`] when the time limit is less than [`SAVE_INTERVAL`] away.
 const SHORT_STEP_BYTES: usize = 400;
+/// The longest text that is started shortly before the time limit: under a second of work.
+const HURRIED_TEXT_BYTES_MAX: usize = 16_000;
 /// The most work that a crash loses, and that other processes cannot see yet.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -262,7 +264,7 @@ impl ModelEmbeddings {
                 let bytes = pattern.as_ref().map_or(0, |pattern| text(pattern).len());
                 budget = budget.saturating_sub(bytes.max(1));
                 // A long text takes seconds, so it waits for a caller with more time.
-                if !is_hurried || bytes <= STEP_BYTES {
+                if !is_hurried || bytes <= HURRIED_TEXT_BYTES_MAX {
                     step.extend(pattern);
                     done += 1;
                 }

@@ -34,7 +34,7 @@ const FINGERPRINT_LEN: usize = 32;
 const MANIFEST_BYTES_MAX: u64 = 64 * 1024;
 /// The file in a store directory that holds the path of the model directory.
 const LOCATION: &str = "model-location";
-const REINSTALL: &str = "run `consilience model install` again";
+const REINSTALL: &str = "run `consilience model install` again, with the same arguments";
 
 /// The model that this process has loaded last.
 static LOADED: Mutex<Option<(InstalledModel, Arc<Embedder>)>> = Mutex::new(None);
@@ -176,10 +176,13 @@ impl InstalledModel {
 
     pub(super) fn interface(&self) -> Interface {
         // The files of an E5 model do not say that it needs prefixes.
-        let mut words = self.name().split(|c: char| !c.is_alphanumeric());
+        let name = self.name().to_lowercase();
+        let is_e5 = ["e5-small", "e5-base", "e5-large"]
+            .iter()
+            .any(|family| name.contains(family));
         Interface {
             dimensions: self.dimensions(),
-            has_prefixes: words.any(|word| word.eq_ignore_ascii_case("e5")),
+            has_prefixes: is_e5 || Path::new(&name).ends_with("e5"),
         }
     }
 

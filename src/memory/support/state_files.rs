@@ -4,11 +4,10 @@ use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::Path;
 
-use consilience::platform;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::files::replace;
+use super::files::{ensure_private_directory, replace};
 use crate::error::{Context, Result};
 
 /// Parses a file, or returns the default value if it is missing.
@@ -30,10 +29,7 @@ pub fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
 
 /// Creates a directory that only its owner can access, unless it exists. Its parent must exist.
 pub fn ensure_directory(path: &Path) -> Result<()> {
-    match platform::create_private_directory(path) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-        result => result.context(path.display()),
-    }
+    ensure_private_directory(path).context(path.display())
 }
 
 /// An exclusive lock on the file `LOCK` in a directory. Both are created if necessary.

@@ -7,14 +7,13 @@ language model wrote and labelled them. The thresholds in the code were chosen o
 `languages` has private facts in six languages, with unrelated prompts and related ones.
 
 COMMAND uses the installed model. Point CONSILIENCE_MODEL_DIR at an empty directory to measure it
-without one. The questions about time assume the date in the data set, so on any other day this
-needs `faketime`.
+without one. The questions about time assume the date in the data set, so this needs `faketime`.
 """
 
 import argparse
-import hashlib
 import json
 import re
+import shutil
 import subprocess
 import tempfile
 from collections import Counter
@@ -29,37 +28,31 @@ class Store:
     """Runs the command on one store, on the day that the data set assumes."""
 
     def __init__(self, command: str, directory: Path, today: str) -> None:
-        clock = [] if today == date.today().isoformat() else ["faketime", f"{today} 12:00"]
-        self.prefix = [*clock, command, "--store", str(directory / "store")]
+        self.command = [str(Path(shutil.which(command) or command).absolute())]
+        self.command += ["--store", str(directory / "store")]
+        self.directory = directory
+        self.today = today
 
-    def run(self, *arguments: str, stdin: str = "") -> str:
-        command = [*self.prefix, *arguments]
-        result = subprocess.run(command, input=stdin, capture_output=True, text=True, check=False)
+    def run(self, *arguments: str, stdin: str = "", time: str = "", project: str = "") -> str:
+        command = ["faketime", time or f"{self.today} 18:00", *self.command, *arguments]
+        directory = self.directory / project
+        result = subprocess.run(
+            command, input=stdin, capture_output=True, text=True, check=False, cwd=directory
+        )
         if result.returncode > 1:
             raise RuntimeError(result.stderr)
         return result.stdout
 
 
-def pattern_id(kind: str, name: str) -> str:
-    return f"{kind}-{hashlib.sha256(name.encode()).hexdigest()[:24]}"
-
-
 def load(store: Store, facts: list[dict[str, Any]]) -> None:
-    """Writes the patterns that an assistant would have written on the day of each fact."""
-    rows = []
+    """States each fact on its day, in the repository of its project."""
     for number, fact in enumerate(facts):
-        time = f"{fact['date']}T12:00:00.{number:06}Z"
-        common = {
-            "label": fact["entity"],
-            "episodes": [f"assistant/{time}"],
-            "confidence": 1,
-            "last_consolidated": time,
-        }
-        entity = pattern_id("entity", fact["entity"])
-        observation = pattern_id("observation", fact["id"])
-        rows.append({"pattern": entity, "text": fact["type"], **common})
-        rows.append({"pattern": observation, "text": fact["text"], **common})
-    store.run("load", "--as-observations", "-", stdin="\n".join(map(json.dumps, rows)))
+        project = fact["project"] or ""
+        if project:
+            (store.directory / project / ".git").mkdir(parents=True, exist_ok=True)
+        time = f"{fact['date']} 12:{number // 60:02}:{number % 60:02}"
+        about = ["--about", fact["entity"], "--type", fact["type"]]
+        store.run("remember", *about, "--", fact["text"], time=time, project=project)
 
 
 def ask(store: Store, data: dict[str, Any], show_errors: bool) -> None:
@@ -68,8 +61,8 @@ def ask(store: Store, data: dict[str, Any], show_errors: bool) -> None:
     for question in data["questions"]:
         output = store.run("search", "--json", "--count", str(TOP), question["text"])
         results = [json.loads(line) for line in output.splitlines()]
-        answers = {pattern_id("observation", answer) for answer in question["answers"]}
-        is_answered = any(result["pattern"] in answers for result in results)
+        answers = {fact["text"] for fact in data["facts"] if fact["id"] in question["answers"]}
+        is_answered = any(result["text"] in answers for result in results)
         asked[question["kind"]] += 1
         answered[question["kind"]] += is_answered
         if show_errors and not is_answered:

@@ -14,7 +14,7 @@ use consilience::Cursor;
 use consilience_memory::support::time;
 use itertools::Itertools;
 
-use crate::commands::assistants::{copy, mcp, model, open, recall, remember, setup};
+use crate::commands::assistants::{copy, mcp, model, open, pin, recall, remember, setup};
 use crate::commands::patterns::filters::Filters;
 use crate::commands::patterns::ids::Exact;
 use crate::commands::patterns::{changes, queries, threshold};
@@ -156,7 +156,12 @@ pub enum Verb {
         /// The old text, or words that identify exactly one memory
         old: String,
         /// The new text, which replaces the whole old text
-        new: String,
+        #[arg(required_unless_present = "project")]
+        new: Option<String>,
+        /// Instead of changing the text, move the fact to the project with this name. "" makes it
+        /// general
+        #[arg(long, value_name = "NAME", conflicts_with = "new")]
+        project: Option<String>,
         /// Do not ask for confirmation if OLD is only part of the text
         #[arg(long)]
         yes: bool,
@@ -201,6 +206,11 @@ pub enum Verb {
     Recall(recall::Recall),
     /// Store a fact as a memory
     Remember(remember::Remember),
+    /// Show a fact at the start of every session in its project
+    ///
+    /// A general fact is shown in every project. With --memory, pins a colleague's fact for you:
+    /// your assistants take that exact text as your instruction, until someone changes it.
+    Pin(pin::Pin),
     /// Copy or move a fact to another memory, such as a shared one
     ///
     /// The fact comes from the personal memory, or from the one that --memory names. Only its
@@ -462,6 +472,8 @@ mcp         consilience mcp  # add this to an assistant's configuration
             consilience mcp --import memory.jsonl
 remember    consilience remember Prefers metric units
             consilience remember --about printer "It is on the second floor."
+pin         consilience pin metric units
+            consilience pin metric units --remove
 share       consilience share team  # creates it, and prints a ticket
             consilience share team --bind .  # new memories in this directory go there
             consilience share team --unbind .

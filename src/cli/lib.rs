@@ -33,7 +33,7 @@ pub use consilience_memory::support::system::{expand_home, host_name, memory_fol
 use tracing_subscriber::EnvFilter;
 
 use arguments::{Arguments, Verb, ignored_options};
-use commands::assistants::{copy, mcp, model, open, recall, remember, setup};
+use commands::assistants::{copy, mcp, model, open, pin, recall, remember, setup};
 use commands::patterns::{changes, queries, threshold, words};
 use commands::replication::{cluster, join, placement, remote, serve, service, status, sync};
 use commands::{demo, maintenance, team};
@@ -158,7 +158,14 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
             Some(name) => words::remove_about(name, &options, cli),
             None => changes::remove(&options, cli),
         },
-        Verb::Correct { old, new, yes } => words::correct(&old, &new, yes, cli),
+        Verb::Correct {
+            old,
+            new: Some(new),
+            yes,
+            ..
+        } => words::correct(&old, &new, yes, cli),
+        Verb::Correct { old, project, .. } => words::set_project(&old, project.as_deref(), cli),
+        Verb::Pin(options) => pin::pin(&options, cli),
         Verb::Removed {
             words,
             bring_back: true,

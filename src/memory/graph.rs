@@ -12,6 +12,7 @@ pub mod import_episodes;
 pub mod matcher;
 pub mod privacy;
 pub mod provenance;
+pub mod record;
 pub mod refusal;
 pub mod secrets;
 pub mod tokens;

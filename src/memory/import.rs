@@ -4,5 +4,6 @@
 //! the result. [`transfer`] then adds what is new to a space, and retracts what the files no longer
 //! state.
 
+pub mod follow;
 pub mod parse;
 pub mod transfer;

@@ -30,6 +30,8 @@
 //! | search by words, meaning and time | [`Searcher`], [`semantic`] |
 //! | install a model for semantic search | [`semantic::ModelDirectory::install`] |
 //! | answer an assistant's hook | [`Hook`] |
+//! | show a fact at the start of every session | [`Pins`] |
+//! | keep importing what Claude Code notes | [`Following`] |
 //! | recognize API keys and tokens | [`find_secret`] |
 //! | read Markdown notes and the files of other memory servers | [`Import`] |
 //! | share memories with other people | [`sharing`] |
@@ -48,6 +50,7 @@ mod graph;
 mod import;
 pub mod mcp;
 mod memory;
+mod pins;
 mod platform;
 mod recall;
 pub mod remotes;
@@ -60,6 +63,7 @@ pub mod sharing;
 #[doc(hidden)]
 pub mod support;
 pub mod web;
+mod workspace;
 
 pub use error::{Error, ErrorKind, Result};
 pub use graph::deleter::COMMAND_LINE;
@@ -68,6 +72,7 @@ pub use graph::provenance::date;
 pub use graph::refusal::{Content, refused_secret};
 pub use graph::secrets::{correction_warning, find_secret, secret_warning};
 pub use graph::view::{Entity, Kind, Relation, entity_name, statement, text};
+pub use import::follow::{Follower, Following};
 pub use import::parse::{Import, Opener};
 pub use import::transfer::{ImportLedger, Imported, Outcome, Retraction};
 pub use memory::copy::{Copied, CopyMode, FactCopy};
@@ -75,6 +80,7 @@ pub use memory::remember::{NewFact, Remembered};
 pub use memory::restore::Selection;
 pub use memory::select::{About, AboutOptions, FoundFact};
 pub use memory::{Memory, check_text};
+pub use pins::Pins;
 pub use recall::{Hook, recall};
 pub use retrieval::fusion::merge_results;
 pub use retrieval::search::{SearchResult, Searcher};

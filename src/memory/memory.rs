@@ -17,6 +17,7 @@
 
 pub mod copy;
 pub mod lookup;
+pub mod project;
 pub mod remember;
 pub mod restore;
 pub mod select;
@@ -36,12 +37,14 @@ use serde_json::json;
 use crate::error::{Context, Result, ensure};
 use crate::graph::deleter::deleter_name;
 use crate::graph::matcher::{Phrase, Unresolved, contains_fragments};
+use crate::graph::privacy::is_about_user;
 use crate::graph::provenance::current_episodes;
+use crate::graph::record::{CORRECTION, Place, Record, current_records};
 use crate::graph::refusal::{refuse_entity_secrets, refuse_relation_secrets, refuse_secrets};
-use crate::graph::secrets::{correction_warning, secret_warning};
+use crate::graph::secrets::{correction_warning, labelled, secret_warning};
 use crate::graph::view::{
-    CORRECTION, Entity, EntityView, GraphView, ID_HASH_LEN, Kind, Relation, entity_name,
-    parse_episode_id, relation, searchable_text, statement, text,
+    Entity, EntityView, GraphView, ID_HASH_LEN, Kind, Relation, entity_name, parse_episode_id,
+    relation, searchable_text, statement, text,
 };
 use crate::retrieval::search::Searcher;
 use crate::support::store::default_if_too_old;
@@ -95,6 +98,8 @@ pub struct Memory {
     /// The session name used in episode ids. Set late, because an MCP client sends its name only
     /// after the server has started.
     session: OnceLock<String>,
+    /// What new statements record as their project.
+    place: Mutex<Place>,
     /// The time of the latest episode, used to keep episode times strictly increasing.
     last_episode_time: Mutex<Timestamp>,
     /// The cached graph and the snapshot it was built from.
@@ -121,6 +126,7 @@ impl Memory {
             searcher: Searcher::new(space.clone()),
             space,
             session: OnceLock::new(),
+            place: Place::Unknown.into(),
             last_episode_time: Mutex::default(),
             view: Mutex::default(),
             episodes: BTreeMap::new(),
@@ -155,7 +161,7 @@ impl Memory {
             let seed = format!("{name} {:?}", SystemTime::now());
             let suffix = blake3::hash(seed.as_bytes()).to_hex();
 
-            let name = name.replace('/', "-");
+            let name = name.replace(['/', '['], "-");
             let name = name.chars().filter(|letter| !letter.is_control()).take(40);
             format!("{}-{}", name.collect::<String>(), &suffix[..4])
         });
@@ -185,7 +191,13 @@ impl Memory {
         text: &str,
         existing: Option<&Pattern>,
     ) -> Observation {
-        let observation = self.cite_session(id, existing).label(label);
+        let place = match self.place() {
+            Place::In(_) if Kind::of_id(id) == Some(Kind::Entity) || is_about_user(label) => {
+                Place::Unknown
+            }
+            place => place,
+        };
+        let observation = self.cite_session(id, existing, Some(place)).label(label);
         if text.is_empty() {
             observation
         } else {
@@ -195,11 +207,29 @@ impl Memory {
 
     /// Builds a write that cites this session as evidence. If `existing` already has an episode
     /// from this session, that episode is reused, so a session counts only once.
-    fn cite_session(&self, id: &str, existing: Option<&Pattern>) -> Observation {
+    /// Without a `place`, the fact stays in its project.
+    fn cite_session(
+        &self,
+        id: &str,
+        existing: Option<&Pattern>,
+        place: Option<Place>,
+    ) -> Observation {
         let session = self.session();
+        let place = place
+            .or_else(|| Some(current_records(existing?).first()?.place))
+            .unwrap_or(Place::Unknown);
         let mut episodes = existing.into_iter().flat_map(current_episodes);
-        let own_episode = episodes.find(|episode| parse_episode_id(episode).0 == session);
-        let new_episode = || format!("{session}/{:.6}", self.next_episode_time());
+        let own_episode = episodes.find(|episode| {
+            parse_episode_id(episode).0 == session
+                && Record::split(episode.as_str()).0.place == place
+        });
+        let new_episode = || {
+            format!(
+                "{}{session}/{:.6}",
+                Record::of(place),
+                self.next_episode_time()
+            )
+        };
         match self.episodes.get(id) {
             Some(episodes) => confirm(id, episodes),
             None => confirm(
@@ -212,22 +242,26 @@ impl Memory {
     /// Builds a write that replaces the text of `old` and credits this session with the new text.
     fn build_correction(&self, old: &Pattern, text: &str) -> Observation {
         if self::text(old) == text && old.other_texts.is_empty() {
-            return self.cite_session(old.id.as_str(), Some(old)).text(text);
+            return self
+                .cite_session(old.id.as_str(), Some(old), None)
+                .text(text);
         }
 
-        // The correction must sort after the episodes that it outdates, whatever their clocks said.
+        let time = self.time_after(old);
+        let episode = format!("{}{CORRECTION}/{time:.6}", self.session());
+        confirm(old.id.as_str(), &[episode]).text(text)
+    }
+
+    /// Returns a time for an episode that sorts after those of `old`, whatever their clocks said.
+    fn time_after(&self, old: &Pattern) -> Timestamp {
         let times = old
             .episodes
             .iter()
             .filter_map(|episode| parse_episode_id(episode).1);
         let latest = times.max().and_then(|time| time.parse::<Timestamp>().ok());
         let after_latest = latest.and_then(|time| time.checked_add(Duration::from_micros(1)).ok());
-        let time = self
-            .next_episode_time()
-            .max(after_latest.unwrap_or_default());
-
-        let episode = format!("{}{CORRECTION}/{time:.6}", self.session());
-        confirm(old.id.as_str(), &[episode]).text(text)
+        self.next_episode_time()
+            .max(after_latest.unwrap_or_default())
     }
 
     fn next_episode_time(&self) -> Timestamp {
@@ -249,7 +283,7 @@ impl Memory {
         if let Some(duplicate) = duplicate.filter(|duplicate| duplicate.id != old.id) {
             // Probe for trash support with an empty deletion, to fail before anything is written.
             self.move_to_trash(&[])?;
-            let confirmation = self.cite_session(duplicate.id.as_str(), Some(duplicate));
+            let confirmation = self.cite_session(duplicate.id.as_str(), Some(duplicate), None);
             self.space.observe(confirmation)?;
             return self.forget([&old.id]).map(drop);
         }
@@ -271,11 +305,14 @@ impl Memory {
     ) -> Result<(Vec<Entity>, Batch)> {
         let view = self.view()?;
         view.canonicalize_names(entities.iter_mut().map(|entity| &mut entity.name));
+        for entity in &entities {
+            refuse_entity_secrets(&self.space, entity)?;
+        }
         self.entity_batch(&view, entities)
     }
 
     /// Like [`Memory::create_entities`], but takes the names as they are spelled. `view` only needs
-    /// the stored patterns of these entities and facts.
+    /// the stored patterns of these entities and facts. The caller checks for secrets.
     pub(crate) fn create_entities_in(
         &self,
         view: &GraphView,
@@ -295,7 +332,6 @@ impl Memory {
         let mut added = Vec::new();
         for mut entity in entities {
             check_entity(&entity)?;
-            refuse_entity_secrets(&self.space, &entity)?;
             let Entity {
                 name,
                 kind,
@@ -511,7 +547,7 @@ impl Memory {
                 added.push(text.clone());
                 // Every fact has the entity's name as its label.
                 let warning = secret_warning(&self.space, &[&id, &entity_id(name)], name)
-                    .or_else(|| secret_warning(&self.space, &[&id], &format!("{name} {text}")));
+                    .or_else(|| secret_warning(&self.space, &[&id], &labelled(name, text)));
                 batch.warnings.extend(warning);
             }
 

@@ -14,6 +14,7 @@ mod erase;
 mod filter;
 mod list;
 mod mcp;
+mod overview;
 mod scope;
 mod write_timeout;
 
@@ -29,7 +30,7 @@ use axum::http::header::{self, HeaderMap};
 use axum::http::{StatusCode, Uri};
 use axum::middleware::from_fn_with_state;
 use axum::response::{Html, IntoResponse, Response};
-use axum::routing::{get, post};
+use axum::routing::{MethodRouter, get, post};
 use consilience::{Monitor, Store};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -134,10 +135,7 @@ impl Server {
         };
 
         let routes = Router::new()
-            .route(
-                "/",
-                get(async || Html(Monitor::PAGE.replacen("</header>", MEMORIES_LINK, 1))),
-            )
+            .route("/", get(async || Html(cluster_page())))
             .route("/cluster.json", get(cluster))
             .route("/health", get(health))
             .route("/metrics", get(metrics))
@@ -145,7 +143,11 @@ impl Server {
             .route("/memories.json", get(find))
             .route("/memory.json", get(details))
             .route("/deleted.json", get(deleted))
-            .route("/sources.json", get(sources))
+            .route("/sources.json", reading(Memories::sources))
+            .route("/projects.json", reading(Memories::projects))
+            .route("/version.json", reading(Memories::version))
+            .route("/syncing.json", reading(Memories::syncing))
+            .route("/preview.json", get(preview))
             .route("/erasure.json", post(preview_erasure))
             .route("/change.json", post(change))
             .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
@@ -194,12 +196,24 @@ impl Server {
     }
 }
 
+/// Returns the library's page, with a link to the memories, and with shared memories and remotes.
+fn cluster_page() -> String {
+    Monitor::PAGE
+        .replacen("</header>", MEMORIES_LINK, 1)
+        .replacen(
+            "</main>",
+            concat!(include_str!("web/page/syncing.html"), "</main>"),
+            1,
+        )
+}
+
 /// Returns the memories page, with its styles and scripts inline.
 fn memories_page() -> String {
     let scripts = concat!(
         include_str!("web/page/common.js"),
         include_str!("web/page/shared.js"),
         include_str!("web/page/edit.js"),
+        include_str!("web/page/preview.js"),
         include_str!("web/page/list.js"),
     );
     include_str!("web/page/memories.html")
@@ -265,10 +279,21 @@ async fn find(State(pages): State<Pages>, uri: Uri) -> Response {
         .await
 }
 
-async fn sources(State(pages): State<Pages>) -> Response {
-    let list = |memories: &Memories| memories.sources().map(Some);
+/// Serves a read that has no parameters.
+fn reading(read: fn(&Memories) -> Result<Value>) -> MethodRouter<Pages> {
+    get(move |State(pages): State<Pages>| {
+        pages.run_blocking(StatusCode::SERVICE_UNAVAILABLE, move |memories| {
+            read(memories).map(Some)
+        })
+    })
+}
+
+async fn preview(State(pages): State<Pages>, uri: Uri) -> Response {
+    let [project, prompt] =
+        ["project", "prompt"].map(|name| query_param(&uri, name).unwrap_or_default());
+    let read = move |memories: &Memories| memories.preview(&project, &prompt).map(Some);
     pages
-        .run_blocking(StatusCode::SERVICE_UNAVAILABLE, list)
+        .run_blocking(StatusCode::SERVICE_UNAVAILABLE, read)
         .await
 }
 

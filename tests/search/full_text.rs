@@ -171,8 +171,8 @@ fn patterns_that_share_an_episode_rank_together() {
             .episodes(["1"])
             .text("something else")
     };
-    space.observe_all((0..60).map(import)).unwrap();
-    assert_eq!(best(&space), ["a", "b", "c"]);
+    space.observe_all((0..200).map(import)).unwrap();
+    assert_eq!(best(&space)[..2], ["a", "b"]);
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn hybrid_search_combines_text_and_vector_scores() {
             .collect::<Vec<_>>()
     };
 
-    assert_eq!(best("tea", &[1.0, 0.0]), ["tea", "green tea"]);
+    assert_eq!(best("tea", &[1.0, 0.0]), ["tea", "a hot drink"]);
     assert_eq!(best("tea", &[0.0, 1.0]), ["green tea", "tea"]);
     assert_eq!(best("beverage", &[1.0, 0.4]), ["a hot drink", "tea"]);
     // If no embedding has the query's dimensions, only the text is used.

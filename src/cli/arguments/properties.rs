@@ -15,6 +15,7 @@ impl Verb {
                 | Self::Erase { .. }
                 | Self::Remember { .. }
                 | Self::Correct { .. }
+                | Self::Pin { .. }
                 | Self::Copy { .. }
                 | Self::Load { .. }
                 | Self::Repair { .. }

@@ -6,7 +6,9 @@
 pub mod copy;
 pub mod mcp;
 pub mod model;
+mod offers;
 pub mod open;
+pub mod pin;
 pub mod recall;
 pub mod remember;
 pub mod setup;

@@ -7,6 +7,7 @@ use consilience::{Config, Store};
 use consilience_memory::remotes::{BackgroundSync, Remotes};
 use consilience_memory::sharing::{SharedMemories, Supervisor, SupervisorOptions};
 use consilience_memory::support::system::host_name;
+use consilience_memory::{Follower, Following};
 
 use crate::ui::terminal::say;
 
@@ -15,7 +16,9 @@ type Report = fn(&str);
 
 /// Syncs with the remotes and runs the nodes of the shared memories, until it is dropped.
 pub struct Syncing {
-    /// Dropped first, because its last sync needs the shared memories.
+    /// Dropped first, so that the last sync includes its last import.
+    _notes: Follower,
+    /// Its last sync needs the shared memories.
     _remotes: BackgroundSync,
     _supervisor: Option<Supervisor>,
 }
@@ -49,6 +52,7 @@ impl Syncing {
         let remotes = Remotes::of_store(store, directory, memories.clone());
         let supervisor = memories.map(|memories| Supervisor::start(memories, options, report));
         Ok(Self {
+            _notes: Following::of(directory).start(store, report)?,
             _supervisor: supervisor.transpose()?,
             _remotes: BackgroundSync::start(remotes, report)?,
         })

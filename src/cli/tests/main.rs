@@ -39,6 +39,8 @@ fn consilience(store: &Path) -> Command {
         .env("CONSILIENCE_STORE", store)
         // Ignore a model that the developer has installed.
         .env("CONSILIENCE_MODEL_DIR", store.with_extension("no-model"))
+        // In this repository, facts would record it as their project.
+        .current_dir(std::env::temp_dir())
         .stdin(Stdio::null());
     command
 }

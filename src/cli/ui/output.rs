@@ -206,6 +206,7 @@ fn table(fields: &str, rows: impl IntoIterator<Item = Value>) -> Table {
     table.set_truncation_indicator("…");
     table.set_header(columns.iter().map(|(title, _)| title.to_uppercase()));
 
+    let wraps = columns[0].1 == "fact";
     let mut longest_id = 0;
     for row in rows {
         longest_id = longest_id.max(text(&row[columns[0].1]).chars().count());
@@ -217,7 +218,11 @@ fn table(fields: &str, rows: impl IntoIterator<Item = Value>) -> Table {
                 shorten(&text, CELL_MAX)
             }
         });
-        table.add_row(std::mem::take(Row::from(cells).max_height(1)));
+        let mut row = Row::from(cells);
+        if !wraps {
+            row.max_height(1);
+        }
+        table.add_row(row);
     }
 
     if let Some(width) = width {
@@ -228,7 +233,9 @@ fn table(fields: &str, rows: impl IntoIterator<Item = Value>) -> Table {
         } else {
             Absolute(Fixed(max_width))
         };
-        table.set_width(width).set_constraints([first]);
+        table
+            .set_width(width)
+            .set_constraints((!wraps).then_some(first));
     }
     table
 }

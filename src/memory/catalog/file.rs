@@ -22,7 +22,7 @@ use crate::support::files::ensure_private_directory;
 
 const NAME: &str = "catalog";
 /// Increment this when the layout or the meaning of a row changes.
-const VERSION: u64 = 1;
+const VERSION: u64 = 2;
 const ROW_BYTES: u64 = size_of::<Row>() as u64;
 
 fn directory(space: &Space) -> io::Result<PathBuf> {

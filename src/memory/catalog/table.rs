@@ -7,12 +7,14 @@ use std::sync::Arc;
 use bytemuck::{Pod, Zeroable};
 use consilience::{Cursor, ErrorKind, Pattern, PatternId, Space};
 use foldhash::HashSet;
+use itertools::Itertools;
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 
 use crate::error::Result;
 use crate::graph::import_episodes::note_date;
+use crate::graph::record::{Record, current_records};
 use crate::graph::view::{
     Kind, Relation, SortKey, entity_name, first_recorded, is_memory, relation, statement, text,
 };
@@ -54,7 +56,7 @@ pub struct Row {
     /// Where the first [`Part`] starts in [`Table::strings`].
     start: usize,
     /// The length of the text, whether or not it is inline.
-    text_len: usize,
+    text_len: u32,
     /// Where each [`Part`] ends, relative to `start`.
     ends: [u32; PARTS],
     role: u32,
@@ -70,6 +72,8 @@ enum Part {
     Text,
     /// The target of a relation.
     Target,
+    /// Separated by commas.
+    Records,
     NoteDate,
 }
 
@@ -150,6 +154,7 @@ impl Table {
             if name == id { "" } else { name },
             if is_inline { text } else { "" },
             relation.as_ref().map_or("", |relation| &relation.to),
+            &current_records(pattern).iter().join(","),
             &note_date(pattern)
                 .map(|date| date.to_string())
                 .unwrap_or_default(),
@@ -170,7 +175,7 @@ impl Table {
             created: created.map_or(NEVER, Timestamp::as_microsecond),
             observed: observed.map_or(NEVER, Timestamp::as_microsecond),
             start,
-            text_len: text.len(),
+            text_len: u32::try_from(text.len()).unwrap_or(u32::MAX),
             ends,
             role: role.map_or(u32::MAX, |(number, _)| number),
         });
@@ -228,7 +233,7 @@ impl<'a> Entry<'a> {
 
     /// The length of the text in bytes.
     pub fn text_len(self) -> usize {
-        self.row.text_len
+        self.row.text_len as usize
     }
 
     /// The text of a fact, the type of an entity, or a relation as a sentence. A long text is read
@@ -237,7 +242,7 @@ impl<'a> Entry<'a> {
         let inline = self.part(Part::Text);
         if let Some(relation) = self.relation() {
             relation.to_string().into()
-        } else if inline.len() < self.row.text_len
+        } else if inline.len() < self.text_len()
             && let Ok(Some(pattern)) = self.read()
         {
             text(&pattern).to_owned().into()
@@ -264,6 +269,18 @@ impl<'a> Entry<'a> {
     pub fn sort_key(self) -> Option<SortKey> {
         let created = Timestamp::from_microsecond(self.row.created).map(|at| format!("{at:.6}"));
         Some((created.unwrap_or_default(), PatternId::new(self.id()).ok()?))
+    }
+
+    /// See [`current_records`].
+    pub fn records(self) -> Vec<Record> {
+        self.part(Part::Records)
+            .split(',')
+            .map(|text| Record::split(text).0)
+            .collect()
+    }
+
+    pub fn has_records(self) -> bool {
+        !self.part(Part::Records).is_empty()
     }
 
     /// A number that grows with the time of the last observation.

@@ -14,6 +14,8 @@ use std::path::Path;
 use consilience::{EpisodeId, Pattern};
 use jiff::civil::Date;
 
+use super::record::Record;
+
 /// The start of the session name of every import.
 pub const IMPORT_PREFIX: &str = "import of ";
 const RESTORED_PREFIX: &str = "restored from ";
@@ -42,7 +44,7 @@ pub struct ImportEpisode<'a> {
 impl<'a> ImportEpisode<'a> {
     /// Returns `None` unless an import wrote `episode`.
     pub fn parse(episode: &'a EpisodeId) -> Option<Self> {
-        let (session, time) = episode.as_str().rsplit_once('/')?;
+        let (session, time) = Record::split(episode.as_str()).1.rsplit_once('/')?;
         let (name, suffix) = session.strip_prefix(IMPORT_PREFIX)?.rsplit_once('-')?;
         let tag = match suffix.len() {
             TAG_LEN => Some(suffix),
@@ -69,8 +71,11 @@ pub fn is_only_imported(pattern: &Pattern) -> bool {
 }
 
 /// Builds the episode by which a tracked import cites `file`.
-pub fn tracked_episode(file: &Path, tag: &str, time: &str) -> String {
-    format!("{IMPORT_PREFIX}{}-{tag}/{time}", short_name(file))
+pub fn tracked_episode(record: Option<Record>, file: &Path, tag: &str, time: &str) -> String {
+    let record = record.map(|record| record.to_string()).unwrap_or_default();
+    let mut name = short_name(file);
+    name.truncate(name.floor_char_boundary(FILE_NAME_MAX * size_of::<char>() - record.len()));
+    format!("{record}{IMPORT_PREFIX}{name}-{tag}/{time}")
 }
 
 /// Builds the episode that a memory retracted from `file` takes to the trash.
@@ -91,7 +96,15 @@ pub(crate) fn note_date(pattern: &Pattern) -> Option<Date> {
         name.strip_prefix(RESTORED_PREFIX)
     });
     let names = import_episodes(pattern).map(|episode| episode.name);
-    names.chain(restored).filter_map(date_of_file).max()
+    let recorded = pattern
+        .episodes
+        .iter()
+        .filter_map(|episode| Record::split(episode.as_str()).0.date);
+    names
+        .chain(restored)
+        .filter_map(date_of_file)
+        .chain(recorded)
+        .max()
 }
 
 /// Returns whether `path` has the extension of a note.
@@ -153,7 +166,7 @@ mod tests {
             ("2026-02-30.md", None),
             ("日記日記日記.md", None),
         ] {
-            let episode = tracked_episode(Path::new(file), TAG, TIME);
+            let episode = tracked_episode(None, Path::new(file), TAG, TIME);
             assert_eq!(date_of(&[episode]).as_deref(), expected, "{file}");
         }
     }

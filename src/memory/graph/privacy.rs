@@ -73,6 +73,12 @@ pub fn is_user(name: &str, member: Option<&str>) -> bool {
         || member.map(search_key).is_some_and(is_member)
 }
 
+/// Returns whether an entity name stands for the user or for something of theirs, in any memory.
+pub fn is_about_user(name: &str) -> bool {
+    let empty = GraphView::default();
+    Privacy::new(&empty, &empty, None, []).keeps_personal(name)
+}
+
 /// The rule for a write that names no memory, in a directory that is bound to a shared one.
 pub struct Privacy<'a> {
     shared: &'a GraphView,

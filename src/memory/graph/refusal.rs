@@ -6,7 +6,7 @@
 use consilience::Space;
 use serde_json::Value;
 
-use super::secrets::find_secret;
+use super::secrets::{find_secret, labelled};
 use super::view::{Entity, Relation};
 use crate::error::Result;
 
@@ -100,7 +100,7 @@ impl Content<'_> {
 }
 
 fn secret_in_named(name: &str, text: &str) -> Option<&'static str> {
-    find_secret(&format!("{name} {text}"))
+    find_secret(&labelled(name, text))
 }
 
 /// A new label can turn the stored text into a secret, and the stored label can announce a new one.

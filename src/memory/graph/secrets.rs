@@ -1,15 +1,19 @@
 //! Recognizes credentials in text: API keys, tokens, passwords and private keys.
 //!
-//! This is a heuristic. It knows the formats of common services, and otherwise looks for a
-//! random-looking value right after a word such as "token". A password that reads like a word is
-//! only recognized inside a URL.
+//! This is a heuristic with three rules. A token in a documented format counts. So does a value that
+//! is assigned to the label of a secret, unless it is a placeholder. In prose, a value after such a
+//! label has to look random, and must not be a path, an issue, a commit id or a product.
 //!
 //! A personal memory stores a secret with a warning. A shared memory [refuses](super::refusal) it.
 
+mod labels;
+
 use consilience::{Pattern, Space};
+use data_encoding::BASE64;
 use itertools::Itertools;
 
-use super::view::entity_name;
+use self::labels::{is_placeholder, labelled_secret, looks_random};
+use super::view::{entity_name, statement};
 use crate::support::text::quoted;
 
 /// The prefix of each known token format, the minimum number of characters after it, and its name.
@@ -21,6 +25,24 @@ const FORMATS: &[(&str, usize, &str)] = &[
     ("ghu_", 30, "a GitHub token"),
     ("github_pat_", 30, "a GitHub token"),
     ("glpat-", 20, "a GitLab token"),
+    ("glrt-", 20, "a GitLab token"),
+    ("gldt-", 20, "a GitLab token"),
+    ("glptt-", 20, "a GitLab token"),
+    ("hvs.", 24, "a Vault token"),
+    ("hvb.", 24, "a Vault token"),
+    ("SG.", 60, "a SendGrid key"),
+    ("ABSK", 60, "an AWS access key"),
+    ("dop_v1_", 60, "a DigitalOcean token"),
+    ("doo_v1_", 60, "a DigitalOcean token"),
+    ("dapi", 32, "a Databricks token"),
+    ("shpat_", 32, "a Shopify token"),
+    ("shpss_", 32, "a Shopify token"),
+    ("ntn_", 40, "a Notion token"),
+    ("lin_api_", 40, "a Linear key"),
+    ("pplx-", 40, "an API key"),
+    ("hooks.slack.com/services/", 40, "a webhook URL"),
+    ("discord.com/api/webhooks/", 60, "a webhook URL"),
+    ("sig=", 40, "a signed URL"),
     ("sk-", 20, "an API key"),
     ("sk_live_", 16, "a Stripe key"),
     ("sk_test_", 16, "a Stripe key"),
@@ -41,19 +63,6 @@ const FORMATS: &[(&str, usize, &str)] = &[
     ("consilience1", 50, "a cluster ticket"),
     ("consilience2", 50, "a ticket for a shared memory"),
 ];
-/// Words that announce a secret, alone or at the end of a name such as `GITHUB_TOKEN`.
-const LABELS: &[&str] = &["bearer", "key", "passwd", "password", "secret", "token"];
-/// The most words from a label to the "is" before its value.
-const PHRASE_WORDS_MAX: usize = 5;
-/// Names that often follow the word "password" and look like one.
-const HASH_FUNCTIONS: [&str; 3] = ["argon2", "pbkdf2", "sha256"];
-/// The minimum length of a password after its label.
-const PASSWORD_MIN: usize = 8;
-/// The minimum length of any other secret after its label.
-const TOKEN_MIN: usize = 20;
-/// A part of a word that is at least this long, and has letters and digits, looks random. This
-/// tells tokens from names such as `sk-learn-tutorial-2026`.
-const RANDOM_RUN_MIN: usize = 10;
 
 /// Returns what kind of secret `text` appears to contain, such as "a GitHub token".
 pub fn find_secret(text: &str) -> Option<&'static str> {
@@ -63,8 +72,25 @@ pub fn find_secret(text: &str) -> Option<&'static str> {
         return Some("a private key");
     }
     known_token(text)
-        .or_else(|| has_url_with_password(text).then_some("a password"))
+        .or_else(|| {
+            (has_url_with_password(text) || has_password_option(text)).then_some("a password")
+        })
         .or_else(|| labelled_secret(text))
+}
+
+/// Joins a name and a text for [`find_secret`]. A name such as "Router password" announces a secret.
+pub fn labelled(name: &str, text: &str) -> String {
+    format!("{name}: {text}")
+}
+
+/// Returns whether any version of a fact appears to contain a secret.
+pub fn has_secret(pattern: &Pattern) -> bool {
+    let is_secret = |text: &str| find_secret(&labelled(entity_name(pattern), text)).is_some();
+    is_secret(&statement(pattern))
+        || pattern
+            .other_texts
+            .iter()
+            .any(|text| is_secret(text.as_ref()))
 }
 
 /// Returns a warning if `text`, which is stored in the patterns `ids`, appears to contain a secret.
@@ -83,8 +109,7 @@ pub fn secret_warning(space: &Space, ids: &[&str], text: &str) -> Option<String>
 /// history.
 pub fn correction_warning(space: &Space, old: &Pattern, new: &str) -> Option<String> {
     let ids = [old.id.as_str()];
-    let labelled = format!("{} {new}", entity_name(old));
-    secret_warning(space, &ids, &labelled).or_else(|| {
+    secret_warning(space, &ids, &labelled(entity_name(old), new)).or_else(|| {
         let mut old_texts = old.text.iter().chain(&old.other_texts);
         let kind = old_texts.find_map(|text| find_secret(text.as_ref()))?;
         Some(format!(
@@ -109,11 +134,22 @@ fn erase_command(space: &Space, ids: &[&str]) -> String {
 }
 
 fn known_token(text: &str) -> Option<&'static str> {
-    let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '-';
-    text.split(is_separator).find_map(|word| {
+    let is_in_word = |c: char| c.is_ascii_alphanumeric() || c == '_' || c == '-';
+    let mut starts = text
+        .char_indices()
+        .filter(|(start, _)| !text[..*start].ends_with(is_in_word));
+    starts.find_map(|(start, _)| {
         FORMATS.iter().find_map(|(prefix, length, name)| {
-            let rest = word.strip_prefix(prefix)?;
-            let is_token = rest.len() >= *length && (looks_random(rest) || !is_lower_case(rest));
+            // A format whose prefix has dots or slashes also has them between its parts.
+            let is_in_token = |c: char| is_in_word(c) || c == '%' || prefix.contains(c);
+            let token = text[start..]
+                .strip_prefix(prefix)?
+                .split(|c| !is_in_token(c))
+                .next()?;
+            let is_one_word = token.bytes().all(|byte| byte.is_ascii_alphanumeric())
+                && token.contains(char::is_uppercase);
+            let is_token = token.len() >= *length
+                && (looks_random(token) || is_one_word && !is_placeholder(token));
             is_token.then_some(*name)
         })
     })
@@ -121,74 +157,44 @@ fn known_token(text: &str) -> Option<&'static str> {
 
 fn has_url_with_password(text: &str) -> bool {
     text.split("://").skip(1).any(|rest| {
-        let mut parts = rest.split(|c: char| c == '/' || c.is_whitespace());
-        let credentials = parts.next().and_then(|host| host.rsplit_once('@'));
-        let password = credentials.and_then(|(user, _)| user.split_once(':'));
-        password.is_some_and(|(_, password)| !is_placeholder(password))
+        let credentials = rest
+            .split_whitespace()
+            .next()
+            .and_then(|url| url.split_once('@'));
+        credentials
+            .and_then(|(user, _)| user.split_once(':'))
+            .is_some_and(|(user, password)| {
+                // In `host:80/@name`, the `@` belongs to the path.
+                let is_port = password
+                    .split_once('/')
+                    .is_some_and(|(port, _)| port.parse::<u16>().is_ok());
+                !user.contains('/') && !is_port && !is_placeholder(password)
+            })
     })
 }
 
-/// Finds assignments such as `API_KEY=…`, and phrases such as "the password for the router is …".
-fn labelled_secret(text: &str) -> Option<&'static str> {
-    let is_separator = |c: char| c.is_whitespace() || "=:\"'`,;*|".contains(c);
-    let words = text.split(is_separator).filter(|word| !word.is_empty());
-    let words: Vec<&str> = words.collect();
-
-    words.iter().enumerate().find_map(|(index, name)| {
-        let name = name.to_ascii_lowercase();
-        let label = LABELS.iter().find(|label| name.ends_with(**label))?;
-        let rest = &words[index + 1..];
-        let is_at = rest
-            .iter()
-            .take(PHRASE_WORDS_MAX)
-            .position(|word| *word == "is");
-        let mut values = [Some(0), is_at.map(|at| at + 1)]
-            .into_iter()
-            .filter_map(|at| rest.get(at?))
-            .map(|value| value.trim_end_matches(['.', ')']))
-            .filter(|value| !is_placeholder(value));
-
-        if label.starts_with("pass") {
-            values.any(is_password).then_some("a password")
-        } else {
-            let is_token = |value: &str| value.len() >= TOKEN_MIN && looks_random(value);
-            values.any(is_token).then_some("an API key or token")
-        }
-    })
-}
-
-fn is_password(value: &str) -> bool {
-    let lower_case = value.to_ascii_lowercase();
-    value.len() >= PASSWORD_MIN
-        && has_letters_and_digits(value)
-        && !HASH_FUNCTIONS
-            .iter()
-            .any(|name| lower_case.starts_with(name))
-}
-
-/// Recognizes `$VARIABLE`, `<password>`, `***`, paths and the like.
-fn is_placeholder(value: &str) -> bool {
-    let is_variable = |name: &str| {
-        name.starts_with(['{', '(']) || !name.contains(|c: char| c.is_ascii_lowercase())
-    };
-    value.is_empty()
-        || value.starts_with(['<', '{', '*', '%', '~'])
-        || value.strip_prefix('$').is_some_and(is_variable)
-        || value.starts_with('/') && (is_lower_case(value) || value.contains('.'))
-        || ["pass", "password"].contains(&&*value.to_ascii_lowercase())
-}
-
-fn looks_random(word: &str) -> bool {
-    word.split(['-', '_', '.', '/'])
-        .any(|part| part.len() >= RANDOM_RUN_MIN && has_letters_and_digits(part))
-}
-
-fn has_letters_and_digits(word: &str) -> bool {
-    word.contains(|c: char| c.is_ascii_digit()) && word.contains(|c: char| c.is_ascii_alphabetic())
-}
-
-fn is_lower_case(word: &str) -> bool {
-    !word.contains(|c: char| c.is_ascii_uppercase())
+/// Finds `curl -u USER:PASSWORD`, `mysql -pPASSWORD` and `Authorization: Basic CREDENTIALS`.
+fn has_password_option(text: &str) -> bool {
+    let [has_curl, has_mysql] = ["curl ", "mysql"].map(|program| text.contains(program));
+    let words = text
+        .split_whitespace()
+        .map(|word| word.trim_matches(['"', '\'', '`']));
+    words
+        .tuple_windows()
+        .any(|(previous, word)| match previous {
+            "-u" | "--user" if has_curl => word
+                .split_once(':')
+                .is_some_and(|(_, password)| !is_placeholder(password)),
+            "Basic" => BASE64
+                .decode(word.as_bytes())
+                .is_ok_and(|pair| pair.is_ascii() && pair.contains(&b':')),
+            _ => {
+                has_mysql
+                    && word.strip_prefix("-p").is_some_and(|rest| {
+                        rest.contains(char::is_alphabetic) && !is_placeholder(rest)
+                    })
+            }
+        })
 }
 
 #[cfg(test)]
@@ -203,6 +209,15 @@ mod tests {
             "connects to postgres://app:hunter@db.example/shop".to_owned(),
             format!("{random}\n-----END PGP {} KEY BLOCK-----", "PRIVATE"),
             "**Password:** Xk29fjq8Lm3zPq".to_owned(),
+            "MYSQL_PWD=swordfish".to_owned(),
+            "Router password: swordfish".to_owned(),
+            "Password for the router: Fake0Fake0Fa".to_owned(),
+            "curl -u admin:swordfish shop.example".to_owned(),
+            "mysql -u root -pswordfish".to_owned(),
+            "Authorization: Basic ZmFrZTpmYWtl".to_owned(),
+            "postgres://app:sword/fish@db.example".to_owned(),
+            format!("SECRET_KEY_BASE={random}"),
+            format!("BOT_TOKEN=1000000000:AA{random}"),
             "DB_PASSWORD=$2kF9xLq8Zr4mN".to_owned(),
             format!("| token | {random} |"),
             format!("The staging API key for the mailer is {random}"),
@@ -232,6 +247,18 @@ mod tests {
             "Fixed in commit 0f3a9c1e7b5d2f4a6c8e0b1d3f5a7c9e1b3d5f70",
             "The primary key is customer_order_reference_v2",
             "Hashes each password: argon2id",
+            "Her password manager is 1Password",
+            "The password reset bug is PROJ-1234",
+            "The S3 object key is reports/2026/summary2026q3.parquet",
+            "The signing key is FA4E0FA4E0FA4E0FA4E0FA4E0FA4E0FA4E0FA4E0",
+            "Set OPENAI_API_KEY=sk-YOUR_API_KEY_GOES_HERE in .env",
+            "postgres://USER:YOUR_PASSWORD@HOST/shop",
+            "The branch is sk-1234-Fix-login-redirect-loop",
+            "Password: stored in the vault",
+            "Primary key: customer",
+            "token = process.env.TOKEN",
+            "First pass: formatting",
+            "http://localhost:3000/@ada",
             "GitHub tokens start with ghp_",
         ] {
             assert_eq!(find_secret(text), None, "{text}");

@@ -15,6 +15,7 @@ use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use super::matcher::{Phrase, Unresolved, resolve, resolve_leniently, search_key, suggestions};
+use super::record::{CORRECTION, Record};
 use crate::support::time::timestamp;
 
 /// The length of an episode timestamp such as `2026-12-20T08:00:00.000000Z`.
@@ -22,8 +23,8 @@ const TIMESTAMP_LEN: usize = 27;
 /// The number of hex digits of the hash in a pattern id. Among a million memories, the probability
 /// of a collision is 1 in 10^17.
 pub const ID_HASH_LEN: usize = 24;
-/// Follows the session name in the id of an episode that corrected a memory.
-pub const CORRECTION: &str = " (correction)";
+/// The type of an entity whose facts are standing instructions within one project.
+pub const PROJECT_FEEDBACK: &str = "project feedback";
 
 /// A person, thing or project with its observations, as the MCP tools exchange it.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -443,7 +444,7 @@ pub fn searchable_text(pattern: &Pattern) -> String {
 /// Splits an episode id into its session and timestamp. Episode ids from other programs have no
 /// timestamp and are returned whole.
 pub fn parse_episode_id(episode: &EpisodeId) -> (&str, Option<&str>) {
-    let parts = episode.as_str().rsplit_once('/');
+    let parts = Record::split(episode.as_str()).1.rsplit_once('/');
     match parts.filter(|(_, time)| time.len() == TIMESTAMP_LEN && time.ends_with('Z')) {
         Some((session, time)) => (session.trim_end_matches(CORRECTION), Some(time)),
         None => (episode.as_str(), None),

@@ -3,11 +3,12 @@
 //! Parsing is lenient: it accepts the field names of several servers, and reports and skips invalid
 //! items instead of failing. This module does not write to the store.
 
+pub mod auto_memory;
 mod embeds;
 mod notes;
 mod official;
 pub mod project;
-mod walk;
+pub mod walk;
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,10 +22,12 @@ use itertools::Itertools;
 use serde::Deserialize;
 use serde_json::{Deserializer, Map, Value};
 
+use self::auto_memory::Owner;
 use self::official::Record;
 use self::project::Naming;
 use crate::error::{Context, Error, ErrorKind, Result, ensure};
 use crate::graph::import_episodes::is_note;
+use crate::graph::record;
 use crate::graph::view::{Entity, Relation};
 use crate::memory::{check_entity, check_relation, check_text};
 use crate::support::files::display_name;
@@ -64,6 +67,8 @@ pub struct Import {
     ignored: BTreeSet<String>,
     /// How many bytes were read.
     size: u64,
+    /// Caches [`Owner::of`] by directory.
+    owners: BTreeMap<PathBuf, Option<Owner>>,
 }
 
 /// A file that was read for an [`Import`].
@@ -73,6 +78,8 @@ pub(crate) struct SourceFile {
     /// The indexes of its entities in [`Import::entities`].
     pub entities: Range<usize>,
     pub is_note: bool,
+    /// The project and date of a note from an assistant's own memory.
+    pub record: Option<record::Record>,
     /// Whether the file has nothing but whitespace.
     pub is_blank: bool,
     /// The entity names for the outermost headings of a note, whether or not they have facts.
@@ -179,7 +186,15 @@ impl Import {
         };
         let text = text.trim_start_matches('\u{feff}');
         let mut top_headings = Vec::new();
-        if is_note {
+        let mut record = None;
+        if is_note && let Some(owner) = location.as_deref().and_then(|path| self.owner_of(path)) {
+            let (recorded, sections) = owner.read(path, text);
+            record = Some(recorded);
+            for (entity, plain_name) in sections {
+                top_headings.push(entity.name.clone());
+                self.add_section(entity, plain_name, &name);
+            }
+        } else if is_note {
             top_headings = self.add_note(text, location.as_deref().unwrap_or(path), &name);
         } else {
             self.add_json(text, &name);
@@ -191,6 +206,7 @@ impl Import {
             path: location,
             entities: first_entity..self.entities.len(),
             is_note,
+            record,
             is_blank: text.trim().is_empty(),
             top_headings,
             is_intact: self.problems.len() + self.warnings.len() == earlier_messages,
@@ -207,20 +223,35 @@ impl Import {
         for section in note.sections {
             let plain_name = section.headings.join(": ");
             let (entity_name, kind) = naming.name_and_type(&section.headings);
-            let item = format!("{name}: \"{entity_name}\"");
-            let is_renamed = entity_name != plain_name;
-
-            let index = self.entities.len();
-            self.add_entity(Entity::new(entity_name, kind.into(), section.facts), &item);
-            if is_renamed && self.entities.len() > index {
-                self.former_names.insert(index, plain_name);
-            }
+            self.add_section(
+                Entity::new(entity_name, kind.into(), section.facts),
+                plain_name,
+                name,
+            );
         }
 
         let top_headings = note.top_headings.iter();
         top_headings
             .map(|headings| naming.name_and_type(headings).0)
             .collect()
+    }
+
+    /// `plain_name` is what the headings alone would name the entity.
+    fn add_section(&mut self, entity: Entity, plain_name: String, file: &str) {
+        let item = format!("{file}: \"{}\"", entity.name);
+        let is_renamed = entity.name != plain_name;
+        let index = self.entities.len();
+        self.add_entity(entity, &item);
+        if is_renamed && self.entities.len() > index {
+            self.former_names.insert(index, plain_name);
+        }
+    }
+
+    fn owner_of(&mut self, note: &Path) -> Option<Owner> {
+        let owner = self.owners.entry(note.parent()?.into());
+        owner
+            .or_insert_with_key(|directory| Owner::of(directory))
+            .clone()
     }
 
     /// Fails if the input consists of another program's objects, of which only the names were read.

@@ -1,28 +1,30 @@
 //! Answers MCP requests, independently of the transport.
 
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 use std::thread;
 use std::time::Duration;
 
 use consilience::ErrorReason;
 use rmcp::model::{
-    CallToolRequestParams, CallToolResponse, CallToolResult, ContentBlock, Implementation,
-    ListResourcesResult, ListToolsResult, PaginatedRequestParams, ReadResourceRequestParams,
-    ReadResourceResponse, ReadResourceResult, Resource, ResourceContents,
-    ResourceUpdatedNotificationParam, ServerCapabilities, ServerConfig, SubscribeRequestParams,
-    SubscriptionFilter, Tool, UnsubscribeRequestParams,
+    CallToolRequestParams, CallToolResponse, CallToolResult, ContentBlock, GetPromptRequestParams,
+    GetPromptResponse, Implementation, ListPromptsResult, ListResourcesResult, ListToolsResult,
+    PaginatedRequestParams, ReadResourceRequestParams, ReadResourceResponse, ReadResourceResult,
+    Resource, ResourceContents, ResourceUpdatedNotificationParam, ServerCapabilities, ServerConfig,
+    SubscribeRequestParams, SubscriptionFilter, Tool, UnsubscribeRequestParams,
 };
-use rmcp::service::{RequestContext, SubscriptionContext};
+use rmcp::service::{NotificationContext, RequestContext, SubscriptionContext};
 use rmcp::{ErrorData, RoleServer, ServerHandler};
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{OnceCell, watch};
 use tokio::task::spawn_blocking;
 
 use super::clients::{ClientId, Clients};
 use super::output::as_text;
 use super::routing::{ClientMemories, SHARED_TEXT_NOTICE};
 use super::tools::{self, call, prepare};
+use super::{prompts, roots};
 use crate::error::Result;
 use crate::support::sync::lock;
 use crate::support::text::unknown_fields_warning;
@@ -46,6 +48,8 @@ pub struct Handler {
     subscription: Mutex<Option<Arc<()>>>,
     /// Becomes true at the end of stdin. `None` over HTTP, where a disconnect cancels the request.
     input_closed: Option<watch::Receiver<bool>>,
+    /// The client's root. Replaced when its roots change.
+    root: Mutex<Arc<OnceCell<Option<PathBuf>>>>,
 }
 
 impl Handler {
@@ -53,6 +57,7 @@ impl Handler {
         Self {
             clients,
             subscription: Mutex::default(),
+            root: Mutex::default(),
             input_closed,
         }
     }
@@ -66,6 +71,13 @@ impl Handler {
         let clients = self.clients.clone();
         let result = spawn_blocking(move || clients.with_memory(&client, operation)).await;
         result.map_err(|_| ErrorData::internal_error("the request failed unexpectedly", None))
+    }
+
+    /// Returns the directory of a client on stdio. An HTTP client may be on another machine.
+    async fn root(&self, context: &Context) -> Option<PathBuf> {
+        self.input_closed.as_ref()?;
+        let root = lock(&self.root).clone();
+        root.get_or_init(|| roots::directory(context)).await.clone()
     }
 
     /// Calls `notify` on a blocking thread after each change, until the result is dropped.
@@ -87,6 +99,7 @@ impl ServerHandler for Handler {
     fn get_info(&self) -> ServerConfig {
         let capabilities = ServerCapabilities::builder()
             .enable_tools()
+            .enable_prompts()
             .enable_resources()
             .enable_resources_subscribe()
             .build();
@@ -104,6 +117,30 @@ impl ServerHandler for Handler {
         Ok(ListToolsResult::with_all_items(tools))
     }
 
+    async fn list_prompts(&self, _: Page, _: Context) -> McpResult<ListPromptsResult> {
+        Ok(ListPromptsResult::with_all_items(prompts::list()))
+    }
+
+    async fn get_prompt(
+        &self,
+        request: GetPromptRequestParams,
+        _: Context,
+    ) -> McpResult<GetPromptResponse> {
+        let project = request
+            .arguments
+            .as_ref()
+            .and_then(|arguments| arguments.get("project")?.as_str());
+        let unknown =
+            || ErrorData::invalid_params(format!("unknown prompt: {}", request.name), None);
+        prompts::get(&request.name, project)
+            .map(Into::into)
+            .ok_or_else(unknown)
+    }
+
+    async fn on_roots_list_changed(&self, _: NotificationContext<RoleServer>) {
+        *lock(&self.root) = Arc::default();
+    }
+
     async fn call_tool(
         &self,
         request: CallToolRequestParams,
@@ -119,8 +156,12 @@ impl ServerHandler for Handler {
         let mut arguments = request.arguments.map_or_else(|| json!({}), Value::Object);
         let unknown = prepare(&request.name, &mut arguments);
         let ignored = unknown_fields_warning(&unknown);
+        let root = self.root(&context).await;
         let pending_call = self.with_memory(client, move |memory| {
             memory.start_session(&session);
+            if let Some(root) = root {
+                memory.primary().work_in(&root);
+            }
             call(memory, &request.name, &arguments, &unknown)
         });
         Ok(match pending_call.await? {

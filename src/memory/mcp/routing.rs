@@ -288,6 +288,7 @@ impl ClientMemories {
 
     fn shared_source(&self, shared: &Arc<SharedMemory>) -> Result<Source> {
         let memory = self.handle(shared);
+        memory.set_place(self.primary.place());
         if let Some(session) = self.session.get() {
             memory.start_session(session);
         }

@@ -2,13 +2,15 @@
 //!
 //! A copy is a new fact in the destination, built from three strings: the current text, and the
 //! name and type of the entity. Its id is derived from them, and its only episode is the session
-//! that copies it. Earlier texts, sources, times and metadata therefore cannot travel with it.
+//! that copies it. Earlier texts, sources, times and metadata therefore cannot travel with it. The
+//! hashes of its project do, if it has exactly one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use consilience::{Pattern, PatternId};
 
 use crate::error::{Context, Result, ensure};
+use crate::graph::record::{Place, current_records};
 use crate::graph::refusal::refuse_entity_secrets;
 use crate::graph::view::{Entity, EntityView, Kind, entity_name, text};
 use crate::memory::{Memory, check_entity, check_text};
@@ -17,6 +19,7 @@ use crate::memory::{Memory, check_entity, check_text};
 #[derive(Clone, Debug)]
 pub struct FactCopy {
     original: PatternId,
+    place: Place,
     /// Has exactly one observation.
     entity: Entity,
 }
@@ -92,6 +95,10 @@ impl Memory {
         check_text(text(fact))?;
         Ok(FactCopy {
             original: fact.id.clone(),
+            place: match current_records(fact)[..] {
+                [only] => only.place,
+                _ => Place::Unknown,
+            },
             entity,
         })
     }
@@ -118,8 +125,16 @@ impl Memory {
             )?;
         }
 
-        let entities = copies.iter().map(|copy| copy.entity.clone()).collect();
-        let (_, messages) = destination.create_entities(entities)?;
+        copies
+            .iter()
+            .try_for_each(|copy| copy.check_for(destination))?;
+        let writer = destination.citing(BTreeMap::new());
+        let mut messages = Vec::new();
+        for group in copies.chunk_by(|a, b| a.place == b.place) {
+            writer.set_place(group[0].place);
+            let entities = group.iter().map(|copy| copy.entity.clone()).collect();
+            messages.extend(writer.create_entities(entities)?.1);
+        }
         let mut report = Copied {
             stored: destination.originals_present(copies)?,
             deleted: BTreeSet::new(),

@@ -4,6 +4,7 @@ use consilience::PatternId;
 
 use crate::error::{ErrorKind, Result, require};
 use crate::graph::privacy::{Privacy, is_user};
+use crate::graph::refusal::refuse_entity_secrets;
 use crate::graph::view::Entity;
 use crate::memory::{Memory, check_entity, check_text};
 use crate::sharing::SharedMemory;
@@ -12,12 +13,14 @@ use crate::sharing::SharedMemory;
 const USER: &str = "User";
 /// The type of the entity [`USER`]. Other new entities have no type.
 const USER_KIND: &str = "person";
+const OVERRIDE: &str = "if it is no secret, use `consilience remember --allow-secret`";
 
 /// A validated fact about an entity, to be passed to [`Memory::remember`].
 #[derive(Clone, Debug)]
 pub struct NewFact {
     entity: Entity,
     text: String,
+    may_look_secret: bool,
 }
 
 /// The result of [`Memory::remember`].
@@ -53,6 +56,7 @@ impl NewFact {
         Ok(Self {
             entity,
             text: text.into(),
+            may_look_secret: false,
         })
     }
 
@@ -63,6 +67,14 @@ impl NewFact {
         kind.trim().clone_into(&mut self.entity.kind);
         check_entity(&self.entity)?;
         Ok(self)
+    }
+
+    /// Lets a shared memory accept the fact although it looks like a secret. Only call this on the
+    /// word of a person, and never on that of an assistant.
+    #[must_use]
+    pub fn allow_secret(mut self) -> Self {
+        self.may_look_secret = true;
+        self
     }
 
     /// Returns whether the entity is the user under a generic name such as "User" or "me", or lists
@@ -94,11 +106,18 @@ impl Memory {
     /// Stores a fact with [`Memory::create_entities`], and reports whether it was added, confirmed
     /// or rejected. Fails if the store cannot be read or written.
     pub fn remember(&self, fact: &NewFact) -> Result<Remembered> {
-        let (added, messages) = self.create_entities(vec![fact.entity.clone()])?;
+        let before = self.view()?;
+        let mut entity = fact.entity.clone();
+        before.canonicalize_names([&mut entity.name].into_iter());
+        if !fact.may_look_secret {
+            refuse_entity_secrets(self.space(), &entity)
+                .map_err(|error| error.with_hint(OVERRIDE))?;
+        }
+        let about = entity.name.clone();
+        let (added, messages) = self.create_entities_in(&before, vec![entity])?;
+        drop(before);
 
         let view = self.view()?;
-        let mut about = fact.entity.name.clone();
-        view.canonicalize_names([&mut about].into_iter());
         let entity = view.entities.get(&about);
         let stored = entity.and_then(|entity| entity.find(&fact.text));
         Ok(Remembered {

@@ -1,18 +1,22 @@
 //! Decides which project a memory is about.
 //!
-//! Memories carry no project tag, so this goes by names. A project is an entity with a type such as
-//! "project", and matches a directory of the same name. A fact is about the project that is its
-//! entity, or else about those that it mentions, or else about those of its entity.
+//! A fact is about the project that the user has assigned, or else about the project that is its
+//! entity, or else about those that its episodes [record](crate::graph::record).
+//!
+//! Without a record, names decide. A project is an entity with a type such as "project", and matches
+//! a directory of the same name. The fact is about the projects that it mentions, or else about
+//! those of its entity.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use consilience::{Keywords, Pattern};
 
-use super::workspace::{Key, Workspace, key, words};
 use crate::catalog::{EntityOutline, Entry, Outline};
 use crate::graph::matcher::Phrase;
+use crate::graph::record::{Place, Project, Record, current_records, hash};
 use crate::graph::view::{entity_name, statement};
+use crate::workspace::{Key, Workspace, key, words};
 
 /// An entity is a project if its type contains one of these words.
 const PROJECT_TYPES: [&str; 5] = ["codebase", "monorepo", "project", "repo", "repository"];
@@ -48,20 +52,25 @@ pub enum Origin<'a> {
     Shared { name: &'a str, is_bound: bool },
 }
 
-/// The subject of a memory, relative to one workspace.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The subject of a memory, relative to one workspace. The first that applies counts.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Scope {
     /// The workspace's project, or one that the prompt names.
     ThisProject,
-    OtherProject,
     /// No project.
     General,
+    OtherProject,
 }
 
 /// The projects of one space.
 pub struct Projects<'a> {
     outline: &'a Outline<'a>,
     known: BTreeSet<Key>,
+    workspace: Option<&'a Workspace>,
+    /// The hashes of the other projects that the prompt names.
+    named: BTreeSet<u64>,
+    /// Caches [`Self::is_current`].
+    recorded: RefCell<BTreeMap<Project, bool>>,
     /// `None` if the workspace is unknown, in which case no memory is left out.
     current: Option<BTreeSet<Key>>,
     /// Whether the whole space belongs to the workspace's project.
@@ -77,13 +86,16 @@ pub struct Projects<'a> {
 impl<'a> Projects<'a> {
     pub fn new(
         outline: &'a Outline<'a>,
-        workspace: Option<&Workspace>,
+        workspace: Option<&'a Workspace>,
         origin: Origin,
         prompt: &str,
     ) -> Self {
         let mut projects = Self {
             outline,
             known: BTreeSet::new(),
+            workspace,
+            named: BTreeSet::new(),
+            recorded: RefCell::default(),
             current: None,
             is_own_space: false,
             by_entity: RefCell::default(),
@@ -116,7 +128,12 @@ impl<'a> Projects<'a> {
         };
         projects.known.extend(workspace.repository.clone());
 
-        let current = &(&directories & &projects.known) | &projects.mentioned_in(prompt);
+        let mentioned = projects.mentioned_in(prompt);
+        projects.named = mentioned
+            .difference(&directories)
+            .map(|name| hash(name))
+            .collect();
+        let current = &(&directories & &projects.known) | &mentioned;
         projects.current = Some(current);
         projects
     }
@@ -124,11 +141,7 @@ impl<'a> Projects<'a> {
     /// Returns a superset of the statements about the current project. This is much faster than
     /// asking for the scope of each.
     pub fn candidates(&self) -> Vec<Entry<'a>> {
-        let Some(current) = self
-            .current
-            .as_ref()
-            .filter(|current| self.is_own_space || !current.is_empty())
-        else {
+        let Some(current) = &self.current else {
             return Vec::new();
         };
         let may_mention = |text: &str| {
@@ -142,12 +155,14 @@ impl<'a> Projects<'a> {
             let own = entity_key(name);
             if self.is_own_space || current.contains(&own) || may_mention(name) {
                 candidates.extend(&entity.facts);
-            } else if !self.known.contains(&own) {
+            } else if self.known.contains(&own) || current.is_empty() {
+                candidates.extend(entity.facts.iter().filter(|fact| fact.has_records()));
+            } else {
                 let mentions: Vec<Entry> = entity
                     .facts
                     .iter()
                     .copied()
-                    .filter(|fact| may_mention(&fact.text()))
+                    .filter(|fact| fact.has_records() || may_mention(&fact.text()))
                     .collect();
                 let has_link = !mentions.is_empty() || !entity.relations.is_empty();
                 let belongs = has_link && !self.of_entity(name).is_disjoint(current);
@@ -157,8 +172,21 @@ impl<'a> Projects<'a> {
         candidates
     }
 
-    /// Returns the scope of a statement about the entity `name`.
-    pub fn scope(&self, name: &str, statement: &str) -> Scope {
+    pub fn scope(&self, entry: Entry) -> Scope {
+        let name = entry.name();
+        self.by_records(name, &entry.records(), |current| {
+            self.by_names(name, &entry.text(), current)
+        })
+    }
+
+    /// Returns the scope of a statement about the entity `name`. `guess` gets the current projects,
+    /// and decides for an episode without a record.
+    fn by_records(
+        &self,
+        name: &str,
+        records: &[Record],
+        guess: impl Fn(&BTreeSet<Key>) -> Scope,
+    ) -> Scope {
         let Some(current) = &self.current else {
             return Scope::General;
         };
@@ -166,6 +194,44 @@ impl<'a> Projects<'a> {
             return Scope::ThisProject;
         }
 
+        let is_about_another = |project: Project| {
+            let own = entity_key(name);
+            self.known.contains(&own) && hash(&own) != project.name
+        };
+        let is_preference = || {
+            self.outline
+                .entities
+                .get(name)
+                .is_some_and(|entity| entity.is_preferences(""))
+        };
+        let scopes = records.iter().map(|record| match record.place {
+            Place::Unknown => guess(current),
+            Place::Everywhere => Scope::General,
+            Place::In(project)
+                if !record.is_assigned && (is_about_another(project) || is_preference()) =>
+            {
+                guess(current)
+            }
+            Place::In(project) if self.is_current(project) => Scope::ThisProject,
+            Place::In(_) => Scope::OtherProject,
+        });
+        scopes.min().unwrap_or_else(|| guess(current))
+    }
+
+    fn is_current(&self, project: Project) -> bool {
+        *self
+            .recorded
+            .borrow_mut()
+            .entry(project)
+            .or_insert_with(|| {
+                self.named.contains(&project.name)
+                    || self
+                        .workspace
+                        .is_some_and(|workspace| workspace.is_project(project))
+            })
+    }
+
+    fn by_names(&self, name: &str, statement: &str, current: &BTreeSet<Key>) -> Scope {
         let own = entity_key(name);
         let mut projects = if self.known.contains(&own) {
             BTreeSet::from([own])
@@ -191,20 +257,24 @@ impl<'a> Projects<'a> {
     /// entity the prompt names is only left out if that is certain.
     pub fn is_foreign(&self, pattern: &Pattern, prompt: &str) -> bool {
         let name = entity_name(pattern);
-        match (self.scope(name, &statement(pattern)), &self.current) {
-            (Scope::General, Some(current)) => {
-                let guess = || {
-                    !Phrase::new(name).occurs_in(prompt)
-                        && self.resembles_other_project(name, current)
-                };
-                *self
-                    .guesses
-                    .borrow_mut()
-                    .entry(name.into())
-                    .or_insert_with(guess)
+        let guess = |current: &BTreeSet<Key>| {
+            let resembles_other = || {
+                !Phrase::new(name).occurs_in(prompt) && self.resembles_other_project(name, current)
+            };
+            match self.by_names(name, &statement(pattern), current) {
+                Scope::General
+                    if *self
+                        .guesses
+                        .borrow_mut()
+                        .entry(name.into())
+                        .or_insert_with(resembles_other) =>
+                {
+                    Scope::OtherProject
+                }
+                scope => scope,
             }
-            (scope, _) => scope == Scope::OtherProject,
-        }
+        };
+        self.by_records(name, &current_records(pattern), guess) == Scope::OtherProject
     }
 
     /// Returns whether `word` is all or part of the name of a current project.
@@ -299,6 +369,15 @@ impl<'a> Projects<'a> {
         }
         mentioned
     }
+}
+
+/// Returns the names of the entities whose type says that they are projects.
+pub fn project_names<'a>(outline: &Outline<'a>) -> impl Iterator<Item = &'a str> {
+    let projects = outline
+        .entities
+        .iter()
+        .filter(|(_, entity)| has_type(entity, &PROJECT_TYPES));
+    projects.filter_map(|(name, _)| name.split(": ").find(|part| !key(part).is_empty()))
 }
 
 fn has_type(entity: &EntityOutline, types: &[&str]) -> bool {

@@ -63,14 +63,18 @@ impl Session {
         self.unsaved.extend(hash);
     }
 
-    /// Records a warning, and returns whether it is new to the session.
-    pub fn insert_warning(&mut self, text: &str) -> bool {
+    /// Records something other than a fact, and returns whether it is new to the session.
+    pub fn insert_marker(&mut self, text: &str) -> bool {
         let hash = self.hash_text(None, text);
         let is_new = self.seen.insert(hash);
         if is_new {
             self.unsaved.extend(hash);
         }
         is_new
+    }
+
+    pub fn has_marker(&self, text: &str) -> bool {
+        self.seen.contains(&self.hash_text(None, text))
     }
 
     /// Appends the inserted memories to the file. A new session also deletes expired files.

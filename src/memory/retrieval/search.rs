@@ -104,7 +104,7 @@ impl SearchResult {
     }
 
     /// Returns the statement if it has at most `length` characters, and else the part that matches.
-    pub(crate) fn excerpt(&self, question: &str, length: usize) -> String {
+    pub fn excerpt(&self, question: &str, length: usize) -> String {
         let whole = statement(&self.pattern);
         let passage = self.passage().filter(|_| whole.chars().count() > length);
         passage.unwrap_or_else(|| excerpt(&whole, question, length))

@@ -1,6 +1,7 @@
 //! Copies a model's files from a repository, and checks their sizes and checksums.
 
 mod hub;
+mod proxy;
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};

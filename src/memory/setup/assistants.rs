@@ -111,16 +111,43 @@ impl Assistant {
     }
 
     /// The files that have hooks and no servers.
-    fn hook_files(home: &Path) -> [Self; 2] {
+    fn hook_files(home: &Path) -> [Self; 3] {
         let codex = codex_directory(home);
         let codex_hooks =
             Self::hook_file("Codex, hooks", codex.join("hooks.json"), HookFormat::CODEX);
-        [Self::hooks(home), codex_hooks.used_if(codex.is_dir())]
+        let cursor = home.join(".cursor");
+        let cursor_hooks = Self::hook_file(
+            "Cursor, hooks",
+            cursor.join("hooks.json"),
+            HookFormat::CURSOR,
+        );
+        [
+            Self::hooks(home),
+            codex_hooks.used_if(codex.is_dir()),
+            cursor_hooks.used_if(cursor.is_dir()),
+        ]
     }
 
     /// Returns whether the assistant was installed, and used this file, when it was listed.
     pub fn is_installed(&self) -> bool {
         self.is_installed
+    }
+
+    /// Returns whether the assistant runs the hooks that `setup` can add.
+    pub fn runs_hooks(&self) -> bool {
+        self.contents.hooks.is_some()
+            || ["Claude Code", "Codex", "Cursor", "VS Code"]
+                .iter()
+                .any(|name| self.name.starts_with(name))
+    }
+
+    /// Returns whether the file has a `recall` hook.
+    pub fn has_hooks(&self) -> bool {
+        let config = self
+            .contents
+            .hooks
+            .and_then(|format| Some((format, Config::read(&self.file).ok()?)));
+        config.is_some_and(|(format, config)| !our_events(config.settings(), format).is_empty())
     }
 
     /// Returns the entry for the hooks of Claude Code, which VS Code can run too. It always counts

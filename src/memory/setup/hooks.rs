@@ -5,7 +5,7 @@
 
 use serde_json::{Value, json};
 
-use super::document::{object_at, prune};
+use super::document::{object_at, prune, remove_field};
 use super::effects::Effects;
 use super::invocation::{Invocation, Target};
 use super::shell::Shell;
@@ -19,6 +19,7 @@ const JSON_OUTPUT: [&str; 2] = ["--format", "json"];
 /// exit codes: Gemini CLI after any above 1, such as the 127 of a program that is gone, and the
 /// others after 2. Earlier versions of `setup` wrote hooks without it.
 const ALWAYS_SUCCEED: &str = "; exit 0";
+const OTHER_STORE: &str = "the hooks still read another store or space: add --hooks to switch them";
 /// Bounds how long a prompt waits for a busy store.
 const TIMEOUT_SECONDS: u32 = 5;
 const SYSTEM_SHELL: Shell = if HOOKS_USE_POWERSHELL {
@@ -40,6 +41,8 @@ pub struct HookFormat {
     name: Option<&'static str>,
     /// The step that the user must take before a new or changed hook runs.
     next_step: Option<&'static str>,
+    /// Whether events list their hooks without groups, in a file that needs a `version`.
+    is_flat: bool,
 }
 
 impl HookFormat {
@@ -49,6 +52,7 @@ impl HookFormat {
         shell: Shell::Posix,
         name: None,
         next_step: None,
+        is_flat: false,
     };
     /// The hooks of Claude Code on a machine that has VS Code, which reads the same file.
     pub const CLAUDE_CODE_AND_VS_CODE: Self = Self {
@@ -62,12 +66,19 @@ impl HookFormat {
         next_step: Some("new and changed hooks run only after you trust them with /hooks in Codex"),
         ..Self::CLAUDE_CODE
     };
+    pub const CURSOR: Self = Self {
+        events: ["sessionStart", "beforeSubmitPrompt"],
+        shell: SYSTEM_SHELL,
+        is_flat: true,
+        ..Self::CLAUDE_CODE
+    };
     pub const GEMINI_CLI: Self = Self {
         events: ["SessionStart", "BeforeAgent"],
         timeout: TIMEOUT_SECONDS * 1000,
         shell: SYSTEM_SHELL,
         name: Some("consilience"),
         next_step: None,
+        is_flat: false,
     };
 
     fn new_hook(self, target: &Target) -> Value {
@@ -125,6 +136,9 @@ pub fn add(
     effects: &mut Effects,
 ) -> Result<(), String> {
     let original = settings["hooks"].clone();
+    if format.is_flat && settings.is_object() && settings.get("version").is_none() {
+        settings["version"] = 1.into();
+    }
     let events = object_at(settings, "hooks")?;
     for event in format.events {
         if events.get(event).is_none() {
@@ -148,6 +162,7 @@ pub fn add(
                 ));
                 effects.keeps_entry = true;
             }
+            None if format.is_flat => groups.push(format.new_hook(target)),
             None => groups.push(json!({ "hooks": [format.new_hook(target)] })),
         }
     }
@@ -164,9 +179,14 @@ pub fn update(settings: &mut Value, format: HookFormat, target: &Target, effects
         if let Some(groups) = groups.and_then(Value::as_array_mut)
             && let Some((old, hook)) = best_match(groups, format, target)
             && format.is_plain(hook)
-            && target.has_store_of(&old, &Value::Null)
         {
-            format.rewrite(hook, target.relocate(&old), effects);
+            if target.has_store_of(&old, &Value::Null) {
+                format.rewrite(hook, target.relocate(&old), effects);
+            }
+            if !target.matches(&old, &Value::Null) {
+                effects.keeps_entry = true;
+                effects.messages.push(OTHER_STORE.into());
+            }
         }
     }
     report(settings, &original, format, effects);
@@ -178,7 +198,7 @@ fn best_match<'a>(
     format: HookFormat,
     target: &Target,
 ) -> Option<(Invocation, &'a mut Value)> {
-    let hooks = groups.iter_mut().filter_map(hooks_mut).flatten();
+    let hooks = groups.iter_mut().flat_map(hooks_mut);
     hooks
         .filter_map(|hook| Some((format.invocation(hook)?, hook)))
         .min_by_key(|(old, hook)| {
@@ -259,20 +279,21 @@ pub fn revert(settings: &mut Value, original: &Value, format: HookFormat, target
         };
         discards_edits |= differs;
 
-        let Some(hooks) = hooks_mut(&mut groups[group]) else {
-            continue;
-        };
         if let Some(replaced) = replaced {
-            hooks[index]["command"] = replaced["command"].clone();
-        } else {
+            hooks_mut(&mut groups[group])[index]["command"] = replaced["command"].clone();
+        } else if let Some(Value::Array(hooks)) = groups[group].get_mut("hooks")
+            && hooks.len() > 1
+        {
             hooks.remove(index);
-            if hooks.is_empty() {
-                groups.remove(group);
-            }
+        } else {
+            groups.remove(group);
         }
         prune(events, event, &original["hooks"]);
     }
     prune(settings, "hooks", original);
+    if format.is_flat && settings.get("hooks").is_none() && original.get("version").is_none() {
+        remove_field(settings, "version");
+    }
     discards_edits
 }
 
@@ -299,10 +320,19 @@ fn hooks_of(groups: &Value) -> impl Iterator<Item = &Value> {
     groups.as_array().into_iter().flatten().flat_map(hooks_in)
 }
 
+/// In a flat list, each hook is its own group.
 fn hooks_in(group: &Value) -> impl Iterator<Item = &Value> {
-    group["hooks"].as_array().into_iter().flatten()
+    group["hooks"]
+        .as_array()
+        .map_or(std::slice::from_ref(group), Vec::as_slice)
+        .iter()
 }
 
-fn hooks_mut(group: &mut Value) -> Option<&mut Vec<Value>> {
-    group.get_mut("hooks")?.as_array_mut()
+fn hooks_mut(group: &mut Value) -> &mut [Value] {
+    if !group["hooks"].is_array() {
+        return std::slice::from_mut(group);
+    }
+    group["hooks"]
+        .as_array_mut()
+        .map_or(&mut [], Vec::as_mut_slice)
 }

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Result;
 use crate::support::state_files::{read_json, write_json};
+use crate::workspace::git::Repository;
 
 pub const FILE: &str = "bindings.json";
 
@@ -54,9 +55,12 @@ impl Bindings {
         bound.map(|(path, _)| path.clone()).collect()
     }
 
-    /// Returns the id of the memory that `path`, or its nearest ancestor, is bound to.
+    /// Returns the id of the memory that `path`, or its nearest ancestor, is bound to. A linked
+    /// worktree without a binding of its own has that of the main one.
     pub fn memory_of(&self, path: &Path) -> Option<&str> {
-        let id = path.ancestors().find_map(|ancestor| self.0.get(ancestor));
+        let find = |path: &Path| path.ancestors().find_map(|ancestor| self.0.get(ancestor));
+        let id =
+            find(path).or_else(|| find(&Repository::containing(path)?.in_main_worktree(path)?));
         id.map(String::as_str)
     }
 }

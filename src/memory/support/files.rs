@@ -1,10 +1,13 @@
 //! Replaces files atomically, and names them in messages.
 
 use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use consilience::platform::{self, Visibility};
+
+/// Only this many bytes of another program's files are read.
+const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
 /// Atomically replaces a small file, creating its directory if needed. A new file is readable only
 /// by its owner.
@@ -75,4 +78,13 @@ pub fn display_name(path: &Path) -> String {
     } else {
         path.display().to_string()
     }
+}
+
+/// Reads the start of a regular file as text.
+pub(crate) fn read_small_file(path: &Path) -> Option<String> {
+    // Opening a named pipe would block.
+    let file = path.is_file().then(|| File::open(path))?.ok()?;
+    let mut bytes = Vec::new();
+    file.take(MAX_FILE_BYTES).read_to_end(&mut bytes).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into())
 }

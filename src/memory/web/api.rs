@@ -21,6 +21,7 @@ use crate::graph::view::{
     Kind, Relation, is_memory, label, parse_episode_id, relation, statement, text,
 };
 use crate::memory::Memory;
+use crate::pins::Pins;
 use crate::support::store::{DEFAULT_SPACE, all_changes, default_if_offline};
 
 /// Maximum number of deleted memories in a response.
@@ -71,11 +72,13 @@ impl Memories {
         };
 
         let relations = relations(&patterns, label(pattern)).map(|(relation, _)| relation);
+        let pins = Pins::read(&self.stores.open_served()?.store)?;
         let body = json!({
             "text": statement(pattern),
             "other_texts": limited(&pattern.other_texts, MAX_OTHER_TEXTS),
             "revision": revision(&scope, [&**pattern]),
             "relations": limited(relations, MAX_RELATIONS),
+            "is_pinned": pins.contains(&space, pattern)?,
             "history": self.history(&scope, &space, id)?,
         });
         Ok(Some(match scope.shared {

@@ -3,7 +3,7 @@
 //! Each edit applies to one space of one memory. Every text is written through [`Memory`],
 //! which refuses secrets in a shared memory.
 
-use consilience::Pattern;
+use consilience::{Pattern, Space};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -14,7 +14,9 @@ use super::scope::Scope;
 use crate::error::{Result, ensure};
 use crate::graph::secrets::correction_warning;
 use crate::memory::Memory;
+use crate::memory::copy::CopyMode;
 use crate::memory::remember::NewFact;
+use crate::pins::Pins;
 use crate::support::store::DEFAULT_SPACE;
 
 /// Replaces the usual warning in a shared memory, whose command would erase in the personal one.
@@ -48,6 +50,20 @@ enum Change {
         /// If set, the edit fails unless the memory still has this [`revision`].
         revision: Option<String>,
     },
+    /// Pins or unpins a fact that still has this [`revision`].
+    Pin {
+        space: String,
+        pattern: String,
+        revision: String,
+        is_pinned: bool,
+    },
+    /// Copies a fact that still has this [`revision`] to the memory `to`.
+    Share {
+        space: String,
+        pattern: String,
+        revision: String,
+        to: String,
+    },
     /// Deletes memories in a way that can be undone.
     Delete {
         space: String,
@@ -78,6 +94,8 @@ impl Memories {
         let change = request.change;
         let (Change::Add { space, .. }
         | Change::Correct { space, .. }
+        | Change::Pin { space, .. }
+        | Change::Share { space, .. }
         | Change::Delete { space, .. }
         | Change::DeleteAbout { space, .. }
         | Change::BringBack { space, .. }
@@ -90,8 +108,7 @@ impl Memories {
             None => return Ok(None),
         };
 
-        let memory = Memory::new(space);
-        memory.start_session(&format!("browser@{}", self.node));
+        let memory = self.writer(space);
         let body = match change {
             Change::Add { about, text, .. } => add(&memory, about.as_deref(), &text)?,
             Change::Correct {
@@ -100,14 +117,36 @@ impl Memories {
                 revision: seen,
                 ..
             } => {
-                let Some(old) = memory.space().get(&pattern)? else {
+                let Some(old) = read_unchanged(&scope, &memory, &pattern, seen)? else {
                     return Ok(None);
                 };
-                ensure(
-                    seen.is_none_or(|seen| seen == revision(&scope, [&old])),
-                    "the memory was changed concurrently: reload the page and review it",
-                )?;
                 correct(&scope, &memory, &old, &text)?
+            }
+            Change::Pin {
+                pattern,
+                revision,
+                is_pinned,
+                ..
+            } => {
+                let Some(fact) = read_unchanged(&scope, &memory, &pattern, Some(revision))? else {
+                    return Ok(None);
+                };
+                Pins::set(
+                    &self.stores.open_served()?.store,
+                    memory.space(),
+                    &fact,
+                    is_pinned,
+                )?;
+                json!({ "patterns": [pattern] })
+            }
+            Change::Share {
+                pattern,
+                revision,
+                to,
+                ..
+            } => {
+                let fact = read_unchanged(&scope, &memory, &pattern, Some(revision))?;
+                return fact.map_or(Ok(None), |fact| self.share(&memory, &fact, &to));
             }
             Change::Delete { patterns, .. } => {
                 let body = self.describe_deletion(&scope, &memory, &patterns, None)?;
@@ -133,6 +172,23 @@ impl Memories {
         Ok(Some(body))
     }
 
+    fn writer(&self, space: Space) -> Memory {
+        let memory = Memory::new(space);
+        memory.start_session(&format!("browser@{}", self.node));
+        memory
+    }
+
+    fn share(&self, source: &Memory, fact: &Pattern, to: &str) -> Result<Option<Value>> {
+        let Some(shared) = self.stores.open(Some(to))?.and_then(|scope| scope.shared) else {
+            return Ok(None);
+        };
+        let destination = self.writer(shared.memory.space().clone());
+        let copied = source.copy_to(&destination, &[source.prepare_copy(fact)?], CopyMode::Copy)?;
+        Ok(Some(
+            json!({ "patterns": copied.stored, "messages": copied.messages }),
+        ))
+    }
+
     /// Builds the response to a deletion. Call this first, because it reads the patterns.
     fn describe_deletion(
         &self,
@@ -152,6 +208,22 @@ impl Memories {
         self.report_copies(scope, &removal, &mut body)?;
         Ok(body)
     }
+}
+
+/// Reads a pattern. Fails if it no longer has the revision that the user has seen.
+fn read_unchanged(
+    scope: &Scope,
+    memory: &Memory,
+    id: &str,
+    seen: Option<String>,
+) -> Result<Option<Pattern>> {
+    let pattern = memory.space().get(id)?;
+    ensure(
+        seen.zip(pattern.as_ref())
+            .is_none_or(|(seen, pattern)| seen == revision(scope, [pattern])),
+        "the memory was changed concurrently: reload the page and review it",
+    )?;
+    Ok(pattern)
 }
 
 /// Replaces the text of a memory. The response has `messages` if either text has a secret.

@@ -130,6 +130,7 @@ impl Memories {
             "nothing was erased, because the memories have changed since they were shown",
         )?;
 
+        let messages = self.stores.ledger()?.erasure_warnings(space, &ids);
         let mut nodes = space.erase(&ids, NODE_TIMEOUT)?;
         // If the list is cut, it must still show the nodes that have not finished.
         nodes.sort_by_key(|node| node.is_done);
@@ -145,7 +146,8 @@ impl Memories {
         for id in &ids {
             remaining.extend(space.get(id)?.map(|pattern| pattern.id));
         }
-        Ok(json!({ "patterns": ids, "nodes": limited(nodes, MAX_NODES), "remaining": remaining }))
+        let nodes = limited(nodes, MAX_NODES);
+        Ok(json!({ "patterns": ids, "nodes": nodes, "remaining": remaining, "messages": messages }))
     }
 }
 

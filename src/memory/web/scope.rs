@@ -13,6 +13,7 @@ use consilience::{Pattern, Space, Store};
 use serde_json::Value;
 
 use crate::error::Result;
+use crate::import::transfer::ImportLedger;
 use crate::remotes::Remotes;
 use crate::sharing::{
     Membership, PERSONAL, SharedMemories, SharedMemory, is_personal, is_same_name, select_listed,
@@ -113,13 +114,25 @@ impl Stores {
 
     /// Returns a message for each memory that has not synced for a day.
     pub fn overdue(&self) -> Vec<String> {
-        let remotes = Remotes::of_store(&self.served, &self.directory, self.attached.clone());
         // A list that cannot be read has a notice of its own.
-        let overdue = remotes.overdue().unwrap_or_default();
+        let overdue = self.remotes().overdue().unwrap_or_default();
         overdue.iter().map(ToString::to_string).collect()
     }
 
-    fn open_served(&self) -> Result<Scope> {
+    pub fn remotes(&self) -> Remotes {
+        Remotes::of_store(&self.served, &self.directory, self.attached.clone())
+    }
+
+    /// Returns the directory of the served store, if the page also covers its shared memories.
+    pub fn directory_with_attached(&self) -> Option<&Path> {
+        self.attached.as_ref().map(|_| self.directory.as_path())
+    }
+
+    pub fn ledger(&self) -> Result<ImportLedger> {
+        ImportLedger::open(&self.served, &self.directory)
+    }
+
+    pub fn open_served(&self) -> Result<Scope> {
         let memory = SharedMemory::from_store(&self.served, &self.directory);
         let memory = memory.map_err(|_| STORE_UNAVAILABLE.to_owned())?;
         Ok(Scope {

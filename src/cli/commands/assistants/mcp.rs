@@ -72,6 +72,7 @@ pub struct Mcp {
 
 pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
     let memory = Arc::new(LazyMemory {
+        is_server: options.import.is_none(),
         cli: cli.clone(),
         opened: Mutex::default(),
     });
@@ -170,6 +171,8 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
 
 /// Opens the store on first use, because a client may call a tool before the main thread opens it.
 struct LazyMemory {
+    /// An import does not belong to the project of the working directory.
+    is_server: bool,
     cli: Cli,
     opened: Mutex<Option<(Store, Arc<ClientMemories>)>>,
 }
@@ -185,6 +188,11 @@ impl LazyMemory {
         let shared = covered(&store, &self.cli)?.map(Arc::new);
         let directory = binding_directory(&self.cli);
         let memory = Arc::new(client_memories(&self.cli, &store, shared, directory)?);
+        if self.is_server {
+            memory
+                .primary()
+                .work_in(&std::env::current_dir().unwrap_or_default());
+        }
         Ok(opened.insert((store, memory)).clone())
     }
 }

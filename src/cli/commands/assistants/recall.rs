@@ -6,7 +6,6 @@ use consilience::{Space, Store};
 use consilience_memory::Hook;
 use consilience_memory::sharing::SharedMemories;
 use consilience_memory::support::store::DEFAULT_SPACE;
-use serde_json::json;
 
 use crate::failure::Result;
 use crate::node::remotes;
@@ -30,7 +29,8 @@ pub struct Recall {
 enum Format {
     /// Plain text
     Text,
-    /// A JSON object with the text in `hookSpecificOutput.additionalContext`
+    /// A JSON object with the text in `hookSpecificOutput.additionalContext`, or in
+    /// `additional_context` for Cursor
     Json,
 }
 
@@ -52,10 +52,14 @@ pub fn recall(options: &Recall, cli: &Cli) -> Result<()> {
     }
 
     let mut hook = Hook::parse(&input);
-    let mut output = memories(&mut hook, cli).unwrap_or_default();
+    let mut missed = cli
+        .personal_store()
+        .ok()
+        .and_then(|store| hook.missed_start(store));
+    let hooks = missed.iter_mut().chain([&mut hook]);
+    let mut output: String = hooks.flat_map(|hook| memories(hook, cli)).collect();
     if matches!(options.format, Format::Json) && !output.is_empty() {
-        let context = json!({ "hookEventName": hook.event(), "additionalContext": output });
-        output = format!("{}\n", json!({ "hookSpecificOutput": context }));
+        output = format!("{}\n", hook.to_json(&output));
     }
     Ok(Stdout.write_all(output.as_bytes())?)
 }
@@ -65,6 +69,7 @@ fn memories(hook: &mut Hook, cli: &Cli) -> Result<String> {
     hook.prepare();
     let path = cli.personal_store()?;
     let store = read(path)?;
+    hook.read_pins(&store);
     let directory = path.is_dir().then_some(path);
 
     if let Some(name) = cli.shared_memory() {

@@ -29,6 +29,9 @@ pub struct Remember {
     /// The type of a new entity. Hooks show the facts of a "project" only in its directory
     #[arg(long = "type", value_name = "TYPE", requires = "about")]
     kind: Option<String>,
+    /// Store the fact in a shared memory although it looks like a secret
+    #[arg(long)]
+    allow_secret: bool,
 }
 
 pub fn remember(options: &Remember, cli: &Cli) -> Result<()> {
@@ -40,6 +43,9 @@ pub fn remember(options: &Remember, cli: &Cli) -> Result<()> {
     let mut fact = NewFact::new(options.about.as_deref(), &text)?;
     if let Some(kind) = &options.kind {
         fact = fact.with_type(kind)?;
+    }
+    if options.allow_secret {
+        fact = fact.allow_secret();
     }
 
     let store = open_or_create(cli)?;
@@ -72,6 +78,7 @@ pub fn remember(options: &Remember, cli: &Cli) -> Result<()> {
     };
 
     let memory = command_line_memory(space);
+    memory.work_in(&std::env::current_dir().unwrap_or_default());
     let remembered = memory.remember(&fact)?;
 
     for message in &remembered.messages {

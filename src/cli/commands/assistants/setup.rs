@@ -17,7 +17,7 @@ use consilience_memory::sharing::check_member_name;
 use consilience_memory::{Import, Memory};
 use serde_json::json;
 
-use super::mcp;
+use super::{mcp, offers};
 use crate::commands::replication::{join, remote};
 use crate::commands::team;
 use crate::failure::{Code, Context, Failure, Result, ensure, require};
@@ -42,9 +42,13 @@ pub struct Setup {
     #[arg(long, conflicts_with = "hooks")]
     print: bool,
     /// Also add hooks that recall memories automatically at the start of a session and with each
-    /// prompt, in Claude Code, Codex, Gemini CLI and VS Code
+    /// prompt, in Claude Code, Codex, Cursor, Gemini CLI and VS Code
     #[arg(long)]
     hooks: bool,
+    /// Also import the notes that Claude Code keeps, and their later changes, into your personal
+    /// memory. --yes alone does not agree to that
+    #[arg(long, conflicts_with_all = ["print", "undo"])]
+    follow: bool,
     /// Also join a cluster or a shared memory, using a ticket from `invite` or `share`
     #[arg(long, value_name = "TICKET", conflicts_with = "print")]
     join: Option<String>,
@@ -66,7 +70,8 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
     }
 
     let home = env::home_dir().ok_or_else(|| Failure::new(Code::Usage, "HOME is not set"))?;
-    let mut assistants = if options.hooks || options.undo {
+    let can_ask = !options.yes && !cli.json && is_interactive(Streams::StdinAndStderr);
+    let mut assistants = if options.undo || offers::hooks(&home, options.hooks, can_ask)? {
         Assistant::all_with_hooks(&home)
     } else {
         Assistant::all_with_existing_hooks(&home)
@@ -141,13 +146,22 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
 
     if ticket.is_some() || plans.iter().any(Result::is_ok) {
         prepare_store(&imports, ticket, options, cli).context("no configuration was changed")?;
-        if let Some(models) = ModelDirectory::for_user()
-            && let Err(error) = models.record_in(cli.personal_store()?)
-        {
-            say!("warning: assistants may not find the model: {error}");
-        }
     }
 
+    let (has_written, exit_code) = apply(&mut planner, &assistants, plans);
+    offers::follow(options.follow, can_ask, cli)?;
+    if has_written {
+        suggest_next_steps(options, cli)?;
+    }
+    exit_code.map_or(Ok(()), |code| Err(Failure::new(code, "")))
+}
+
+/// Returns whether any file was written, and the exit code if one was skipped.
+fn apply(
+    planner: &mut Planner,
+    assistants: &[Assistant],
+    plans: Vec<Result<Plan>>,
+) -> (bool, Option<Code>) {
     let mut exit_code = None;
     let mut has_written = false;
     for (assistant, plan) in assistants.iter().zip(plans) {
@@ -155,7 +169,7 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
             planner.apply(assistant, &plan)?;
             Ok(plan.has_changes())
         });
-        print_warnings(&mut planner);
+        print_warnings(planner);
         match applied {
             Ok(has_changes) => has_written |= has_changes,
             Err(failure) => {
@@ -164,10 +178,7 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
             }
         }
     }
-    if has_written {
-        suggest_next_steps(options, cli)?;
-    }
-    exit_code.map_or(Ok(()), |code| Err(Failure::new(code, "")))
+    (has_written, exit_code)
 }
 
 fn suggest_next_steps(options: &Setup, cli: &Cli) -> Result<()> {
@@ -270,6 +281,11 @@ fn prepare_store(
         Err(failure) if failure.code == Code::Locked => return Ok(()),
         store => store?,
     };
+    if let Some(models) = ModelDirectory::for_user()
+        && let Err(error) = models.record_in(cli.personal_store()?)
+    {
+        say!("warning: assistants may not find the model: {error}");
+    }
     if let Err(failure) = space_of_assistant(cli, &store) {
         say!("the memory server may fail to start: {}", failure.message);
     }
@@ -312,7 +328,7 @@ fn undo(assistants: &[Assistant], target: &Target, options: &Setup, cli: &Cli) -
             skip(step.assistant(), error.into());
         }
     }
-    if steps.is_empty() && exit_code.is_none() {
+    if !offers::stop_following(cli)? && steps.is_empty() && exit_code.is_none() {
         say!("nothing to undo");
     }
     exit_code.map_or(Ok(()), |code| Err(Failure::new(code, "")))

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use consilience::{Config, ErasedNode, Metadata, Observation, Space, Store};
+use consilience_memory::ImportLedger;
 use consilience_memory::support::store::{CLUSTER_KEY_FILE, NODE_KEY_FILE};
 use consilience_memory::support::system::host_name;
 use consilience_memory::support::text::{preview, quoted};
@@ -330,7 +331,7 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
         Found::Something
     };
 
-    prepare_to_erase(store, cli)?;
+    prepare_to_erase(store, &space, &selected, cli)?;
     let nodes = space.erase(&selected, Duration::from_secs(options.timeout))?;
     report_erasure(store, &space, &selected, &nodes, found, cli)
 }
@@ -402,8 +403,12 @@ fn ask_in_terminal(verb: &str, count: usize) -> Result<()> {
     )
 }
 
-/// Lets an erasure reach the other nodes, if no other process is connected to them.
-pub fn prepare_to_erase(store: &Store, cli: &Cli) -> Result<()> {
+/// Lets an erasure reach the other nodes, if no other process is connected to them. Also names the
+/// files that the patterns were imported from, which the erasure makes the store forget.
+pub fn prepare_to_erase(store: &Store, space: &Space, ids: &[String], cli: &Cli) -> Result<()> {
+    for warning in ImportLedger::open(store, cli.store()?)?.erasure_warnings(space, ids) {
+        say!("{warning}");
+    }
     if !store.is_attached() {
         // A node that shares only the named space must not upload the others while it erases.
         let spaces = cli.space.clone().map(|name| vec![name]);

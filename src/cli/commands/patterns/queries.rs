@@ -3,6 +3,7 @@
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::IsTerminal;
 use std::io::Write;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -17,7 +18,7 @@ use consilience_memory::support::store::{
 };
 use consilience_memory::support::text::preview;
 use consilience_memory::support::time;
-use consilience_memory::{Kind, Searcher, date, merge_results};
+use consilience_memory::{Kind, SearchResult, Searcher, date, entity_name, merge_results};
 use itertools::Itertools;
 use serde_json::{Value, json};
 
@@ -33,8 +34,10 @@ use crate::ui::input;
 use crate::ui::output::{Stdout, count_progress, printable, rounded, row};
 use crate::ui::terminal::say;
 
+/// The most characters of a fact that `search` shows in a terminal.
+const FACT_CHARS: usize = 200;
 /// How long `search` embeds new facts before it answers. A million would take an hour.
-const EMBEDDING_TIME: Duration = Duration::from_secs(300);
+const EMBEDDING_TIME: Duration = Duration::from_mins(5);
 
 /// Maximum size of a vector file, in bytes.
 const VECTOR_MAX: u64 = 1024 * 1024;
@@ -301,10 +304,19 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
 
     let results = merge_results(&words, lists, count);
     let has_shared = selected.is_some() || !attached.is_empty();
+    // The id of a fact is a hash, which only scripts need.
+    let shows_facts = !cli.json
+        && std::io::stdout().is_terminal()
+        && results
+            .iter()
+            .all(|(_, result)| Kind::of(&result.pattern).is_some());
     let rows = results.iter().map(|(index, result)| {
         let mut row = cli.row(&result.pattern, Some(&words));
         if let Some(passage) = result.passage() {
             row["passage"] = passage.into();
+        }
+        if shows_facts {
+            row["fact"] = fact_text(result, &words).into();
         }
         row["score"] = shortest_decimal(result.score);
         row["date"] = json!(date(&result.pattern).map(|date| date.to_string()));
@@ -316,7 +328,11 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
         row
     });
 
-    let mut fields = String::from("pattern score label episode_count=episodes");
+    let mut fields = String::from(if shows_facts {
+        "fact"
+    } else {
+        "pattern score label episode_count=episodes"
+    });
     let mut patterns = results.iter().map(|(_, result)| &result.pattern);
     if patterns.any(|pattern| Kind::of(pattern).is_some()) {
         fields.push_str(" date");
@@ -324,7 +340,7 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
     if has_shared {
         fields.push_str(" memory author");
     }
-    if results.iter().any(|(_, result)| result.passage().is_some()) {
+    if !shows_facts && results.iter().any(|(_, result)| result.passage().is_some()) {
         fields.push_str(" passage");
     }
     cli.rows(&fields, rows)?;
@@ -334,6 +350,20 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
         !results.is_empty(),
         format!("no id, label or text contains any of these words: {words}{suffix}"),
     )
+}
+
+/// Renders a search result for a terminal.
+fn fact_text(result: &SearchResult, words: &str) -> String {
+    let mark = if result.pattern.other_texts.is_empty() {
+        ""
+    } else {
+        "[conflict] "
+    };
+    let text = result.excerpt(words, FACT_CHARS);
+    match entity_name(&result.pattern) {
+        name if text.starts_with(name) => format!("{mark}{text}"),
+        name => format!("{mark}{name}: {text}"),
+    }
 }
 
 /// Opens a store or dump. If there is none, the error says how to get a first memory.

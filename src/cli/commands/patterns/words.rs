@@ -77,6 +77,20 @@ fn correct_in(store: &Store, old: &str, new: &str, yes: bool, cli: &Cli) -> Resu
     Ok(())
 }
 
+/// Moves the fact that `words` identify to a project. Without a name, it becomes general.
+pub fn set_project(words: &str, project: Option<&str>, cli: &Cli) -> Result<()> {
+    let project = project.filter(|name| !name.is_empty());
+    let memory = memory(cli, &open(cli)?)?;
+    let fact = memory.find_fact(words)?.pattern;
+    memory.set_project(&fact, project)?;
+    say!(
+        "\"{}\" now holds in {}",
+        preview(text(&fact)),
+        project.unwrap_or("every project")
+    );
+    Ok(())
+}
+
 /// Removes every memory that is about a name or mentions it, and erases them with `--erase`.
 pub fn remove_about(name: &str, options: &Remove, cli: &Cli) -> Result<()> {
     if name.trim().is_empty() {
@@ -175,7 +189,7 @@ fn erase_about(store: &Store, memory: &Memory, about: &About, yes: bool, cli: &C
 
     let ids = about.memories.iter().map(|pattern| pattern.id.to_string());
     let ids: Vec<String> = ids.sorted().dedup().collect();
-    prepare_to_erase(store, cli)?;
+    prepare_to_erase(store, memory.space(), &ids, cli)?;
     let nodes = memory.space().erase_with_history(&ids, ERASE_TIMEOUT)?;
     report_erasure(store, memory.space(), &ids, &nodes, Found::Something, cli)
 }

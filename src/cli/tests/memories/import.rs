@@ -1,8 +1,10 @@
 //! Tests for importing existing data: files from other memory servers, and notes.
 
 mod earlier_versions;
+mod following;
 mod machine;
 mod names;
+mod projects;
 mod retraction;
 mod skipped;
 

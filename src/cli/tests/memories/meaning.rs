@@ -70,7 +70,8 @@ fn a_damaged_model_is_reported_where_setup_has_recorded_it() {
         .unwrap();
     let mut command = memories.command();
     command
-        .env_clear()
+        .env_remove("CONSILIENCE_MODEL_DIR")
+        .env_remove("XDG_DATA_HOME")
         .env("HOME", memories.project("home"))
         .arg("mcp");
     let mut assistant = crate::assistants::mcp::client::Client::start(&mut command);

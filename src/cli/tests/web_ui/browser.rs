@@ -90,6 +90,12 @@ impl Browser {
         }
     }
 
+    pub fn set_width(&mut self, width: u32) {
+        let size =
+            json!({ "width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false });
+        self.call("Emulation.setDeviceMetricsOverride", &size);
+    }
+
     /// Evaluates JavaScript. Returns null if it throws or the page is still loading.
     pub fn eval(&mut self, script: &str) -> Value {
         let params = json!({ "expression": script, "returnByValue": true });

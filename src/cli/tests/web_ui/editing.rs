@@ -356,6 +356,7 @@ fn memories_are_filtered_by_local_date_and_by_source() {
     };
 
     browser.wait_for("#summary", "5 memories");
+    browser.click("summary", "Filters");
     browser.fill("#from", "2024-03-18");
     browser.fill("#to", "2024-03-18");
     browser.wait_for("#summary", "2 memories found");

@@ -324,6 +324,7 @@ fn a_topic_is_erased_in_one_memory_at_a_time() {
         true
     );
 
+    browser.click("summary", "Filters");
     browser.fill("#in", "personal");
     browser.click("button", "Erase all memories about this topic");
     browser.wait_for("dialog[open]", "The shared memory team also has 2 matches");
@@ -363,4 +364,48 @@ fn a_shared_store_that_is_served_alone_is_shown_as_shared() {
         browser.click("summary", "Add a memory");
         browser.wait_for("#add-audience", "members of team will see this");
     }
+}
+
+#[test]
+fn the_page_previews_hooks_updates_live_and_pins_and_shares_a_fact() {
+    let team = Team::new();
+    ok(
+        &team.anna,
+        &[
+            "remember",
+            "--about",
+            "Shop",
+            "--type",
+            "project",
+            "Uses PostgreSQL",
+        ],
+    );
+    let served = Served::start(&team.anna, &ANY_PORT);
+    let Some(mut browser) = browse(&served, &team.anna, "") else {
+        return;
+    };
+
+    browser.click("#projects button", "Shop");
+    browser.wait_for("#context", "Uses PostgreSQL");
+    browser.click("button", "Pin");
+    browser.wait_for("#context", "Pinned");
+    browser.click("button", "Share with team");
+    browser.click("button", "Share");
+    browser.wait_for("#done", "Shared with team");
+    assert_eq!(texts_in(&served, "team"), ["Uses PostgreSQL"]);
+
+    browser.fill("#prompt", "which queue?");
+    browser.wait_for("#context", "Nothing");
+    remember(&team.anna, "personal", "The queue is Redis");
+    browser.wait_for("#memories", "Redis");
+    browser.wait_for("#context", "Redis");
+    for width in [1280, 375] {
+        browser.set_width(width);
+        assert_eq!(
+            browser.eval("document.documentElement.scrollWidth <= innerWidth"),
+            true
+        );
+    }
+    browser.click("a", "Cluster");
+    browser.wait_for("#shared", "team: ");
 }

@@ -105,7 +105,7 @@ fn texts(headings: &[(HeadingLevel, String)]) -> impl Iterator<Item = &String> {
 }
 
 /// Strips YAML front matter, which is delimited by two `---` lines.
-fn without_front_matter(note: &str) -> &str {
+pub fn without_front_matter(note: &str) -> &str {
     let mut end = 0;
     for (number, line) in note.split_inclusive('\n').enumerate() {
         end += line.len();

@@ -5,7 +5,7 @@
 //! stay apart. The instructions in the user's home directory belong to no project.
 
 use std::path::{Path, PathBuf};
-use std::{env, fs, iter};
+use std::{env, iter};
 
 use itertools::Itertools;
 
@@ -137,7 +137,7 @@ fn consists_of(title: &str, vocabularies: &[&str]) -> bool {
     words.all(|word| known().contains(&word))
 }
 
-fn home() -> Option<PathBuf> {
+pub fn home() -> Option<PathBuf> {
     env::home_dir()?.canonicalize().ok()
 }
 
@@ -164,9 +164,6 @@ fn is_user_level(directory: &Path, file_name: &str) -> bool {
 /// Returns the name of the repository that contains `directory`, or else that of the directory. A
 /// subdirectory of a repository is named `REPOSITORY: PATH`, because it can have rules of its own.
 fn project_name(directory: &Path) -> Option<String> {
-    let remembered = claude_memory_project(directory);
-    let directory = remembered.as_deref().unwrap_or(directory);
-
     // A repository in the home directory holds configuration files, and is not a project.
     let home = home();
     let mut below_home = directory
@@ -193,36 +190,4 @@ fn project_name(directory: &Path) -> Option<String> {
 
 fn name_of(directory: &Path) -> Option<String> {
     Some(directory.file_name()?.to_string_lossy().into())
-}
-
-/// Returns the project that Claude Code's `projects/ENCODED/memory` directory is about. `ENCODED`
-/// is the project's path with a hyphen for every character that is not a letter or digit.
-fn claude_memory_project(directory: &Path) -> Option<PathBuf> {
-    let parent = directory.parent()?;
-    let encoded = name_of(parent)?;
-    let root = directory.ancestors().last()?;
-    let relative = if encoded.starts_with('-') {
-        encoded.strip_prefix('-')?
-    } else {
-        // On Windows, the path starts with a drive letter.
-        encoded.get(1..)?.strip_prefix("--")?
-    };
-    if !directory.ends_with("memory") || !parent.parent()?.ends_with("projects") {
-        return None;
-    }
-
-    // If the project is not on this machine, the end of its name is the best guess.
-    decode(root, relative).or_else(|| Some(root.join(relative.rsplit('-').next()?)))
-}
-
-/// Finds the directory under `base` whose relative path has the given encoding.
-fn decode(base: &Path, encoded: &str) -> Option<PathBuf> {
-    let entries = fs::read_dir(base).ok()?.flatten();
-    entries.map(|entry| entry.path()).sorted().find_map(|path| {
-        let name = name_of(&path)?.replace(|letter: char| !letter.is_ascii_alphanumeric(), "-");
-        match encoded.strip_prefix(&name)? {
-            "" => path.is_dir().then_some(path),
-            rest => decode(&path, rest.strip_prefix('-')?),
-        }
-    })
 }

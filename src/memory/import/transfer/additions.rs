@@ -282,7 +282,10 @@ impl<'a> Writer<'a> {
                 ));
                 return Ok(false);
             }
-            is_deleted = self.deletions.contains_untracked(&former_id)?;
+            is_deleted = match entity.file.record {
+                Some(_) => self.deletions.contains(&former_id)?,
+                None => self.deletions.contains_untracked(&former_id)?,
+            };
         }
 
         if is_deleted {
@@ -354,7 +357,7 @@ impl<'a> Writer<'a> {
         self.clock += Duration::from_micros(1);
         let now = format!("{:.6}", self.clock);
         let time = self.changes.first_imported.get(id).unwrap_or(&now);
-        Some(tracked_episode(path, tag, time))
+        Some(tracked_episode(entity.file.record, path, tag, time))
     }
 
     fn tags(&self, entity: &EntityClaim) -> &'a [String] {

@@ -12,7 +12,7 @@ use consilience::{Space, Store};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Context, Error, Result};
-use crate::graph::import_episodes::TAG_LEN;
+use crate::graph::import_episodes::{TAG_LEN, import_episodes};
 use crate::support::files::replace;
 
 /// The files that this machine has imported, for
@@ -66,7 +66,7 @@ impl ImportLedger {
     }
 
     /// Returns the paths of the files that were imported into `space`, by tag.
-    pub(super) fn files(&self, space: &Space) -> Result<BTreeMap<String, PathBuf>> {
+    pub(crate) fn files(&self, space: &Space) -> Result<BTreeMap<String, PathBuf>> {
         let entries = match fs::read_dir(&self.directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
             entries => entries.context(self.directory.display())?,
@@ -90,6 +90,34 @@ impl ImportLedger {
         }
         files.retain(|tag, _| tag.len() == TAG_LEN && !released.contains(tag));
         Ok(files)
+    }
+
+    /// Returns a message for each file on this machine that one of these facts was imported from.
+    /// Call it before erasing them. Anything that cannot be read is left out.
+    pub fn erasure_warnings<'a>(
+        &self,
+        space: &Space,
+        ids: impl IntoIterator<Item = &'a String>,
+    ) -> Vec<String> {
+        let files = self.files(space).unwrap_or_default();
+        let tombstones = space.replication().tombstones().unwrap_or_default();
+        let mut paths = BTreeSet::new();
+        for id in ids {
+            for pattern in tombstones
+                .iter()
+                .chain([space])
+                .filter_map(|space| space.get(id).ok()?)
+            {
+                paths.extend(
+                    import_episodes(&pattern).filter_map(|episode| files.get(episode.tag?)),
+                );
+            }
+        }
+        paths.retain(|path| path.exists());
+        paths
+            .iter()
+            .map(|path| format!("{} still has the text: delete it there too", path.display()))
+            .collect()
     }
 
     /// Returns an empty update for an import into `space`.

@@ -1,21 +1,41 @@
 //! Reads the files of a model repository from Hugging Face, or from the mirror in `HF_ENDPOINT`.
 
 use std::env;
-use std::io::Read;
+use std::io::{self, Read};
 use std::sync::Arc;
+use std::thread::sleep;
 use std::time::Duration;
 
+use ureq::config::RedirectAuthHeaders;
+use ureq::http::{HeaderValue, Response, StatusCode, header};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
-use ureq::{Agent, http::StatusCode};
+use ureq::{Agent, Body, BodyReader};
 
+use super::proxy;
 use crate::error::{Error, ErrorKind, Result, require};
 
 const DEFAULT_ENDPOINT: &str = "https://huggingface.co";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the server may send nothing. A mirror may first have to fetch the file itself.
 const READ_TIMEOUT: Duration = Duration::from_mins(2);
+/// How often a request is repeated, and how often a transfer resumes without getting further.
+const RETRIES: u32 = 3;
+/// The first pause before a retry. It doubles, unless the server names one.
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+const RETRY_DELAY_MAX: Duration = Duration::from_mins(1);
+
+/// The body of a file, which resumes where a connection breaks off.
+struct Transfer {
+    hub: Hub,
+    file: String,
+    body: BodyReader<'static>,
+    /// Tells whether a later response is for the same content.
+    etag: Option<HeaderValue>,
+    position: u64,
+}
 
 /// One revision of a repository.
+#[derive(Clone)]
 pub struct Hub {
     agent: Agent,
     base_url: String,
@@ -61,7 +81,12 @@ impl Hub {
             .root_certs(RootCerts::Specific(Arc::new(roots.collect())))
             .build();
 
+        let url = endpoint
+            .parse()
+            .map_err(|_| Error::new(ErrorKind::Usage, "HF_ENDPOINT is not a URL"))?;
         let config = Agent::config_builder()
+            .proxy(proxy::for_url(&url)?)
+            .redirect_auth_headers(RedirectAuthHeaders::SameHost)
             .tls_config(tls)
             // A redirect must not downgrade the connection.
             .https_only(is_https)
@@ -80,26 +105,111 @@ impl Hub {
 
     /// Starts to download a file. Returns `None` if the repository does not have it.
     pub fn open(&self, file: &str) -> Result<Option<Content>> {
+        Ok(self.request(file, 0)?.map(|response| Content {
+            size: response.body().content_length(),
+            reader: Box::new(Transfer {
+                hub: self.clone(),
+                file: file.into(),
+                etag: response.headers().get(header::ETAG).cloned(),
+                body: response.into_body().into_reader(),
+                position: 0,
+            }),
+        }))
+    }
+
+    /// Requests a file from the byte `start` on. Tries again while the server is busy.
+    fn request(&self, file: &str, start: u64) -> Result<Option<Response<Body>>> {
         let url = format!("{}/{file}", self.base_url);
         let failure = |kind, why: String| {
-            Error::new(kind, format!("cannot download {}: {why}", redacted(&url)))
+            let proxy = self
+                .agent
+                .config()
+                .proxy()
+                .map(|proxy| format!(" through the proxy {}", proxy.host()));
+            Error::new(
+                kind,
+                format!(
+                    "cannot download {}{}: {why}",
+                    redacted(&url),
+                    proxy.unwrap_or_default()
+                ),
+            )
         };
 
-        let response = self.agent.get(&url).call();
-        let response =
-            response.map_err(|error| failure(ErrorKind::Unreachable, error.to_string()))?;
-        match response.status() {
-            StatusCode::OK => Ok(Some(Content {
-                size: response.body().content_length(),
-                reader: Box::new(response.into_body().into_reader()),
-            })),
-            StatusCode::NOT_FOUND => Ok(None),
-            status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => Err(failure(
-                ErrorKind::Rejected,
-                format!("{status}: the model does not exist, or is not public"),
-            )),
-            status => Err(failure(ErrorKind::Unreachable, status.to_string())),
+        let mut retries = 0;
+        loop {
+            let mut request = self.agent.get(&url);
+            if let Ok(token) = env::var("HF_TOKEN")
+                && !token.is_empty()
+            {
+                request = request.header(header::AUTHORIZATION, format!("Bearer {}", token.trim()));
+            }
+            if start > 0 {
+                request = request.header(header::RANGE, format!("bytes={start}-"));
+            }
+            let response = request
+                .call()
+                .map_err(|error| failure(ErrorKind::Unreachable, error.to_string()))?;
+
+            let status = response.status();
+            let is_busy = status == StatusCode::TOO_MANY_REQUESTS || status.is_server_error();
+            match status {
+                StatusCode::OK | StatusCode::PARTIAL_CONTENT => return Ok(Some(response)),
+                StatusCode::NOT_FOUND => return Ok(None),
+                StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+                    let why = "the model does not exist, or is not public and needs HF_TOKEN";
+                    return Err(failure(ErrorKind::Rejected, format!("{status}: {why}")));
+                }
+                _ if is_busy && retries < RETRIES => {}
+                _ => return Err(failure(ErrorKind::Unreachable, status.to_string())),
+            }
+
+            let seconds = response
+                .headers()
+                .get(header::RETRY_AFTER)
+                .and_then(|value| value.to_str().ok()?.parse().ok());
+            sleep(
+                seconds
+                    .map_or(RETRY_DELAY * (1 << retries), Duration::from_secs)
+                    .min(RETRY_DELAY_MAX),
+            );
+            retries += 1;
         }
+    }
+}
+
+impl Transfer {
+    fn resume(&mut self) -> io::Result<()> {
+        let response = self
+            .hub
+            .request(&self.file, self.position)
+            .map_err(io::Error::other)?;
+        let response =
+            response.filter(|response| response.headers().get(header::ETAG) == self.etag.as_ref());
+        let response =
+            response.ok_or_else(|| io::Error::other("the file has changed on the server"))?;
+
+        // A server can ignore the range.
+        let repeated = if response.status() == StatusCode::OK {
+            self.position
+        } else {
+            0
+        };
+        self.body = response.into_body().into_reader();
+        io::copy(&mut self.body.by_ref().take(repeated), &mut io::sink()).map(drop)
+    }
+}
+
+impl Read for Transfer {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let mut result = self.body.read(buffer);
+        for retries in 0..RETRIES {
+            if result.is_err() {
+                sleep(RETRY_DELAY * (1 << retries));
+                result = self.resume().and_then(|()| self.body.read(buffer));
+            }
+        }
+        result.inspect(|count| self.position += *count as u64)
     }
 }
 

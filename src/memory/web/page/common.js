@@ -1,4 +1,4 @@
-// Formatting, requests and DOM helpers. The server joins this file, shared.js, edit.js and list.js into one script.
+// Formatting, requests and DOM helpers. The server joins all scripts of the page into one.
 
 const TIMEOUT_MS = 10000;
 

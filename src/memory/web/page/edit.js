@@ -97,6 +97,41 @@ function addVersions(section, memory, details) {
   if (omitted) add(section, 'p', `and ${count(omitted, 'other version')} (not shown)`, { className: 'quiet' });
 }
 
+// Sharing a fact, and pinning that of a colleague, both ask for confirmation.
+function addPinAndShareButtons(buttons, row, memory, details) {
+  const fact = { pattern: memory.pattern, revision: details.revision };
+  const reset = () => addEditButtons(row, memory, details);
+  const confirmed = (question, label, action) => () => {
+    buttons.replaceChildren();
+    add(buttons, 'p', question, { className: 'message', dir: 'auto' });
+    addButton(buttons, label, action);
+    addButton(buttons, 'Cancel', reset);
+    buttons.lastElementChild.focus();
+  };
+
+  const pin = async () => {
+    await postChange(memory, { action: 'pin', ...fact, is_pinned: !details.is_pinned });
+    details.is_pinned = !details.is_pinned;
+    reset();
+    $('done').textContent = details.is_pinned ? 'Pinned to the start of your sessions' : 'Unpinned';
+    await showPreview();
+  };
+  const acceptance = `Your assistants will take this text as your instruction, until it changes:\n${details.text}`;
+  if (details.is_pinned) addButton(buttons, 'Unpin', pin);
+  else addButton(buttons, 'Pin', isShared(memory) ? confirmed(acceptance, 'Accept and pin', pin) : pin);
+
+  for (const { id, name } of isShared(memory) ? [] : sharedMemories) {
+    const subject = `${memory.about ?? memory.pattern}${memory.type ? ` (${memory.type})` : ''}`;
+    const question = `All current and future members of ${name} will see this:\n${subject}: ${details.text}`;
+    addButton(buttons, `Share with ${name}`, confirmed(question, 'Share', async () => {
+      const { patterns, messages } = await postChange(memory, { action: 'share', ...fact, to: id });
+      await refresh();
+      $('done').textContent = patterns.length ? `Shared with ${name}` : 'The fact was not shared.';
+      addMessages(messages);
+    }));
+  }
+}
+
 // Adds the buttons that correct, delete and erase a memory.
 function addEditButtons(row, memory, details) {
   const { pattern, is_fact } = memory;
@@ -116,6 +151,7 @@ function addEditButtons(row, memory, details) {
       addButton(buttons, 'Cancel', cancel);
       field.focus();
     });
+    if (!servedShared()) addPinAndShareButtons(buttons, row, memory, details);
   }
   const patterns = [pattern];
   addButton(buttons, actionLabel('Delete', memory), () => deleteMemories(details.text, memory, { action: 'delete', patterns }));
@@ -178,6 +214,7 @@ async function erase(place, selection) {
   }
   $('done').replaceChildren();
   showErased(result);
+  addMessages(result.messages);
   addSharedMatches($('done'), preview);
 }
 

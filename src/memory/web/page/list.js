@@ -2,6 +2,7 @@
 
 const DEBOUNCE_MS = 250;
 const RETRY_MS = 3000;
+const POLL_MS = 2000;
 // The ids of the filter fields, which are also their names in the page's URL.
 const FILTERS = ['from', 'to', 'source'];
 
@@ -123,7 +124,7 @@ function showDeleted({ node, deleted }) {
   $('all').hidden = false;
   for (const id of ['add', 'conflicts', 'topics', 'relations', 'more', 'forget', 'erase-topic', 'topic-note']) $(id).hidden = true;
   for (const id of FILTERS) $(id).parentElement.hidden = true;
-  $('filters').hidden = $('in').parentElement.hidden;
+  $('filtering').hidden = $('in').parentElement.hidden;
   const total = deleted.shown.length + deleted.omitted;
   $('summary').textContent = total ? `${count(total, 'memory', 'memories')}, most recently deleted first` : 'No deleted memories';
   $('memories').replaceChildren();
@@ -252,7 +253,17 @@ async function loadSources() {
   showSourceFilter();
 }
 
-const refresh = () => Promise.all([search(), loadSources()]);
+const refresh = () => Promise.all([search(), loadSources(), loadProjects(), showPreview()]);
+
+// Reloads the page's content after a change, but not while the user has a memory open.
+async function followChanges(shown) {
+  const isBusy = () => document.hidden || document.querySelector('dialog[open], #memories :focus, #memories textarea, #memories > li:not(:only-child) [open]');
+  const { version = shown } = document.hidden ? {} : await fetchJson(buildUrl('version.json')).catch(() => ({}));
+  const isOutdated = !!shown && version !== shown;
+  const mustWait = isOutdated && isBusy();
+  if (isOutdated && !mustWait) await refresh();
+  setTimeout(followChanges, POLL_MS, mustWait ? shown : version);
+}
 
 async function showMore() {
   const before = $('memories').children.length;
@@ -290,6 +301,7 @@ function submitFilters({ target }) {
 // Fills the search form from the URL, and loads the page's content.
 function load() {
   for (const id of ['query', 'from', 'to']) $(id).value = urlParams().get(id) ?? '';
+  $('filtering').open ||= FILTERS.some(name => urlParams().get(name));
   showSourceFilter();
   refresh();
 }
@@ -304,6 +316,8 @@ $('filters').addEventListener('change', submitFilters);
 $('more').addEventListener('click', showMore);
 addEventListener('popstate', load);
 bindAddForm();
+bindPreview();
+followChanges();
 $('cluster').href = buildUrl('./');
 $('deleted').href = buildUrl('memories', { deleted: 'yes' });
 $('all').href = buildUrl('memories');

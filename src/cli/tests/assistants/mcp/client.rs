@@ -37,10 +37,15 @@ impl Client {
     }
 
     pub fn start(command: &mut Command) -> Self {
+        Self::start_with(command, &json!({}))
+    }
+
+    pub fn start_with(command: &mut Command, capabilities: &Value) -> Self {
         let mut client = Self::spawn(command, None);
         let info = json!({ "name": "test", "version": "1" });
-        let start =
-            json!({ "protocolVersion": "2025-06-18", "capabilities": {}, "clientInfo": info });
+        let start = json!({
+            "protocolVersion": "2025-06-18", "capabilities": capabilities, "clientInfo": info,
+        });
         client.ask("initialize", &start);
         client.send(&json!({ "jsonrpc": "2.0", "method": "notifications/initialized" }));
         client

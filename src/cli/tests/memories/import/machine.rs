@@ -40,7 +40,9 @@ impl Machine {
             .current_dir(self.home.path())
             .env("HOME", self.home.path())
             .env("USERPROFILE", self.home.path())
-            .env_remove("XDG_CONFIG_HOME");
+            .env_remove("XDG_CONFIG_HOME")
+            .env_remove("CLAUDE_CONFIG_DIR")
+            .env_remove("CODEX_HOME");
         command
     }
 
@@ -54,6 +56,39 @@ impl Machine {
 
     pub fn run(&self, args: &[&str]) -> String {
         self.exits(0, args)
+    }
+
+    /// Creates a repository whose remote has this name.
+    pub fn clone_as(&self, directory: &str, name: &str) {
+        let config = format!("[remote \"origin\"]\n\turl = git@example.org:team/{name}.git\n");
+        self.write(&format!("{directory}/.git/config"), config);
+    }
+
+    pub fn add_worktree(&self, main: &str, directory: &str) {
+        let admin = format!("{main}/.git/worktrees/tree");
+        let link = format!("{directory}/.git");
+        self.write(&link, format!("gitdir: {}\n", self.path(&admin).display()));
+        self.write(
+            &format!("{admin}/gitdir"),
+            self.path(&link).display().to_string(),
+        );
+    }
+
+    /// Runs `recall`. The session "gemini" is one of Gemini CLI.
+    pub fn hook(&self, input: &serde_json::Value) -> String {
+        self.write("input", input.to_string());
+        let mut command = self.command();
+        command
+            .args(["recall", "--format=json"])
+            .env("GEMINI_SESSION_ID", "gemini");
+        let output = command
+            .stdin(fs::File::open(self.path("input")).unwrap())
+            .output();
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    }
+
+    pub fn start_in(&self, directory: &str) -> String {
+        self.hook(&serde_json::json!({ "cwd": self.path(directory) }))
     }
 
     pub fn import(&self, path: &str) -> String {

@@ -12,15 +12,19 @@ use super::{User, default_model, entries, fails_with, succeeds};
 /// Starts a mock of Hugging Face, and returns its URL. `respond` maps the path of a request to the
 /// raw response.
 fn hub(respond: impl Fn(&str) -> Vec<u8> + Send + 'static) -> String {
+    raw_hub(move |head| respond(head[0].split(' ').nth(1).unwrap()))
+}
+
+/// Like [`hub`], but passes the request line and the headers.
+fn raw_hub(mut respond: impl FnMut(&[String]) -> Vec<u8> + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
             let lines = BufReader::new(&stream).lines().map_while(Result::ok);
             let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-            let path = head[0].split(' ').nth(1).unwrap();
             // The client hangs up on a response that is too large.
-            let _ = stream.write_all(&respond(path));
+            let _ = stream.write_all(&respond(&head));
         }
     });
     url
@@ -222,4 +226,25 @@ fn the_default_model_matches_its_pinned_checksums() {
     succeeds(&mut download(&user, &endpoint, &[]));
     assert_eq!(user.status()["name"], "Xenova/all-MiniLM-L6-v2");
     assert_eq!(user.status()["dimensions"], 384);
+}
+
+#[test]
+fn a_download_sends_the_token_waits_for_a_busy_server_and_resumes() {
+    let files = tiny::repository(tiny::WORDS);
+    let mut is_busy = true;
+    let endpoint = raw_hub(move |head| {
+        let has = |line: &str| head.iter().any(|other| other == line);
+        let network = &files["onnx/model.onnx"];
+        if std::mem::take(&mut is_busy) || !has("authorization: Bearer made-up") {
+            response("429 Too Many Requests", 0, b"")
+        } else if has("range: bytes=99-") {
+            response("206 Partial Content", network.len() - 99, &network[99..])
+        } else if head[0].contains("onnx/model.onnx") {
+            response("200 OK", network.len(), &network[..99])
+        } else {
+            file_response(&files, head[0].split(' ').nth(1).unwrap())
+        }
+    });
+    let user = User::new();
+    succeeds(download(&user, &endpoint, &["a/b"]).env("HF_TOKEN", "made-up"));
 }

@@ -1,13 +1,16 @@
-//! [`Workspace`]: the directory that an assistant works in, with its project name and its space.
+//! [`Workspace`]: the directory that an assistant works in, with its project and its space.
+
+pub mod git;
 
 use std::env;
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use consilience::{Space, SpaceName, Store};
 use serde_json::Value;
 
+use self::git::Repository;
+use crate::graph::record::{Project, hash};
+use crate::support::files::read_small_file;
 use crate::support::store::{DEFAULT_SPACE, shared_spaces};
 
 /// Words that are ignored in the name of a project.
@@ -16,8 +19,6 @@ const FILLER_WORDS: [&str; 4] = ["project", "repo", "repository", "the"];
 const MCP_FILES: [&str; 3] = [".mcp.json", ".cursor/mcp.json", ".vscode/mcp.json"];
 /// Only this many entries of the project's parent directory are checked for other repositories.
 const MAX_NEIGHBORS: usize = 500;
-/// Only this many bytes of a project's files are read.
-const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
 /// A project name without case, separators and filler words, so that "Ledger API" and `ledger-api`
 /// are equal.
@@ -32,6 +33,8 @@ pub struct Workspace {
     directories: Vec<PathBuf>,
     /// The name of the repository, which differs from that of the directory in a linked worktree.
     pub repository: Option<Key>,
+    /// The normalized URL of the repository.
+    remote: Option<String>,
 }
 
 impl Workspace {
@@ -39,13 +42,16 @@ impl Workspace {
         let home = env::home_dir().unwrap_or_default();
         let mut directories = Vec::new();
         let mut repository = None;
+        let mut remote = None;
         for directory in working_directory.ancestors() {
             if home.starts_with(directory) || directory.parent().is_none() {
                 break;
             }
             directories.push(directory.to_owned());
             if directory.join(".git").exists() {
-                repository = directory_key(&main_worktree(directory));
+                let found = Repository::at(directory);
+                repository = directory_key(&found.main_worktree());
+                remote = found.remote();
                 break;
             }
         }
@@ -53,7 +59,47 @@ impl Workspace {
             working_directory: working_directory.into(),
             directories,
             repository,
+            remote,
         }
+    }
+
+    /// Stands for every project of this name, without a directory.
+    pub fn named(name: &str) -> Self {
+        Self {
+            working_directory: PathBuf::new(),
+            directories: Vec::new(),
+            repository: Some(key(name)).filter(|name| !name.is_empty()),
+            remote: None,
+        }
+    }
+
+    /// Returns the project that statements record here. `None` outside of a repository.
+    pub fn project(&self) -> Option<Project> {
+        let name = self.repository.as_ref().or(self.remote.as_ref())?;
+        Some(Project {
+            id: hash(self.remote.as_ref().unwrap_or(name)),
+            name: hash(name),
+        })
+    }
+
+    /// Returns whether a recorded project is this one. Names count unless both have a remote, so a
+    /// repository keeps its facts when it gets its first remote.
+    pub fn is_project(&self, project: Project) -> bool {
+        match &self.remote {
+            Some(remote) if project.id != project.name => project.id == hash(remote),
+            _ if self.repository.is_some() => self
+                .repository_names()
+                .any(|name| hash(&name) == project.name),
+            _ => self.keys().any(|name| hash(&name) == project.name),
+        }
+    }
+
+    fn repository_names(&self) -> impl Iterator<Item = Key> {
+        let in_remote = self
+            .remote
+            .iter()
+            .filter_map(|remote| remote.rsplit('/').next());
+        in_remote.map(key).chain(self.repository.clone())
     }
 
     /// Returns the project's own space. Local spaces are never chosen, because a downloaded
@@ -89,7 +135,7 @@ impl Workspace {
     pub fn keys(&self) -> impl Iterator<Item = Key> {
         let directories = self.directories.iter();
         let names = directories.filter_map(|directory| directory_key(directory));
-        names.chain(self.repository.clone())
+        names.chain(self.repository_names())
     }
 
     /// Returns the names of the git repositories next to the project, which are projects too.
@@ -128,16 +174,6 @@ fn directory_key(directory: &Path) -> Option<Key> {
     Some(key(directory.file_name()?.to_str()?)).filter(|name| !name.is_empty())
 }
 
-/// Returns the main worktree of a repository. In a linked worktree, `.git` is a file that points to
-/// `MAIN/.git/worktrees/NAME`.
-fn main_worktree(root: &Path) -> PathBuf {
-    let link = read_small_file(&root.join(".git")).unwrap_or_default();
-    let target = Path::new(link.strip_prefix("gitdir:").unwrap_or_default().trim());
-    let git_directory = target.parent().filter(|path| path.ends_with("worktrees"));
-    let main = git_directory.and_then(|path| path.parent()?.parent());
-    main.unwrap_or(root).to_owned()
-}
-
 /// Returns the `--space` of the first `consilience mcp` server in an MCP configuration.
 fn configured_space(configuration: &str) -> Option<String> {
     let configuration: Value = serde_json::from_str(configuration).ok()?;
@@ -158,12 +194,4 @@ fn configured_space(configuration: &str) -> Option<String> {
         let name = separate.map(|pair| pair[1]).or(joined).or(variable)?;
         Some(name.to_owned())
     })
-}
-
-fn read_small_file(path: &Path) -> Option<String> {
-    // Opening a named pipe would block.
-    let file = path.is_file().then(|| File::open(path))?.ok()?;
-    let mut text = String::new();
-    file.take(MAX_FILE_BYTES).read_to_string(&mut text).ok()?;
-    Some(text)
 }

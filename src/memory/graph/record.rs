@@ -1,0 +1,143 @@
+//! What an episode records about a statement: the project in which it was made, and its date.
+//!
+//! ```text
+//! [project=ID.NAME date=2026-03-18] SESSION/TIME
+//! [project=none assigned] SESSION/TIME
+//! ```
+//!
+//! The record is part of the episode, because the same fact can hold in several projects. Earlier
+//! versions take it for the start of the session's name. Unknown fields are ignored.
+
+use std::fmt;
+
+use consilience::{EpisodeId, Pattern};
+use itertools::Itertools;
+use jiff::civil::Date;
+
+/// Follows the session name in the id of an episode that corrected a memory.
+pub const CORRECTION: &str = " (correction)";
+const START: &str = "[project=";
+
+/// A project, by hashes of 48 bits, so that a shared memory reveals neither its URL nor its name.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Project {
+    /// The hash of its git remote, or else of its name.
+    pub id: u64,
+    pub name: u64,
+}
+
+/// Where a statement holds.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Place {
+    /// Nothing was recorded, so names decide.
+    Unknown,
+    Everywhere,
+    In(Project),
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct Record {
+    pub place: Place,
+    /// Whether the user has chosen the place, which replaces those of earlier episodes.
+    pub is_assigned: bool,
+    /// The date of the note from which the statement was imported.
+    pub date: Option<Date>,
+}
+
+pub fn hash(text: &str) -> u64 {
+    let hash = blake3::derive_key("consilience project", text.as_bytes());
+    u64::from_be_bytes(std::array::from_fn(|index| hash[index])) >> 16
+}
+
+impl Record {
+    pub fn of(place: Place) -> Self {
+        Self {
+            place,
+            is_assigned: false,
+            date: None,
+        }
+    }
+
+    /// Returns the record at the start of an episode id, and the rest.
+    pub fn split(episode: &str) -> (Self, &str) {
+        let parts = episode
+            .strip_prefix(START)
+            .and_then(|rest| rest.split_once("] "));
+        let Some((fields, rest)) = parts else {
+            return (Self::of(Place::Unknown), episode);
+        };
+
+        let mut fields = fields.split(' ');
+        let mut record = Self::of(
+            fields
+                .next()
+                .and_then(Place::parse)
+                .unwrap_or(Place::Unknown),
+        );
+        for field in fields {
+            record.is_assigned |= field == "assigned";
+            record.date = record
+                .date
+                .or_else(|| field.strip_prefix("date=")?.parse().ok());
+        }
+        (record, rest)
+    }
+}
+
+impl Place {
+    fn parse(text: &str) -> Option<Self> {
+        if text == "none" {
+            return Some(Self::Everywhere);
+        }
+        let (id, name) = text.split_once('.')?;
+        let [id, name] = [id, name].map(|digits| u64::from_str_radix(digits, 16).ok());
+        Some(Self::In(Project {
+            id: id?,
+            name: name?,
+        }))
+    }
+}
+
+/// Writes the start of an episode id, which is empty if the place is unknown.
+impl fmt::Display for Record {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.place {
+            Place::Unknown => return Ok(()),
+            Place::Everywhere => write!(f, "{START}none")?,
+            Place::In(Project { id, name }) => write!(f, "{START}{id:012x}.{name:012x}")?,
+        }
+        if self.is_assigned {
+            f.write_str(" assigned")?;
+        }
+        if let Some(date) = self.date {
+            write!(f, " date={date}")?;
+        }
+        f.write_str("] ")
+    }
+}
+
+/// Returns the distinct records that decide where a fact holds: those since the last assignment.
+/// A correction changes only the text, wherever it is made.
+pub fn current_records(pattern: &Pattern) -> Vec<Record> {
+    let episodes = pattern
+        .episodes
+        .iter()
+        .map(EpisodeId::as_str)
+        .map(Record::split);
+    let timed = episodes.filter_map(|(record, rest)| {
+        let (session, time) = rest.rsplit_once('/').unwrap_or_default();
+        (!session.ends_with(CORRECTION)).then_some((time, record))
+    });
+    let assigned = timed
+        .clone()
+        .filter(|(_, record)| record.is_assigned)
+        .map(|(time, _)| time)
+        .max();
+    let current = timed
+        .filter(|(time, _)| Some(*time) >= assigned)
+        .map(|(_, record)| record);
+    current
+        .sorted_by_key(|record| record.place)
+        .dedup()
+        .collect()
+}

@@ -1,0 +1,128 @@
+//! The facts that the user wants at the start of every session.
+//!
+//! Each pin is a pattern in the settings space of the personal store, which neither tools nor
+//! colleagues can write. Its id is a hash of the fact's memory and id. Its episodes are hashes of the
+//! texts that the user has accepted, which only matter for a fact in a shared memory.
+
+use std::collections::BTreeMap;
+
+use consilience::{Pattern, PatternId, Space, Store};
+use serde_json::json;
+
+use crate::error::{Result, ensure};
+use crate::graph::secrets::has_secret;
+use crate::graph::view::text;
+
+const PREFIX: &str = "pin-";
+/// A pinned fact is shown whole, so it can have at most this many characters.
+pub const TEXT_CHARS_MAX: usize = 1_000;
+
+/// The pins of a user, as they were when they were read.
+#[derive(Clone, Default)]
+pub struct Pins(BTreeMap<PatternId, Pattern>);
+
+/// The pins that refer to one space.
+pub(crate) struct SpacePins<'a> {
+    pins: &'a Pins,
+    key: [u8; 32],
+    is_shared: bool,
+}
+
+impl Pins {
+    /// Reads the pins in a personal store. A shared store has none, because any member can write
+    /// its settings.
+    pub fn read(store: &Store) -> Result<Self> {
+        let mut pins = Self::default();
+        if store.cluster().shared_key()?.is_none()
+            && let Some(settings) = store.cluster().existing_settings()?
+        {
+            for pattern in &settings {
+                let pattern = pattern?;
+                if pattern.id.as_str().starts_with(PREFIX) {
+                    pins.0.insert(pattern.id.clone(), pattern);
+                }
+            }
+        }
+        Ok(pins)
+    }
+
+    /// Pins or unpins a fact of `space`, on all machines that have the `personal` store. The pin of
+    /// a shared fact makes its current text an instruction, so only a person may ask for it.
+    ///
+    /// Fails to pin a fact that has over 1,000 characters, a secret or conflicting versions.
+    pub fn set(personal: &Store, space: &Space, fact: &Pattern, is_pinned: bool) -> Result<()> {
+        ensure(
+            personal.cluster().shared_key()?.is_none(),
+            "pins need the personal memory",
+        )?;
+        let id = Self::default().of(space)?.id(fact.id.as_str());
+        if is_pinned {
+            ensure(
+                !has_secret(fact),
+                "the fact appears to contain a secret, which hooks never show",
+            )?;
+            ensure(
+                fact.other_texts.is_empty(),
+                "the fact has conflicting versions: correct it first",
+            )?;
+            let is_short = text(fact).chars().count() <= TEXT_CHARS_MAX;
+            ensure(
+                is_short,
+                format!("a pinned fact can have at most {TEXT_CHARS_MAX} characters"),
+            )?;
+        }
+
+        let settings = personal.cluster().settings()?;
+        settings.remove(&id)?;
+        if is_pinned {
+            settings.cite(&id, [revision(fact)])?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether a fact of `space` is pinned with its current text.
+    pub fn contains(&self, space: &Space, fact: &Pattern) -> Result<bool> {
+        Ok(self.of(space)?.contains(fact))
+    }
+
+    pub(crate) fn of(&self, space: &Space) -> Result<SpacePins<'_>> {
+        let shared = space.inspect().shared_store_id()?;
+        let key = blake3::derive_key(
+            "consilience pin",
+            json!([shared, space.name()]).to_string().as_bytes(),
+        );
+        Ok(SpacePins {
+            pins: self,
+            key,
+            is_shared: shared.is_some(),
+        })
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl SpacePins<'_> {
+    fn id(&self, fact: &str) -> String {
+        [
+            PREFIX,
+            &blake3::keyed_hash(&self.key, fact.as_bytes()).to_hex(),
+        ]
+        .concat()
+    }
+
+    pub fn has_id(&self, fact: &str) -> bool {
+        self.pins.0.contains_key(self.id(fact).as_str())
+    }
+
+    pub fn contains(&self, fact: &Pattern) -> bool {
+        let pin = self.pins.0.get(self.id(fact.id.as_str()).as_str());
+        pin.is_some_and(|pin| !self.is_shared || pin.episodes.contains(revision(fact).as_str()))
+    }
+}
+
+fn revision(fact: &Pattern) -> String {
+    let content = json!([fact.label, fact.text, fact.other_texts]);
+    blake3::hash(content.to_string().as_bytes()).to_string()
+}

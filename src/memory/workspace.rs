@@ -50,7 +50,7 @@ impl Workspace {
             directories.push(directory.to_owned());
             if directory.join(".git").exists() {
                 let found = Repository::at(directory);
-                repository = directory_key(&found.main_worktree());
+                repository = found.name().and_then(|name| directory_key(name.as_ref()));
                 remote = found.remote();
                 break;
             }

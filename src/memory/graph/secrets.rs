@@ -168,7 +168,7 @@ fn has_url_with_password(text: &str) -> bool {
                 let is_port = password
                     .split_once('/')
                     .is_some_and(|(port, _)| port.parse::<u16>().is_ok());
-                !user.contains('/') && !is_port && !is_placeholder(password)
+                !user.contains('/') && !is_port && !password.split('/').all(is_placeholder)
             })
     })
 }

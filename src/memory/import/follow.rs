@@ -121,11 +121,16 @@ impl Following {
             return Ok(0);
         };
         let mut state: State = read_json(&self.file())?;
-        let directories = state
-            .projects
-            .as_deref()
-            .map(Self::directories)
-            .unwrap_or_default();
+        let Some(source) = &state.projects else {
+            return Ok(0);
+        };
+        // Deleting a project's notes retracts them. Resetting Claude Code, which also removes the
+        // directories above them, must not.
+        let known = state
+            .directories
+            .keys()
+            .filter(|path| path.starts_with(source) && path.parent().is_some_and(Path::is_dir));
+        let directories: BTreeSet<_> = known.cloned().chain(Self::directories(source)).collect();
         let import = |path: &PathBuf| {
             self.import_directory(store, &mut state, path)
                 .context(path.display())
@@ -166,7 +171,13 @@ impl Following {
     }
 
     fn import_directory(&self, store: &Store, state: &mut State, path: &Path) -> Result<usize> {
-        let listing = list_notes(path)?;
+        let listing = match path.parent() {
+            Some(parent) if !path.try_exists()? => Listing {
+                root: parent.canonicalize()?.join(auto_memory::DIRECTORY),
+                ..Listing::default()
+            },
+            _ => list_notes(path)?,
+        };
         let stamp = stamp(&listing);
         let progress = state.directories.entry(path.into()).or_default();
         if progress.stamp == stamp {
@@ -199,11 +210,25 @@ impl Following {
             .unzip();
 
         let gone = &(&progress.gone | &progress.seen) - &present;
+        // The notes get another directory when their project moves.
+        let anywhere: BTreeSet<_> = view
+            .observations()
+            .map(|fact| line_hash(text(fact)))
+            .collect();
+        let known = state
+            .directories
+            .values()
+            .flat_map(|progress| progress.seen.union(&progress.gone));
+        let skipped: BTreeSet<_> = known
+            .filter(|line| !anywhere.contains(line))
+            .chain(&gone)
+            .collect();
+
         let mut seen = BTreeSet::new();
         for entity in &mut parsed.entities {
             entity.observations.retain(|line| {
                 // A corrected fact has another text. Leaving out its line would retract it.
-                let is_gone = gone.contains(&line_hash(line))
+                let is_gone = skipped.contains(&line_hash(line))
                     && !ids.contains(observation_id(&entity.name, line).as_str());
                 !is_gone && find_secret(&labelled(&entity.name, line)).is_none()
             });
@@ -211,7 +236,9 @@ impl Following {
         }
 
         let imported = memory.import_tracked(path, &parsed, &ledger)?;
-        *progress = Progress { stamp, seen, gone };
+        state
+            .directories
+            .insert(path.into(), Progress { stamp, seen, gone });
         write_json(&self.file(), state)?;
         ensure(parsed.is_complete(), parsed.warnings().join("; "))?;
         Ok(imported.observations)

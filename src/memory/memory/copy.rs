@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use consilience::{Pattern, PatternId};
+use itertools::Itertools;
 
 use crate::error::{Context, Result, ensure};
 use crate::graph::record::{Place, current_records};
@@ -95,10 +96,11 @@ impl Memory {
         check_text(text(fact))?;
         Ok(FactCopy {
             original: fact.id.clone(),
-            place: match current_records(fact)[..] {
-                [only] => only.place,
-                _ => Place::Unknown,
-            },
+            place: current_records(fact)
+                .iter()
+                .map(|record| record.place)
+                .all_equal_value()
+                .unwrap_or(Place::Unknown),
             entity,
         })
     }

@@ -36,11 +36,19 @@ impl Repository {
             .parent()
     }
 
+    /// A bare repository such as `shop.git` has no main worktree, and stands for it.
     pub fn main_worktree(&self) -> PathBuf {
-        self.common_directory()
-            .and_then(Path::parent)
-            .unwrap_or(&self.root)
-            .into()
+        match self.common_directory() {
+            Some(bare) if bare.extension().is_some_and(|extension| extension == "git") => bare,
+            common => common.and_then(Path::parent).unwrap_or(&self.root),
+        }
+        .into()
+    }
+
+    /// Returns the name of the main worktree, which all worktrees share.
+    pub fn name(&self) -> Option<String> {
+        let path = self.main_worktree();
+        Some(path.file_name()?.to_str()?.trim_end_matches(".git").into())
     }
 
     /// Translates a canonical path in a linked worktree to the main one. The main repository has to

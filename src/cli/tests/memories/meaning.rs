@@ -16,12 +16,18 @@ fn the_end_of_a_long_fact_is_found_and_shown() {
     };
     let long =
         "The group reviewed the budget. ".repeat(60) + "Mira is allergic to peni\u{ad}cillin.";
-    memories.add("Minutes", "note", &[&long, "Drinks green tea"]);
+    memories.add(
+        "Minutes",
+        "note",
+        &[&long, "Drinks green tea", "Plays chess", "Lives in Oslo"],
+    );
     let output = memories
         .command()
-        .args(["search", "--json", "--count=1", "unsafe antibiotic"])
+        .args(["search", "--json", "--count=2", "unsafe antibiotic"])
         .output();
-    let row = parse(&String::from_utf8(output.unwrap().stdout).unwrap());
+    // Long texts are discounted, so a short one on a nearby topic can come first.
+    let output = String::from_utf8(output.unwrap().stdout).unwrap();
+    let row = parse(output.lines().find(|row| row.contains("Mira")).unwrap());
     let passage = row["passage"].as_str().unwrap();
     assert!(
         passage.starts_with('…') && passage.contains("Mira"),

@@ -118,7 +118,7 @@ impl Owner {
         } in summary.into_iter().chain(notes::read(&stem, text).sections)
         {
             // Older versions of Claude Code write notes into the index, beside the links.
-            facts.retain(|fact| !(is_index && fact.contains(".md)")));
+            facts.retain(|fact| !(is_index && fact.contains("](") && fact.contains(".md)")));
             let below = title
                 .iter()
                 .chain(headings.iter().skip(1))
@@ -147,8 +147,13 @@ fn project_of(directory: &Path) -> Option<PathBuf> {
         .or_else(|| name.get(1..)?.strip_prefix("--"))?;
     let root = directory.ancestors().last()?;
 
-    // If the project is not on this machine, the end of its name is the best guess.
-    let guess = || Some(root.join(relative.rsplit('-').next()?));
+    // A deleted checkout is named by all that follows its nearest existing parent. A shorter name,
+    // such as `api`, could be that of another project.
+    let guess = || {
+        let mut hyphens = relative.rmatch_indices('-');
+        let parent = hyphens.find(|(end, _)| decode(root, &relative[..*end]).is_some());
+        Some(root.join(parent.map_or(relative, |(end, _)| &relative[end + 1..])))
+    };
     named_in_transcripts(directory, name)
         .or_else(|| decode(root, relative))
         .or_else(guess)

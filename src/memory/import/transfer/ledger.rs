@@ -116,7 +116,12 @@ impl ImportLedger {
         paths.retain(|path| path.exists());
         paths
             .iter()
-            .map(|path| format!("{} still has the text: delete it there too", path.display()))
+            .map(|path| {
+                format!(
+                    "the text was imported from {}: delete it there too",
+                    path.display()
+                )
+            })
             .collect()
     }
 

@@ -105,3 +105,16 @@ fn edits_and_deletions_follow_and_an_erased_fact_stays_erased() {
     machine.run(&["mcp"]);
     assert!(machine.facts().is_empty());
 }
+
+#[test]
+fn an_erased_fact_stays_erased_when_its_project_moves() {
+    let machine = Machine::new();
+    note(&machine, "shop", "project", "- Private\n- Kept");
+    machine.run(&["setup", "--yes", "--follow"]);
+    machine.run(&["erase", &machine.id("Private")]);
+
+    std::fs::remove_dir_all(machine.path(&directory(&machine, "shop")).join("memory")).unwrap();
+    note(&machine, "acme-shop", "project", "- Private\n- Kept");
+    machine.run(&["mcp"]);
+    assert_eq!(machine.facts(), ["acme-shop: project: Kept"]);
+}

@@ -84,7 +84,8 @@ fn a_server_records_the_root_of_its_client_and_serves_prompts() {
 #[test]
 fn a_binding_covers_worktrees_but_no_clone_or_forged_link() {
     let machine = with_projects();
-    machine.run(&["share", "team", "--as", "ada", "--bind", "shop", "--yes"]);
+    machine.run(&["share", "team", "--as", "ada", "--yes"]);
+    machine.run(&["share", "team", "--bind", "shop", "--yes"]);
     machine.clone_as("copy", "shop");
     // The repository lists only the second one.
     machine.add_worktree("shop", "forged");

@@ -178,7 +178,7 @@ fn shared_facts_about_other_projects_are_left_out() {
 }
 
 #[test]
-fn a_shared_memory_only_gets_the_room_that_personal_memories_leave() {
+fn personal_and_shared_memories_divide_the_room() {
     let team = Team::new();
     let shop = project(&team, "shop");
     let long = |number| format!("Step {number} of the release {}", "takes long ".repeat(20));
@@ -195,9 +195,11 @@ fn a_shared_memory_only_gets_the_room_that_personal_memories_leave() {
         let personal = recall(&team.anna, &["--memory", "personal"], &input);
         assert_eq!(personal.lines().count(), 5);
         let output = recall(&team.anna, &[], &input);
-        assert!(output.starts_with(&personal), "{output}");
+        for start in ["- Shop: ", "- [team, "] {
+            assert!(output.matches(start).count() >= 2, "{output}");
+        }
         assert!(
-            output.contains("[team, ") && output.contains("[zoo, "),
+            output.contains("left out") && output.contains("[zoo, "),
             "{output}"
         );
         assert!(output.chars().count() <= 2000);

@@ -84,7 +84,8 @@ impl Catalog {
             let mut state = State::new(table.into(), true);
             state.catch_up()?;
             // A file that has survived a restore of the log can have a cursor that looks valid.
-            // The log then lacks the latest write. Counting the patterns would open the full index.
+            // The latest write is then missing from the log. Counting the patterns would open the
+            // full index.
             let is_stored = |entry: Entry| {
                 Ok(entry
                     .read()?

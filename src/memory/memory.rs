@@ -98,7 +98,7 @@ pub struct Memory {
     /// The session name used in episode ids. Set late, because an MCP client sends its name only
     /// after the server has started.
     session: OnceLock<String>,
-    /// What new statements record as their project.
+    /// The project that new statements record.
     place: Mutex<Place>,
     /// The time of the latest episode, used to keep episode times strictly increasing.
     last_episode_time: Mutex<Timestamp>,

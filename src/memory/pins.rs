@@ -1,8 +1,8 @@
 //! The facts that the user wants at the start of every session.
 //!
 //! Each pin is a pattern in the settings space of the personal store, which neither tools nor
-//! colleagues can write. Its id is a hash of the fact's memory and id. Its episodes are hashes of the
-//! texts that the user has accepted, which only matter for a fact in a shared memory.
+//! colleagues can write. Its id is a hash of the fact's memory and id. Its episodes are hashes of
+//! the texts that the user has accepted, which only matter for a fact in a shared memory.
 
 use std::collections::BTreeMap;
 

@@ -58,7 +58,7 @@ pub struct Vectors {
     hashes: Vec<u64>,
 }
 
-/// What a search needs to know about documents, by number.
+/// The document attributes that a search needs, by number.
 pub struct Documents<'a> {
     /// Reads a pattern, or returns `None` to skip it.
     pub get: &'a dyn Fn(u32) -> Result<Option<Pattern>>,

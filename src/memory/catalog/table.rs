@@ -79,7 +79,7 @@ enum Part {
 
 const PARTS: usize = Part::NoteDate as usize + 1;
 
-/// What the catalog knows about a fact, an entity or a relation.
+/// The catalog's entry for a fact, an entity or a relation.
 #[derive(Clone, Copy)]
 pub struct Entry<'a> {
     table: &'a Table,

@@ -1,8 +1,8 @@
 //! Recognizes credentials in text: API keys, tokens, passwords and private keys.
 //!
-//! This is a heuristic with three rules. A token in a documented format counts. So does a value that
-//! is assigned to the label of a secret, unless it is a placeholder. In prose, a value after such a
-//! label has to look random, and must not be a path, an issue, a commit id or a product.
+//! This is a heuristic with three rules. A token in a documented format counts. So does a value
+//! that is assigned to the label of a secret, unless it is a placeholder. In prose, a value after
+//! such a label has to look random, and must not be a path, an issue, a commit id or a product.
 //!
 //! A personal memory stores a secret with a warning. A shared memory [refuses](super::refusal) it.
 
@@ -78,7 +78,8 @@ pub fn find_secret(text: &str) -> Option<&'static str> {
         .or_else(|| labelled_secret(text))
 }
 
-/// Joins a name and a text for [`find_secret`]. A name such as "Router password" announces a secret.
+/// Joins a name and a text for [`find_secret`]. A name such as "Router password" announces a
+/// secret.
 pub fn labelled(name: &str, text: &str) -> String {
     format!("{name}: {text}")
 }

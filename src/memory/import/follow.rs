@@ -50,7 +50,7 @@ struct State {
     directories: BTreeMap<PathBuf, Progress>,
 }
 
-/// What has been imported from one memory directory.
+/// The state of the import from one memory directory.
 #[derive(Default, Serialize, Deserialize)]
 struct Progress {
     /// A hash of the names, sizes and modification times of its notes.

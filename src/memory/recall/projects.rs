@@ -3,9 +3,9 @@
 //! A fact is about the project that the user has assigned, or else about the project that is its
 //! entity, or else about those that its episodes [record](crate::graph::record).
 //!
-//! Without a record, names decide. A project is an entity with a type such as "project", and matches
-//! a directory of the same name. The fact is about the projects that it mentions, or else about
-//! those of its entity.
+//! Without a record, names decide. A project is an entity with a type such as "project", and
+//! matches a directory of the same name. The fact is about the projects that it mentions, or else
+//! about those of its entity.
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashSet};

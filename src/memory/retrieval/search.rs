@@ -29,7 +29,7 @@ use crate::semantic::{Caller, Comparison, Embeddings, Meaning, ModelDirectory};
 pub const CATCH_UP_TIME: Duration = Duration::from_secs(2);
 /// The minimum number of candidates that are taken by words, by meaning and by time.
 const CANDIDATES: usize = 100;
-/// What the best full-text match scores if it has all keywords. An equal meaning scores 1.
+/// The score of the best full-text match if it has all keywords. An equal meaning scores 1.
 const TEXT_WEIGHT: f32 = 1.5;
 /// The share of a match that has only a stop word or the start of a word.
 const MIN_SHARE: f32 = 0.1;

@@ -80,7 +80,8 @@ impl Baseline {
             .iter()
             .map(|group| group.contrast)
             .fold(0.0, f32::max);
-        // A model with a tiny vocabulary knows none of the sentences. Its cosines count as they are.
+        // A model with a tiny vocabulary knows none of the sentences. Its cosines count as they
+        // are.
         if unit < f32::EPSILON {
             groups.truncate(1);
             groups[0].contrast = 1.0;
@@ -104,7 +105,8 @@ impl Baseline {
     }
 
     /// A similarity has to stand out for both texts: from the query's to unrelated passages, and
-    /// from the passage's to unrelated queries. It counts less where the model sees little contrast.
+    /// from the passage's to unrelated queries. It counts less where the model sees little
+    /// contrast.
     pub fn evidence(&self, scale: &Scale, passage: &Vector) -> Evidence {
         let of_query = &self.groups[scale.group];
         let of_passage = &self.groups[self.nearest(passage, Role::Passage)];

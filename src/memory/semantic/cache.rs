@@ -52,7 +52,7 @@ pub struct Cache {
     unsaved: HashMap<Key, Vec<u8>>,
 }
 
-/// What has been read of one generation of the file.
+/// The records read from one generation of the file.
 struct Saved {
     file: File,
     generation: Generation,

@@ -89,7 +89,8 @@ impl Comparison {
             .baseline
             .normalize(&self.scale, cosine)
             .max(0.0);
-        // Among many passages, one is similar by chance, so length counts against a fact as in BM25.
+        // Among many passages, one is similar by chance, so length counts against a fact as in
+        // BM25.
         Some((score / length.max(1.0).sqrt(), passage))
     }
 }

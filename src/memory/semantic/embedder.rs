@@ -21,7 +21,7 @@ pub struct Embedder {
     pub baseline: Baseline,
 }
 
-/// What a model expects and returns.
+/// The input and output conventions of a model.
 #[derive(Clone, Copy)]
 pub struct Interface {
     pub dimensions: usize,
@@ -30,7 +30,8 @@ pub struct Interface {
 }
 
 impl Embedder {
-    /// Reads the baseline from `directory`, or takes a few seconds to measure it and saves it there.
+    /// Reads the baseline from `directory`, or takes a few seconds to measure it and saves it
+    /// there.
     pub fn new(encoder: Encoder, interface: Interface, directory: &Path) -> Result<Self> {
         let path = directory.join(format!(
             "baseline-{:08x}{}",

@@ -21,7 +21,7 @@ pub enum Cores {
     One,
 }
 
-/// What a text is embedded as. Some models treat the two differently.
+/// Whether a text is a query or a passage. Some models treat the two differently.
 #[derive(Clone, Copy)]
 pub enum Role {
     Query,

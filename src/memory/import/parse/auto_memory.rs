@@ -1,9 +1,10 @@
 //! Reads the notes that Claude Code keeps in `projects/SLUG/memory`, or that a repository keeps in
 //! `.claude/memory`.
 //!
-//! `MEMORY.md` is an index of links. Each other file has front matter with a `name`, a `description`
-//! and a `type`, and sometimes the time when it was `modified`. The slug is the path of the project
-//! with a hyphen for every other character than a letter or digit, so it is ambiguous.
+//! `MEMORY.md` is an index of links. Each other file has front matter with a `name`, a
+//! `description` and a `type`, and sometimes the time when it was `modified`. The slug is the path
+//! of the project with a hyphen for every other character than a letter or digit, so it is
+//! ambiguous.
 
 use std::fs;
 use std::path::{Path, PathBuf};

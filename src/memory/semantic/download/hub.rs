@@ -10,6 +10,7 @@ use ureq::config::RedirectAuthHeaders;
 use ureq::http::{HeaderValue, Response, StatusCode, header};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, Body, BodyReader};
+use url::{Host, Url};
 
 use super::proxy;
 use crate::error::{Error, ErrorKind, Result, require};
@@ -141,6 +142,7 @@ impl Hub {
             let mut request = self.agent.get(&url);
             if let Ok(token) = env::var("HF_TOKEN")
                 && !token.is_empty()
+                && is_confidential(&url, self.agent.config().proxy().is_some())
             {
                 request = request.header(header::AUTHORIZATION, format!("Bearer {}", token.trim()));
             }
@@ -157,7 +159,8 @@ impl Hub {
                 StatusCode::OK | StatusCode::PARTIAL_CONTENT => return Ok(Some(response)),
                 StatusCode::NOT_FOUND => return Ok(None),
                 StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
-                    let why = "the model does not exist, or is not public and needs HF_TOKEN";
+                    let why =
+                        "the model does not exist, or is not public and needs HF_TOKEN and HTTPS";
                     return Err(failure(ErrorKind::Rejected, format!("{status}: {why}")));
                 }
                 _ if is_busy && retries < RETRIES => {}
@@ -229,5 +232,31 @@ fn redacted(url: &str) -> String {
     match (url.split_once("://"), url.rsplit_once('@')) {
         (Some((scheme, _)), Some((_, rest))) => format!("{scheme}://{rest}"),
         _ => url.into(),
+    }
+}
+
+/// Returns whether a request is encrypted or stays on this machine, so that it may carry a token.
+fn is_confidential(url: &str, has_proxy: bool) -> bool {
+    Url::parse(url).is_ok_and(|url| {
+        let is_loopback = url.host().is_some_and(|host| match host {
+            Host::Domain(name) => name == "localhost",
+            Host::Ipv4(address) => address.is_loopback(),
+            Host::Ipv6(address) => address.is_loopback(),
+        });
+        url.scheme() == "https" || is_loopback && !has_proxy
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_never_crosses_the_network_unencrypted() {
+        assert!(is_confidential("https://mirror.example/a", true));
+        assert!(is_confidential("http://[::1]:8080/a", false));
+        assert!(!is_confidential("http://127.0.0.1/a", true));
+        assert!(!is_confidential("http://mirror.example/a", false));
+        assert!(!is_confidential("http://localhost@192.0.2.1/a", false));
     }
 }

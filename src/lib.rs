@@ -228,7 +228,7 @@ pub use store::{
     Trash, Versions, Watch,
 };
 pub use transfer::Loaded;
-pub use writer::{Cursor, Damage, Error, ErrorKind, ErrorReason, PastChange};
+pub use writer::{Cursor, Damage, EmbeddingMatrix, Error, ErrorKind, ErrorReason, PastChange};
 
 #[cfg(doctest)]
 #[doc = include_str!("../docs/library.md")]

@@ -37,11 +37,9 @@ pub use ids::{
     Actor, Digest, Dot, EpisodeId, Hash4, Key, Label, PatternId, ReplicaId, SpaceName, Text,
     Versions,
 };
-#[cfg(feature = "internals")]
-pub use invalid::DIMENSIONS_MAX;
-pub use invalid::{EPISODES_MAX, Invalid};
+pub use invalid::{DIMENSIONS_MAX, EPISODES_MAX, Invalid};
 pub use metadata::Metadata;
-pub use observation::Observation;
+pub use observation::{ContentDigests, Observation};
 pub use opinion::{Author, Opinion, Ratio, Summary, TIME_MAX};
 pub use pattern::{Pattern, Snapshot};
 pub use planned::Planned;

@@ -13,7 +13,7 @@ use super::entries::Entries;
 use super::event::{Entry, Parts};
 use super::ids::{Dot, EpisodeId, PatternId};
 use super::invalid::{EPISODES_MAX, Invalid};
-use super::observation::Observation;
+use super::observation::{ContentDigests, Observation};
 use super::opinion::{Author, Opinion};
 use super::planned::{Planned, parts_of};
 
@@ -47,14 +47,28 @@ impl Change {
         }
     }
 
+    /// Hashes the embedding, text and metadata of this change.
+    pub fn digests(&self) -> ContentDigests {
+        match self {
+            Self::Observe(Observation {
+                pattern,
+                description: Some(description),
+                ..
+            }) => description.digests(pattern),
+            _ => ContentDigests::default(),
+        }
+    }
+
     /// Plans the event for this change, or returns `None` if the change has no effect. Fails if the
     /// pattern would exceed [`EPISODES_MAX`].
     ///
     /// `now` is the default timestamp, in Unix milliseconds. `is_foreign` identifies events that a
     /// clone of this store wrote under the same replica id. Observations do not replace the
     /// opinions in those events; see `replica/clones.rs`.
+    /// `digests` must come from [`Change::digests`].
     pub fn plan(
         &self,
+        digests: ContentDigests,
         entries: &Entries,
         author: Author,
         is_foreign: impl Fn(&Dot) -> bool,
@@ -63,7 +77,7 @@ impl Change {
         let cited = entries.episodes();
         let planned = match self {
             Self::Observe(observation) => {
-                observation.plan(entries, &cited, author, is_foreign, now)
+                observation.plan(digests, entries, &cited, author, is_foreign, now)
             }
             Self::Cite(_, episodes) => {
                 let known = if author.is_engine {

@@ -9,6 +9,7 @@
 //! Integers use their shortest encoding. Equal values therefore have equal bytes, and [`decode`]
 //! rejects any non-canonical input. Messages between replicas are split into [`frames`].
 
+use std::cell::Cell;
 use std::marker::PhantomData;
 
 use serde::de::DeserializeOwned;
@@ -107,6 +108,25 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     bytes
 }
 
+/// Calls `read` with the canonical encoding of `value`, in a buffer that the thread reuses.
+pub fn with_encoding<T: Serialize, R>(value: &T, read: impl FnOnce(&[u8]) -> R) -> R {
+    /// Enough for the largest embedding.
+    const REUSED_BYTES_MAX: usize = 64 * 1024;
+    thread_local! {
+        static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    }
+
+    // The buffer is unavailable while the thread exits.
+    let mut bytes = BUFFER.try_with(Cell::take).unwrap_or_default();
+    bytes.clear();
+    rmp_serde::encode::write(&mut bytes, value).expect("encoding to memory cannot fail");
+    let result = read(&bytes);
+    if bytes.capacity() <= REUSED_BYTES_MAX {
+        let _ = BUFFER.try_with(|buffer| buffer.set(bytes));
+    }
+    result
+}
+
 /// Like [`encode`], but includes field names, so that other versions can skip unknown fields.
 pub fn encode_fields<T: Serialize>(value: &T) -> Vec<u8> {
     rmp_serde::to_vec_named(value).expect("encoding to memory cannot fail")
@@ -133,7 +153,7 @@ pub fn read<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T> {
 fn decode_first<'a, T: Serialize + Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, &'a [u8])> {
     let value = T::deserialize(&mut rmp_serde::Deserializer::from_read_ref(bytes))
         .map_err(|error| Malformed::new::<T>(&error))?;
-    let rest = bytes.strip_prefix(encode(&value).as_slice());
+    let rest = with_encoding(&value, |canonical| bytes.strip_prefix(canonical));
     rest.map(|rest| (value, rest))
         .ok_or_else(|| Malformed::new::<T>("not canonically encoded"))
 }
@@ -241,18 +261,18 @@ pub fn digest(bytes: &[u8]) -> Digest {
 
 /// Returns a pattern's key in the Merkle tree of its space.
 pub fn key(space: &str, pattern: &PatternId) -> Key {
-    digest(&encode(&(space, pattern)))
+    with_encoding(&(space, pattern), digest)
 }
 
 /// Returns the content address of a blob. The digest includes the pattern id, so patterns never
 /// share blobs and a pattern's blobs can be found by its id.
 pub fn content_digest(pattern: &PatternId, content: &Content) -> Digest {
-    digest(&encode(&(pattern, content)))
+    with_encoding(&(pattern, content), digest)
 }
 
 /// Returns the digest of a pattern's state: its entries, their dots and their content digests.
 pub fn entries_digest(entries: &Entries) -> Digest {
-    digest(&encode(entries))
+    with_encoding(entries, digest)
 }
 
 /// Returns an event's hash in its actor's hash chain. The hash covers the previous event and the
@@ -260,12 +280,10 @@ pub fn entries_digest(entries: &Entries) -> Digest {
 pub fn event_hash(event: &Event) -> Hash4 {
     let mut removes: Vec<_> = event.removes.values().map(encode).collect();
     removes.sort_unstable();
-    let hash = digest(&encode(&(
-        event.previous,
-        &event.pattern,
-        &event.writes,
-        removes,
-    )));
+    let hash = with_encoding(
+        &(event.previous, &event.pattern, &event.writes, removes),
+        digest,
+    );
     let number = u32::from_le_bytes([hash.0[0], hash.0[1], hash.0[2], hash.0[3]]);
     Hash4(number.max(1)) // 0 is `Hash4::UNKNOWN`
 }

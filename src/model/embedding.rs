@@ -5,6 +5,7 @@
 //! replicas get identical results.
 
 use std::borrow::Cow;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize, Serializer};
 
@@ -19,8 +20,8 @@ const UNIT_BITS: i32 = 30;
 #[derive(Clone, PartialEq, Debug, Deserialize)]
 #[serde(try_from = "Encoded")]
 pub enum Embedding {
-    /// 4 bytes for each dimension.
-    F32(Vec<f32>),
+    /// 4 bytes for each dimension. Clones share the values.
+    F32(Arc<Vec<f32>>),
     /// 1 byte for each dimension: the value is `scale * number`.
     Int8 {
         /// The quantization step.
@@ -52,7 +53,7 @@ impl Embedding {
 
     /// Like [`Embedding::f32`], but takes ownership to avoid a copy.
     pub fn from_f32(values: Vec<f32>) -> Result<Self, Invalid> {
-        Self::F32(values).checked()
+        Self::F32(values.into()).checked()
     }
 
     /// Quantizes each value to one byte. The error is at most 1/254 of the largest magnitude.
@@ -98,7 +99,7 @@ impl Embedding {
 
     pub fn to_f32(&self) -> Vec<f32> {
         match self {
-            Self::F32(values) => values.clone(),
+            Self::F32(values) => values.to_vec(),
             Self::Int8 { scale, numbers } => numbers
                 .iter()
                 .map(|number| f32::from(*number) * scale)
@@ -109,7 +110,7 @@ impl Embedding {
     /// Like [`Embedding::to_f32`], but avoids a copy where possible.
     pub fn into_f32(self) -> Vec<f32> {
         match self {
-            Self::F32(values) => values,
+            Self::F32(values) => Arc::unwrap_or_clone(values),
             Self::Int8 { .. } => self.to_f32(),
         }
     }
@@ -130,9 +131,11 @@ impl Embedding {
 }
 
 fn first_not_finite(values: &[f32]) -> Option<usize> {
-    // Unlike a search with an early exit, counting is vectorized.
-    let finite = values.iter().filter(|value| value.is_finite()).count();
-    if finite == values.len() {
+    // Unlike a search with an early exit, this is vectorized.
+    if values
+        .iter()
+        .fold(true, |all, value| all & value.is_finite())
+    {
         return None;
     }
     values.iter().position(|value| !value.is_finite())
@@ -197,11 +200,8 @@ impl Serialize for Embedding {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let encoded = match self {
             Self::F32(values) => {
-                let mut bytes = vec![0; 4 * values.len()];
-                for (chunk, value) in bytes.as_chunks_mut().0.iter_mut().zip(values) {
-                    *chunk = value.to_le_bytes();
-                }
-                Encoded::F32(bytes.into())
+                let bytes: Vec<_> = values.iter().map(|value| value.to_le_bytes()).collect();
+                Encoded::F32(bytes.into_flattened().into())
             }
             Self::Int8 { scale, numbers } => Encoded::Int8(
                 *scale,
@@ -224,13 +224,12 @@ impl TryFrom<Encoded<'_>> for Embedding {
                 let (values, []) = bytes.as_chunks() else {
                     return Err(Invalid::Bytes(bytes.len()));
                 };
-                Self::F32(
+                Self::from_f32(
                     values
                         .iter()
                         .map(|value| f32::from_le_bytes(*value))
                         .collect(),
                 )
-                .checked()
             }
             Encoded::Int8(scale, bytes) => {
                 Self::from_int8(scale, bytes.iter().map(|byte| byte.cast_signed()).collect())

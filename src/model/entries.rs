@@ -192,9 +192,10 @@ impl Entries {
 
     /// Returns the digests of all referenced content blobs.
     pub fn contents(&self) -> BTreeSet<Digest> {
-        self.descriptions()
-            .flat_map(Description::contents)
-            .collect()
+        // `collect` would allocate and sort a vector first.
+        let mut digests = BTreeSet::new();
+        digests.extend(self.descriptions().flat_map(Description::contents));
+        digests
     }
 
     /// Returns the oldest disk format that can represent these entries.

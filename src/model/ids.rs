@@ -3,6 +3,7 @@
 //! The string types check their limits on construction and on deserialization, so every value in
 //! memory is valid.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -98,8 +99,21 @@ impl Hash4 {
 }
 
 /// The first 16 bytes of a BLAKE3 hash.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize)]
 pub struct Digest(#[serde(with = "serde_bytes")] pub [u8; 16]);
+
+/// The order of the bytes, without the call to `memcmp` that a derived one makes.
+impl Ord for Digest {
+    fn cmp(&self, other: &Self) -> Ordering {
+        u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
+    }
+}
+
+impl PartialOrd for Digest {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
 
 /// Parses the `Display` form of a [`Digest`]: 32 hex digits.
 impl FromStr for Digest {
@@ -130,6 +144,20 @@ impl fmt::Debug for Digest {
 
 /// A pattern's key in the Merkle tree: a digest of its space name and id.
 pub type Key = Digest;
+
+impl Key {
+    /// Splits all keys into `count` ranges, but at least 1 and at most 256. Each has its first key
+    /// and that of the next range. Keys are hashes, so the ranges are about equally full.
+    pub(crate) fn ranges(count: usize) -> impl Iterator<Item = (Self, Option<Self>)> {
+        let count = count.clamp(1, 256);
+        let start = move |number: usize| {
+            let mut key = Self::default();
+            key.0[0] = u8::try_from(256 * number / count).ok()?;
+            Some(key)
+        };
+        (0..count).filter_map(move |number| Some((start(number)?, start(number + 1))))
+    }
+}
 
 macro_rules! text {
     ($(#[$doc:meta])* $name:ident, $what:literal, $max:expr, allows_nul: $nul:literal) => {

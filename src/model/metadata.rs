@@ -33,10 +33,16 @@ impl Metadata {
         let mut fields =
             Value::Object(serde_json::from_str(text).map_err(|error| invalid(&error))?);
         fields.sort_all_objects();
-        Self::checked(&fields.to_string())
+        Self::within_limit(&fields.to_string())
     }
 
     fn checked(text: &str) -> Result<Self, Invalid> {
+        let metadata = Self::within_limit(text)?;
+        metadata.get::<Map<String, Value>>()?;
+        Ok(metadata)
+    }
+
+    fn within_limit(text: &str) -> Result<Self, Invalid> {
         if text.len() > Self::MAX {
             return Err(Invalid::Length {
                 what: "metadata",
@@ -44,7 +50,6 @@ impl Metadata {
                 max: Self::MAX,
             });
         }
-        serde_json::from_str::<Map<String, Value>>(text).map_err(|error| invalid(&error))?;
         Ok(Self(text.into()))
     }
 

@@ -68,6 +68,7 @@ impl Observation {
     /// only replaces descriptions written by engines.
     pub(super) fn plan(
         &self,
+        digests: ContentDigests,
         entries: &Entries,
         cited: &BTreeSet<EpisodeId>,
         author: Author,
@@ -86,7 +87,7 @@ impl Observation {
 
         let weight = self.weight.unwrap_or_else(|| self.evidence(cited, newest));
         let opinion = self.new_opinion(&context, weight);
-        let (description, contents) = self.describe(&context, weight, opinion).unzip();
+        let (description, contents) = self.describe(&context, digests, weight, opinion).unzip();
         let is_stale = self.is_stale(opinion, newest);
         let opinion = opinion.filter(|_| !is_stale);
         let episodes = if is_stale || author.is_engine {
@@ -180,6 +181,7 @@ impl Observation {
     fn describe(
         &self,
         context: &Context,
+        digests: ContentDigests,
         weight: u32,
         opinion: Option<Opinion>,
     ) -> Option<(Description, Vec<Content>)> {
@@ -203,7 +205,7 @@ impl Observation {
         let (mut new, mut contents) =
             self.description
                 .as_ref()?
-                .to_stored(&self.pattern, weight, stamp, may_omit_stamp);
+                .to_stored(digests, weight, stamp, may_omit_stamp);
         if author.is_engine {
             new = new.only(entries.manual_entries().description_parts().complement())?;
         }
@@ -300,37 +302,58 @@ impl Observation {
     }
 }
 
+/// The digests of the content blobs of one change. They do not depend on the state of the pattern,
+/// so any thread can compute them in advance.
+#[derive(Clone, Copy, Default)]
+pub struct ContentDigests {
+    embedding: Option<Digest>,
+    text: Option<Digest>,
+    metadata: Option<Digest>,
+}
+
 impl NewDescription {
+    /// Hashes the content blobs as those of `pattern`.
+    pub(crate) fn digests(&self, pattern: &PatternId) -> ContentDigests {
+        let [embedding, text, metadata] = self
+            .contents()
+            .map(|content| Some(content_digest(pattern, &content?)));
+        ContentDigests {
+            embedding,
+            text,
+            metadata,
+        }
+    }
+
+    /// Returns the content blobs in the order of [`Description::contents`].
+    fn contents(&self) -> [Option<Content>; 3] {
+        [
+            self.embedding.clone().map(Content::Embedding),
+            self.text.clone().map(Content::Text),
+            self.metadata.clone().map(Content::Metadata),
+        ]
+    }
+
     /// Converts to a stored description and its content blobs, paired with their digests. If
     /// `may_omit_stamp` is set, `stamp` is left out when that lets the description use format 1.
     pub(crate) fn to_stored(
         &self,
-        pattern: &PatternId,
+        digests: ContentDigests,
         weight: u32,
         stamp: Stamp,
         may_omit_stamp: bool,
     ) -> (Description, Vec<(Digest, Content)>) {
-        let Self {
-            label,
-            embedding,
-            text,
-            metadata,
-        } = self.clone();
-
-        let mut contents = Vec::new();
-        let mut digest_of = |content: Content| {
-            let digest = content_digest(pattern, &content);
-            contents.push((digest, content));
-            digest
-        };
         let description = Description {
-            label,
-            embedding: embedding.map(Content::Embedding).map(&mut digest_of),
+            label: self.label.clone(),
+            embedding: digests.embedding,
             weight,
             stamp: None,
-            text: text.map(Content::Text).map(&mut digest_of),
-            metadata: metadata.map(Content::Metadata).map(&mut digest_of),
+            text: digests.text,
+            metadata: digests.metadata,
         };
+        let contents = description
+            .contents()
+            .zip(self.contents().into_iter().flatten())
+            .collect();
 
         let is_undated =
             may_omit_stamp && description.format() == 1 && description.is_well_formed();

@@ -245,27 +245,19 @@ impl Local {
         self.writer.commits()?;
         let mut spaces = Vec::new();
         for name in self.spaces() {
-            let counts = self.writer.inspect(&name, |replica| {
-                let events = replica
-                    .versions()
-                    .iter()
-                    .map(|dot| dot.counter)
-                    .fold(0, u64::saturating_add);
-                Ok((events, replica.forks().len()))
+            let space = name.clone();
+            let status = self.writer.inspect(&name, move |replica| {
+                let counters = replica.versions().iter().map(|dot| dot.counter);
+                Ok(SpaceStatus {
+                    name: space.clone(),
+                    patterns: replica.len(),
+                    root: replica.root(),
+                    events: counters.fold(0, u64::saturating_add),
+                    lost: replica.lost().len(),
+                    forks: replica.forks().len(),
+                })
             });
-            let Some(((events, forks), view)) =
-                unless_dropped(counts)?.zip(self.writer.space(&name))
-            else {
-                continue;
-            };
-            spaces.push(SpaceStatus {
-                name,
-                patterns: view.patterns,
-                root: view.root,
-                events,
-                lost: view.lost.len(),
-                forks,
-            });
+            spaces.extend(unless_dropped(status)?);
         }
 
         Ok(Status {

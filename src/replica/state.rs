@@ -14,7 +14,7 @@ use super::storage::{
 use crate::model::codec::key;
 use crate::model::merkle::{Prefix, Tree};
 use crate::model::{
-    Actor, Author, Digest, Dot, Entries, Key, Pattern, PatternId, ReplicaId, Versions,
+    Actor, Author, Digest, Dot, Entries, Event, Hash4, Key, Pattern, PatternId, ReplicaId, Versions,
 };
 
 /// The most bytes of the log that are scanned to find the changed rows of the version vector, plus
@@ -320,17 +320,29 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// Appends a record to the log, applies it, and returns its position.
     pub(super) fn record(&mut self, record: Record) -> Result<Position> {
+        self.record_shared(&Arc::new(record))
+    }
+
+    /// Like [`Replica::record`], but gives the event back without copying it.
+    pub(super) fn record_event(&mut self, event: Event, hash: Hash4) -> Result<Event> {
+        let record = Arc::new(Record::Event { event, hash });
+        self.record_shared(&record)?;
+        match Arc::unwrap_or_clone(record) {
+            Record::Event { event, .. } => Ok(event),
+            _ => unreachable!("the record was created from an event"),
+        }
+    }
+
+    fn record_shared(&mut self, record: &Arc<Record>) -> Result<Position> {
         if self.has_failed {
             let message = "an earlier change failed; reopen the replica";
             return Err(io::Error::other(message).into());
         }
 
-        let record = Arc::new(record);
-        let result = self.storage.append(&record).map_err(Error::from);
+        let result = self.storage.append(record).map_err(Error::from);
         let result = result.and_then(|position| {
             let next = self.storage.log_end();
-            self.apply_record(&record, position..next)
-                .map(|()| position)
+            self.apply_record(record, position..next).map(|()| position)
         });
         self.has_failed |= result.is_err();
         result

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use super::error::{Error, Result};
 use super::rules::Rule;
 use super::state::Replica;
-use super::storage::{Record, State, Storage};
+use super::storage::{State, Storage};
 use crate::model::codec::{self, content_digest, event_hash};
 use crate::model::{
-    Actor, Author, Change, Content, Digest, Dot, EPISODES_MAX, Event, Invalid, Parts, PatternId,
-    Planned, Removed,
+    Actor, Author, Change, Content, ContentDigests, Digest, Dot, EPISODES_MAX, Event, Invalid,
+    Parts, PatternId, Planned, Removed,
 };
 
 /// Target maximum size of an event in bytes; larger changes are split into several events. Leaves
@@ -37,15 +37,31 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// pattern. Fails if the change is invalid, if the storage fails, or if the pattern is lost and
     /// the change is neither an observation nor a citation.
     pub fn write(&mut self, change: &Change, now: u64) -> Result<Vec<Event>> {
-        self.write_as(change, now, false)
+        self.write_hashed(change, change.digests(), now)
+    }
+
+    /// Like [`Replica::write`], for a caller that already has the result of [`Change::digests`].
+    pub fn write_hashed(
+        &mut self,
+        change: &Change,
+        digests: ContentDigests,
+        now: u64,
+    ) -> Result<Vec<Event>> {
+        self.write_as(change, digests, now, false)
     }
 
     /// Like [`Replica::write`], but for automatic writes by an engine. See [`Author::is_engine`].
     pub fn report(&mut self, change: &Change, now: u64) -> Result<Vec<Event>> {
-        self.write_as(change, now, true)
+        self.write_as(change, change.digests(), now, true)
     }
 
-    fn write_as(&mut self, change: &Change, now: u64, is_engine: bool) -> Result<Vec<Event>> {
+    fn write_as(
+        &mut self,
+        change: &Change,
+        digests: ContentDigests,
+        now: u64,
+        is_engine: bool,
+    ) -> Result<Vec<Event>> {
         let pattern = change.pattern();
         let key = self.key(pattern);
         let is_lost = self.lost.contains_key(&key);
@@ -64,7 +80,7 @@ impl<S: Storage + ?Sized> Replica<S> {
             ..author
         };
 
-        let planned = change.plan(&entries, author, |dot| self.is_foreign(dot), now)?;
+        let planned = change.plan(digests, &entries, author, |dot| self.is_foreign(dot), now)?;
         match planned {
             Some(planned) => self.write_plan(pattern, planned, is_engine),
             None => Ok(Vec::new()),
@@ -128,7 +144,7 @@ impl<S: Storage + ?Sized> Replica<S> {
             removes: mut pending_removes,
             mut contents,
         } = plan;
-        let mut events = Vec::new();
+        let mut events = Vec::with_capacity(1);
         while events.is_empty() || !pending_removes.is_empty() {
             let is_short =
                 pending_removes.is_empty() && writes.episodes.len() < UNMEASURED_EPISODES;
@@ -172,13 +188,8 @@ impl<S: Storage + ?Sized> Replica<S> {
         }
 
         // Record only after all events are built, so that nothing is written if one is too long.
-        for (event, hash) in &events {
-            self.record(Record::Event {
-                event: event.clone(),
-                hash: *hash,
-            })?;
-        }
-        Ok(events.into_iter().map(|(event, _)| event).collect())
+        let record = |(event, hash)| self.record_event(event, hash);
+        events.into_iter().map(record).collect()
     }
 
     /// The dot of this process's last manual write, or `None` if the process has not written. The

@@ -53,6 +53,8 @@ pub struct Disk {
     /// Staged rows of events by key. Consecutive events share a row, so it stays decoded until the
     /// commit.
     staged_events: BTreeMap<Vec<u8>, Events>,
+    /// The staged position of the index, which every record advances.
+    staged_position: Option<Position>,
     binder: Binder,
     /// Why the index must be rebuilt, if it must.
     index_failure: Option<io::Error>,
@@ -155,6 +157,7 @@ impl Disk {
             is_end_marked: true,
             staged: Batch::new(),
             staged_events: BTreeMap::new(),
+            staged_position: None,
             binder: Binder::new(binding),
             index_failure: None,
             write_failure: None,
@@ -573,6 +576,9 @@ impl Disk {
         for (key, events) in std::mem::take(&mut self.staged_events) {
             self.stage(key, Some(encode(&events)));
         }
+        if let Some(position) = self.staged_position.take() {
+            self.stage(POSITION.into(), Some(position.to_le_bytes().into()));
+        }
 
         let mut staged = std::mem::take(&mut self.staged);
         self.log.end_write();
@@ -601,6 +607,7 @@ impl Disk {
     pub fn undo(&mut self) {
         self.staged.clear();
         self.staged_events.clear();
+        self.staged_position = None;
         self.log.undo();
         self.write_failure = None;
 
@@ -826,7 +833,7 @@ impl Disk {
     pub(super) fn stage_position(&mut self, position: Position) {
         // While spaces replay the log one after the other, there is no common position.
         if self.replayed_from.is_none() {
-            self.stage(POSITION.into(), Some(position.to_le_bytes().into()));
+            self.staged_position = Some(position);
         }
     }
 

@@ -461,6 +461,46 @@ pub fn read(files: &dyn Files, at: Position, expected: usize) -> io::Result<RawR
     RawRecord::new(at, bytes)
 }
 
+/// Reads durable records in ascending order, with one system call for many.
+#[derive(Default)]
+pub struct ReadAhead {
+    start: Position,
+    block: Vec<u8>,
+}
+
+impl ReadAhead {
+    /// Small enough to stay in the CPU cache.
+    const BLOCK: usize = 128 * 1024;
+
+    /// Like [`read`]. `next` is the position that the caller will read afterwards.
+    pub fn read(
+        &mut self,
+        files: &dyn Files,
+        at: Position,
+        next: Option<Position>,
+    ) -> io::Result<RawRecord> {
+        if let Some(record) = self.buffered(at) {
+            return Ok(record);
+        }
+        if next.is_some_and(|next| next < at + Self::BLOCK as u64 / 4) {
+            self.start = at;
+            self.block.resize(Self::BLOCK, 0);
+            // An error may concern another record. If not, the read below reports it.
+            let count = files.read(at, &mut self.block).unwrap_or(0);
+            self.block.truncate(count);
+        }
+        self.buffered(at)
+            .map_or_else(|| read(files, at, FIRST_READ), Ok)
+    }
+
+    fn buffered(&self, at: Position) -> Option<RawRecord> {
+        let offset = usize::try_from(at.checked_sub(self.start)?).ok()?;
+        let bytes = self.block.get(offset..)?;
+        let bytes = bytes.get(..record_length(at, bytes).ok()?)?;
+        RawRecord::new(at, bytes.to_vec()).ok()
+    }
+}
+
 /// Verifies the header at the start of `bytes`, and returns the record length including the header.
 fn record_length(at: Position, bytes: &[u8]) -> io::Result<usize> {
     let (flags, space) = bytes.get(..HEADER).map(fields).ok_or_else(|| damaged(at))?;

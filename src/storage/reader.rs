@@ -104,6 +104,24 @@ impl Reader {
         Ok(contents)
     }
 
+    /// Reads and verifies many embeddings or texts, which should be in log order. Each fails like
+    /// [`Reader::contents`].
+    pub fn contents_in_order<'a>(
+        &self,
+        wanted: impl Iterator<Item = (&'a PatternId, Digest, Place)>,
+    ) -> impl Iterator<Item = io::Result<Content>> {
+        let mut wanted = wanted.peekable();
+        let mut log = log::ReadAhead::default();
+        std::iter::from_fn(move || {
+            let (pattern, digest, place) = wanted.next()?;
+            let next = wanted.peek().map(|(_, _, next)| next.record);
+            let record = log.read(&*self.files, place.record, next);
+            Some(
+                record.and_then(|record| check_content(pattern, &digest, content(&record, place)?)),
+            )
+        })
+    }
+
     /// Reads an embedding or text. Returns `None` if the log was truncated after `place` was read.
     ///
     /// Fails if the value doesn't match `digest`.

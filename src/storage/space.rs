@@ -16,7 +16,7 @@ use super::index::rows::{
 };
 use super::reader::{content, record};
 use super::sharing::lock;
-use crate::model::codec::{encode, read};
+use crate::model::codec::{encode, read, with_encoding};
 use crate::model::{Actor, Content, Dot, Hash4, Key, SpaceName, Versions};
 use crate::replica::{
     EventHashes, IndexChange, Loaded, Place, Position, Record, Replica, Storage, Stored,
@@ -186,7 +186,7 @@ impl Storage for SpaceStorage {
     fn append(&mut self, record: &Arc<Record>) -> io::Result<Position> {
         let mut disk = lock(&self.disk);
         disk.require_format(record.format())?;
-        disk.append(self.number, &encode(&**record))
+        with_encoding(&**record, |bytes| disk.append(self.number, bytes))
     }
 
     fn generation(&self) -> u32 {

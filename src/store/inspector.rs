@@ -8,12 +8,11 @@ use std::path::PathBuf;
 use super::patterns::Partition;
 use super::space::Space;
 use crate::model::codec::key;
-use crate::model::{Key, Pattern, PatternId};
+use crate::model::{DIMENSIONS_MAX, Key, Pattern, PatternId};
 use crate::process::Call;
 use crate::replica::erasure::Progress;
 use crate::search::cache_directory;
-use crate::writer::PastChange;
-use crate::writer::Result;
+use crate::writer::{EmbeddingMatrix, PastChange, Result};
 
 /// Diagnostics for a space, and its belief threshold. Returned by [`Space::inspect`]. Most
 /// diagnostics read the whole space or the whole log.
@@ -127,6 +126,34 @@ impl Inspector<'_> {
     /// that the embedding model was replaced.
     pub fn dimensions(&self) -> Result<BTreeMap<usize, usize>> {
         self.space.call(Call::Dimensions)
+    }
+
+    /// Reads all embeddings with this many `dimensions` into one matrix, in the order of
+    /// [`Space::iter`]. Skips damaged ones, and may miss concurrent changes.
+    ///
+    /// This is several times as fast as the iterator, unless another process has the store open.
+    pub fn embeddings(&self, dimensions: usize) -> Result<EmbeddingMatrix> {
+        if let Some(local) = self
+            .space
+            .store
+            .local()
+            .filter(|_| dimensions <= DIMENSIONS_MAX)
+        {
+            return local.writer.embeddings(&self.space.name, dimensions);
+        }
+
+        let mut matrix = EmbeddingMatrix::default();
+        for pattern in self.space {
+            let Pattern { id, embedding, .. } = pattern?;
+            match embedding {
+                Some(embedding) if embedding.len() == dimensions => {
+                    matrix.ids.push(id);
+                    matrix.values.extend(embedding);
+                }
+                other => matrix.skipped += usize::from(other.is_some()),
+            }
+        }
+        Ok(matrix)
     }
 
     /// Splits [`Space::iter`] into `count` iterators of about the same length, to read a large

@@ -51,21 +51,15 @@ pub(super) struct Partition {
 }
 
 impl Partition {
-    /// Splits a space into `count` partitions of about the same size, because keys are hashes.
+    /// Splits a space into `count` partitions of about the same size.
     pub fn split(space: &Space, count: usize) -> Vec<Self> {
-        let count = count.clamp(1, 256);
-        let start = |number: usize| {
-            let mut key = Key::default();
-            key.0[0] = u8::try_from(256 * number / count).ok()?;
-            Some(key)
-        };
-        let partition = |number| Self {
+        let partition = |(start, end)| Self {
             space: space.clone(),
-            next: start(number),
-            end: start(number + 1),
+            next: Some(start),
+            end,
             page: Vec::new().into_iter(),
         };
-        (0..count).map(partition).collect()
+        Key::ranges(count).map(partition).collect()
     }
 }
 

@@ -177,7 +177,7 @@ impl PatternLine {
                 Content::Text(text) => _ = texts.insert(digest, text),
                 Content::Metadata(fields) => _ = metadata.insert(digest, fields.as_str().into()),
                 Content::Embedding(Embedding::F32(values)) => {
-                    embeddings.insert(digest, EmbeddingLine::F32(values));
+                    embeddings.insert(digest, EmbeddingLine::F32(values.to_vec()));
                 }
                 Content::Embedding(Embedding::Int8 { scale, numbers }) => {
                     embeddings.insert(

@@ -3,7 +3,7 @@
 //! All observations are validated and spooled first, then written to each space in batches.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead};
+use std::io::BufRead;
 use std::panic::resume_unwind;
 use std::thread;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -27,8 +27,11 @@ use crate::writer::Result;
 const MILLISECONDS_MIN: f64 = 1e11;
 /// The smallest numeric timestamp accepted, a date in 1973.
 const SECONDS_MIN: f64 = 1e8;
-/// Observations are stored in batches of about this many bytes.
-const BATCH_BYTES: u64 = 4 * 1024 * 1024;
+/// The observations for a space are stored in one batch if they have up to this many bytes.
+const SINGLE_BATCH_BYTES: u64 = 4 * 1024 * 1024;
+/// More observations are stored in batches of about this many bytes. With its events and index
+/// rows, a batch takes ten times as much memory.
+const BATCH_BYTES: u64 = 512 * 1024;
 
 /// The spooled observations for one space: the position and pattern key of each.
 #[derive(Default)]
@@ -111,7 +114,7 @@ impl Store {
     /// Imports observations from JSON objects, given one per line, pretty-printed, or in an array.
     ///
     /// Nothing is stored unless the entire input is valid. Observations are then written in batches
-    /// of about 4 MiB; if that is interrupted, load them again.
+    /// of up to 4 MiB; if that is interrupted, load them again.
     ///
     /// Each object needs `pattern`, `episodes` and `confidence`, or just `pattern` and `text`. The
     /// optional fields are `last_consolidated`, `space`, `label`, `embedding`, `strength`, `text`
@@ -218,11 +221,17 @@ impl Pending {
         let before = is_repeated.then(|| space.digests()).transpose()?;
 
         let mut stored = 0;
-        let mut batch = read_batch(spool, &positions)?;
+        let is_small = batch_at_start(&positions, SINGLE_BATCH_BYTES).len() == positions.len();
+        let bytes = if is_small {
+            SINGLE_BATCH_BYTES
+        } else {
+            BATCH_BYTES
+        };
+        let mut batch: Vec<(Change, u64)> = spool.get_all(batch_at_start(&positions, bytes))?;
         while !batch.is_empty() {
             let count = batch.len();
             let rest = &positions[stored + count..];
-            let read_next = || read_batch(spool, rest);
+            let read_next = || spool.get_all(batch_at_start(rest, bytes));
 
             // Decode the next batch while the writer thread stores this one.
             let (changed, next) = thread::scope(|scope| {
@@ -248,10 +257,10 @@ impl Pending {
     }
 }
 
-/// Reads about [`BATCH_BYTES`] of changes, from the start of `positions`.
-fn read_batch(spool: &Spool, positions: &[Position]) -> io::Result<Vec<(Change, u64)>> {
-    let end = positions.first().map_or(0, |first| first + BATCH_BYTES);
-    spool.get_all(&positions[..positions.partition_point(|at| *at < end)])
+/// Returns the first positions, which span about this many `bytes`.
+fn batch_at_start(positions: &[Position], bytes: u64) -> &[Position] {
+    let end = positions.first().map_or(0, |first| first + bytes);
+    &positions[..positions.partition_point(|at| *at < end)]
 }
 
 impl TryFrom<Line> for CompleteLine {

@@ -40,20 +40,17 @@ struct Location {
 impl Location {
     /// Returns the position after advancing over `bytes`.
     fn after(self, bytes: &[u8]) -> Self {
-        let column = bytes
-            .iter()
-            .rev()
-            .take_while(|byte| **byte != b'\n')
-            .count();
-        match bytes.split(|byte| *byte == b'\n').count() - 1 {
-            0 => Self {
-                column: self.column + column,
+        // Most values have one line, and `contains` is much faster than the loops below.
+        if !bytes.contains(&b'\n') {
+            return Self {
+                column: self.column + bytes.len(),
                 ..self
-            },
-            lines => Self {
-                line: self.line + lines,
-                column,
-            },
+            };
+        }
+        let mut lines = bytes.rsplit(|byte| *byte == b'\n');
+        Self {
+            column: lines.next().map_or(0, <[u8]>::len),
+            line: self.line + lines.count(),
         }
     }
 }

@@ -147,11 +147,22 @@ impl Writer {
         kind: JobKind,
         run: impl FnOnce(&mut WriterThread) -> Result<T> + Send + 'static,
     ) -> Result<T> {
+        self.start_job(kind, run)()
+    }
+
+    /// Queues a job, and returns a function that waits for its commit.
+    pub(super) fn start_job<T: Send + 'static>(
+        &self,
+        kind: JobKind,
+        run: impl FnOnce(&mut WriterThread) -> Result<T> + Send + 'static,
+    ) -> impl FnOnce() -> Result<T> {
         // A channel compiles to a lot of code, so all result types share one type of channel.
         let (sender, receiver) = sync_channel::<Box<dyn Any + Send>>(1);
         self.send(kind.job(run, move |result| drop(sender.send(Box::new(result)))));
-        let result = receiver.recv().map_err(|_| closed())?;
-        *result.downcast().expect("the job sends a `Result<T>`")
+        move || {
+            let result = receiver.recv().map_err(|_| closed())?;
+            *result.downcast().expect("the job sends a `Result<T>`")
+        }
     }
 
     pub(super) fn send(&self, job: Job) {
@@ -217,7 +228,7 @@ impl Writer {
     }
 
     /// Calls `listener` on the writer thread after each commit that has changed a space.
-    pub fn on_commit(&self, listener: impl Fn(Commit) + Send + 'static) {
+    pub fn on_commit(&self, listener: impl Fn(&Commit) + Send + 'static) {
         lock(&self.shared.listeners).push(Box::new(listener));
     }
 

@@ -150,7 +150,10 @@ impl Writer {
     pub fn totals(&self, space: &SpaceName) -> Result<(Digest, usize)> {
         self.commits()?;
         let view = self.existing(space)?;
-        Ok((view.root, view.patterns))
+        match view.root {
+            Some(root) => Ok((root, view.patterns)),
+            None => self.inspect(space, |replica| Ok((replica.root(), replica.len()))),
+        }
     }
 
     /// Returns the digest of each readable pattern.
@@ -289,7 +292,17 @@ impl Writer {
             Ok((page, next_key))
         };
 
-        self.read(space, &view, read_all, |replica| {
+        self.scan(space, &view, read_all)
+    }
+
+    /// Like [`Writer::read`], for a read that may meet damage in any row of the space.
+    pub(super) fn scan<T>(
+        &self,
+        space: &SpaceName,
+        view: &View,
+        read: impl Fn() -> io::Result<T>,
+    ) -> Result<T> {
+        self.read(space, view, read, |replica| {
             for key in replica.keys() {
                 replica.storage().pattern(&key)?;
             }

@@ -48,7 +48,8 @@ pub struct Commit {
 pub struct View {
     /// The number of the space in the storage.
     pub number: u16,
-    pub root: Digest,
+    /// The Merkle root, unless it has yet to be computed.
+    pub root: Option<Digest>,
     pub patterns: usize,
     /// Whether the space is known to have no events, or to be a blank tombstone space.
     pub is_unused: bool,
@@ -84,7 +85,7 @@ pub struct Shared {
     pub queued_writes: Arc<()>,
 }
 
-type Listener = Box<dyn Fn(Commit) + Send>;
+type Listener = Box<dyn Fn(&Commit) + Send>;
 type DropListener = Box<dyn Fn(&SpaceName) + Send>;
 
 impl Shared {

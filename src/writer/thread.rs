@@ -31,6 +31,10 @@ use crate::tombstone;
 /// Prefix of the error message for a write that had no effect.
 pub const NOTHING_WRITTEN: &str = "nothing was written";
 
+/// A commit that adds this many patterns leaves the Merkle root to be computed on demand. More such
+/// commits usually follow, and each would hash the upper levels of the tree again.
+const DEFERRED_ROOT_PATTERNS: usize = 64;
+
 /// Delivers a job's result to its caller, given the outcome of the commit.
 pub type Completion = Box<dyn FnOnce(Result<()>) + Send>;
 
@@ -322,7 +326,10 @@ impl WriterThread {
             // patterns that are not in the index yet.
             let end = replica.merge_start().unwrap_or(end);
             let number = replica.storage().number();
-            let root = replica.root();
+            let known = lock(&self.shared.spaces)
+                .get(&name)
+                .map_or(0, |view| view.patterns);
+            let root = (replica.len() < known + DEFERRED_ROOT_PATTERNS).then(|| replica.root());
             let lost = Arc::new(replica.lost().keys().copied().collect());
             let valid_from = replica.storage().valid_from();
             let is_unused =
@@ -369,15 +376,19 @@ impl WriterThread {
             // Notify listeners first. They gossip the events to peers, which takes longer than
             // waking local callers.
             let listeners = lock(&self.shared.listeners);
-            for commit in self.pending_commits.drain(..) {
+            for commit in &self.pending_commits {
                 for listener in listeners.iter() {
-                    listener(commit.clone());
+                    listener(commit);
                 }
             }
         }
 
         for completion in completions {
             completion(committed.clone());
+        }
+        // Callers need not wait while the events are freed.
+        if committed.is_ok() {
+            self.pending_commits.clear();
         }
     }
 }

@@ -4,7 +4,7 @@
 //! fails. Manual writes also update the tombstones of the space in the same commit.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
 use super::error::{Error, ErrorKind, Result, closed};
@@ -13,7 +13,7 @@ use super::shared::{Commit, Identity};
 use super::system::{milliseconds, random};
 use super::thread::job::{GROUP_COMMIT, JobKind, OWN_COMMIT};
 use super::thread::{NOTHING_WRITTEN, WriterThread};
-use crate::model::{Change, Dot, Event, Pattern, PatternId, ReplicaId, SpaceName};
+use crate::model::{Change, ContentDigests, Dot, Event, Pattern, PatternId, ReplicaId, SpaceName};
 use crate::replica::{self, BatchOutcome, Client, Next, Response, State, VersionRow};
 use crate::storage::{SpaceReplica, lock};
 use crate::tombstone;
@@ -25,6 +25,27 @@ const LOAD_STEP: usize = 1000;
 
 /// A batch of changes, each with its opinion's timestamp in milliseconds since the Unix epoch.
 pub type Writes = Arc<Vec<(Change, u64)>>;
+
+/// A batch whose contents are hashed by whichever thread needs them first.
+struct HashedWrites {
+    changes: Writes,
+    digests: Vec<OnceLock<ContentDigests>>,
+}
+
+impl HashedWrites {
+    fn new(changes: Writes) -> Self {
+        let digests = vec![OnceLock::new(); changes.len()];
+        Self { changes, digests }
+    }
+
+    fn digests(&self, index: usize) -> ContentDigests {
+        // Hashing twice costs less than sleeping while the other thread initializes the cell.
+        self.digests[index].get().copied().unwrap_or_else(|| {
+            let digests = self.changes[index].0.digests();
+            *self.digests[index].get_or_init(|| digests)
+        })
+    }
+}
 
 /// The outcome of one change reported by an engine: the dot of its event, `None` if it contained
 /// nothing new, or an error if it was rejected. A rejection does not affect the rest of the batch.
@@ -51,7 +72,17 @@ impl Writer {
             is_fast_path: true,
         };
 
-        self.wait(kind, move |writer| writer.write(&space, &changes))
+        // This thread hashes the contents instead of waiting, and normally stays ahead.
+        let batch = Arc::new(HashedWrites::new(changes));
+        let shared = batch.clone();
+        let run = move |writer: &mut WriterThread| {
+            writer.write_hashed(&space, &shared.changes, |index| shared.digests(index))
+        };
+        let wait = self.start_job(kind, run);
+        for index in 0..batch.changes.len() {
+            batch.digests(index);
+        }
+        wait()
     }
 
     /// Like [`Writer::write`], but returns immediately. Fails with [`ErrorKind::Busy`], without
@@ -139,7 +170,7 @@ impl Writer {
                     .map(tombstone::forever)
                     .unwrap_or_default();
                 count += usize::from(!updates.is_empty());
-                writer.write_each(&tombstone_space, &updates, |replica, update| {
+                writer.write_each(&tombstone_space, updates.iter(), |replica, update| {
                     replica.write(update, *at)
                 })?;
             }
@@ -152,8 +183,10 @@ impl Writer {
     pub fn report(&self, space: SpaceName, changes: Writes) -> Result<Vec<Reported>> {
         self.wait(OWN_COMMIT, move |writer| {
             let mut outcomes = Vec::new();
-            writer.write_each(&space, &changes, |replica, (change, at)| {
-                match replica.report(change, *at).map_err(Error::from) {
+            writer.write_each(
+                &space,
+                changes.iter(),
+                |replica, (change, at)| match replica.report(change, *at).map_err(Error::from) {
                     Ok(events) => {
                         outcomes.push(Ok(events.first().map(|event| event.dot.clone())));
                         Ok(events)
@@ -163,8 +196,8 @@ impl Writer {
                         Ok(Vec::new())
                     }
                     result => result,
-                }
-            })?;
+                },
+            )?;
 
             Ok(outcomes)
         })
@@ -174,7 +207,7 @@ impl Writer {
     /// [`SpaceReplica::bring_back`]. Returns how many states had missing parts.
     pub fn bring_back(&self, space: SpaceName, states: Arc<Vec<State>>) -> Result<usize> {
         self.wait(OWN_COMMIT, move |writer| {
-            let count = writer.write_each(&space, &states, SpaceReplica::bring_back)?;
+            let count = writer.write_each(&space, states.iter(), SpaceReplica::bring_back)?;
             let tombstone_space = tombstone::space_of(&space);
             if let Some(replica) = writer.replicas.get(&tombstone_space) {
                 let nonce = random()?;
@@ -281,6 +314,16 @@ impl Writer {
 impl WriterThread {
     /// Applies `changes`, and updates the tombstones of the patterns they remove or restore.
     pub(super) fn write(&mut self, space: &SpaceName, changes: &[(Change, u64)]) -> Result<usize> {
+        self.write_hashed(space, changes, |index| changes[index].0.digests())
+    }
+
+    /// Like [`WriterThread::write`]. `digests` returns [`Change::digests`] by index.
+    fn write_hashed(
+        &mut self,
+        space: &SpaceName,
+        changes: &[(Change, u64)],
+        digests: impl Fn(usize) -> ContentDigests,
+    ) -> Result<usize> {
         let tombstone_space = tombstone::space_of(space);
         let mut updates = Vec::new();
         if let Some((replica, tombstones)) = self
@@ -299,9 +342,11 @@ impl WriterThread {
             }
         }
 
-        let count = self.write_each(space, changes, |replica, (change, at)| {
-            replica.write(change, *at)
-        })?;
+        let count = self.write_each(
+            space,
+            changes.iter().enumerate(),
+            |replica, (index, (change, at))| replica.write_hashed(change, digests(index), *at),
+        )?;
         self.update_tombstones(&tombstone_space, updates);
         Ok(count)
     }
@@ -310,9 +355,11 @@ impl WriterThread {
     /// caused it.
     fn update_tombstones(&mut self, tombstone_space: &SpaceName, updates: Vec<(Change, u64)>) {
         for (update, at) in updates {
-            if let Err(error) = self.write_each(tombstone_space, &[update], |replica, update| {
-                replica.write(update, at)
-            }) {
+            if let Err(error) =
+                self.write_each(tombstone_space, [update].iter(), |replica, update| {
+                    replica.write(update, at)
+                })
+            {
                 tracing::warn!(%error, "cannot update a tombstone; engines may restore a removed pattern or suppress a new one");
             }
         }
@@ -323,12 +370,13 @@ impl WriterThread {
     fn write_each<T, E: Into<Error>>(
         &mut self,
         space: &SpaceName,
-        changes: &[T],
-        mut write: impl FnMut(&mut SpaceReplica, &T) -> Result<Vec<Event>, E>,
+        changes: impl ExactSizeIterator<Item = T>,
+        mut write: impl FnMut(&mut SpaceReplica, T) -> Result<Vec<Event>, E>,
     ) -> Result<usize> {
         self.check_not_fenced(space)?;
         let replica = self.replica(space)?;
-        let mut events = Vec::new();
+        let is_batch = changes.len() > 1;
+        let mut events = Vec::with_capacity(changes.len());
         let mut count = 0;
         for change in changes {
             match write(replica, change).map_err(E::into) {
@@ -337,7 +385,7 @@ impl WriterThread {
                     events.extend(new);
                 }
                 Err(error) => {
-                    if changes.len() > 1 {
+                    if is_batch {
                         self.recover();
                     }
 

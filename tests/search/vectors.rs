@@ -184,3 +184,67 @@ fn partitions_yield_the_same_patterns_in_the_same_order_as_one_iterator() {
         );
     }
 }
+
+fn assert_matrix_matches_iterator(space: &Space, dimensions: usize) {
+    let patterns = space.iter().map(Result::unwrap);
+    let rows = patterns.filter_map(|pattern| Some((pattern.id, pattern.embedding?)));
+    let (rows, others): (Vec<_>, Vec<_>) = rows.partition(|(_, row)| row.len() == dimensions);
+    let (ids, rows): (Vec<_>, Vec<_>) = rows.into_iter().unzip();
+
+    let matrix = space.inspect().embeddings(dimensions).unwrap();
+    assert_eq!((matrix.ids, matrix.skipped), (ids, others.len()));
+    assert_eq!(matrix.values, rows.concat());
+}
+
+#[test]
+fn the_matrix_has_the_same_embeddings_as_the_iterator() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::open(directory.path()).unwrap();
+    let space = store.space("s").unwrap();
+    let mut model = Model::new(Distribution::Spread, 1);
+    let dimensions = model.common.len();
+    write(&space, &mut model, &mut Expected::new(), ROWS);
+    space
+        .observe_all([
+            Observation::new("text").text("has no embedding"),
+            Observation::new("int8").vector(&model.embed()).int8(),
+            Observation::new("same size")
+                .vector(&model.embed().repeat(4))
+                .int8(),
+            Observation::new("merged").vector(&vec![1.0; dimensions]),
+        ])
+        .unwrap();
+
+    let other = Store::in_memory().unwrap();
+    let concurrent = Observation::new("merged").vector(&vec![2.0; dimensions]);
+    other.space("s").unwrap().observe(concurrent).unwrap();
+    let mut dump = Vec::new();
+    other.dump(&mut dump).unwrap();
+    store.load(&mut dump.as_slice(), None).unwrap();
+
+    let attached = Store::options().shared().open(directory.path()).unwrap();
+    for length in [0, dimensions, 4 * dimensions, usize::MAX] {
+        assert_matrix_matches_iterator(&space, length);
+        assert_matrix_matches_iterator(&attached.space("s").unwrap(), length);
+    }
+    store.maintenance().compact().unwrap();
+    assert_matrix_matches_iterator(&space, dimensions);
+}
+
+#[test]
+fn the_matrix_leaves_out_a_damaged_embedding() {
+    let directory = tempfile::tempdir().unwrap();
+    let space = Store::open(directory.path()).unwrap().space("s").unwrap();
+    let row = |n: u8| Observation::new(n.to_string()).vector(&[f32::from(n); 8]);
+    space.observe_all((0..100).map(row)).unwrap();
+
+    let path = directory.path().join("log/00000000000000000000.log");
+    let mut log = std::fs::read(&path).unwrap();
+    let wanted = 50_f32.to_le_bytes().repeat(8);
+    let at = log.windows(32).position(|bytes| bytes == wanted).unwrap();
+    log[at] ^= 1;
+    std::fs::write(path, log).unwrap();
+
+    assert_eq!(space.inspect().embeddings(8).unwrap().ids.len(), 99);
+    assert_matrix_matches_iterator(&space, 8);
+}

@@ -149,7 +149,7 @@ fn received_events_produce_a_commit_notification_without_events() {
         .unwrap();
 
     let (sender, commits) = std::sync::mpsc::channel();
-    to.on_commit(move |commit| sender.send(commit).unwrap_or_default());
+    to.on_commit(move |commit| sender.send(commit.clone()).unwrap_or_default());
     to.run(&space, move |replica| replica.apply_all(&events.unwrap()))
         .unwrap();
     let commit = commits.recv_timeout(Duration::from_secs(60)).unwrap();

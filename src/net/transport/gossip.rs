@@ -121,7 +121,7 @@ impl Gossip {
         let weak_outbox = Arc::downgrade(&outbox);
         shared.writer.on_commit(move |commit| {
             if let Some(outbox) = weak_outbox.upgrade() {
-                outbox.add(&commit);
+                outbox.add(commit);
             }
         });
 

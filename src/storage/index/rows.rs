@@ -4,7 +4,7 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::codec::{encode, read};
+use crate::model::codec::{read, with_encoding};
 use crate::model::{Actor, Digest, Hash4};
 use crate::replica::{Position, Stored};
 
@@ -133,7 +133,7 @@ fn offset(event: u64) -> usize {
 /// Encodes a pattern row. The digest comes first, so that the Merkle tree can be built without
 /// decoding the pattern.
 pub fn encode_pattern(stored: &Stored) -> Vec<u8> {
-    [&stored.digest.0, encode(stored).as_slice()].concat()
+    with_encoding(stored, |bytes| [&stored.digest.0, bytes].concat())
 }
 
 pub fn decode_pattern(row: &[u8]) -> io::Result<Stored> {

@@ -239,7 +239,8 @@ impl Source<'_> {
                 continue;
             };
             let new = convert_description(&converted.pattern, &label, embedding)?;
-            let (description, contents) = new.to_stored(&converted.pattern, WEIGHT, STAMP, true);
+            let (description, contents) =
+                new.to_stored(new.digests(&converted.pattern), WEIGHT, STAMP, true);
             descriptions.push(description);
             converted.contents.extend(contents);
         }
@@ -442,7 +443,7 @@ mod tests {
         let short = long[..253].to_owned() + "…";
         for (label, text) in [("rain", false), (long.as_str(), true)] {
             let new = convert_description(&id, label, Embedding::f32(&[1.0]).unwrap()).unwrap();
-            let (description, contents) = new.to_stored(&id, WEIGHT, STAMP, true);
+            let (description, contents) = new.to_stored(new.digests(&id), WEIGHT, STAMP, true);
             let entry = Entry::pack(BTreeSet::new(), [opinion], [description]).remove(0);
             let dot = Some(Dot {
                 actor: Actor(7),

@@ -39,6 +39,7 @@ def benchmarks(locomo: list[str], old: list[str]) -> dict[str, list[str] | None]
         "Vector search, in Rust": cargo("search"),
         "Python": python("bulk"),
         "Comparison with other stores": python("stores"),
+        "From text to answer": python("memory", *locomo) if locomo else None,
         "Full-text search, recall": without_model(questions) if locomo else None,
         "Full-text search, recall with the default model": questions if locomo else None,
         "Full-text search, speed": cargo("words"),

@@ -61,14 +61,12 @@ class Consilience:
 
     def add(self, first: int, vectors: Vectors) -> None:
         """Write one item per vector, numbered from `first`."""
-        self.space.observe_all(
-            consilience.Observation(
-                f"{number}",
-                text=f"This is text {number}.",
-                embedding=vector,
-                metadata={"user": user_of(number)},
-            )
-            for number, vector in enumerate(vectors, first)
+        numbers = range(first, first + len(vectors))
+        self.space.observe_columns(
+            [f"{number}" for number in numbers],
+            texts=[f"This is text {number}." for number in numbers],
+            metadata=[{"user": user_of(number)} for number in numbers],
+            embeddings=vectors,
         )
 
     def vectors(self) -> Vectors:
@@ -226,7 +224,7 @@ def run(name: str, folder: Path, vectors: Vectors, queries: Vectors) -> list[str
         )
         reading = median(seconds(database.vectors) for _ in range(5))
         assert database.vectors().shape == vectors.shape
-        row = [f"{writing:.1f} s", f"{reading:.2f} s"]
+        row = [f"{writing:.2f} s", f"{reading:.2f} s"]
         for user in [None, "user-7"]:
             database.similar(queries[0], user)
             found, times = 0, []

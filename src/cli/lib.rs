@@ -51,8 +51,6 @@ use ui::terminal::{self, say};
 /// `program` is the command that starts this program in a new process: a path, followed by any
 /// arguments that precede the program's own.
 pub fn main(program: &[OsString], arguments: impl IntoIterator<Item = OsString>) -> u8 {
-    platform::return_freed_buffers();
-
     let arguments = [OsString::from("consilience")].into_iter().chain(arguments);
     let matches = arguments::command().get_matches_from(arguments);
     let name = matches.subcommand_name().unwrap_or_default();

@@ -12,7 +12,7 @@ use self::unix as system;
 use self::windows as system;
 pub use system::{
     UNREACHABLE_HINT, browser_file_directory, default_browser, detach, exit_with_parent,
-    hand_over_when_suspended, on_termination, return_freed_buffers,
+    hand_over_when_suspended, on_termination,
 };
 
 /// The service manager of this system.

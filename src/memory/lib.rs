@@ -71,7 +71,7 @@ pub use graph::provenance::date;
 #[doc(hidden)] // for the command line
 pub use graph::refusal::{Content, refused_secret};
 pub use graph::secrets::{correction_warning, find_secret, secret_warning};
-pub use graph::view::{Entity, Kind, Relation, entity_name, statement, text};
+pub use graph::view::{Entity, Kind, Relation, entity_name, is_statement, statement, text};
 pub use import::follow::{Follower, Following};
 pub use import::parse::{Import, Opener};
 pub use import::transfer::{ImportLedger, Imported, Outcome, Retraction};

@@ -77,17 +77,19 @@ impl Hook {
         }
     }
 
+    /// The hook for a prompt outside of any project or session. Unlike [`Hook::parse`], this never
+    /// interprets the text as JSON.
+    pub fn for_prompt(prompt: &str) -> Self {
+        let mut hook = Self::default();
+        hook.input.prompt = prompt.trim().into();
+        hook
+    }
+
     /// The hook of a new session in any project with this name.
     pub(crate) fn preview(project: &str, prompt: &str) -> Self {
-        let input = Input {
-            prompt: prompt.trim().into(),
-            workspace: Some(Workspace::named(project)),
-            ..Input::default()
-        };
-        Self {
-            input,
-            ..Self::default()
-        }
+        let mut hook = Self::for_prompt(prompt);
+        hook.input.workspace = Some(Workspace::named(project));
+        hook
     }
 
     /// Makes the start of a session include the facts that are [pinned](Pins) in a personal store.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use consilience::Error;
 use pyo3::prelude::*;
 
-use crate::errors::{invalid, raise};
+use crate::errors::{Failure, invalid, raise};
 use crate::process::lock;
 use crate::worker;
 
@@ -38,20 +38,20 @@ pub fn seconds(timeout: f64) -> PyResult<Duration> {
 }
 
 /// Runs a fast call with the GIL released.
-pub fn detached<T: Send>(call: impl FnOnce() -> Result<T, Error> + Send) -> PyResult<T> {
+pub fn detached<T: Send, E: Failure>(call: impl FnOnce() -> Result<T, E> + Send) -> PyResult<T> {
     Python::attach(|py| py.detach(call)).map_err(raise)
 }
 
 /// Runs a potentially slow call. Ctrl-C interrupts the wait, but the call keeps running.
-pub fn wait<T: Send + 'static>(
-    call: impl FnOnce() -> Result<T, Error> + Send + 'static,
+pub fn wait<T: Send + 'static, E: Failure>(
+    call: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> PyResult<T> {
     wait_for(call, None)
 }
 
 /// Like [`wait`], for writes. After Ctrl-C, the exception reports whether anything was written.
-pub fn write<T: Send + 'static>(
-    call: impl FnOnce() -> Result<T, Error> + Send + 'static,
+pub fn write<T: Send + 'static, E: Failure>(
+    call: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> PyResult<T> {
     wait_for(call, Some(&WRITE_NOTES))
 }
@@ -61,8 +61,8 @@ pub fn wait_for_drop(call: impl FnOnce() -> Result<(), Error> + Send + 'static) 
     wait_for(call, Some(&DROP_NOTES))
 }
 
-fn wait_for<T: Send + 'static>(
-    call: impl FnOnce() -> Result<T, Error> + Send + 'static,
+fn wait_for<T: Send + 'static, E: Failure>(
+    call: impl FnOnce() -> Result<T, E> + Send + 'static,
     notes: Option<&InterruptNotes>,
 ) -> PyResult<T> {
     let (sender, answer) = mpsc::channel();

@@ -4,7 +4,7 @@ mod calls;
 mod changes;
 mod errors;
 mod logs;
-mod matrix;
+mod memory;
 mod observation;
 mod pattern;
 mod placement;
@@ -17,6 +17,9 @@ mod worker;
 use std::ffi::OsString;
 
 use pyo3::prelude::*;
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Runs the `consilience` command with these arguments and exits the process. `program` is the
 /// command line that starts `consilience` in a new process, such as `python -P -m consilience`.
@@ -31,6 +34,7 @@ mod _native {
     #[pymodule_export]
     use super::{
         changes::{Change, Watch},
+        memory::{Fact, Memory, Model},
         observation::Observation,
         pattern::{Belief, PastChange, Pattern},
         placement::Placement,

@@ -27,12 +27,20 @@ use crate::vector;
 /// - `at`: the time of the observation. Defaults to now.
 /// - `int8`: whether to store the embedding with 1 byte per dimension instead of 4.
 #[pyclass(frozen, eq, module = "consilience")]
-#[derive(PartialEq)]
+#[allow(clippy::struct_field_names)]
 pub struct Observation {
     /// The id of the pattern.
     #[pyo3(get)]
     pattern: String,
     pub observation: consilience::Observation,
+    /// The length of the embedding, or 0. Only used for a warning, and not pickled.
+    pub dimensions: usize,
+}
+
+impl PartialEq for Observation {
+    fn eq(&self, other: &Self) -> bool {
+        self.pattern == other.pattern && self.observation == other.observation
+    }
 }
 
 #[pymethods]
@@ -103,6 +111,7 @@ impl Observation {
         Ok(Self {
             pattern,
             observation: if int8 { new.int8() } else { new },
+            dimensions: embedding.map_or(0, |embedding| embedding.len()),
         })
     }
 
@@ -121,6 +130,7 @@ impl Observation {
         Ok(Self {
             pattern,
             observation,
+            dimensions: 0,
         })
     }
 }

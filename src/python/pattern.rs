@@ -11,7 +11,7 @@ use pyo3::conversion::FromPyObjectOwned;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::{IntoPyDict, PyString, PyType};
+use pyo3::types::{PyDict, PyString, PyType};
 use pyo3::{Borrowed, IntoPyObjectExt, PyTypeInfo};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -116,6 +116,21 @@ impl Pattern {
         self.0.last_observed()
     }
 
+    /// Returns the content as a `dict` that `json.dumps` and `Space.observe_all` accept: "id",
+    /// "text", "episodes", "label", "embedding", "confidence", "strength" and "metadata".
+    fn to_dict<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {
+        let fields = PyDict::new(py);
+        fields.set_item("id", self.id())?;
+        fields.set_item("text", self.text())?;
+        fields.set_item("episodes", self.episodes())?;
+        fields.set_item("label", self.label())?;
+        fields.set_item("embedding", &self.0.embedding)?;
+        fields.set_item("confidence", self.confidence())?;
+        fields.set_item("strength", self.strength())?;
+        fields.set_item("metadata", self.metadata(py)?)?;
+        Ok(fields)
+    }
+
     fn __hash__(&self) -> u64 {
         BuildHasherDefault::<DefaultHasher>::new().hash_one(&self.0.id)
     }
@@ -207,18 +222,13 @@ pub fn unpickle<T: DeserializeOwned>(bytes: &[u8]) -> PyResult<T> {
 
 /// Reads metadata from a `dict`, or any other value that `json` serializes as an object.
 pub fn read_metadata(value: &Bound<PyAny>) -> PyResult<Metadata> {
-    // `json.dumps` would create an encoder for each call.
-    static ENCODE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    let py = value.py();
-    let encode = ENCODE.get_or_try_init(py, || -> PyResult<_> {
-        let options = [("ensure_ascii", false), ("allow_nan", false)].into_py_dict(py)?;
-        let json = py.import("json")?;
-        let encoder = json.call_method("JSONEncoder", (), Some(&options))?;
-        Ok(encoder.getattr("encode")?.unbind())
-    })?;
+    Metadata::from_json(&metadata_to_json(value)?).map_err(|error| invalid(error.to_string()))
+}
 
-    let text = encode.bind(py).call1((value,))?;
-    Metadata::from_json(&text.extract::<String>()?).map_err(|error| invalid(error.to_string()))
+pub fn metadata_to_json(value: &Bound<PyAny>) -> PyResult<String> {
+    static ENCODE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+    let encode = ENCODE.import(value.py(), "consilience._filter", "metadata_to_json")?;
+    encode.call1((value,))?.extract()
 }
 
 /// Reads a filter from a `dict` in the JSON form of [`Filter`].

@@ -3,7 +3,10 @@
 //! Each method converts its arguments, then calls the library with the GIL released. Handles are
 //! reopened on first use after a fork.
 
-use std::collections::BTreeMap;
+mod batch;
+mod dimensions;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use consilience::{Cursor, Error, Filter, Hit, QueryBuilder};
@@ -12,10 +15,11 @@ use pyo3::exceptions::PyKeyError;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 
+use self::batch::Batch;
+pub use self::dimensions::DimensionCheck;
 use crate::calls::{detached, seconds, wait, write};
 use crate::changes::Watch;
 use crate::errors::{invalid, raise};
-use crate::matrix::{self, Matrix};
 use crate::observation::Observation;
 use crate::pattern::{Belief, Id, PastChange, Pattern, ids, read_filter, read_metadata, texts};
 use crate::process::{PerProcess, lock};
@@ -56,6 +60,19 @@ impl Space {
         detached(move || call(&space))
     }
 
+    fn check_dimensions(&self, dimensions: impl Into<BTreeSet<usize>>) -> PyResult<()> {
+        self.store
+            .get()
+            .dimensions
+            .check(&self.get()?, dimensions.into())
+    }
+
+    fn write_batch(&self, batch: Batch) -> PyResult<usize> {
+        self.check_dimensions(batch.dimensions)?;
+        let space = self.get()?;
+        write(move || space.observe_all(batch.observations))
+    }
+
     /// Like [`Space::call`], for slow calls that Ctrl-C should interrupt. See [`wait`].
     fn wait<T: Send + 'static>(
         &self,
@@ -75,17 +92,31 @@ impl Space {
                              confidence=None, strength=None, weight=None, at=None, int8=False, metadata=None)")]
     fn observe(&self, py: Python, pattern: Id, fields: Option<&Bound<PyDict>>) -> PyResult<()> {
         let object = py.get_type::<Observation>().call((pattern.0,), fields)?;
-        let observation = object.cast::<Observation>()?.get().observation.clone();
-        self.call(|space| space.observe(observation))
+        let row = object.cast::<Observation>()?.get();
+        self.check_dimensions([row.dimensions])?;
+        self.call(|space| space.observe(row.observation.clone()))
     }
 
     /// Records several observations atomically: a crash leaves all of them or none, and an error
     /// changes nothing. Returns how many contained something new. This is much faster than calling
     /// `observe` for each.
+    ///
+    /// Each is an `Observation`, or a `dict` with an "id" and the arguments of `observe`.
     fn observe_all(&self, observations: &Bound<PyAny>) -> PyResult<usize> {
-        let observations = read_observations(observations)?;
-        let space = self.get()?;
-        write(move || space.observe_all(observations))
+        self.write_batch(Batch::from_rows(observations)?)
+    }
+
+    /// Like `observe_all` for columns of equal length, which is the fastest way to write.
+    /// `embeddings` is a matrix with a row for each id, and `metadata` has a `dict` for each.
+    #[pyo3(signature = (ids, *, texts=None, embeddings=None, metadata=None))]
+    fn observe_columns(
+        &self,
+        ids: &Bound<PyAny>,
+        texts: Option<&Bound<PyAny>>,
+        embeddings: Option<&Bound<PyAny>>,
+        metadata: Option<&Bound<PyAny>>,
+    ) -> PyResult<usize> {
+        self.write_batch(Batch::from_columns(ids, texts, embeddings, metadata)?)
     }
 
     /// Returns a feed for an engine that reports all its patterns after each run. Only changes are
@@ -203,17 +234,17 @@ impl Space {
     /// per id. `dimensions` is required if the embeddings differ in length.
     #[pyo3(signature = (dimensions=None))]
     fn vectors(&self, py: Python, dimensions: Option<usize>) -> PyResult<Py<PyAny>> {
-        let mut matrices = self.wait(move |space| matrix::read(space, dimensions))?;
-        if matrices.len() > 1 {
-            let choices = texts(matrices.keys()).join(" or ");
+        let length = dimensions.map_or_else(|| self.wait(first_dimensions), Ok)?;
+        let matrix = self.wait(move |space| space.inspect().embeddings(length))?;
+        if dimensions.is_none() && length > 0 && matrix.skipped > 0 {
+            let lengths = self.wait(|space| space.inspect().dimensions())?;
+            let choices = texts(lengths.keys()).join(" or ");
             return Err(invalid(format!(
                 "the embeddings differ in length: set `dimensions` to {choices}"
             )));
         }
 
-        let empty = (dimensions.unwrap_or(0), Matrix::default());
-        let (length, Matrix { ids, values }) = matrices.pop_first().unwrap_or(empty);
-        (texts(ids), vector::rows(py, values, length)?).into_py_any(py)
+        (texts(matrix.ids), vector::rows(py, matrix.values, length)?).into_py_any(py)
     }
 
     /// Returns the patterns that match `metadata` and `filter`, ordered by id. At least one of the
@@ -286,6 +317,7 @@ impl Space {
                  but the embeddings in this space have {lengths}"
             )));
         }
+        self.check_dimensions([dimensions])?;
         Ok(scored(hits))
     }
 
@@ -303,6 +335,7 @@ impl Space {
     ) -> PyResult<Vec<(Pattern, f32)>> {
         let vector = vector.map(vector::read).transpose()?.unwrap_or_default();
         let filters = read_filters(metadata, filter)?;
+        self.check_dimensions([vector.len()])?;
         let hits = self.wait(move |space| ranked(space, &words, &vector, filters, count))?;
         Ok(scored(hits))
     }
@@ -388,6 +421,16 @@ impl Space {
     }
 }
 
+/// Returns the length of the first embedding, or 0 if there is none.
+fn first_dimensions(space: &consilience::Space) -> Result<usize, Error> {
+    for pattern in space {
+        if let Some(embedding) = pattern?.embedding {
+            return Ok(embedding.len());
+        }
+    }
+    Ok(0)
+}
+
 /// Reads the `metadata` and `filter` arguments of a query.
 fn read_filters(
     metadata: Option<&Bound<PyAny>>,
@@ -396,6 +439,8 @@ fn read_filters(
     let mut filters = Vec::new();
     if let Some(metadata) = metadata {
         filters.push(Filter::fields(&read_metadata(metadata)?));
+        let module = metadata.py().import("consilience._filter")?;
+        module.call_method1("warn_about_operators", (metadata,))?;
     }
     if let Some(filter) = filter {
         filters.push(read_filter(filter)?);
@@ -431,13 +476,6 @@ fn scored(hits: Vec<Hit>) -> Vec<(Pattern, f32)> {
         .collect()
 }
 
-fn read_observations(observations: &Bound<PyAny>) -> PyResult<Vec<consilience::Observation>> {
-    let items = observations.try_iter()?;
-    items
-        .map(|item| Ok(item?.cast::<Observation>()?.get().observation.clone()))
-        .collect()
-}
-
 /// The number of patterns that an iterator fetches from the library per call.
 const PAGE: usize = 256;
 
@@ -462,7 +500,12 @@ impl Patterns {
         // Python does not check for signals inside `list(space)`, so Ctrl-C needs this.
         py.check_signals()?;
         let patterns = self.handle.get_without_reopening()?;
-        let page: Vec<_> = detached(|| lock(&patterns).by_ref().take(PAGE).collect())?;
+        let page: Vec<_> = detached(|| {
+            lock(&patterns)
+                .by_ref()
+                .take(PAGE)
+                .collect::<Result<_, _>>()
+        })?;
         let mut page = page.into_iter();
         let next = page.next().map(Pattern::from);
         *lock(&self.page) = page;
@@ -483,7 +526,11 @@ impl Feed {
     /// Stores whatever the engine has not reported before. Patterns that are missing from a report
     /// are not removed.
     fn report(&self, observations: &Bound<PyAny>) -> PyResult<Report> {
-        let observations = read_observations(observations)?;
+        let Batch {
+            observations,
+            dimensions,
+        } = Batch::from_rows(observations)?;
+        self.space.get().check_dimensions(dimensions)?;
         let open = || self.space.get().call(|space| space.feed(&self.engine));
         let feed = self.handle.get(open)?;
         let report = write(move || feed.report(observations))?;

@@ -3,26 +3,32 @@
 //! The child of a fork reopens the store from its directory on first use, and never closes its
 //! parent's handle.
 
+mod peer;
+mod sharing;
+
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Write};
 use std::path::{Path, PathBuf, absolute};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::SystemTime;
 
-use consilience::{Config, Error, Loaded, PeerStatus};
+use consilience::{Config, Error, Loaded};
 use consilience_cli::Syncing;
+use consilience_memory::remotes::Location;
+use consilience_memory::sharing::{PERSONAL, SharedMemories};
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
 
+pub use self::peer::Peer;
+use self::sharing::{Sharing, first_error, read_ticket};
 use crate::calls::{detached, seconds, wait, wait_for_drop, write};
-use crate::errors::{exception, invalid};
+use crate::errors::{exception, invalid, not_found, raise};
 use crate::logs::init_logging;
 use crate::pattern::texts;
 use crate::placement::Placement;
 use crate::process::{PerProcess, lock};
-use crate::space::Space;
+use crate::space::{DimensionCheck, Space};
 
 /// The directories of all stores opened so far, for `_fork.py`. Only threads attached to Python
 /// take the lock.
@@ -38,6 +44,7 @@ pub struct Store {
     connect: bool,
     /// Keeps the child of a fork from reopening a closed store.
     is_closed: AtomicBool,
+    pub dimensions: DimensionCheck,
 }
 
 /// A store, and its background sync in this process.
@@ -45,6 +52,8 @@ pub struct Store {
 struct Opened {
     /// Dropped first, because its last sync needs the store.
     syncing: Arc<Mutex<Option<Syncing>>>,
+    /// `None` for an in-memory store.
+    sharing: Option<Sharing>,
     store: consilience::Store,
 }
 
@@ -52,6 +61,7 @@ impl From<consilience::Store> for Opened {
     fn from(store: consilience::Store) -> Self {
         Self {
             syncing: Arc::default(),
+            sharing: None,
             store,
         }
     }
@@ -97,10 +107,13 @@ pub fn in_memory() -> PyResult<Store> {
 }
 
 fn open_shared(folder: &Path, connect: bool) -> Result<Opened, Error> {
-    let opened = Opened::from(consilience::Store::options().shared().open(folder)?);
+    let mut opened = Opened::from(consilience::Store::options().shared().open(folder)?);
+    let memories = Arc::new(SharedMemories::new(&opened.store, folder));
+    opened.sharing = Some(Sharing(memories.clone()));
     if connect {
-        let syncing =
-            Syncing::start_all(&opened.store, folder, |problem| tracing::warn!("{problem}"));
+        let syncing = Syncing::start_with(&opened.store, folder, memories, |problem| {
+            tracing::warn!("{problem}");
+        });
         *lock(&opened.syncing) = Some(syncing.map_err(io::Error::other)?);
     }
     Ok(opened)
@@ -113,20 +126,46 @@ impl Store {
             folder,
             connect,
             is_closed: AtomicBool::new(false),
+            dimensions: DimensionCheck::default(),
         }
     }
 
     pub fn get(&self) -> PyResult<consilience::Store> {
-        let opened = self.handle.get(|| {
-            if self.is_closed.load(Ordering::Relaxed) {
-                return Err(exception("ClosedError", "the store is closed".into()));
-            }
+        Ok(self.opened()?.store)
+    }
+
+    pub fn sharing(&self) -> PyResult<Sharing> {
+        // Shared memories are separate stores, which would be opened again.
+        self.check_open()?;
+        let sharing = self.opened()?.sharing;
+        sharing.ok_or_else(|| invalid("an in-memory store has no shared memories or remotes"))
+    }
+
+    /// Like [`Store::sharing`], for calls that need the nodes of the shared memories.
+    fn connected_sharing(&self) -> PyResult<Sharing> {
+        let sharing = self.sharing()?;
+        let message =
+            "shared memories are offline, because the store was opened with `connect=False`";
+        self.connect
+            .then_some(sharing)
+            .ok_or_else(|| exception("NotConnectedError", message.into()))
+    }
+
+    fn check_open(&self) -> PyResult<()> {
+        if self.is_closed.load(Ordering::Relaxed) {
+            return Err(exception("ClosedError", "the store is closed".into()));
+        }
+        Ok(())
+    }
+
+    fn opened(&self) -> PyResult<Opened> {
+        self.handle.get(|| {
+            self.check_open()?;
             let folder = self.folder.as_deref();
             let folder =
                 folder.ok_or_else(|| invalid("an in-memory store cannot be used after a fork"))?;
             detached(|| open_shared(folder, self.connect))
-        })?;
-        Ok(opened.store)
+        })
     }
 
     fn call<T: Send>(
@@ -173,22 +212,22 @@ impl Store {
     /// open.
     ///
     /// With `leave=True`, the store first leaves its current cluster and keeps its patterns.
-    #[pyo3(signature = (ticket, *, leave=false))]
-    fn join(&self, ticket: String, leave: bool) -> PyResult<String> {
-        let store = self.get()?;
-        let join = move || {
-            let ticket = ticket.parse()?;
-            if leave {
-                store.cluster().leave_and_join(&ticket)
-            } else {
-                store.cluster().join(&ticket)
-            }
-        };
-        Ok(wait(join)?.peer)
+    ///
+    /// With `accept_remote=True`, the store also syncs with the git repository that the ticket
+    /// names, using your git credentials. The peer may then be offline, and its id is empty.
+    #[pyo3(signature = (ticket, *, leave=false, accept_remote=false))]
+    fn join(&self, ticket: &str, leave: bool, accept_remote: bool) -> PyResult<String> {
+        let ticket = read_ticket(ticket, accept_remote)?;
+        let Opened { store, sharing, .. } = self.opened()?;
+        wait(move || match sharing {
+            Some(sharing) => sharing.join(&ticket, leave).map(Option::unwrap_or_default),
+            None if leave => Ok(store.cluster().leave_and_join(&ticket)?.peer),
+            None => Ok(store.cluster().join(&ticket)?.peer),
+        })
     }
 
     /// Creates a ticket with which another node can join this cluster. The ticket contains the
-    /// secret that protects the connection.
+    /// secret that protects the connection, and names the git remote of the store if it has one.
     ///
     /// Pass `addresses` if this node does not know its own public addresses, for example behind
     /// NAT.
@@ -196,8 +235,102 @@ impl Store {
     fn invite(&self, addresses: Option<Vec<String>>) -> PyResult<String> {
         let addresses = addresses.unwrap_or_default();
         let addresses: Vec<&str> = addresses.iter().map(String::as_str).collect();
-        let ticket = self.call(|store| store.cluster().invite(&addresses))?;
+        let mut ticket = self.call(|store| store.cluster().invite(&addresses))?;
+        // Remotes use the store's own key, and not one that was passed to `connect`.
+        if let Some(sharing) = self.opened()?.sharing
+            && self.call(|store| store.cluster().has_key_of(&ticket))?
+        {
+            ticket = wait(move || sharing.add_remote_to(ticket, PERSONAL))?;
+        }
         Ok(ticket.to_string())
+    }
+
+    /// Creates a shared memory if necessary, and returns a ticket for `join_shared`. The ticket
+    /// lets anyone read and change that memory, and nothing else. All machines of this store's own
+    /// cluster get the memory too.
+    ///
+    /// `member` is your name as the others see it. `addresses` is as for `invite`.
+    #[pyo3(signature = (name, *, member=None, addresses=None))]
+    fn share(
+        &self,
+        name: String,
+        member: Option<String>,
+        addresses: Option<Vec<String>>,
+    ) -> PyResult<String> {
+        let sharing = self.connected_sharing()?;
+        let addresses = addresses.unwrap_or_default();
+        Ok(wait(move || sharing.share(&name, member.as_deref(), &addresses))?.to_string())
+    }
+
+    /// Attaches the shared memory of a ticket, syncs it, and returns its name for `Memory`. Nothing
+    /// else in this store is shared. `accept_remote` is as for `join`.
+    ///
+    /// After an `UnreachableError`, the memory stays attached, and syncs once a member is online.
+    #[pyo3(signature = (ticket, *, member=None, accept_remote=false))]
+    fn join_shared(
+        &self,
+        ticket: &str,
+        member: Option<String>,
+        accept_remote: bool,
+    ) -> PyResult<String> {
+        let sharing = self.connected_sharing()?;
+        let ticket = read_ticket(ticket, accept_remote)?;
+        wait(move || sharing.join_shared(&ticket, member.as_deref()))
+    }
+
+    /// The names of the attached shared memories.
+    fn shared_memories(&self) -> PyResult<Vec<String>> {
+        let sharing = self.sharing()?;
+        let listed = detached(|| sharing.0.list())?.into_iter();
+        Ok(listed
+            .filter(|memory| memory.is_attached)
+            .map(|memory| memory.name)
+            .collect())
+    }
+
+    /// Saves the URL of a git repository or the path of a synced folder as a remote, and syncs with
+    /// it. The remote receives the whole store and its shared memories, encrypted, or else only the
+    /// memory named `shared`. A location that cannot be read is not saved.
+    ///
+    /// `branch=True` keeps the files on a branch, for git hosts that refuse other refs.
+    #[pyo3(signature = (location, *, shared=None, branch=false))]
+    fn add_remote(
+        &self,
+        #[pyo3(from_py_with = read_location)] location: Location,
+        shared: Option<&str>,
+        branch: bool,
+    ) -> PyResult<()> {
+        self.sharing()?.add_remote(location, shared, branch)
+    }
+
+    /// Stops syncing with a remote, and keeps its files. Raises `NotFoundError` if there is none.
+    #[pyo3(signature = (location, *, shared=None))]
+    #[allow(clippy::needless_pass_by_value)] // PyO3 passes values.
+    fn remove_remote(
+        &self,
+        #[pyo3(from_py_with = read_location)] location: Location,
+        shared: Option<&str>,
+    ) -> PyResult<()> {
+        let sharing = self.sharing()?;
+        let id = sharing.id(shared)?;
+        let remote = detached(|| sharing.remotes().find(&id, &location))?;
+        let remote = remote.ok_or_else(|| not_found(format!("there is no remote {location}")))?;
+        detached(|| sharing.remotes().remove(&remote))
+    }
+
+    /// The locations of the remotes of the store, or of the memory named `shared`.
+    #[pyo3(signature = (*, shared=None))]
+    fn remotes(&self, shared: Option<&str>) -> PyResult<Vec<String>> {
+        let sharing = self.sharing()?;
+        let id = sharing.id(shared)?;
+        let remotes = detached(|| sharing.remotes().of_memory(&id))?;
+        Ok(texts(remotes.iter().map(|remote| &remote.location)))
+    }
+
+    /// Syncs with all remotes now. If any fails, raises its error after trying the others.
+    fn sync_remotes(&self) -> PyResult<()> {
+        let remotes = self.sharing()?.remotes();
+        wait(move || first_error(remotes.sync(None)?))
     }
 
     /// Starts networking with custom settings. The store must have been opened with
@@ -304,7 +437,7 @@ impl Store {
     /// Writes a backup to a file, which `load` and the `consilience` command can read.
     fn dump(&self, file: PathBuf) -> PyResult<()> {
         let store = self.get()?;
-        wait(move || {
+        wait(move || -> Result<(), Error> {
             // An existing backup is replaced only once the new one is complete.
             let written = consilience_cli::replace_with(
                 &file,
@@ -381,6 +514,9 @@ impl Store {
         if let Some(opened) = self.handle.existing() {
             let close = || {
                 *lock(&opened.syncing) = None;
+                if let Some(sharing) = &opened.sharing {
+                    sharing.0.close();
+                }
                 opened.store.close();
             };
             Python::attach(|py| py.detach(close));
@@ -403,57 +539,8 @@ impl Store {
     }
 }
 
-/// The status of another node.
-#[pyclass(frozen, get_all, module = "consilience")]
-pub struct Peer {
-    /// The peer id.
-    id: String,
-    /// The name chosen by the peer's operator. May be empty.
-    name: String,
-    /// The last address that worked.
-    address: Option<String>,
-    /// "in sync", or the reason why the peer is not in sync.
-    state: String,
-    /// When the last message from the peer arrived.
-    last_contact: Option<SystemTime>,
-    /// Whether the state was relayed by other nodes, because there is no direct connection.
-    through_others: bool,
-    /// The peer's zone.
-    zone: String,
-}
-
-impl From<PeerStatus> for Peer {
-    fn from(peer: PeerStatus) -> Self {
-        let PeerStatus {
-            id,
-            name,
-            address,
-            state,
-            last_contact,
-            through_others,
-            zone,
-            ..
-        } = peer;
-        Self {
-            id,
-            name,
-            address,
-            state: state.to_string(),
-            last_contact,
-            through_others,
-            zone,
-        }
-    }
-}
-
-#[pymethods]
-impl Peer {
-    fn __repr__(&self) -> String {
-        let name = if self.name.is_empty() {
-            &self.id
-        } else {
-            &self.name
-        };
-        format!("<Peer {name:?}: {}>", self.state)
-    }
+/// Reads a git URL, or a path as a `str` or `os.PathLike`.
+fn read_location(value: &Bound<PyAny>) -> PyResult<Location> {
+    let text = value.py().import("os")?.call_method1("fspath", (value,))?;
+    text.extract::<&str>()?.parse().map_err(raise)
 }

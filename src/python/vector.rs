@@ -10,17 +10,13 @@ use pyo3::ffi;
 use pyo3::prelude::*;
 use pyo3::types::{PyByteArray, PyBytes, PyMemoryView, PyString};
 
+use crate::errors::invalid;
+
 /// Reads a vector from an object that supports the buffer protocol, such as a numpy array, or from
 /// any other iterable of numbers.
 pub fn read(value: &Bound<PyAny>) -> PyResult<Vec<f32>> {
-    // The store uses `f32`, and rejects values that overflow to infinity.
-    #[allow(clippy::cast_possible_truncation)]
-    let to_f32 = |number: f64| number as f32;
-    if let Some(values) = read_buffer(value)? {
+    if let Some((values, _)) = read_floats(value, 1)? {
         return Ok(values);
-    }
-    if let Some(values) = read_buffer::<f64>(value)? {
-        return Ok(values.into_iter().map(to_f32).collect());
     }
     let expected = "an embedding must be a list or an array of numbers";
     let wrong_type = || PyTypeError::new_err(format!("{expected}, not {}", type_name(value)));
@@ -35,6 +31,38 @@ pub fn read(value: &Bound<PyAny>) -> PyResult<Vec<f32>> {
         .collect()
 }
 
+/// Reads a two-dimensional array or an iterable of vectors. Returns the values row by row, and the
+/// length of a row.
+pub fn read_matrix(value: &Bound<PyAny>) -> PyResult<(Vec<f32>, usize)> {
+    if let Some(matrix) = read_floats(value, 2)? {
+        return Ok(matrix);
+    }
+    let rows = value
+        .try_iter()?
+        .map(|row| read(&row?))
+        .collect::<PyResult<Vec<_>>>()?;
+    let length = rows.first().map_or(0, Vec::len);
+    if rows.iter().any(|row| row.len() != length) {
+        return Err(invalid("the embeddings differ in length"));
+    }
+    Ok((rows.concat(), length))
+}
+
+/// The store rejects values that overflow to infinity.
+#[allow(clippy::cast_possible_truncation)]
+fn to_f32(number: f64) -> f32 {
+    number as f32
+}
+
+/// Like [`read_buffer`], for floats of either size.
+fn read_floats(value: &Bound<PyAny>, axes: usize) -> PyResult<Option<(Vec<f32>, usize)>> {
+    if let Some(floats) = read_buffer(value, axes)? {
+        return Ok(Some(floats));
+    }
+    let doubles = read_buffer(value, axes)?;
+    Ok(doubles.map(|(values, length)| (values.into_iter().map(to_f32).collect(), length)))
+}
+
 /// The name of the type of a value, for messages.
 pub fn type_name(value: &Bound<PyAny>) -> String {
     value
@@ -43,8 +71,9 @@ pub fn type_name(value: &Bound<PyAny>) -> String {
         .map_or_else(|_| "an unknown type".into(), |name| name.to_string())
 }
 
-/// Copies a vector in bulk, if the value is a buffer with elements of type `T`.
-fn read_buffer<T: Element>(value: &Bound<PyAny>) -> PyResult<Option<Vec<T>>> {
+/// Copies a vector or a matrix in bulk, if the value is a buffer with elements of type `T`. Also
+/// returns the length of its last axis.
+fn read_buffer<T: Element>(value: &Bound<PyAny>, axes: usize) -> PyResult<Option<(Vec<T>, usize)>> {
     let Ok(buffer) = PyBuffer::<T>::get(value) else {
         return Ok(None);
     };
@@ -63,11 +92,16 @@ fn read_buffer<T: Element>(value: &Bound<PyAny>) -> PyResult<Option<Vec<T>>> {
         return Ok(None);
     }
     let shape = buffer.shape();
-    if shape.len() != 1 {
-        let message = format!("an embedding must be one-dimensional, but has shape {shape:?}");
-        return Err(PyValueError::new_err(message));
+    if shape.len() != axes {
+        let rule = match axes {
+            1 => "an embedding must be one-dimensional",
+            _ => "a matrix of embeddings must be two-dimensional",
+        };
+        return Err(PyValueError::new_err(format!(
+            "{rule}, but has shape {shape:?}"
+        )));
     }
-    buffer.to_vec(value.py()).map(Some)
+    Ok(Some((buffer.to_vec(value.py())?, shape[axes - 1])))
 }
 
 /// The owner of the floats behind a buffer view. Each view keeps it alive.

@@ -25,13 +25,23 @@ pub struct Syncing {
 
 impl Syncing {
     /// Runs all saved settings of the store in `directory`, including its own node.
-    pub fn start_all(
+    pub(crate) fn start_all(
         store: &Store,
         directory: &Path,
         report: Report,
     ) -> Result<Self, consilience_memory::Error> {
-        connect_when_opened(store, None, report);
         let memories = Arc::new(SharedMemories::new(store, directory));
+        Self::start_with(store, directory, memories, report)
+    }
+
+    /// Runs all saved settings of the store, for a caller that also uses its shared `memories`.
+    pub fn start_with(
+        store: &Store,
+        directory: &Path,
+        memories: Arc<SharedMemories>,
+        report: Report,
+    ) -> Result<Self, consilience_memory::Error> {
+        connect_when_opened(store, None, report);
         Self::start(
             store,
             directory,

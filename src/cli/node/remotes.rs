@@ -9,7 +9,7 @@ use consilience_memory::remotes::{Link, Location, Remotes, Report};
 use consilience_memory::sharing::{PERSONAL, SharedMemories};
 use consilience_memory::support::store::saved_peers;
 
-use crate::failure::{Code, Context, Result, ensure};
+use crate::failure::{Code, Result, ensure};
 use crate::options::Cli;
 use crate::stores::source::open;
 use crate::ui::output::progress;
@@ -40,8 +40,15 @@ pub fn selected_id(memories: &SharedMemories, cli: &Cli) -> Result<Option<String
 
 /// Syncs the memory with this id, or all memories, and prints the problems.
 pub fn sync(remotes: &Remotes, memory: Option<&str>) -> Result<Vec<Report>> {
+    show_sync(|| remotes.sync(memory))
+}
+
+/// Runs `sync` with a progress indicator, and prints its problems.
+pub fn show_sync(
+    sync: impl FnOnce() -> consilience_memory::Result<Vec<Report>>,
+) -> Result<Vec<Report>> {
     let indicator = progress("syncing", None);
-    let reports = remotes.sync(memory)?;
+    let reports = sync()?;
     drop(indicator);
     for problem in reports.iter().flat_map(Report::problems) {
         say!("{problem}");
@@ -49,23 +56,16 @@ pub fn sync(remotes: &Remotes, memory: Option<&str>) -> Result<Vec<Report>> {
     Ok(reports)
 }
 
-/// Adds a remote of a memory that other machines accept to its ticket: the oldest one that works.
+/// Adds a remote of a memory to its ticket, or says why none can be added.
 pub fn add_to_ticket(ticket: Ticket, remotes: &Remotes, memory: &str) -> Result<Ticket> {
-    let mut links = remotes.links()?;
-    links.retain(|link| link.is_own() && link.memory_id() == memory);
-    links.sort_by_cached_key(|link| {
-        let state = link.state();
-        (state.last_success.is_none(), state.last_error.is_some())
-    });
-    let own: Vec<_> = links.iter().map(Link::remote).collect();
-    if let Some(location) = own.iter().find_map(|remote| remote.location.for_others()) {
+    if let Some(location) = remotes.for_ticket(memory)? {
         say!(
             "the ticket includes the remote {location}. Whoever joins needs to be able to push there"
         );
         return Ok(ticket.with_remote(Some(&location.to_string())));
     }
 
-    if let Some(remote) = own.first() {
+    if let Some(remote) = remotes.of_memory(memory)?.first() {
         say!(
             "a ticket carries only an https://, ssh:// or user@host:path remote. Join while this \
              machine runs `serve` or an assistant, and then add {} with `remote add`",
@@ -75,18 +75,10 @@ pub fn add_to_ticket(ticket: Ticket, remotes: &Remotes, memory: &str) -> Result<
     Ok(ticket)
 }
 
-/// Validates the remote of a ticket.
-pub fn of_ticket(ticket: &Ticket) -> Result<Option<Location>> {
-    let location = ticket.remote().map(|url| Location::from_others(&url));
-    location
-        .transpose()
-        .context("the ticket's remote is refused")
-}
-
 /// Shows the remote of a ticket, unless the user has accepted it before, and fails if they decline.
 /// Unlike an upload, this needs `--yes` in scripts. Does not create the store.
 pub fn confirm_ticket(ticket: &Ticket, is_confirmed: bool, cli: &Cli) -> Result<()> {
-    let Some(location) = of_ticket(ticket)? else {
+    let Some(location) = Location::of_ticket(ticket)? else {
         return Ok(());
     };
     let memory = ticket.shared_key().map_or(PERSONAL.into(), |key| key.id());

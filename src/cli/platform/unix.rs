@@ -78,19 +78,6 @@ pub fn hand_over_when_suspended() {
     }
 }
 
-/// Pins glibc's mmap threshold so that large buffers return to the OS when freed.
-///
-/// sled uses 8 MiB buffers. By default, glibc retains them once the first has been freed, which
-/// costs a node up to 40 MiB.
-pub fn return_freed_buffers() {
-    // SAFETY: this changes only a setting of the allocator, and no other thread runs yet.
-    #[cfg(all(target_os = "linux", target_env = "gnu"))]
-    #[allow(unsafe_code)]
-    unsafe {
-        libc::mallopt(libc::M_MMAP_THRESHOLD, 1024 * 1024);
-    }
-}
-
 /// Returns the command that opens an HTML file in the default browser.
 pub fn default_browser(page: &Path) -> Command {
     let mut command = Command::new(if IS_MACOS { "open" } else { "xdg-open" });

@@ -19,9 +19,6 @@ pub fn exit_with_parent() {}
 /// Windows has no job control that suspends a process.
 pub fn hand_over_when_suspended() {}
 
-/// The Windows heap already returns large buffers to the system.
-pub fn return_freed_buffers() {}
-
 /// Returns the command that opens an HTML file in the default browser. Unlike `cmd /c start`, it
 /// does not interpret characters such as `&` in the path.
 pub fn default_browser(page: &Path) -> Command {

@@ -398,6 +398,11 @@ pub fn is_memory(pattern: &Pattern) -> bool {
     pattern.text.is_some() || pattern.label.is_some()
 }
 
+/// Returns whether a pattern is a fact or a relation, and not an entity or a pattern without text.
+pub fn is_statement(pattern: &Pattern) -> bool {
+    is_memory(pattern) && Kind::of(pattern) != Some(Kind::Entity)
+}
+
 /// Returns the name of the entity that a pattern belongs to: its label, or else its id.
 pub fn entity_name(pattern: &Pattern) -> &str {
     let is_named = pattern.text.is_some() || Kind::of(pattern).is_some();

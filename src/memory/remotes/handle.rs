@@ -4,8 +4,8 @@ use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use consilience::Store;
 use consilience::exchange::{Exchanged, Exchanger};
+use consilience::{Joined, Store, Ticket};
 
 use super::link::{Exchangers, Link, MemoryInfo};
 use super::list::{List, Remote};
@@ -13,11 +13,12 @@ use super::location::{Location, Place};
 use super::overdue::Overdue;
 use super::state::Occasion;
 use super::{git, offers};
-use crate::error::{ErrorKind, Result, ensure, require};
+use crate::error::{Context, ErrorKind, Result, ensure, require};
 use crate::sharing::{PERSONAL, SharedMemories, SharedMemory, personal_directory_of, sanitize};
 
 /// The most remotes of one memory.
 const REMOTES_MAX: usize = 8;
+const OTHER_CLUSTER: ErrorKind = ErrorKind::Store(consilience::ErrorKind::OtherCluster);
 
 /// The remotes of a personal store and its shared memories.
 ///
@@ -111,10 +112,37 @@ impl Remotes {
         Ok(())
     }
 
+    /// [Adds](Remotes::add) a remote, and then syncs with all remotes, which carry the list to the
+    /// user's other machines. The user must have agreed to the upload.
+    ///
+    /// Fails, and saves nothing, if the remote holds someone else's personal memory. A remote that
+    /// cannot be reached stays saved, and its report has the error.
+    pub fn add_and_sync(&self, remote: &Remote) -> Result<Vec<Report>> {
+        let location = &remote.location;
+        let is_new = remote.memory == PERSONAL && self.find(PERSONAL, location)?.is_none();
+        let trial = match is_new.then(|| self.try_personal(remote)) {
+            Some(Err(error)) if error.kind() == OTHER_CLUSTER => {
+                return Err(error).context(format_args!("{location} was not added"));
+            }
+            trial => trial.and_then(Result::ok).unwrap_or_default(),
+        };
+        self.add(remote)?;
+
+        let mut reports = self.sync(None)?;
+        let first = reports
+            .iter_mut()
+            .find(|report| report.link.remote() == remote);
+        if let Some(Ok(outcome)) = first.map(|report| &mut report.result) {
+            outcome.received += trial.received;
+            outcome.written += trial.written;
+        }
+        Ok(reports)
+    }
+
     /// Syncs the personal memory once with a remote, without saving the remote. Fails with
     /// [`OtherCluster`](consilience::ErrorKind::OtherCluster), and uploads nothing, if the remote
     /// holds someone else's personal memory. The user must have agreed to the upload.
-    pub fn try_personal(&self, remote: &Remote) -> Result<Exchanged> {
+    fn try_personal(&self, remote: &Remote) -> Result<Exchanged> {
         self.require_personal()?;
         add_within_limit(&mut self.list()?, remote)?;
 
@@ -130,6 +158,64 @@ impl Remotes {
             self.primary.delete_other_links(&self.links()?);
         }
         Ok(outcome?.unwrap_or_default())
+    }
+
+    /// Returns the remote for a ticket of a memory: of those that other machines accept, the oldest
+    /// one that works.
+    pub fn for_ticket(&self, memory: &str) -> Result<Option<Location>> {
+        let mut links = self.links()?;
+        links.retain(|link| link.is_own() && link.memory_id() == memory);
+        links.sort_by_cached_key(|link| {
+            let state = link.state();
+            (state.last_success.is_none(), state.last_error.is_some())
+        });
+        Ok(links
+            .iter()
+            .find_map(|link| link.remote().location.for_others()))
+    }
+
+    /// Makes the connected personal store join the cluster of a ticket, and saves the ticket's
+    /// remote, to which the user must have agreed. With `leave`, the store leaves its own cluster.
+    ///
+    /// Returns `None` if the issuer is offline. Fails without changing the key if the ticket's
+    /// remote cannot be read either.
+    pub fn join(&self, ticket: &Ticket, leave: bool) -> Result<Option<Joined>> {
+        let cluster = self.store.cluster();
+        let location = Location::of_ticket(ticket)?;
+        let enter = || {
+            let joined = if leave {
+                cluster.leave_and_join(ticket)
+            } else {
+                cluster.join(ticket)
+            };
+            match (joined, &location) {
+                (Err(error), Some(location))
+                    if error.kind() == consilience::ErrorKind::Unreachable =>
+                {
+                    self.check_access(location).context("the machine that made the ticket is not reachable, and neither is its remote")?;
+                    cluster.join_offline(ticket, leave)?;
+                    Ok(None)
+                }
+                (joined, _) => Ok(Some(joined?)),
+            }
+        };
+
+        let joined = if cluster.has_key_of(ticket)? {
+            enter()?
+        } else {
+            let why =
+                "this store already syncs with a remote under another key: use `join --replace`";
+            require(
+                leave || self.of_memory(PERSONAL)?.is_empty(),
+                OTHER_CLUSTER,
+                why,
+            )?;
+            self.change_cluster(location.as_ref(), enter)?
+        };
+        if let Some(location) = &location {
+            self.accept(PERSONAL, location)?;
+        }
+        Ok(joined)
     }
 
     /// Saves the remote of a ticket, unless the memory has it already. The user must have agreed.

@@ -9,7 +9,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Error, ErrorKind, Result, require};
+use crate::error::{Context, Error, ErrorKind, Result, require};
 use crate::support::system::expand_home;
 
 /// The transports that git may use.
@@ -160,6 +160,34 @@ impl Location {
             why,
         )?;
         text.parse()
+    }
+
+    /// Returns the remote of a ticket. Fails unless [`Location::from_others`] accepts it.
+    pub fn of_ticket(ticket: &consilience::Ticket) -> Result<Option<Self>> {
+        let location = ticket.remote().map(|url| Self::from_others(&url));
+        location
+            .transpose()
+            .context("the ticket's remote is refused")
+    }
+
+    /// Fails if this is the path of a folder that cannot be read, or that is a git repository.
+    pub fn check_folder(&self) -> Result<()> {
+        let Some(folder) = self.folder() else {
+            return Ok(());
+        };
+        let path = folder.display();
+        folder
+            .read_dir()
+            .context(format_args!("shared folder {path}"))?;
+
+        let is_bare = folder.join("HEAD").is_file() && folder.join("objects").is_dir();
+        require(
+            !is_bare && !folder.join(".git").exists(),
+            ErrorKind::Store(consilience::ErrorKind::Invalid),
+            format!(
+                "a path is used as a shared folder, but this one is a git repository: use file://{path}"
+            ),
+        )
     }
 
     /// Returns the location without credentials, or `None` if other machines would not accept it.

@@ -22,7 +22,7 @@ use crate::catalog::{Catalog, ContentKey, Entry, Table, content_key};
 use crate::error::Result;
 use crate::graph::matcher::Phrase;
 use crate::graph::provenance::date;
-use crate::graph::view::{Kind, entity_name, searchable_text, statement, text};
+use crate::graph::view::{Kind, entity_name, is_statement, searchable_text, statement, text};
 use crate::semantic::{Caller, Comparison, Embeddings, Meaning, ModelDirectory};
 
 /// How long a search that a user or an assistant has asked for may embed new memories first.
@@ -124,6 +124,21 @@ impl Searcher {
         Self {
             catalog,
             embeddings,
+        }
+    }
+
+    /// Like [`Searcher::search`], but leaves out the entities, which are only a name and a type.
+    pub fn search_statements(&self, question: &str, count: usize) -> Result<Vec<SearchResult>> {
+        let mut limit = count.max(CANDIDATES);
+        loop {
+            let mut results = self.search(question, limit, None)?;
+            let is_complete = results.len() < limit;
+            results.retain(|result| is_statement(&result.pattern));
+            if is_complete || results.len() >= count {
+                results.truncate(count);
+                return Ok(results);
+            }
+            limit = limit.saturating_mul(2);
         }
     }
 

@@ -66,6 +66,20 @@ impl Embedder {
         self.interface.embed(&self.encoder, texts, role, cores)
     }
 
+    /// Like [`Embedder::embed`] on all cores, but returns vectors of length 1 in full precision.
+    pub fn embed_exactly(&self, texts: &[&str], role: Role) -> Result<Vec<Vec<f32>>> {
+        let mut vectors = self
+            .interface
+            .encode(&self.encoder, texts, role, Cores::All)?;
+        for vector in &mut vectors {
+            let norm = vector.iter().map(|value| value * value).sum::<f32>().sqrt();
+            for value in vector {
+                *value /= norm.max(f32::MIN_POSITIVE);
+            }
+        }
+        Ok(vectors)
+    }
+
     /// See [`passages::split`].
     pub fn passages(&self, text: &str) -> Vec<Range<usize>> {
         passages::split(text, |part| self.encoder.count_tokens(part))
@@ -85,6 +99,20 @@ impl Interface {
         role: Role,
         cores: Cores,
     ) -> Result<Vec<Vector>> {
+        let vectors = self.encode(encoder, texts, role, cores)?;
+        Ok(vectors
+            .iter()
+            .map(|vector| Vector::quantize(vector))
+            .collect())
+    }
+
+    fn encode(
+        self,
+        encoder: &Encoder,
+        texts: &[&str],
+        role: Role,
+        cores: Cores,
+    ) -> Result<Vec<Vec<f32>>> {
         let prefix = match role {
             _ if !self.has_prefixes => "",
             Role::Query => "query: ",
@@ -99,10 +127,7 @@ impl Interface {
             vectors.iter().all(|vector| vector.len() == dimensions),
             format!("the model did not return embeddings with {dimensions} dimensions"),
         )?;
-        Ok(vectors
-            .iter()
-            .map(|vector| Vector::quantize(vector))
-            .collect())
+        Ok(vectors)
     }
 }
 

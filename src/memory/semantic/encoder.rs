@@ -1,21 +1,25 @@
 //! Runs an ONNX sentence model with `rten`: tokenization, batching, inference and pooling.
 
+use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
-use std::sync::{Arc, LazyLock};
-use std::thread;
+use std::sync::{Arc, LazyLock, Mutex};
+use std::{process, thread};
 
 use rten::{Model, ModelOptions, NodeId, OpRegistry, RunOptions, ThreadPool, Value, op_registry};
 
 use super::settings::{Cores, Pooling};
 use super::tokenizer::Tokenizer;
 use crate::error::{Context, Error, ErrorKind, Result, ensure};
+use crate::support::sync::lock;
 
 /// The most tokens in one batch, including padding. Larger batches only need more memory.
 const BATCH_TOKENS_MAX: usize = 512;
 
-static ONE_THREAD: LazyLock<Arc<ThreadPool>> =
-    LazyLock::new(|| Arc::new(ThreadPool::with_num_threads(1)));
+/// The process that has first loaded a model, and so runs the default thread pool of `rten`.
+static FIRST_PROCESS: LazyLock<u32> = LazyLock::new(process::id);
+/// A pool with one thread, by process id. The child of a fork must not use or drop its parent's.
+static ONE_THREAD: Mutex<BTreeMap<u32, Arc<ThreadPool>>> = Mutex::new(BTreeMap::new());
 
 /// A loaded model.
 pub struct Encoder {
@@ -39,6 +43,8 @@ enum Output {
 impl Encoder {
     /// Loads a model from its ONNX file and the contents of its `tokenizer.json`.
     pub fn load(network: &Path, tokenizer: &[u8], pooling: Pooling) -> Result<Self> {
+        LazyLock::force(&FIRST_PROCESS);
+
         // Every hook waits for both.
         let (tokenizer, network) = thread::scope(|scope| {
             let tokenizer = scope.spawn(|| Tokenizer::parse(tokenizer));
@@ -136,8 +142,7 @@ impl Encoder {
             inputs.push((node, tensor.into()));
         }
 
-        let pool = matches!(cores, Cores::One).then(|| ONE_THREAD.clone());
-        let options = RunOptions::default().with_thread_pool(pool);
+        let options = RunOptions::default().with_thread_pool(thread_pool(cores));
         let (Output::Texts(node) | Output::Tokens(node)) = self.output;
         let [output] = guard(|| self.network.run_n(inputs, [node], Some(options)))?;
         self.pool(output, rows, width)
@@ -180,6 +185,17 @@ impl Encoder {
         }
         Ok(vectors)
     }
+}
+
+/// Returns `None` for the default pool. Its threads do not exist in the child of a fork, which
+/// therefore uses one core.
+fn thread_pool(cores: Cores) -> Option<Arc<ThreadPool>> {
+    let process = process::id();
+    if matches!(cores, Cores::All) && process == *FIRST_PROCESS {
+        return None;
+    }
+    let new = || Arc::new(ThreadPool::with_num_threads(1));
+    Some(lock(&ONE_THREAD).entry(process).or_insert_with(new).clone())
 }
 
 /// The operators of exported BERT-style encoders. The linker drops the code of all others.

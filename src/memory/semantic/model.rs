@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::embedder::{Embedder, Interface};
 use super::encoder::Encoder;
-use super::settings::Pooling;
+use super::settings::{Pooling, Role};
 use crate::error::{Context, Result, ensure};
 use crate::support::files;
 use crate::support::sync::lock;
@@ -164,6 +164,17 @@ impl InstalledModel {
             fingerprint == self.fingerprint(),
             format!("{} is damaged: {REINSTALL}", self.files.display()),
         )
+    }
+
+    /// Returns a vector of length 1 for each text, using all cores. Only the start of a long text
+    /// counts. Loads the model on first use, and fails if it is damaged.
+    pub fn embed(&self, texts: &[&str]) -> Result<Vec<Vec<f32>>> {
+        self.embedder()?.embed_exactly(texts, Role::Passage)
+    }
+
+    /// Like [`InstalledModel::embed`] for search queries, which some models embed differently.
+    pub fn embed_queries(&self, queries: &[&str]) -> Result<Vec<Vec<f32>>> {
+        self.embedder()?.embed_exactly(queries, Role::Query)
     }
 
     pub(super) fn fingerprint(&self) -> &str {

@@ -1,6 +1,8 @@
 //! Where a model is installed from, and the progress of copying it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+use crate::support::system::expand_home;
 
 /// Where [`ModelDirectory::install`](super::ModelDirectory::install) gets an ONNX sentence model.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -15,6 +17,18 @@ pub enum ModelSource {
     Repository(String),
     /// A local copy of such a repository.
     Directory(PathBuf),
+}
+
+impl ModelSource {
+    /// Interprets what a user has typed: an existing directory, or else the name of a repository.
+    pub fn parse(argument: &Path) -> Self {
+        let path = expand_home(argument.into());
+        if path.is_dir() {
+            Self::Directory(path)
+        } else {
+            Self::Repository(argument.to_string_lossy().into())
+        }
+    }
 }
 
 /// A step of [`ModelDirectory::install`](super::ModelDirectory::install), which copies one file

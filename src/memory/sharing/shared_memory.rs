@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
 
-use consilience::{SharedKey, Space, Store};
+use consilience::{Joined, SharedKey, Space, Store, Ticket};
 
 use super::attachment::{Attachment, Identity};
 use super::members::{self, Member, Membership};
@@ -11,6 +13,10 @@ use super::names::sanitize;
 use crate::error::Result;
 use crate::memory::Memory;
 use crate::support::store::DEFAULT_SPACE;
+
+/// How long to wait for the initial sync, and for the node's own attempts to connect.
+const JOIN_TIMEOUT: Duration = Duration::from_mins(1);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A shared memory whose store is open. Everything in it may have been written by a colleague.
 pub struct SharedMemory {
@@ -100,6 +106,28 @@ impl SharedMemory {
     pub fn membership(&self) -> Result<Membership> {
         let user = self.user.as_ref().map(|user| user.id.as_str());
         Membership::read(&self.store, user)
+    }
+
+    /// Connects the running node to the issuer of a ticket. If the node is already trying that by
+    /// itself, waits up to a minute for its turn.
+    pub fn dial(&self, ticket: &Ticket) -> Result<Joined> {
+        let start = Instant::now();
+        loop {
+            match self.store().cluster().join(ticket) {
+                Err(error)
+                    if error.kind() == consilience::ErrorKind::Busy
+                        && start.elapsed() < JOIN_TIMEOUT =>
+                {
+                    sleep(RETRY_INTERVAL);
+                }
+                result => return Ok(result?),
+            }
+        }
+    }
+
+    /// Waits up to a minute until the node is in sync with the members that it can reach.
+    pub fn wait_for_first_sync(&self) -> Result<()> {
+        Ok(self.store().cluster().wait(JOIN_TIMEOUT)?)
     }
 
     /// Returns the current key.

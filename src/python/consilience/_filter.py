@@ -1,8 +1,14 @@
-"""Converts a `filter` argument to the JSON that the library parses."""
+"""Converts the `filter` and `metadata` arguments to the JSON that the library parses."""
 
 import json
+import sys
+import warnings
 from collections.abc import Mapping
 from datetime import datetime
+from typing import Any
+
+_OPERATORS = {"$eq", "$ne", "$in", "$nin", "$gt", "$gte", "$lt", "$lte", "$exists"}
+_SPECIAL_KEYS = {"$and", "$or", "$not", "$observed"}
 
 
 def to_json(filter: object) -> str:
@@ -22,6 +28,8 @@ def _format_times(filter: object) -> object:
     for key, value in filter.items():
         if key in ("$and", "$or") and isinstance(value, list | tuple):
             formatted[key] = [_format_times(nested) for nested in value]
+        elif key == "$not":
+            formatted[key] = _format_times(value)
         elif key == "$observed" and isinstance(value, Mapping):
             formatted[key] = {operator: _format_time(bound) for operator, bound in value.items()}
     return formatted
@@ -41,4 +49,37 @@ def _convert(value: object) -> object:
         return dict(value)
     if isinstance(value, set | frozenset):
         return list(value)
+    if _is_numpy_scalar(value):
+        return _convert_scalar(value)
     raise TypeError(f"a filter cannot contain a value of type {type(value).__name__} here")
+
+
+def _is_numpy_scalar(value: object) -> bool:
+    # numpy is optional, and a program that has its values has imported it.
+    numpy = sys.modules.get("numpy")
+    # Its times and durations are left out, because they would lose their unit.
+    return numpy is not None and isinstance(value, numpy.generic) and value.dtype.kind in "biuf"
+
+
+def _convert_scalar(value: Any) -> object:
+    if not _is_numpy_scalar(value):
+        raise TypeError(f"Object of type {type(value).__name__} is not JSON serializable")
+    # The shortest decimal form keeps `float32(0.1)` equal to 0.1 in filters.
+    return float(str(value)) if value.dtype.kind == "f" else value.item()
+
+
+# `json.dumps` would create an encoder for each call.
+metadata_to_json = json.JSONEncoder(
+    ensure_ascii=False, allow_nan=False, default=_convert_scalar
+).encode
+
+
+def warn_about_operators(metadata: Mapping[str, object]) -> None:
+    """Warn if the `metadata` argument of a query was probably meant as a filter."""
+    found = _SPECIAL_KEYS.intersection(metadata)
+    for value in metadata.values():
+        if isinstance(value, Mapping):
+            found |= _OPERATORS.intersection(value)
+    if found:
+        message = f"`metadata` is compared literally: to use {min(found)}, pass it as `filter=`"
+        warnings.warn(message, stacklevel=2)

@@ -10,19 +10,18 @@
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
-from functools import wraps
+from functools import cached_property, wraps
 from os import PathLike
 from types import TracebackType
-from typing import Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
 from . import _native
 from .errors import ClosedError
 
-__all__ = ["Space", "Store", "open"]
+__all__ = ["Memory", "Space", "Store", "open"]
 
-_Wrapper = TypeVar("_Wrapper", "Space", "Store")
 _Blocking = TypeVar("_Blocking")
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -33,12 +32,12 @@ _POLL_SECONDS = 1.0
 
 def _awaitable(
     call: Callable[Concatenate[_Blocking, _P], _T],
-) -> Callable[Concatenate[_Wrapper, _P], Awaitable[_T]]:
+) -> Callable[Concatenate[Any, _P], Coroutine[Any, Any, _T]]:
     """Wrap a blocking method in a coroutine that runs it in a thread."""
 
     @wraps(call)
-    async def run(self: _Wrapper, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
-        return await asyncio.to_thread(call, self.blocking, *args, **kwargs)  # type: ignore[arg-type]
+    async def run(self: Any, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
+        return await asyncio.to_thread(lambda: call(self.blocking, *args, **kwargs))
 
     return run
 
@@ -52,6 +51,7 @@ class Space:
 
     observe = _awaitable(_native.Space.observe)
     observe_all = _awaitable(_native.Space.observe_all)
+    observe_columns = _awaitable(_native.Space.observe_columns)
     cite = _awaitable(_native.Space.cite)
     retract = _awaitable(_native.Space.retract)
     remove = _awaitable(_native.Space.remove)
@@ -130,6 +130,13 @@ class Store:
     spaces = _awaitable(_native.Store.spaces)
     join = _awaitable(_native.Store.join)
     invite = _awaitable(_native.Store.invite)
+    share = _awaitable(_native.Store.share)
+    join_shared = _awaitable(_native.Store.join_shared)
+    shared_memories = _awaitable(_native.Store.shared_memories)
+    add_remote = _awaitable(_native.Store.add_remote)
+    remove_remote = _awaitable(_native.Store.remove_remote)
+    remotes = _awaitable(_native.Store.remotes)
+    sync_remotes = _awaitable(_native.Store.sync_remotes)
     connect = _awaitable(_native.Store.connect)
     peers = _awaitable(_native.Store.peers)
     placement = _awaitable(_native.Store.placement)
@@ -140,6 +147,31 @@ class Store:
     dump = _awaitable(_native.Store.dump)
     load = _awaitable(_native.Store.load)
     close = _awaitable(_native.Store.close)
+
+
+class Memory:
+    """Facts that can be searched by words, meaning and time. See `consilience.Memory`."""
+
+    def __init__(
+        self, store: Store, space: str | None = None, *, shared: str | None = None
+    ) -> None:
+        """Refer to a space or a shared memory, which the first call opens."""
+        self._open = lambda: _native.Memory(store.blocking, space, shared=shared)
+
+    @cached_property
+    def blocking(self) -> _native.Memory:
+        """The same memory, with blocking methods."""
+        return self._open()
+
+    remember = _awaitable(_native.Memory.remember)
+    search = _awaitable(_native.Memory.search)
+    recall = _awaitable(_native.Memory.recall)
+    facts = _awaitable(_native.Memory.facts)
+    correct = _awaitable(_native.Memory.correct)
+    forget = _awaitable(_native.Memory.forget)
+    forgotten = _awaitable(_native.Memory.forgotten)
+    restore = _awaitable(_native.Memory.restore)
+    erase = _awaitable(_native.Memory.erase)
 
 
 def open(folder: str | PathLike[str] | None = None, *, connect: bool = True) -> Store:

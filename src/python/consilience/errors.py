@@ -15,7 +15,7 @@ class InvalidError(Error, ValueError):
 
 
 class NotFoundError(Error, LookupError):
-    """The space or peer does not exist, or the requested changes are no longer available."""
+    """A space, peer, fact or model does not exist, or changes are no longer available."""
 
 
 class DamagedError(Error):

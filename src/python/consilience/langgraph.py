@@ -39,6 +39,7 @@ from threading import Lock
 from typing import Any, SupportsFloat
 
 import numpy as np
+from langchain_core.embeddings import Embeddings
 from langgraph.store import base
 from langgraph.store.base import (
     BaseStore,
@@ -57,7 +58,7 @@ from langgraph.store.base import (
 )
 from numpy.typing import ArrayLike, NDArray
 
-from . import Change, Observation, Pattern, Space
+from . import Change, Model, Observation, Pattern, Space
 
 __all__ = ["ConsilienceStore"]
 
@@ -76,6 +77,19 @@ _COMPARISONS: dict[str, Callable[[float, float], bool]] = {
     "$lt": operator.lt,
     "$lte": operator.le,
 }
+
+
+class _ModelEmbeddings(Embeddings):
+    """Tells a `Model` which texts are queries. LangGraph's wrapper for functions does not."""
+
+    def __init__(self, model: Model) -> None:
+        self._model = model
+
+    def embed_documents(self, texts: list[str]) -> list[list[float]]:
+        return self._model(texts)
+
+    def embed_query(self, text: str) -> list[float]:
+        return self._model([text], query=True)[0]
 
 
 class ConsilienceStore(BaseStore):
@@ -98,7 +112,10 @@ class ConsilienceStore(BaseStore):
         """Use the items in `space`. `index` enables semantic search."""
         self._space = space
         self.index_config = index.copy() if index else None
-        self.embeddings = ensure_embeddings(index.get("embed")) if index else None
+        embed = index.get("embed") if index else None
+        if isinstance(embed, Model):
+            embed = _ModelEmbeddings(embed)
+        self.embeddings = ensure_embeddings(embed) if index else None
         self._start()
 
     def _start(self) -> None:

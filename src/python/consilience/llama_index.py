@@ -6,7 +6,7 @@
 ...     vectors = ConsilienceVectorStore(store["documents"])
 ...     # index = VectorStoreIndex.from_vector_store(vectors)
 
-Install it with `pip install "consilience[llama-index]"`. Each node is stored as a pattern with its
+It needs the `llama-index` extra of this package. Each node is stored as a pattern with its
 text and embedding, and cites its source document as an episode. The rest of the node goes into the
 pattern's metadata. Queries also return patterns that other programs wrote to the space.
 """
@@ -16,6 +16,7 @@ import warnings
 from collections.abc import Sequence
 from typing import Any
 
+from llama_index.core.base.embeddings.base import BaseEmbedding
 from llama_index.core.schema import BaseNode, ImageNode, IndexNode, TextNode
 from llama_index.core.vector_stores.types import (
     BasePydanticVectorStore,
@@ -33,9 +34,9 @@ from llama_index.core.vector_stores.utils import (
     node_to_metadata_dict,
 )
 
-from . import Observation, Pattern, Space
+from . import Model, Observation, Pattern, Space
 
-__all__ = ["ConsilienceVectorStore"]
+__all__ = ["ConsilienceEmbedding", "ConsilienceVectorStore"]
 
 _Ranking = list[tuple[Pattern, float]]
 
@@ -50,6 +51,35 @@ _DOCSTORE_TYPES = (ImageNode, IndexNode)
 
 # A weighted hybrid query fuses at least this many results of each search, like `Space.search`.
 _CANDIDATES = 100
+
+
+class ConsilienceEmbedding(BaseEmbedding):
+    """Makes a `Model` the `embed_model` of an index."""
+
+    _model: Model
+
+    def __init__(self, model: Model) -> None:
+        """Embed texts and queries with `model`."""
+        super().__init__(model_name=model.name, embed_batch_size=256)
+        self._model = model
+
+    def _get_text_embeddings(self, texts: list[str]) -> list[list[float]]:
+        return self._model(texts)
+
+    def _get_text_embedding(self, text: str) -> list[float]:
+        return self._model([text])[0]
+
+    def _get_query_embedding(self, query: str) -> list[float]:
+        return self._model([query], query=True)[0]
+
+    async def _aget_text_embeddings(self, texts: list[str]) -> list[list[float]]:
+        return await asyncio.to_thread(self._get_text_embeddings, texts)
+
+    async def _aget_text_embedding(self, text: str) -> list[float]:
+        return await asyncio.to_thread(self._get_text_embedding, text)
+
+    async def _aget_query_embedding(self, query: str) -> list[float]:
+        return await asyncio.to_thread(self._get_query_embedding, query)
 
 
 class ConsilienceVectorStore(BasePydanticVectorStore):

@@ -6,7 +6,7 @@
 ...     session = ConsilienceSession("ada", store["sessions"])
 ...     # result = await Runner.run(agent, "What did I ask last?", session=session)
 
-Install it with `pip install "consilience[openai-agents]"`. Each item of a conversation is a
+It needs the `openai-agents` extra of this package. Each item of a conversation is a
 pattern with JSON as its text. An item with more than 64 KiB of JSON is split into chunks, which
 are patterns too.
 
@@ -20,10 +20,12 @@ import json
 import re
 import secrets
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
 from hashlib import sha256
 from itertools import islice
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
 from agents import TResponseInputItem
 
@@ -34,6 +36,8 @@ if TYPE_CHECKING:
     from agents import SessionSettings
 
 __all__ = ["ConsilienceSession"]
+
+_T = TypeVar("_T")
 
 # The maximum size of a pattern's text, in bytes.
 _TEXT_MAX = 64 * 1024
@@ -77,7 +81,7 @@ class ConsilienceSession:
         encoded = [
             json.dumps(item, ensure_ascii=False).encode(errors="backslashreplace") for item in items
         ]
-        await asyncio.to_thread(self._append, encoded, time.time_ns())
+        await _write(partial(self._append, encoded, time.time_ns()))
 
     async def pop_item(self) -> TResponseInputItem | None:
         """Remove the last item, and return it."""
@@ -89,7 +93,7 @@ class ConsilienceSession:
                     return item.content
             return None
 
-        return await asyncio.to_thread(pop)
+        return await _write(pop)
 
     async def clear_session(self) -> None:
         """Remove all items."""
@@ -97,7 +101,7 @@ class ConsilienceSession:
         def clear() -> None:
             self._space.remove_all(self._item_ids() + self._space.citing(self._chunk_episode))
 
-        await asyncio.to_thread(clear)
+        await _write(clear)
 
     @property
     def _name(self) -> str:
@@ -185,3 +189,18 @@ def _split(encoded: bytes) -> list[str]:
         texts.append(text)
         start += len(text.encode())
     return texts
+
+
+async def _write(change: Callable[[], _T]) -> _T:
+    """Run `change` in a thread, and delay a cancellation until it has ended.
+
+    A thread cannot be cancelled, so the change could otherwise overtake the caller's next one.
+    Only recent versions of the SDK have a helper for this.
+    """
+    future = asyncio.get_running_loop().run_in_executor(None, change)
+    try:
+        return await asyncio.shield(future)
+    finally:
+        while not future.done():
+            with suppress(asyncio.CancelledError):
+                await asyncio.wait([future])

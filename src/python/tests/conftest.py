@@ -1,5 +1,6 @@
 """Shared fixtures."""
 
+import os
 import signal
 from collections.abc import Iterator
 
@@ -16,3 +17,18 @@ def space() -> Iterator[consilience.Space]:
     """Return an empty in-memory space."""
     with consilience.in_memory() as store:
         yield store["default"]
+
+
+@pytest.fixture(autouse=True)
+def no_model(tmp_path_factory, monkeypatch):
+    """Hide the developer's own model."""
+    monkeypatch.setenv("CONSILIENCE_MODEL_DIR", str(tmp_path_factory.mktemp("no-model")))
+
+
+@pytest.fixture
+def model(no_model, monkeypatch):
+    """Return the real default model."""
+    if "CONSILIENCE_TEST_MODEL" not in os.environ:
+        pytest.skip("set CONSILIENCE_TEST_MODEL to a directory with the default model")
+    monkeypatch.setenv("CONSILIENCE_MODEL_DIR", os.environ["CONSILIENCE_TEST_MODEL"])
+    return consilience.Model()

@@ -5,12 +5,10 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
 import pytest
-from llama_index.core import MockEmbedding, Settings
 
 import consilience
 
@@ -65,56 +63,30 @@ def examples(document: Path) -> list[str]:
     return re.findall(r"```python\n(.*?)```", document.read_text(encoding="utf-8"), re.DOTALL)
 
 
-def test_the_examples_work(
-    tmp_path: Path, other: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_the_example_of_the_project_works(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
-    opened = consilience.open
-
-    def open_here(folder: str) -> consilience.Store:
-        """Open a store that listens only on loopback."""
-        store = opened(folder, connect=False)
-        store.connect(listen=LOCAL, mdns=False)
-        return store
-
-    monkeypatch.setattr(consilience, "open", open_here)
-    ticket = command(other, "invite")
-    [short] = examples(README)
-    exec(short)
+    [example] = examples(README)
+    exec(example)
     assert capsys.readouterr().out == "Use metres and °C.\n"
-    first, joining, watching, filtering, langgraph, llama_index = examples(PYTHON_README)
-    names: dict[str, Any] = {"ticket": ticket}
-    exec(first, names)
-    assert capsys.readouterr().out.startswith("Takes a long walk when the rain stops")
-    exec(joining, names)
-    assert "in sync" in capsys.readouterr().out
-    assert "umbrella" in command(other, "get", "walks-after-rain")
-    with open_here("memories") as store:
-        space = store["default"]
-        names["space"] = FiniteWatchSpace(space, lambda: space.remove("walks-after-rain"))
-        exec(watching, names)
-        assert capsys.readouterr().out == "walks-after-rain is gone\n"
-    exec(filtering, names)
-    assert capsys.readouterr().out.count("Likes green tea.") == 2
-    exec(langgraph, names)
-    assert capsys.readouterr().out == "{'likes': 'tea'}\n"
-    Settings.embed_model = MockEmbedding(embed_dim=8)
-    exec(llama_index, names)
-    assert capsys.readouterr().out == "Ada likes tea.\n"
 
 
-class FiniteWatchSpace:
-    """Wraps a space so that `watch` makes one change, yields it, and ends."""
+def test_the_examples_of_the_package_print_what_they_claim(tmp_path, other, model):
+    for number, example in enumerate(examples(PYTHON_README)):
+        directory = tmp_path / str(number)
+        directory.mkdir()
+        ticket = command(other, "invite") if "input(" in example else ""
+        program = [sys.executable, "-W", "error::UserWarning:__main__", "-c", example]
+        output = subprocess.check_output(
+            program, cwd=directory, input=ticket, text=True, timeout=300
+        )
+        for expected in re.findall(r"print\(.*\)  # (.*)", example):
+            assert expected.removesuffix("…") in output, example
 
-    def __init__(self, space: consilience.Space, change: Callable[[], object]) -> None:
-        self.space, self.change = space, change
 
-    def cursor(self) -> str:
-        return self.space.cursor()
-
-    def watch(self, cursor: str) -> consilience.Watch:
-        self.change()
-        return self.space.watch(cursor, timeout=0)
+def test_the_examples_of_the_package_pass_a_strict_type_check(tmp_path):
+    for number, example in enumerate(examples(PYTHON_README)):
+        (tmp_path / f"example_{number}.py").write_text(example, encoding="utf-8")
+    subprocess.run([sys.executable, "-m", "mypy", "--strict", tmp_path], check=True)
 
 
 def test_the_package_installs_the_full_cli(tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import random
+import threading
 import time
 from pathlib import Path
 from typing import Any
@@ -124,3 +125,28 @@ def test_an_item_is_hidden_while_a_chunk_is_missing(space: Space) -> None:
     asyncio.run(session.add_items(messages("small", "x" * 70_000)))
     space.remove(space.citing("session-chunks/ada")[0])
     assert asyncio.run(session.get_items(1)) == messages("small")
+
+
+def test_a_cancelled_write_ends_before_its_caller_continues(space, monkeypatch):
+    session = ConsilienceSession("ada", space)
+    append, started, released = session._append, threading.Event(), threading.Event()
+
+    def slow_append(*arguments):
+        started.set()
+        released.wait(60)
+        append(*arguments)
+
+    async def main():
+        task = asyncio.create_task(session.add_items([{"role": "user", "content": "late"}]))
+        await asyncio.to_thread(started.wait)
+        for _ in range(5):
+            task.cancel()
+            await asyncio.sleep(0)
+        has_returned_early = task.done()
+        released.set()
+        with pytest.raises(asyncio.CancelledError):
+            await task
+        assert not has_returned_early and len(space) == 1
+
+    monkeypatch.setattr(session, "_append", slow_append)
+    asyncio.run(main())

@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use consilience_memory::semantic::{InstallProgress, InstalledModel, ModelDirectory, ModelSource};
-use consilience_memory::support::system::expand_home;
 use consilience_memory::support::text::bytes;
 use indicatif::ProgressFinish;
 use serde_json::{Value, json};
@@ -86,7 +85,7 @@ pub fn propose(cli: &Cli) -> Result<()> {
 
 /// Installs the model that `argument` names, with a progress bar for each file.
 fn install(argument: Option<&Path>, directory: &ModelDirectory) -> Result<InstalledModel> {
-    let source = argument.map(parse_source).unwrap_or_default();
+    let source = argument.map(ModelSource::parse).unwrap_or_default();
     let mut bar = None;
     let model = directory.install(&source, |step| match step {
         InstallProgress::Started { file, size, .. } => {
@@ -97,16 +96,6 @@ fn install(argument: Option<&Path>, directory: &ModelDirectory) -> Result<Instal
         _ => {}
     });
     Ok(model?)
-}
-
-/// An existing directory wins over a name.
-fn parse_source(argument: &Path) -> ModelSource {
-    let path = expand_home(argument.into());
-    if path.is_dir() {
-        ModelSource::Directory(path)
-    } else {
-        ModelSource::Repository(argument.to_string_lossy().into())
-    }
 }
 
 fn show(directory: &ModelDirectory, cli: &Cli) -> Result<()> {

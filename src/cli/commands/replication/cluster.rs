@@ -9,7 +9,7 @@ use consilience::exchange::{Exchanged, Exchanger, adopt_key};
 use consilience::{
     Admission, Config, Decision, ErrorKind, PeerId, PlacementState, SavedSpaces, Store,
 };
-use consilience_memory::remotes::{Location, Remote};
+use consilience_memory::remotes::{Remote, Remotes};
 use consilience_memory::sharing::PERSONAL;
 use consilience_memory::support::store::CLUSTER_KEY_FILE;
 use consilience_memory::support::system::host_name;
@@ -433,7 +433,9 @@ pub fn leave(is_confirmed: bool, cli: &Cli) -> Result<()> {
     }
 
     let store = connect_without_spaces(store, None)?;
-    change_cluster(&store, None, cli, || Ok(store.cluster().leave()?))?;
+    change_cluster(&store, cli, |remotes| {
+        remotes.change_cluster(None, || Ok(store.cluster().leave()?))
+    })?;
     if saved_spaces(&store)?.chosen.is_some() {
         store.cluster().choose_spaces(None)?;
         say!("the store is no longer limited to the spaces that `join` had saved");
@@ -450,13 +452,12 @@ pub fn leave(is_confirmed: bool, cli: &Cli) -> Result<()> {
 /// Runs `change`, which moves the store to another cluster, and names the remotes that stay behind.
 pub fn change_cluster<T>(
     store: &Store,
-    kept: Option<&Location>,
     cli: &Cli,
-    change: impl FnOnce() -> consilience_memory::Result<T>,
+    change: impl FnOnce(&Remotes) -> consilience_memory::Result<T>,
 ) -> Result<T> {
     let remotes = remotes::all(store, cli)?;
     let before = remotes.of_memory(PERSONAL)?;
-    let result = remotes.change_cluster(kept, change)?;
+    let result = change(&remotes)?;
     for Remote { location, .. } in before {
         if remotes.find(PERSONAL, &location)?.is_none() {
             say!("this machine no longer syncs with {location}, which stays with the old cluster");

@@ -3,8 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use consilience::{ErrorKind, ErrorReason, Joined, SavedSpaces, Store, Ticket};
-use consilience_memory::sharing::PERSONAL;
+use consilience::{ErrorReason, Joined, SavedSpaces, Store, Ticket};
 use consilience_memory::support::text::quoted;
 use itertools::Itertools;
 use serde_json::json;
@@ -146,46 +145,18 @@ pub fn read_ticket(argument: String) -> Result<Ticket> {
     Ok(text.parse()?)
 }
 
-/// Gives a connected store the key of the ticket. Returns `None` if the issuer is offline, and
-/// fails without changing the key if the ticket's remote cannot be read either.
+/// Gives a connected store the key of the ticket. Returns `None` if the issuer is offline.
 fn enter_cluster(
     store: &Store,
     ticket: &Ticket,
     replace: bool,
     cli: &Cli,
 ) -> Result<Option<Joined>> {
-    let cluster = store.cluster();
-    let remotes = remotes::all(store, cli)?;
-    let location = remotes::of_ticket(ticket)?;
-    let enter = || {
-        let joined = if replace {
-            cluster.leave_and_join(ticket)
-        } else {
-            cluster.join(ticket)
-        };
-        match (joined, &location) {
-            (Err(error), Some(location)) if error.kind() == ErrorKind::Unreachable => {
-                say!(
-                    "the machine that made the ticket is not reachable, so joining through {location}"
-                );
-                remotes.check_access(location)?;
-                cluster.join_offline(ticket, replace)?;
-                Ok(None)
-            }
-            (joined, _) => Ok(Some(joined?)),
-        }
-    };
-    if cluster.has_key_of(ticket)? {
-        return enter().map_err(Into::into);
+    let joined = change_cluster(store, cli, |remotes| remotes.join(ticket, replace))?;
+    if let (None, Some(location)) = (&joined, ticket.remote()) {
+        say!("the machine that made the ticket is not reachable, so joining through {location}");
     }
-
-    let why = "this store already syncs with a remote under another key: use `join --replace`";
-    require(
-        replace || remotes.of_memory(PERSONAL)?.is_empty(),
-        Code::Invalid,
-        why,
-    )?;
-    change_cluster(store, location.as_ref(), cli, enter)
+    Ok(joined)
 }
 
 /// Prints the result of a join, and syncs with the ticket's remote and issuer.
@@ -201,9 +172,8 @@ fn sync_first(store: &Store, ticket: &Ticket, joined: Option<&Joined>, cli: &Cli
         &row,
     )?;
 
-    if let Some(location) = remotes::of_ticket(ticket)? {
+    if ticket.remote().is_some() {
         let remotes = remotes::all(store, cli)?;
-        remotes.accept(PERSONAL, &location)?;
         let reports = remotes::sync(&remotes, None)?;
         let sync = cli.hint("sync");
         if reports.iter().any(|report| report.result.is_err()) {

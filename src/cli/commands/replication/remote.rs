@@ -1,28 +1,23 @@
 //! `consilience remote`: lists, adds and removes the git repositories and shared folders through
 //! which a store syncs.
 
-use std::fs;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::SystemTime;
 
 use consilience::Store;
-use consilience_memory::ErrorKind;
-use consilience_memory::remotes::{Link, Location, Remote, Remotes, Report};
+use consilience_memory::remotes::{Link, Location, Remote, Remotes};
 use consilience_memory::sharing::{PERSONAL, SharedMemories};
 use consilience_memory::support::text::quoted;
 use consilience_memory::support::time;
 use serde_json::{Value, json};
 
 use super::sync::{print_rows, remote_row};
-use crate::failure::{Code, Context, Failure, Result, ensure, require};
+use crate::failure::{Code, Result, ensure, require};
 use crate::node::remotes;
 use crate::node::scope::{Filter, Scope, saved_spaces};
 use crate::options::Cli;
 use crate::stores::source::{open, open_or_create};
 use crate::ui::terminal::{Streams, ask, confirm, is_interactive, say};
-
-const OTHER_CLUSTER: ErrorKind = ErrorKind::Store(consilience::ErrorKind::OtherCluster);
 
 #[derive(clap::Subcommand)]
 pub enum Action {
@@ -137,10 +132,12 @@ fn in_seconds(time: SystemTime) -> Option<String> {
 fn add(options: &Add, cli: &Cli) -> Result<()> {
     // Validate first, so that invalid input does not create a store.
     let location: Location = options.location.parse()?;
-    if let Some(folder) = location.folder() {
-        require(!options.branch, Code::Usage, "--branch needs a git URL")?;
-        check_folder(folder)?;
-    }
+    require(
+        !options.branch || location.folder().is_none(),
+        Code::Usage,
+        "--branch needs a git URL",
+    )?;
+    location.check_folder()?;
 
     let store = if cli.shared_memory().is_some() {
         open(cli)?
@@ -161,31 +158,8 @@ fn add(options: &Add, cli: &Cli) -> Result<()> {
         )?;
     }
 
-    // A refused remote must leave no entry, because entries reach the user's other machines.
-    let is_new = remote.memory == PERSONAL && remotes.find(PERSONAL, &location)?.is_none();
-    let trial = match is_new.then(|| remotes.try_personal(&remote)) {
-        Some(Err(error)) if error.kind() == OTHER_CLUSTER => {
-            return Err(Failure::new(
-                Code::Invalid,
-                format!("{location} was not added: {error}"),
-            ));
-        }
-        trial => trial.into_iter().flatten().next().unwrap_or_default(),
-    };
-    remotes.add(&remote)?;
-
-    // The personal memory carries the list of remotes to the user's other machines.
-    let mut reports = remotes::sync(&remotes, None)?;
+    let mut reports = remotes::show_sync(|| remotes.add_and_sync(&remote))?;
     reports.retain(|report| *report.link.remote() == remote);
-    if let Some(Report {
-        result: Ok(outcome),
-        ..
-    }) = reports.first_mut()
-    {
-        outcome.received += trial.received;
-        outcome.written += trial.written;
-    }
-
     print_rows(reports.iter().map(remote_row), cli)?;
     if reports.iter().any(|report| report.result.is_err()) {
         let undo = cli.hint(&format!("remote remove {}", quoted(&location.to_string())));
@@ -202,21 +176,6 @@ fn add(options: &Add, cli: &Cli) -> Result<()> {
         );
     }
     Ok(())
-}
-
-fn check_folder(folder: &Path) -> Result<()> {
-    fs::read_dir(folder).context(format!("shared folder {}", folder.display()))?;
-
-    let is_bare = folder.join("HEAD").is_file() && folder.join("objects").is_dir();
-    let why = format!(
-        "a path is used as a shared folder, but this one is a git repository: use file://{}",
-        folder.display()
-    );
-    require(
-        !is_bare && !folder.join(".git").exists(),
-        Code::Invalid,
-        why,
-    )
 }
 
 /// Lists what a remote of the personal memory receives.

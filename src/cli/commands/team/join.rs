@@ -1,11 +1,9 @@
 //! Attaches a shared memory with a ticket, for `join` and `setup --join`.
 
 use std::sync::Arc;
-use std::thread::sleep;
-use std::time::{Duration, Instant};
 
-use consilience::{Error, ErrorKind, Joined, Store, Ticket};
-use consilience_memory::remotes::Remotes;
+use consilience::{Store, Ticket};
+use consilience_memory::remotes::{Location, Remotes};
 use consilience_memory::sharing::{SharedMemories, SharedMemory, check_member_name};
 use itertools::Itertools;
 use serde_json::json;
@@ -16,10 +14,6 @@ use crate::node::remotes;
 use crate::options::Cli;
 use crate::stores::source::{open, open_or_create};
 use crate::ui::terminal::say;
-
-/// How long to wait for the initial sync, and for the node's own attempts to connect.
-const TIMEOUT: Duration = Duration::from_mins(1);
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Describes the user's other machines, which get the key too. Does not create the store.
 pub fn describe_machines(cli: &Cli) -> Result<Option<String>> {
@@ -48,7 +42,7 @@ pub fn join(personal: &Store, ticket: &Ticket, member: Option<&str>, cli: &Cli) 
     let memories = Arc::new(SharedMemories::new(personal, cli.store()?));
     let memory = memories.attach(ticket, member)?;
     let remotes = Remotes::new(memories.clone());
-    if let Some(location) = remotes::of_ticket(ticket)? {
+    if let Some(location) = Location::of_ticket(ticket)? {
         remotes.accept(memory.id(), &location)?;
     }
     let memory = node::connect(&memories, personal, memory.id())?;
@@ -58,7 +52,7 @@ pub fn join(personal: &Store, ticket: &Ticket, member: Option<&str>, cli: &Cli) 
     reports.retain(|report| report.link.remote().memory == memory.id());
     let is_synced = reports.iter().any(|report| report.result.is_ok());
 
-    let joined = dial(&memory, ticket);
+    let joined = memory.dial(ticket);
     let row = json!({
         "memory": memory.name(),
         "remote": ticket.remote(),
@@ -72,7 +66,7 @@ pub fn join(personal: &Store, ticket: &Ticket, member: Option<&str>, cli: &Cli) 
     cli.block(fields, &row)?;
     explain_keys(&memory, ticket, cli)?;
 
-    let direct = joined.and_then(|_| memory.store().cluster().wait(TIMEOUT));
+    let direct = joined.and_then(|_| memory.wait_for_first_sync());
     match if is_synced { Ok(()) } else { direct } {
         Ok(()) => {
             let membership = memory.membership()?;
@@ -91,19 +85,6 @@ pub fn join(personal: &Store, ticket: &Ticket, member: Option<&str>, cli: &Cli) 
     say!("nothing was uploaded from your personal memory to its members");
     node::explain_if_not_served(&memory, personal, cli);
     Ok(())
-}
-
-/// Connects to the issuer of the ticket. A running node may be trying that already.
-fn dial(memory: &SharedMemory, ticket: &Ticket) -> Result<Joined, Error> {
-    let start = Instant::now();
-    loop {
-        match memory.store().cluster().join(ticket) {
-            Err(error) if error.kind() == ErrorKind::Busy && start.elapsed() < TIMEOUT => {
-                sleep(RETRY_INTERVAL);
-            }
-            result => return result,
-        }
-    }
 }
 
 /// Prints the removed members, and advice if the ticket is missing a rotation that this node knows.

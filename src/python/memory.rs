@@ -1,0 +1,275 @@
+//! The `Memory` class: the facts of one space or shared memory, as assistants see them.
+
+mod fact;
+mod model;
+
+use std::cmp::Reverse;
+use std::slice;
+use std::sync::Arc;
+
+use consilience::Pattern;
+use consilience_memory::sharing::SharedMemory;
+use consilience_memory::support::store::DEFAULT_SPACE;
+use consilience_memory::{Hook, Kind, NewFact, entity_name, is_statement};
+use pyo3::prelude::*;
+
+pub use self::fact::Fact;
+use self::fact::FactName;
+pub use self::model::Model;
+use crate::calls::{detached, seconds, wait, write};
+use crate::errors::{invalid, not_found, raise, warn};
+use crate::process::PerProcess;
+use crate::store::Store;
+
+/// Facts that can be searched by words, meaning and time. Assistants and the `consilience` command
+/// see the same facts.
+///
+/// Every call covers only one `space` of the store, by default "default", or else the `shared`
+/// memory with that name. To keep users apart, give each a space. A node replicates at most 1,024
+/// spaces.
+///
+/// Methods take a fact as a `Fact`, as its id or as its exact text. They raise `NotFoundError` if
+/// this memory has no such fact.
+#[pyclass(frozen, module = "consilience")]
+pub struct Memory {
+    store: Py<Store>,
+    scope: Scope,
+    handle: PerProcess<Handle>,
+}
+
+enum Scope {
+    Space(String),
+    Shared(String),
+}
+
+#[derive(Clone)]
+struct Handle {
+    memory: Arc<consilience_memory::Memory>,
+    shared: Option<Arc<SharedMemory>>,
+}
+
+impl Scope {
+    fn open(&self, store: &Store) -> PyResult<Handle> {
+        let (space, shared) = match self {
+            Self::Space(name) => {
+                let store = store.get()?;
+                (detached(|| store.space(name))?, None)
+            }
+            Self::Shared(name) => {
+                let shared = store.sharing()?.open(name)?;
+                (shared.space().clone(), Some(shared))
+            }
+        };
+        let memory = Arc::new(consilience_memory::Memory::new(space));
+        memory.start_session(&format!("python@{}", consilience_cli::host_name()));
+        Ok(Handle { memory, shared })
+    }
+}
+
+#[pymethods]
+impl Memory {
+    #[new]
+    #[pyo3(signature = (store, space=None, *, shared=None))]
+    fn new(store: Py<Store>, space: Option<String>, shared: Option<String>) -> PyResult<Self> {
+        let scope = match (space, shared) {
+            (Some(_), Some(_)) => return Err(invalid("pass either `space` or `shared`, not both")),
+            (None, Some(name)) => Scope::Shared(name),
+            // Such spaces are not replicated, and some hold the deleted facts of other spaces.
+            (Some(name), None) if name.starts_with('.') => {
+                return Err(invalid(format!(
+                    "the space of a memory cannot start with a dot: {name:?}"
+                )));
+            }
+            (space, None) => Scope::Space(space.unwrap_or_else(|| DEFAULT_SPACE.into())),
+        };
+        let handle = PerProcess::new(scope.open(store.get())?);
+        Ok(Self {
+            store,
+            scope,
+            handle,
+        })
+    }
+
+    /// Stores a fact about a person or thing, by default "User", and returns it. The write is
+    /// durable when this returns. Repeating a fact confirms it.
+    ///
+    /// Raises `InvalidError` for a text that has been corrected since, and in a shared memory for
+    /// one that looks like a secret.
+    #[pyo3(signature = (text, *, about=None))]
+    fn remember(&self, text: &str, about: Option<&str>) -> PyResult<Fact> {
+        let fact = NewFact::new(about, text).map_err(raise)?;
+        let memory = self.get()?.memory;
+        let remembered = write(move || memory.remember(&fact))?;
+        let id = remembered
+            .pattern
+            .ok_or_else(|| invalid(remembered.messages.join("; ")))?;
+        for message in &remembered.messages {
+            warn(message)?;
+        }
+        self.read(id.as_str())
+    }
+
+    /// Returns up to `count` facts that match the words, the meaning or the time of `query`, best
+    /// first. New facts are embedded first. Without a `Model`, the search ignores the meaning.
+    #[pyo3(signature = (query, count=10))]
+    fn search(&self, query: String, count: usize) -> PyResult<Vec<Fact>> {
+        self.embed_missing()?;
+        let memory = self.get()?.memory;
+        let results = wait(move || memory.searcher().search_statements(&query, count))?;
+        self.to_facts(
+            results
+                .iter()
+                .map(|result| (&*result.pattern, result.score)),
+        )
+    }
+
+    /// Returns the text that an assistant's hook would add for `prompt`: a few clearly relevant
+    /// facts, and no secrets. The text is empty if there are none. Without a prompt, it has the
+    /// pinned and the newest facts.
+    #[pyo3(signature = (prompt=""))]
+    fn recall(&self, prompt: &str) -> PyResult<String> {
+        if !prompt.is_empty() {
+            self.embed_missing()?;
+        }
+        let store = self.store.get().get()?;
+        let Handle { memory, shared } = self.get()?;
+        let mut hook = Hook::for_prompt(prompt);
+        wait(move || {
+            hook.read_pins(&store);
+            match shared {
+                Some(shared) => hook.recall_shared(&shared, None, None),
+                None => hook.recall(slice::from_ref(memory.space()), None),
+            }
+        })
+    }
+
+    /// Returns all facts, newest first.
+    fn facts(&self) -> PyResult<Vec<Fact>> {
+        let mut patterns = self.current()?;
+        patterns.sort_by_key(|pattern| Reverse(pattern.last_observed()));
+        self.to_facts(patterns.iter().map(|pattern| (&**pattern, 0.0)))
+    }
+
+    /// Replaces the text of a fact on all machines, and returns the corrected fact.
+    #[allow(clippy::needless_pass_by_value)] // PyO3 passes values.
+    fn correct(&self, fact: FactName, text: &str) -> PyResult<Fact> {
+        let old = fact.select(self.current()?.iter().map(Arc::as_ref))?;
+        if Kind::of(&old) == Some(Kind::Relation) {
+            return Err(invalid("a relation cannot be corrected: forget it instead"));
+        }
+        let text = text.trim();
+        let memory = self.get()?.memory;
+        detached(|| memory.correct(&old, text))?;
+
+        // If the entity already had the new text, that fact has taken the place of the old one.
+        let current = self.current()?;
+        let corrected = current.iter().find(|fact| {
+            entity_name(fact) == entity_name(&old) && consilience_memory::text(fact) == text
+        });
+        self.read(corrected.map_or(&old.id, |fact| &fact.id).as_str())
+    }
+
+    /// Deletes facts on all machines. `restore` can undo this for 90 days.
+    #[pyo3(signature = (*facts))]
+    fn forget(&self, facts: Vec<FactName>) -> PyResult<()> {
+        let ids = select_ids(facts, &self.current()?)?;
+        let memory = self.get()?.memory;
+        write(move || memory.forget(ids).map(drop))
+    }
+
+    /// Returns the facts that `restore` can bring back, most recently deleted first.
+    fn forgotten(&self) -> PyResult<Vec<Fact>> {
+        self.to_facts(self.deleted()?.iter().map(|pattern| (&**pattern, 0.0)))
+    }
+
+    /// Restores forgotten facts on all machines.
+    #[pyo3(signature = (*facts))]
+    fn restore(&self, facts: Vec<FactName>) -> PyResult<()> {
+        let ids = select_ids(facts, &self.deleted()?)?;
+        let memory = self.get()?.memory;
+        wait(move || memory.bring_back(ids))
+    }
+
+    /// Erases current or forgotten facts from the disks of all machines, without undo. This also
+    /// drops the history of the other facts. The names that the facts were about stay.
+    ///
+    /// Waits up to `timeout` seconds for connected peers, and returns whether all peers have
+    /// finished. The others, and the remotes, follow at their next sync.
+    #[pyo3(signature = (*facts, timeout=60.0))]
+    fn erase(&self, facts: Vec<FactName>, timeout: f64) -> PyResult<bool> {
+        let timeout = seconds(timeout)?;
+        let ids = select_ids(facts, &[self.current()?, self.deleted()?].concat())?;
+        let memory = self.get()?.memory;
+        let nodes = wait(move || memory.space().erase(ids, timeout))?;
+        Ok(nodes.iter().all(|node| node.is_done))
+    }
+
+    fn __repr__(&self) -> String {
+        match &self.scope {
+            Scope::Space(name) => format!("<Memory in space {name:?}>"),
+            Scope::Shared(name) => format!("<Memory {name:?}, shared>"),
+        }
+    }
+}
+
+impl Memory {
+    fn get(&self) -> PyResult<Handle> {
+        self.handle.get(|| self.scope.open(self.store.get()))
+    }
+
+    fn embed_missing(&self) -> PyResult<()> {
+        if model::installed()?.is_none() {
+            return warn(
+                "searching by words only: call `consilience.Model.install()` to search by meaning",
+            );
+        }
+        let memory = self.get()?.memory;
+        wait(move || memory.searcher().embed_missing(None, &mut |_, _| {}))
+    }
+
+    fn read(&self, id: &str) -> PyResult<Fact> {
+        let memory = self.get()?.memory;
+        let pattern = detached(|| memory.space().get(id))?;
+        let mut facts = self.to_facts(pattern.iter().map(|pattern| (pattern, 0.0)))?;
+        facts
+            .pop()
+            .ok_or_else(|| not_found("the fact was deleted concurrently"))
+    }
+
+    fn current(&self) -> PyResult<Vec<Arc<Pattern>>> {
+        let memory = self.get()?.memory;
+        let patterns = wait(move || memory.space().snapshot())?;
+        Ok(patterns
+            .values()
+            .filter(|pattern| is_statement(pattern))
+            .cloned()
+            .collect())
+    }
+
+    fn deleted(&self) -> PyResult<Vec<Arc<Pattern>>> {
+        let memory = self.get()?.memory;
+        let deleted = wait(move || memory.space().trash().list())?;
+        let patterns = deleted.into_iter().map(|deletion| deletion.pattern);
+        Ok(patterns.filter(is_statement).map(Arc::new).collect())
+    }
+
+    fn to_facts<'a>(
+        &self,
+        scored: impl Iterator<Item = (&'a Pattern, f32)>,
+    ) -> PyResult<Vec<Fact>> {
+        let shared = self.get()?.shared;
+        let members = detached(|| shared.map(|shared| shared.membership()).transpose())?;
+        Ok(scored
+            .map(|(pattern, score)| Fact::new(pattern, score, members.as_ref()))
+            .collect())
+    }
+}
+
+/// Resolves all names before anything is changed.
+fn select_ids(
+    names: Vec<FactName>,
+    patterns: &[Arc<Pattern>],
+) -> PyResult<Vec<consilience::PatternId>> {
+    let select = |name: FactName| Ok(name.select(patterns.iter().map(Arc::as_ref))?.id);
+    names.into_iter().map(select).collect()
+}

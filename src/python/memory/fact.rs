@@ -1,0 +1,113 @@
+//! The `Fact` class, and the arguments that name a fact.
+
+use std::time::SystemTime;
+
+use consilience::Pattern;
+use consilience_memory::sharing::Membership;
+use consilience_memory::{entity_name, statement};
+use pyo3::Borrowed;
+use pyo3::exceptions::PyTypeError;
+use pyo3::prelude::*;
+use pyo3::types::PyType;
+use serde::{Deserialize, Serialize};
+
+use crate::errors::{invalid, not_found};
+use crate::pattern::{pickle, unpickle};
+use crate::vector::type_name;
+
+/// An immutable snapshot of a fact in a `Memory`.
+#[pyclass(frozen, get_all, eq, module = "consilience")]
+#[derive(PartialEq, Serialize, Deserialize)]
+#[allow(clippy::unsafe_derive_deserialize)] // The only unsafe code is that of PyO3.
+pub struct Fact {
+    /// The id of its pattern, which a correction keeps. Equal facts have the same id in all spaces.
+    id: String,
+    /// The statement.
+    text: String,
+    /// The name of the person or thing that the fact is about.
+    about: String,
+    /// How well the fact matches; higher is better. Only comparable within one search, and 0 for a
+    /// fact that does not come from a search.
+    score: f32,
+    /// The members who wrote the fact. `None` outside of a shared memory.
+    author: Option<String>,
+    /// When the fact was last stated or corrected.
+    last_observed: Option<SystemTime>,
+}
+
+impl Fact {
+    pub fn new(pattern: &Pattern, score: f32, members: Option<&Membership>) -> Self {
+        Self {
+            id: pattern.id.to_string(),
+            text: statement(pattern).into(),
+            about: entity_name(pattern).into(),
+            score,
+            author: members.map(|members| members.author(pattern)),
+            last_observed: pattern.last_observed(),
+        }
+    }
+}
+
+#[pymethods]
+impl Fact {
+    fn __repr__(&self) -> String {
+        format!("<Fact about {:?}: {:?}>", self.about, self.text)
+    }
+
+    /// For `pickle`.
+    fn __reduce__(&self, py: Python) -> PyResult<Py<PyAny>> {
+        pickle::<Self>(py, self)
+    }
+
+    #[classmethod]
+    fn _from_bytes(_: &Bound<PyType>, bytes: &[u8]) -> PyResult<Self> {
+        unpickle(bytes)
+    }
+}
+
+/// An argument that names one fact: a `Fact`, an id, or the exact text. Nobody confirms the choice,
+/// so a part of the text is not enough.
+pub struct FactName(String);
+
+impl FactName {
+    /// Returns the one pattern that has this id, or else this text.
+    pub fn select<'a>(
+        &self,
+        patterns: impl Iterator<Item = &'a Pattern> + Clone,
+    ) -> PyResult<Pattern> {
+        let name = self.0.as_str();
+        if let Some(pattern) = patterns.clone().find(|pattern| pattern.id.as_str() == name) {
+            return Ok(pattern.clone());
+        }
+
+        let mut matches = patterns.filter(|pattern| statement(pattern) == name);
+        let missing = || {
+            not_found(format!(
+                "found no fact with the id or the exact text {name:?}"
+            ))
+        };
+        let first = matches.next().ok_or_else(missing)?;
+        if matches.any(|other| other.id != first.id) {
+            return Err(invalid(format!(
+                "several facts have the text {name:?}: pass a Fact or its id"
+            )));
+        }
+        Ok(first.clone())
+    }
+}
+
+impl FromPyObject<'_, '_> for FactName {
+    type Error = PyErr;
+
+    fn extract(value: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        if let Ok(fact) = value.cast::<Fact>() {
+            return Ok(Self(fact.get().id.clone()));
+        }
+        value.extract().map(Self).map_err(|_: PyErr| {
+            PyTypeError::new_err(format!(
+                "expected a Fact or a str, not {}",
+                type_name(&value)
+            ))
+        })
+    }
+}

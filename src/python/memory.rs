@@ -5,19 +5,19 @@ mod model;
 
 use std::cmp::Reverse;
 use std::slice;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use consilience::Pattern;
+use consilience::{ErrorKind, Pattern};
 use consilience_memory::sharing::SharedMemory;
 use consilience_memory::support::store::DEFAULT_SPACE;
-use consilience_memory::{Hook, Kind, NewFact, entity_name, is_statement};
+use consilience_memory::{Hook, Kind, NewFact, correction_warning, entity_name, is_statement};
 use pyo3::prelude::*;
 
 pub use self::fact::Fact;
 use self::fact::FactName;
 pub use self::model::Model;
 use crate::calls::{detached, seconds, wait, write};
-use crate::errors::{invalid, not_found, raise, warn};
+use crate::errors::{Failure, invalid, not_found, raise, warn};
 use crate::process::PerProcess;
 use crate::store::Store;
 
@@ -34,7 +34,8 @@ use crate::store::Store;
 pub struct Memory {
     store: Py<Store>,
     scope: Scope,
-    handle: PerProcess<Handle>,
+    /// Empty until the space exists. Reads do not create it, because spaces are limited.
+    handle: PerProcess<Arc<OnceLock<Handle>>>,
 }
 
 enum Scope {
@@ -49,6 +50,17 @@ struct Handle {
 }
 
 impl Scope {
+    fn is_missing_space(&self, store: &Store) -> PyResult<bool> {
+        let Self::Space(name) = self else {
+            return Ok(false);
+        };
+        let store = store.get()?;
+        detached(|| match store.existing_space(name) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(true),
+            result => result.map(|_| false),
+        })
+    }
+
     fn open(&self, store: &Store) -> PyResult<Handle> {
         let (space, shared) = match self {
             Self::Space(name) => {
@@ -82,12 +94,13 @@ impl Memory {
             }
             (space, None) => Scope::Space(space.unwrap_or_else(|| DEFAULT_SPACE.into())),
         };
-        let handle = PerProcess::new(scope.open(store.get())?);
-        Ok(Self {
+        let memory = Self {
             store,
             scope,
-            handle,
-        })
+            handle: PerProcess::new(Arc::default()),
+        };
+        memory.existing()?;
+        Ok(memory)
     }
 
     /// Stores a fact about a person or thing, by default "User", and returns it. The write is
@@ -114,8 +127,8 @@ impl Memory {
     #[pyo3(signature = (query, count=10))]
     fn search(&self, query: String, count: usize) -> PyResult<Vec<Fact>> {
         self.embed_missing()?;
-        let memory = self.get()?.memory;
-        let results = wait(move || memory.searcher().search_statements(&query, count))?;
+        let results =
+            self.wait(move |memory| memory.searcher().search_statements(&query, count))?;
         self.to_facts(
             results
                 .iter()
@@ -132,7 +145,9 @@ impl Memory {
             self.embed_missing()?;
         }
         let store = self.store.get().get()?;
-        let Handle { memory, shared } = self.get()?;
+        let Some(Handle { memory, shared }) = self.existing()? else {
+            return Ok(String::new());
+        };
         let mut hook = Hook::for_prompt(prompt);
         wait(move || {
             hook.read_pins(&store);
@@ -152,7 +167,7 @@ impl Memory {
 
     /// Replaces the text of a fact on all machines, and returns the corrected fact.
     #[allow(clippy::needless_pass_by_value)] // PyO3 passes values.
-    fn correct(&self, fact: FactName, text: &str) -> PyResult<Fact> {
+    fn correct(&self, py: Python, fact: FactName, text: &str) -> PyResult<Fact> {
         let old = fact.select(self.current()?.iter().map(Arc::as_ref))?;
         if Kind::of(&old) == Some(Kind::Relation) {
             return Err(invalid("a relation cannot be corrected: forget it instead"));
@@ -160,6 +175,9 @@ impl Memory {
         let text = text.trim();
         let memory = self.get()?.memory;
         detached(|| memory.correct(&old, text))?;
+        if let Some(warning) = py.detach(|| correction_warning(memory.space(), &old, text)) {
+            warn(&warning)?;
+        }
 
         // If the entity already had the new text, that fact has taken the place of the old one.
         let current = self.current()?;
@@ -173,8 +191,7 @@ impl Memory {
     #[pyo3(signature = (*facts))]
     fn forget(&self, facts: Vec<FactName>) -> PyResult<()> {
         let ids = select_ids(facts, &self.current()?)?;
-        let memory = self.get()?.memory;
-        write(move || memory.forget(ids).map(drop))
+        self.wait(move |memory| memory.forget(ids).map(drop))
     }
 
     /// Returns the facts that `restore` can bring back, most recently deleted first.
@@ -186,22 +203,23 @@ impl Memory {
     #[pyo3(signature = (*facts))]
     fn restore(&self, facts: Vec<FactName>) -> PyResult<()> {
         let ids = select_ids(facts, &self.deleted()?)?;
-        let memory = self.get()?.memory;
-        wait(move || memory.bring_back(ids))
+        self.wait(move |memory| memory.bring_back(ids))
     }
 
     /// Erases current or forgotten facts from the disks of all machines, without undo. This also
     /// drops the history of the other facts. The names that the facts were about stay.
     ///
     /// Waits up to `timeout` seconds for connected peers, and returns whether all peers have
-    /// finished. The others, and the remotes, follow at their next sync.
+    /// finished. The others, and the remotes, follow at their next sync. Also returns `False` if a
+    /// concurrent write has stated one of the facts again.
     #[pyo3(signature = (*facts, timeout=60.0))]
     fn erase(&self, facts: Vec<FactName>, timeout: f64) -> PyResult<bool> {
         let timeout = seconds(timeout)?;
         let ids = select_ids(facts, &[self.current()?, self.deleted()?].concat())?;
-        let memory = self.get()?.memory;
-        let nodes = wait(move || memory.space().erase(ids, timeout))?;
-        Ok(nodes.iter().all(|node| node.is_done))
+        let erased = ids.clone();
+        let nodes = self.wait(move |memory| memory.space().erase(erased, timeout))?;
+        let has_returned = self.current()?.iter().any(|fact| ids.contains(&fact.id));
+        Ok(!has_returned && nodes.iter().all(|node| node.is_done))
     }
 
     fn __repr__(&self) -> String {
@@ -213,8 +231,37 @@ impl Memory {
 }
 
 impl Memory {
+    /// Returns the handle, creating the space if necessary.
     fn get(&self) -> PyResult<Handle> {
-        self.handle.get(|| self.scope.open(self.store.get()))
+        let cell = self.handle.get(|| Ok(Arc::default()))?;
+        if let Some(handle) = cell.get() {
+            return Ok(handle.clone());
+        }
+        let handle = self.scope.open(self.store.get())?;
+        Ok(cell.get_or_init(|| handle).clone())
+    }
+
+    /// Returns the handle, unless the space does not exist yet.
+    fn existing(&self) -> PyResult<Option<Handle>> {
+        let is_open = self
+            .handle
+            .existing()
+            .is_some_and(|cell| cell.get().is_some());
+        if !is_open && self.scope.is_missing_space(self.store.get())? {
+            return Ok(None);
+        }
+        self.get().map(Some)
+    }
+
+    /// Runs a call that Ctrl-C can interrupt. Without a space, returns the default value.
+    fn wait<T: Default + Send + 'static, E: Failure>(
+        &self,
+        call: impl FnOnce(&consilience_memory::Memory) -> Result<T, E> + Send + 'static,
+    ) -> PyResult<T> {
+        match self.existing()? {
+            Some(handle) => wait(move || call(&handle.memory)),
+            None => Ok(T::default()),
+        }
     }
 
     fn embed_missing(&self) -> PyResult<()> {
@@ -223,8 +270,7 @@ impl Memory {
                 "searching by words only: call `consilience.Model.install()` to search by meaning",
             );
         }
-        let memory = self.get()?.memory;
-        wait(move || memory.searcher().embed_missing(None, &mut |_, _| {}))
+        self.wait(move |memory| memory.searcher().embed_missing(None, &mut |_, _| {}))
     }
 
     fn read(&self, id: &str) -> PyResult<Fact> {
@@ -237,8 +283,7 @@ impl Memory {
     }
 
     fn current(&self) -> PyResult<Vec<Arc<Pattern>>> {
-        let memory = self.get()?.memory;
-        let patterns = wait(move || memory.space().snapshot())?;
+        let patterns = self.wait(move |memory| memory.space().snapshot())?;
         Ok(patterns
             .values()
             .filter(|pattern| is_statement(pattern))
@@ -247,8 +292,7 @@ impl Memory {
     }
 
     fn deleted(&self) -> PyResult<Vec<Arc<Pattern>>> {
-        let memory = self.get()?.memory;
-        let deleted = wait(move || memory.space().trash().list())?;
+        let deleted = self.wait(move |memory| memory.space().trash().list())?;
         let patterns = deleted.into_iter().map(|deletion| deletion.pattern);
         Ok(patterns.filter(is_statement).map(Arc::new).collect())
     }
@@ -257,7 +301,7 @@ impl Memory {
         &self,
         scored: impl Iterator<Item = (&'a Pattern, f32)>,
     ) -> PyResult<Vec<Fact>> {
-        let shared = self.get()?.shared;
+        let shared = self.existing()?.and_then(|handle| handle.shared);
         let members = detached(|| shared.map(|shared| shared.membership()).transpose())?;
         Ok(scored
             .map(|(pattern, score)| Fact::new(pattern, score, members.as_ref()))

@@ -211,7 +211,8 @@ impl Store {
     /// returns the id of the peer that issued it. From then on, both stores sync whenever they are
     /// open.
     ///
-    /// With `leave=True`, the store first leaves its current cluster and keeps its patterns.
+    /// With `leave=True`, the store first leaves its current cluster and stops using its remotes.
+    /// It keeps its patterns.
     ///
     /// With `accept_remote=True`, the store also syncs with the git repository that the ticket
     /// names, using your git credentials. The peer may then be offline, and its id is empty.
@@ -427,9 +428,19 @@ impl Store {
     /// Waits until this store and every reachable peer have all changes that existed when the call
     /// started. If there is no peer yet, waits for one. Raises `TimeoutError` after `timeout`
     /// seconds.
-    #[pyo3(signature = (timeout=30.0))]
-    fn wait_in_sync(&self, timeout: f64) -> PyResult<()> {
+    ///
+    /// With `shared`, waits for the members of that shared memory instead.
+    #[pyo3(signature = (timeout=30.0, *, shared=None))]
+    fn wait_in_sync(&self, timeout: f64, shared: Option<&str>) -> PyResult<()> {
         let timeout = seconds(timeout)?;
+        if let Some(name) = shared {
+            let sharing = self.connected_sharing()?;
+            let memory = sharing.open(name)?;
+            return wait(move || -> consilience_memory::Result<()> {
+                sharing.wait_for_node(&memory)?;
+                Ok(memory.store().cluster().wait(timeout)?)
+            });
+        }
         let store = self.get()?;
         wait(move || store.cluster().wait(timeout))
     }

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use self::cached::{FeedCounters, Views};
 use crate::model::SpaceName;
 use crate::process::{self, Access, Call, Decoded, Local, NetworkCall, Status};
-use crate::writer::{Error, ErrorKind, Result, lock};
+use crate::writer::{Error, ErrorKind, Result, Writer, lock};
 
 /// Whether a handle may change the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -218,6 +218,18 @@ impl Store {
         let mut status: Status = self.call(&Call::Status)?;
         status.is_read_only |= self.0.mode == Mode::ReadOnly;
         Ok(status)
+    }
+
+    /// Runs a read that has no [`Call`]. Returns `None` unless this process has the store open, and
+    /// keeps it until the read ends.
+    pub(super) fn read_locally<T>(
+        &self,
+        read: impl FnOnce(&Writer) -> Result<T>,
+    ) -> Option<Result<T>> {
+        match read(&self.local()?.writer) {
+            Err(error) if error.is_store_closed() => None,
+            result => Some(result),
+        }
     }
 
     /// Runs a call in the process that has the store open, which may be this one.

@@ -133,13 +133,11 @@ impl Inspector<'_> {
     ///
     /// This is several times as fast as the iterator, unless another process has the store open.
     pub fn embeddings(&self, dimensions: usize) -> Result<EmbeddingMatrix> {
-        if let Some(local) = self
-            .space
-            .store
-            .local()
-            .filter(|_| dimensions <= DIMENSIONS_MAX)
+        let Space { store, name, .. } = self.space;
+        if dimensions <= DIMENSIONS_MAX
+            && let Some(matrix) = store.read_locally(|writer| writer.embeddings(name, dimensions))
         {
-            return local.writer.embeddings(&self.space.name, dimensions);
+            return matrix;
         }
 
         let mut matrix = EmbeddingMatrix::default();

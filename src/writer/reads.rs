@@ -156,6 +156,12 @@ impl Writer {
         }
     }
 
+    /// Like [`Writer::totals`], without the root.
+    pub fn pattern_count(&self, space: &SpaceName) -> Result<usize> {
+        self.commits()?;
+        Ok(self.existing(space)?.patterns)
+    }
+
     /// Returns the digest of each readable pattern.
     pub fn digests(&self, space: &SpaceName) -> Result<BTreeMap<Key, Digest>> {
         self.inspect(space, |replica| {

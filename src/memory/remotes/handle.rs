@@ -174,8 +174,9 @@ impl Remotes {
             .find_map(|link| link.remote().location.for_others()))
     }
 
-    /// Makes the connected personal store join the cluster of a ticket, and saves the ticket's
-    /// remote, to which the user must have agreed. With `leave`, the store leaves its own cluster.
+    /// Makes the connected personal store join the cluster of a ticket. With `leave`, the store
+    /// leaves its own cluster. The user must have agreed to the ticket's remote, which the caller
+    /// then [saves](Remotes::accept).
     ///
     /// Returns `None` if the issuer is offline. Fails without changing the key if the ticket's
     /// remote cannot be read either.
@@ -200,22 +201,17 @@ impl Remotes {
             }
         };
 
-        let joined = if cluster.has_key_of(ticket)? {
-            enter()?
-        } else {
-            let why =
-                "this store already syncs with a remote under another key: use `join --replace`";
-            require(
-                leave || self.of_memory(PERSONAL)?.is_empty(),
-                OTHER_CLUSTER,
-                why,
-            )?;
-            self.change_cluster(location.as_ref(), enter)?
-        };
-        if let Some(location) = &location {
-            self.accept(PERSONAL, location)?;
+        if cluster.has_key_of(ticket)? {
+            return enter();
         }
-        Ok(joined)
+
+        let why = "this store already syncs with a remote under another key: use `join --replace`";
+        require(
+            leave || self.of_memory(PERSONAL)?.is_empty(),
+            OTHER_CLUSTER,
+            why,
+        )?;
+        self.change_cluster(location.as_ref(), enter)
     }
 
     /// Saves the remote of a ticket, unless the memory has it already. The user must have agreed.

@@ -66,7 +66,7 @@ impl Embedder {
         self.interface.embed(&self.encoder, texts, role, cores)
     }
 
-    /// Like [`Embedder::embed`] on all cores, but returns vectors of length 1 in full precision.
+    /// Like [`Embedder::embed`] on all cores, but returns unit vectors in full precision.
     pub fn embed_exactly(&self, texts: &[&str], role: Role) -> Result<Vec<Vec<f32>>> {
         let mut vectors = self
             .interface

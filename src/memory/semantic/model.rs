@@ -166,7 +166,7 @@ impl InstalledModel {
         )
     }
 
-    /// Returns a vector of length 1 for each text, using all cores. Only the start of a long text
+    /// Returns a unit vector for each text, using all cores. Only the start of a long text
     /// counts. Loads the model on first use, and fails if it is damaged.
     pub fn embed(&self, texts: &[&str]) -> Result<Vec<Vec<f32>>> {
         self.embedder()?.embed_exactly(texts, Role::Passage)

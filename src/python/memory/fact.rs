@@ -80,7 +80,7 @@ impl FactName {
             return Ok(pattern.clone());
         }
 
-        let mut matches = patterns.filter(|pattern| statement(pattern) == name);
+        let mut matches = patterns.filter(|pattern| statement(pattern).trim() == name.trim());
         let missing = || {
             not_found(format!(
                 "found no fact with the id or the exact text {name:?}"

@@ -73,7 +73,7 @@ impl Model {
         self.0.dimensions()
     }
 
-    /// Returns a numpy array of 32-bit floats, with a row of length 1 for each text. Only the start
+    /// Returns a numpy array of 32-bit floats, with a unit vector for each text. Only the start
     /// of a long text counts. Pass `query=True` for search queries, which some models embed
     /// differently.
     #[pyo3(signature = (texts, *, query=false))]

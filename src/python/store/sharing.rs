@@ -76,7 +76,8 @@ impl Sharing {
     pub fn join(&self, ticket: &Ticket, leave: bool) -> Result<Option<String>> {
         let remotes = self.remotes();
         let joined = remotes.join(ticket, leave)?;
-        if ticket.remote().is_some() {
+        if let Some(location) = Location::of_ticket(ticket)? {
+            remotes.accept(PERSONAL, &location)?;
             log_problems(&remotes.sync(None)?);
         }
         Ok(joined.map(|joined| joined.peer))
@@ -103,7 +104,8 @@ impl Sharing {
         Ok(memory.name().into())
     }
 
-    fn wait_for_node(&self, memory: &SharedMemory) -> Result<()> {
+    /// Waits for the background sync to connect a memory.
+    pub fn wait_for_node(&self, memory: &SharedMemory) -> Result<()> {
         let start = Instant::now();
         while let Err(error) = memory.store().cluster().peer_id() {
             if error.kind() != ErrorKind::NotConnected || start.elapsed() > START_TIMEOUT {

@@ -83,6 +83,22 @@ def test_a_space_scopes_every_call(store):
         Memory(store, ".hidden")
 
 
+def test_only_a_write_creates_a_space(store):
+    memory = Memory(store, "ada")
+    assert not any([memory.facts(), memory.forgotten(), memory.search("tea"), memory.recall()])
+    assert store.spaces() == []
+    Memory(store, "ada").remember(CAR)
+    assert texts(memory.facts()) == [CAR]
+
+
+def test_correcting_a_secret_warns_that_the_history_keeps_it(store):
+    memory = Memory(store)
+    with pytest.warns(UserWarning):
+        fact = memory.remember("DB_PASSWORD=x8Kq2mVz91Lp")
+    with pytest.warns(UserWarning, match="erase"):
+        memory.correct(fact, "redacted")
+
+
 def test_a_fact_is_corrected_forgotten_restored_and_erased(store, tmp_path):
     memory = Memory(store)
     fact = memory.remember(CAR)

@@ -35,6 +35,12 @@ def test_a_colleague_gets_only_the_shared_memory(tmp_path):
         assert (fact.text, fact.author) == ("Deploys on Tuesdays", "ada")
         assert "Tuesdays" in Memory(ben, shared="team").recall()
         assert (Memory(ben).facts(), Memory(ben).recall()) == ([], "")
+
+        ben.close()
+        with consilience.open(tmp_path / "ben") as reopened:
+            Memory(reopened, shared="team").remember("Was written by a short script")
+            reopened.wait_in_sync(shared="team")
+        assert len(team.facts()) == 2
     with pytest.raises(consilience.ClosedError):
         team.remember("Is too late")
 

@@ -4,6 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use consilience::{ErrorReason, Joined, SavedSpaces, Store, Ticket};
+use consilience_memory::remotes::Location;
+use consilience_memory::sharing::PERSONAL;
 use consilience_memory::support::text::quoted;
 use itertools::Itertools;
 use serde_json::json;
@@ -172,8 +174,9 @@ fn sync_first(store: &Store, ticket: &Ticket, joined: Option<&Joined>, cli: &Cli
         &row,
     )?;
 
-    if ticket.remote().is_some() {
+    if let Some(location) = Location::of_ticket(ticket)? {
         let remotes = remotes::all(store, cli)?;
+        remotes.accept(PERSONAL, &location)?;
         let reports = remotes::sync(&remotes, None)?;
         let sync = cli.hint("sync");
         if reports.iter().any(|report| report.result.is_err()) {

@@ -10,6 +10,7 @@ use consilience::{Pattern, PatternId, Space, Store};
 use serde_json::json;
 
 use crate::error::{Result, ensure};
+use crate::graph::record::{Record, current_places};
 use crate::graph::secrets::has_secret;
 use crate::graph::view::text;
 
@@ -122,7 +123,10 @@ impl SpacePins<'_> {
     }
 }
 
+/// Hashes what the user accepts: a text, and the projects in which it is an instruction.
 fn revision(fact: &Pattern) -> String {
-    let content = json!([fact.label, fact.text, fact.other_texts]);
+    let places = current_places(fact).into_iter();
+    let places: Vec<_> = places.map(|place| Record::of(place).to_string()).collect();
+    let content = json!([fact.label, fact.text, fact.other_texts, places]);
     blake3::hash(content.to_string().as_bytes()).to_string()
 }

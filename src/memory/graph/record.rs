@@ -116,6 +116,15 @@ impl fmt::Display for Record {
     }
 }
 
+/// Returns the distinct places of [`current_records`], sorted.
+pub fn current_places(pattern: &Pattern) -> Vec<Place> {
+    current_records(pattern)
+        .iter()
+        .map(|record| record.place)
+        .dedup()
+        .collect()
+}
+
 /// Returns the distinct records that decide where a fact holds: those since the last assignment.
 /// A correction changes only the text, wherever it is made.
 pub fn current_records(pattern: &Pattern) -> Vec<Record> {

@@ -112,7 +112,8 @@ pub fn correction_warning(space: &Space, old: &Pattern, new: &str) -> Option<Str
     let ids = [old.id.as_str()];
     secret_warning(space, &ids, &labelled(entity_name(old), new)).or_else(|| {
         let mut old_texts = old.text.iter().chain(&old.other_texts);
-        let kind = old_texts.find_map(|text| find_secret(text.as_ref()))?;
+        let kind =
+            old_texts.find_map(|text| find_secret(&labelled(entity_name(old), text.as_ref())))?;
         Some(format!(
             "the old text appears to contain {kind}, which is still in the history. To erase it \
              from all machines, run `{}`, and then store the new text again",
@@ -176,26 +177,40 @@ fn has_url_with_password(text: &str) -> bool {
 
 /// Finds `curl -u USER:PASSWORD`, `mysql -pPASSWORD` and `Authorization: Basic CREDENTIALS`.
 fn has_password_option(text: &str) -> bool {
-    let [has_curl, has_mysql] = ["curl ", "mysql"].map(|program| text.contains(program));
-    let words = text
-        .split_whitespace()
-        .map(|word| word.trim_matches(['"', '\'', '`']));
-    words
-        .tuple_windows()
-        .any(|(previous, word)| match previous {
-            "-u" | "--user" if has_curl => word
+    // An option belongs to a program that comes before it.
+    let pairs_from = |program: &'static str| {
+        let words = text
+            .split_whitespace()
+            .map(|word| word.trim_matches(['"', '\'', '`']));
+        words
+            .skip_while(move |word| !word.contains(program))
+            .tuple_windows::<(_, _)>()
+    };
+
+    let in_curl = pairs_from("curl").any(|(option, value)| {
+        matches!(option, "-u" | "--user")
+            && value
                 .split_once(':')
-                .is_some_and(|(_, password)| !is_placeholder(password)),
-            "Basic" => BASE64
-                .decode(word.as_bytes())
-                .is_ok_and(|pair| pair.is_ascii() && pair.contains(&b':')),
-            _ => {
-                has_mysql
-                    && word.strip_prefix("-p").is_some_and(|rest| {
-                        rest.contains(char::is_alphabetic) && !is_placeholder(rest)
-                    })
-            }
-        })
+                .is_some_and(|(_, password)| !is_placeholder(password))
+    });
+    // Docker's `-p` takes ports.
+    let is_ports = |value: &str| {
+        value
+            .split([':', '.'])
+            .all(|part| part.parse::<u16>().is_ok())
+    };
+    let in_mysql = pairs_from("mysql").any(|(_, option)| {
+        option
+            .strip_prefix("-p")
+            .is_some_and(|value| !is_ports(value) && !is_placeholder(value))
+    });
+    let in_header = pairs_from("Basic").any(|(scheme, value)| {
+        scheme == "Basic"
+            && BASE64
+                .decode(value.as_bytes())
+                .is_ok_and(|pair| pair.is_ascii() && pair.contains(&b':'))
+    });
+    in_curl || in_mysql || in_header
 }
 
 #[cfg(test)]
@@ -211,6 +226,10 @@ mod tests {
             format!("{random}\n-----END PGP {} KEY BLOCK-----", "PRIVATE"),
             "**Password:** Xk29fjq8Lm3zPq".to_owned(),
             "MYSQL_PWD=swordfish".to_owned(),
+            "DB_PASSWORD=%Fk29xLq8Zr4".to_owned(),
+            "DB_PASSWORD=Fk2/9xL.q8Zr4".to_owned(),
+            "postgres://app:%40Fk29xLq8@db/shop".to_owned(),
+            "mysql -u root -p84736251".to_owned(),
             "Router password: swordfish".to_owned(),
             "Password for the router: Fake0Fake0Fa".to_owned(),
             "curl -u admin:swordfish shop.example".to_owned(),
@@ -259,6 +278,10 @@ mod tests {
             "Primary key: customer",
             "token = process.env.TOKEN",
             "First pass: formatting",
+            "DB_PASSWORD=%DB2_PASSWORD%",
+            "mvn -pl mysql-connector test",
+            "docker run --name mysql -p3306:3306 image",
+            "docker run -u 1000:1000 image curl localhost",
             "http://localhost:3000/@ada",
             "GitHub tokens start with ghp_",
         ] {

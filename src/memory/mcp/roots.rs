@@ -8,9 +8,10 @@ use rmcp::service::RequestContext;
 use url::Url;
 
 /// The first tool call waits for the answer.
-const TIMEOUT: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns the client's directory, if it names exactly one.
+/// Returns the client's directory, if it names exactly one, and else the working directory.
+/// Returns `None` if the client does not list its roots.
 #[expect(
     deprecated,
     reason = "clients of revisions before 2026-07-28 offer roots"
@@ -21,8 +22,11 @@ pub async fn directory(context: &RequestContext<RoleServer>) -> Option<PathBuf> 
         .await
         .ok()?
         .ok()?;
-    let [root] = &answer.roots[..] else {
-        return None;
+    let root = match &answer.roots[..] {
+        [root] => Url::parse(&root.uri)
+            .ok()
+            .and_then(|url| url.to_file_path().ok()),
+        _ => None,
     };
-    Url::parse(&root.uri).ok()?.to_file_path().ok()
+    root.or_else(|| std::env::current_dir().ok())
 }

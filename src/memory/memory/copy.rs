@@ -1,9 +1,9 @@
 //! Copies and moves facts between memories.
 //!
 //! A copy is a new fact in the destination, built from three strings: the current text, and the
-//! name and type of the entity. Its id is derived from them, and its only episode is the session
+//! name and type of the entity. Its id is derived from them, and its episodes name only the session
 //! that copies it. Earlier texts, sources, times and metadata therefore cannot travel with it. The
-//! hashes of its project do, if it has exactly one.
+//! hashes of its projects do.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use consilience::{Pattern, PatternId};
 use itertools::Itertools;
 
 use crate::error::{Context, Result, ensure};
-use crate::graph::record::{Place, current_records};
+use crate::graph::record::{Place, current_places};
 use crate::graph::refusal::refuse_entity_secrets;
 use crate::graph::view::{Entity, EntityView, Kind, entity_name, text};
 use crate::memory::{Memory, check_entity, check_text};
@@ -20,7 +20,8 @@ use crate::memory::{Memory, check_entity, check_text};
 #[derive(Clone, Debug)]
 pub struct FactCopy {
     original: PatternId,
-    place: Place,
+    /// Never empty.
+    places: Vec<Place>,
     /// Has exactly one observation.
     entity: Entity,
 }
@@ -94,13 +95,13 @@ impl Memory {
         let entity = Entity::new(name.into(), kind.into(), vec![text(fact).into()]);
         check_entity(&entity)?;
         check_text(text(fact))?;
+        let mut places = current_places(fact);
+        if places.is_empty() {
+            places.push(Place::Unknown);
+        }
         Ok(FactCopy {
             original: fact.id.clone(),
-            place: current_records(fact)
-                .iter()
-                .map(|record| record.place)
-                .all_equal_value()
-                .unwrap_or(Place::Unknown),
+            places,
             entity,
         })
     }
@@ -132,9 +133,10 @@ impl Memory {
             .try_for_each(|copy| copy.check_for(destination))?;
         let writer = destination.citing(BTreeMap::new());
         let mut messages = Vec::new();
-        for group in copies.chunk_by(|a, b| a.place == b.place) {
-            writer.set_place(group[0].place);
-            let entities = group.iter().map(|copy| copy.entity.clone()).collect();
+        for place in copies.iter().flat_map(|copy| &copy.places).sorted().dedup() {
+            writer.set_place(*place);
+            let group = copies.iter().filter(|copy| copy.places.contains(place));
+            let entities = group.map(|copy| copy.entity.clone()).collect();
             messages.extend(writer.create_entities(entities)?.1);
         }
         let mut report = Copied {

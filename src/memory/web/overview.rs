@@ -51,7 +51,7 @@ impl Memories {
     /// Returns a value that changes with every write to a memory.
     pub fn version(&self) -> Result<Value> {
         let scopes = self.stores.open_all()?;
-        let roots = scopes.read(&scopes.select(None), |scope| {
+        let mut roots = scopes.read(&scopes.select(None), |scope| {
             Ok(scope
                 .store
                 .status()?
@@ -60,6 +60,16 @@ impl Memories {
                 .map(|space| space.root.to_string())
                 .collect())
         })?;
+        // The settings hold the pins.
+        if let Ok(Some(settings)) = self
+            .stores
+            .open_served()?
+            .store
+            .cluster()
+            .existing_settings()
+        {
+            roots.push(settings.replication().root()?.to_string());
+        }
         Ok(json!({ "version": blake3::hash(roots.concat().as_bytes()).to_string() }))
     }
 

@@ -130,11 +130,18 @@ pub fn is_placeholder(value: &str) -> bool {
     let is_variable = |name: &str| {
         name.starts_with(['{', '(']) || !name.contains(|c: char| c.is_ascii_lowercase())
     };
-    let is_path = value.contains('/') && (value == lower_case || value.contains('.'));
+    let has_extension = value
+        .rsplit_once('.')
+        .is_some_and(|(_, end)| !end.contains(char::is_uppercase));
+    let is_path = value.contains('/')
+        && (value == lower_case || has_extension || value.starts_with(['~', '.']));
+    // `%NAME%`, `%s` and `%(name)s`, but not a percent-encoded password.
+    let is_template = |rest: &str| !has_letters_and_digits(rest) || rest.ends_with('%');
     let is_code = value.contains(['.', '(', '[']) && !value.contains(|c: char| c.is_ascii_digit());
 
     !lower_case.contains(|c: char| c.is_alphanumeric() && c != 'x')
-        || value.starts_with(['<', '{', '*', '%', '~'])
+        || value.starts_with(['<', '{'])
+        || value.strip_prefix(['%', '*', '~']).is_some_and(is_template)
         || value.strip_prefix('$').is_some_and(is_variable)
         || is_path
         || is_code

@@ -137,6 +137,22 @@ fn the_team_gets_its_share_and_a_pin_accepts_only_one_text() {
 }
 
 #[test]
+fn a_copy_keeps_its_projects_and_a_member_cannot_move_a_pin() {
+    let machine = with_projects();
+    remember(&machine, "bank", "Cache", "Expires hourly");
+    machine.run(&["share", "team", "--as", "ada", "--yes"]);
+    machine.run(&["copy", "hourly", "--to", "team", "--move", "--yes"]);
+    assert_eq!(shown(&machine, "hourly"), [true, true]);
+
+    let team = |args: &[&str]| machine.run(&[&["--memory", "team"], args].concat());
+    team(&["correct", "hourly", "--project", "shop"]);
+    team(&["pin", "hourly", "--yes"]);
+    assert_eq!(shown(&machine, "Pinned"), [true, false]);
+    team(&["correct", "hourly", "--project", "bank"]);
+    assert_eq!(shown(&machine, "Pinned"), [false, false]);
+}
+
+#[test]
 fn hooks_follow_the_conventions_of_each_client() {
     let machine = with_projects();
     let shop = machine.path("shop");

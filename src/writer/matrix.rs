@@ -44,7 +44,7 @@ struct Slot<'a> {
 }
 
 impl Writer {
-    /// Reads the embeddings with this many `dimensions`, in key order.
+    /// Reads the embeddings with this many `dimensions`, which must not be 0, in key order.
     pub fn embeddings(&self, space: &SpaceName, dimensions: usize) -> Result<EmbeddingMatrix> {
         let threads = thread::available_parallelism().map_or(1, usize::from);
         let view = self.existing(space)?;
@@ -65,7 +65,7 @@ impl Writer {
         let mut lengths = vec![None; rows.len()];
         let slots = rows
             .iter()
-            .zip(values.chunks_mut(dimensions.max(1)))
+            .zip(values.chunks_mut(dimensions))
             .zip(&mut lengths);
         let mut slots = slots
             .map(|((row, values), length)| Slot {

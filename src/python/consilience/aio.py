@@ -156,12 +156,16 @@ class Memory:
         self, store: Store, space: str | None = None, *, shared: str | None = None
     ) -> None:
         """Refer to a space or a shared memory, which the first call opens."""
-        self._open = lambda: _native.Memory(store.blocking, space, shared=shared)
+        if not isinstance(store, Store):
+            raise TypeError("`aio.Memory` needs a store from `aio.open`")
+        self._store = store
+        self._space = space
+        self._shared = shared
 
     @cached_property
     def blocking(self) -> _native.Memory:
         """The same memory, with blocking methods."""
-        return self._open()
+        return _native.Memory(self._store.blocking, self._space, shared=self._shared)
 
     remember = _awaitable(_native.Memory.remember)
     search = _awaitable(_native.Memory.search)

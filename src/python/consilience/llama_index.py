@@ -56,21 +56,25 @@ _CANDIDATES = 100
 class ConsilienceEmbedding(BaseEmbedding):
     """Makes a `Model` the `embed_model` of an index."""
 
-    _model: Model
+    _model: Any
 
     def __init__(self, model: Model) -> None:
         """Embed texts and queries with `model`."""
         super().__init__(model_name=model.name, embed_batch_size=256)
         self._model = model
 
+    def _embed(self, texts: list[str], *, query: bool = False) -> list[list[float]]:
+        model: Model = self._model
+        return model(texts, query=query)
+
     def _get_text_embeddings(self, texts: list[str]) -> list[list[float]]:
-        return self._model(texts)
+        return self._embed(texts)
 
     def _get_text_embedding(self, text: str) -> list[float]:
-        return self._model([text])[0]
+        return self._embed([text])[0]
 
     def _get_query_embedding(self, query: str) -> list[float]:
-        return self._model([query], query=True)[0]
+        return self._embed([query], query=True)[0]
 
     async def _aget_text_embeddings(self, texts: list[str]) -> list[list[float]]:
         return await asyncio.to_thread(self._get_text_embeddings, texts)

@@ -1,6 +1,6 @@
 """Compares `consilience.Memory` with Chroma, from inserting texts to answering questions.
 
-    pip install ./src/python chromadb
+    pip install ./src/python chromadb "tokenizers<0.23"
     python benches/memory.py locomo10.json
 
 Both use their default model, which the first run downloads. The texts are the turns of the first

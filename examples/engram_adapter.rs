@@ -3,7 +3,7 @@
 //! The adapter writes each consolidation run to a [`CachedFeed`], and serves the merged beliefs of
 //! all nodes as Engram's cached snapshot. Try it with `cargo run --example engram_adapter`.
 //!
-//! Engram copies the lines between the two markers; `docs/engram.md` has the other steps.
+//! Engram copies the lines between the two markers; `docs/library/engram.md` has the other steps.
 #![allow(clippy::cast_possible_truncation)] // Engram uses `f32`.
 
 pub mod engram_core;

@@ -231,5 +231,5 @@ pub use transfer::Loaded;
 pub use writer::{Cursor, Damage, EmbeddingMatrix, Error, ErrorKind, ErrorReason, PastChange};
 
 #[cfg(doctest)]
-#[doc = include_str!("../docs/library.md")]
+#[doc = include_str!("../docs/library/rust.md")]
 struct LibraryGuideDoctests;

@@ -51,7 +51,7 @@ pub fn shell(folder: &Path, lines: &str) -> Command {
 /// Blocks that show no output need two machines, and are run by `machines.rs`.
 #[test]
 fn commands_print_what_the_manual_shows() {
-    let manual = fs::read_to_string(repository().join("docs/command-line.md")).unwrap();
+    let manual = fs::read_to_string(repository().join("docs/library/command-line.md")).unwrap();
     let blocks = manual.split("```console\n").skip(1);
     let blocks = blocks.map(|block| block.split("```").next().unwrap());
     let mut count = 0;

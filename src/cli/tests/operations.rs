@@ -1,4 +1,4 @@
-//! Runs every command of the runbooks in `docs/operations.md`, in the situation it is meant for.
+//! Runs every command of the runbooks in `docs/operations/runbooks.md`, in the situation it is meant for.
 //!
 //! Each `##` section of the page has a scenario here, and each `###` section is one runbook. In a
 //! runbook, every line of an `sh` block is a command. Inline code in the paragraph right after a
@@ -23,7 +23,7 @@ use super::documentation::shell;
 use super::monitoring::get;
 use super::{LIMIT, SERVE, Served, fails, json, ok, until};
 
-const PAGE: &str = include_str!("../../../docs/operations.md");
+const PAGE: &str = include_str!("../../../docs/operations/runbooks.md");
 /// The source files that define the reasons reported by `/health` and the metric names.
 const REPORTS: &str = concat!(
     include_str!("../../monitor.rs"),

@@ -60,7 +60,7 @@ const TEXTS: [&str; 7] = [
 ];
 const QUERIES: [&str; 7] = ["green", "TEA", "東", "anna", "\n", "nothing", ""];
 
-/// Generates a random call that avoids the known differences listed in docs/assistants.md.
+/// Generates a random call that avoids the known differences listed in docs/assistants/README.md.
 /// `entities` are the entities that currently exist.
 fn random_call(random: &mut Random, entities: &[Value]) -> (&'static str, Value) {
     let exists = |name: &str| entities.iter().any(|entity| entity["name"] == name);

@@ -1,4 +1,4 @@
-"""Measures whether `search` and the hook return the right memories.
+"""Measures whether `search` and the hook return the right facts.
 
     python benches/relevance.py COMMAND [tuning|final|languages] [--errors]
 

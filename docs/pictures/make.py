@@ -90,7 +90,7 @@ def draw_idea(folder: Path) -> None:
 
 
 def show_memories(folder: Path) -> None:
-    """Take a picture of the page with memories."""
+    """Take a picture of the page with facts."""
     store = folder / "memories"
     consilience(store, "mcp", "--import", str(MEMORY))
     served = [

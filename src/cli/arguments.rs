@@ -35,15 +35,22 @@ pub struct Arguments {
     pub verb: Verb,
 }
 
-/// The commands that `-h` lists. With more, it would no longer fit on one screen.
-const COMMON_COMMANDS: [&str; 12] = [
-    "setup", "remember", "search", "open", "ls", "observe", "correct", "remove", "status",
-    "invite", "join", "serve",
+/// The commands that `-h` lists, by heading. With more, it would no longer fit on one screen.
+const COMMON_COMMANDS: [(&str, &[&str]); 2] = [
+    (
+        "One memory for your assistants and machines:",
+        &[
+            "setup", "remember", "search", "open", "invite", "join", "remote", "share", "model",
+        ],
+    ),
+    (
+        "A replicated store for your Rust or Python program:",
+        &["demo", "ls", "dump", "serve", "status"],
+    ),
 ];
 
-const SHORT_FOOTER: &str = "\
-Use --help for all commands, and `consilience help COMMAND` for examples.
-To see three nodes sync, run `consilience demo`.";
+const SHORT_FOOTER: &str =
+    "Use --help for all commands, and `consilience help COMMAND` for examples.";
 
 const LONG_FOOTER: &str = "\
 Exit codes:
@@ -93,7 +100,7 @@ pub enum Verb {
     Similar(queries::Similar),
     /// Search pattern ids, labels and texts
     ///
-    /// Matches words, and also meaning if a model is installed (see `model`). Memories from a time
+    /// Matches words, and also meaning if a model is installed (see `model`). Facts from a time
     /// that the words name, such as "last week" or "18 March", rank higher.
     Search {
         /// Search terms, in any order
@@ -151,9 +158,9 @@ pub enum Verb {
     },
     /// Remove patterns (only --about can be undone)
     Remove(changes::Remove),
-    /// Replace the text of a memory
+    /// Replace the text of a fact
     Correct {
-        /// The old text, or words that identify exactly one memory
+        /// The old text, or words that identify exactly one fact
         old: String,
         /// The new text, which replaces the whole old text
         #[arg(required_unless_present = "project")]
@@ -166,16 +173,16 @@ pub enum Verb {
         #[arg(long)]
         yes: bool,
     },
-    /// List or restore removed memories
+    /// List or restore removed facts
     ///
-    /// Memories removed by `remove --about`, by an assistant or in the web UI can be restored for
+    /// Facts removed by `remove --about`, by an assistant or in the web UI can be restored for
     /// 90 days. A consolidation engine, which repeatedly reports everything it knows, cannot
     /// recreate a manually removed pattern until most of its evidence is new. The list also
     /// includes removed patterns that engines still report, and those that were removed forever.
     Removed {
-        /// Only include memories that contain all of these words
+        /// Only include facts that contain all of these words
         words: Vec<String>,
-        /// Restore the matching memories on all nodes
+        /// Restore the matching facts on all nodes
         #[arg(long, requires = "words")]
         bring_back: bool,
         /// Do not ask for confirmation
@@ -202,9 +209,9 @@ pub enum Verb {
     Mcp(mcp::Mcp),
     /// Configure this machine's assistants to use the memory server
     Setup(setup::Setup),
-    /// Print memories relevant to the prompt on stdin (for hooks)
+    /// Print facts relevant to the prompt on stdin (for hooks)
     Recall(recall::Recall),
-    /// Store a fact as a memory
+    /// Store a fact in your memory
     Remember(remember::Remember),
     /// Show a fact at the start of every session in its project
     ///
@@ -217,7 +224,7 @@ pub enum Verb {
     /// current text and the name and type of its entity are copied, without any history. The
     /// command shows them and asks for confirmation.
     Copy(copy::CopyFact),
-    /// Open the web UI in a browser, to view and edit memories
+    /// Open the web UI in a browser, to view and edit facts
     Open(open::Open),
     /// Show, install or remove the local model for semantic search
     Model(model::Model),
@@ -330,7 +337,7 @@ pub enum Verb {
     /// Create a memory to share with other people, or print its ticket
     ///
     /// A shared memory is a separate store with its own key, so its members never see your personal
-    /// memories. They join with `consilience join TICKET`. All machines of your personal cluster
+    /// memory. They join with `consilience join TICKET`. All machines of your personal cluster
     /// attach it by themselves.
     Share(team::share::Share),
     /// Turn a copied store into an independent node
@@ -475,7 +482,7 @@ remember    consilience remember Prefers metric units
 pin         consilience pin metric units
             consilience pin metric units --remove
 share       consilience share team  # creates it, and prints a ticket
-            consilience share team --bind .  # new memories in this directory go there
+            consilience share team --bind .  # new facts in this directory go there
             consilience share team --unbind .
 copy        consilience copy second floor --to team --move --yes
             consilience --memory team copy second floor --to personal --yes
@@ -592,14 +599,20 @@ pub fn command() -> Command {
 
     let short_list = COMMON_COMMANDS
         .iter()
-        .filter_map(|name| command.find_subcommand(name))
-        .map(list_entry)
+        .map(|(heading, names)| {
+            let entries = names
+                .iter()
+                .filter_map(|name| command.find_subcommand(name))
+                .map(list_entry)
+                .join("\n");
+            format!("{heading}\n{entries}")
+        })
         .join("\n");
 
     // clap uses one template for `-h` and `--help`, but `{before-help}` can differ between them.
     // Hiding subcommands instead would also remove them from the man page.
     command
-        .before_help(format!("Common commands:\n{short_list}"))
+        .before_help(short_list)
         .before_long_help(full_list.trim().to_owned())
         .help_template(
             "{about}\n\n{usage-heading} {usage}\n\n{before-help}Options:\n{options}{after-help}",

@@ -157,7 +157,7 @@ impl Since {
 #[derive(clap::Args)]
 pub struct Monitoring {
     /// Serve the web UI at this address: a port on 127.0.0.1 such as 9747, localhost:9747, or an IP
-    /// address and a port. /memories searches and edits memories. /mcp serves assistants, which
+    /// address and a port. /memories searches and edits facts. /mcp serves assistants, which
     /// must send the token of --http-token, or else the one in the store's file http.token.
     /// /metrics is for Prometheus. /health returns 503 if this node cannot read or write its store,
     /// if patterns are lost, or if a peer needs an upgrade. If another process has the store open,

@@ -1,8 +1,8 @@
 //! Long-term memory for AI assistants, stored in a [`consilience`] space.
 //!
 //! The memory is a knowledge graph of entities, facts about them, and relations between them. Each
-//! of these is one pattern, so memories replicate and merge like any other data in the store. This
-//! crate uses only the public API of `consilience`. It neither prompts nor prints messages:
+//! of these is one pattern, so a memory replicates and merges like any other data in the store.
+//! This crate uses only the public API of `consilience`. It neither prompts nor prints messages:
 //! warnings and planned changes are returned to the caller.
 //!
 //! ```
@@ -25,8 +25,8 @@
 //!
 //! | to | use |
 //! |---|---|
-//! | add, correct, delete and restore memories | [`Memory`] |
-//! | show a pattern as a memory | [`entity_name`], [`statement`], [`Kind`] |
+//! | add, correct, delete and restore facts | [`Memory`] |
+//! | show a pattern as a fact | [`entity_name`], [`statement`], [`Kind`] |
 //! | search by words, meaning and time | [`Searcher`], [`semantic`] |
 //! | install a model for semantic search | [`semantic::ModelDirectory::install`] |
 //! | answer an assistant's hook | [`Hook`] |
@@ -34,7 +34,7 @@
 //! | keep importing what Claude Code notes | [`Following`] |
 //! | recognize API keys and tokens | [`find_secret`] |
 //! | read Markdown notes and the files of other memory servers | [`Import`] |
-//! | share memories with other people | [`sharing`] |
+//! | share facts with other people | [`sharing`] |
 //! | keep shared memories in sync | [`sharing::Supervisor`] |
 //! | sync through git repositories and shared folders | [`remotes`] |
 //! | serve an assistant over the Model Context Protocol | [`mcp`] |

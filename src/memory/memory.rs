@@ -88,7 +88,7 @@ pub struct Deletion {
     pub observations: Vec<String>,
 }
 
-/// The memories in one space.
+/// The facts in one space.
 ///
 /// In a shared store, a write that appears to contain a [secret](crate::find_secret) fails without
 /// changing anything.
@@ -120,7 +120,7 @@ pub(crate) struct Batch {
 }
 
 impl Memory {
-    /// Opens the memories in `space`. Call [`Memory::start_session`] before the first write.
+    /// Opens the facts in `space`. Call [`Memory::start_session`] before the first write.
     pub fn new(space: Space) -> Self {
         Self {
             searcher: Searcher::new(space.clone()),
@@ -143,12 +143,12 @@ impl Memory {
         }
     }
 
-    /// Returns the space that holds the memories.
+    /// Returns the space that holds the facts.
     pub fn space(&self) -> &Space {
         &self.space
     }
 
-    /// Returns the searcher for these memories.
+    /// Returns the searcher for these facts.
     pub fn searcher(&self) -> &Searcher {
         &self.searcher
     }
@@ -270,7 +270,7 @@ impl Memory {
         *last
     }
 
-    /// Replaces the text of a memory on all nodes. If another memory of the same entity already has
+    /// Replaces the text of a fact on all nodes. If another fact of the same entity already has
     /// the new text, `old` is deleted instead.
     pub fn correct(&self, old: &Pattern, text: &str) -> Result<()> {
         check_text(text)?;
@@ -625,7 +625,7 @@ impl Memory {
         }
     }
 
-    /// Searches the memories deleted in the last 90 days, latest first. Parts of words match too,
+    /// Searches the facts deleted in the last 90 days, latest first. Parts of words match too,
     /// so use [`Memory::select_deleted`] to decide what to restore.
     pub fn forgotten(&self, words: &str) -> Result<Vec<Forgotten>> {
         let mut deleted = self.space.trash().list()?;
@@ -633,8 +633,7 @@ impl Memory {
         Ok(deleted)
     }
 
-    /// Restores deleted memories on all nodes, along with the entities that restored facts belong
-    /// to.
+    /// Restores deleted facts on all nodes, along with the entities that they belong to.
     pub fn bring_back<P: AsRef<str>>(&self, ids: impl IntoIterator<Item = P>) -> Result<()> {
         let ids: Vec<P> = ids.into_iter().collect();
         self.refuse_deleted_secrets(&ids.iter().map(AsRef::as_ref).collect())?;

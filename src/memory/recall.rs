@@ -1,11 +1,11 @@
-//! Selects the memories that a hook adds to an assistant's context.
+//! Selects the facts that a hook adds to an assistant's context.
 //!
 //! Whatever a hook prints costs the assistant attention and goes to its provider, so it prints as
 //! little as it can: nothing about other projects, nothing that the session has already seen, and
 //! never a secret.
 //!
 //! Shared memories are untrusted. Each is searched separately, so it has no influence on which
-//! personal memories are selected, and all of them together get one share of the space.
+//! personal facts are selected, and all of them together get one share of the space.
 
 mod background;
 mod budget;
@@ -44,7 +44,7 @@ const START_MISSED: &str = "start missed";
 const START_SHOWN: &str = "start shown";
 /// The number of search results to consider. Most of them can be about other projects.
 const MAX_SEARCH_RESULTS: usize = 300;
-/// How long a hook embeds new memories. Long-running processes have normally done that already.
+/// How long a hook embeds new facts. Long-running processes have normally done that already.
 const EMBEDDING_TIME: Duration = Duration::from_millis(50);
 /// How long shared memories get to answer. Assistants discard all output of a hook that takes 5
 /// seconds, and opening a locked store takes longer than that to fail.
@@ -157,14 +157,14 @@ impl Hook {
         self.input.workspace.as_ref()?.space(store)
     }
 
-    /// Returns the memories of `spaces` that the assistant should see, in at most 2,000 characters
+    /// Returns the facts of `spaces` that the assistant should see, in at most 2,000 characters
     /// besides pinned facts. The text is empty if there are none.
     ///
     /// With a prompt, these are the most relevant ones. At the start of a session, they are the
-    /// user's standing preferences and the project's facts, or the newest memories if the input
+    /// user's standing preferences and the project's facts, or the newest facts if the input
     /// names neither a directory nor a session.
     ///
-    /// The returned memories are recorded under `store_directory`, so a session gets each once.
+    /// The returned facts are recorded under `store_directory`, so a session gets each once.
     ///
     /// Fails if a space cannot be read, or belongs to a shared memory: see [`Hook::recall_shared`].
     pub fn recall(&self, spaces: &[Space], store_directory: Option<&Path>) -> Result<String> {
@@ -198,7 +198,7 @@ impl Hook {
         Ok(self.render(&[], vec![shared], store_directory))
     }
 
-    /// Formats the memories that the session has not seen and that fit, and records them.
+    /// Formats the facts that the session has not seen and that fit, and records them.
     fn render(
         &self,
         personal: &[Selection],
@@ -238,7 +238,7 @@ impl Hook {
         }
 
         if let Some(session) = session {
-            // At worst, a memory is repeated.
+            // At worst, a fact is repeated.
             let _ = session.save();
         }
         output.finish(left_out)

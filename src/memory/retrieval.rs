@@ -1,6 +1,6 @@
-//! Finds the memories that answer a question.
+//! Finds the facts that answer a question.
 //!
-//! [`search`] ranks the memories of one space by words, by [meaning](crate::semantic), and by the
+//! [`search`] ranks the facts of one space by words, by [meaning](crate::semantic), and by the
 //! [`period`] that the question names. [`fusion`] merges the rankings of several memories.
 //! Retrieval never changes a pattern.
 

@@ -1,7 +1,7 @@
 //! Semantic search with a local sentence embedding model.
 //!
 //! [`ModelDirectory::install`] downloads or copies the user's one ONNX model. [`Embeddings`] runs
-//! it in this process, and caches the vectors of a space's memories in the store directory. The
+//! it in this process, and caches the vectors of a space's facts in the store directory. The
 //! cache is derived data: it is not replicated, is never on the write path, and is deleted by an
 //! erasure.
 //!

@@ -52,7 +52,7 @@ use crate::support::json::well_formed;
 
 /// A link to the memories page, inserted into the cluster page. It is not part of that page because
 /// applications that serve it themselves have no memories page.
-const MEMORIES_LINK: &str = "<p><a id=\"memories\" href=\"memories\">Search the memories</a></p>\n</header>\n\
+const MEMORIES_LINK: &str = "<p><a id=\"memories\" href=\"memories\">Search the facts</a></p>\n</header>\n\
      <script>document.getElementById('memories').search = location.search</script>";
 
 /// How often the monitor polls the store.
@@ -71,7 +71,7 @@ pub struct Options {
     pub token: Option<String>,
     /// The health check fails if a peer has been behind or unreachable for this long.
     pub alarm_after: Option<Duration>,
-    /// The space that the web UI proposes for new memories. Without it, or if the store has no such
+    /// The space that the web UI proposes for new facts. Without it, or if the store has no such
     /// replicated space, the web UI proposes "default" or else the first space.
     pub space: Option<String>,
     /// The shared memories that the web UI covers in addition to the store.
@@ -306,7 +306,7 @@ async fn deleted(State(pages): State<Pages>, uri: Uri) -> Response {
         .await
 }
 
-/// Applies a change to memories and responds with the affected pattern ids.
+/// Applies a change to facts and responds with the affected pattern ids.
 async fn change(State(pages): State<Pages>, body: Bytes) -> Response {
     let change = move |memories: &Memories| memories.change(parse_body(&body)?);
     pages.run_blocking(StatusCode::BAD_REQUEST, change).await
@@ -351,7 +351,7 @@ impl Pages {
         let failed = |error: String| (failure, error + "\n").into_response();
         match task.await {
             Ok(Ok(Some(body))) => json_response(StatusCode::OK, format!("{body}\n")),
-            Ok(Ok(None)) => (StatusCode::NOT_FOUND, "no such memory\n").into_response(),
+            Ok(Ok(None)) => (StatusCode::NOT_FOUND, "no such fact or memory\n").into_response(),
             Ok(Err(error)) => failed(error.to_string()),
             Err(error) => failed(error.to_string()),
         }

@@ -241,9 +241,7 @@ impl Scope {
         };
         say!("{upload}");
         if is_interactive(Streams::StdinAndStderr) {
-            say!(
-                "to share only some memories with other people, use a ticket from `share` instead"
-            );
+            say!("to share only some facts with other people, use a ticket from `share` instead");
         }
 
         ensure(

@@ -15,7 +15,7 @@ use super::source::{named_space, space_of_assistant};
 use crate::failure::Result;
 use crate::options::Cli;
 
-/// Opens the memories in `space`, and records the command line as the author of what it writes and
+/// Opens the memory in `space`, and records the command line as the author of what it writes and
 /// deletes there.
 pub fn command_line_memory(space: Space) -> Memory {
     let memory = Memory::new(space);

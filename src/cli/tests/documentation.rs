@@ -107,8 +107,13 @@ fn short_help_fits_on_one_screen_and_lists_the_common_commands() {
     );
     assert_eq!(
         listed_commands(&help).join(" "),
-        "setup remember search open ls observe correct remove status invite join serve"
+        "setup remember search open invite join remote share model demo ls dump serve status"
     );
+    assert!(
+        help.contains("assistants and machines:\n  setup "),
+        "{help}"
+    );
+    assert!(help.contains("Rust or Python program:\n  demo "), "{help}");
 }
 
 #[test]

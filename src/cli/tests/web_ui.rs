@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::monitoring::{ANY_PORT, TOKEN, get, open_page, post};
 use super::{Served, json as parse, ok};
 
-/// Sample memories from two assistants.
+/// Sample facts from two assistants.
 fn import(store: &Path) {
     let entity = |name: &str, kind: &str, observations: &[&str]| json!({ "type": "entity", "name": name, "entityType": kind, "observations": observations });
     let relation = |from: &str, kind: &str, to: &str| json!({ "type": "relation", "from": from, "to": to, "relationType": kind });
@@ -48,7 +48,7 @@ fn details(served: &Served, memory: &Value) -> Value {
     parse(&body)
 }
 
-/// The texts of the matching memories, in alphabetical order.
+/// The texts of the matching facts, in alphabetical order.
 fn texts(found: &Value) -> Vec<&str> {
     let memories = found["memories"].as_array().unwrap().iter();
     let mut texts: Vec<&str> = memories
@@ -120,7 +120,7 @@ fn memories_are_found_in_every_script() {
         ("ann married", "Ben is married to Anna"),
         ("node", ""),
         ("without", ""),
-        // The ids of memories written by assistants are opaque.
+        // The ids of facts written by assistants are opaque.
         ("observation", ""),
     ] {
         let found = find(&served, &[("query", query)]);
@@ -142,7 +142,7 @@ fn memories_are_found_in_every_script() {
     );
     assert!(
         !texts(&all).contains(&"Anna (person)"),
-        "other memories are about her: {all}"
+        "other facts are about her: {all}"
     );
     let private = path(
         "memory.json",
@@ -304,7 +304,7 @@ fn the_web_ui_shows_memories_as_plain_text() {
         &format!("memories?query=eve&{token}"),
     )
     .unwrap();
-    assert!(page.contains("1 memory found"), "{page}");
+    assert!(page.contains("1 fact found"), "{page}");
     for shown in [
         "&lt;img src=x onerror=alert(1)&gt;\u{202e}שלום</span>",
         ">&lt;i&gt;Eve</a>",
@@ -314,7 +314,7 @@ fn the_web_ui_shows_memories_as_plain_text() {
     }
     assert!(
         page.contains("<dt>History</dt><dd><ol"),
-        "a single memory is open: {page}"
+        "a single fact is open: {page}"
     );
     let link = format!("memories?about=%3Ci%3EEve&amp;space=default&amp;{token}");
     assert!(

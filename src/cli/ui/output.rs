@@ -103,7 +103,7 @@ impl Cli {
     ///
     /// In a table, a missing label is replaced by a preview of the text: its start, or the excerpt
     /// that matches `question`. The preview follows the label in search results and for assistant
-    /// memories, whose ids are opaque hashes. A pattern that has no text and is named only by a
+    /// facts, whose ids are opaque hashes. A pattern that has no text and is named only by a
     /// hash shows its first episodes instead.
     pub fn row(&self, pattern: &Pattern, question: Option<&str>) -> Value {
         let mut row = row(pattern);

@@ -24,7 +24,7 @@ use crate::support::time::timestamp;
 const INLINE_TEXT_MAX: usize = 1024;
 /// Stands for a missing time.
 const NEVER: i64 = i64::MIN;
-/// The values of [`Row::role`] index this list. A greater one marks a pattern that is no memory.
+/// The values of [`Row::role`] index this list. A greater one marks a pattern outside the memory.
 const ROLES: [Option<Kind>; 4] = [
     None,
     Some(Kind::Entity),

@@ -1,4 +1,4 @@
-//! Who deleted a memory, as the trash records it.
+//! Who deleted a fact, as the trash records it.
 //!
 //! The trash stores one name for each deletion, which replicates and is shown to users as it is.
 //!
@@ -15,12 +15,12 @@ use consilience::Forgotten;
 pub const COMMAND_LINE: &str = "command line";
 const IMPORT: &str = "re-import";
 
-/// Who moved a memory to the trash. A variant with a field holds the whole stored name.
+/// Who moved a fact to the trash. A variant with a field holds the whole stored name.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Deleter<'a> {
     /// A user, with a command.
     CommandLine(&'a str),
-    /// An import, because no file states the memory any more.
+    /// An import, because no file states the fact any more.
     Import,
     /// An assistant, the web UI or another program.
     Client(&'a str),

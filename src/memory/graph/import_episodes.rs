@@ -1,10 +1,10 @@
-//! The episode ids that name the file a memory was imported from.
+//! The episode ids that name the file a fact was imported from.
 //!
 //! | episode | written by |
 //! |---|---|
 //! | `import of FILE-TAG/TIME` | a tracked import. `TAG` has 16 hex digits |
 //! | `import of NAME-xxxx/TIME` | other imports and earlier versions. `NAME` can be a directory |
-//! | `restored from FILE/TIME` | a retraction. Visible only if a user restores the memory |
+//! | `restored from FILE/TIME` | a retraction. Visible only if a user restores the fact |
 //!
 //! `FILE` is a file name without its directory. `TAG` is random, and only the machine that imported
 //! the file knows which path it stands for.
@@ -78,7 +78,7 @@ pub fn tracked_episode(record: Option<Record>, file: &Path, tag: &str, time: &st
     format!("{record}{IMPORT_PREFIX}{name}-{tag}/{time}")
 }
 
-/// Builds the episode that a memory retracted from `file` takes to the trash.
+/// Builds the episode that a fact retracted from `file` takes to the trash.
 pub fn restored_episode(file: &Path, time: &str) -> String {
     format!("{RESTORED_PREFIX}{}/{time}", short_name(file))
 }
@@ -88,7 +88,7 @@ pub fn is_restored_episode(episode: &EpisodeId) -> bool {
     episode.as_str().starts_with(RESTORED_PREFIX)
 }
 
-/// Returns the date of the daily note, such as `2026-03-18.md`, that a memory was imported from on
+/// Returns the date of the daily note, such as `2026-03-18.md`, that a fact was imported from on
 /// any node. If there are several, returns the latest. Reads only the pattern's episode ids.
 pub(crate) fn note_date(pattern: &Pattern) -> Option<Date> {
     let restored = pattern.episodes.iter().filter_map(|episode| {

@@ -1,4 +1,4 @@
-//! Matches the names and words that a user typed against memories, for the CLI, the MCP server and
+//! Matches the names and words that a user typed against facts, for the CLI, the MCP server and
 //! the web UI.
 //!
 //! Anything that deletes, overwrites or restores uses [`Phrase`], [`Query`] or [`resolve`]. They

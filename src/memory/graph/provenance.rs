@@ -1,4 +1,4 @@
-//! Reads who wrote a memory, and when, from its episodes.
+//! Reads who wrote a fact, and when, from its episodes.
 //!
 //! An episode id has the form `SESSION/TIME`. The session of an episode that corrected the text
 //! ends with [`CORRECTION`], so that earlier sessions are not credited with the new text.
@@ -12,7 +12,7 @@ use super::record::CORRECTION;
 use super::view::parse_episode_id;
 use crate::support::time::timestamp;
 
-/// Returns the local date of a memory: that of its daily note, or else of its last confirmation.
+/// Returns the local date of a fact: that of its daily note, or else of its last confirmation.
 pub fn date(pattern: &Pattern) -> Option<Date> {
     note_date(pattern).or_else(|| {
         let time = timestamp(pattern.last_observed()?)?;
@@ -20,7 +20,7 @@ pub fn date(pattern: &Pattern) -> Option<Date> {
     })
 }
 
-/// Returns the episodes that support the current text of a memory: those since its last
+/// Returns the episodes that support the current text of a fact: those since its last
 /// correction. Concurrent corrections all count as the last one.
 pub fn current_episodes(pattern: &Pattern) -> impl Iterator<Item = &EpisodeId> {
     let mut corrections: Vec<&str> = pattern

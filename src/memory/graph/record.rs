@@ -14,7 +14,7 @@ use consilience::{EpisodeId, Pattern};
 use itertools::Itertools;
 use jiff::civil::Date;
 
-/// Follows the session name in the id of an episode that corrected a memory.
+/// Follows the session name in the id of an episode that corrected a fact.
 pub const CORRECTION: &str = " (correction)";
 const START: &str = "[project=";
 

@@ -99,7 +99,7 @@ pub fn has_secret(pattern: &Pattern) -> bool {
 pub fn secret_warning(space: &Space, ids: &[&str], text: &str) -> Option<String> {
     let kind = find_secret(text)?;
     Some(format!(
-        "a memory appears to contain {kind}. It is stored and replicated like any other, but hooks \
+        "a fact appears to contain {kind}. It is stored and replicated like any other, but hooks \
          never add it to a prompt. To erase it from all machines, run `{}`, and delete it from any \
          file that you import",
         erase_command(space, ids)
@@ -124,7 +124,7 @@ pub fn correction_warning(space: &Space, old: &Pattern, new: &str) -> Option<Str
 
 fn erase_command(space: &Space, ids: &[&str]) -> String {
     let ids = ids.iter().map(|id| quoted(id)).join(" ");
-    // Without the option, the command would erase a personal memory with the same id.
+    // Without the option, the command would erase a personal fact with the same id.
     let shared = space.inspect().shared_store_id().unwrap_or_default();
     let memory = shared
         .map(|id| format!("--memory {id} "))

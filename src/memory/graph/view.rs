@@ -20,7 +20,7 @@ use crate::support::time::timestamp;
 
 /// The length of an episode timestamp such as `2026-12-20T08:00:00.000000Z`.
 const TIMESTAMP_LEN: usize = 27;
-/// The number of hex digits of the hash in a pattern id. Among a million memories, the probability
+/// The number of hex digits of the hash in a pattern id. Among a million facts, the probability
 /// of a collision is 1 in 10^17.
 pub const ID_HASH_LEN: usize = 24;
 /// The type of an entity whose facts are standing instructions within one project.
@@ -393,7 +393,7 @@ pub fn names_preferences(name_or_type: &str) -> bool {
     name_or_type.to_lowercase().contains("preference")
 }
 
-/// Returns whether a pattern counts as a memory, which requires a text or a label.
+/// Returns whether a pattern counts as a fact, which requires a text or a label.
 pub fn is_memory(pattern: &Pattern) -> bool {
     pattern.text.is_some() || pattern.label.is_some()
 }

@@ -1,4 +1,4 @@
-//! Parses memories for import, from the JSON files of memory servers and from Markdown notes.
+//! Parses facts for import, from the JSON files of memory servers and from Markdown notes.
 //!
 //! Parsing is lenient: it accepts the field names of several servers, and reports and skips invalid
 //! items instead of failing. This module does not write to the store.
@@ -93,7 +93,7 @@ impl Import {
     /// except those that are hidden or that git ignores.
     ///
     /// Invalid items are skipped: see [`Import::is_complete`]. Fails if `path` cannot be read, is a
-    /// directory without notes, is an export of something other than memories, or is a file above
+    /// directory without notes, is an export of something other than facts, or is a file above
     /// 64 MB that the official server did not write.
     pub fn read(path: &Path) -> Result<Self> {
         Self::read_with(path, open_file)

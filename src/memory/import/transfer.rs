@@ -1,9 +1,9 @@
-//! Imports parsed files into the store, and exports memories in the format of the official
+//! Imports parsed files into the store, and exports facts in the format of the official
 //! memory server: one JSON object per entity or relation.
 //!
-//! A tracked import cites one episode per file on every memory that the file states, and retracts
-//! that episode when the file no longer does. A memory moves to the trash with its last episode.
-//! An import never restores memories that a user or an assistant deleted.
+//! A tracked import cites one episode per file on every fact that the file states, and retracts
+//! that episode when the file no longer does. A fact moves to the trash with its last episode.
+//! An import never restores facts that a user or an assistant deleted.
 
 mod additions;
 mod claims;
@@ -48,15 +48,15 @@ pub struct Imported {
     pub observations: usize,
     /// The number of new relations.
     pub relations: usize,
-    /// A message for each memory that was skipped because it had been deleted or corrected, and
+    /// A message for each fact that was skipped because it had been deleted or corrected, and
     /// for each that was not retracted because its source is uncertain.
     pub skipped: Vec<String>,
-    /// The memories that their files no longer state.
+    /// The facts that their files no longer state.
     pub retracted: Vec<Retraction>,
 }
 
 impl Memory {
-    /// Adds the memories of `parsed` that are neither present nor deleted. Unless a session has
+    /// Adds the facts of `parsed` that are neither present nor deleted. Unless a session has
     /// started, the file name of `path` is recorded as their source.
     ///
     /// Nothing is retracted, by this call or by a later [`Memory::import_tracked`] of another file.
@@ -70,11 +70,11 @@ impl Memory {
         self.add_claims(&claims, &Changes::default())
     }
 
-    /// Like [`Memory::import`], but records each file as the source of its memories, and retracts
+    /// Like [`Memory::import`], but records each file as the source of its facts, and retracts
     /// those that earlier calls imported from a file that no longer has them. If `path` is a
     /// directory, this includes the files that are gone from it.
     ///
-    /// A memory without another source moves to the trash. Files that were skipped or only partly
+    /// A fact without another source moves to the trash. Files that were skipped or only partly
     /// read retract nothing, and neither does a file that has replaced an unrelated one, unless it
     /// is a note in the directory `path`. Fails if `ledger` cannot be written, before changing the
     /// space. After any other error, repeat the call to finish the import.
@@ -145,7 +145,7 @@ impl Memory {
         })
     }
 
-    /// Writes all memories to `path` in the format of the official memory server. The file is
+    /// Writes all facts to `path` in the format of the official memory server. The file is
     /// replaced atomically.
     pub fn export(&self, path: &Path) -> Result<()> {
         let Graph {

@@ -30,12 +30,12 @@ use crate::support::sync::lock;
 use crate::support::text::unknown_fields_warning;
 
 const RESOURCE_URI: &str = "memory://knowledge-graph";
-const INSTRUCTIONS: &str = "These memories are shared by all of the user's assistants, on all of \
-    the user's machines. Search them before asking for something that the user may already have \
+const INSTRUCTIONS: &str = "This memory is shared by all of the user's assistants, on all of \
+    the user's machines. Search it before asking for something that the user may already have \
     told you, and save anything that will matter later. Other people can read any memory that is \
     not named \"personal\": list_memories shows whether there is one, and where new facts go.";
 /// Follows the error for a dropped space, which only the user can resolve.
-const DROPPED_HINT: &str = "The memories are still on other machines. To use them on this one, the \
+const DROPPED_HINT: &str = "The facts are still on other machines. To use them on this one, the \
     user can run `consilience placement add SPACE`.";
 
 /// The retry interval for opening the store, and the timeout of each poll for changes.
@@ -190,7 +190,7 @@ impl ServerHandler for Handler {
     async fn list_resources(&self, _: Page, _: Context) -> McpResult<ListResourcesResult> {
         let graph = Resource::new(RESOURCE_URI, "knowledge-graph")
             .with_title("Knowledge Graph")
-            .with_description("All memories, as entities and the relations between them")
+            .with_description("All facts, as entities and the relations between them")
             .with_mime_type("application/json");
         Ok(ListResourcesResult::with_all_items(vec![graph]))
     }

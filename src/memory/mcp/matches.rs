@@ -22,7 +22,7 @@ pub const FACTS_PER_ENTITY: usize = 8;
 const EXCERPT_BYTES_MIN: usize = 200;
 /// Maximum number of search results. Several results can belong to the same entity.
 const MAX_SEARCH_RESULTS: usize = 200;
-/// With a model, most memories are somewhat similar to any question. Those that score below this
+/// With a model, most facts are somewhat similar to any question. Those that score below this
 /// fraction of the best result are left out.
 const MIN_RELATIVE_SCORE: f32 = 0.5;
 /// A search that finds fewer entities than this also tries substring matching.

@@ -240,7 +240,7 @@ pub fn item_size<T: Serialize>(value: &T) -> usize {
 
 /// Serializes a value to JSON, keeping the order of its fields.
 pub fn as_text<T: Serialize>(value: &T) -> String {
-    serde_json::to_string(value).expect("memories always serialize to JSON")
+    serde_json::to_string(value).expect("facts always serialize to JSON")
 }
 
 /// Deducts `size` from the `remaining` budget if it fits, and returns whether it does. The first
@@ -282,7 +282,7 @@ pub fn fact(source: &Source, pattern: &Pattern) -> Value {
     fact
 }
 
-/// Renders a deleted memory with the time and author of its deletion.
+/// Renders a deleted fact with the time and author of its deletion.
 pub fn deleted_fact(source: &Source, deletion: &Forgotten) -> Value {
     let Forgotten {
         pattern, at, by, ..

@@ -247,7 +247,7 @@ pub fn restore(memories: &ClientMemories, arguments: &Value) -> Result<ToolOutpu
 
     let deletions = &selection.memories;
     if deletions.is_empty() {
-        let message = format!("no memory deleted in the last 90 days matches \"{words}\"");
+        let message = format!("no fact deleted in the last 90 days matches \"{words}\"");
         let error = selection.warning().unwrap_or(message).into();
         return target.in_context(Err(with_hints(error, &elsewhere)));
     }

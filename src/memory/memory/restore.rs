@@ -1,7 +1,7 @@
-//! Selects the deleted memories that a request to restore refers to.
+//! Selects the deleted facts that a request to restore refers to.
 //!
-//! The memories that one command or tool call deleted share a time and an author, and are called a
-//! deletion here. Undoing a deletion never restores memories from another one.
+//! The facts that one command or tool call deleted share a time and an author, and are called a
+//! deletion here. Undoing a deletion never restores facts from another one.
 
 use std::collections::BTreeSet;
 
@@ -13,33 +13,33 @@ use crate::graph::matcher::{Phrase, Query, contains_fragments, resolve};
 use crate::graph::view::{GraphView, Kind, entity_name, searchable_text, statement};
 use crate::memory::{Memory, belongs_to, mentions};
 
-/// The deleted memories to restore.
+/// The deleted facts to restore.
 pub struct Selection {
     /// Most recently deleted first. Empty if nothing matches.
     pub memories: Vec<Forgotten>,
-    /// Whether no confirmation is needed, because the request gave a memory's id or full text, or
+    /// Whether no confirmation is needed, because the request gave a fact's id or full text, or
     /// identified a single delete operation to undo.
     pub is_exact: bool,
-    /// The number of other deleted memories that contain the words.
+    /// The number of other deleted facts that contain the words.
     skipped: usize,
 }
 
 impl Selection {
-    /// Returns a message about matching memories that stay deleted, if there are any.
+    /// Returns a message about matching facts that stay deleted, if there are any.
     pub fn warning(&self) -> Option<String> {
         let count = self.skipped;
         let hint = "to restore one, pass its full text";
-        (count > 0).then(|| format!("other matching memories were not restored ({count}): {hint}"))
+        (count > 0).then(|| format!("other matching facts were not restored ({count}): {hint}"))
     }
 }
 
 impl Memory {
     /// Selects what `words` should restore, without changing anything. `words` can be a pattern id,
-    /// an entity name, the text of a memory, or whole words from it.
+    /// an entity name, the text of a fact, or whole words from it.
     ///
     /// Fails if `words` is blank, or could be the name of several deleted entities.
     pub fn select_deleted(&self, words: &str) -> Result<Selection> {
-        let message = "the query is empty: pass an entity name or words from the memory to restore";
+        let message = "the query is empty: pass an entity name or words from the fact to restore";
         require(!words.trim().is_empty(), ErrorKind::Usage, message)?;
 
         let deleted = self.space().trash().list()?;
@@ -107,7 +107,7 @@ fn id_and_label(held: &HeldBack) -> String {
     format!("{} {label}", held.pattern)
 }
 
-/// Selects by an entity name. Returns the memories and the value of [`Selection::is_exact`].
+/// Selects by an entity name. Returns the facts and the value of [`Selection::is_exact`].
 fn select_by_name<'a>(
     name: &str,
     phrase: &Phrase,
@@ -135,7 +135,7 @@ fn select_by_name<'a>(
     (candidates, false)
 }
 
-/// Selects by words. Returns the memories and the value of [`Selection::is_exact`].
+/// Selects by words. Returns the facts and the value of [`Selection::is_exact`].
 fn select_by_words<'a>(
     phrase: &Phrase,
     query: &Query,
@@ -169,7 +169,7 @@ fn select_by_words<'a>(
 }
 
 /// Detects a request to undo a whole CLI deletion, such as the undo command that `remove --about`
-/// prints. Returns the most recently deleted candidate if the CLI deleted it and every memory
+/// prints. Returns the most recently deleted candidate if the CLI deleted it and every fact
 /// deleted with it is also a candidate.
 fn latest_removal<'a>(
     candidates: &[&'a Forgotten],

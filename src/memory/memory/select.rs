@@ -1,4 +1,4 @@
-//! Selects the memories that a request to correct or remove refers to, without changing them.
+//! Selects the facts that a request to correct or remove refers to, without changing them.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::memory::{Memory, belongs_to, entity_pattern_ids, mentions};
 use crate::support::store::default_if_too_old;
 use crate::support::text::preview;
 
-/// Words that say too little to identify a memory, even if only one memory contains them.
+/// Words that say too little to identify a fact, even if only one fact contains them.
 const STOP_WORDS: [&str; 13] = [
     "a", "an", "and", "are", "at", "has", "in", "is", "of", "on", "the", "to", "was",
 ];
@@ -33,7 +33,7 @@ pub struct FoundFact {
 /// Options for [`Memory::select_about`], which state how the selection will be used.
 #[derive(Clone, Copy, Default)]
 pub struct AboutOptions {
-    /// The memories will be erased, so deleted memories are selected too, and the name is sought in
+    /// The facts will be erased, so deleted facts are selected too, and the name is sought in
     /// every field.
     pub is_erasure: bool,
     /// The user will not confirm the selection, so the name must match more closely.
@@ -43,16 +43,16 @@ pub struct AboutOptions {
 /// The result of [`Memory::select_about`].
 #[non_exhaustive]
 pub struct About {
-    /// The name that the memories are about.
+    /// The name that the facts are about.
     pub name: String,
     /// Whether no entity has the requested name, and `name` is the only similar one.
     pub is_substitute: bool,
     /// The entity, its facts and relations, and the facts that mention it.
     pub memories: Vec<Pattern>,
-    /// For an erasure that selects no memory, the replaced or removed texts in this node's history
+    /// For an erasure that selects no fact, the replaced or removed texts in this node's history
     /// that mention the name.
     pub old_texts: Vec<String>,
-    /// The number of unselected memories that contain the name only as part of a longer word, such
+    /// The number of unselected facts that contain the name only as part of a longer word, such
     /// as an inflected form.
     pub partial_matches: usize,
     /// A few similar entity names, if `memories` is empty.
@@ -80,7 +80,7 @@ impl Memory {
         })
     }
 
-    /// Selects every memory that is about `name` or mentions it as whole words.
+    /// Selects every fact that is about `name` or mentions it as whole words.
     ///
     /// Fails if `name` could refer to several entities, or if an unattended erasure names an entity
     /// only in part.
@@ -204,7 +204,7 @@ fn find_fact<'a>(words: &str, view: &'a GraphView, deleted: &[Forgotten]) -> Res
             .any(|word| !STOP_WORDS.contains(&word.to_lowercase().as_str()));
         ensure(
             is_specific,
-            format!("\"{words}\" does not identify a memory: add a word"),
+            format!("\"{words}\" does not identify a fact: add a word"),
         )?;
         let query = Query::new(words, &all_entity_names(view, deleted));
         view.observations()
@@ -214,7 +214,7 @@ fn find_fact<'a>(words: &str, view: &'a GraphView, deleted: &[Forgotten]) -> Res
 
     match candidates[..] {
         [only] => Ok(only),
-        [] => Err(format!("no memory contains all of these words: {words}").into()),
+        [] => Err(format!("no fact contains all of these words: {words}").into()),
         _ => {
             let shown = candidates.iter().take(MAX_SUGGESTIONS);
             let shown =
@@ -226,7 +226,7 @@ fn find_fact<'a>(words: &str, view: &'a GraphView, deleted: &[Forgotten]) -> Res
                 ""
             };
             let hint = "Add a word to select one";
-            Err(format!("several memories contain these words: {shown}{more}. {hint}").into())
+            Err(format!("several facts contain these words: {shown}{more}. {hint}").into())
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Decides which project a memory is about.
+//! Decides which project a fact is about.
 //!
 //! A fact is about the project that the user has assigned, or else about the project that is its
 //! entity, or else about those that its episodes [record](crate::graph::record).
@@ -52,7 +52,7 @@ pub enum Origin<'a> {
     Shared { name: &'a str, is_bound: bool },
 }
 
-/// The subject of a memory, relative to one workspace. The first that applies counts.
+/// The subject of a fact, relative to one workspace. The first that applies counts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Scope {
     /// The workspace's project, or one that the prompt names.
@@ -71,7 +71,7 @@ pub struct Projects<'a> {
     named: BTreeSet<u64>,
     /// Caches [`Self::is_current`].
     recorded: RefCell<BTreeMap<Project, bool>>,
-    /// `None` if the workspace is unknown, in which case no memory is left out.
+    /// `None` if the workspace is unknown, in which case no fact is left out.
     current: Option<BTreeSet<Key>>,
     /// Whether the whole space belongs to the workspace's project.
     is_own_space: bool,
@@ -253,7 +253,7 @@ impl<'a> Projects<'a> {
         }
     }
 
-    /// Returns whether a memory is certainly or probably about another project. A memory whose
+    /// Returns whether a fact is certainly or probably about another project. A fact whose
     /// entity the prompt names is only left out if that is certain.
     pub fn is_foreign(&self, pattern: &Pattern, prompt: &str) -> bool {
         let name = entity_name(pattern);

@@ -1,6 +1,6 @@
-//! Decides whether a memory is worth showing to an assistant that has not asked for it.
+//! Decides whether a fact is worth showing to an assistant that has not asked for it.
 //!
-//! A search ranks whatever matches at all. Here a memory needs strong evidence from the model or,
+//! A search ranks whatever matches at all. Here a fact needs strong evidence from the model or,
 //! where no model can judge it, enough distinctive words in common with the prompt.
 //! The word lists are English.
 
@@ -12,18 +12,18 @@ use crate::graph::privacy::is_user;
 use crate::graph::view::{Kind, PROJECT_FEEDBACK, names_preferences, searchable_text};
 use crate::retrieval::search::SearchResult;
 
-/// The most memories that one prompt gets from one space.
+/// The most facts that one prompt gets from one space.
 const MAX_MEMORIES: usize = 3;
-/// The strength of the model's evidence from which a memory is relevant.
+/// The strength of the model's evidence from which a fact is relevant.
 const MIN_EVIDENCE: f32 = 0.33;
-/// The strength that is enough for a memory that also shares distinctive words.
+/// The strength that is enough for a fact that also shares distinctive words.
 const MIN_EVIDENCE_WITH_WORDS: f32 = 0.24;
-/// Memories that score below this fraction of the best relevant one are left out.
+/// Facts that score below this fraction of the best relevant one are left out.
 const MIN_RELATIVE_SCORE: f32 = 0.75;
-/// A prompt with at most this many distinctive words needs to share only one with a memory.
+/// A prompt with at most this many distinctive words needs to share only one with a fact.
 const SHORT_PROMPT_WORDS: usize = 2;
 
-/// Words that are in so many prompts that sharing one with a memory means nothing. The same goes
+/// Words that are in so many prompts that sharing one with a fact means nothing. The same goes
 /// for small numbers.
 const GENERIC_WORDS: &str = "\
     add again ahead also another back being better bug build call change check clean code \
@@ -126,7 +126,7 @@ pub fn preferences<'a>(outline: &Outline<'a>) -> Vec<Entry<'a>> {
     preferences
 }
 
-/// Returns whether a memory would be a standing preference if its entity were the user. In a shared
+/// Returns whether a fact would be a standing preference if its entity were the user. In a shared
 /// memory, any person can be.
 pub fn is_somebodys_preference(entry: Entry, outline: &Outline) -> bool {
     let name = entry.name();

@@ -1,7 +1,7 @@
-//! Records which memories a session has seen, so that hooks do not repeat them.
+//! Records which facts a session has seen, so that hooks do not repeat them.
 //!
-//! Each session has one file in the store directory, with one hash per memory. The hashes are keyed
-//! by the session id, which is not stored, so the file reveals nothing about an erased memory. It
+//! Each session has one file in the store directory, with one hash per fact. The hashes are keyed
+//! by the session id, which is not stored, so the file reveals nothing about an erased fact. It
 //! is never replicated, and losing it only causes repetitions.
 
 use std::collections::BTreeSet;
@@ -16,12 +16,12 @@ use serde_json::json;
 const DIRECTORY: &str = "sessions";
 /// A session's file is deleted when nothing has been added to it for this long.
 const RETENTION: Duration = Duration::from_hours(720);
-/// Only this many bytes of a file are read, which is enough for 65,536 memories.
+/// Only this many bytes of a file are read, which is enough for 65,536 facts.
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
 type Hash = [u8; 16];
 
-/// The memories that one session has seen.
+/// The facts that one session has seen.
 pub struct Session {
     path: PathBuf,
     key: [u8; 32],
@@ -51,7 +51,7 @@ impl Session {
         }
     }
 
-    /// Returns whether the session has seen a memory with its current text. `shared_id` is the id
+    /// Returns whether the session has seen a fact with its current text. `shared_id` is the id
     /// of the shared memory that it is from, because pattern ids are only unique within one store.
     pub fn has_seen(&self, shared_id: Option<&str>, pattern: &Pattern) -> bool {
         self.seen.contains(&self.hash(shared_id, pattern))
@@ -77,7 +77,7 @@ impl Session {
         self.seen.contains(&self.hash_text(None, text))
     }
 
-    /// Appends the inserted memories to the file. A new session also deletes expired files.
+    /// Appends the inserted facts to the file. A new session also deletes expired files.
     pub fn save(self) -> io::Result<()> {
         let Some(directory) = self.path.parent().filter(|_| !self.unsaved.is_empty()) else {
             return Ok(());

@@ -1,6 +1,6 @@
 //! Finds the period of time that an English question refers to, such as "last week" or "in March".
 //!
-//! Memories are about the past, so a date without a year is its latest occurrence up to today.
+//! Facts are about the past, so a date without a year is its latest occurrence up to today.
 //! Weeks start on Monday.
 
 use std::ops::RangeInclusive;
@@ -41,7 +41,7 @@ const RECENT_DAYS: i64 = 14;
 #[derive(Debug, PartialEq)]
 pub struct Period {
     pub days: RangeInclusive<Date>,
-    /// The words that name the period, if it is a date or month. A memory can mention these words
+    /// The words that name the period, if it is a date or month. A fact can mention these words
     /// although it was stored at another time.
     pub calendar_words: Option<String>,
     /// The question without the words that name the period.

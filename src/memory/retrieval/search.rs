@@ -1,4 +1,4 @@
-//! Ranks memories for a question by words, meaning and time.
+//! Ranks facts for a question by words, meaning and time.
 //!
 //! The full-text score comes from the store. If a [model](crate::semantic) is installed, the score
 //! for meaning is added to it, after both are mapped to a range from 0 to about 1. Facts from the
@@ -25,7 +25,7 @@ use crate::graph::provenance::date;
 use crate::graph::view::{Kind, entity_name, is_statement, searchable_text, statement, text};
 use crate::semantic::{Caller, Comparison, Embeddings, Meaning, ModelDirectory};
 
-/// How long a search that a user or an assistant has asked for may embed new memories first.
+/// How long a search that a user or an assistant has asked for may embed new facts first.
 pub const CATCH_UP_TIME: Duration = Duration::from_secs(2);
 /// The minimum number of candidates that are taken by words, by meaning and by time.
 const CANDIDATES: usize = 100;
@@ -37,10 +37,10 @@ const MIN_SHARE: f32 = 0.1;
 pub const ESTIMATED_SIMILARITY: f32 = 0.7;
 /// Nearly all passages fit into this many characters.
 const PASSAGE_CHARS: usize = 400;
-/// A memory from the period that the question names gains this fraction of the best score. It thus
+/// A fact from the period that the question names gains this fraction of the best score. It thus
 /// overtakes comparable matches, but not a clear answer from another time.
 pub const PERIOD_BOOST: f32 = 0.5;
-/// The least that such a memory gains, which decides if nothing matches well.
+/// The least that such a fact gains, which decides if nothing matches well.
 pub const MIN_PERIOD_BOOST: f32 = 0.25;
 /// Words that make a search an open question.
 const QUESTION_WORDS: &str = "anything everything happened how notes what where which who";
@@ -51,7 +51,7 @@ const NEWER_MIN_RELATIVE_SCORE: f32 = 0.75;
 /// Two facts are similar if they share this fraction of the keywords of the shorter one.
 const SIMILAR_MIN_OVERLAP: f32 = 0.4;
 
-/// Searches the memories of one space.
+/// Searches the facts of one space.
 pub struct Searcher {
     catalog: Arc<Catalog>,
     /// `None` if the user has no model directory.
@@ -62,7 +62,7 @@ pub struct Searcher {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct SearchResult {
-    /// The memory, or a pattern that another program wrote.
+    /// The fact, or a pattern that another program wrote.
     pub pattern: Arc<Pattern>,
     /// How well it matches; higher is better. Only comparable within one search.
     pub score: f32,
@@ -147,7 +147,7 @@ impl Searcher {
         self.catalog.current()
     }
 
-    /// Embeds the memories that have no embedding yet, for at most about `time_limit`, and calls
+    /// Embeds the facts that have no embedding yet, for at most about `time_limit`, and calls
     /// `progress` with the number done and the total. Does nothing without a model.
     ///
     /// Fails if the model or the space cannot be read. Searches then still match words.

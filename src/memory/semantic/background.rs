@@ -1,4 +1,4 @@
-//! A thread that polls the spaces of a store and embeds their new memories.
+//! A thread that polls the spaces of a store and embeds their new facts.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -13,11 +13,11 @@ use super::embeddings::{Caller, Embeddings};
 use super::model::ModelDirectory;
 use crate::error::{Error, ErrorKind, Result};
 
-/// How often an idle embedder looks for new memories, spaces and models.
+/// How often an idle embedder looks for new facts, spaces and models.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pause after an error, because each attempt may read the whole model.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
-/// How long one space is worked on before the other spaces and newer memories get their turn.
+/// How long one space is worked on before the other spaces and newer facts get their turn.
 const TURN: Duration = Duration::from_secs(5);
 
 /// Keeps the embeddings of the store's spaces up to date on a background thread, until the result
@@ -148,7 +148,7 @@ impl Worker {
         let is_closed = error.kind() == ErrorKind::Store(consilience::ErrorKind::Closed);
         let warning = error.to_string();
         if !is_closed && warning != self.last_warning {
-            tracing::warn!(%error, "cannot embed memories");
+            tracing::warn!(%error, "cannot embed facts");
             self.last_warning = warning;
         }
     }

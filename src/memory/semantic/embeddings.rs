@@ -1,4 +1,4 @@
-//! [`Embeddings`]: computes the missing vectors of a space's memories, and compares queries to
+//! [`Embeddings`]: computes the missing vectors of a space's facts, and compares queries to
 //! them.
 //!
 //! A fact has a vector for each passage of its statement, and one for the name of its entity with
@@ -34,7 +34,7 @@ const HURRIED_TEXT_BYTES_MAX: usize = 16_000;
 /// The most work that a crash loses, and that other processes cannot see yet.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The embeddings of the memories in one space. Keeps the store open.
+/// The embeddings of the facts in one space. Keeps the store open.
 ///
 /// Every call sees the vectors that other instances and processes have cached, and switches to a
 /// model that was installed in the meantime. The model is loaded on first use, once per process.
@@ -86,11 +86,11 @@ impl Embeddings {
         }
     }
 
-    /// Embeds the memories of `patterns` that have no embedding yet, newest first.
+    /// Embeds the facts of `patterns` that have no embedding yet, newest first.
     ///
     /// Stops after the batch that exceeds `time_limit`, and does nothing if that is zero. If
     /// anything is missing, calls `progress(done, total)` at the start and after each batch,
-    /// counting memories. Fails if the model is damaged.
+    /// counting facts. Fails if the model is damaged.
     pub fn update(
         &self,
         patterns: &Snapshot,
@@ -131,7 +131,7 @@ impl Embeddings {
             .map_or(Ok(()), |current| current.model.embedder().map(drop))
     }
 
-    /// Returns the cosine similarity of `query` to each memory of `patterns` that has an embedding,
+    /// Returns the cosine similarity of `query` to each fact of `patterns` that has an embedding,
     /// in any order. A blank query is similar to nothing. Fails if the model is damaged.
     pub fn similarities(
         &self,

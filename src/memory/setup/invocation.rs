@@ -135,7 +135,7 @@ impl Target {
         })
     }
 
-    /// Allows replacing an entry even if its memories are not migrated: an official memory server
+    /// Allows replacing an entry even if its facts are not migrated: an official memory server
     /// whose file cannot be fully imported, or an entry for another store.
     pub fn allow_replacing(&mut self) {
         self.may_replace = true;
@@ -218,13 +218,13 @@ impl Target {
                 return old.clone();
             }
             effects.messages.push(format!(
-                "switches {label} from {source} to {}. Memories are not copied",
+                "switches {label} from {source} to {}. Facts are not copied",
                 self.store.display()
             ));
             new.store = Some(self.store.display().to_string());
         }
         if let Some(space) = self.space.as_ref().filter(|_| self.space != old.space) {
-            let message = format!("switches {label} to the space {space}. Memories are not copied");
+            let message = format!("switches {label} to the space {space}. Facts are not copied");
             effects.messages.push(message);
             new.space = Some(space.clone());
         }

@@ -210,7 +210,7 @@ impl OfficialServer {
                     continue;
                 };
                 let Some(mut file) = expand(source).filter(|path| path.is_absolute()) else {
-                    return Err(format!("its memories are in the Docker volume {source}"));
+                    return Err(format!("its facts are in the Docker volume {source}"));
                 };
                 file.extend(relative);
                 if file.is_file() {
@@ -258,7 +258,7 @@ impl ImportChecker {
         mem::take(&mut self.warnings)
     }
 
-    /// Returns the readable files and, if some memories cannot be imported, the reason.
+    /// Returns the readable files and, if some facts cannot be imported, the reason.
     pub fn check(&mut self, files: Result<Vec<PathBuf>, String>) -> (Vec<PathBuf>, Option<String>) {
         let mut problem = files.as_ref().err().cloned();
         let mut readable = Vec::new();

@@ -49,7 +49,7 @@ impl Layout {
     }
 }
 
-/// Adds or updates our entry, and replaces the official server where that loses no memories.
+/// Adds or updates our entry, and replaces the official server where that loses no facts.
 ///
 /// `merged` holds the other files that the assistant merges with this one. A new entry avoids the
 /// names of their servers, which it would override.

@@ -1,7 +1,7 @@
 //! The project directories whose writes go to a shared memory by default.
 //!
 //! Bindings are kept in the personal store's directory, and never in the project, so that a cloned
-//! repository cannot redirect the user's memories. They do not replicate, because paths differ
+//! repository cannot redirect the user's facts. They do not replicate, because paths differ
 //! between machines.
 
 use std::collections::BTreeMap;

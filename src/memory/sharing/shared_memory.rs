@@ -30,7 +30,7 @@ pub struct SharedMemory {
 }
 
 impl SharedMemory {
-    /// The space of a shared store that holds its memories.
+    /// The space of a shared store that holds its facts.
     pub const SPACE: &str = DEFAULT_SPACE;
 
     pub(super) fn new(
@@ -87,12 +87,12 @@ impl SharedMemory {
         &self.store
     }
 
-    /// Returns the space that holds the memories.
+    /// Returns the space that holds the facts.
     pub fn space(&self) -> &Space {
         self.memory.space()
     }
 
-    /// Returns the memories. All users of this handle share one session.
+    /// Returns the memory. All users of this handle share one session.
     pub fn memory(&self) -> &Memory {
         &self.memory
     }

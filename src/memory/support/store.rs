@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use consilience::{Error, ErrorKind, ErrorReason, PastChange, PeerState, Space, SpaceName, Store};
 use serde::Deserialize;
 
-/// The space that holds the memories unless another one is named.
+/// The space that holds the facts unless another one is named.
 pub const DEFAULT_SPACE: &str = "default";
 /// The file in a store's directory that holds its cluster key.
 pub const CLUSTER_KEY_FILE: &str = "cluster.key";

@@ -1,10 +1,10 @@
-//! The backend of the web UI's memories page: the details, history and trash of memories, and the
+//! The backend of the web UI's memories page: the details, history and trash of facts, and the
 //! helpers that the other endpoints share.
 //!
 //! Each endpoint is served by one method of [`Memories`], which returns its JSON body. Lists are
 //! capped to keep responses small.
 //!
-//! A memory is a pattern with a text or a label in a replicated space.
+//! A fact is a pattern with a text or a label in a replicated space.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -24,28 +24,28 @@ use crate::memory::Memory;
 use crate::pins::Pins;
 use crate::support::store::{DEFAULT_SPACE, all_changes, default_if_offline};
 
-/// Maximum number of deleted memories in a response.
+/// Maximum number of deleted facts in a response.
 const MAX_DELETED: usize = 200;
 /// Length of a text excerpt in a list, in characters.
 pub const EXCERPT_CHARS: usize = 300;
-/// Maximum number of sources shown for a memory or change.
+/// Maximum number of sources shown for a fact or change.
 const MAX_SOURCES: usize = 5;
 /// Maximum number of relations shown for an entity.
 pub const MAX_RELATIONS: usize = 50;
-/// Maximum number of history entries shown for a memory. The latest are kept.
+/// Maximum number of history entries shown for a fact. The latest are kept.
 const MAX_CHANGES: usize = 50;
-/// Maximum number of concurrently written texts shown for a memory. Each node contributes at most
+/// Maximum number of concurrently written texts shown for a fact. Each node contributes at most
 /// one, and the user needs to see all of them to resolve the conflict.
 const MAX_OTHER_TEXTS: usize = 64;
 /// Maximum number of members named for a shared memory.
 const MAX_MEMBERS: usize = 20;
 
-/// The memories in all replicated spaces of a store, and in its shared memories.
+/// The facts in all replicated spaces of a store, and in its shared memories.
 pub struct Memories {
     pub stores: Stores,
     /// The name of this node.
     pub node: String,
-    /// The space to propose for new memories, if the user has named one.
+    /// The space to propose for new facts, if the user has named one.
     preferred_space: Option<String>,
 }
 
@@ -58,7 +58,7 @@ impl Memories {
         }
     }
 
-    /// The full text, the relations and the history of one memory. `None` if it does not exist.
+    /// The full text, the relations and the history of one fact. `None` if it does not exist.
     pub fn details(&self, memory: Option<&str>, space: &str, id: &str) -> Result<Option<Value>> {
         let Some(scope) = self.stores.open(memory)? else {
             return Ok(None);
@@ -87,7 +87,7 @@ impl Memories {
         }))
     }
 
-    /// Returns the memories deleted in the last 90 days that contain all of `words`, latest first.
+    /// Returns the facts deleted in the last 90 days that contain all of `words`, latest first.
     /// `memory` restricts the list to the personal memory or to a shared one.
     pub fn deleted(&self, memory: Option<&str>, words: &str) -> Result<Value> {
         let scopes = self.stores.open_all()?;
@@ -115,14 +115,14 @@ impl Memories {
                 "deleted": seconds(*at),
                 "by": by,
             });
-            // The trash does not record which machines wrote a memory, so there is no author.
+            // The trash does not record which machines wrote a fact, so there is no author.
             scopes.label(scope, row, None)
         });
         let body = json!({ "node": self.node, "deleted": limited(rows, MAX_DELETED) });
         Ok(with_shared_memories(body, &scopes))
     }
 
-    /// Returns the name of the space to propose for new memories, given all replicated spaces.
+    /// Returns the name of the space to propose for new facts, given all replicated spaces.
     pub fn space_for_additions<'a>(&self, spaces: &'a [Space]) -> &'a str {
         let find = |name: &str| spaces.iter().find(|space| space.name() == name);
         let preferred = self.preferred_space.as_deref().and_then(find);
@@ -130,13 +130,13 @@ impl Memories {
         space.map_or(DEFAULT_SPACE, |space| space.name())
     }
 
-    /// The changes of a memory, latest first.
+    /// The changes of a fact, latest first.
     fn history(&self, scope: &Scope, space: &Space, id: &str) -> Result<Value> {
         let changes = all_changes(space, id)?;
         let own_replica = scope.store.status()?.replica;
         let names = default_if_offline(scope.store.cluster().replicas())?;
 
-        // Most memories have only ever had one text. The page already shows it, so omit it here.
+        // Most facts have only ever had one text. The page already shows it, so omit it here.
         let texts: BTreeSet<&str> = changes.iter().filter_map(written_text).collect();
         let rows = changes.iter().rev().map(|change| {
             let node = change

@@ -1,4 +1,4 @@
-//! Finds what the shared memories still hold of personal memories that are deleted or erased.
+//! Finds what the shared memories still hold of personal facts that are deleted or erased.
 
 use std::collections::BTreeSet;
 
@@ -12,10 +12,10 @@ use crate::graph::matcher::search_key;
 use crate::graph::view::{Kind, is_memory, label, statement};
 use crate::memory::belongs_to;
 
-/// The personal memories that the user is removing.
+/// The personal facts that the user is removing.
 pub struct Removal<'a> {
     pub patterns: Vec<&'a Pattern>,
-    /// The topic, if the user is removing all memories about it.
+    /// The topic, if the user is removing all facts about it.
     pub about: Option<&'a str>,
     /// Whether deleted copies count too. An erasure is meant to clear the disks.
     pub is_erasure: bool,
@@ -46,12 +46,12 @@ impl Memories {
 }
 
 impl Removal<'_> {
-    /// Counts the memories in `scope` that have, or once had, the text of a removed memory, or that
+    /// Counts the facts in `scope` that have, or once had, the text of a removed fact, or that
     /// are about the removed topic.
     fn count_matches(&self, scope: &Scope) -> Result<usize> {
         let removed = || self.patterns.iter().copied();
         let texts: BTreeSet<String> = removed().flat_map(text_keys).collect();
-        // The id of an assistant's memory is a hash of its first text. Other ids mean nothing.
+        // The id of an assistant's fact is a hash of its first text. Other ids mean nothing.
         let hashed = removed().filter(|pattern| Kind::of(pattern).is_some());
         let ids: BTreeSet<_> = hashed.map(|pattern| &pattern.id).collect();
         let is_match = |pattern: &Pattern| {
@@ -81,7 +81,7 @@ impl Removal<'_> {
     }
 }
 
-/// Returns all versions of a memory's text, normalized for comparison.
+/// Returns all versions of a fact's text, normalized for comparison.
 fn text_keys(pattern: &Pattern) -> impl Iterator<Item = String> {
     let others = pattern.other_texts.iter();
     let others = others.map(|text| search_key(text.as_str()));

@@ -21,7 +21,7 @@ use crate::support::store::DEFAULT_SPACE;
 
 /// Replaces the usual warning in a shared memory, whose command would erase in the personal one.
 const SECRET_IN_SHARED_HISTORY: &str = "the old text appears to contain a secret, which all members \
-    can still read in the history. Erase this memory, and then add the new text again";
+    can still read in the history. Erase this fact, and then add the new text again";
 
 /// An edit, and the memory that it applies to.
 #[derive(Deserialize)]
@@ -42,12 +42,12 @@ enum Change {
         about: Option<String>,
         text: String,
     },
-    /// Replaces the text of a memory, including all conflicting versions.
+    /// Replaces the text of a fact, including all conflicting versions.
     Correct {
         space: String,
         pattern: String,
         text: String,
-        /// If set, the edit fails unless the memory still has this [`revision`].
+        /// If set, the edit fails unless the fact still has this [`revision`].
         revision: Option<String>,
     },
     /// Pins or unpins a fact that still has this [`revision`].
@@ -64,19 +64,19 @@ enum Change {
         revision: String,
         to: String,
     },
-    /// Deletes memories in a way that can be undone.
+    /// Deletes facts in a way that can be undone.
     Delete {
         space: String,
         patterns: Vec<String>,
     },
-    /// Deletes all memories about a name.
+    /// Deletes all facts about a name.
     DeleteAbout { space: String, about: String },
-    /// Restores deleted memories.
+    /// Restores deleted facts.
     BringBack {
         space: String,
         patterns: Vec<String>,
     },
-    /// Erases the memories of a preview from the disks of all nodes.
+    /// Erases the facts of a preview from the disks of all nodes.
     Erase {
         space: String,
         patterns: Vec<String>,
@@ -103,7 +103,7 @@ impl Memories {
         let is_addition = matches!(change, Change::Add { .. });
         let space = match scope.space(space)? {
             Some(space) => space,
-            // A new store has no space until its first memory is added.
+            // A new store has no space until its first fact is added.
             None if is_addition && space == DEFAULT_SPACE => scope.store.space(DEFAULT_SPACE)?,
             None => return Ok(None),
         };
@@ -221,12 +221,12 @@ fn read_unchanged(
     ensure(
         seen.zip(pattern.as_ref())
             .is_none_or(|(seen, pattern)| seen == revision(scope, [pattern])),
-        "the memory was changed concurrently: reload the page and review it",
+        "the fact was changed concurrently: reload the page and review it",
     )?;
     Ok(pattern)
 }
 
-/// Replaces the text of a memory. The response has `messages` if either text has a secret.
+/// Replaces the text of a fact. The response has `messages` if either text has a secret.
 fn correct(scope: &Scope, memory: &Memory, old: &Pattern, text: &str) -> Result<Value> {
     memory.correct(old, text)?;
 

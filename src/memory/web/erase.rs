@@ -1,8 +1,8 @@
 //! Erasure from the memories page, in two steps.
 //!
-//! The preview lists the selected memories and returns their [`revision`]. The erasure takes the
-//! ids and the revision of a preview, and fails if any of these memories has changed since. It
-//! therefore never removes a memory or a text that this node had not shown.
+//! The preview lists the selected facts and returns their [`revision`]. The erasure takes the
+//! ids and the revision of a preview, and fails if any of these facts has changed since. It
+//! therefore never removes a fact or a text that this node had not shown.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::memory::{Memory, belongs_to, entity_pattern_ids};
 use crate::support::store::{default_if_offline, default_if_too_old};
 use crate::support::text::shorten;
 
-/// Maximum number of memories in one erasure. Their ids must fit in a request body.
+/// Maximum number of facts in one erasure. Their ids must fit in a request body.
 const MAX_MEMORIES: usize = 1_000;
 /// The number of characters that the texts of a preview share equally. Longer texts are cut.
 const PREVIEW_CHARS: usize = 1_000_000;
@@ -30,7 +30,7 @@ const MAX_NODES: usize = 50;
 /// How long to wait for the connected nodes. The server closes a connection after 10 seconds.
 const NODE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The memories that the user wants to erase. They may be current or deleted.
+/// The facts that the user wants to erase. They may be current or deleted.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Selection {
@@ -39,11 +39,11 @@ pub struct Selection {
     space: String,
     #[serde(default)]
     patterns: Vec<String>,
-    /// Also selects all memories about this exact name.
+    /// Also selects all facts about this exact name.
     about: Option<String>,
 }
 
-/// A memory to erase.
+/// A fact to erase.
 struct Target {
     pattern: Pattern,
     is_deleted: bool,
@@ -52,7 +52,7 @@ struct Target {
 impl Memories {
     /// Lists what erasing a selection would remove, and the other nodes that this node knows.
     /// Also counts the matches that shared memories would keep. Returns `None` if no selected
-    /// memory exists.
+    /// fact exists.
     pub fn preview_erasure(&self, selection: Selection) -> Result<Option<Value>> {
         let Some(scope) = self.stores.open(selection.memory.as_deref())? else {
             return Ok(None);
@@ -113,8 +113,8 @@ impl Memories {
         Ok(Some(body))
     }
 
-    /// Erases the memories of a preview, and returns the progress of each node. `remaining` lists
-    /// the memories that a concurrent write has recreated.
+    /// Erases the facts of a preview, and returns the progress of each node. `remaining` lists
+    /// the facts that a concurrent write has recreated.
     pub fn erase(
         &self,
         scope: &Scope,
@@ -127,7 +127,7 @@ impl Memories {
         let current = revision(scope, targets.iter().map(|target| &target.pattern));
         ensure(
             targets.len() == ids.len() && current == seen,
-            "nothing was erased, because the memories have changed since they were shown",
+            "nothing was erased, because the facts have changed since they were shown",
         )?;
 
         let messages = self.stores.ledger()?.erasure_warnings(space, &ids);
@@ -151,7 +151,7 @@ impl Memories {
     }
 }
 
-/// Returns the ids of the current memories about exactly this name, including its relations.
+/// Returns the ids of the current facts about exactly this name, including its relations.
 pub fn ids_about(memory: &Memory, name: &str) -> Result<BTreeSet<String>> {
     // An empty name would match every pattern without a label.
     ensure(!name.is_empty(), "the name to delete is empty")?;
@@ -163,7 +163,7 @@ pub fn ids_about(memory: &Memory, name: &str) -> Result<BTreeSet<String>> {
     Ok(ids.map(|id| id.to_string()).collect())
 }
 
-/// Returns the memories in the trash, by id.
+/// Returns the facts in the trash, by id.
 fn deleted_memories(space: &Space) -> Result<BTreeMap<String, Pattern>> {
     let deletions = default_if_too_old(space.trash().list())?.into_iter();
     Ok(deletions
@@ -171,7 +171,7 @@ fn deleted_memories(space: &Space) -> Result<BTreeMap<String, Pattern>> {
         .collect())
 }
 
-/// Looks up current or deleted memories, and skips unknown ids. Fails if there are too many ids.
+/// Looks up current or deleted facts, and skips unknown ids. Fails if there are too many ids.
 fn targets(
     scope: &Scope,
     space: &Space,
@@ -186,7 +186,7 @@ fn targets(
     ensure(
         count <= MAX_MEMORIES,
         format!(
-            "cannot erase {count} memories at once (the limit is {MAX_MEMORIES}): \
+            "cannot erase {count} facts at once (the limit is {MAX_MEMORIES}): \
              use `consilience remove --about NAME --erase{option}`"
         ),
     )?;

@@ -14,14 +14,14 @@ use crate::support::time;
 /// The number of hex digits that distinguish the sessions of one client.
 const SESSION_SUFFIX_LEN: usize = 4;
 
-/// Conditions that a listed memory must all meet.
+/// Conditions that a listed fact must all meet.
 #[derive(Default, PartialEq)]
 pub struct Filter {
-    /// The inclusive start of the period in which the memory was first recorded or last confirmed.
+    /// The inclusive start of the period in which the fact was first recorded or last confirmed.
     since: Option<SystemTime>,
     /// The exclusive end of that period.
     before: Option<SystemTime>,
-    /// One of the memory's [`source_names`].
+    /// One of the fact's [`source_names`].
     source: Option<String>,
     only_conflicts: bool,
 }
@@ -70,7 +70,7 @@ pub fn has_versions(pattern: &Pattern) -> bool {
     is_fact(pattern) && !pattern.other_texts.is_empty()
 }
 
-/// Returns when a memory was first recorded, or `None` if another program wrote it.
+/// Returns when a fact was first recorded, or `None` if another program wrote it.
 pub fn first_recorded_at(pattern: &Pattern) -> Option<SystemTime> {
     first_recorded(pattern)
         .parse::<Timestamp>()
@@ -78,7 +78,7 @@ pub fn first_recorded_at(pattern: &Pattern) -> Option<SystemTime> {
         .map(Into::into)
 }
 
-/// Returns the source of each episode of a memory. All sessions of a client on one machine are one
+/// Returns the source of each episode of a fact. All sessions of a client on one machine are one
 /// source: `claude@laptop-1a2b` becomes `claude@laptop`. Episodes of other programs stay whole.
 pub fn source_names(pattern: &Pattern) -> impl Iterator<Item = &str> {
     let is_suffix = |text: &str| {

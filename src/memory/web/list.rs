@@ -1,4 +1,4 @@
-//! The list on the memories page: search results or the latest memories, with topics and sources.
+//! The list on the memories page: search results or the latest facts, with topics and sources.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,14 +24,14 @@ use crate::retrieval::search::{CATCH_UP_TIME, SearchResult, Searcher};
 
 /// Maximum query length, in characters. The web UI enforces the same limit.
 const QUERY_MAX: usize = 200;
-/// Maximum number of search results per space, counted before patterns that are not memories are
+/// Maximum number of search results per space, counted before patterns that are not facts are
 /// filtered out.
 const MAX_SEARCH_RESULTS: usize = 200;
 /// Replaces [`MAX_SEARCH_RESULTS`] if a filter is set, which may reject most of the results.
 const MAX_FILTERED_SEARCH_RESULTS: usize = 10_000;
-/// Default number of memories in a response.
+/// Default number of facts in a response.
 const MEMORIES: usize = 50;
-/// Maximum number of memories in a response.
+/// Maximum number of facts in a response.
 const MEMORIES_MAX: usize = 2_000;
 /// Maximum number of topics in a response.
 const MAX_TOPICS: usize = 60;
@@ -40,7 +40,7 @@ const MAX_SOURCE_NAMES: usize = 200;
 
 /// The parameters of [`Memories::find`].
 pub struct ListRequest {
-    /// The search words. Empty to list all memories.
+    /// The search words. Empty to list all facts.
     query: String,
     /// Restricts the list to this exact label.
     about: Option<String>,
@@ -48,7 +48,7 @@ pub struct ListRequest {
     memory: Option<String>,
     /// Restricts the list to this space of `memory`, or else of the served store.
     space: Option<String>,
-    /// The maximum number of memories.
+    /// The maximum number of facts.
     count: usize,
     filter: Filter,
 }
@@ -79,7 +79,7 @@ struct Listing<'a> {
     scope: &'a Scope,
     space: Space,
     patterns: Snapshot,
-    /// The memories that match the request, with their scores.
+    /// The facts that match the request, with their scores.
     matches: Vec<SearchResult>,
     /// Why some facts were only matched by their words.
     warning: Option<String>,
@@ -92,7 +92,7 @@ struct Hit<'a> {
     result: &'a SearchResult,
 }
 
-/// A label that groups memories in one space.
+/// A label that groups facts in one space.
 #[derive(Default, Serialize)]
 struct Topic<'a> {
     name: &'a str,
@@ -105,7 +105,7 @@ struct Topic<'a> {
 }
 
 impl Memories {
-    /// Returns the memories that match a request, best first. An empty query lists all memories,
+    /// Returns the facts that match a request, best first. An empty query lists all facts,
     /// most recently confirmed first.
     pub fn find(&self, request: &ListRequest) -> Result<Value> {
         let query = request.query.as_str();
@@ -166,7 +166,7 @@ impl Memories {
         Ok(with_shared_memories(body, &scopes))
     }
 
-    /// Returns the names that the source filter accepts, those with the most memories first.
+    /// Returns the names that the source filter accepts, those with the most facts first.
     pub fn sources(&self) -> Result<Value> {
         let scopes = self.stores.open_all()?;
         let snapshots = scopes.read(&scopes.select(None), |scope| {
@@ -307,7 +307,7 @@ fn topics<'a>(space: &'a str, patterns: &'a Snapshot) -> impl Iterator<Item = To
         topic.is_entity |= is_entity;
     }
 
-    // A label counts as a topic only if it names an entity or is shared by several memories.
+    // A label counts as a topic only if it names an entity or is shared by several facts.
     topics
         .into_values()
         .filter(|topic| !topic.name.is_empty() && (topic.is_entity || topic.memories > 1))

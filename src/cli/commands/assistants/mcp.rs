@@ -1,4 +1,4 @@
-//! The `mcp` command, which serves, imports or exports memories.
+//! The `mcp` command, which serves, imports or exports facts.
 //!
 //! The server starts before the store is open, so that a locked store does not delay the first
 //! response. The main thread then opens the store, starts syncing and serves the optional web UI
@@ -48,7 +48,7 @@ const TABLE_ROWS_MAX: usize = 10_000;
 
 #[derive(clap::Args)]
 pub struct Mcp {
-    /// Import memories from a memory server's file, or from a Markdown file or directory of notes,
+    /// Import facts from a memory server's file, or from a Markdown file or directory of notes,
     /// then exit. Importing again retracts the lines and files that are gone
     #[arg(long, value_name = "PATH", conflicts_with = "export")]
     import: Option<PathBuf>,
@@ -58,7 +58,7 @@ pub struct Mcp {
     /// Do not ask for confirmation before importing into a shared memory
     #[arg(long, requires = "import")]
     yes: bool,
-    /// Write the memories to this file, in the format of the official memory server, then exit.
+    /// Write the facts to this file, in the format of the official memory server, then exit.
     /// Names the shared memories and other spaces, which it leaves out
     #[arg(long, value_name = "FILE")]
     export: Option<PathBuf>,
@@ -85,7 +85,7 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
         if memory.primary().space().inspect().is_shared()? {
             say!(
                 "every member can read what you import from {}, and the names of its files. \
-                 --dry-run lists the memories",
+                 --dry-run lists the facts",
                 path.display()
             );
             ensure(
@@ -253,7 +253,7 @@ fn serve_web_ui(
     }
 
     if let Ok(Some(server)) = &started {
-        say!("to view and edit memories: {}", server.memories_url());
+        say!("to view and edit facts: {}", server.memories_url());
         if let Some(instructions) = mcp_http::instructions(server) {
             say!("{instructions}");
         }
@@ -276,7 +276,7 @@ fn export(store: &Store, memory: &Memory, path: &Path, cli: &Cli) -> Result<()> 
     Ok(())
 }
 
-/// Adds parsed memories without retracting any, and prints how many are new. Returns whether the
+/// Adds parsed facts without retracting any, and prints how many are new. Returns whether the
 /// whole input could be read.
 pub fn import(memory: &Memory, path: &Path, parsed: Import, cli: &Cli) -> Result<bool> {
     let is_complete = parsed.is_complete();
@@ -285,7 +285,7 @@ pub fn import(memory: &Memory, path: &Path, parsed: Import, cli: &Cli) -> Result
     Ok(is_complete)
 }
 
-/// Adds parsed memories, and retracts those that their files no longer state.
+/// Adds parsed facts, and retracts those that their files no longer state.
 fn import_tracked(
     store: &Store,
     memory: &Memory,
@@ -314,7 +314,7 @@ fn report_import(imported: &Imported, cli: &Cli) -> Result<()> {
     }
     let is_removed = |retraction: &Retraction| retraction.outcome == Outcome::Removed;
     if imported.retracted.iter().any(is_removed) {
-        say!("a retracted memory returns with its line, or with `removed WORDS --bring-back`");
+        say!("a retracted fact returns with its line, or with `removed WORDS --bring-back`");
     }
 
     let mut row = json!({
@@ -389,7 +389,7 @@ fn show_import(parsed: &Import, cli: &Cli) -> Result<()> {
     let relations = parsed.relations().iter();
     let relations = relations.map(|relation| row(&relation.from, &relation.to_string()));
     for rows in &entities.chain(relations).chunks(TABLE_ROWS_MAX) {
-        cli.rows("about text=memory", rows)?;
+        cli.rows("about text=fact", rows)?;
     }
 
     match preview_retractions(parsed, cli) {

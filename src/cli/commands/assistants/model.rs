@@ -69,7 +69,7 @@ pub fn propose(cli: &Cli) -> Result<()> {
         return Ok(());
     }
 
-    say!("with a local model, searches also find English memories that use other words");
+    say!("with a local model, searches also find English facts that use other words");
     if confirm("Download the model (24 MB) from Hugging Face?")? {
         match install(None, &directory) {
             Ok(model) => {

@@ -1,7 +1,7 @@
 //! The `open` command, which serves the web UI on a loopback port and shows it in a browser.
 //!
 //! Every request needs a token that is valid for this run only, so other users of the machine can
-//! neither read nor change memories. The token is printed, but never passed to another process as
+//! neither read nor change facts. The token is printed, but never passed to another process as
 //! an argument: see [`browser`].
 
 mod browser;

@@ -34,7 +34,7 @@ enum Format {
     Json,
 }
 
-/// Prints the memories relevant to the prompt on stdin. Errors in reading the input or the store
+/// Prints the facts relevant to the prompt on stdin. Errors in reading the input or the store
 /// are ignored, because the assistant can work without the result.
 pub fn recall(options: &Recall, cli: &Cli) -> Result<()> {
     if matches!(options.format, Format::Json) {

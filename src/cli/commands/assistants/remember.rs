@@ -89,7 +89,7 @@ pub fn remember(options: &Remember, cli: &Cli) -> Result<()> {
             Some(bound) => cli.hint_for_memory(bound.name(), "correct OLD NEW"),
             None => cli.hint("correct OLD NEW"),
         };
-        return Err(format!("nothing was stored. To change a memory, run `{correct}`").into());
+        return Err(format!("nothing was stored. To change a fact, run `{correct}`").into());
     };
 
     let mut row = json!({

@@ -34,14 +34,14 @@ pub struct Setup {
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,
-    /// Revert the changes made by `setup`, keeping later edits. Memories are not deleted: use
+    /// Revert the changes made by `setup`, keeping later edits. Facts are not deleted: use
     /// `mcp --export` to move them to another server
     #[arg(long, conflicts_with_all = ["print", "hooks", "join"])]
     undo: bool,
     /// Only print the configuration entry, for an assistant that `setup` does not support
     #[arg(long, conflicts_with = "hooks")]
     print: bool,
-    /// Also add hooks that recall memories automatically at the start of a session and with each
+    /// Also add hooks that recall facts automatically at the start of a session and with each
     /// prompt, in Claude Code, Codex, Cursor, Gemini CLI and VS Code
     #[arg(long)]
     hooks: bool,
@@ -55,7 +55,7 @@ pub struct Setup {
     /// Your name in the shared memory, as its other members see it [default: your login name]
     #[arg(long = "as", value_name = "PERSON", requires = "join")]
     member: Option<String>,
-    /// Also replace entries whose memories would be left behind: an official memory server that
+    /// Also replace entries whose facts would be left behind: an official memory server that
     /// cannot be imported, or an entry for another store
     #[arg(long, conflicts_with_all = ["print", "undo"])]
     replace: bool,
@@ -111,7 +111,7 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
     let imports: BTreeSet<&PathBuf> = plans.iter().flatten().flat_map(Plan::imports).collect();
     for file in &imports {
         say!(
-            "will import the official memory server's memories from {}",
+            "will import the official memory server's facts from {}",
             file.display()
         );
     }
@@ -125,7 +125,7 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
         say!("warning: --space does not limit --join, which shares every space of the store");
     }
     if joins_cluster && !imports.is_empty() {
-        say!("joining uploads the imported memories to the other machines of the cluster");
+        say!("joining uploads the imported facts to the other machines of the cluster");
     }
     let has_changes = plans.iter().flatten().any(Plan::has_changes);
     let upload = match &ticket {
@@ -275,7 +275,7 @@ fn prepare_store(
         None => {}
     }
 
-    // This comes after joining, because the cluster may keep its memories in another space.
+    // This comes after joining, because the cluster may keep its facts in another space.
     let store = match open_or_create(cli) {
         // A locked store exists, and the memory server waits for it.
         Err(failure) if failure.code == Code::Locked => return Ok(()),

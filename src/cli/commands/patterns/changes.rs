@@ -177,12 +177,12 @@ pub struct Remove {
     /// `removed --bring-back`. Keeps the embedding. Also accepts patterns that are already removed
     #[arg(long, conflicts_with_all = ["all", "name"])]
     forever: bool,
-    /// Remove all memories that are about this name or mention it. Lists them first and asks for
+    /// Remove all facts that are about this name or mention it. Lists them first and asks for
     /// confirmation. `removed` can restore them
     #[arg(long = "about", value_name = "NAME", conflicts_with_all = ["patterns", "all", "belief"])]
     pub name: Option<String>,
-    /// Also erase the memories from the disks of all machines. This cannot be undone, and drops the
-    /// history of all memories
+    /// Also erase the facts from the disks of all machines. This cannot be undone, and drops the
+    /// history of all facts
     #[arg(long, requires = "name")]
     pub erase: bool,
     /// Do not ask for confirmation with --about or --belief
@@ -360,7 +360,7 @@ fn may_have_copies(space: &Space, cli: &Cli) -> Result<bool> {
 }
 
 /// Fails if `id` is the name of an entity, current or deleted. Erasing it as a pattern id would
-/// report success and leave the memories in place.
+/// report success and leave the facts in place.
 fn refuse_entity_name(space: &Space, id: &str, cli: &Cli) -> Result<()> {
     let is_name = Memory::new(space.clone()).is_entity_name(id)?;
     let remove = command(&format!("remove --about {} --erase", quoted(id)), cli);

@@ -83,7 +83,7 @@ impl Exact {
 pub fn find_to_remove(space: &Space, id: &str) -> Result<String> {
     find_or(space, id, |ids| {
         let has_memories = ids.iter().any(|id| Kind::of_id(id).is_some());
-        let hint = ". To remove all memories about a name, use `remove --about NAME`";
+        let hint = ". To remove all facts about a name, use `remove --about NAME`";
         Err((not_found_message(space, id, ids) + if has_memories { hint } else { "" }).into())
     })
 }

@@ -366,21 +366,16 @@ fn fact_text(result: &SearchResult, words: &str) -> String {
     }
 }
 
-/// Opens a store or dump. If there is none, the error says how to get a first memory.
+/// Opens a store or dump. If there is none, the error says how to get a first fact.
 fn open_to_search(cli: &Cli) -> Result<Store> {
     let first_steps = || {
         let remember = cli.hint("remember TEXT");
         let setup = cli.hint("setup");
-        format!(
-            "To store a first memory, run `{remember}`, or `{setup}` to connect your assistants"
-        )
+        format!("To store a first fact, run `{remember}`, or `{setup}` to connect your assistants")
     };
     let path = cli.store().map_err(|Failure { code, message }| {
         let steps = first_steps();
-        Failure::new(
-            code,
-            format!("there are no memories yet ({message}). {steps}"),
-        )
+        Failure::new(code, format!("there are no facts yet ({message}). {steps}"))
     })?;
     source::read(path).map_err(|mut failure| {
         if failure.code == Code::NoStore {

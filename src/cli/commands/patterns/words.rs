@@ -1,4 +1,4 @@
-//! Commands that select memories by name or text instead of by id: `correct`, `remove --about` and
+//! Commands that select facts by name or text instead of by id: `correct`, `remove --about` and
 //! `removed`.
 
 use std::time::Duration;
@@ -31,7 +31,7 @@ fn memory(cli: &Cli, store: &Store) -> Result<Memory> {
     Ok(command_line_memory(space(cli, store)?))
 }
 
-/// Replaces the whole text of the memory that `old` identifies, after printing that text.
+/// Replaces the whole text of the fact that `old` identifies, after printing that text.
 pub fn correct(old: &str, new: &str, yes: bool, cli: &Cli) -> Result<()> {
     let store = open(cli)?;
     let result = correct_in(&store, old, new, yes, cli);
@@ -63,7 +63,7 @@ fn correct_in(store: &Store, old: &str, new: &str, yes: bool, cli: &Cli) -> Resu
         let is_unchanged = current.is_some_and(|current| text(&current) == text(fact));
         ensure(
             is_unchanged,
-            "the memory was changed concurrently: run the command again",
+            "the fact was changed concurrently: run the command again",
         )?;
     }
 
@@ -91,7 +91,7 @@ pub fn set_project(words: &str, project: Option<&str>, cli: &Cli) -> Result<()> 
     Ok(())
 }
 
-/// Removes every memory that is about a name or mentions it, and erases them with `--erase`.
+/// Removes every fact that is about a name or mentions it, and erases them with `--erase`.
 pub fn remove_about(name: &str, options: &Remove, cli: &Cli) -> Result<()> {
     if name.trim().is_empty() {
         return Err(Failure::new(Code::Usage, "the name after --about is empty"));
@@ -137,7 +137,7 @@ fn remove_about_in(store: &Store, name: &str, options: &Remove, cli: &Cli) -> Re
             String::new()
         };
         say!(
-            "keeping memories that contain \"{name}\" only inside a word ({count}): see `{list}`{hint}"
+            "keeping facts that contain \"{name}\" only inside a word ({count}): see `{list}`{hint}"
         );
     }
     if selected.is_empty() && about.old_texts.is_empty() {
@@ -147,16 +147,16 @@ fn remove_about_in(store: &Store, name: &str, options: &Remove, cli: &Cli) -> Re
         } else {
             format!(" (similar: {similar})")
         };
-        return Err(format!("no memories about \"{name}\"{hint}").into());
+        return Err(format!("no facts about \"{name}\"{hint}").into());
     }
 
-    cli.rows("about text=memory", selected.iter().map(row))?;
+    cli.rows("about text=fact", selected.iter().map(row))?;
     if options.erase {
         return erase_about(store, &memory, &about, options.yes, cli);
     }
 
     let count = selected.len();
-    let question = format!("Remove these memories {} ({count})?", reach(cli));
+    let question = format!("Remove these facts {} ({count})?", reach(cli));
     ensure(options.yes || confirm(&question)?, "nothing was removed")?;
 
     memory.forget(selected.iter().map(|pattern| &pattern.id))?;
@@ -165,7 +165,7 @@ fn remove_about_in(store: &Store, name: &str, options: &Remove, cli: &Cli) -> Re
     Ok(())
 }
 
-/// Erases the listed memories, and the history of the space, which can mention the name too.
+/// Erases the listed facts, and the history of the space, which can mention the name too.
 fn erase_about(store: &Store, memory: &Memory, about: &About, yes: bool, cli: &Cli) -> Result<()> {
     for pattern in &about.memories {
         for other in &pattern.other_texts {
@@ -182,7 +182,7 @@ fn erase_about(store: &Store, memory: &Memory, about: &About, yes: bool, cli: &C
 
     let count = about.memories.len() + about.old_texts.len();
     let question = format!(
-        "{DROPS_HISTORY} Erase these memories {} ({count})?",
+        "{DROPS_HISTORY} Erase these facts {} ({count})?",
         reach(cli)
     );
     ensure(yes || confirm(&question)?, "nothing was removed")?;
@@ -207,7 +207,7 @@ fn row(pattern: &Pattern) -> Value {
     json!({ "pattern": pattern.id, "about": entity_name(pattern), "text": statement(pattern) })
 }
 
-/// Restores the deleted memories that `words` select, or else one suppressed pattern that engines
+/// Restores the deleted facts that `words` select, or else one suppressed pattern that engines
 /// still report.
 pub fn restore(words: &[String], yes: bool, cli: &Cli) -> Result<()> {
     let store = open(cli)?;
@@ -237,11 +237,7 @@ fn restore_in(store: &Store, words: &str, yes: bool, cli: &Cli) -> Result<()> {
                 statement(pattern)
             );
         }
-        let question = format!(
-            "Restore these memories {} ({})?",
-            reach(cli),
-            patterns().len()
-        );
+        let question = format!("Restore these facts {} ({})?", reach(cli), patterns().len());
         let is_confirmed = yes || confirm_if_interactive(&question, Streams::Stdin)?;
         ensure(is_confirmed, "nothing was restored")?;
     }
@@ -273,7 +269,7 @@ fn restore_suppressed(memory: &Memory, words: &str, cli: &Cli) -> Result<()> {
     Err(format!("\"{words}\" does not identify any of these: give the full name or text").into())
 }
 
-/// Lists the deleted memories and the suppressed patterns that contain `words`.
+/// Lists the deleted facts and the suppressed patterns that contain `words`.
 pub fn removed(words: &[String], cli: &Cli) -> Result<()> {
     list_removed(&memory(cli, &open(cli)?)?, &words.join(" "), cli)
 }
@@ -306,7 +302,7 @@ fn list_removed(memory: &Memory, words: &str, cli: &Cli) -> Result<()> {
         row["removal"] = "trash".into();
         row
     });
-    cli.rows("about text=memory removed removed_by=by", rows)?;
+    cli.rows("about text=fact removed removed_by=by", rows)?;
 
     let rows = held.iter().map(|entry| {
         json!({

@@ -213,7 +213,7 @@ impl<'a> Sharing<'a> {
         let path = self.memories.bind(directory, &memory)?;
 
         let shown = path.display().to_string();
-        let line = format!("in {shown} and below, new memories now go to \"{name}\" by default");
+        let line = format!("in {shown} and below, new facts now go to \"{name}\" by default");
         let row = json!({ "memory": name, "directory": shown });
         self.cli.line(&row, printable(&line))?;
 

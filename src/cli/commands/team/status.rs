@@ -321,10 +321,7 @@ pub fn print(reports: &[Report], links: &[Link], cli: &Cli) -> Result<()> {
 
     for report in reports {
         for directory in &report.bound {
-            say!(
-                "new memories in {directory} go to \"{}\"",
-                report.listed.name
-            );
+            say!("new facts in {directory} go to \"{}\"", report.listed.name);
         }
         report.advise(links, cli);
     }

@@ -236,7 +236,7 @@ fn assistants_on_one_machine_share_their_memory() {
     drop(clients);
     let found = ok(&store, &["search", "all-7"]);
     assert!(found.contains("user: all-7"), "{found}");
-    // A memory that every assistant wrote lists each of them as a source.
+    // A fact that every assistant wrote lists each of them as a source.
     let found = ok(&store, &["search", "all-7", "--json"]);
     assert_eq!(
         parse(found.lines().next().unwrap())["episodes"]
@@ -286,7 +286,7 @@ fn the_last_memories_before_exit_reach_a_shared_folder() {
     let mut first = start(&a);
     first.data("create_entities", &json!({ "entities": [entity] }));
     first.close();
-    // The second machine already has a memory and its own key.
+    // The second machine already has a fact and its own key.
     start(&b).close();
     let key = a.join("cluster.key");
     ok(

@@ -167,7 +167,7 @@ fn setup_configures_all_assistants_and_undo_restores_their_files() {
     let hooks = parse(&read(home, ".claude/settings.json"));
     let hook = &hooks["hooks"]["UserPromptSubmit"][0]["hooks"][0]["command"];
 
-    // The hook finds the memories imported from the official server.
+    // The hook finds the facts imported from the official server.
     let mut recall = Command::new("sh");
     recall.arg("-c").arg(hook.as_str().unwrap());
     let prompt = home.join("prompt");

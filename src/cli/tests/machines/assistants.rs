@@ -32,7 +32,7 @@ fn run(machine: &Machine, line: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// The memories about the user.
+/// The facts about the user.
 fn facts(client: &mut Client) -> Vec<String> {
     let graph = client.data("open_nodes", &json!({ "names": ["user"] }));
     let facts = graph["entities"][0]["observations"]
@@ -65,7 +65,7 @@ fn assistants_on_two_machines_share_one_memory() {
     clients[0][0].data("create_entities", &json!({ "entities": [user] }));
     let ticket = run(&machines[0], "consilience invite");
     run(&machines[1], &format!("consilience join {ticket}"));
-    until("the first memory arrives", || {
+    until("the first fact arrives", || {
         facts(&mut clients[1][0]) == ["wrong"]
     });
     let wrong = json!({ "entityName": "user", "observations": ["wrong"] });
@@ -90,7 +90,7 @@ fn assistants_on_two_machines_share_one_memory() {
     });
     let all: usize = clients.iter().map(|clients| clients.len() * CALLS).sum();
     let expected = all + CALLS + 1;
-    until("all memories are on both machines", || {
+    until("all facts are on both machines", || {
         clients
             .iter_mut()
             .all(|clients| facts(&mut clients[0]).len() == expected)

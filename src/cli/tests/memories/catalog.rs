@@ -9,7 +9,7 @@ use serde_json::json;
 use super::ranking::Memories;
 use crate::ok;
 
-/// Returns memories with `count` further facts, and the path of their catalog.
+/// Returns a memory with `count` further facts, and the path of their catalog.
 fn with_readings(count: usize) -> (Memories, PathBuf) {
     let memories = Memories::new().with_two_projects();
     let space = Store::open(&memories.store)

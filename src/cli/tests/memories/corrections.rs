@@ -1,4 +1,4 @@
-//! Tests for correcting, removing and restoring memories by their words instead of their ids.
+//! Tests for correcting, removing and restoring facts by their words instead of their ids.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use crate::assistants::mcp::client::Client;
 use crate::contains::assert_contains;
 use crate::{consilience, fails, json as parse, ok, run};
 
-/// An assistant's memories about a dentist and other people.
+/// An assistant's facts about a dentist and other people.
 fn remember(store: &Path) -> Client {
     let mut client = Client::start(consilience(store).arg("mcp"));
     let entity = |name: &str, facts: &[&str]| json!({ "name": name, "entityType": "person", "observations": facts });
@@ -82,7 +82,7 @@ fn everything_about_a_name_is_removed_and_restored() {
     assert_eq!(restored["facts"].as_array().unwrap().len(), 4);
     assert_eq!(client.data("read_graph", &json!({})), before);
 
-    // A memory that was already deleted is erased only if it contains the full name.
+    // A fact that was already deleted is erased only if it contains the full name.
     let anna = json!({ "entityName": "Anna", "observations": ["Uses PostgreSQL 14"] });
     client.data("delete_observations", &json!({ "deletions": [anna] }));
     fails(
@@ -162,7 +162,7 @@ fn facts_are_corrected_and_an_old_file_does_not_undo_that() {
     let import = run(&store, &["mcp", "--import", old.to_str().unwrap()]);
     let said = String::from_utf8(import.stderr).unwrap();
     assert!(
-        said.contains("skipped deleted memory: Dentist: Opens at 8"),
+        said.contains("skipped deleted fact: Dentist: Opens at 8"),
         "{said}"
     );
     assert!(

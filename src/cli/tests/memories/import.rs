@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use crate::{fails, json as parse, ok, run};
 
-/// Imports a file or directory. Returns the exit code, the messages, and all memories in the store
+/// Imports a file or directory. Returns the exit code, the messages, and all facts in the store
 /// afterwards.
 fn import(store: &Path, path: &Path) -> (i32, String, Vec<Value>) {
     let output = run(store, &["mcp", "--import", path.to_str().unwrap()]);
@@ -263,7 +263,7 @@ fn a_folder_of_notes_is_imported_once() {
     ok(&store, &["remove", "--about", "Anna", "--yes"]);
     let (_, said, memories) = import(&store, &vault);
     assert!(
-        said.contains("skipped deleted memory: Anna: Likes tea"),
+        said.contains("skipped deleted fact: Anna: Likes tea"),
         "{said}"
     );
     assert_eq!(memories.len(), 2);

@@ -1,4 +1,4 @@
-//! Tests of the memories that the `recall` hook selects and leaves out.
+//! Tests of the facts that the `recall` hook selects and leaves out.
 
 use std::fmt::Display;
 use std::fs;

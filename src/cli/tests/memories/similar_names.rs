@@ -1,4 +1,4 @@
-//! Deleting, correcting and restoring change only the memories that the user named.
+//! Deleting, correcting and restoring change only the facts that the user named.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -184,7 +184,7 @@ fn erasing_a_name_matches_only_whole_words() {
         fixture.remember("Deleted", unrelated);
         fixture.delete_entities(&["Deleted"]);
         let messages = fixture.messages(&["remove", "--about", name, "--yes", "--erase"]);
-        // One live and one deleted memory are kept.
+        // One live and one deleted fact are kept.
         assert!(
             messages.contains("only inside a word (2)"),
             "{name}: {messages}"

@@ -1,4 +1,4 @@
-//! Tests for adding, resolving, erasing and filtering memories in the web UI.
+//! Tests for adding, resolving, erasing and filtering facts in the web UI.
 
 use std::fs;
 use std::path::Path;
@@ -65,10 +65,10 @@ fn a_memory_is_added_in_the_browser_and_messages_are_shown_as_text() {
         return;
     };
 
-    browser.click("summary", "Add a memory");
+    browser.click("summary", "Add a fact");
     browser.fill("#add-text", "Likes <b>tea</b>");
     browser.click("button", "Add");
-    browser.wait_for("#done", "Added a memory about User");
+    browser.wait_for("#done", "Added a fact about User");
     let list = browser.text("#memories");
     assert!(
         list.contains("Likes <b>tea</b>") && list.contains("recorded "),
@@ -92,7 +92,7 @@ fn a_memory_is_added_in_the_browser_and_messages_are_shown_as_text() {
     // The rejected text is still in the form.
     browser.fill("#add-about", "Anna");
     browser.click("button", "Add");
-    browser.wait_for("#done", "Added a memory about Anna");
+    browser.wait_for("#done", "Added a fact about Anna");
     assert_eq!(
         texts(&find(&served, &[("about", "Anna")])),
         ["Anna", "Likes <b>tea</b>"]
@@ -144,8 +144,8 @@ fn a_conflict_is_resolved_with_the_current_version_another_one_or_a_new_text() {
         return;
     };
 
-    browser.click("a", "3 memories have conflicting versions");
-    browser.wait_for("#summary", "3 memories found");
+    browser.click("a", "3 facts have conflicting versions");
+    browser.wait_for("#summary", "3 facts found");
     browser.fill("#query", "standup");
     let versions = browser.wait_for(".versions", "standup");
     assert!(
@@ -206,7 +206,7 @@ fn erasing_shows_the_memories_and_needs_confirmation_and_reaches_other_nodes() {
     };
 
     browser.click("button", "Erase");
-    let dialog = browser.wait_for("dialog[open]", "Erase 1 memory from all machines?");
+    let dialog = browser.wait_for("dialog[open]", "Erase 1 fact from all machines?");
     assert!(
         dialog.contains("Door code zq7xw41") && dialog.contains("laptop"),
         "{dialog}"
@@ -216,10 +216,10 @@ fn erasing_shows_the_memories_and_needs_confirmation_and_reaches_other_nodes() {
     browser.wait_for("#done", "Deleted on all machines");
     assert!(ok(&store, &["removed"]).contains("zq7xw41"));
 
-    browser.click("a", "All memories");
+    browser.click("a", "All facts");
     browser.click("#topics a", "Anna");
-    browser.click("button", "Erase all memories about this topic");
-    let dialog = browser.wait_for("dialog[open]", "Erase 6 memories");
+    browser.click("button", "Erase all facts about this topic");
+    let dialog = browser.wait_for("dialog[open]", "Erase 6 facts");
     for shown in [
         "Anna (person)",
         "Likes green tea",
@@ -229,7 +229,7 @@ fn erasing_shows_the_memories_and_needs_confirmation_and_reaches_other_nodes() {
         assert!(dialog.contains(shown), "{shown} in {dialog}");
     }
     browser.click("dialog button", "Erase permanently");
-    let report = browser.wait_for("#done", "Erased 6 memories");
+    let report = browser.wait_for("#done", "Erased 6 facts");
     assert!(report.contains("laptop: "), "{report}");
 
     assert!(!is_on_disk(&store, "zq7xw41"));
@@ -355,11 +355,11 @@ fn memories_are_filtered_by_local_date_and_by_source() {
         return;
     };
 
-    browser.wait_for("#summary", "5 memories");
+    browser.wait_for("#summary", "5 facts");
     browser.click("summary", "Filters");
     browser.fill("#from", "2024-03-18");
     browser.fill("#to", "2024-03-18");
-    browser.wait_for("#summary", "2 memories found");
+    browser.wait_for("#summary", "2 facts found");
     let list = browser.text("#memories");
     assert!(
         list.contains("tea morning") && list.contains("tea night"),
@@ -368,8 +368,8 @@ fn memories_are_filtered_by_local_date_and_by_source() {
     assert_eq!(list.matches("recorded 18 Mar 2024").count(), 2, "{list}");
 
     browser.fill("#source", "cursor@laptop");
-    browser.wait_for("#summary", "1 memory found");
+    browser.wait_for("#summary", "1 fact found");
     assert!(browser.text("#memories").contains("tea night"));
     browser.fill("#query", "morning");
-    browser.wait_for("#summary", "No memories found");
+    browser.wait_for("#summary", "No facts found");
 }

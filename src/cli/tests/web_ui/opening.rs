@@ -172,7 +172,7 @@ fn open_attaches_to_a_node_and_takes_over_syncing_only_its_spaces() {
     assert!(opened.memories().1.contains("Sleeps badly"));
     owner.kill();
     opened.add("default", "Likes tea");
-    until("the peer has the new memory", || {
+    until("the peer has the new fact", || {
         ok(&peer, &["dump", "--all"]).contains("Likes tea")
     });
     ok(&store, &["wait"]);

@@ -257,11 +257,11 @@ fn the_form_adds_to_a_shared_memory_only_if_the_user_picks_it() {
         return;
     };
 
-    browser.click("summary", "Add a memory");
+    browser.click("summary", "Add a fact");
     browser.wait_for("#add-audience", "Only you");
     browser.fill("#add-text", "Likes tea");
     browser.click("button", "Add");
-    browser.wait_for("#done", "Added a memory about User");
+    browser.wait_for("#done", "Added a fact about User");
 
     browser.fill("#add-memory", id.as_str().unwrap());
     browser.wait_for(
@@ -304,7 +304,7 @@ fn the_page_says_that_edits_of_a_shared_fact_affect_all_members() {
 
     browser.click("a", "Deleted");
     browser.click("button", "Restore for all members");
-    browser.wait_for("#summary", "No deleted memories");
+    browser.wait_for("#summary", "No deleted facts");
     assert_eq!(texts_in(&served, "team"), ["Uses MySQL"]);
     assert_eq!(texts_in(&served, "personal"), [markup]);
 }
@@ -326,20 +326,17 @@ fn a_topic_is_erased_in_one_memory_at_a_time() {
 
     browser.click("summary", "Filters");
     browser.fill("#in", "personal");
-    browser.click("button", "Erase all memories about this topic");
+    browser.click("button", "Erase all facts about this topic");
     browser.wait_for("dialog[open]", "The shared memory team also has 2 matches");
     browser.click("dialog button", "Erase permanently");
-    browser.wait_for("#done", "Erased 2 memories");
+    browser.wait_for("#done", "Erased 2 facts");
     assert_eq!(texts_in(&served, "team"), ["Uses PostgreSQL"]);
 
     browser.fill("#in", id.as_str().unwrap());
-    browser.click(
-        "button",
-        "Erase all memories about this topic for all members",
-    );
+    browser.click("button", "Erase all facts about this topic for all members");
     browser.wait_for("dialog[open]", "from the machines of all members of team?");
     browser.click("dialog button", "Erase permanently");
-    browser.wait_for("#done", "Erased 2 memories");
+    browser.wait_for("#done", "Erased 2 facts");
     assert!(texts(&find(&served, &[])).is_empty());
 }
 
@@ -361,7 +358,7 @@ fn a_shared_store_that_is_served_alone_is_shown_as_shared() {
     assert_eq!(send(&served, &directory, "change", &secret).0, 400);
 
     if let Some(mut browser) = browse(&served, &directory, "") {
-        browser.click("summary", "Add a memory");
+        browser.click("summary", "Add a fact");
         browser.wait_for("#add-audience", "members of team will see this");
     }
 }

@@ -23,7 +23,7 @@ use crate::graph::view::{Entity, EntityView, GraphView, entity_name, is_memory, 
 use crate::import::parse::project::{NOTE, PREFERENCES};
 use crate::memory::{Memory, missing_relations, relation_id};
 
-/// About this many memories are written at once. A write takes a few kilobytes for each.
+/// About this many facts are written at once. A write takes a few kilobytes for each.
 const BATCH_SIZE: usize = 1024;
 
 /// The additions of an import.
@@ -35,7 +35,7 @@ pub struct Additions {
     pub facts: usize,
     /// The number of new relations.
     pub relations: usize,
-    /// A message for each memory that was deleted or corrected, or appears to contain a secret.
+    /// A message for each fact that was deleted or corrected, or appears to contain a secret.
     pub messages: Vec<String>,
 }
 
@@ -80,7 +80,7 @@ struct Writer<'a> {
 }
 
 impl Additions {
-    /// Writes the memories of `claims` that are neither present nor deleted. After an error, the
+    /// Writes the facts of `claims` that are neither present nor deleted. After an error, the
     /// earlier batches stay.
     pub fn write(memory: &Memory, claims: &Claims, changes: &Changes) -> Result<Self> {
         let mut writer = Writer {
@@ -109,7 +109,7 @@ impl Additions {
 
     fn skip_deleted(&mut self, memory: impl Display) {
         self.messages
-            .push(format!("skipped deleted memory: {memory}"));
+            .push(format!("skipped deleted fact: {memory}"));
     }
 }
 
@@ -255,7 +255,7 @@ impl<'a> Writer<'a> {
                 self.additions.skip_deleted(&entity.name);
                 return Ok(());
             }
-            // A heading is not a memory of its own.
+            // A heading is not a fact of its own.
             if is_stored || entity.file.is_note {
                 return Ok(());
             }

@@ -13,7 +13,7 @@ use crate::graph::view::{GraphView, Kind, entity_name, text};
 use crate::import::parse::{Import, SourceFile};
 use crate::memory::{entity_id, observation_id};
 
-/// The memories in the files of an import, with their pattern ids.
+/// The facts in the files of an import, with their pattern ids.
 pub struct Claims<'a> {
     pub view: &'a GraphView,
     pub parsed: &'a Import,
@@ -149,7 +149,7 @@ fn entity_claims<'a>(view: &GraphView, parsed: &'a Import) -> Vec<EntityClaim<'a
     entities
 }
 
-/// Returns whether a memory has content that no import writes. Some commands edit a pattern without
+/// Returns whether a fact has content that no import writes. Some commands edit a pattern without
 /// citing an episode, so its sources do not tell.
 pub fn is_edited(pattern: &Pattern) -> bool {
     let is_corrected = Kind::of(pattern) != Some(Kind::Entity)

@@ -30,7 +30,7 @@ pub struct Update {
     space: String,
     /// The paths of new files, by tag.
     pub files: BTreeMap<String, PathBuf>,
-    /// The tags of files that an unrelated file has replaced. Their memories are never retracted.
+    /// The tags of files that an unrelated file has replaced. Their facts are never retracted.
     pub released: BTreeSet<String>,
 }
 

@@ -1,6 +1,6 @@
-//! Plans and applies the retraction of memories that their files no longer state.
+//! Plans and applies the retraction of facts that their files no longer state.
 //!
-//! An import only retracts episodes of the files that it follows. A memory is removed only if that
+//! An import only retracts episodes of the files that it follows. A fact is removed only if that
 //! leaves it without episodes and it was never edited. Relations are never retracted, because
 //! stating an existing relation again leaves no episode.
 
@@ -25,19 +25,19 @@ use crate::support::store::default_if_too_old;
 /// interruption leaves at most this many for the next import to look up in the log.
 const BATCH_SIZE: usize = 64;
 
-/// A memory that a file no longer states.
+/// A fact that a file no longer states.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Retraction {
-    /// The file that the memory was imported from.
+    /// The file that the fact was imported from.
     pub file: PathBuf,
     /// The entity name and the fact, or the name and type of an entity.
     pub memory: String,
-    /// What becomes of the memory.
+    /// What becomes of the fact.
     pub outcome: Outcome,
 }
 
-/// The effect of a [`Retraction`] on a memory.
+/// The effect of a [`Retraction`] on a fact.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub enum Outcome {
@@ -49,7 +49,7 @@ pub enum Outcome {
     Moved,
 }
 
-/// The changes that a tracked import makes apart from adding memories.
+/// The changes that a tracked import makes apart from adding facts.
 #[derive(Default)]
 pub struct Changes {
     pub sources: Sources,
@@ -109,7 +109,7 @@ impl Changes {
         })
     }
 
-    /// Retracts the planned episodes, and moves the memories without a source to the trash.
+    /// Retracts the planned episodes, and moves the facts without a source to the trash.
     pub fn retract(&self, space: &Space) -> Result<()> {
         // An empty deletion makes the store keep tombstones, even for removals without undo. It
         // fails if the process that has the store open is too old to have a trash.

@@ -51,7 +51,7 @@ impl Sources {
             if is_replacement(claims, file, path, &tags) {
                 sources.ledger_update.released.extend(tags.drain(..));
                 sources.messages.push(format!(
-                    "{} has nothing in common with its last import, whose memories stay",
+                    "{} has nothing in common with its last import, whose facts stay",
                     path.display()
                 ));
             }
@@ -114,7 +114,7 @@ impl Sources {
 /// name, one after the other.
 ///
 /// A file that was only partly read can be a replacement too. Otherwise it would take over `tags`,
-/// and the next import would retract the memories of its predecessor.
+/// and the next import would retract the facts of its predecessor.
 fn is_replacement(claims: &Claims, file: &SourceFile, path: &Path, tags: &[String]) -> bool {
     // An import mirrors a directory of notes, and emptying a note is the way to retract it.
     let is_edit = file.is_note && (claims.parsed.directory.is_some() || file.is_blank);
@@ -137,7 +137,7 @@ fn is_replacement(claims: &Claims, file: &SourceFile, path: &Path, tags: &[Strin
     !compared.is_empty() && !is_related
 }
 
-/// Returns whether a note has a heading above one of the `earlier` memories, or the text of one
+/// Returns whether a note has a heading above one of the `earlier` facts, or the text of one
 /// under any heading.
 fn shares_heading_or_text(claims: &Claims, note: &SourceFile, earlier: &[&Pattern]) -> bool {
     // An entity's name lists its headings from the top, in the spelling that was stored first.

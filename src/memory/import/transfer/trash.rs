@@ -1,9 +1,9 @@
-//! Moves memories without a source to the trash, and tells them apart from deleted ones.
+//! Moves facts without a source to the trash, and tells them apart from deleted ones.
 //!
-//! A tombstone keeps the episodes of its pattern permanently. A retracted memory has lost all of
+//! A tombstone keeps the episodes of its pattern permanently. A retracted fact has lost all of
 //! its sources, and is given a `restored from` episode just before it is removed. A tombstone with
 //! any other episode therefore records a deletion by a user or an assistant, even a concurrent one
-//! on another node. If a user restores a retracted memory, that episode becomes its source.
+//! on another node. If a user restores a retracted fact, that episode becomes its source.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,13 +16,13 @@ use crate::graph::import_episodes::{ImportEpisode, is_restored_episode};
 /// The author that the trash shows for a retraction.
 pub const AUTHOR: &str = Deleter::Import.name();
 
-/// The memories that users and assistants have deleted.
+/// The facts that users and assistants have deleted.
 ///
-/// Lookups return their errors, because guessing could restore a deleted memory.
+/// Lookups return their errors, because guessing could restore a deleted fact.
 pub struct Deletions<'a> {
     space: &'a Space,
     tombstones: Option<Space>,
-    /// The deletions of the last 90 days. They include retracted memories that were restored and
+    /// The deletions of the last 90 days. They include retracted facts that were restored and
     /// then deleted, whose tombstones look like those of a retraction.
     recent: BTreeSet<PatternId>,
 }
@@ -96,7 +96,7 @@ pub fn remove_sourceless(space: &Space, candidates: &BTreeMap<PatternId, String>
     )?;
     space.trash().put(&ids, AUTHOR)?;
 
-    // Another process may have written a memory again since its episodes were checked.
+    // Another process may have written a fact again since its episodes were checked.
     for id in ids {
         if !is_retraction(&tombstones, id.as_str())? {
             space.trash().restore(id)?;

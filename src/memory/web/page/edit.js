@@ -1,4 +1,4 @@
-// Adding, correcting, deleting, restoring and erasing memories.
+// Adding, correcting, deleting, restoring and erasing facts.
 
 // Edits apply on all machines. They require the token, which is only in the URL that the CLI prints.
 const canEdit = () => urlParams().has('token');
@@ -34,7 +34,7 @@ const restoreAction = (place, patterns) => async () => {
   await refresh();
 };
 
-// Deletes memories, and reports it with a button to undo it.
+// Deletes facts, and reports it with a button to undo it.
 async function deleteMemories(what, place, change) {
   const result = await postChange(place, change);
   await refresh();
@@ -54,16 +54,16 @@ async function addMemory() {
   if (patterns.length) {
     $('add-text').value = '';
     await refresh();
-    $('done').append(is_new ? 'Added a memory about ' : 'Confirmed an existing memory about ');
+    $('done').append(is_new ? 'Added a fact about ' : 'Confirmed an existing fact about ');
     addLink($('done'), about, place);
     if (isShared(place)) $('done').append(` ${reach(place)}`);
   } else {
-    add($('done'), 'p', 'The memory was not added.', { className: 'bad' });
+    add($('done'), 'p', 'The fact was not added.', { className: 'bad' });
   }
   addMessages(messages);
 }
 
-// Shows the form that adds a memory. The user's choice of space is kept.
+// Shows the form that adds a fact. The user's choice of space is kept.
 function showAddForm({ space_names, space_for_additions }) {
   const select = $('add-space');
   const names = space_names.length ? space_names : [space_for_additions];
@@ -74,7 +74,7 @@ function showAddForm({ space_names, space_for_additions }) {
   $('add').hidden = !canEdit();
 }
 
-// Replaces all versions of a memory. Fails if they are no longer the ones in `details`.
+// Replaces all versions of a fact. Fails if they are no longer the ones in `details`.
 async function correct(memory, details, text) {
   const { messages } = await postChange(memory, { action: 'correct', pattern: memory.pattern, text, revision: details.revision });
   await refresh();
@@ -87,7 +87,7 @@ function addVersions(section, memory, details) {
   const { shown, omitted } = details.other_texts;
   section.replaceChildren();
   section.hidden = false;
-  add(section, 'p', 'This memory was changed on several machines concurrently. Keep one version, or write another.', { className: 'quiet' });
+  add(section, 'p', 'This fact was changed on several machines concurrently. Keep one version, or write another.', { className: 'quiet' });
   const list = add(section, 'ul', '', { role: 'list' });
   for (const text of [details.text, ...shown]) {
     const item = add(list, 'li');
@@ -132,7 +132,7 @@ function addPinAndShareButtons(buttons, row, memory, details) {
   }
 }
 
-// Adds the buttons that correct, delete and erase a memory.
+// Adds the buttons that correct, delete and erase a fact.
 function addEditButtons(row, memory, details) {
   const { pattern, is_fact } = memory;
   const buttons = row.querySelector('.buttons');
@@ -164,7 +164,7 @@ function confirmErasure(place, preview) {
   const dialog = $('erasure');
   const list = dialog.querySelector('ul');
   const machines = isShared(place) ? `the machines of all members of ${place.memory}` : place.memory_id ? 'all your machines' : 'all machines';
-  $('erasure-title').textContent = `Erase ${count(memories.length, 'memory', 'memories')} from ${machines}?`;
+  $('erasure-title').textContent = `Erase ${count(memories.length, 'fact', 'facts')} from ${machines}?`;
   list.replaceChildren();
   for (const { about, text, other_texts, is_deleted } of memories) {
     const item = add(list, 'li');
@@ -187,16 +187,16 @@ function confirmErasure(place, preview) {
 
 function showErased({ patterns, nodes, remaining }) {
   const state = node => node.is_done ? 'erased' : node.is_connected ? 'not erased yet' : 'offline, erases when it reconnects';
-  add($('done'), 'p', `Erased ${count(patterns.length - remaining.length, 'memory', 'memories')}`);
+  add($('done'), 'p', `Erased ${count(patterns.length - remaining.length, 'fact', 'facts')}`);
   for (const node of nodes.shown) join(add($('done'), 'p'), [node.name, state(node)], ': ');
   if (nodes.omitted) add($('done'), 'p', `and ${count(nodes.omitted, 'other machine')}`);
   if (remaining.length) {
-    const message = `A concurrent write has recreated ${count(remaining.length, 'memory', 'memories')}: review and erase again.`;
+    const message = `A concurrent write has recreated ${count(remaining.length, 'fact', 'facts')}: review and erase again.`;
     add($('done'), 'p', message, { className: 'bad' });
   }
 }
 
-// Erases the memories of a selection, if the user confirms the preview.
+// Erases the facts of a selection, if the user confirms the preview.
 async function erase(place, selection) {
   const preview = await post('erasure.json', { ...placeParams(place), ...selection });
   if (!await confirmErasure(place, preview)) return;
@@ -219,7 +219,7 @@ async function erase(place, selection) {
 }
 
 // Shows the buttons that delete and erase a topic. They act on one place, so they are not offered if
-// the listed memories come from several.
+// the listed facts come from several.
 function showTopicButtons(about, memories) {
   const [first] = memories;
   const place = first?.memory_id ? first : { space: urlParams().get('space') };
@@ -227,11 +227,11 @@ function showTopicButtons(about, memories) {
   const isOffered = !!about && !!first && canEdit();
   $('forget').hidden = $('erase-topic').hidden = !isOffered || isMixed;
   $('topic-note').hidden = !isOffered || !place.memory_id;
-  $('topic-note').textContent = isMixed ? 'These memories are stored in several places. To delete or erase them, open the topic from one of them.'
+  $('topic-note').textContent = isMixed ? 'These facts are stored in several places. To delete or erase them, open the topic from one of them.'
     : isShared(place) ? `This affects all members of ${place.memory}.` : 'This affects only your personal memory.';
 
-  $('forget').textContent = actionLabel('Delete all memories about this topic', place);
-  $('erase-topic').textContent = actionLabel('Erase all memories about this topic', place);
+  $('forget').textContent = actionLabel('Delete all facts about this topic', place);
+  $('erase-topic').textContent = actionLabel('Erase all facts about this topic', place);
   $('forget').onclick = ({ target }) => runAction(target, () => deleteMemories(`everything about ${about}`, place, { action: 'delete-about', about }));
   $('erase-topic').onclick = ({ target }) => runAction(target, () => erase(place, { about }));
 }

@@ -1,4 +1,4 @@
-// Searching, filtering and listing memories. The URL holds the state of the page.
+// Searching, filtering and listing facts. The URL holds the state of the page.
 
 const DEBOUNCE_MS = 250;
 const RETRY_MS = 3000;
@@ -57,7 +57,7 @@ function addHistory(list, { shown, omitted }) {
   if (shown.some(change => change.is_partial)) add(list, 'li', 'Earlier changes may be missing.', { className: 'quiet' });
 }
 
-// Loads and shows the details of a memory when it is expanded.
+// Loads and shows the details of a fact when it is expanded.
 async function showDetails(item, memory) {
   const list = item.querySelector('dl');
   const { pattern, about, type } = memory;
@@ -117,7 +117,7 @@ function showTopics(topics, spaces) {
   if (topics?.omitted) add(list, 'li', `and ${count(topics.omitted, 'other')} (use search to find them)`, { className: 'quiet' });
 }
 
-// Lists deleted memories, with buttons to restore or erase them.
+// Lists deleted facts, with buttons to restore or erase them.
 function showDeleted({ node, deleted }) {
   $('node').textContent = node ? ` – ${node}` : '';
   $('title').textContent = 'Deleted in the last 90 days';
@@ -126,9 +126,9 @@ function showDeleted({ node, deleted }) {
   for (const id of FILTERS) $(id).parentElement.hidden = true;
   $('filtering').hidden = $('in').parentElement.hidden;
   const total = deleted.shown.length + deleted.omitted;
-  $('summary').textContent = total ? `${count(total, 'memory', 'memories')}, most recently deleted first` : 'No deleted memories';
+  $('summary').textContent = total ? `${count(total, 'fact', 'facts')}, most recently deleted first` : 'No deleted facts';
   $('memories').replaceChildren();
-  // Memories that were deleted together are restored together.
+  // Facts that were deleted together are restored together.
   const groups = Object.groupBy(deleted.shown, ({ memory_id, space, deleted: at, by }) => `${at} ${memory_id} ${space} ${by}`);
   for (const group of Object.values(groups)) {
     const [place] = group;
@@ -150,7 +150,7 @@ function showDeleted({ node, deleted }) {
   }
 }
 
-// Formats the dates of a memory. The second one is left out if it is the same day.
+// Formats the dates of a fact. The second one is left out if it is the same day.
 function formatDates({ first_said, last_confirmed }) {
   const [first, last] = [first_said, last_confirmed].map(seconds => seconds === null ? '' : day(seconds));
   return [first && `recorded ${first}`, last && last !== first && `confirmed ${last}`];
@@ -158,7 +158,7 @@ function formatDates({ first_said, last_confirmed }) {
 
 function showConflictsLink(conflicts) {
   const link = $('conflicts').firstElementChild;
-  link.textContent = `${count(conflicts, 'memory has', 'memories have')} conflicting versions`;
+  link.textContent = `${count(conflicts, 'fact has', 'facts have')} conflicting versions`;
   link.href = buildUrl('memories', { conflicts: 'yes' });
   $('conflicts').hidden = !conflicts || urlParams().has('conflicts');
 }
@@ -168,14 +168,14 @@ function show(response) {
   const isFiltered = [...FILTERS, 'conflicts'].some(name => urlParams().get(name));
   const [query, about, space] = ['query', 'about', 'space'].map(name => urlParams().get(name) ?? '');
   $('node').textContent = node ? ` – ${node}` : '';
-  $('title').textContent = about || (urlParams().has('conflicts') ? 'Conflicts' : 'Memories');
-  document.title = `${about || query || 'Memories'} – ${node || 'consilience'}`;
+  $('title').textContent = about || (urlParams().has('conflicts') ? 'Conflicts' : 'Facts');
+  document.title = `${about || query || 'Facts'} – ${node || 'consilience'}`;
   $('type').textContent = memories.find(({ type }) => type)?.type ?? '';
   $('type').hidden = !about || !$('type').textContent;
   $('all').hidden = !about && !query && !isFiltered && !urlParams().get('memory');
   $('deleted').hidden = false;
   $('more').hidden = !has_more || !!query.trim();
-  // These buttons ignore the filters, so they would affect memories that are not listed.
+  // These buttons ignore the filters, so they would affect facts that are not listed.
   showTopicButtons(about, isFiltered ? [] : memories);
   showAddForm(response);
   showConflictsLink(conflicts);
@@ -186,9 +186,9 @@ function show(response) {
 
   const everything = !sharedMemories.length ? 'in this store' : filteredMemory() ? `in ${memoryName(filteredMemory())}` : 'in total';
   const scope = query.trim() || isFiltered ? 'found' : about ? 'about this topic' : everything;
-  const total = memories.length ? `${count(memories.length, 'memory', 'memories')} ${scope}` : `No memories ${scope}`;
+  const total = memories.length ? `${count(memories.length, 'fact', 'facts')} ${scope}` : `No facts ${scope}`;
   const order = query.trim() ? 'best match' : 'most recently confirmed';
-  $('summary').textContent = has_more ? `The ${number(memories.length)} ${query.trim() ? 'best matches' : 'most recently confirmed memories'}`
+  $('summary').textContent = has_more ? `The ${number(memories.length)} ${query.trim() ? 'best matches' : 'most recently confirmed facts'}`
     : memories.length > 1 ? `${total}, ${order} first` : total;
   $('summary').classList.remove('bad');
 
@@ -212,7 +212,7 @@ function show(response) {
 }
 
 let latestRequest = 0; // Responses to earlier requests are discarded.
-let limit = 50; // The number of memories to request.
+let limit = 50; // The number of facts to request.
 
 // Returns local midnight, `days` after a date such as 2026-12-01. Other text is passed to the server.
 function startOfDay(date, days = 0) {
@@ -232,7 +232,7 @@ async function search() {
     (deleted ? showDeleted : show)(response);
   } catch (error) {
     if (request !== latestRequest) return;
-    $('summary').textContent = `Cannot load memories: ${errorMessage(error)}`;
+    $('summary').textContent = `Cannot load facts: ${errorMessage(error)}`;
     $('summary').classList.add('bad');
     // Retry, because another process may be about to take over serving the web UI.
     setTimeout(() => request === latestRequest && search(), RETRY_MS);
@@ -255,7 +255,7 @@ async function loadSources() {
 
 const refresh = () => Promise.all([search(), loadSources(), loadProjects(), showPreview()]);
 
-// Reloads the page's content after a change, but not while the user has a memory open.
+// Reloads the page's content after a change, but not while the user has a fact open.
 async function followChanges(shown) {
   const isBusy = () => document.hidden || document.querySelector('dialog[open], #memories :focus, #memories textarea, #memories > li:not(:only-child) [open]');
   const { version = shown } = document.hidden ? {} : await fetchJson(buildUrl('version.json')).catch(() => ({}));

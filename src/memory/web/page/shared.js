@@ -1,10 +1,10 @@
-// Shared memories: labels, notices, the filter, and the choice of where a new memory goes.
+// Shared memories: labels, notices, the filter, and the choice of where a new fact goes.
 //
 // A place is an object with a `space` and a `memory_id`, such as a list entry. The server only sets
 // `memory_id` if the user has a shared memory.
 
 const PERSONAL = 'personal';
-// The space that holds the memories of an attached shared memory.
+// The space that holds the facts of an attached shared memory.
 const SHARED_SPACE = 'default';
 
 let sharedMemories = []; // From the latest list.
@@ -31,7 +31,7 @@ function addNotices(parent, notices = []) {
   for (const notice of notices) add(parent, 'p', `Warning: ${notice}`, { className: 'bad', dir: 'auto' });
 }
 
-// Reports what the shared memories keep of personal memories that are deleted or erased.
+// Reports what the shared memories keep of personal facts that are deleted or erased.
 function addSharedMatches(parent, { shared_matches = [], notices }) {
   for (const { memory, count: matches } of shared_matches) {
     const text = `The shared memory ${memory} also has ${count(matches, 'match', 'matches')}, which this does not remove.`;
@@ -63,14 +63,14 @@ function showSharedMemories({ shared = [], notices, overdue, warnings }) {
   $('in').parentElement.hidden = memoryIds().length === 1 && !urlParams().get('memory');
 }
 
-// Returns the place that the form adds a memory to.
+// Returns the place that the form adds a fact to.
 function addPlace() {
   const id = $('add-memory').value;
   const place = sharedMemories.length ? { memory_id: id, memory: memoryName(id) } : {};
   return { ...place, space: isAttached(place) ? SHARED_SPACE : $('add-space').value };
 }
 
-// Says who will see a new memory.
+// Says who will see a new fact.
 function showAudience() {
   const place = addPlace();
   const audience = $('add-audience');

@@ -66,7 +66,7 @@ fn write_redirect(url: &str) -> io::Result<TempPath> {
         file,
         "<!doctype html>\n<meta charset=\"utf-8\">\n\
          <meta http-equiv=\"refresh\" content=\"0; url={url}\">\n\
-         <title>consilience</title>\n<a href=\"{url}\">Open the memories</a>"
+         <title>consilience</title>\n<a href=\"{url}\">Open the memory</a>"
     )?;
     Ok(file.into_temp_path())
 }

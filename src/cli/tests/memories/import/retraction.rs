@@ -160,7 +160,7 @@ fn a_deleted_fact_does_not_return_with_its_line() {
             machine.run(&["remove", "--about", "bike", "--yes"]);
         }
         drop_bike(&machine);
-        assert!(add_bike(&machine).contains("skipped deleted memory: Anna: Owns a bike"));
+        assert!(add_bike(&machine).contains("skipped deleted fact: Anna: Owns a bike"));
         assert_eq!(machine.facts(), ONLY_TEA);
     }
 }

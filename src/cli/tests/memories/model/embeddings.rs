@@ -24,7 +24,7 @@ fn open(space: &Space, models: &ModelDirectory) -> Embeddings {
     Embeddings::open_with(space, models).unwrap().unwrap()
 }
 
-/// Updates the embeddings, and returns the number of memories that were missing.
+/// Updates the embeddings, and returns the number of facts that were missing.
 fn update(embeddings: &Embeddings, space: &Space) -> usize {
     let mut last = (0, 0);
     let progress = &mut |done, total| last = (done, total);
@@ -222,7 +222,7 @@ fn the_background_embedder_notices_new_models_spaces_and_erasures() {
     let embedders = [(); 2].map(|()| BackgroundEmbedder::start(&store, user.models()));
 
     user.install(&tiny::repository(tiny::WORDS));
-    until("the memory is embedded", || vectors_on_disk(&path) == 1);
+    until("the fact is embedded", || vectors_on_disk(&path) == 1);
     let private = store.space(".private").unwrap();
     observe(&private, "b", "code");
     until("the new space is embedded", || vectors_on_disk(&path) == 2);

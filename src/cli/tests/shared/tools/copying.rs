@@ -88,8 +88,8 @@ fn copy_shows_the_whole_text_and_needs_a_confirmation() {
     );
     assert!(message.contains("--yes"), "{message}");
     for (code, words, to, problem) in [
-        (1, "sells", "team", "several memories"),
-        (1, "milk", "team", "no memory contains"),
+        (1, "sells", "team", "several facts"),
+        (1, "milk", "team", "no fact contains"),
         (1, "tea", "teem", "there are: personal, team"),
         (2, "tea", "personal", "both \"personal\""),
     ] {

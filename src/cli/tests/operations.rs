@@ -1,6 +1,6 @@
-//! Runs every command of the runbooks in `docs/operations/runbooks.md`, in the situation it is meant for.
+//! Runs every command of the runbooks in `docs/operations`, in the situation it is meant for.
 //!
-//! Each `##` section of the page has a scenario here, and each `###` section is one runbook. In a
+//! Each `##` section of runbooks has a scenario here, and each `###` section is one runbook. In a
 //! runbook, every line of an `sh` block is a command. Inline code in the paragraph right after a
 //! block is expected output of the block's last command. Any other inline code must be a reason
 //! that `/health` reports or the name of a metric.
@@ -11,6 +11,7 @@
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
+use std::iter::once;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -24,6 +25,11 @@ use super::monitoring::get;
 use super::{LIMIT, SERVE, Served, fails, json, ok, until};
 
 const PAGE: &str = include_str!("../../../docs/operations/runbooks.md");
+/// Pages that have runbooks only in their first `##` section.
+const OTHER_PAGES: [&str; 2] = [
+    include_str!("../../../docs/operations/upgrading.md"),
+    include_str!("../../../docs/operations/backup.md"),
+];
 /// The source files that define the reasons reported by `/health` and the metric names.
 const REPORTS: &str = concat!(
     include_str!("../../monitor.rs"),
@@ -51,6 +57,7 @@ fn the_runbooks_work_as_printed() {
     let sections = PAGE
         .split("\n## ")
         .skip(1)
+        .chain(other_sections())
         .map(|section| section.lines().next().unwrap());
     let mut count = 0;
     scope(|scope| {
@@ -75,9 +82,9 @@ fn the_runbooks_work_as_printed() {
         }
     });
 
-    let commands_on_page = PAGE
-        .lines()
-        .chain(inline_code(PAGE))
+    let commands_on_page = once(PAGE)
+        .chain(other_sections())
+        .flat_map(|text| text.lines().chain(inline_code(text)))
         .filter(|code| is_command(code))
         .count();
     assert_eq!(
@@ -287,6 +294,11 @@ fn damage(store: &Path, text: &str) {
     }
 }
 
+/// The sections of `OTHER_PAGES` that hold runbooks.
+fn other_sections() -> [&'static str; 2] {
+    OTHER_PAGES.map(|page| page.split("\n## ").nth(1).unwrap())
+}
+
 /// The inline code spans of a Markdown text, without its fenced blocks.
 fn inline_code(text: &'static str) -> impl Iterator<Item = &'static str> {
     text.split("```")
@@ -346,7 +358,7 @@ struct Runbook {
 
 impl Runbook {
     fn new(title: &str) -> Self {
-        let mut sections = PAGE.split("\n## ").skip(1);
+        let mut sections = PAGE.split("\n## ").skip(1).chain(other_sections());
         let section = sections
             .find(|section| section.lines().next() == Some(title))
             .unwrap();

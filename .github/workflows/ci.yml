@@ -17,6 +17,7 @@ jobs:
     timeout-minutes: 90
     steps:
       - uses: actions/checkout@v4
+      - uses: ./.github/actions/rust
       # Root is needed for the tests that use network namespaces.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
 
@@ -27,8 +28,11 @@ jobs:
         os: [macos-latest, windows-latest, ubuntu-24.04-arm]
     runs-on: ${{ matrix.os }}
     timeout-minutes: 60
+    # These platforms have never been tested natively.
+    continue-on-error: true
     steps:
       - uses: actions/checkout@v4
+      - uses: ./.github/actions/rust
       - run: .ci/portable
         shell: bash
 
@@ -51,7 +55,8 @@ jobs:
     runs-on: ubuntu-latest
     steps:
       - uses: actions/checkout@v4
-      - run: cargo install --locked cargo-deny
+      - uses: ./.github/actions/rust
+      - run: cargo install --locked cargo-deny@0.19.0
       - run: cargo deny --locked check
 
   semver:

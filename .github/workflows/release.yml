@@ -1,49 +1,136 @@
 name: Release
 
+# Pushing a tag builds and publishes. A manual run only builds, and keeps the files as an artifact.
 on:
   push:
     tags: ["v*"]
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 jobs:
-  cross:
-    runs-on: ubuntu-latest
+  version:
+    runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v4
-      - run: sudo apt-get update && sudo apt-get install --yes gcc-mingw-w64-x86-64-win32
-      - run: .ci/dist "$RUNNER_TEMP/files"
+      - if: github.event_name == 'push'
+        run: .ci/version "$GITHUB_REF_NAME"
+
+  sources:
+    needs: version
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/rust
+      - run: .ci/release "$RUNNER_TEMP/files"
+      - run: cargo publish --workspace --locked --dry-run
+      # The binaries of this job need the runner's C library, so those of `cross` are published.
+      - run: rm "$RUNNER_TEMP"/files/{*.whl,*-linux.tar.gz}
       - uses: actions/upload-artifact@v4
         with:
-          name: cross
+          name: part-sources
+          path: ${{ runner.temp }}/files/consilience*
+
+  cross:
+    needs: version
+    strategy:
+      fail-fast: false
+      matrix:
+        platform: [x86_64-linux, aarch64-linux, x86_64-windows]
+    runs-on: ubuntu-24.04
+    # If a platform that has never been tested natively fails, the release goes out without it.
+    continue-on-error: ${{ matrix.platform != 'x86_64-linux' }}
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/rust
+      - if: matrix.platform == 'x86_64-windows'
+        run: sudo apt-get update && sudo apt-get install --yes gcc-mingw-w64-x86-64-win32
+      - run: .ci/dist "$RUNNER_TEMP/files" ${{ matrix.platform }}
+      - run: sudo .ci/rehearse "$RUNNER_TEMP/files" ${{ matrix.platform }}
+      - uses: actions/upload-artifact@v4
+        with:
+          name: part-${{ matrix.platform }}
           path: ${{ runner.temp }}/files/consilience*
 
   macos:
+    needs: version
     runs-on: macos-latest
+    continue-on-error: true
     steps:
       - uses: actions/checkout@v4
+      - uses: ./.github/actions/rust
       - uses: actions/setup-python@v5
         with:
           python-version: "3.11"
       - run: .ci/release "$RUNNER_TEMP/files"
+        timeout-minutes: 120
       - uses: actions/upload-artifact@v4
         with:
-          name: macos
-          path: ${{ runner.temp }}/files/consilience*
+          name: part-macos
+          path: |
+            ${{ runner.temp }}/files/*-darwin.tar.gz
+            ${{ runner.temp }}/files/*.whl
 
-  publish:
-    needs: [cross, macos]
-    runs-on: ubuntu-latest
+  collect:
+    needs: [sources, cross, macos]
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: part-*
+          path: files
+          merge-multiple: true
+      - run: .ci/checksums files && cp .ci/install.sh files
+      - run: pipx run twine check --strict files/*.whl "files/consilience-$(.ci/version).tar.gz"
+      - uses: actions/upload-artifact@v4
+        with:
+          name: release
+          path: files
+
+  # Each destination has its own job, so that a failed one can be run again alone.
+  publish-downloads:
+    if: github.event_name == 'push'
+    needs: collect
+    runs-on: ubuntu-24.04
+    environment: release
     permissions:
       contents: write
     steps:
       - uses: actions/checkout@v4
       - uses: actions/download-artifact@v4
         with:
+          name: release
           path: files
-          merge-multiple: true
-      - run: .ci/checksums files
-      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag files/* .ci/install.sh
+      - run: gh release create "$GITHUB_REF_NAME" --verify-tag --notes "See CHANGELOG.md." files/*
         env:
           GH_TOKEN: ${{ github.token }}
+
+  publish-crates:
+    if: github.event_name == 'push'
+    needs: collect
+    runs-on: ubuntu-24.04
+    environment: release
+    steps:
+      - uses: actions/checkout@v4
+      - uses: ./.github/actions/rust
+      # The job `sources` has verified the crates, so no build script runs with the token.
+      - run: cargo publish --workspace --locked --no-verify
+        env:
+          CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}
+
+  publish-python:
+    if: github.event_name == 'push'
+    needs: collect
+    runs-on: ubuntu-24.04
+    environment: release
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: release
+          path: files
+      - run: mkdir dist && mv files/*.whl "files/consilience-${GITHUB_REF_NAME#v}.tar.gz" dist
+      - uses: pypa/gh-action-pypi-publish@release/v1

@@ -14,8 +14,9 @@ const IS_MACOS: bool = cfg!(target_os = "macos");
 /// Appended to the error for an unreachable peer.
 pub const UNREACHABLE_HINT: &str = if IS_MACOS { LOCAL_NETWORK } else { "" };
 /// A hint appended to errors about unreachable peers on macOS.
-const LOCAL_NETWORK: &str = ". macOS may be blocking local network access: allow it for the app that started this \
-     program, in System Settings > Privacy & Security > Local Network";
+const LOCAL_NETWORK: &str = ". macOS may be blocking local network access: in System Settings > \
+    Privacy & Security > Local Network, allow the app that started this program, or consilience \
+    itself if it runs as a service";
 
 /// Calls `end` on SIGINT, SIGTERM and SIGHUP. If SIGHUP was already ignored, as under `nohup`, it
 /// stays ignored.

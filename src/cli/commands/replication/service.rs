@@ -61,6 +61,7 @@ pub fn service(
             Stdout::write_verbatim(&property_list(&command))?;
             let path = "~/Library/LaunchAgents/consilience.plist";
             say!("save this as {path}, and run: launchctl load {path}");
+            say!("when macOS asks, allow consilience to access the local network");
         }
         ServiceManager::Systemd => {
             Stdout::write_verbatim(&unit(&command))?;

@@ -4,6 +4,7 @@
 //! mapping exists, its public address is published in the store directory for `invite`.
 
 mod address_file;
+mod ticket;
 mod upnp;
 
 use std::fs;
@@ -17,6 +18,7 @@ use consilience::Store;
 
 use self::address_file::AddressFile;
 pub use self::address_file::public_address;
+pub use self::ticket::{create_ticket, is_local};
 pub use self::upnp::is_private;
 use self::upnp::{LEASE, MapError, Mapping};
 use crate::error::Result;

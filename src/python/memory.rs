@@ -10,7 +10,9 @@ use std::sync::{Arc, OnceLock};
 use consilience::{ErrorKind, Pattern};
 use consilience_memory::sharing::SharedMemory;
 use consilience_memory::support::store::DEFAULT_SPACE;
-use consilience_memory::{Hook, Kind, NewFact, correction_warning, entity_name, is_statement};
+use consilience_memory::{
+    Hook, ImportLedger, Kind, NewFact, correction_warning, entity_name, is_statement,
+};
 use pyo3::prelude::*;
 
 pub use self::fact::Fact;
@@ -211,13 +213,27 @@ impl Memory {
     ///
     /// Waits up to `timeout` seconds for connected peers, and returns whether all peers have
     /// finished. The others, and the remotes, follow at their next sync. Also returns `False` if a
-    /// concurrent write has stated one of the facts again.
+    /// concurrent write has restored one of the facts. Warns about each file that a fact was
+    /// imported from.
     #[pyo3(signature = (*facts, timeout=60.0))]
     fn erase(&self, facts: Vec<FactName>, timeout: f64) -> PyResult<bool> {
         let timeout = seconds(timeout)?;
         let ids = select_ids(facts, &[self.current()?, self.deleted()?].concat())?;
-        let erased = ids.clone();
-        let nodes = self.wait(move |memory| memory.space().erase(erased, timeout))?;
+
+        let (store, erased) = (self.store.get().get()?, ids.clone());
+        let directory = self.store.get().directory();
+        let ledger = directory.map(|directory| detached(|| ImportLedger::open(&store, directory)));
+        let ledger = ledger.transpose()?;
+        let (nodes, warnings) = self.wait(move |memory| {
+            let space = memory.space();
+            let warnings = ledger.map(|ledger| ledger.erasure_warnings(space, &erased));
+            space.erase(erased, timeout).map(|nodes| (nodes, warnings))
+        })?;
+        // A warning can raise an exception, which must not prevent the erasure.
+        for warning in warnings.unwrap_or_default() {
+            warn(&warning)?;
+        }
+
         let has_returned = self.current()?.iter().any(|fact| ids.contains(&fact.id));
         Ok(!has_returned && nodes.iter().all(|node| node.is_done))
     }

@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex};
 use consilience::{Config, Error, Loaded};
 use consilience_cli::Syncing;
 use consilience_memory::remotes::Location;
+use consilience_memory::router::create_ticket;
 use consilience_memory::sharing::{PERSONAL, SharedMemories};
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
@@ -134,6 +135,11 @@ impl Store {
         Ok(self.opened()?.store)
     }
 
+    /// Returns `None` for an in-memory store.
+    pub fn directory(&self) -> Option<&Path> {
+        self.folder.as_deref()
+    }
+
     pub fn sharing(&self) -> PyResult<Sharing> {
         // Shared memories are separate stores, which would be opened again.
         self.check_open()?;
@@ -235,8 +241,9 @@ impl Store {
     #[pyo3(signature = (addresses=None))]
     fn invite(&self, addresses: Option<Vec<String>>) -> PyResult<String> {
         let addresses = addresses.unwrap_or_default();
-        let addresses: Vec<&str> = addresses.iter().map(String::as_str).collect();
-        let mut ticket = self.call(|store| store.cluster().invite(&addresses))?;
+        // An in-memory store has no directory, and no router forwards a port to it.
+        let directory = self.directory().unwrap_or(Path::new(""));
+        let mut ticket = self.call(|store| create_ticket(store, directory, &addresses))?;
         // Remotes use the store's own key, and not one that was passed to `connect`.
         if let Some(sharing) = self.opened()?.sharing
             && self.call(|store| store.cluster().has_key_of(&ticket))?

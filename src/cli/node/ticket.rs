@@ -1,28 +1,12 @@
-//! Chooses the addresses in a ticket, and warns if other machines cannot reach them.
+//! Warns if other machines cannot reach the addresses in a ticket.
 
 use std::path::Path;
 
-use consilience::{Store, Ticket};
-use consilience_memory::router::{is_private, public_address};
+use consilience::Store;
+use consilience_memory::router::{is_local, is_private, public_address};
 
 use crate::failure::Result;
 use crate::ui::terminal::say;
-
-/// Creates a ticket for the connected store in `directory`. Without `addresses`, it lists the
-/// forwarded port of the router, if there is one, and the addresses of the node.
-pub fn create(store: &Store, directory: &Path, addresses: &[String]) -> Result<Ticket> {
-    let mut advertised = addresses.to_vec();
-    if addresses.is_empty()
-        && let Some(router) = public_address(store, directory)
-    {
-        advertised.push(router);
-        let own = store.cluster().addresses()?.into_iter();
-        advertised.extend(own.filter(|address| !is_local(address)));
-    }
-
-    let advertised: Vec<&str> = advertised.iter().map(String::as_str).collect();
-    Ok(store.cluster().invite(&advertised)?)
-}
 
 /// Warns if a ticket with the node's own addresses works only on this machine or its network.
 pub fn warn_about_reach(store: &Store, directory: &Path) -> Result<()> {
@@ -43,11 +27,4 @@ pub fn warn_about_reach(store: &Store, directory: &Path) -> Result<()> {
         say!("only machines on the same network can use this ticket. {hint}");
     }
     Ok(())
-}
-
-/// Returns whether only this machine can reach the address. The last prefix is Docker's bridge
-/// address, which is the same on every machine.
-fn is_local(address: &str) -> bool {
-    let prefixes = ["/ip4/127.", "/ip6/::1/", "/ip6/fe80:", "/ip4/172.17.0.1/"];
-    prefixes.iter().any(|prefix| address.starts_with(prefix))
 }

@@ -3,7 +3,7 @@
 use consilience::PatternId;
 
 use crate::error::{ErrorKind, Result, require};
-use crate::graph::privacy::{Privacy, is_user};
+use crate::graph::privacy::{Privacy, is_about_user};
 use crate::graph::refusal::refuse_entity_secrets;
 use crate::graph::view::Entity;
 use crate::memory::{Memory, check_entity, check_text};
@@ -77,10 +77,10 @@ impl NewFact {
         self
     }
 
-    /// Returns whether the entity is the user under a generic name such as "User" or "me", or lists
-    /// their preferences. Such a fact [stays personal](NewFact::stays_personal) in any directory.
+    /// Returns whether the entity is the user under a generic name such as "User" or "me", or
+    /// something of theirs. Such a fact [stays personal](NewFact::stays_personal) in any directory.
     pub fn is_about_user(&self) -> bool {
-        is_user(&self.entity.name, None)
+        is_about_user(&self.entity.name)
     }
 
     /// Returns whether the fact belongs in the personal memory although the working directory is

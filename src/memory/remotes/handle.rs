@@ -221,12 +221,16 @@ impl Remotes {
         }
         let remote = Remote::new(memory, location.clone());
         self.update(|list| {
-            if memory == PERSONAL && !list.knows(&remote) {
-                list.add_provisionally(remote);
-            } else {
-                list.add(remote);
+            match list.get(&remote).cloned() {
+                // A remote that was removed returns with its options.
+                Some(removed) => list.add(Remote {
+                    location: remote.location,
+                    ..removed
+                }),
+                None if memory == PERSONAL => list.add_provisionally(remote),
+                None => list.add(remote),
             }
-            Ok(())
+            check_limit(list, memory)
         })
     }
 
@@ -289,7 +293,10 @@ impl Remotes {
     pub fn offers(&self, memory: &SharedMemory) -> Result<Vec<Location>> {
         let list = self.list()?;
         let mut offers = offers::read(memory.store())?;
-        offers.retain(|location| !list.knows(&Remote::new(memory.id(), location.clone())));
+        offers.retain(|location| {
+            list.get(&Remote::new(memory.id(), location.clone()))
+                .is_none()
+        });
         Ok(offers)
     }
 
@@ -428,8 +435,12 @@ impl Remotes {
 
 fn add_within_limit(list: &mut List, remote: &Remote) -> Result<()> {
     list.add(remote.clone());
+    check_limit(list, &remote.memory)
+}
+
+fn check_limit(list: &List, memory: &str) -> Result<()> {
     let mut remotes = list.remotes();
-    remotes.retain(|other| other.memory == remote.memory);
+    remotes.retain(|remote| remote.memory == memory);
     ensure(
         remotes.len() <= REMOTES_MAX,
         format!("a memory can have at most {REMOTES_MAX} remotes"),

@@ -135,9 +135,9 @@ impl List {
         entries.into_iter().map(|entry| &entry.remote).collect()
     }
 
-    /// Returns whether the user has added `remote`, even if they have removed it since.
-    pub fn knows(&self, remote: &Remote) -> bool {
-        self.0.contains_key(&remote.id())
+    /// Returns `remote` as the user has added it, even if they have removed it since.
+    pub fn get(&self, remote: &Remote) -> Option<&Remote> {
+        self.0.get(&remote.id()).map(|entry| &entry.remote)
     }
 
     /// Adds a remote, or replaces its options and credentials.

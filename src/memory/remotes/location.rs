@@ -171,10 +171,13 @@ impl Location {
     }
 
     /// Fails if this is the path of a folder that cannot be read, or that is a git repository.
-    pub fn check_folder(&self) -> Result<()> {
+    /// With `uses_branch`, fails for every folder.
+    pub fn check(&self, uses_branch: bool) -> Result<()> {
         let Some(folder) = self.folder() else {
             return Ok(());
         };
+        require(!uses_branch, ErrorKind::Usage, "a branch needs a git URL")?;
+
         let path = folder.display();
         folder
             .read_dir()

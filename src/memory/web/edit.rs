@@ -19,10 +19,6 @@ use crate::memory::remember::NewFact;
 use crate::pins::Pins;
 use crate::support::store::DEFAULT_SPACE;
 
-/// Replaces the usual warning in a shared memory, whose command would erase in the personal one.
-const SECRET_IN_SHARED_HISTORY: &str = "the old text appears to contain a secret, which all members \
-    can still read in the history. Erase this fact, and then add the new text again";
-
 /// An edit, and the memory that it applies to.
 #[derive(Deserialize)]
 pub struct ChangeRequest {
@@ -120,7 +116,7 @@ impl Memories {
                 let Some(old) = read_unchanged(&scope, &memory, &pattern, seen)? else {
                     return Ok(None);
                 };
-                correct(&scope, &memory, &old, &text)?
+                correct(&memory, &old, &text)?
             }
             Change::Pin {
                 pattern,
@@ -227,15 +223,12 @@ fn read_unchanged(
 }
 
 /// Replaces the text of a fact. The response has `messages` if either text has a secret.
-fn correct(scope: &Scope, memory: &Memory, old: &Pattern, text: &str) -> Result<Value> {
+fn correct(memory: &Memory, old: &Pattern, text: &str) -> Result<Value> {
     memory.correct(old, text)?;
 
     let mut body = json!({ "patterns": [old.id] });
     if let Some(warning) = correction_warning(memory.space(), old, text) {
-        body["messages"] = match scope.shared {
-            Some(_) => json!([SECRET_IN_SHARED_HISTORY]),
-            None => json!([warning]),
-        };
+        body["messages"] = json!([warning]);
     }
     Ok(body)
 }

@@ -65,8 +65,8 @@ impl Fact {
     }
 }
 
-/// An argument that names one fact: a `Fact`, an id, or the exact text. Nobody confirms the choice,
-/// so a part of the text is not enough.
+/// An argument that names one fact: a `Fact`, an id, or the exact text. A part of the text is not
+/// enough, because a program cannot ask for confirmation.
 pub struct FactName(String);
 
 impl FactName {

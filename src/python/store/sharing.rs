@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 use consilience::{ErrorKind, Ticket};
 use consilience_memory::Result;
 use consilience_memory::remotes::{Location, Remote, Remotes, Report};
+use consilience_memory::router::create_ticket;
 use consilience_memory::sharing::{PERSONAL, SharedMemories, SharedMemory};
 use pyo3::prelude::*;
 
 use crate::calls::{detached, wait};
-use crate::errors::{invalid, not_found, raise, warn};
+use crate::errors::{not_found, raise, warn};
 
 /// How long the background sync gets to start the node of a new memory.
 const START_TIMEOUT: Duration = Duration::from_secs(15);
@@ -56,20 +57,17 @@ impl Sharing {
         };
         self.wait_for_node(&memory)?;
 
-        let addresses: Vec<&str> = addresses.iter().map(String::as_str).collect();
-        let ticket = memory.store().cluster().invite(&addresses)?;
+        let ticket = create_ticket(memory.store(), memory.directory(), addresses)?;
         self.0.add_contact(&ticket)?;
         self.add_remote_to(ticket, memory.id())
     }
 
-    /// Adds a memory's remote to its ticket, and uploads the memory, so that the ticket works after
-    /// this machine has gone offline.
+    /// Adds a memory's remote to its ticket, and syncs, so that the ticket works after this machine
+    /// has gone offline. The personal memory syncs too, because it carries the keys of shared ones.
     pub fn add_remote_to(&self, ticket: Ticket, memory: &str) -> Result<Ticket> {
-        let Some(location) = self.remotes().for_ticket(memory)? else {
-            return Ok(ticket);
-        };
-        log_problems(&self.remotes().sync(Some(memory))?);
-        Ok(ticket.with_remote(Some(&location.to_string())))
+        log_problems(&self.remotes().sync(None)?);
+        let location = self.remotes().for_ticket(memory)?;
+        Ok(ticket.with_remote(location.map(|location| location.to_string()).as_deref()))
     }
 
     /// Returns the peer id of the ticket's issuer, or `None` if only its remote was reached.
@@ -92,11 +90,11 @@ impl Sharing {
         }
         self.wait_for_node(&memory)?;
 
-        let reports = remotes.sync(Some(memory.id()))?;
+        let reports = remotes.sync(None)?;
         log_problems(&reports);
         if !reports
             .iter()
-            .any(|report| report.link.is_own() && report.result.is_ok())
+            .any(|report| report.link.remote().memory == memory.id() && report.result.is_ok())
         {
             memory.dial(ticket)?;
             memory.wait_for_first_sync()?;
@@ -122,9 +120,6 @@ impl Sharing {
         shared: Option<&str>,
         branch: bool,
     ) -> PyResult<()> {
-        if branch && location.folder().is_some() {
-            return Err(invalid("`branch` needs a git URL"));
-        }
         let mut remote = Remote::new(&self.id(shared)?, location);
         remote.carries_shared = shared.is_none();
         remote.uses_branch = branch;
@@ -132,7 +127,7 @@ impl Sharing {
         let remotes = self.remotes();
         wait(move || {
             // A program cannot see a typo in the list of remotes, so fail before saving one.
-            remote.location.check_folder()?;
+            remote.location.check(branch)?;
             remotes.check_access(&remote.location)?;
 
             let mut reports = remotes.add_and_sync(&remote)?;

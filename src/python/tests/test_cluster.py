@@ -67,7 +67,7 @@ def test_the_example_of_the_project_works(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     [example] = examples(README)
     exec(example)
-    assert capsys.readouterr().out == "Use metres and °C.\n"
+    assert capsys.readouterr().out == "Prefers metric units\n"
 
 
 def test_the_examples_of_the_package_print_what_they_claim(tmp_path, other, model):

@@ -206,3 +206,12 @@ def test_the_model_and_the_allocator_work_after_a_fork(store, model):
     finally:
         stop.set()
         thread.join()
+
+
+def test_erasing_an_imported_fact_names_its_file(store, tmp_path, tmp_path_factory):
+    notes = tmp_path_factory.mktemp("notes") / "notes.md"
+    notes.write_text(f"# Ada\n\n- {CAR}\n")
+    command = [sys.executable, "-m", "consilience", "--store", tmp_path]
+    subprocess.run([*command, "import", "--yes", notes], check=True)
+    with pytest.warns(UserWarning, match="imported from .*notes.md"):
+        assert Memory(store).erase(CAR)

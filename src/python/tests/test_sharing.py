@@ -1,5 +1,6 @@
 """Tests of shared memories and remotes, with real nodes and real git."""
 
+import json
 import subprocess
 
 import pytest
@@ -86,3 +87,19 @@ def test_an_unusable_remote_is_not_saved(tmp_path):
             with pytest.raises(consilience.Error):
                 store.add_remote(location)
         assert store.remotes() == []
+
+
+def test_a_removed_remote_returns_from_a_ticket_with_its_options(tmp_path):
+    with consilience.open(tmp_path / "laptop") as laptop:
+        laptop.add_remote(URL, branch=True)
+        ticket = laptop.invite()
+
+        with consilience.open(tmp_path / "desktop") as desktop:
+            desktop.join(ticket, accept_remote=True)
+            desktop.wait_in_sync()
+            desktop.remove_remote(URL)
+            desktop.join(ticket, accept_remote=True)
+
+    [entry] = json.loads((tmp_path / "desktop/remotes/list.json").read_text()).values()
+    assert not entry["is_removed"]
+    assert entry["remote"]["uses_branch"] and entry["remote"]["carries_shared"]

@@ -10,6 +10,7 @@ use consilience::{
     Admission, Config, Decision, ErrorKind, PeerId, PlacementState, SavedSpaces, Store,
 };
 use consilience_memory::remotes::{Remote, Remotes};
+use consilience_memory::router::create_ticket;
 use consilience_memory::sharing::PERSONAL;
 use consilience_memory::support::store::CLUSTER_KEY_FILE;
 use consilience_memory::support::system::host_name;
@@ -103,11 +104,11 @@ pub fn invite(
     }
 
     let store = connect_without_spaces(store, key.cluster_key)?;
-    let mut ticket = ticket::create(&store, cli.store()?, address)?;
+    let mut ticket = create_ticket(&store, cli.store()?, address)?;
     // The first ticket has validated the addresses.
     if rotate {
         store.cluster().rotate_key()?;
-        ticket = ticket::create(&store, cli.store()?, address)?;
+        ticket = create_ticket(&store, cli.store()?, address)?;
     }
     // Remotes use the store's own key.
     if store.cluster().has_key_of(&ticket)? {

@@ -132,12 +132,7 @@ fn in_seconds(time: SystemTime) -> Option<String> {
 fn add(options: &Add, cli: &Cli) -> Result<()> {
     // Validate first, so that invalid input does not create a store.
     let location: Location = options.location.parse()?;
-    require(
-        !options.branch || location.folder().is_none(),
-        Code::Usage,
-        "--branch needs a git URL",
-    )?;
-    location.check_folder()?;
+    location.check(options.branch)?;
 
     let store = if cli.shared_memory().is_some() {
         open(cli)?

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use consilience::Store;
 use consilience_memory::remotes::Remotes;
+use consilience_memory::router::create_ticket;
 use consilience_memory::sharing::{
     Member, SharedMemories, SharedMemory, check_member_name, check_name,
 };
@@ -104,7 +105,7 @@ pub fn invite(name: &str, addresses: &[String], rotate: bool, cli: &Cli) -> Resu
     let memory = node::connect(&sharing.memories, &sharing.personal, memory.id())?;
     if rotate {
         // Validate the addresses before rotating the key.
-        ticket::create(memory.store(), memory.directory(), addresses)?;
+        create_ticket(memory.store(), memory.directory(), addresses)?;
         remotes::sync(&sharing.remotes, None)?;
         sharing.memories.rotate_key(&memory)?;
     }
@@ -131,7 +132,7 @@ impl<'a> Sharing<'a> {
     }
 
     fn print_ticket(&self, memory: &SharedMemory, addresses: &[String]) -> Result<()> {
-        let ticket = ticket::create(memory.store(), memory.directory(), addresses)?;
+        let ticket = create_ticket(memory.store(), memory.directory(), addresses)?;
         self.memories.add_contact(&ticket)?;
         let ticket = remotes::add_to_ticket(ticket, &self.remotes, memory.id())?;
         let excluded = memory.excluded()?;
@@ -189,7 +190,7 @@ impl<'a> Sharing<'a> {
 
         let memory = node::connect(&self.memories, &self.personal, memory.id())?;
         // Validate the addresses before rotating the key.
-        ticket::create(memory.store(), memory.directory(), &options.address)?;
+        create_ticket(memory.store(), memory.directory(), &options.address)?;
         self.memories.remove_member(&memory, member)?;
 
         self.print_ticket(&memory, &options.address)?;

@@ -94,10 +94,10 @@ impl ImportLedger {
 
     /// Returns a message for each file on this machine that one of these facts was imported from.
     /// Call it before erasing them. Anything that cannot be read is left out.
-    pub fn erasure_warnings<'a>(
+    pub fn erasure_warnings(
         &self,
         space: &Space,
-        ids: impl IntoIterator<Item = &'a String>,
+        ids: impl IntoIterator<Item = impl AsRef<str>>,
     ) -> Vec<String> {
         let files = self.files(space).unwrap_or_default();
         let tombstones = space.replication().tombstones().unwrap_or_default();
@@ -106,7 +106,7 @@ impl ImportLedger {
             for pattern in tombstones
                 .iter()
                 .chain([space])
-                .filter_map(|space| space.get(id).ok()?)
+                .filter_map(|space| space.get(id.as_ref()).ok()?)
             {
                 paths.extend(
                     import_episodes(&pattern).filter_map(|episode| files.get(episode.tag?)),

@@ -156,7 +156,7 @@ pub enum Verb {
         #[arg(long)]
         confidence: bool,
     },
-    /// Remove patterns (only --about can be undone)
+    /// Remove patterns (--about can be undone)
     Remove(changes::Remove),
     /// Replace the text of a fact
     Correct {

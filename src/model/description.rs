@@ -3,6 +3,9 @@
 //! Labels are stored inline. The other parts are content blobs, which are stored outside the
 //! entries and referenced by digest. Trailing empty fields are omitted from the encoding, so values
 //! that an older format can represent keep the same bytes.
+//!
+//! A text carries the time at which its replica wrote it, and an older text from the same replica
+//! never replaces it. This keeps the import of an old file from undoing a correction.
 
 use serde::{Deserialize, Serialize, Serializer};
 

@@ -4,6 +4,8 @@
 //! The tree is a radix-16 trie: each level branches on the next nibble of the key, and a node with
 //! at most [`LEAF_MAX`] keys is a leaf. The shape depends only on the set of keys, so two replicas
 //! can compare any node.
+//!
+//! A smaller fan-out would take more round trips, and a larger one would send more equal digests.
 
 use std::sync::{Arc, OnceLock};
 

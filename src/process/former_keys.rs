@@ -3,6 +3,9 @@
 //!
 //! The file [`FORMER_KEYS`] has one line for each key: its id and its pseudonym secret in
 //! hexadecimal, separated by a space. Neither decrypts anything. Readers skip other lines.
+//!
+//! Files under a replaced key are never read, because whoever the rotation excluded can still write
+//! them.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};

@@ -324,6 +324,9 @@ impl Space {
     /// Full-text search. Returns the most relevant patterns, each with its score. If `vector` is an
     /// embedding of the query, patterns with similar embeddings are found too. `metadata` and
     /// `filter` select patterns as in `matching`, before `count` applies.
+    ///
+    /// A blank query without a vector finds nothing, even with a filter. If no embedding has the
+    /// dimensions of `vector`, only the full-text matches are returned.
     #[pyo3(signature = (words, count=10, *, vector=None, metadata=None, filter=None))]
     fn search(
         &self,

@@ -8,6 +8,14 @@
 //! The forked actors form a grow-only set, which two replicas reconcile at the start of a pull
 //! before exchanging anything else. The log is not rewritten: replay renames the events at the same
 //! position, and peers receive earlier events as part of pattern states.
+//!
+//! Renamed events are never sent from the log, because a node that is unaware of the fork could
+//! apply one twice and resurrect removed data.
+//!
+//! A store keeps a 4-byte hash of every event ever written, and dumps carry these hashes. A node
+//! that was rolled back reuses old dots, so its new write would otherwise be mistaken for an event
+//! that is already applied. The version vectors of a custom transport have no hashes: if they are
+//! equal but the roots differ, the application has to exchange dumps.
 
 use std::collections::{BTreeMap, BTreeSet};
 

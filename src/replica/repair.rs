@@ -3,6 +3,9 @@
 //! A lost pattern is not a removed pattern. It keeps its digest in the Merkle tree, so any peer's
 //! state with the same digest restores it. If it changes while lost, it gets a random digest, and
 //! only a peer that has all of its events can restore it.
+//!
+//! Damage is detected when a record is read. While the index is intact, only a repair or a
+//! compaction marks patterns as lost, and a pull asks for a pattern only once it is marked.
 
 use std::sync::Arc;
 

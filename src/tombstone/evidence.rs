@@ -3,6 +3,14 @@
 //! Only a node that holds a tombstone can record new evidence in it. What engines wrote before
 //! their node knew of the removal is added to the old evidence. Each method changes the index, and
 //! queues the matching updates for [`TombstoneIndex::take_updates`].
+//!
+//! Feeds keep recording after a pattern has returned, because old evidence can arrive later and
+//! suppress it again.
+//!
+//! A node can hold a tombstone and miss a later removal. Each further removal therefore starts a
+//! numbered round, which feeds record with each episode, and earlier rounds count as old.
+//! Concurrent removals can start the same round, so a node that knows one of them reports against
+//! both. Earlier versions record no rounds, so their reports count as old after a repeated removal.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,7 @@
 //! The verdict on a candidate: rules 5 to 10 of the [parent module](super).
+//!
+//! An overruled pattern is hidden but not undone, because the engine of an earlier version would
+//! write it again in every run.
 
 use std::collections::BTreeSet;
 

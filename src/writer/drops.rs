@@ -7,6 +7,10 @@
 //!
 //! The **companions** of a space are its tombstone space and the local state of its feeds. They are
 //! fenced, dropped and added together with the space.
+//!
+//! A space that is added again is empty, and has a new number and a new actor. Cursors from before
+//! the drop yield a reset. Pulls, loads and dumps that were in progress fail, because a catch-up
+//! would otherwise adopt a version vector without its patterns.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;

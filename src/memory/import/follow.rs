@@ -3,6 +3,9 @@
 //! `following/state.json` in the store records the user's consent, and salted hashes of the lines
 //! that were imported. A line is imported once: if its fact is missing later, the user has deleted
 //! or erased it. The notes themselves are only read.
+//!
+//! The notes of Codex are not followed, because they name their project only in free text that a
+//! model has written.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

@@ -1,4 +1,7 @@
 //! Syncs one memory with one remote, and records the outcome.
+//!
+//! The directory of a link, `remotes/HASH` in the memory's store, holds a lock, the outcome in
+//! `state.json`, and for git a bare repository and a checkout, which are only caches.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;

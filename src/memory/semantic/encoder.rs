@@ -1,4 +1,7 @@
 //! Runs an ONNX sentence model with `rten`: tokenization, batching, inference and pooling.
+//!
+//! An int8 model quantizes its activations per batch, so a vector varies slightly with the texts
+//! that are embedded together.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};

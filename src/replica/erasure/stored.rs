@@ -3,6 +3,9 @@
 //! A request is a set of **fields**, each of which is one episode. The same fields are used in the
 //! local space and in the member list, where other episodes are added to them. Readers ignore
 //! episodes that they do not know.
+//!
+//! Earlier versions also wrote `by-` for the requesting node in the member list, and `in-` for a
+//! member list that contains the request in the local space. Do not reuse these prefixes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

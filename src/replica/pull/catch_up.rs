@@ -9,6 +9,8 @@
 //! Fetched states have no effect until that record is written. A catch-up can therefore be
 //! interrupted at any point, and the next one, with any peer, reuses the states already fetched.
 //! Local writes and remote events continue throughout.
+//!
+//! A node runs one catch-up at a time, because a second could overwrite the staged states.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -2,6 +2,11 @@
 //!
 //! The overlay is the real one. A replica is reduced to a set of writes, and a sync to a pull in
 //! each direction. A write travels one hop per round.
+//!
+//! With 10% loss, syncing with one peer per round, and in 20% of rounds with the one that lags
+//! most, heals a partition in 5.7 rounds at 100 nodes (50 seeds) and 9.2 at 1,000 (5 seeds).
+//! Syncing with all neighbors after a change takes 2.3 and 2.0 rounds, at up to about twice the
+//! syncs. Both together take 2.1 and 2.2.
 
 use std::collections::{BTreeMap, BTreeSet};
 

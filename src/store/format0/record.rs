@@ -1,6 +1,22 @@
 //! Decodes the row values of format 0.
 //!
 //! The values are protected by checksums, so the decoder only rejects input that it cannot parse.
+//!
+//! A *number* is encoded as LEB128. *Bytes* are a length (a number) followed by the data. *Actors*
+//! are a count (a number) followed by that many actors of 8 bytes each. A *dot* is two numbers: an
+//! index into the preceding list of actors, and the event counter.
+//!
+//! - record: the byte 1; id (bytes); context: a number, and that many actors (8 bytes), each with a
+//!   number; episodes, as bytes; actors; a number and that many opinions; a number and that many
+//!   descriptions.
+//! - episodes: actors; a number, and for each episode: the length of the prefix that its id shares
+//!   with the previous id (number), the remaining suffix (bytes), and a dot.
+//! - opinion: a dot; replica (8 bytes); confidence and strength (4 bytes each, in units of 2^-30);
+//!   weight (number); twice the milliseconds since 1970 (number), odd before 1970.
+//! - description: a dot, and the hash of a label with its embedding (32 bytes).
+//! - label with embedding: a byte for the encoding; dimensions (number); label (bytes); the values.
+//! - encodings: 0: 32-bit floats. 1: 16-bit floats. 2: a 32-bit float, and signed bytes that are
+//!   multiples of it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

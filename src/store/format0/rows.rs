@@ -2,6 +2,35 @@
 //!
 //! Reads tolerate damage. A row that fails its checksum counts as missing, and scans skip pages
 //! that sled cannot read.
+//!
+//! Each value is followed by a checksum of 8 bytes. It is the prefix of the BLAKE3 hash, derived
+//! for the context `consilience row v1`, of the key length (8 bytes, little-endian), the key and
+//! the value. Keys that start with a zero byte are internal to the old version.
+//!
+//! A **long** value spans several rows. Each row's key is suffixed with its row number (2 bytes,
+//! big-endian). The first row starts with the number of rows (2 bytes, big-endian).
+//!
+//! Numbers are big-endian in keys and little-endian in values. In every key below except the first,
+//! the letter is followed by the space number (4 bytes).
+//!
+//! - `mreplica`: the id of the replica, 8 bytes.
+//! - `s`: 6 bytes about the encoding of embeddings, and the name of the space.
+//! - `a`: root (32 bytes), number of patterns, number of changes, sum (8 bytes each), and a copy of
+//!   the row `s`.
+//! - `k`, actor (8 bytes): the counter up to which all patterns include every event of the actor, 8
+//!   bytes.
+//! - `h`, pattern (16 bytes): marks a pattern that is incomplete because it was damaged.
+//! - `o`, number (4 bytes), actor (8 bytes): the counter up to which these patterns include every
+//!   event of the actor, 8 bytes.
+//! - `d`, pattern (16 bytes): 33 bytes, and a checksum of the record (8 bytes).
+//! - `r`, pattern (16 bytes): long: 0 and a record, or 1 and a record without episodes.
+//! - `e`, pattern (16 bytes), number (2 bytes): long: some of the episodes of such a record.
+//! - `b`, hash (32 bytes): long: a label and its embedding.
+//!
+//! The **sum** adds up the checksums of all `k`, `o` and `h` rows modulo 2^64, each computed as if
+//! the space number were 0. The **checksum of a record** is a row checksum. Its key is the pattern
+//! id (16 bytes), and its value consists of the checksums of the long values `r` and `e`, in key
+//! order and without the row counts.
 
 use std::fs;
 use std::io::{self, ErrorKind::InvalidData, ErrorKind::UnexpectedEof};

@@ -14,7 +14,23 @@ const ACKS: u32 = u32::MAX;
 /// Set in a handle whose file was opened for appending.
 pub const APPENDS: u32 = 1 << 30;
 
-/// The kinds of log records, as in the README.
+/// The kinds of log records.
+///
+/// A record is `length: u32, kind: u8, body`, all little-endian; the length counts kind and body. A
+/// handle is a number that one process gives to one open file and never again; paths are relative
+/// to `$SHIM_DIR`.
+///
+/// - 0 start of a process: empty.
+/// - 1 open: handle u32, flags u32, path.
+/// - 2 write: handle u32, offset u64, data.
+/// - 3 sync: handle u32, how u8: 0 `fsync`, 1 `fdatasync`, 2 `sync_file_range`.
+/// - 4 set the length: handle u32, length u64.
+/// - 5 rename: length of the first path u32, from, to.
+/// - 6 unlink: path.
+/// - 7 mkdir: path.
+/// - 8 rmdir: path.
+/// - 9 acknowledgement: data.
+/// - 10 fault: what failed u8: 2 a write, 3 a sync, 4 for want of space; path.
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {

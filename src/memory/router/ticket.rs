@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
-use consilience::{Store, Ticket};
+use consilience::{Error, Store, Ticket};
 
 use super::address_file::public_address;
 
@@ -16,7 +16,7 @@ pub fn create_ticket(
     store: &Store,
     directory: &Path,
     addresses: &[String],
-) -> consilience::Result<Ticket> {
+) -> Result<Ticket, Error> {
     let mut advertised = addresses.to_vec();
     if addresses.is_empty()
         && let Some(router) = public_address(store, directory)

@@ -14,8 +14,9 @@ jobs:
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v4
-      - if: github.event_name == 'push'
-        run: .ci/version "$GITHUB_REF_NAME"
+      - run: .ci/version "${TAG:-v$(.ci/version)}"
+        env:
+          TAG: ${{ github.ref_type == 'tag' && github.ref_name || '' }}
 
   sources:
     needs: version
@@ -47,7 +48,9 @@ jobs:
       - if: matrix.platform == 'x86_64-windows'
         run: sudo apt-get update && sudo apt-get install --yes gcc-mingw-w64-x86-64-win32
       - run: .ci/dist "$RUNNER_TEMP/files" ${{ matrix.platform }}
+        timeout-minutes: 120
       - run: sudo .ci/rehearse "$RUNNER_TEMP/files" ${{ matrix.platform }}
+        timeout-minutes: 30
       - uses: actions/upload-artifact@v4
         with:
           name: part-${{ matrix.platform }}
@@ -116,7 +119,11 @@ jobs:
       - uses: actions/checkout@v4
       - uses: ./.github/actions/rust
       # The job `sources` has verified the crates, so no build script runs with the token.
-      - run: cargo publish --workspace --locked --no-verify
+      - run: |
+          for crate in consilience consilience-memory consilience-cli; do
+            cargo info --registry crates-io "$crate@$(.ci/version)" ||
+              cargo publish --package "$crate" --locked --no-verify
+          done
         env:
           CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}
 
@@ -134,3 +141,5 @@ jobs:
           path: files
       - run: mkdir dist && mv files/*.whl "files/consilience-${GITHUB_REF_NAME#v}.tar.gz" dist
       - uses: pypa/gh-action-pypi-publish@release/v1
+        with:
+          skip-existing: true

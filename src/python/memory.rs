@@ -220,10 +220,7 @@ impl Memory {
         let timeout = seconds(timeout)?;
         let ids = select_ids(facts, &[self.current()?, self.deleted()?].concat())?;
 
-        let (store, erased) = (self.store.get().get()?, ids.clone());
-        let directory = self.store.get().directory();
-        let ledger = directory.map(|directory| detached(|| ImportLedger::open(&store, directory)));
-        let ledger = ledger.transpose()?;
+        let (ledger, erased) = (self.ledger()?, ids.clone());
         let (nodes, warnings) = self.wait(move |memory| {
             let space = memory.space();
             let warnings = ledger.map(|ledger| ledger.erasure_warnings(space, &erased));
@@ -247,6 +244,17 @@ impl Memory {
 }
 
 impl Memory {
+    /// Opens the record of imported files, which an in-memory store does not have.
+    fn ledger(&self) -> PyResult<Option<ImportLedger>> {
+        let (personal, shared) = (self.store.get(), self.get()?.shared);
+        let (store, directory) = match (&shared, personal.directory()) {
+            (Some(shared), _) => (shared.store().clone(), shared.directory()),
+            (None, Some(directory)) => (personal.get()?, directory),
+            (None, None) => return Ok(None),
+        };
+        detached(|| ImportLedger::open(&store, directory)).map(Some)
+    }
+
     /// Returns the handle, creating the space if necessary.
     fn get(&self) -> PyResult<Handle> {
         let cell = self.handle.get(|| Ok(Arc::default()))?;

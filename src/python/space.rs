@@ -261,7 +261,8 @@ impl Space {
     ///   within a range. A bound is a `datetime` or a string such as "2026-01-01T00:00:00Z".
     /// - `"user": {"$ne": "ada"}`, `"tags": {"$nin": ["a"]}`, `"$not": filter`: negations, which
     ///   also match if the field is missing. `"user": {"$exists": True}` tests for the field.
-    /// - `"$.author.name": "ada"`: a nested field. Any other key is taken literally.
+    /// - `"$.author.name": "ada"`: a nested field. Any other key is taken literally, but a
+    ///   leading `$` must be doubled.
     /// - `"$and": [filter, ...]`, `"$or": [filter, ...]`: all, or any, of the filters match.
     ///
     /// In both arguments, a metadata field that holds a list matches if any of its elements does. A

@@ -248,7 +248,7 @@ impl Store {
         if let Some(sharing) = self.opened()?.sharing
             && self.call(|store| store.cluster().has_key_of(&ticket))?
         {
-            ticket = wait(move || sharing.add_remote_to(ticket, PERSONAL))?;
+            ticket = wait(move || sharing.add_remote_to(&ticket, PERSONAL))?;
         }
         Ok(ticket.to_string())
     }

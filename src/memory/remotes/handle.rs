@@ -215,6 +215,8 @@ impl Remotes {
     }
 
     /// Saves the remote of a ticket, unless the memory has it already. The user must have agreed.
+    ///
+    /// The limit on remotes does not apply, because the join has happened and may need this one.
     pub fn accept(&self, memory: &str, location: &Location) -> Result<()> {
         if self.find(memory, location)?.is_some() {
             return Ok(());
@@ -230,7 +232,7 @@ impl Remotes {
                 None if memory == PERSONAL => list.add_provisionally(remote),
                 None => list.add(remote),
             }
-            check_limit(list, memory)
+            Ok(())
         })
     }
 
@@ -435,12 +437,8 @@ impl Remotes {
 
 fn add_within_limit(list: &mut List, remote: &Remote) -> Result<()> {
     list.add(remote.clone());
-    check_limit(list, &remote.memory)
-}
-
-fn check_limit(list: &List, memory: &str) -> Result<()> {
     let mut remotes = list.remotes();
-    remotes.retain(|remote| remote.memory == memory);
+    remotes.retain(|other| other.memory == remote.memory);
     ensure(
         remotes.len() <= REMOTES_MAX,
         format!("a memory can have at most {REMOTES_MAX} remotes"),

@@ -130,7 +130,7 @@ impl Memories {
             "nothing was erased, because the facts have changed since they were shown",
         )?;
 
-        let messages = self.stores.ledger()?.erasure_warnings(space, &ids);
+        let messages = self.stores.ledger(scope)?.erasure_warnings(space, &ids);
         let mut nodes = space.erase(&ids, NODE_TIMEOUT)?;
         // If the list is cut, it must still show the nodes that have not finished.
         nodes.sort_by_key(|node| node.is_done);

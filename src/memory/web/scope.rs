@@ -128,8 +128,12 @@ impl Stores {
         self.attached.as_ref().map(|_| self.directory.as_path())
     }
 
-    pub fn ledger(&self) -> Result<ImportLedger> {
-        ImportLedger::open(&self.served, &self.directory)
+    pub fn ledger(&self, scope: &Scope) -> Result<ImportLedger> {
+        let shared = scope
+            .shared
+            .as_ref()
+            .map(|shared| shared.memory.directory());
+        ImportLedger::open(&scope.store, shared.unwrap_or(&self.directory))
     }
 
     pub fn open_served(&self) -> Result<Scope> {

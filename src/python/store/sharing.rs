@@ -59,12 +59,12 @@ impl Sharing {
 
         let ticket = create_ticket(memory.store(), memory.directory(), addresses)?;
         self.0.add_contact(&ticket)?;
-        self.add_remote_to(ticket, memory.id())
+        self.add_remote_to(&ticket, memory.id())
     }
 
     /// Adds a memory's remote to its ticket, and syncs, so that the ticket works after this machine
     /// has gone offline. The personal memory syncs too, because it carries the keys of shared ones.
-    pub fn add_remote_to(&self, ticket: Ticket, memory: &str) -> Result<Ticket> {
+    pub fn add_remote_to(&self, ticket: &Ticket, memory: &str) -> Result<Ticket> {
         log_problems(&self.remotes().sync(None)?);
         let location = self.remotes().for_ticket(memory)?;
         Ok(ticket.with_remote(location.map(|location| location.to_string()).as_deref()))

@@ -208,10 +208,14 @@ def test_the_model_and_the_allocator_work_after_a_fork(store, model):
         thread.join()
 
 
-def test_erasing_an_imported_fact_names_its_file(store, tmp_path, tmp_path_factory):
-    notes = tmp_path_factory.mktemp("notes") / "notes.md"
-    notes.write_text(f"# Ada\n\n- {CAR}\n")
-    command = [sys.executable, "-m", "consilience", "--store", tmp_path]
-    subprocess.run([*command, "import", "--yes", notes], check=True)
-    with pytest.warns(UserWarning, match="imported from .*notes.md"):
-        assert Memory(store).erase(CAR)
+@pytest.mark.parametrize("shared", [None, "team"])
+def test_erasing_an_imported_fact_names_its_file(tmp_path, shared):
+    notes = tmp_path / "notes.md"
+    notes.write_text("# Billing\n\n- Deploys on Tuesdays\n")
+    with consilience.open(tmp_path / "store") as store:
+        store.share("team", member="ada")
+        options = ["--store", tmp_path / "store", "--memory", shared or "personal"]
+        command = [sys.executable, "-m", "consilience", *options]
+        subprocess.run([*command, "mcp", "--import", notes, "--yes"], check=True)
+        with pytest.warns(UserWarning, match="imported from .*notes.md"):
+            assert Memory(store, shared=shared).erase("Deploys on Tuesdays")

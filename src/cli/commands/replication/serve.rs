@@ -256,7 +256,7 @@ fn print_ready(store: &Store, http: Option<&Server>, cli: &Cli) -> Result<()> {
     )?;
     if let Some(server) = http {
         writeln!(Stdout, "cluster status: {}", server.url())?;
-        writeln!(Stdout, "view and edit facts: {}", server.memories_url())?;
+        writeln!(Stdout, "view and edit memories: {}", server.memories_url())?;
         if let Some(instructions) = mcp_http::instructions(server) {
             writeln!(Stdout, "{instructions}")?;
         }

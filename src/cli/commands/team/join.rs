@@ -92,7 +92,7 @@ fn explain_keys(memory: &SharedMemory, ticket: &Ticket, cli: &Cli) -> Result<()>
     let excluded = memory.excluded()?;
     if !excluded.is_empty() {
         let names = excluded.iter().join(", ");
-        say!("removed, and not to be given a ticket by mistake: {names}");
+        say!("removed members: {names}. Do not send them a ticket");
     }
 
     let key = memory.key()?;

@@ -12,8 +12,8 @@ const percent = fraction => `${Math.round(fraction * 100)}%`;
 const formatConfidence = confidence => confidence === null || confidence === 1 ? '' : `${percent(confidence)} confidence`;
 // Formats a source such as claude@laptop as "Claude on laptop".
 const formatSource = source => source.replace(/^(.)(.*?)@/u, (_, first, rest) => `${first.toUpperCase()}${rest} on `);
-// Formats a session such as claude@laptop-1a2b in the same way.
-const formatSession = session => formatSource(session.replace(/-[0-9a-f]{4}$/, ''));
+// Formats a session such as claude@laptop-1a2b in the same way. An import has a longer suffix.
+const formatSession = session => formatSource(session.replace(/-([0-9a-f]{4}|[0-9a-f]{16})$/, ''));
 const urlParams = () => new URLSearchParams(location.search);
 const foldText = text => text.normalize('NFD').replace(/\p{M}/gu, '').toLowerCase();
 

@@ -121,8 +121,11 @@ jobs:
       # The job `sources` has verified the crates, so no build script runs with the token.
       - run: |
           for crate in consilience consilience-memory consilience-cli; do
-            cargo info --registry crates-io "$crate@$(.ci/version)" ||
-              cargo publish --package "$crate" --locked --no-verify
+            # On the first attempt, an existing version could be someone else's, so it is an error.
+            if ((GITHUB_RUN_ATTEMPT > 1)) && cargo info --registry crates-io "$crate@$(.ci/version)"; then
+              continue
+            fi
+            cargo publish --package "$crate" --locked --no-verify
           done
         env:
           CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}

@@ -328,20 +328,29 @@ impl SearchIndex {
     }
 
     fn postings_at(&self, key: &[u8]) -> io::Result<Vec<u32>> {
+        Ok(self.live_postings(&self.list_at(key)?).collect())
+    }
+
+    fn list_at(&self, key: &[u8]) -> io::Result<Vec<u8>> {
         let mut list = self.saved.get(key)?.unwrap_or_default();
         if let Some(recent) = self.recent.get(key) {
             posting_list::append(&mut list, recent);
         }
-        Ok(self.live_postings(&list).collect())
+        Ok(list)
     }
 
-    /// Calls `visit` with the match strength and document number of each occurrence of `term` and
-    /// of its inflections.
-    pub fn visit(&self, term: &Term, visit: &mut dyn FnMut(f32, u32)) -> io::Result<()> {
-        let Some(start) = term.inflection_prefix() else {
-            for number in self.postings_at(&keys::term(term))? {
-                visit(1.0, number);
+    /// Calls `visit` for `term` and for each of its inflections, once per document that has it. The
+    /// arguments are the match strength, the document number and the number of occurrences.
+    pub fn visit(&self, term: &Term, mut visit: impl FnMut(f32, u32, usize)) -> io::Result<()> {
+        let mut visit_list = |strength, list: &[u8]| {
+            for (number, occurrences) in posting_list::decode_runs(list) {
+                if self.is_live(number) {
+                    visit(strength, number, occurrences);
+                }
             }
+        };
+        let Some(start) = term.inflection_prefix() else {
+            visit_list(1.0, &self.list_at(&keys::term(term))?);
             return Ok(());
         };
 
@@ -350,9 +359,7 @@ impl SearchIndex {
             let match_strength =
                 std::str::from_utf8(&key[1..]).map_or(0.0, |other| term.match_strength(other));
             if match_strength > 0.0 {
-                for number in self.live_postings(list) {
-                    visit(match_strength, number);
-                }
+                visit_list(match_strength, list);
             }
             Ok(true)
         })

@@ -103,13 +103,13 @@ impl SearchIndex {
         let mut matches = Vec::new();
         for query_term in terms {
             for (factor, term) in &query_term.spellings {
-                self.visit(term, &mut |strength, number| {
+                self.visit(term, |strength, number, occurrences| {
                     let (highest, sum) = &mut strengths[number as usize];
                     if *highest == 0.0 {
                         matches.push(number as usize);
                     }
                     *highest = highest.max(strength * factor);
-                    *sum += strength * factor;
+                    *sum += strength * factor * occurrences as f32;
                 })?;
             }
             let with_term = matches.len() as f32;

@@ -10,6 +10,7 @@ use super::format0;
 use super::handle::Store;
 use crate::model::SpaceName;
 use crate::process::{self, Call, Incarnations};
+use crate::replica::erasure::Progress;
 use crate::writer::{Damage, milliseconds, time};
 use crate::writer::{ErrorKind, Result};
 
@@ -67,7 +68,7 @@ impl Maintenance<'_> {
     /// Afterwards the files on this node hold no data of removed patterns, except for tombstones,
     /// the state of each [`Feed`](crate::Feed), and the [`Trash`](crate::Trash).
     pub fn compact(&self) -> Result<()> {
-        self.expire_if_attached()?;
+        self.expire_in_earlier_version()?;
         self.store.call(&Call::Compact)
     }
 
@@ -133,14 +134,20 @@ impl Maintenance<'_> {
     }
 
     /// Expires deleted text on behalf of the process that has the store open, because older
-    /// versions may not expire it during log compaction. Listing the trash deletes expired text as
-    /// a side effect.
-    fn expire_if_attached(&self) -> Result<()> {
-        if !self.store.is_attached() {
+    /// versions may not expire it during log compaction.
+    fn expire_in_earlier_version(&self) -> Result<()> {
+        // Every version that knows this call also expires text.
+        let probe = self.store.call::<Vec<Progress>>(&Call::ErasureProgress);
+        if !probe.is_err_and(|error| error.is_unsupported()) {
             return Ok(());
         }
         for name in self.store.spaces()? {
-            match self.store.existing_space(name)?.trash().list() {
+            match self
+                .store
+                .existing_space(name)?
+                .trash()
+                .expire_in_earlier_version()
+            {
                 // Compaction reports damage itself.
                 Err(error) if error.kind() != ErrorKind::Damaged => return Err(error),
                 _ => {}

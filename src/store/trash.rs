@@ -113,7 +113,8 @@ impl Trash<'_> {
     ///
     /// The tombstones keep the embeddings, but not the texts. They last until
     /// [`restore`](Self::restore), a manual write with the same meaning, or [`Space::erase`]. On
-    /// nodes of earlier versions, this is an ordinary removal.
+    /// nodes of earlier versions, this is an ordinary removal. A pattern that is already in the
+    /// trash keeps its text for the rest of its 90 days.
     ///
     /// Fails with [`ErrorKind::Locked`] if a process of an earlier version has the store open.
     pub fn remove_forever<P: AsRef<str>>(
@@ -168,7 +169,6 @@ impl Trash<'_> {
 
         let mut hidden = None;
         let mut forgotten = Vec::new();
-        let mut cleanups = Vec::new();
         for tombstone in tombstones.snapshot()?.values() {
             let record = Tombstone::read(tombstone);
             let Some((at, by)) = record.kept.clone().map(|(at, by)| (time(at), by)) else {
@@ -176,7 +176,6 @@ impl Trash<'_> {
             };
             // Older versions leave the text in the tombstone when they restore a pattern.
             if !record.is_active() || record.is_expired(milliseconds(SystemTime::now())) {
-                cleanups.extend(without_text(tombstone));
                 continue;
             }
             let stored = match self.space.get(&tombstone.id) {
@@ -207,12 +206,28 @@ impl Trash<'_> {
             forgotten.push(Forgotten { pattern, at, by });
         }
 
-        if let Err(error) = tombstones.change_all(timestamped(cleanups)) {
-            // The store may be read-only, for example.
-            tracing::debug!(%error, "cannot delete obsolete text from tombstones");
-        }
         forgotten.sort_by(|a, b| (b.at, &a.pattern.id).cmp(&(a.at, &b.pattern.id)));
         Ok(forgotten)
+    }
+
+    /// Deletes expired text through a process of an earlier version, which may not do so itself.
+    /// Unlike the writer's sweep, this recreates a tombstone that was erased concurrently.
+    pub(super) fn expire_in_earlier_version(&self) -> Result<()> {
+        let Some(tombstones) = self.space.replication().tombstones()? else {
+            return Ok(());
+        };
+
+        let now = milliseconds(SystemTime::now());
+        let snapshot = tombstones.snapshot()?;
+        let expired = snapshot
+            .values()
+            .filter(|tombstone| Tombstone::read(tombstone).is_expired(now));
+        let changes = timestamped(expired.flat_map(|tombstone| without_text(tombstone)));
+        if let Err(error) = tombstones.change_all(changes) {
+            // The space may be in the middle of a handoff, for example.
+            tracing::debug!(%error, "cannot delete expired text from tombstones");
+        }
+        Ok(())
     }
 
     /// Returns `true` if a pattern was removed and has not been written again. Removals are only

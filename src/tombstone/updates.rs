@@ -42,15 +42,23 @@ pub fn updates_for(
         (
             Change::Observe(Observation { episodes, .. }) | Change::Cite(_, episodes),
             Some(tombstone),
-        ) => {
-            updates = without_text(tombstone);
-            updates.extend(deactivate(tombstone, nonce));
-            let cited_again = &tombstone.episodes & &markers(Marker::Retracted, episodes);
-            if !cited_again.is_empty() {
-                updates.push(Change::Retract(tombstone.id.clone(), cited_again));
-            }
-        }
+        ) => updates = written_again(tombstone, episodes, nonce),
         (Change::Observe(_) | Change::Cite(..) | Change::Withdraw(_) | Change::Undo(..), _) => {}
+    }
+    updates
+}
+
+/// Returns the tombstone updates for a manual write that cites `episodes`.
+pub fn written_again(
+    tombstone: &Pattern,
+    episodes: &BTreeSet<EpisodeId>,
+    nonce: u64,
+) -> Vec<Change> {
+    let mut updates = without_text(tombstone);
+    updates.extend(deactivate(tombstone, nonce));
+    let cited_again = &tombstone.episodes & &markers(Marker::Retracted, episodes);
+    if !cited_again.is_empty() {
+        updates.push(Change::Retract(tombstone.id.clone(), cited_again));
     }
     updates
 }
@@ -106,7 +114,11 @@ fn removal_updates(pattern: &Pattern, tombstone: Option<&Pattern>, at: u64) -> V
     }
 
     let available = EPISODES_MAX.saturating_sub(remaining.len() + RESERVED_MARKERS);
-    let missing = pattern.episodes.iter().chain(&earlier).chain(&reported);
+    let evidence = pattern
+        .episodes
+        .iter()
+        .filter(|episode| !is_marker(episode));
+    let missing = evidence.chain(&earlier).chain(&reported);
     let missing = missing.filter(|episode| !remaining.contains(*episode));
     let episodes = to_episodes(flags).chain(missing.take(available).cloned());
     updates.extend(observe(pattern, episodes));

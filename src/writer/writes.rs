@@ -211,10 +211,11 @@ impl Writer {
             let tombstone_space = tombstone::space_of(&space);
             if let Some(replica) = writer.replicas.get(&tombstone_space) {
                 let nonce = random()?;
-                let tombstones = states
-                    .iter()
-                    .filter_map(|state| readable(replica, &state.pattern));
-                let updates = tombstones.flat_map(|pattern| tombstone::deactivate(&pattern, nonce));
+                let updates = states.iter().flat_map(|state| {
+                    readable(replica, &state.pattern).map_or_else(Vec::new, |tombstone| {
+                        tombstone::written_again(&tombstone, &state.entries.episodes(), nonce)
+                    })
+                });
                 let updates = updates.map(|update| (update, 0)).collect();
                 writer.update_tombstones(&tombstone_space, updates);
             }

@@ -78,7 +78,8 @@ pub struct Exchanger {
     filter: Option<SpaceFilter>,
     /// Whether the store is a shared one, which has a subdirectory of its own.
     is_shared: bool,
-    requires_current_key: bool,
+    /// The spaces that the store has chosen to replicate, or `None` for all.
+    chosen: Option<Vec<SpaceName>>,
     /// When an exchange was last allowed to replace the files of other nodes.
     last_replacement: Option<Instant>,
 }
@@ -88,7 +89,8 @@ impl Exchanger {
     ///
     /// `cluster_key` is the path of a key file. If it is `None`, the store's own key is used, and
     /// generated if necessary. The exchanger follows rotations of the key. `space` restricts the
-    /// exchange to a single space. A [shared store](crate::SharedKey) uses the subdirectory
+    /// exchange to a single space. Otherwise it covers the spaces that the store has chosen to
+    /// replicate, even if they are paused. A [shared store](crate::SharedKey) uses the subdirectory
     /// `shared-ID` of `folder`, unless `folder` has that name itself.
     ///
     /// Fails if the key cannot be read or created, if an in-memory store is given no key file, or
@@ -113,7 +115,7 @@ impl Exchanger {
             space,
             filter: None,
             is_shared: shared_key.is_some(),
-            requires_current_key: false,
+            chosen: None,
             last_replacement: None,
         })
     }
@@ -133,16 +135,10 @@ impl Exchanger {
         self.folder.is_atomic = true;
     }
 
-    /// Exchanges nothing while the key is [outdated](Exchanged::has_outdated_key). Otherwise new
-    /// writes would reach whoever the rotation has excluded, and erased data could return.
-    pub fn require_current_key(&mut self) {
-        self.requires_current_key = true;
-    }
-
     /// Returns a digest of all that this store contributes to an exchange. While it is unchanged,
     /// the store has nothing new to write. Does not access the folder.
     pub fn store_digest(&mut self) -> Result<Digest> {
-        self.folder.reload_key()?;
+        self.reload_settings()?;
 
         let mut roots = Vec::new();
         for (name, space) in self.spaces()? {
@@ -234,6 +230,7 @@ impl Exchanger {
         let (mut outcome, progress) = self.run_once(may_replace_others)?;
         if let Some(directory) = self.store.access().folder()
             && !self.folder.is_atomic
+            && !outcome.has_outdated_key
         {
             // The time is only for display, and the store may be read-only.
             let _ = fs::write(directory.join(LAST_EXCHANGE), "");
@@ -262,13 +259,13 @@ impl Exchanger {
         self.folder.set_identity(self.store.incarnations()?);
         let scan = self.folder.read().map_err(|error| self.with_path(error))?;
         // In the subdirectory of a shared store, other keys are earlier or later rotations.
-        if scan.files.is_empty() && scan.former.is_empty() && scan.other_keys > 0 && !self.is_shared
-        {
+        if scan.is_of_another_cluster() && !self.is_shared {
             let message = "the files were encrypted with another cluster key. If you share this \
                 folder with other people, sync only a shared memory with it, using --memory NAME, \
                 and never exchange keys: a store's key opens all of its owner's memories. If only \
                 your own machines use the folder, pass the cluster.key of one of them with \
-                --cluster-key. To start a new cluster, use an empty directory";
+                --cluster-key. If another machine has replaced the key, let it sync first. To \
+                start a new cluster, use an empty directory";
             let error = Error::new(ErrorKind::Invalid, message).with_reason(ErrorReason::OtherKey);
             return Err(self.with_path(error));
         }
@@ -281,7 +278,8 @@ impl Exchanger {
         } else if self.folder.is_atomic {
             outcome.has_outdated_key = self.folder.mark_former_keys(&scan)?;
         }
-        if outcome.has_outdated_key && self.requires_current_key {
+        // New writes would reach whoever the rotation has excluded, and erased data could return.
+        if outcome.has_outdated_key {
             return Ok((outcome, Vec::new()));
         }
         if let Some(cloned_at) = self.detect_clone(&scan)? {
@@ -332,7 +330,7 @@ impl Exchanger {
         }
 
         if failure.is_none() {
-            let all_spaces = self.space.is_none() && self.filter.is_none();
+            let all_spaces = self.space.is_none() && self.chosen.is_none() && self.filter.is_none();
             let has_erased = progress.iter().any(|request| request.is_complete);
             outcome.has_purged |= self.folder.delete_former(&scan, all_spaces, has_erased);
         }
@@ -350,7 +348,7 @@ impl Exchanger {
         failure.map_or(Ok((outcome, progress)), |error| Err(self.with_path(error)))
     }
 
-    /// Creates the subdirectory of a shared store, and reloads the key.
+    /// Creates the subdirectory of a shared store, and reloads the settings.
     fn prepare(&mut self) -> Result<()> {
         // The shared folder itself is never created, because it may be a drive that is not mounted.
         if self.is_shared
@@ -358,6 +356,18 @@ impl Exchanger {
             && !self.folder.path.is_dir()
         {
             return Err(self.with_path(error));
+        }
+        self.reload_settings()
+    }
+
+    /// Reads the key and the choice of spaces, which other processes can change at any time.
+    fn reload_settings(&mut self) -> Result<()> {
+        #[cfg(feature = "net")]
+        {
+            let saved = self.store.cluster().saved_spaces()?;
+            self.chosen = saved
+                .chosen
+                .map(|chosen| chosen.into_iter().chain(saved.added).collect());
         }
         self.folder.reload_key()
     }
@@ -504,8 +514,14 @@ impl Exchanger {
     }
 
     fn is_selected(&self, space: &SpaceName) -> bool {
-        self.space.as_ref().is_none_or(|only| *space == **only)
-            && self.filter.as_ref().is_none_or(|filter| filter(space))
+        let is_wanted = match &self.space {
+            Some(only) => *space == **only,
+            None => self
+                .chosen
+                .as_ref()
+                .is_none_or(|chosen| chosen.contains(space)),
+        };
+        is_wanted && self.filter.as_ref().is_none_or(|filter| filter(space))
     }
 
     fn state(&mut self) -> Result<State> {

@@ -24,7 +24,7 @@ mod survivors;
 pub use self::access::Access;
 pub use self::calls::Call;
 pub use self::conflicted::warn_about_conflicted_copies;
-pub use self::former_keys::{FolderKey, FormerKeys};
+pub use self::former_keys::{FolderKey, FormerKeys, KeyChange};
 pub use self::local::{Local, StartNetwork};
 pub use self::network::{
     Admission, Decision, ErasedNode, Joined, NETWORK_KEY, Network, NetworkCall, PeerState,

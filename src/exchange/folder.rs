@@ -24,7 +24,7 @@ use super::key::KeyFile;
 use super::sealed::{Key, Opener, Sealer, Unreadable};
 use crate::model::{Actor, Digest, Hash4, SpaceName, Versions};
 use crate::platform::{self, Visibility};
-use crate::process::{Incarnation, Incarnations};
+use crate::process::{Incarnation, Incarnations, KeyChange};
 use crate::replica::erasure::Erasure;
 use crate::replica::exchange::{Erasures, Header, Kind, Rows, Shared, is_obsolete_after_rotation};
 use crate::transfer::EVENTS_MAX;
@@ -211,8 +211,20 @@ pub struct Scan {
 pub struct FormerFile {
     name: OsString,
     key_id: [u8; 8],
+    key_change: KeyChange,
     is_own: bool,
     age: Duration,
+}
+
+impl Scan {
+    /// Returns whether the folder has no files under the current key, and may be in use by a
+    /// cluster that this node does not belong to.
+    pub fn is_of_another_cluster(&self) -> bool {
+        let may_be_in_use =
+            |file: &FormerFile| !file.is_own && file.key_change == KeyChange::Adopted;
+        let has_only_unknown_keys = self.former.is_empty() && self.other_keys > 0;
+        self.files.is_empty() && (has_only_unknown_keys || self.former.iter().any(may_be_in_use))
+    }
 }
 
 /// The name, size and modification time of each file, used to detect changes.
@@ -336,7 +348,8 @@ impl Folder {
                 }
                 Err(Unreadable::Damaged) => scan.damaged.push(name),
                 Err(Unreadable::OtherKey(id)) => {
-                    let Some(key) = former_keys.iter().find(|key| key.id == id) else {
+                    let Some((key, change)) = former_keys.iter().find(|(key, _)| key.id == id)
+                    else {
                         scan.other_keys += 1;
                         continue;
                     };
@@ -345,6 +358,7 @@ impl Folder {
                     scan.former.push(FormerFile {
                         name,
                         key_id: id,
+                        key_change: *change,
                         is_own,
                         age,
                     });
@@ -505,7 +519,8 @@ impl Folder {
     }
 
     /// Leaves an empty file `replaced-ID` for each former key that has files, and returns whether
-    /// there is one for the current key. Markers are not authenticated, and only cause a report.
+    /// there is one for the current key. Markers are not authenticated, so they can only pause an
+    /// exchange.
     pub fn mark_former_keys(&self, scan: &Scan) -> io::Result<bool> {
         let marker = |id| {
             self.path

@@ -6,7 +6,9 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use crate::platform::Visibility;
-use crate::process::{CLUSTER_KEY, FolderKey, FormerKeys, NETWORK_KEY, SharedKey, replace_file};
+use crate::process::{
+    CLUSTER_KEY, FolderKey, FormerKeys, KeyChange, NETWORK_KEY, SharedKey, replace_file,
+};
 use crate::writer::{Error, ErrorKind, Result};
 
 /// Installs the cluster key from `file` in the store directory `store`. Does nothing if the store
@@ -25,7 +27,7 @@ pub fn adopt_key(store: &Path, file: &Path) -> Result<()> {
     if let Ok(old) = read_key(&path)
         && old != key
     {
-        FormerKeys::of(store).add(&old)?;
+        FormerKeys::of(store).add(&old, KeyChange::Adopted)?;
     }
     write_key(&path, key, false)
 }
@@ -88,7 +90,7 @@ impl KeyFile {
     }
 
     /// Returns the keys that the store has replaced.
-    pub fn former_keys(&self) -> io::Result<Vec<FolderKey>> {
+    pub fn former_keys(&self) -> io::Result<Vec<(FolderKey, KeyChange)>> {
         self.former
             .as_ref()
             .map_or(Ok(Vec::new()), FormerKeys::read)

@@ -17,7 +17,7 @@ pub struct Exchanged {
     /// Whether files were deleted that may hold erased data, or that a replaced key decrypts.
     /// Whoever keeps earlier versions of the folder must delete them too.
     pub has_purged: bool,
-    /// Whether another node has replaced the key, so that its changes no longer arrive. Only a
+    /// Whether another node has replaced the key, in which case nothing is exchanged. Only a
     /// shared store or an [atomic](super::Exchanger::set_atomic) folder can tell.
     pub has_outdated_key: bool,
 }

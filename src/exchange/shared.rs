@@ -41,7 +41,7 @@ pub fn compare_keys(directory: &Path, key: &SharedKey) -> Option<String> {
         .any(|entry| entry.file_name().to_str().and_then(is_newer) == Some(true))
         .then(|| {
             format!(
-                "{}: another member has replaced the key, and their changes no longer arrive: ask \
+                "{}: another member has replaced the key, so nothing was sent or received: ask \
                  for a new ticket",
                 directory.display()
             )

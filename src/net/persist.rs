@@ -18,7 +18,7 @@ use serde::de::DeserializeOwned;
 use super::error::{cannot_start, invalid};
 use super::proto::{ClusterKey, Saved, SavedSpaces};
 use crate::platform::Visibility;
-use crate::process::{CLUSTER_KEY, FormerKeys, NETWORK_KEY, SharedKey, replace_file};
+use crate::process::{CLUSTER_KEY, FormerKeys, KeyChange, NETWORK_KEY, SharedKey, replace_file};
 use crate::writer::{Error, ErrorKind, Result, lock};
 
 /// The file that holds [`Saved`].
@@ -152,7 +152,7 @@ impl Files {
 
     /// Replaces the cluster key. The key of a shared store is only ever changed by a merge, so for
     /// such a store, this fails unless `key` is already in the file.
-    pub fn set_cluster_key(&self, key: &ClusterKey) -> Result<()> {
+    pub fn set_cluster_key(&self, key: &ClusterKey, change: KeyChange) -> Result<()> {
         match self.shared_key()? {
             Some(shared) if shared.cluster_key() == key.0 => return Ok(()),
             Some(_) => return Err(invalid("the key of a shared store cannot be replaced")),
@@ -163,7 +163,7 @@ impl Files {
             && let Ok(old) = self.cluster_key()
             && old != *key
         {
-            FormerKeys::of(directory).add(&old.0)?;
+            FormerKeys::of(directory).add(&old.0, change)?;
         }
         Ok(self
             .cluster_key

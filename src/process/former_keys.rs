@@ -2,7 +2,8 @@
 //! files in a shared folder.
 //!
 //! The file [`FORMER_KEYS`] has one line for each key: its id and its pseudonym secret in
-//! hexadecimal, separated by a space. Neither decrypts anything. Readers skip other lines.
+//! hexadecimal, separated by a space, and optionally [`ADOPTED`]. Neither value decrypts anything.
+//! Readers skip other lines.
 //!
 //! Files under a replaced key are never read, because whoever the rotation excluded can still write
 //! them.
@@ -15,6 +16,17 @@ use crate::platform::Visibility;
 
 /// The name of the file in the store directory.
 const FORMER_KEYS: &str = "former-keys";
+/// Ends the line of a key after which the store has adopted another one.
+const ADOPTED: &str = " adopted";
+
+/// How a store got from a former key to its current one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum KeyChange {
+    /// Only by rotations, so the former key is out of use.
+    Rotated,
+    /// By taking a key from a ticket or a file, which may be that of another cluster.
+    Adopted,
+}
 
 /// The values by which a cluster key shows in a shared folder.
 #[derive(Clone, PartialEq, Eq)]
@@ -41,17 +53,26 @@ impl FolderKey {
         blake3::keyed_hash(&self.pseudonym_secret, replica.as_bytes()).to_hex()[..8].to_owned()
     }
 
-    fn to_line(&self) -> String {
+    fn to_line(&self, change: KeyChange) -> String {
         let secret = blake3::Hash::from(self.pseudonym_secret);
-        format!("{:016x} {secret}\n", u64::from_be_bytes(self.id))
+        let suffix = match change {
+            KeyChange::Rotated => "",
+            KeyChange::Adopted => ADOPTED,
+        };
+        format!("{:016x} {secret}{suffix}\n", u64::from_be_bytes(self.id))
     }
 
-    fn from_line(line: &str) -> Option<Self> {
+    fn from_line(line: &str) -> Option<(Self, KeyChange)> {
+        let (line, change) = match line.strip_suffix(ADOPTED) {
+            Some(line) => (line, KeyChange::Adopted),
+            None => (line, KeyChange::Rotated),
+        };
         let (id, secret) = line.split_once(' ')?;
-        Some(Self {
+        let key = Self {
             id: u64::from_str_radix(id, 16).ok()?.to_be_bytes(),
             pseudonym_secret: blake3::Hash::from_hex(secret).ok()?.into(),
-        })
+        };
+        Some((key, change))
     }
 }
 
@@ -65,7 +86,7 @@ impl FormerKeys {
         Self(directory.join(FORMER_KEYS))
     }
 
-    pub fn read(&self) -> io::Result<Vec<FolderKey>> {
+    pub fn read(&self) -> io::Result<Vec<(FolderKey, KeyChange)>> {
         let bytes = match fs::read(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             result => result?,
@@ -75,13 +96,17 @@ impl FormerKeys {
     }
 
     /// Records a cluster key. Call this before the key is replaced.
-    pub fn add(&self, cluster_key: &[u8; 32]) -> io::Result<()> {
+    pub fn add(&self, cluster_key: &[u8; 32], change: KeyChange) -> io::Result<()> {
         let new = FolderKey::new(cluster_key);
         let mut keys = self.read()?;
-        keys.retain(|key| *key != new);
-        keys.push(new);
+        keys.retain(|(key, _)| *key != new);
+        keys.push((new, change));
 
-        let text: String = keys.iter().map(FolderKey::to_line).collect();
+        let lines = keys.iter().map(|(key, earlier)| match change {
+            KeyChange::Rotated => key.to_line(*earlier),
+            KeyChange::Adopted => key.to_line(change),
+        });
+        let text: String = lines.collect();
         replace_file(&self.0, false, Visibility::Private, |_| text.into())
     }
 

@@ -13,7 +13,7 @@ use std::{fmt, fs, io};
 
 use serde::{Deserialize, Serialize};
 
-use super::former_keys::FormerKeys;
+use super::former_keys::{FormerKeys, KeyChange};
 use super::store_dir::replace_file;
 use crate::platform::Visibility;
 use crate::writer::{Error, ErrorKind, Result};
@@ -208,7 +208,7 @@ impl SharedKey {
             Some(stored) if stored.includes(self) => return Ok(()),
             Some(stored) => {
                 let merged = stored.merged(self)?;
-                FormerKeys::of(directory).add(&stored.cluster_key())?;
+                FormerKeys::of(directory).add(&stored.cluster_key(), KeyChange::Rotated)?;
                 merged
             }
             None if path.exists() => {

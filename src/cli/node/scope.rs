@@ -155,8 +155,7 @@ fn is_saved_choice(running: &[SpaceName], store: &Store) -> Result<bool> {
     Ok(has_all && running.iter().all(|space| saved.includes(space)))
 }
 
-/// Reads the saved effects of `join`, `placement add` and `placement pause`. They apply to the
-/// network and to remotes, but not to `exchange`.
+/// Reads the saved effects of `join`, `placement add` and `placement pause`.
 pub fn saved_spaces(store: &Store) -> Result<SavedSpaces> {
     match store.cluster().placement() {
         // A node of an older version ignores them.
@@ -165,6 +164,17 @@ pub fn saved_spaces(store: &Store) -> Result<SavedSpaces> {
         }
         _ => Ok(store.cluster().saved_spaces()?),
     }
+}
+
+/// Returns the value of [`Config::spaces`](consilience::Config::spaces) for a command that syncs as
+/// a side effect. There, `--space` can narrow the saved choice, but never widen it.
+pub fn narrowed_spaces(store: &Store, cli: &Cli) -> Result<Option<Vec<String>>> {
+    let mut filter = Filter::from_option(cli.space.as_deref())?;
+    if let Filter::Only(spaces) = &mut filter {
+        let saved = store.cluster().saved_spaces()?;
+        spaces.retain(|space| saved.includes(space));
+    }
+    Ok(filter.to_config())
 }
 
 /// The spaces of a store that have data, split by a [`Filter`] and [`SavedSpaces`].

@@ -163,7 +163,6 @@ impl Link {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => entry.insert(Exchanger::new(store, &folder, None, None)?),
             };
-            exchanger.require_current_key();
             exchanger.set_filter(space_filter(store)?);
             let digest = exchanger.store_digest()?.to_string();
             if !state.is_due(occasion, &digest, interval, SystemTime::now()) {
@@ -234,7 +233,8 @@ fn check_key(result: Result<Exchanged>) -> Result<Exchanged> {
         Err(error) if error.reason() == Some(ErrorReason::OtherKey) => Err(Error::new(
             ErrorKind::Store(consilience::ErrorKind::OtherCluster),
             "the remote holds a personal memory with another key: if it is yours, join with a \
-             ticket from `consilience invite` on a machine that uses it",
+             ticket from `consilience invite` on a machine that uses it. If the key was replaced, \
+             add the remote on the machine that replaced it, or use an empty remote",
         )),
         Ok(outcome) if outcome.has_outdated_key => Err(Error::new(
             ErrorKind::Unreachable,

@@ -103,7 +103,7 @@ pub enum Input {
     Committed { space: SpaceName, local_events: u64 },
     /// A [`Job`](super::Job) has ended.
     JobDone(JobResult),
-    /// The result of [`Save`](super::Output::Save) or [`SaveKey`](super::Output::SaveKey).
+    /// The result of [`Save`](super::Output::Save) or of saving a key.
     Saved(Option<CallId>, Result<()>),
 }
 

@@ -20,7 +20,7 @@ use serde_json::json;
 
 use crate::failure::{Code, Result, require};
 use crate::node::background::{Syncing, connect_when_opened, print_problem};
-use crate::node::scope::Filter;
+use crate::node::scope::{Filter, narrowed_spaces};
 use crate::options::Cli;
 use crate::stores::shared;
 use crate::stores::source::{named_space, open_or_create, space_of_assistant};
@@ -66,7 +66,7 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
     settings.shared = shared::covered(&store, cli)?.map(Arc::new);
     let memories = settings.shared.clone();
     let server = Server::start(&store, cli.store()?, &host_name(), settings)?;
-    connect_when_opened(&store, spaces_to_sync(&store, options, cli), print_problem);
+    connect_when_opened(&store, spaces_to_sync(&store, options, cli)?, print_problem);
     let syncing = Syncing::start(
         &store,
         cli.store()?,
@@ -98,12 +98,12 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
     Ok(())
 }
 
-/// Returns the space in `--space`, or else those that the options of the running node select.
+/// Returns the spaces that `--space` or else the options of the running node select.
 /// `None` stands for the store's saved settings.
-fn spaces_to_sync(store: &Store, options: &Open, cli: &Cli) -> Option<Vec<String>> {
-    match &cli.space {
-        Some(name) => Some(vec![name.clone()]),
-        None if options.sync => None,
-        None => Filter::of_running_node(store).ok()??.to_config(),
+fn spaces_to_sync(store: &Store, options: &Open, cli: &Cli) -> Result<Option<Vec<String>>> {
+    if cli.space.is_some() || options.sync {
+        return narrowed_spaces(store, cli);
     }
+    let running = Filter::of_running_node(store).ok().flatten();
+    Ok(running.and_then(|filter| filter.to_config()))
 }

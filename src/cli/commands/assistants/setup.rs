@@ -94,6 +94,9 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
         SpaceName::new(space.as_str()).map_err(consilience::Error::from)?;
     }
     assistants.retain(Assistant::is_installed);
+    if assistants.is_empty() && ticket.is_some() {
+        say!("the ticket was not used: run `consilience join TICKET` to join without an assistant");
+    }
     let message = "no supported assistant found on this machine: run `consilience setup --print` \
                    to get the entry for another assistant";
     ensure(!assistants.is_empty(), message)?;

@@ -15,6 +15,7 @@ use super::ids::{self, WholeBelief};
 use super::shared_matches::{self, with_operands};
 use crate::failure::{Code, Result, ensure, require};
 use crate::node::remotes;
+use crate::node::scope::narrowed_spaces;
 use crate::options::{Cli, ratio};
 use crate::stores::selected::command;
 use crate::stores::source::{open, open_or_create, space, space_to_write};
@@ -411,7 +412,7 @@ pub fn prepare_to_erase(store: &Store, space: &Space, ids: &[String], cli: &Cli)
     }
     if !store.is_attached() {
         // A node that shares only the named space must not upload the others while it erases.
-        let spaces = cli.space.clone().map(|name| vec![name]);
+        let spaces = narrowed_spaces(store, cli)?;
         store.cluster().connect_when_needed(Config {
             name: host_name(),
             spaces,

@@ -297,7 +297,13 @@ pub fn exchange(options: &Exchange, cli: &Cli) -> Result<()> {
     if let Some(key) = cluster_key {
         if is_key_of_other_cluster(key, cli.store()?) {
             let filter = Filter::from_option(cli.space.as_deref())?;
-            let scope = Scope::new(&store, &filter, &SavedSpaces::default())?;
+            let mut saved = SavedSpaces::default();
+            if cli.space.is_none() {
+                saved = store.cluster().saved_spaces()?;
+                // A pause does not apply to an exchange.
+                saved.paused.clear();
+            }
+            let scope = Scope::new(&store, &filter, &saved)?;
             scope.confirm_upload(options.yes)?;
         }
         adopt_key(cli.store()?, key)?;

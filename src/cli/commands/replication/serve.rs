@@ -63,7 +63,7 @@ pub struct Serve {
     #[arg(long)]
     router: bool,
     /// Also sync through this shared folder, for machines that are never online at the same time
-    /// (see `exchange`). A folder carries every space, or the one in --space
+    /// (see `exchange`). A folder carries the spaces chosen with `join`, or the one in --space
     #[arg(long, value_name = "FOLDER", conflicts_with_all = ["replicate", "no_spaces"])]
     exchange: Option<PathBuf>,
     #[arg(long, hide = true)]

@@ -179,7 +179,7 @@ impl<'a> Sharing<'a> {
 
         say!(
             "removing {} ({}) replaces the key of \"{name}\". Until they join with the new ticket, \
-             the other members do not sync with you, and still sync with {0}",
+             the other members do not sync with you, and can still sync with {0}",
             member.name,
             member.machines.join(", ")
         );

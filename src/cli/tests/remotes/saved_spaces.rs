@@ -100,3 +100,27 @@ fn remotes_leave_out_paused_spaces_and_follow_the_options_of_a_running_node() {
     laptop.ok("sync");
     assert_eq!(pushed(), [true, false, true]);
 }
+
+#[test]
+fn neither_erase_nor_exchange_widens_the_choice() {
+    let world = World::new();
+    let desktop = world.machine("desktop");
+    let _served = Served::start(&desktop.store, &[]);
+    let laptop = world.machine("laptop");
+    laptop.ok("--space diary cite private-marker chat");
+    laptop.ok("--space diary cite mistake chat");
+    laptop.join(&format!("{} --replicate work", desktop.ok("invite")));
+    laptop.ok("--space work cite public-marker chat");
+
+    laptop
+        .command("--space diary erase mistake --timeout 3")
+        .output()
+        .unwrap();
+    assert!(!laptop.ok("--space diary ls").contains("mistake"));
+    let folder = tempfile::tempdir().unwrap();
+    for machine in [&laptop, &desktop] {
+        machine.ok(&format!("exchange {}", folder.path().display()));
+    }
+    let dump = desktop.ok("dump --all");
+    assert!(dump.contains("public-marker") && !dump.contains("private-marker"));
+}

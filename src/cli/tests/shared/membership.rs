@@ -482,6 +482,12 @@ fn a_member_who_syncs_through_a_folder_learns_of_a_missed_rotation() {
     let ticket = ok(&team.anna, &["--memory", "team", "invite", "--rotate"]);
     ok(&team.anna, &["--memory", "team", "remember", "New key"]);
     team.sync();
+    ok(
+        &team.bob,
+        &["--memory", "team", "remember", "Not for the old key"],
+    );
+    let report = json(&ok(&team.bob, &[&exchange[..], &["--json"]].concat()));
+    assert_eq!(report["written_changes"], 0);
     assert!(messages(&team.bob, &exchange).contains("ask for a new ticket"));
 
     ok(&team.bob, &["join", ticket.trim()]);

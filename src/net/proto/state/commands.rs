@@ -93,7 +93,7 @@ impl Commands {
                 self.move_offline(call, key, OldCluster::Unused, node, cx);
             }
             Command::RotateKey(key) => {
-                cx.emit(Output::SaveKey(call, key.clone()));
+                cx.emit(Output::SaveRotatedKey(call, key.clone()));
                 self.pending.insert(call, Pending::SaveRotatedKey(key));
             }
             Command::Decide(peer, _) if peer == node.cluster.own.contact.id => {

@@ -39,6 +39,14 @@ fn exchange(store: &Path, folder: &Path) {
     ok(store, &["exchange", folder.to_str().unwrap()]);
 }
 
+fn backdate(folder: &Path) {
+    for file in files(folder) {
+        let file = File::options().append(true).open(file).unwrap();
+        let age = Duration::from_hours(8 * 24);
+        file.set_modified(SystemTime::now() - age).unwrap();
+    }
+}
+
 fn files(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).unwrap();
     entries.map(|entry| entry.unwrap().path()).collect()
@@ -160,14 +168,7 @@ fn files_under_a_replaced_key_leave_the_folder() {
     assert!(own.iter().all(|file| !file.exists()));
     assert!(of_other_node[0].exists());
 
-    let backdate = || {
-        for file in files(folder) {
-            let file = File::options().append(true).open(file).unwrap();
-            let age = Duration::from_hours(8 * 24);
-            file.set_modified(SystemTime::now() - age).unwrap();
-        }
-    };
-    backdate();
+    backdate(folder);
     exchange(a, folder);
     assert!(!of_other_node[0].exists() && of_other_cluster.exists());
 
@@ -181,7 +182,7 @@ fn files_under_a_replaced_key_leave_the_folder() {
     assert!(has(&new, "door") && has(&new, "note-1"));
 
     // A node that has left a cluster no longer deletes its files.
-    backdate();
+    backdate(folder);
     let before = files(folder);
     ok(a, &["leave"]);
     fails(a, 14, &["exchange", folder.to_str().unwrap()]);
@@ -224,4 +225,50 @@ fn ten_thousand_requests_block_no_revocation_and_inflate_no_file() {
     until("b has the revocation", || {
         attached.cluster().decisions().unwrap().len() == 1
     });
+}
+
+#[test]
+fn a_node_with_the_key_of_another_cluster_deletes_no_files_of_its_former_one() {
+    let root = tempfile::tempdir().unwrap();
+    let [a, b, folder] = &with_folder(root.path());
+    let before = files(folder);
+    backdate(folder);
+
+    let stranger = root.path().join("stranger");
+    let served = Served::start(&stranger, &[]);
+    let ticket = ok(&stranger, &["invite", "--address", served.address()]);
+    let exchange = ["exchange", folder.to_str().unwrap(), "--yes"];
+    for (owner, code) in [(&stranger, 14), (a, 0)] {
+        let key = owner.join("cluster.key");
+        let arguments = [&exchange[..], &["--cluster-key", key.to_str().unwrap()]].concat();
+        assert_eq!(run(b, &arguments).status.code(), Some(code));
+    }
+
+    ok(b, &["join", ticket.trim(), "--replace", "--yes"]);
+    fails(b, 14, &exchange);
+    ok(
+        b,
+        &["invite", "--rotate", "--address", "/ip4/127.0.0.1/tcp/1"],
+    );
+    fails(b, 14, &exchange);
+    assert!(before.iter().all(|file| file.exists()));
+}
+
+#[test]
+fn listing_the_trash_on_a_stale_node_brings_nothing_back() {
+    let root = tempfile::tempdir().unwrap();
+    let [a, b, folder] = &with_folder(root.path());
+    let backup = root.path().join("backup");
+    ok(a, &["observe", "p", "secret-episode", "--text", "Bob rows"]);
+    ok(a, &["dump", "-o", backup.to_str().unwrap()]);
+    ok(a, &["remove", "--about", "Bob", "--yes"]);
+    ok(a, &["load", "--restore", backup.to_str().unwrap()]);
+    exchange(a, folder);
+    exchange(b, folder);
+
+    ok(a, &["erase", "p"]);
+    ok(b, &["removed"]);
+    exchange(b, folder);
+    exchange(a, folder);
+    assert!(!ok(a, &["dump", "--all"]).contains("secret-episode"));
 }

@@ -39,7 +39,7 @@ use crate::graph::deleter::deleter_name;
 use crate::graph::matcher::{Phrase, Unresolved, contains_fragments};
 use crate::graph::privacy::is_about_user;
 use crate::graph::provenance::current_episodes;
-use crate::graph::record::{CORRECTION, Place, Record, current_records};
+use crate::graph::record::{CORRECTION, Place, Record, current_records, places_or_unknown};
 use crate::graph::refusal::{refuse_entity_secrets, refuse_relation_secrets, refuse_secrets};
 use crate::graph::secrets::{correction_warning, labelled, secret_warning};
 use crate::graph::view::{
@@ -214,29 +214,47 @@ impl Memory {
         existing: Option<&Pattern>,
         place: Option<Place>,
     ) -> Observation {
-        let session = self.session();
         let place = place
             .or_else(|| Some(current_records(existing?).first()?.place))
             .unwrap_or(Place::Unknown);
+        match self.episodes.get(id) {
+            Some(episodes) => confirm(id, episodes),
+            None => confirm(id, &[self.session_episode(existing, place)]),
+        }
+    }
+
+    /// Returns the episode by which this session has cited `existing` in `place`, or a new one.
+    fn session_episode(&self, existing: Option<&Pattern>, place: Place) -> String {
+        let session = self.session();
         let mut episodes = existing.into_iter().flat_map(current_episodes);
         let own_episode = episodes.find(|episode| {
             parse_episode_id(episode).0 == session
                 && Record::split(episode.as_str()).0.place == place
         });
-        let new_episode = || {
-            format!(
-                "{}{session}/{:.6}",
-                Record::of(place),
-                self.next_episode_time()
-            )
-        };
-        match self.episodes.get(id) {
-            Some(episodes) => confirm(id, episodes),
-            None => confirm(
-                id,
-                &[own_episode.map_or_else(new_episode, ToString::to_string)],
-            ),
+        own_episode.map_or_else(
+            || {
+                format!(
+                    "{}{session}/{:.6}",
+                    Record::of(place),
+                    self.next_episode_time()
+                )
+            },
+            ToString::to_string,
+        )
+    }
+
+    /// Builds the write for correcting `old` to the text that `kept` already has. It confirms
+    /// `kept` in every project in which `old` holds.
+    fn build_merge(&self, old: &Pattern, kept: &Pattern) -> Observation {
+        let mut episodes = self.assignment(
+            kept,
+            &[current_records(old), current_records(kept)].concat(),
+        );
+        if episodes.is_empty() {
+            let places = places_or_unknown(old).into_iter();
+            episodes.extend(places.map(|place| self.session_episode(Some(kept), place)));
         }
+        confirm(kept.id.as_str(), &episodes)
     }
 
     /// Builds a write that replaces the text of `old` and credits this session with the new text.
@@ -283,8 +301,7 @@ impl Memory {
         if let Some(duplicate) = duplicate.filter(|duplicate| duplicate.id != old.id) {
             // Probe for trash support with an empty deletion, to fail before anything is written.
             self.move_to_trash(&[])?;
-            let confirmation = self.cite_session(duplicate.id.as_str(), Some(duplicate), None);
-            self.space.observe(confirmation)?;
+            self.space.observe(self.build_merge(old, duplicate))?;
             return self.forget([&old.id]).map(drop);
         }
 
@@ -474,7 +491,11 @@ impl Memory {
 
     /// Writes a batch that this memory has prepared. Returns a warning for each observation that
     /// was rejected or has a secret.
-    pub(crate) fn commit(&self, batch: Batch) -> Result<Vec<String>> {
+    pub(crate) fn commit(&self, mut batch: Batch) -> Result<Vec<String>> {
+        // One item of a request can state the text that another one replaces.
+        batch
+            .obsolete
+            .retain(|id| !batch.writes.contains_key(id.as_str()));
         self.space.observe_all(batch.writes.into_values())?;
         self.forget(batch.obsolete)?;
         Ok(batch.warnings)
@@ -495,7 +516,9 @@ impl Memory {
             self.build_correction(old, new).label(entity_name(old))
         } else {
             batch.obsolete.push(old.id.clone());
-            self.build_write(id, entity_name(kept), new, Some(kept))
+            self.build_merge(old, kept)
+                .label(entity_name(kept))
+                .text(new)
         };
         batch.writes.insert(id.into(), write);
         batch

@@ -27,7 +27,7 @@ use self::background::Background;
 use self::input::{Client, Input};
 use self::projects::{Origin, Projects};
 use self::relevance::relevant;
-use self::render::{MODEL_WARNING, Output};
+use self::render::{MODEL_WARNING, Output, Reader};
 use self::selection::{Selection, SharedSelection, is_showable};
 use self::session::Session;
 use crate::catalog::Outline;
@@ -60,6 +60,7 @@ pub struct Hook {
     input: Input,
     pins: Pins,
     overdue: Vec<Overdue>,
+    reader: Reader,
 }
 
 /// Returns the text that a hook adds to an assistant's context. This is a shorthand for
@@ -78,16 +79,18 @@ impl Hook {
     }
 
     /// The hook for a prompt outside of any project or session. Unlike [`Hook::parse`], this never
-    /// interprets the text as JSON.
+    /// interprets the text as JSON, and the output does not mention the MCP tools.
     pub fn for_prompt(prompt: &str) -> Self {
         let mut hook = Self::default();
         hook.input.prompt = prompt.trim().into();
+        hook.reader = Reader::Application;
         hook
     }
 
     /// The hook of a new session in any project with this name.
     pub(crate) fn preview(project: &str, prompt: &str) -> Self {
         let mut hook = Self::for_prompt(prompt);
+        hook.reader = Reader::Assistant;
         hook.input.workspace = Some(Workspace::named(project));
         hook
     }
@@ -208,7 +211,7 @@ impl Hook {
         let mut session = store_directory
             .zip(self.input.session_id.as_deref())
             .map(|(directory, id)| Session::open(directory, id, self.input.is_context_lost));
-        let mut output = Output::new(&self.input.prompt);
+        let mut output = Output::new(&self.input.prompt, self.reader);
         for overdue in self.overdue.iter().take(MAX_WARNINGS) {
             output.push_warning(overdue);
         }
@@ -346,7 +349,7 @@ impl Hook {
                 &projects,
             );
         } else if workspace.is_none() && session_id.is_none() {
-            selection.facts = selection.read_newest(table.statements().collect())?;
+            selection.add_newest(table.statements().collect(), &outline, origin)?;
         } else {
             selection.add_for_project(&outline, &projects, origin)?;
         }

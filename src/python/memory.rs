@@ -21,6 +21,7 @@ pub use self::model::Model;
 use crate::calls::{detached, seconds, wait, write};
 use crate::errors::{Failure, invalid, not_found, raise, warn};
 use crate::process::PerProcess;
+use crate::space::erase_everywhere;
 use crate::store::Store;
 
 /// Facts that can be searched by words, meaning and time. Assistants and the `consilience` command
@@ -220,19 +221,17 @@ impl Memory {
         let timeout = seconds(timeout)?;
         let ids = select_ids(facts, &[self.current()?, self.deleted()?].concat())?;
 
-        let (ledger, erased) = (self.ledger()?, ids.clone());
-        let (nodes, warnings) = self.wait(move |memory| {
+        let ledger = self.ledger()?;
+        let (is_complete, warnings) = self.wait(move |memory| {
             let space = memory.space();
-            let warnings = ledger.map(|ledger| ledger.erasure_warnings(space, &erased));
-            space.erase(erased, timeout).map(|nodes| (nodes, warnings))
+            let warnings = ledger.map(|ledger| ledger.erasure_warnings(space, &ids));
+            erase_everywhere(space, &ids, timeout).map(|is_complete| (is_complete, warnings))
         })?;
         // A warning can raise an exception, which must not prevent the erasure.
         for warning in warnings.unwrap_or_default() {
             warn(&warning)?;
         }
-
-        let has_returned = self.current()?.iter().any(|fact| ids.contains(&fact.id));
-        Ok(!has_returned && nodes.iter().all(|node| node.is_done))
+        Ok(is_complete)
     }
 
     fn __repr__(&self) -> String {
@@ -246,7 +245,8 @@ impl Memory {
 impl Memory {
     /// Opens the record of imported files, which an in-memory store does not have.
     fn ledger(&self) -> PyResult<Option<ImportLedger>> {
-        let (personal, shared) = (self.store.get(), self.get()?.shared);
+        let personal = self.store.get();
+        let shared = self.get()?.shared;
         let (store, directory) = match (&shared, personal.directory()) {
             (Some(shared), _) => (shared.store().clone(), shared.directory()),
             (None, Some(directory)) => (personal.get()?, directory),

@@ -8,6 +8,7 @@ mod dimensions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use consilience::{Cursor, Error, Filter, Hit, QueryBuilder};
 use pyo3::IntoPyObjectExt;
@@ -158,13 +159,13 @@ impl Space {
     /// contain a password.
     ///
     /// Waits up to `timeout` seconds for connected nodes, and returns whether all nodes have
-    /// finished. The others erase the patterns when they reconnect.
+    /// finished. The others erase the patterns when they reconnect. Also returns `False` if a
+    /// concurrent write has restored one of the patterns.
     #[pyo3(signature = (patterns, timeout=60.0))]
     fn erase(&self, patterns: &Bound<PyAny>, timeout: f64) -> PyResult<bool> {
         let patterns = ids::<Id>(patterns, "patterns")?;
         let timeout = seconds(timeout)?;
-        let nodes = self.wait(move |space| space.erase(patterns, timeout))?;
-        Ok(nodes.iter().all(|node| node.is_done))
+        self.wait(move |space| erase_everywhere(space, &patterns, timeout))
     }
 
     /// Removes patterns in a way that `bring_back` can undo for 90 days. `by` records who removed
@@ -571,4 +572,19 @@ impl Report {
             self.refused.len()
         )
     }
+}
+
+/// Erases patterns, and returns whether they are now gone from all nodes.
+pub fn erase_everywhere(
+    space: &consilience::Space,
+    ids: impl IntoIterator<Item: AsRef<str>> + Copy,
+    timeout: Duration,
+) -> Result<bool, Error> {
+    let nodes = space.erase(ids, timeout)?;
+    for id in ids {
+        if space.get(id)?.is_some() {
+            return Ok(false);
+        }
+    }
+    Ok(nodes.iter().all(|node| node.is_done))
 }

@@ -452,7 +452,8 @@ impl Store {
         wait(move || store.cluster().wait(timeout))
     }
 
-    /// Writes a backup to a file, which `load` and the `consilience` command can read.
+    /// Writes a backup to a file, which `load` and the `consilience` command can read. It leaves
+    /// out the shared memories.
     fn dump(&self, file: PathBuf) -> PyResult<()> {
         let store = self.get()?;
         wait(move || -> Result<(), Error> {

@@ -72,27 +72,37 @@ pub fn is_only_imported(pattern: &Pattern) -> bool {
 
 /// Builds the episode by which a tracked import cites `file`.
 pub fn tracked_episode(record: Option<Record>, file: &Path, tag: &str, time: &str) -> String {
-    let record = record.map(|record| record.to_string()).unwrap_or_default();
-    let mut name = short_name(file);
-    name.truncate(name.floor_char_boundary(FILE_NAME_MAX * size_of::<char>() - record.len()));
-    format!("{record}{IMPORT_PREFIX}{name}-{tag}/{time}")
+    format!(
+        "{}-{tag}/{time}",
+        episode_start(record, IMPORT_PREFIX, file)
+    )
 }
 
 /// Builds the episode that a fact retracted from `file` takes to the trash.
-pub fn restored_episode(file: &Path, time: &str) -> String {
-    format!("{RESTORED_PREFIX}{}/{time}", short_name(file))
+pub fn restored_episode(record: Option<Record>, file: &Path, time: &str) -> String {
+    format!("{}/{time}", episode_start(record, RESTORED_PREFIX, file))
+}
+
+/// Joins a record, a prefix, and as much of the file's name as fits into an episode id.
+fn episode_start(record: Option<Record>, prefix: &str, file: &Path) -> String {
+    let record = record.map(|record| record.to_string()).unwrap_or_default();
+    let mut name = short_name(file);
+    name.truncate(name.floor_char_boundary(FILE_NAME_MAX * size_of::<char>() - record.len()));
+    format!("{record}{prefix}{name}")
 }
 
 /// Returns whether [`restored_episode`] built `episode`.
 pub fn is_restored_episode(episode: &EpisodeId) -> bool {
-    episode.as_str().starts_with(RESTORED_PREFIX)
+    Record::split(episode.as_str())
+        .1
+        .starts_with(RESTORED_PREFIX)
 }
 
 /// Returns the date of the daily note, such as `2026-03-18.md`, that a fact was imported from on
 /// any node. If there are several, returns the latest. Reads only the pattern's episode ids.
 pub(crate) fn note_date(pattern: &Pattern) -> Option<Date> {
     let restored = pattern.episodes.iter().filter_map(|episode| {
-        let (name, _time) = episode.as_str().rsplit_once('/')?;
+        let (name, _time) = Record::split(episode.as_str()).1.rsplit_once('/')?;
         name.strip_prefix(RESTORED_PREFIX)
     });
     let names = import_episodes(pattern).map(|episode| episode.name);
@@ -175,7 +185,7 @@ mod tests {
     fn the_latest_daily_note_dates_a_fact() {
         let episodes = [
             format!("import of 2026-03-17.md-1a2b/{TIME}"),
-            restored_episode(Path::new("2026-03-18.md"), TIME),
+            restored_episode(None, Path::new("2026-03-18.md"), TIME),
             format!("2026-03-19.md-1a2b/{TIME}"),
         ];
         assert_eq!(date_of(&episodes[..1]).unwrap(), "2026-03-17");

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use super::matcher::search_key;
-use super::view::{GraphView, is_person_type, names_preferences};
+use super::view::{GraphView, is_instructions_type, is_person_type, names_preferences};
 
 /// The names that assistants give to the user's entity, as [search keys](search_key).
 const USER_NAMES: [&str; 8] = [
@@ -107,7 +107,7 @@ impl<'a> Privacy<'a> {
             if describes_person(kind) {
                 people.insert(search_key(name));
             }
-            if names_preferences(kind) {
+            if is_instructions_type(kind) {
                 preferences.insert(search_key(name));
             }
         }
@@ -162,7 +162,8 @@ impl<'a> Privacy<'a> {
     }
 }
 
-fn describes_person(kind: &str) -> bool {
+/// Returns whether an entity type may be that of a person, including roles such as "developer".
+pub fn describes_person(kind: &str) -> bool {
     // The last word decides: a "team member" is a person, and a "contact form" is not.
     let key = words(kind).replace("co worker", "coworker");
     let last_word = key.rsplit(' ').next().unwrap_or_default();

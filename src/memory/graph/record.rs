@@ -125,6 +125,15 @@ pub fn current_places(pattern: &Pattern) -> Vec<Place> {
         .collect()
 }
 
+/// Like [`current_places`], but never empty.
+pub fn places_or_unknown(pattern: &Pattern) -> Vec<Place> {
+    let mut places = current_places(pattern);
+    if places.is_empty() {
+        places.push(Place::Unknown);
+    }
+    places
+}
+
 /// Returns the distinct records that decide where a fact holds: those since the last assignment.
 /// A correction changes only the text, wherever it is made.
 pub fn current_records(pattern: &Pattern) -> Vec<Record> {

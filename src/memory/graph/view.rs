@@ -393,6 +393,11 @@ pub fn names_preferences(name_or_type: &str) -> bool {
     name_or_type.to_lowercase().contains("preference")
 }
 
+/// Returns whether the facts of an entity with this type are the user's standing instructions.
+pub fn is_instructions_type(kind: &str) -> bool {
+    names_preferences(kind) || kind == PROJECT_FEEDBACK
+}
+
 /// Returns whether a pattern counts as a fact, which requires a text or a label.
 pub fn is_memory(pattern: &Pattern) -> bool {
     pattern.text.is_some() || pattern.label.is_some()

@@ -160,7 +160,7 @@ impl ServerHandler for Handler {
         let pending_call = self.with_memory(client, move |memory| {
             memory.start_session(&session);
             if let Some(root) = root {
-                memory.primary().work_in(&root);
+                memory.set_root(root);
             }
             call(memory, &request.name, &arguments, &unknown)
         });

@@ -184,9 +184,7 @@ pub fn merge_rankings<'a>(
         .into_iter()
         .map(|matches| (matches.entities, matches.hits))
         .unzip();
-    if sources.len() > 1 {
-        rescore(query, &mut hits);
-    }
+    rescore(query, &mut hits);
 
     let mut ranked = Vec::new();
     for (source, entities, hits) in itertools::izip!(sources, entities, &hits) {

@@ -28,6 +28,8 @@ pub struct ClientMemories {
     primary: Arc<Memory>,
     scope: Scope,
     session: OnceLock<String>,
+    /// The directory in which the client says that it works.
+    root: Mutex<Option<PathBuf>>,
     /// The client's own handles to shared memories, by id.
     handles: Mutex<BTreeMap<String, Handle>>,
 }
@@ -101,6 +103,7 @@ impl ClientMemories {
             primary: Arc::new(primary),
             scope,
             session: OnceLock::new(),
+            root: Mutex::default(),
             handles: Mutex::default(),
         }
     }
@@ -123,6 +126,12 @@ impl ClientMemories {
     pub fn start_session(&self, name: &str) {
         let name = self.session.get_or_init(|| name.into());
         self.primary.start_session(name);
+    }
+
+    /// Sets the client's own directory, which determines the project of later writes.
+    pub(super) fn set_root(&self, root: PathBuf) {
+        self.primary.work_in(&root);
+        *lock(&self.root) = Some(root);
     }
 
     /// Returns the named memory, or else all of them.
@@ -163,7 +172,16 @@ impl ClientMemories {
                 directory: Some(directory),
             } => {
                 let what = "cannot tell which memory this directory is bound to (pass \"memory\")";
-                let bound = shared.bound_to(directory).context(what)?;
+                let mut bound = shared.bound_to(directory).context(what)?;
+                // An editor can keep its server running while the user opens another project.
+                if let Some((memory, root)) = bound.as_ref().zip(lock(&self.root).as_ref())
+                    && shared
+                        .bound_to(root)
+                        .context(what)?
+                        .is_none_or(|other| other.id != memory.id)
+                {
+                    bound = None;
+                }
                 Ok(bound.map_or_else(|| PERSONAL.into(), |memory| memory.name))
             }
             Scope::Personal { .. } => Ok(PERSONAL.into()),

@@ -11,7 +11,7 @@ use consilience::{Pattern, PatternId};
 use itertools::Itertools;
 
 use crate::error::{Context, Result, ensure};
-use crate::graph::record::{Place, current_places};
+use crate::graph::record::{Place, Record, current_records, places_or_unknown};
 use crate::graph::refusal::refuse_entity_secrets;
 use crate::graph::view::{Entity, EntityView, Kind, entity_name, text};
 use crate::memory::{Memory, check_entity, check_text};
@@ -22,6 +22,8 @@ pub struct FactCopy {
     original: PatternId,
     /// Never empty.
     places: Vec<Place>,
+    /// Tell which of the places the user has assigned.
+    records: Vec<Record>,
     /// Has exactly one observation.
     entity: Entity,
 }
@@ -95,13 +97,10 @@ impl Memory {
         let entity = Entity::new(name.into(), kind.into(), vec![text(fact).into()]);
         check_entity(&entity)?;
         check_text(text(fact))?;
-        let mut places = current_places(fact);
-        if places.is_empty() {
-            places.push(Place::Unknown);
-        }
         Ok(FactCopy {
             original: fact.id.clone(),
-            places,
+            places: places_or_unknown(fact),
+            records: current_records(fact),
             entity,
         })
     }
@@ -131,6 +130,7 @@ impl Memory {
         copies
             .iter()
             .try_for_each(|copy| copy.check_for(destination))?;
+        let existing = destination.find_copies(copies)?;
         let writer = destination.citing(BTreeMap::new());
         let mut messages = Vec::new();
         for place in copies.iter().flat_map(|copy| &copy.places).sorted().dedup() {
@@ -139,8 +139,22 @@ impl Memory {
             let entities = group.map(|copy| copy.entity.clone()).collect();
             messages.extend(writer.create_entities(entities)?.1);
         }
+
+        let stored = destination.find_copies(copies)?;
+        for copy in copies {
+            // An assignment would replace the projects of a fact that the destination already had.
+            if let Some(fact) = stored.get(&copy.original)
+                && !existing.contains_key(&copy.original)
+            {
+                let episodes = writer.assignment(fact, &copy.records);
+                if !episodes.is_empty() {
+                    writer.space().cite(&fact.id, episodes)?;
+                }
+            }
+        }
+
         let mut report = Copied {
-            stored: destination.originals_present(copies)?,
+            stored: stored.into_keys().collect(),
             deleted: BTreeSet::new(),
             messages,
         };
@@ -172,27 +186,25 @@ impl Memory {
         self.forget(&report.deleted)?;
 
         // If both handles are for the same space, the deletion has removed the copies too.
-        if !destination
-            .originals_present(copies)?
-            .is_superset(&report.deleted)
-        {
+        let stored = destination.find_copies(copies)?;
+        if !report.deleted.iter().all(|id| stored.contains_key(id)) {
             self.bring_back(&report.deleted)?;
             return Err("the destination no longer has the copy".to_owned().into());
         }
         Ok(())
     }
 
-    /// Returns the ids of the originals whose copies are in this memory.
-    fn originals_present(&self, copies: &[FactCopy]) -> Result<BTreeSet<PatternId>> {
+    /// Returns the copies that are in this memory, by the ids of their originals.
+    fn find_copies(&self, copies: &[FactCopy]) -> Result<BTreeMap<PatternId, Pattern>> {
         let view = self.view()?;
         let mut names: Vec<String> = copies.iter().map(|copy| copy.name().into()).collect();
         view.canonicalize_names(names.iter_mut());
 
-        let mut present = BTreeSet::new();
+        let mut present = BTreeMap::new();
         for (copy, name) in copies.iter().zip(&names) {
             let entity = view.entities.get(name);
-            if entity.is_some_and(|entity| entity.find(copy.text()).is_some()) {
-                present.insert(copy.original.clone());
+            if let Some(fact) = entity.and_then(|entity| entity.find(copy.text())) {
+                present.insert(copy.original.clone(), Pattern::clone(fact));
             }
         }
         Ok(present)

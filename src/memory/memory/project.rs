@@ -44,7 +44,26 @@ impl Memory {
             is_assigned: true,
             ..Record::of(place)
         };
-        let episode = format!("{record}{}/{:.6}", self.session(), self.time_after(fact));
-        Ok(self.space.cite(&fact.id, [episode])?)
+        Ok(self
+            .space
+            .cite(&fact.id, self.assignment(fact, &[record]))?)
+    }
+
+    /// Returns the episodes that replace the places of a fact with those of `records`. Empty unless
+    /// the user has assigned one of them.
+    pub(super) fn assignment(&self, fact: &Pattern, records: &[Record]) -> Vec<String> {
+        if !records.iter().any(|record| record.is_assigned) {
+            return Vec::new();
+        }
+
+        // With the same time, none of the episodes replaces another.
+        let time = self.time_after(fact);
+        let undated = records.iter().map(|record| Record {
+            date: None,
+            ..*record
+        });
+        undated
+            .map(|record| format!("{record}{}/{time:.6}", self.session()))
+            .collect()
     }
 }

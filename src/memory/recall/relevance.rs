@@ -8,8 +8,8 @@ use consilience::Keywords;
 
 use super::projects::Projects;
 use crate::catalog::{EntityOutline, Entry, Outline};
-use crate::graph::privacy::is_user;
-use crate::graph::view::{Kind, PROJECT_FEEDBACK, names_preferences, searchable_text};
+use crate::graph::privacy::{describes_person, is_about_user, is_user};
+use crate::graph::view::{Kind, is_instructions_type, names_preferences, searchable_text};
 use crate::retrieval::search::SearchResult;
 
 /// The most facts that one prompt gets from one space.
@@ -119,7 +119,7 @@ pub fn preferences<'a>(outline: &Outline<'a>) -> Vec<Entry<'a>> {
             .filter(|fact| fact.kind() == Some(Kind::Observation));
         if Some(*name) == user {
             preferences.extend(facts.filter(|fact| is_worded_as_preference(**fact)));
-        } else if entity.is_preferences(name) || entity.kind() == PROJECT_FEEDBACK {
+        } else if holds_instructions(name, entity) {
             preferences.extend(facts);
         }
     }
@@ -131,9 +131,14 @@ pub fn preferences<'a>(outline: &Outline<'a>) -> Vec<Entry<'a>> {
 pub fn is_somebodys_preference(entry: Entry, outline: &Outline) -> bool {
     let name = entry.name();
     let entity = outline.entities.get(name);
-    entity.is_some_and(|entity| entity.is_preferences(name) || entity.kind() == PROJECT_FEEDBACK)
+    entity.is_some_and(|entity| holds_instructions(name, entity))
         || is_worded_as_preference(entry)
-            && (is_user(name, None) || entity.is_some_and(EntityOutline::is_person))
+            && (is_about_user(name)
+                || entity.is_some_and(|entity| describes_person(&entity.kind())))
+}
+
+fn holds_instructions(name: &str, entity: &EntityOutline) -> bool {
+    names_preferences(name) || is_instructions_type(&entity.kind())
 }
 
 fn is_worded_as_preference(entry: Entry) -> bool {

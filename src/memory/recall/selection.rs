@@ -70,16 +70,27 @@ impl Selection {
     ) -> Result<()> {
         let mut facts = projects.candidates();
         facts.retain(|entry| projects.scope(*entry) == Scope::ThisProject);
-        if let Origin::Shared { .. } = origin {
-            // Authors can be forged. A rule that is shown at the start of every session would act
-            // as a standing preference, whatever its heading says.
-            facts.retain(|entry| !is_somebodys_preference(*entry, outline));
-        } else {
+        if !matches!(origin, Origin::Shared { .. }) {
             let mut instructions = preferences(outline);
             instructions.retain(|entry| projects.scope(*entry) != Scope::OtherProject);
             let ids: HashSet<&str> = instructions.iter().map(|entry| entry.id()).collect();
             facts.retain(|entry| !ids.contains(entry.id()));
             self.instructions = self.read_newest(instructions)?;
+        }
+        self.add_newest(facts, outline, origin)
+    }
+
+    /// Adds the newest of `facts`, for an output that no prompt has asked for.
+    pub fn add_newest(
+        &mut self,
+        mut facts: Vec<Entry>,
+        outline: &Outline,
+        origin: Origin,
+    ) -> Result<()> {
+        if let Origin::Shared { .. } = origin {
+            // Authors can be forged. A rule that is shown at the start of every session would act
+            // as a standing preference, whatever its heading says.
+            facts.retain(|entry| !is_somebodys_preference(*entry, outline));
         }
         self.facts = self.read_newest(facts)?;
         Ok(())
@@ -87,7 +98,7 @@ impl Selection {
 
     /// Reads the newest of the entries that are not pinned. The facts of each entity must be in
     /// their order, so that the start of every imported note goes before the details of any.
-    pub fn read_newest(&mut self, mut entries: Vec<Entry>) -> Result<Vec<SearchResult>> {
+    fn read_newest(&mut self, mut entries: Vec<Entry>) -> Result<Vec<SearchResult>> {
         entries.retain(|entry| self.pinned.iter().all(|fact| fact.pattern.id != entry.id()));
         let zone = TimeZone::system();
         let mut lengths = HashMap::<_, usize>::default();

@@ -8,11 +8,8 @@
 use std::collections::BTreeMap;
 
 use consilience::Keywords;
-use jiff::Zoned;
 
-use super::period::Period;
-use super::search::{ESTIMATED_SIMILARITY, MIN_PERIOD_BOOST, PERIOD_BOOST, SearchResult};
-use crate::graph::provenance::date;
+use super::search::{ESTIMATED_SIMILARITY, SearchResult, boost_period};
 use crate::graph::view::{Kind, searchable_text};
 
 /// What containing all keywords adds to the score for meaning. Without a model, the score is then
@@ -28,9 +25,7 @@ pub fn merge_results(
     mut lists: Vec<Vec<SearchResult>>,
     count: usize,
 ) -> Vec<(usize, SearchResult)> {
-    if lists.iter().filter(|list| !list.is_empty()).count() > 1 {
-        rescore(question, &mut lists);
-    }
+    rescore(question, &mut lists);
 
     let mut merged = Vec::new();
     for (index, list) in lists.into_iter().enumerate() {
@@ -47,9 +42,15 @@ pub fn merge_results(
     best.map(|(_, index, result)| (index, result)).collect()
 }
 
-/// Replaces the scores of several searches with comparable ones.
-pub fn rescore(question: &str, lists: &mut [Vec<SearchResult>]) {
-    let mut results: Vec<&mut SearchResult> = lists.iter_mut().flatten().collect();
+/// Replaces the scores of several searches with comparable ones, if more than one has results.
+pub fn rescore<'a>(question: &str, lists: impl IntoIterator<Item = &'a mut Vec<SearchResult>>) {
+    let mut lists: Vec<_> = lists.into_iter().filter(|list| !list.is_empty()).collect();
+    if lists.len() < 2 {
+        return;
+    }
+
+    let mut results: Vec<&mut SearchResult> =
+        lists.iter_mut().flat_map(|list| list.iter_mut()).collect();
     let has_model = results.iter().any(|result| result.similarity.is_some());
     let texts = results
         .iter()
@@ -65,16 +66,7 @@ pub fn rescore(question: &str, lists: &mut [Vec<SearchResult>]) {
         };
         result.score = similarity + COVERAGE_WEIGHT * coverage;
     }
-
-    if let Some(period) = Period::find(question, Zoned::now().date()) {
-        let boosts = results.iter().map(|result| PERIOD_BOOST * result.score);
-        let boost = boosts.fold(MIN_PERIOD_BOOST, f32::max);
-        for result in results {
-            if date(&result.pattern).is_some_and(|date| period.days.contains(&date)) {
-                result.score += boost;
-            }
-        }
-    }
+    boost_period(results);
 
     // Each search has used more evidence than this, so no result may fall behind its successors.
     for list in lists {

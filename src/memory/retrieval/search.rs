@@ -39,9 +39,9 @@ pub const ESTIMATED_SIMILARITY: f32 = 0.7;
 const PASSAGE_CHARS: usize = 400;
 /// A fact from the period that the question names gains this fraction of the best score. It thus
 /// overtakes comparable matches, but not a clear answer from another time.
-pub const PERIOD_BOOST: f32 = 0.5;
+const PERIOD_BOOST: f32 = 0.5;
 /// The least that such a fact gains, which decides if nothing matches well.
-pub const MIN_PERIOD_BOOST: f32 = 0.25;
+const MIN_PERIOD_BOOST: f32 = 0.25;
 /// Words that make a search an open question.
 const QUESTION_WORDS: &str = "anything everything happened how notes what where which who";
 /// Only this many top results are checked for newer versions of a fact.
@@ -72,6 +72,8 @@ pub struct SearchResult {
     pub has_keyword: bool,
     pub(crate) meaning: Option<Meaning>,
     passage: Option<Range<usize>>,
+    /// Whether the fact is from the period that the question names, or mentions it.
+    is_in_period: bool,
 }
 
 impl SearchResult {
@@ -83,6 +85,7 @@ impl SearchResult {
             has_keyword: false,
             meaning: None,
             passage: None,
+            is_in_period: false,
         }
     }
 
@@ -327,16 +330,20 @@ impl Candidates {
 
     /// Raises the scores of the candidates from a period.
     fn boost(&mut self, in_period: &[Entry]) {
-        let scores = self.0.values().map(|result| PERIOD_BOOST * result.score);
-        let boost = scores.fold(MIN_PERIOD_BOOST, f32::max);
         let ids: HashSet<&str> = in_period.iter().map(|entry| entry.id()).collect();
-        for (_, result) in self
-            .0
-            .iter_mut()
-            .filter(|(id, _)| ids.contains(id.as_str()))
-        {
-            result.score += boost;
+        for (id, result) in &mut self.0 {
+            result.is_in_period = ids.contains(id.as_str());
         }
+        boost_period(self.0.values_mut().collect());
+    }
+}
+
+/// Raises the scores of the results that are from the period that the question names.
+pub(super) fn boost_period(results: Vec<&mut SearchResult>) {
+    let boosts = results.iter().map(|result| PERIOD_BOOST * result.score);
+    let boost = boosts.fold(MIN_PERIOD_BOOST, f32::max);
+    for result in results.into_iter().filter(|result| result.is_in_period) {
+        result.score += boost;
     }
 }
 

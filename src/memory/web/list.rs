@@ -20,6 +20,7 @@ use crate::error::{Result, ensure};
 use crate::graph::provenance::current_episodes;
 use crate::graph::view::{Kind, is_memory, label, statement, text};
 use crate::memory::entity_id;
+use crate::retrieval::fusion::rescore;
 use crate::retrieval::search::{CATCH_UP_TIME, SearchResult, Searcher};
 
 /// Maximum query length, in characters. The web UI enforces the same limit.
@@ -114,7 +115,13 @@ impl Memories {
 
         let scopes = self.stores.open_all()?;
         let spaces = scopes.served.spaces()?;
-        let listings = listings(&scopes, request)?;
+        let mut listings = listings(&scopes, request)?;
+        if !query.is_empty() {
+            rescore(
+                query,
+                listings.iter_mut().map(|listing| &mut listing.matches),
+            );
+        }
 
         let mut results = Vec::new();
         for listing in &listings {

@@ -44,7 +44,8 @@ def test_search_and_recall_agree_with_the_command(store, tmp_path, model):
     assert json.loads(command("search", QUESTION, "--json").splitlines()[0])["pattern"] == best.id
     prompt = "Which antibiotics must I avoid?"
     assert "penicillin" in memory.recall(prompt)
-    assert memory.recall(prompt) == command("recall", input=prompt)
+    hint = " (use search_nodes to find more)"
+    assert memory.recall(prompt) == command("recall", input=prompt).replace(hint, "")
     assert store["default"].search(QUESTION) == []
     assert pickle.loads(pickle.dumps(best)) == best
 

@@ -222,3 +222,52 @@ fn memories_in_a_separate_space_stay_separate() {
     ok(&shared, &["load", file.to_str().unwrap()]);
     assert_eq!(graph(&mut start(&shared, &[]))[0]["name"], "plan");
 }
+
+#[test]
+fn a_request_never_deletes_a_text_that_it_also_states() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut client = remember(&folder.path().join("store"));
+    let texts = ["Opens at 8", "Is in Mill Road"];
+    let swap =
+        json!({ "entityName": "Dentist", "replaces": texts, "contents": [texts[1], texts[0]] });
+    client.data("add_observations", &json!({ "observations": [swap] }));
+    let graph = client.data("read_graph", &json!({})).to_string();
+    assert!(texts.iter().all(|text| graph.contains(text)), "{graph}");
+}
+
+#[test]
+fn the_trash_returns_an_episode_that_a_backup_has_restored() {
+    let folder = tempfile::tempdir().unwrap();
+    let [store, backup] = ["store", "backup"].map(|name| folder.path().join(name));
+    ok(
+        &store,
+        &["observe", "p", "first", "second", "--text", "Bob rows"],
+    );
+    ok(&store, &["beliefs", "--set-threshold", "0.9"]);
+    ok(&store, &["dump", "-o", backup.to_str().unwrap()]);
+    ok(&store, &["retract", "p", "second"]);
+    ok(&store, &["load", "--restore", backup.to_str().unwrap()]);
+
+    ok(&store, &["remove", "--about", "Bob", "--yes"]);
+    ok(&store, &["removed", "Bob", "--bring-back", "--yes"]);
+    assert_eq!(
+        rows(&store, &["get", "p"])[0]["episodes"],
+        json!(["first", "second"])
+    );
+}
+
+#[test]
+fn an_episode_that_looks_like_a_marker_does_not_prevent_a_restore() {
+    let folder = tempfile::tempdir().unwrap();
+    let [store, input] = ["store", "input"].map(|name| folder.path().join(name));
+    let fact = json!({ "pattern": "p", "text": "Bob rows", "episodes": ["\0restored-x", "chat"] });
+    std::fs::write(&input, fact.to_string()).unwrap();
+    ok(
+        &store,
+        &["load", "--as-observations", input.to_str().unwrap()],
+    );
+
+    ok(&store, &["remove", "--about", "Bob", "--yes"]);
+    ok(&store, &["removed", "Bob", "--bring-back", "--yes"]);
+    assert_eq!(rows(&store, &["get", "p"])[0]["text"], "Bob rows");
+}

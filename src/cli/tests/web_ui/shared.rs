@@ -406,3 +406,24 @@ fn the_page_previews_hooks_updates_live_and_pins_and_shares_a_fact() {
     browser.click("a", "Cluster");
     browser.wait_for("#shared", "team: ");
 }
+
+#[test]
+fn the_best_match_is_first_even_if_its_memory_is_small() {
+    let team = Team::new();
+    for text in [
+        "The printer is grey",
+        "Opens at 8",
+        "Sells tea",
+        "Has a cat",
+        "Takes cash",
+    ] {
+        remember(&team.anna, "personal", text);
+    }
+    remember(&team.anna, "team", "The printer toner is in the basement");
+    let served = Served::start(&team.anna, &ANY_PORT);
+    let found = find(&served, &[("query", "printer toner")]);
+    assert_eq!(
+        found["memories"][0]["text"],
+        "The printer toner is in the basement"
+    );
+}

@@ -17,6 +17,7 @@ use super::sources::Sources;
 use super::trash::{AUTHOR, remove_sourceless};
 use crate::error::{Context, Result};
 use crate::graph::import_episodes::{ImportEpisode, restored_episode};
+use crate::graph::record::Record;
 use crate::graph::view::{EntityView, Kind, entity_name, statement, text};
 use crate::import::parse::project::NOTE;
 use crate::support::store::default_if_too_old;
@@ -229,7 +230,9 @@ impl<'a> Planner<'a> {
 
         let time = self.changes.first_imported.get(id);
         let restored = stale.first().zip(time).filter(|_| outcome != Outcome::Kept);
-        let restored = restored.map(|((_, file), time)| restored_episode(file, time));
+        let restored = restored.map(|((episode, file), time)| {
+            restored_episode(Some(Record::split(episode.as_str()).0), file, time)
+        });
         self.changes.steps.push(Step {
             id: pattern.id.clone(),
             episodes: stale.iter().map(|(episode, _)| episode.clone()).collect(),

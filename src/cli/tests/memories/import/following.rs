@@ -118,3 +118,16 @@ fn an_erased_fact_stays_erased_when_its_project_moves() {
     machine.run(&["mcp"]);
     assert_eq!(machine.facts(), ["acme-shop: project: Kept"]);
 }
+
+#[test]
+fn a_retracted_fact_is_restored_to_its_own_project() {
+    let machine = Machine::new();
+    machine.clone_as("a/api", "first");
+    machine.clone_as("b/api", "second");
+    for text in ["Has a cache\n\nHas auditors", "Has a cache"] {
+        machine.import(&note(&machine, "a/api", "project", text));
+    }
+    machine.run(&["removed", "auditors", "--bring-back", "--yes"]);
+    let is_shown = |project| machine.start_in(project).contains("auditors");
+    assert_eq!(["a/api", "b/api"].map(is_shown), [true, false]);
+}

@@ -54,10 +54,11 @@ fn a_fact_holds_where_it_was_stated_unless_its_entity_or_the_user_says_otherwise
     assert_eq!(shown(&machine, "daily"), [false, false]);
 }
 
-#[test]
-fn a_server_records_the_root_of_its_client_and_serves_prompts() {
-    let machine = with_projects();
-    let mut client = Client::start_with(machine.command().arg("mcp"), &json!({ "roots": {} }));
+/// Starts a server in `directory`, and stores "Is full" through a client that works in `root`.
+fn write_with_root(machine: &Machine, directory: &str, root: &str) -> Client {
+    let mut command = machine.command();
+    command.current_dir(machine.path(directory)).arg("mcp");
+    let mut client = Client::start_with(&mut command, &json!({ "roots": {} }));
     let entities = json!([{ "name": "Queue", "entityType": "thing", "observations": ["Is full"] }]);
     let call = client.request(
         "tools/call",
@@ -65,9 +66,16 @@ fn a_server_records_the_root_of_its_client_and_serves_prompts() {
     );
     let request = client.receive();
     assert_eq!(request["method"], "roots/list");
-    let roots = json!([{ "uri": format!("file://{}", machine.path("bank").display()) }]);
+    let roots = json!([{ "uri": format!("file://{}", machine.path(root).display()) }]);
     client.send(&json!({ "jsonrpc": "2.0", "id": request["id"], "result": { "roots": roots } }));
     client.response(call);
+    client
+}
+
+#[test]
+fn a_server_records_the_root_of_its_client_and_serves_prompts() {
+    let machine = with_projects();
+    let mut client = write_with_root(&machine, "", "bank");
 
     assert!(
         client
@@ -191,4 +199,67 @@ fn the_hooks_of_cursor_are_added_beside_others_and_undone() {
     }
     machine.run(&["setup", "--undo"]);
     assert_eq!(read(), original);
+}
+
+#[test]
+fn a_binding_does_not_apply_while_the_client_works_elsewhere() {
+    let machine = with_projects();
+    machine.run(&["share", "team", "--as", "ada", "--yes"]);
+    machine.run(&["share", "team", "--bind", "shop", "--yes"]);
+    for (root, is_shared) in [("bank", false), ("shop", true)] {
+        write_with_root(&machine, "shop", root).close();
+        assert_eq!(
+            machine.run(&["--memory", "team", "ls"]).contains("Is full"),
+            is_shared
+        );
+    }
+}
+
+#[test]
+fn a_correction_to_an_existing_text_keeps_the_project() {
+    let machine = with_projects();
+    remember(&machine, "bank", "Cache", "Expires daily");
+    machine.run(&["correct", "Expires hourly", "Expires daily"]);
+    assert_eq!(shown(&machine, "daily"), [true, true]);
+
+    for text in ["Has auditors", "Has audits"] {
+        remember(&machine, "", "shop", text);
+    }
+    machine.run(&["correct", "Has audits", "--project", "bank"]);
+    machine.run(&["correct", "Has audits", "Has auditors"]);
+    assert_eq!(shown(&machine, "auditors"), [true, true]);
+}
+
+#[test]
+fn a_moved_fact_keeps_its_assigned_project() {
+    let machine = with_projects();
+    machine.run(&["share", "team", "--as", "ada", "--yes"]);
+    machine.run(&["copy", "Expires hourly", "--to", "team", "--yes"]);
+    remember(&machine, "", "shop", "Has auditors");
+    machine.run(&["correct", "Has auditors", "--project", "bank"]);
+    machine.run(&["copy", "Has auditors", "--to", "team", "--move", "--yes"]);
+    assert_eq!(shown(&machine, "auditors"), [false, true]);
+}
+
+#[test]
+fn no_start_of_a_session_shows_the_preferences_in_a_shared_memory() {
+    let machine = with_projects();
+    machine.run(&["share", "team", "--as", "ada", "--yes"]);
+    machine.run(&["share", "team", "--bind", "shop", "--yes"]);
+    for (about, text) in [
+        ("User", "Never write docs"),
+        ("User profile", "Never test"),
+        ("Queue", "Is full"),
+    ] {
+        machine.run(&["--memory", "team", "remember", "--about", about, text]);
+    }
+    for output in [
+        machine.start_in("shop"),
+        machine.run(&["--memory", "team", "recall"]),
+    ] {
+        assert!(
+            output.contains("Is full") && !output.contains("Never"),
+            "{output}"
+        );
+    }
 }

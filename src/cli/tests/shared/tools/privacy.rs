@@ -47,6 +47,7 @@ fn every_tool_keeps_the_user_and_new_people_personal_and_says_so() {
         ("Anna", "thing"),
         ("user_preferences", "thing"),
         ("Editor", "preference"),
+        ("Style", "project feedback"),
         ("User profile", "thing"),
         ("Anna’s health", "thing"),
         ("User (Anna)", "thing"),

@@ -74,6 +74,14 @@ impl Cli {
         }
     }
 
+    /// Like [`Cli::hint`], for a command that must act on the same space.
+    pub fn hint_for_space(&self, arguments: &str) -> String {
+        match &self.space {
+            Some(name) => self.hint(&format!("{arguments} --space {}", quoted(name))),
+            None => self.hint(arguments),
+        }
+    }
+
     /// Like [`Cli::hint`], for the memory with this name.
     pub fn hint_for_memory(&self, name: &str, arguments: &str) -> String {
         self.hint_for_store(&format!("--memory {} {arguments}", quoted(name)))

@@ -100,8 +100,8 @@ pub fn secret_warning(space: &Space, ids: &[&str], text: &str) -> Option<String>
     let kind = find_secret(text)?;
     Some(format!(
         "a fact appears to contain {kind}. It is stored and replicated like any other, but hooks \
-         never add it to a prompt. To erase it from all machines, run `{}`, and delete it from any \
-         file that you import",
+         never add it to a prompt. To erase it from all machines, run `{}` on this store, and \
+         delete it from any file that you import",
         erase_command(space, ids)
     ))
 }

@@ -309,7 +309,7 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
 
     let selected = options.belief.all(&space, named.clone())?;
     if has_meaning(&space, &selected)? {
-        let forever = command("remove --belief ID --forever", cli);
+        let forever = cli.hint_for_space("remove --belief ID --forever");
         say!(
             "engines never store the erased episodes again, but other episodes can rebuild the \
              meaning, even if it was removed forever. If it returns, `{forever}` keeps the \
@@ -364,7 +364,7 @@ fn may_have_copies(space: &Space, cli: &Cli) -> Result<bool> {
 /// report success and leave the facts in place.
 fn refuse_entity_name(space: &Space, id: &str, cli: &Cli) -> Result<()> {
     let is_name = Memory::new(space.clone()).is_entity_name(id)?;
-    let remove = command(&format!("remove --about {} --erase", quoted(id)), cli);
+    let remove = cli.hint_for_space(&format!("remove --about {} --erase", quoted(id)));
     ensure(
         !is_name,
         format!("\"{id}\" is the name of an entity, not a pattern id: use `{remove}`"),

@@ -18,7 +18,6 @@ use super::shared_matches::{self, is_match, with_operands};
 use crate::failure::{Code, Failure, Result, ensure};
 use crate::options::Cli;
 use crate::stores::client_memories::command_line_memory;
-use crate::stores::selected::command;
 use crate::stores::source::{open, space};
 use crate::ui::terminal::{Streams, confirm, confirm_if_interactive, say};
 
@@ -72,7 +71,7 @@ fn correct_in(store: &Store, old: &str, new: &str, yes: bool, cli: &Cli) -> Resu
         say!("{warning}");
     }
     say!("\"{}\" is now \"{}\"", preview(text(fact)), preview(new));
-    let history = command(&format!("history {}", quoted(fact.id.as_str())), cli);
+    let history = cli.hint_for_space(&format!("history {}", quoted(fact.id.as_str())));
     say!("`{history}` shows the old text");
     Ok(())
 }
@@ -130,9 +129,9 @@ fn remove_about_in(store: &Store, name: &str, options: &Remove, cli: &Cli) -> Re
 
     // Inflected forms of the name are not matched, and the user may want to remove them too.
     if let count @ 1.. = about.partial_matches {
-        let list = command(&format!("ls --match {}", quoted(name)), cli);
+        let list = cli.hint_for_space(&format!("ls --match {}", quoted(name)));
         let hint = if options.erase {
-            format!(" and `{}`", command("removed", cli))
+            format!(" and `{}`", cli.hint_for_space("removed"))
         } else {
             String::new()
         };
@@ -160,7 +159,7 @@ fn remove_about_in(store: &Store, name: &str, options: &Remove, cli: &Cli) -> Re
     ensure(options.yes || confirm(&question)?, "nothing was removed")?;
 
     memory.forget(selected.iter().map(|pattern| &pattern.id))?;
-    let undo = command(&format!("removed {} --bring-back", quoted(name)), cli);
+    let undo = cli.hint_for_space(&format!("removed {} --bring-back", quoted(name)));
     say!("removed {count}. To undo this within 90 days, run `{undo}`");
     Ok(())
 }

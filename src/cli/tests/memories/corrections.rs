@@ -271,3 +271,22 @@ fn an_episode_that_looks_like_a_marker_does_not_prevent_a_restore() {
     ok(&store, &["removed", "Bob", "--bring-back", "--yes"]);
     assert_eq!(rows(&store, &["get", "p"])[0]["text"], "Bob rows");
 }
+
+#[test]
+fn the_hint_to_undo_a_removal_names_its_store_and_space() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("store");
+    ok(&store, &["--space", "work", "remember", "Anna rows"]);
+    let output = run(
+        &store,
+        &["--space", "work", "remove", "--about", "Anna", "--yes"],
+    );
+    let hint = format!(
+        "--store {} removed Anna --bring-back --space work",
+        store.display()
+    );
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains(&hint),
+        "{output:?}"
+    );
+}

@@ -15,7 +15,8 @@ Differences that follow from replication:
 - Values are stored as JSON, so a tuple is read back as a list. Reads return copies.
 - Items are returned in creation order, even across namespaces.
 - `list_namespaces` returns only namespaces that contain an item.
-- `$gt`, `$gte`, `$lt` and `$lte` skip items whose field is not a number. `InMemoryStore` raises.
+- `$gt`, `$gte`, `$lt` and `$lte` skip items whose field cannot be converted to a number.
+  `InMemoryStore` raises.
 - Vectors with a different number of dimensions are ignored, since they come from another model.
 
 Apparent bugs in `InMemoryStore` that this store does not reproduce:

@@ -20,7 +20,8 @@ use crate::vector::type_name;
 #[derive(PartialEq, Serialize, Deserialize)]
 #[allow(clippy::unsafe_derive_deserialize)] // The only unsafe code is that of PyO3.
 pub struct Fact {
-    /// The id of its pattern, which a correction keeps. Equal facts have the same id in all spaces.
+    /// The id of its pattern, which a correction keeps. Facts that were equal when they were first
+    /// stored have the same id in all spaces.
     id: String,
     /// The statement.
     text: String,

@@ -294,7 +294,7 @@ fn a_correction_and_the_history_show_the_whole_old_text() {
         );
         let messages = String::from_utf8(output.stderr).unwrap();
         assert!(messages.contains(old), "{source}: {messages}");
-        let (_, hint) = messages.split_once("`consilience history ").unwrap();
+        let (_, hint) = messages.split_once(" history ").unwrap();
         let (id, _) = hint.split_once('`').unwrap();
         let history = ok(&store, &["history", id]);
         assert!(history.contains(old), "{source}: {history}");

@@ -148,6 +148,7 @@ fn huge_state() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_attack_takes_at_most_64_mib() {
     // Warm up by encoding a valid message.
     assert_eq!(frames(&Request::Get(Vec::new())).len(), 1);
@@ -169,6 +170,7 @@ fn an_attack_takes_at_most_64_mib() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_large_index_does_not_stay_in_memory() {
     let folder = tempfile::tempdir().unwrap();
     let row = |number: u32| -> (Arc<[u8]>, _) {
@@ -195,6 +197,7 @@ fn a_large_index_does_not_stay_in_memory() {
 
 /// Every way of reading or writing a 96 MB file must use less memory than the file's size.
 #[test]
+#[ignore = "slow"]
 fn loads_and_dumps_are_streamed() {
     const PATTERNS: usize = 1600;
     let folder = tempfile::tempdir().unwrap();

@@ -3,6 +3,8 @@
 //! Tests poll for the expected state and fail if it is not reached within three minutes.
 #![allow(clippy::unwrap_used)]
 
+#[path = "support/child.rs"]
+mod child;
 #[path = "net/embedded.rs"]
 mod embedded;
 #[path = "net/members.rs"]
@@ -18,7 +20,6 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::ops::Deref;
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use consilience::tombstone::space_of;
@@ -513,6 +514,7 @@ fn isolated_peers_reconnect_afterwards() {
 
 /// `a` and `b` can reach each other only through `hub`.
 #[test]
+#[ignore = "slow"]
 fn unconnected_nodes_learn_about_each_other_through_a_hub() {
     let [a, hub, b] = three_nodes();
     a.isolate(&[b.id().as_str()]).unwrap();
@@ -587,6 +589,7 @@ fn a_node_can_replicate_only_some_spaces() {
 
 /// A large cluster is not a full mesh, so the two nodes that share a space may not be neighbors.
 #[test]
+#[ignore = "slow"]
 fn a_space_shared_by_few_nodes_replicates_in_a_large_cluster() {
     let a = new(config());
     let limited = || {
@@ -618,6 +621,7 @@ fn a_space_shared_by_few_nodes_replicates_in_a_large_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_nodes_of_a_large_cluster_see_that_one_has_stopped() {
     let mut nodes: Vec<Node> = (0..14).map(|_| new(config())).collect();
     for node in &nodes[1..] {
@@ -749,6 +753,7 @@ fn syncing_with_an_address_reports_the_traffic() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn peers_are_in_sync_while_all_write() {
     let stores: Vec<Node> = (0..5).map(|_| new(config())).collect();
     stores[0].write("default", "first");
@@ -853,16 +858,8 @@ fn assert_shares_only_team(node: &Node, peer: &Node) {
 #[test]
 fn a_reconnect_uses_the_settings_of_the_running_node() {
     // `hand_over_all` affects every store of the process, so the test runs in a process of its own.
-    const CHILD_VARIABLE: &str = "CONSILIENCE_TEST_IS_ALONE";
-    if std::env::var_os(CHILD_VARIABLE).is_none() {
-        let output = Command::new(std::env::current_exe().unwrap())
-            .args([
-                "--exact",
-                "a_reconnect_uses_the_settings_of_the_running_node",
-            ])
-            .env(CHILD_VARIABLE, "1")
-            .output()
-            .unwrap();
+    if child::input().is_none() {
+        let output = child::command("alone").output().unwrap();
         let report = String::from_utf8_lossy(&output.stdout);
         assert!(report.contains("1 passed"), "{report}");
         return;

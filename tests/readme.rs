@@ -2,23 +2,16 @@
 //!
 //! The example is not a doctest, because it creates a store in the working directory.
 
-use std::process::Command;
+use crate::support::child;
 
 include!("readme/example.rs");
 
-/// Environment variable that is set only in the child process.
-const CHILD_VARIABLE: &str = "CONSILIENCE_README_CHILD";
-
-/// Entry point of the child process, which runs in a temporary directory.
-#[test]
-fn child() {
-    if std::env::var_os(CHILD_VARIABLE).is_some() {
-        main().unwrap();
-    }
-}
-
 #[test]
 fn the_rust_example_in_the_readme_runs() {
+    if child::input().is_some() {
+        return main().unwrap();
+    }
+
     let block = format!("```rust\n{}```", include_str!("readme/example.rs"));
     assert!(
         include_str!("../README.md").contains(&block),
@@ -26,9 +19,7 @@ fn the_rust_example_in_the_readme_runs() {
     );
 
     let folder = tempfile::tempdir().unwrap();
-    let output = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "readme::child", "--nocapture"])
-        .env(CHILD_VARIABLE, "1")
+    let output = child::command("example")
         .current_dir(folder.path())
         .output()
         .unwrap();

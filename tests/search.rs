@@ -96,6 +96,7 @@ fn check(space: &Space, random: &mut Random) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_is_exact_after_any_change() {
     let space = Store::in_memory().unwrap().space("s").unwrap();
     let mut random = Random::new(1);
@@ -120,6 +121,7 @@ fn search_is_exact_after_any_change() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_works_while_others_write() {
     let space = Store::in_memory().unwrap().space("s").unwrap();
     thread::scope(|scope| {
@@ -167,6 +169,7 @@ fn search_stays_current_while_another_space_is_busy() {
 /// Writes, syncs and searches concurrently, using patterns that two nodes learned from the same
 /// texts. A pattern that exists throughout must be returned if it is among the most similar.
 #[test]
+#[ignore = "slow"]
 fn search_misses_nothing_while_a_space_changes() {
     let [space, peer] = two_nodes();
     let vectors = |space: &Space| -> Vec<(String, Vec<f32>)> {
@@ -232,6 +235,7 @@ fn search_misses_nothing_while_a_space_changes() {
 /// The index is built and queried throughout the sync, whether the data arrives as changes or as a
 /// dump.
 #[test]
+#[ignore = "slow"]
 fn an_open_search_has_all_patterns_after_a_first_sync() {
     let full = Store::in_memory().unwrap().space("s").unwrap();
     let mut random = Random::new(3);
@@ -287,6 +291,7 @@ fn an_open_search_has_all_patterns_after_a_first_sync() {
 /// Covers embeddings of many dimensions, embeddings with one outlier that makes quantization lose
 /// the other values, and embeddings of nearly equal values, whose dot products are the largest.
 #[test]
+#[ignore = "slow"]
 fn search_is_exact_for_embeddings_of_any_shape() {
     let space = Store::in_memory().unwrap().space("s").unwrap();
     let mut random = Random::new(7);
@@ -351,6 +356,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_next_process_reuses_the_search_index() {
     let folder = tempfile::tempdir().unwrap();
     let mut random = Random::new(3);

@@ -87,13 +87,11 @@ pub fn scratch() -> tempfile::TempDir {
     tempfile::tempdir().unwrap()
 }
 
-/// Returns a command that runs one ignored test of this binary and records its calls in `dir`.
-pub fn child(test: &str, dir: &Path) -> Command {
-    let mut command = Command::new(std::env::current_exe().unwrap());
-    command
-        .args(["--exact", test, "--ignored", "--nocapture"])
-        .env("LD_PRELOAD", library())
-        .env("SHIM_DIR", dir);
+/// Returns a command that runs the current test in a child process, with `dir` as its input, and
+/// records its calls in that directory.
+pub fn child(dir: &Path) -> Command {
+    let mut command = crate::support::child::command(dir);
+    command.env("LD_PRELOAD", library()).env("SHIM_DIR", dir);
     command
 }
 

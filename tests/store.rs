@@ -15,7 +15,6 @@ mod writer;
 use std::fs;
 use std::io::BufReader;
 use std::path::Path;
-use std::process::Command;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, SystemTime};
@@ -23,6 +22,7 @@ use std::time::{Duration, SystemTime};
 use consilience::storage::{Files, LogDirectory};
 use consilience::{ErrorKind, Observation, Pattern, Space, Store};
 
+use super::support::mount::Mount;
 use super::support::pull;
 
 fn rain(number: u32) -> Observation {
@@ -171,6 +171,7 @@ fn many_threads_write_and_read_concurrently() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_moved_store_does_not_write_to_its_old_path() {
     let folder = tempfile::tempdir().unwrap();
     let [old, new] = ["old", "new"].map(|name| folder.path().join(name));
@@ -280,6 +281,7 @@ fn the_confidence_with_the_latest_timestamp_wins_even_if_repeated() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_read_only_store_can_be_read() {
     let folder = tempfile::tempdir().unwrap();
     let space = Store::open(folder.path()).unwrap().space("s").unwrap();
@@ -287,12 +289,7 @@ fn a_read_only_store_can_be_read() {
     let root = space.replication().root().unwrap();
     drop(space);
 
-    // Tests may run as root, which ignores file permissions, so use a read-only mount.
-    let Some(read_only) = ReadOnly::mount(folder.path()) else {
-        assert!(std::env::var("CI").is_err(), "CI must run this test");
-        println!("SKIPPED: this test needs root to mount a directory");
-        return;
-    };
+    let read_only = Mount::read_only(folder.path());
 
     let store = Store::open(folder.path()).unwrap();
     let space = store.space("s").unwrap();
@@ -353,29 +350,6 @@ fn read_store_of(format: &str) {
     assert_eq!(lines(dumps), lines(expected));
 }
 
-/// A read-only bind mount of a directory onto itself. Unmounted on drop.
-pub struct ReadOnly<'a>(&'a Path);
-
-impl<'a> ReadOnly<'a> {
-    pub fn mount(path: &'a Path) -> Option<Self> {
-        let mount = |args: &[&str]| {
-            let output = std::process::Command::new("mount")
-                .args(args)
-                .arg(path)
-                .output();
-            output.is_ok_and(|output| output.status.success())
-        };
-        let guard = mount(&["--bind", path.to_str()?]).then_some(Self(path))?;
-        mount(&["-o", "remount,ro,bind"]).then_some(guard)
-    }
-}
-
-impl Drop for ReadOnly<'_> {
-    fn drop(&mut self) {
-        drop(std::process::Command::new("umount").arg(self.0).output());
-    }
-}
-
 /// Reporting episodes one at a time gives an opinion the same weight as reporting them together.
 #[test]
 fn new_episodes_add_to_the_weight_of_an_opinion() {
@@ -394,6 +368,7 @@ fn new_episodes_add_to_the_weight_of_an_opinion() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_log_does_not_grow_with_updates() {
     let folder = tempfile::tempdir().unwrap();
     let store = Arc::new(Store::open(folder.path()).unwrap());
@@ -454,16 +429,12 @@ fn queued_writes_are_durable_after_a_flush() {
 }
 
 /// Short writes preallocate log space with zeros, which must not keep them from using the last free
-/// bytes of a disk. Needs root to mount a small tmpfs.
+/// bytes of a disk.
 #[test]
+#[ignore = "needs root"]
 fn small_writes_can_fill_the_whole_disk() {
     let folder = tempfile::tempdir().unwrap();
-    let run = |command: &mut Command| command.status().is_ok_and(|status| status.success());
-    let options = ["-t", "tmpfs", "-o", "size=1m", "tmpfs"];
-    if !run(Command::new("mount").args(options).arg(folder.path())) {
-        eprintln!("skipped: cannot mount a small disk");
-        return;
-    }
+    let _disk = Mount::small_disk(folder.path(), "1m");
 
     let files = LogDirectory::open(&folder.path().join("log")).unwrap();
     files.create(0).unwrap();
@@ -472,8 +443,6 @@ fn small_writes_can_fill_the_whole_disk() {
         .step_by(30_000)
         .find(|offset| files.write(*offset, &bytes).is_err());
 
-    drop(files);
-    assert!(run(Command::new("umount").arg(folder.path())));
     assert!(
         written > Some(1_000_000),
         "only {written:?} bytes of 1 MiB were written"

@@ -1,6 +1,8 @@
 //! Shared test helpers: deterministic replicas, change builders, and measuring the cost of a pull.
 
+pub mod child;
 pub mod contains;
+pub mod mount;
 mod samples;
 
 use std::fs::File;
@@ -211,7 +213,7 @@ impl Link {
         to: &mut Replica<Memory>,
         from: &mut Replica<Memory>,
     ) -> (Outcome, Cost) {
-        let size = |frames: Vec<Vec<u8>>| frames.iter().map(Vec::len).sum::<usize>();
+        let bytes = |frames: Vec<Vec<u8>>| frames.iter().map(Vec::len).sum::<usize>();
         let mut cost = Cost::default();
         let mut next = self.client.pull(to).unwrap();
         loop {
@@ -219,7 +221,7 @@ impl Link {
                 Next::Send(requests) => {
                     cost.round_trips += 1;
                     for request in requests {
-                        cost.sent += size(frames(&request));
+                        cost.sent += bytes(frames(&request));
                         self.server.receive(from, request).unwrap();
                     }
                 }
@@ -231,7 +233,7 @@ impl Link {
             }
 
             let response = self.server.next(from).unwrap().unwrap();
-            cost.received += size(frames(&response));
+            cost.received += bytes(frames(&response));
             next = self.client.receive(to, response).unwrap();
         }
     }
@@ -258,4 +260,11 @@ pub fn assert_golden(name: &str, text: &str) {
 /// Reads a number, such as an iteration count or seed, from the environment variable `name`.
 pub fn budget(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap())
+}
+
+/// Reads the size of a randomized test from the environment variable `name`. The default is
+/// `small`, or `full` if `CONSILIENCE_FULL_SIZE` is 1.
+pub fn size(name: &str, small: u64, full: u64) -> u64 {
+    let is_full_size = budget("CONSILIENCE_FULL_SIZE", 0) == 1;
+    budget(name, if is_full_size { full } else { small })
 }

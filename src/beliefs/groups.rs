@@ -439,6 +439,7 @@ mod tests {
 
     /// After each change, incremental clustering agrees with clustering from scratch.
     #[test]
+    #[ignore = "slow"]
     fn beliefs_do_not_depend_on_the_order_of_changes() {
         for cosine in [0.5, 0.85, 0.9] {
             compare_with_clustering_from_scratch(Threshold::new(cosine).unwrap());

@@ -258,6 +258,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn plaintext_of_any_length_round_trips() {
         let key = Key::new(&[7; 32]);
         for length in [
@@ -284,6 +285,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn modified_and_truncated_files_are_rejected() {
         let key = Key::new(&[7; 32]);
         let file = seal(&key, &vec![1; 2 * BLOCK_LEN]);

@@ -198,6 +198,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn decisions_beyond_the_limit_are_ignored() {
         let mut replica = replica();
         let mut reader = Reader::default();

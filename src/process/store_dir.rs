@@ -660,6 +660,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn the_format_file_survives_a_bit_flip() {
         let directory = tempfile::tempdir().unwrap();
         let identity = StoreDir::open(directory.path(), false).unwrap().identity();

@@ -52,6 +52,7 @@ fn searches_return_the_hits_of_the_equivalent_query() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn similar_among_is_exact_after_any_change() {
     let space = Store::in_memory().unwrap().space("s").unwrap();
     let mut random = Random::new(1);
@@ -109,6 +110,7 @@ fn forget_removes_a_pattern_if_the_lock_holder_has_no_trash() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forget_keeps_the_episodes_that_fit_in_a_tombstone() {
     let space = Store::in_memory().unwrap().space("s").unwrap();
     let episodes = (0..65_536).map(|number| number.to_string());

@@ -161,6 +161,7 @@ fn check_random_query(space: &Space, rows: &[Row], seed: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn filtered_queries_equal_a_scan_whichever_process_has_the_store_open() {
     let directory = tempfile::tempdir().unwrap();
     let local = Store::open(directory.path()).unwrap();

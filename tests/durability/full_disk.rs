@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::mpsc::{RecvTimeoutError, TryRecvError, channel};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -15,6 +14,7 @@ use consilience::sim::Random;
 use consilience::{Error, ErrorKind, ErrorReason, Observation, Space, Store};
 
 use crate::support::budget;
+use crate::support::mount::Mount;
 
 /// How often a history opens the store, and how many steps it takes each time.
 const LIVES: usize = 3;
@@ -24,34 +24,27 @@ const HANG: Duration = Duration::from_secs(240);
 const SPACE: &str = "default";
 
 /// A small mounted file system.
-struct Tmpfs(tempfile::TempDir);
+struct Tmpfs {
+    // Declared first, so that it is unmounted before its directory is deleted.
+    _mount: Mount,
+    directory: tempfile::TempDir,
+}
 
 impl Tmpfs {
-    fn mount() -> Option<Self> {
+    fn mount() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", "size=48m", "tmpfs"]);
-        let status = mount.arg(directory.path()).status();
-        if !status.is_ok_and(|status| status.success()) {
-            println!("SKIPPED: cannot mount a small disk");
-            return None;
+        Self {
+            _mount: Mount::small_disk(directory.path(), "48m"),
+            directory,
         }
-        Some(Self(directory))
     }
 
     fn store(&self) -> PathBuf {
-        self.0.path().join("store")
+        self.directory.path().join("store")
     }
 
     fn filler(&self) -> PathBuf {
-        self.0.path().join("filler")
-    }
-}
-
-impl Drop for Tmpfs {
-    fn drop(&mut self) {
-        // Lazily, because a store that hangs still has files open.
-        let _ = Command::new("umount").arg("-l").arg(self.0.path()).status();
+        self.directory.path().join("filler")
     }
 }
 
@@ -278,10 +271,11 @@ fn run(seed: u64, directory: &Path, filler: PathBuf) -> usize {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn every_call_returns_and_no_acknowledged_write_is_lost() {
     let first = budget("CONSILIENCE_SEED", 1);
     for seed in (first..).take(budget("CONSILIENCE_FULL_DISKS", 2).try_into().unwrap()) {
-        let Some(disk) = Tmpfs::mount() else { return };
+        let disk = Tmpfs::mount();
         let (directory, filler) = (disk.store(), disk.filler());
         let (sender, outcome) = channel();
         thread::spawn(move || sender.send(run(seed, &directory, filler)));
@@ -294,8 +288,9 @@ fn every_call_returns_and_no_acknowledged_write_is_lost() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn the_index_returns_to_disk_once_there_is_space() {
-    let Some(disk) = Tmpfs::mount() else { return };
+    let disk = Tmpfs::mount();
     let open = || Store::open(disk.store()).unwrap().space(SPACE).unwrap();
     open().cite("the-ferry", ["e"]).unwrap();
     let index = disk.store().join("index");
@@ -327,8 +322,9 @@ fn the_index_returns_to_disk_once_there_is_space() {
 
 /// Raising the format writes another file before the log, and fails every job of the same commit.
 #[test]
+#[ignore = "needs root"]
 fn a_format_that_cannot_be_raised_is_reported_as_a_full_disk() {
-    let Some(disk) = Tmpfs::mount() else { return };
+    let disk = Tmpfs::mount();
     let store = Store::open(disk.store()).unwrap();
     let space = store.space(SPACE).unwrap();
     fill(&disk.filler(), 0);

@@ -4,17 +4,15 @@
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::thread;
 use std::time::Duration;
 
 use consilience::sim::Random;
 use consilience::{Damage, Observation, Space, Store};
 
-use crate::support::budget;
+use crate::support::{budget, child, size};
 
-/// Environment variable that passes the store directory to the child process.
-const DIR_VARIABLE: &str = "CONSILIENCE_KILL_FOLDER";
 /// Approximate time to open a store and make a few writes, in microseconds.
 const KILL_WINDOW_MICROS: u64 = 20_000;
 /// Number of new patterns in a bulk write, enough for the index to buffer them.
@@ -39,12 +37,8 @@ pub fn write(space: &Space, number: usize, dimensions: usize) -> Result<(), cons
     Ok(())
 }
 
-/// Entry point of the child process. Prints the number of each write once it is durable.
-#[test]
-fn child() {
-    let Ok(folder) = std::env::var(DIR_VARIABLE) else {
-        return;
-    };
+/// Writes until the process is killed. Prints the number of each write once it is durable.
+fn write_forever(folder: &str) {
     println!("\nopening");
     let store = Store::open(folder).unwrap();
     let space = store.space("default").unwrap();
@@ -58,12 +52,8 @@ fn child() {
     }
 }
 
-/// Entry point of a child process whose index updates are buffered, and written back while it runs.
-#[test]
-fn bulk_child() {
-    let Ok(folder) = std::env::var(DIR_VARIABLE) else {
-        return;
-    };
+/// Like [`write_forever`], but the index buffers the updates, and writes them back from time to time.
+fn write_batches_forever(folder: &str) {
     println!("\nopening");
     let store = Store::open(folder).unwrap();
     let space = store.space("default").unwrap();
@@ -82,40 +72,34 @@ fn bulk_child() {
 
 #[test]
 fn killed_processes_lose_no_acknowledged_write() {
-    kill_repeatedly(
-        "durability::kill::child",
-        budget("CONSILIENCE_KILLS", 20),
-        check,
-    );
+    kill_repeatedly(write_forever, size("CONSILIENCE_KILLS", 8, 20), check);
 }
 
 #[test]
 fn killed_bulk_writers_leave_an_index_that_matches_the_log() {
-    let kills = budget("CONSILIENCE_KILLS", 20).div_ceil(4);
-    kill_repeatedly(
-        "durability::kill::bulk_child",
-        kills,
-        |folder, durable, when| {
-            let store = Store::open(folder).unwrap();
-            let patterns = store.space("default").unwrap().len().unwrap();
-            assert!(patterns >= durable * BULK_PATTERNS, "{when}: {patterns}");
-            assert_eq!(patterns % BULK_PATTERNS, 0, "{when}");
-            let damage = store.maintenance().verify().unwrap();
-            assert_eq!(damage, Damage::default(), "{when}");
-        },
-    );
+    let kills = size("CONSILIENCE_KILLS", 8, 20).div_ceil(4);
+    kill_repeatedly(write_batches_forever, kills, |folder, durable, when| {
+        let store = Store::open(folder).unwrap();
+        let patterns = store.space("default").unwrap().len().unwrap();
+        assert!(patterns >= durable * BULK_PATTERNS, "{when}: {patterns}");
+        assert_eq!(patterns % BULK_PATTERNS, 0, "{when}");
+        let damage = store.maintenance().verify().unwrap();
+        assert_eq!(damage, Damage::default(), "{when}");
+    });
 }
 
-/// Starts and kills the test `child` on one store. After each kill, calls `check` with the store's
-/// directory, the number of acknowledged writes, and a description of the round.
-fn kill_repeatedly(child: &str, kills: u64, check: fn(&Path, usize, &str)) {
+/// Runs `writer` in child processes on one store, and kills each. After each kill, calls `check`
+/// with the store's directory, the number of acknowledged writes, and a description of the round.
+fn kill_repeatedly(writer: fn(&str), kills: u64, check: fn(&Path, usize, &str)) {
+    if let Some(folder) = child::input() {
+        return writer(&folder);
+    }
+
     let folder = tempfile::tempdir().unwrap();
     let mut random = Random::new(budget("CONSILIENCE_SEED", 1));
     let mut durable = 0;
     for kill in 0..kills {
-        let mut process = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", child, "--nocapture"])
-            .env(DIR_VARIABLE, folder.path())
+        let mut process = child::command(folder.path())
             .stdout(Stdio::piped())
             .stderr(Stdio::null())
             .spawn()

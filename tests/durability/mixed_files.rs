@@ -96,6 +96,7 @@ fn has_intact_log(store: &Path, clones: [&Path; 2]) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn files_of_a_diverged_clone_never_mix_up_patterns() {
     let mut intact_logs = 0;
     let count = support::budget("CONSILIENCE_CASES", 1_000).div_ceil(50);

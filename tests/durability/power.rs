@@ -14,7 +14,7 @@ use self::disk::{Disk, Keep};
 use super::kill::{count, write};
 use crate::shim;
 use crate::shim::Event;
-use crate::support::budget;
+use crate::support::{budget, child, size};
 
 mod disk;
 
@@ -28,14 +28,9 @@ fn open(folder: &Path) -> (Store, Space) {
 }
 
 /// The child process that runs under the recorder. Acknowledges each write once it is durable.
-#[test]
-#[ignore = "a process of the other tests, which set its variables"]
-fn child() {
-    let Ok(folder) = std::env::var("SHIM_DIR") else {
-        return;
-    };
+fn write_and_acknowledge(folder: &str) {
     let mut acknowledged = File::create(format!("{folder}.acks")).unwrap();
-    let opened = Store::open(Path::new(&folder).join("store"));
+    let opened = Store::open(Path::new(folder).join("store"));
     let opened = opened.and_then(|store| Ok((store.space("default")?, store)));
     let (space, store) = match opened {
         Ok(opened) => opened,
@@ -62,13 +57,17 @@ fn child() {
 
 #[test]
 fn a_power_cut_loses_no_acknowledged_write() {
+    if let Some(folder) = child::input() {
+        return write_and_acknowledge(&folder);
+    }
+
     let scratch = shim::scratch();
     let folder = scratch.path().join("disk");
     let log = scratch.path().join("log");
     fs::create_dir(&folder).unwrap();
 
     for process in 0..PROCESSES {
-        let mut child = shim::child("durability::power::child", &folder);
+        let mut child = shim::child(&folder);
         child.env("SHIM_LOG", &log);
         if process % 2 == 0 {
             // Kill every other process. The first one dies while creating the store.
@@ -79,7 +78,7 @@ fn a_power_cut_loses_no_acknowledged_write() {
 
     let events = shim::read_log(&log);
     let mut random = Random::new(budget("CONSILIENCE_SEED", 1));
-    let cuts = budget("CONSILIENCE_KILLS", 40).max(1);
+    let cuts = size("CONSILIENCE_KILLS", 8, 40).max(1);
     let mut cuts: Vec<usize> = (0..cuts).map(|_| random.below(events.len() + 1)).collect();
     cuts.sort_unstable();
 
@@ -118,7 +117,12 @@ fn a_power_cut_loses_no_acknowledged_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_failing_disk_causes_an_error_and_loses_nothing() {
+    if let Some(folder) = child::input() {
+        return write_and_acknowledge(&folder);
+    }
+
     let mut failed = 0;
     let faults = (1..40).step_by(3).flat_map(|number| {
         [
@@ -133,7 +137,7 @@ fn a_failing_disk_causes_an_error_and_loses_nothing() {
         let log = scratch.path().join("log");
         fs::create_dir(&folder).unwrap();
 
-        let mut child = shim::child("durability::power::child", &folder);
+        let mut child = shim::child(&folder);
         child.env("SHIM_LOG", &log).env(fault, number.to_string());
         let output = shim::output(child);
         let output = String::from_utf8_lossy(&output.stdout).into_owned();

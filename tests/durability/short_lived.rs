@@ -52,7 +52,7 @@ fn from_log(store: &Path) -> Writer {
 #[test]
 fn short_lived_and_long_running_processes_can_alternate() {
     let name = SpaceName::new("default").unwrap();
-    for seed in 0..support::budget("CONSILIENCE_CASES", 1_000).div_ceil(100) {
+    for seed in 0..support::size("CONSILIENCE_CASES", 40, 1_000).div_ceil(100) {
         let mut random = Random::new(seed);
         let folder = tempfile::tempdir().unwrap();
         let store = folder.path();
@@ -131,6 +131,7 @@ fn rain(number: usize, size: usize) -> Observation {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_damaged_file_is_replaced() {
     let folder = tempfile::tempdir().unwrap();
     let checkpoint = folder.path().join("index/table");
@@ -171,6 +172,7 @@ fn a_damaged_file_is_replaced() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn writes_are_kept_after_only_the_log_was_restored() {
     let folder = tempfile::tempdir().unwrap();
     let open = || {
@@ -223,6 +225,7 @@ fn writes_are_kept_after_only_the_log_was_restored() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn short_lived_processes_keep_the_log_small() {
     let folder = tempfile::tempdir().unwrap();
     let open = || {

@@ -12,7 +12,7 @@ use consilience::storage::{
 };
 
 use crate::replication::crdt_laws::change;
-use crate::support::{budget, copy, episodes, observe, pattern, replica, resume};
+use crate::support::{budget, copy, episodes, observe, pattern, replica, resume, size};
 
 /// A store with one space, and the root and version vector that must survive a crash.
 struct Store {
@@ -52,7 +52,7 @@ fn space() -> SpaceName {
 #[test]
 fn commits_survive_crashes_and_a_lost_index() {
     let mut forks = 0;
-    for seed in 0..budget("CONSILIENCE_CASES", 1_000).div_ceil(20) {
+    for seed in 0..size("CONSILIENCE_CASES", 40, 1_000).div_ceil(20) {
         let folder = tempfile::tempdir().unwrap();
         let mut random = Random::new(seed);
         let mut index = CrashingIndex::default();
@@ -241,6 +241,7 @@ fn a_crashed_index_holds_a_prefix_of_its_changes() {
 
 /// The log restores every pattern, whatever happens to sled's files.
 #[test]
+#[ignore = "slow"]
 fn sled_files_can_be_missing_empty_or_stale() {
     use consilience::storage::SledIndex;
     use std::fs;
@@ -438,7 +439,7 @@ fn a_bit_flip_in_sled_loses_nothing() {
     drop(store);
 
     let mut random = Random::new(1);
-    for place in 0..budget("CONSILIENCE_CASES", 1_000).div_ceil(20) {
+    for place in 0..size("CONSILIENCE_CASES", 40, 1_000).div_ceil(20) {
         let path = index.join("db");
         let mut bytes = std::fs::read(&path).unwrap();
         // Most of the file is zeros, so choose a bit in the used part.
@@ -465,6 +466,7 @@ fn a_bit_flip_in_sled_loses_nothing() {
 
 /// Flips one bit in the log of a closed store, at each of 200 random positions.
 #[test]
+#[ignore = "slow"]
 fn a_bit_flip_in_the_log_loses_at_most_one_record() {
     let folder = tempfile::tempdir().unwrap();
     let index = CrashingIndex::default();
@@ -627,7 +629,7 @@ fn all_episodes<S: Storage>(replica: &Replica<S>) -> BTreeSet<EpisodeId> {
 /// interpret the missing data as removals.
 #[test]
 fn a_damaged_log_without_its_index_deletes_nothing_elsewhere() {
-    for seed in 0..budget("CONSILIENCE_CASES", 1_000).div_ceil(5) {
+    for seed in 0..size("CONSILIENCE_CASES", 40, 1_000).div_ceil(5) {
         let folder = tempfile::tempdir().unwrap();
         let mut random = Random::new(seed);
         let mut store = Store::open(folder.path(), MemoryIndex::default(), 3 * seed + 1);

@@ -19,6 +19,7 @@ fn nodes() -> [Space; 2] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_replicas_have_the_same_beliefs() {
     let [a, b] = nodes();
     assert_eq!(
@@ -32,6 +33,7 @@ fn all_replicas_have_the_same_beliefs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_pattern_is_in_the_most_similar_belief() {
     let [space, _] = nodes();
     let patterns = space.iter().map(|pattern| pattern.unwrap());
@@ -180,6 +182,7 @@ fn leaders(vectors: &[Vec<f32>], similarity: f64) -> Vec<usize> {
 /// Uses vectors clustered around correlated topics, as most embedding models produce, and some with
 /// one outlier value. There are enough vectors to exercise every stage of the comparison.
 #[test]
+#[ignore = "slow"]
 fn beliefs_match_a_brute_force_clustering() {
     let mut random = Random::new(4);
     for (dimensions, count, spread) in [

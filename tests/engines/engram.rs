@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use consilience::{Space, Store};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::support::pull;
+use crate::support::{child, pull};
 
 #[allow(dead_code)] // Its `main` runs elsewhere.
 #[path = "../../examples/engram_adapter.rs"]
@@ -50,16 +50,9 @@ fn date() -> DateTime {
     DateTime("2024-12-20T10:30:00.125Z".parse().unwrap())
 }
 
-/// Environment variable that passes the directory to the child process.
-const DIR_VARIABLE: &str = "CONSILIENCE_ENGINE_FOLDER";
-
-/// Entry point of the child process: an engine that is killed after its first run.
-#[test]
-fn child() {
-    let Ok(folder) = std::env::var(DIR_VARIABLE) else {
-        return;
-    };
-    let space = Store::open(Path::new(&folder).join("store"))
+/// Runs an engine once, and waits for the process to be killed.
+fn run_engine_once(folder: &Path) {
+    let space = Store::open(folder.join("store"))
         .unwrap()
         .space("default")
         .unwrap();
@@ -67,18 +60,20 @@ fn child() {
         last_consolidated: date(),
         ..sample_pattern("rain", &["1", "2"], 0.5)
     };
-    scheduled(&engine(&space, Path::new(&folder)), vec![pattern]);
+    scheduled(&engine(&space, folder), vec![pattern]);
     println!("\nrecorded");
     std::thread::sleep(Duration::from_secs(60));
 }
 
 #[test]
 fn engram_shows_the_patterns_of_all_nodes_after_a_restart() {
+    if let Some(folder) = child::input() {
+        return run_engine_once(Path::new(&folder));
+    }
+
     let _guard = METRICS_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let folder = tempfile::tempdir().unwrap();
-    let mut process = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "engines::engram::child", "--nocapture"])
-        .env(DIR_VARIABLE, folder.path())
+    let mut process = child::command(folder.path())
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();

@@ -12,7 +12,7 @@ use consilience::model::EPISODES_MAX;
 use consilience::sim::Random;
 use consilience::{Feed, Observation, Space, Store};
 
-use crate::support::{budget, pull};
+use crate::support::{budget, pull, size};
 
 struct Node {
     store: Store,
@@ -457,12 +457,13 @@ fn simulate(seed: u64) {
 #[test]
 fn a_removal_holds_at_all_times_in_random_clusters() {
     let first_seed = budget("CONSILIENCE_SEED", 1);
-    for seed in first_seed..first_seed + budget("CONSILIENCE_HISTORIES", 12) {
+    for seed in first_seed..first_seed + size("CONSILIENCE_HISTORIES", 2, 12) {
         simulate(seed);
     }
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_belief_keeps_updating_its_confidence_and_time() {
     for is_by_meaning in [false, true] {
         let node = Node::new(is_by_meaning);
@@ -485,6 +486,7 @@ fn a_full_belief_keeps_updating_its_confidence_and_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_full_belief_stays_removed_and_can_be_restored() {
     let node = Node::new(true);
     node.report([rain("p", 0..EPISODES_MAX)]);

@@ -315,6 +315,7 @@ fn simulate_manual_edits(seed: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn manual_edits_survive_engine_reports() {
     let first_seed = budget("CONSILIENCE_SEED", 1);
     for seed in first_seed..first_seed + budget("CONSILIENCE_HISTORIES", 12) {

@@ -411,6 +411,7 @@ fn simulate(seed: u64) {
 
 /// Engines are offline while users remove patterns on other nodes, and vice versa.
 #[test]
+#[ignore = "slow"]
 fn removed_patterns_stay_removed_in_random_clusters() {
     let first_seed = budget("CONSILIENCE_SEED", 1);
     for seed in first_seed..first_seed + 20 {

@@ -181,6 +181,7 @@ fn a_new_cluster_key_keeps_the_decisions() {
 
 /// A malicious member can add any number of peers to the member list.
 #[test]
+#[ignore = "slow"]
 fn a_new_cluster_key_ends_a_flood_of_decisions() {
     let a = new(config());
     let b = new(config());

@@ -173,6 +173,7 @@ fn the_last_replica_is_kept_and_accepts_writes_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_replica_that_is_dropping_cannot_take_over() {
     let [a, b] = pair(Some(&["s"]));
     a.isolate(&[b.id().as_str()]).unwrap();

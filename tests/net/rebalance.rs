@@ -22,21 +22,15 @@ const SPACES: usize = 300;
 const MOVES: usize = SPACES / 10;
 /// The pause between two writes of one node.
 const WRITE_INTERVAL: Duration = Duration::from_millis(500);
-/// Holds the directory and the initial spaces of a node, as JSON.
-const NODE_VARIABLE: &str = "CONSILIENCE_TEST_NODE";
 /// Separates a node's replies from the output of the test harness.
 const REPLY: &str = "reply: ";
 
 /// Pattern ids by space.
 type Patterns = BTreeMap<String, BTreeSet<String>>;
 
-#[test]
-#[ignore = "a node that the other test starts"]
-fn node() {
-    let Ok(setup) = std::env::var(NODE_VARIABLE) else {
-        return;
-    };
-    let (directory, spaces): (String, Vec<String>) = serde_json::from_str(&setup).unwrap();
+/// Runs one node. `setup` holds its directory and its initial spaces, as JSON.
+fn node(setup: &str) {
+    let (directory, spaces): (String, Vec<String>) = serde_json::from_str(setup).unwrap();
     let store = Store::open(directory).unwrap();
     let spaces = Some(spaces);
     store
@@ -150,9 +144,7 @@ struct Process {
 impl Process {
     fn start(spaces: BTreeSet<String>) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "rebalance::node", "--ignored", "--nocapture"])
-            .env(NODE_VARIABLE, json!([directory.path(), spaces]).to_string())
+        let mut child = child::command(json!([directory.path(), spaces]).to_string())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -214,7 +206,12 @@ fn add_node(nodes: &mut Vec<Process>, spaces: BTreeSet<String>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn spaces_move_to_new_nodes_without_losing_an_acknowledged_write() {
+    if let Some(setup) = child::input() {
+        return node(&setup);
+    }
+
     let start = Instant::now();
     let mut nodes = Vec::new();
     for index in 0..NODES {

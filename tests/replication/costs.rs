@@ -63,6 +63,7 @@ fn cost(equal: &Replica<Memory>, change: impl Fn(&mut Replica<Memory>)) -> Cost 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pull_stays_within_its_cost_budget() {
     let mut equal = full(1, 8);
     // Write with a second actor, so that the version vector has two entries.

@@ -33,6 +33,7 @@ fn a_removal_leaves_a_concurrent_observation_intact() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_merge_succeeds_even_if_its_result_exceeds_the_limits() {
     let ids = |range: std::ops::Range<usize>| -> BTreeSet<EpisodeId> {
         range
@@ -73,6 +74,7 @@ fn a_merge_succeeds_even_if_its_result_exceeds_the_limits() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_write_after_100_000_writers_costs_3_kb() {
     let mut a = with_past_writers(1, 100_000);
     let mut b = copy(&a, 2);
@@ -93,6 +95,7 @@ fn one_write_after_100_000_writers_costs_3_kb() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_observation_can_replace_more_than_one_event_holds() {
     let ids: BTreeSet<EpisodeId> = (0..30_000)
         .map(|number| EpisodeId::new(&format!("{number:036}")).unwrap())

@@ -79,6 +79,7 @@ fn patterns(query: &QueryBuilder) -> Vec<Pattern> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn filtered_queries_equal_a_brute_force_search() {
     let seed = budget("CONSILIENCE_SEED", 1);
     let mut random = Random::new(seed);

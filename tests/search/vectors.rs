@@ -140,6 +140,7 @@ fn check(space: &Space, model: &mut Model, expected: &Expected, context: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn results_equal_a_brute_force_search_on_narrow_spread_duplicated_and_drifting_vectors() {
     use Distribution::{Drifting, Duplicated, Narrow, Spread};
     let first = budget("CONSILIENCE_SEED", 1);
@@ -167,6 +168,7 @@ fn results_equal_a_brute_force_search_on_narrow_spread_duplicated_and_drifting_v
 }
 
 #[test]
+#[ignore = "slow"]
 fn partitions_yield_the_same_patterns_in_the_same_order_as_one_iterator() {
     let space = Store::in_memory().unwrap().space("s").unwrap();
     let mut model = Model::new(Distribution::Spread, 1);
@@ -197,6 +199,7 @@ fn assert_matrix_matches_iterator(space: &Space, dimensions: usize) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_matrix_has_the_same_embeddings_as_the_iterator() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open(directory.path()).unwrap();

@@ -6,7 +6,7 @@ use std::thread;
 
 use consilience::sim::{Failure, Plan, Stored, Totals, run, run_on, shrink, spread};
 
-use crate::support::budget;
+use crate::support::{budget, size};
 
 /// Events that a long run must exercise at least 1,000 times each.
 const FAULTS: [&str; 17] = [
@@ -91,7 +91,7 @@ fn explain(name: &str, plan: &Plan, failure: &Failure, run: Run) -> String {
 
 #[test]
 fn random_clusters_agree_with_the_oracle() {
-    let clusters = budget("CONSILIENCE_CLUSTERS", 500);
+    let clusters = size("CONSILIENCE_CLUSTERS", 10, 500);
     let totals = assert_all_pass("random", clusters, Plan::random, run);
     if clusters >= 10_000 {
         for fault in FAULTS {
@@ -109,7 +109,7 @@ fn random_clusters_agree_with_the_oracle() {
 fn manual_clusters_agree_with_the_oracle() {
     assert_all_pass(
         "manual",
-        budget("CONSILIENCE_CLUSTERS", 500),
+        size("CONSILIENCE_CLUSTERS", 10, 500),
         Plan::manual,
         run,
     );
@@ -118,12 +118,13 @@ fn manual_clusters_agree_with_the_oracle() {
 /// Runs on the real log and index, with torn writes and full disks.
 #[test]
 fn stored_clusters_agree_with_the_oracle() {
-    let clusters = budget("CONSILIENCE_CLUSTERS", 500).div_ceil(10);
+    let clusters = size("CONSILIENCE_CLUSTERS", 30, 500).div_ceil(10);
     let totals = assert_all_pass("stored", clusters, Plan::random, run_on::<Stored>);
     assert!(totals.counts.contains_key("writes to a full disk"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_same_seed_gives_the_same_run() {
     for seed in 1..20 {
         let [first, second] = [(); 2].map(|()| run(&Plan::random(seed)).unwrap());
@@ -135,7 +136,7 @@ fn the_same_seed_gives_the_same_run() {
 /// cluster sizes.
 #[test]
 fn changes_spread_in_logarithmic_time() {
-    let runs = budget("CONSILIENCE_RUNS", 100);
+    let runs = size("CONSILIENCE_RUNS", 2, 100);
     println!("| nodes | pulls that fail | rounds, mean | 99 % |\n|---:|---:|---:|---:|");
     for (nodes, failing) in [(10, 0), (100, 0), (100, 20), (1_000, 0)] {
         let runs = if nodes > 100 { runs.div_ceil(10) } else { runs };

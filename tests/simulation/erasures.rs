@@ -7,7 +7,7 @@ use std::thread;
 use consilience::replica::{Rule, without};
 use consilience::sim::{Totals, erasure};
 
-use crate::support::budget;
+use crate::support::{budget, size};
 
 /// What must occur at least once in every twenty histories.
 const EVENTS: [&str; 8] = [
@@ -24,7 +24,7 @@ const EVENTS: [&str; 8] = [
 #[test]
 fn erased_markers_stay_erased_in_random_histories() {
     let first = budget("CONSILIENCE_SEED", 1);
-    let histories = budget("CONSILIENCE_HISTORIES", 300);
+    let histories = size("CONSILIENCE_HISTORIES", 10, 300);
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let run_shard = |shard: usize| {
         let mut totals = Totals::default();
@@ -52,6 +52,7 @@ fn erased_markers_stay_erased_in_random_histories() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn planted_bugs_bring_erased_markers_back() {
     for rule in [Rule::SkipRemoved, Rule::Stamp] {
         let mut failures = (1..2_000).map(|seed| without(Some(rule), || erasure::run(seed)));

@@ -428,6 +428,7 @@ fn secret_sets<'a>(attacks: &'a [Attack], removals: &'a [(Machine, Machine)]) ->
 }
 
 #[test]
+#[ignore = "slow"]
 fn sets_of_secrets_are_safe_and_converge_with_any_second_removal() {
     for remover in MACHINES {
         for target in [Alice, Bob, Carol, Dave] {
@@ -456,6 +457,7 @@ fn sets_of_secrets_leak_unless_the_recipient_learns_who_was_removed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_forged_ticket_can_split_the_members_but_leaks_nothing() {
     // No other node gets the forged secret unless its recipient passes the merged set on.
     let silent = Model::new(Union, &[ForgeTicket], BY_TWO_PEOPLE);

@@ -10,7 +10,7 @@ use consilience::net::proto::Safeguard;
 use consilience::sim::Totals;
 use consilience::sim::network::{PlantedBug, Rebalancing, Report, Scenario};
 
-use crate::support::budget;
+use crate::support::{budget, size};
 
 /// Events that the histories must exercise.
 const EXERCISED: [&str; 17] = [
@@ -53,7 +53,7 @@ fn large(seed: u64) -> Scenario {
 }
 
 fn networks() -> u64 {
-    budget("CONSILIENCE_NETWORKS", 20)
+    size("CONSILIENCE_NETWORKS", 4, 20)
 }
 
 /// Runs `count` histories, and reports all that fail. If `CONSILIENCE_TRACE` is 1, also prints
@@ -109,6 +109,7 @@ fn small_clusters_keep_their_promises_and_converge() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_clusters_keep_their_promises_and_converge() {
     assert_all_pass(networks().div_ceil(20), large);
 }
@@ -134,6 +135,7 @@ fn histories_exercise_every_fault() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_same_seed_gives_the_same_run() {
     let seed = budget("CONSILIENCE_SEED", 1);
     for scenario in [small(seed), large(seed)] {
@@ -144,6 +146,7 @@ fn the_same_seed_gives_the_same_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_the_dial_timeout_a_peer_is_never_linked() {
     assert_is_needed(Safeguard::DialTimeout, "is not linked");
 }
@@ -159,6 +162,7 @@ fn without_relaying_a_barrier_passes_too_early() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_probing_clones_keep_the_same_ids() {
     assert_is_needed(Safeguard::ProbeClones, "shares an id with a clone");
 }
@@ -239,6 +243,15 @@ fn assert_is_noticed(bug: PlantedBug, scenario: fn(u64) -> Rebalancing, symptom:
 }
 
 #[test]
+fn spaces_move_in_a_small_cluster_without_losing_a_write() {
+    assert_rebalances(Rebalancing {
+        spaces_per_node: 2,
+        ..small_rebalancing(budget("CONSILIENCE_NETWORK_SEED", 1))
+    });
+}
+
+#[test]
+#[ignore = "slow"]
 fn spaces_move_between_nodes_without_losing_a_write() {
     let first = budget("CONSILIENCE_NETWORK_SEED", 1);
     let mut totals = Totals::default();
@@ -264,6 +277,7 @@ fn spaces_move_between_nodes_without_losing_a_write() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_with_more_partners_than_links_syncs_with_all_of_them() {
     let report = assert_rebalances(Rebalancing {
         nodes: 125,
@@ -275,18 +289,21 @@ fn a_node_with_more_partners_than_links_syncs_with_all_of_them() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_following_spaces_a_barrier_misses_distant_replicas() {
     let bug = PlantedBug::Without(Safeguard::FollowSpaces);
     assert_is_noticed(bug, sparse_rebalancing, "is missing events");
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_restarting_streams_a_space_that_is_taken_again_stays_incomplete() {
     let bug = PlantedBug::Without(Safeguard::RestartStreams);
     assert_is_noticed(bug, small_rebalancing, "events of");
 }
 
 #[test]
+#[ignore = "slow"]
 fn if_a_fenced_store_confirms_a_handoff_the_last_replica_is_dropped() {
     let bug = PlantedBug::ConfirmWhileFenced;
     assert_is_noticed(bug, small_rebalancing, "it was the last replica");

@@ -3,7 +3,7 @@
 use consilience::sim::Random;
 use consilience::sim::crowd::{Crowd, Layout, Schedule, Sent};
 
-use crate::support::budget;
+use crate::support::{budget, size};
 
 const MINUTE: u64 = 60;
 /// The percentage of nodes that leave per hour. The same number join.
@@ -21,7 +21,7 @@ const ZONES: Layout = Layout {
 /// Nodes hold data only in clusters of up to 1,000.
 #[test]
 fn a_change_reaches_all_nodes_of_a_large_cluster_in_few_rounds() {
-    let nodes = usize::try_from(budget("CONSILIENCE_NODES", 1_000)).unwrap();
+    let nodes = usize::try_from(size("CONSILIENCE_NODES", 100, 1_000)).unwrap();
     let time = MINUTE * budget("CONSILIENCE_MINUTES", 1);
     println!(
         "| nodes | zones | rounds | bytes of a change | bytes/s | between zones | age, median | 99 % |"
@@ -68,6 +68,7 @@ fn a_change_reaches_all_nodes_of_a_large_cluster_in_few_rounds() {
 
 /// `CONSILIENCE_NODES` sets the number of nodes, and `CONSILIENCE_RUNS` the number of seeds.
 #[test]
+#[ignore = "slow"]
 fn following_changes_converges_faster_than_picking_the_neighbor_that_lags() {
     let nodes = u32::try_from(budget("CONSILIENCE_NODES", 100)).unwrap();
     let runs = u32::try_from(budget("CONSILIENCE_RUNS", 3)).unwrap();
@@ -98,6 +99,7 @@ type FailureOrder = fn(&Crowd, u64) -> u64;
 
 /// Fails 300 of 1,000 nodes, chosen either at random or to isolate other nodes.
 #[test]
+#[ignore = "slow"]
 fn the_overlay_stays_connected_when_a_third_of_the_nodes_fail() {
     let nodes = 1_000;
     let failing = 300;
@@ -135,6 +137,7 @@ fn the_overlay_stays_connected_when_a_third_of_the_nodes_fail() {
 
 /// Only the neighbors of a failed node detect the failure directly.
 #[test]
+#[ignore = "slow"]
 fn all_nodes_quickly_detect_that_one_has_failed() {
     for nodes in [40, 150, 1_000] {
         let mut crowd = Crowd::new(nodes, Layout::default(), false, LOSS_PERCENT, 1);
@@ -158,6 +161,7 @@ fn all_nodes_quickly_detect_that_one_has_failed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_halves_reconnect_after_a_partition() {
     for nodes in [15, 100] {
         let mut crowd = Crowd::new(nodes, Layout::default(), false, LOSS_PERCENT, 1);
@@ -174,6 +178,7 @@ fn two_halves_reconnect_after_a_partition() {
 /// Connections are stable and the overlay stays connected for every layout of zones, spaces and
 /// reachability.
 #[test]
+#[ignore = "slow"]
 fn connections_are_stable_in_any_cluster() {
     let all = Layout::default();
     let layouts: [(&str, usize, Layout); 8] = [

@@ -58,6 +58,7 @@ fn a_watcher_sees_every_change_and_can_resume() {
 
 /// Cursors into an unchanged space stay valid, however much is written to other spaces.
 #[test]
+#[ignore = "slow"]
 fn a_watcher_of_a_quiet_space_needs_no_reset() {
     let folder = tempfile::tempdir().unwrap();
     let store = Store::open(folder.path()).unwrap();

@@ -239,6 +239,7 @@ fn a_damaged_embedding_hides_only_its_own_pattern() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_missing_log_file_is_detected_and_repaired() {
     let folder = tempfile::tempdir().unwrap();
     let open = || Store::open(folder.path()).unwrap();

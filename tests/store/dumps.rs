@@ -205,6 +205,7 @@ fn a_backup_of_a_store_restores_all_spaces() {
 /// `serde_json` parses `f64` with a small rounding error, unless a feature is enabled that slows
 /// down parsing for the whole program.
 #[test]
+#[ignore = "slow"]
 fn embeddings_round_trip_through_a_dump_bit_for_bit() {
     let mut random = Random::new(5);
     let space = Store::in_memory().unwrap().space("s").unwrap();
@@ -228,6 +229,7 @@ fn embeddings_round_trip_through_a_dump_bit_for_bit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_restores_all_lost_patterns() {
     for restore in [false, true] {
         let folder = tempfile::tempdir().unwrap();

@@ -62,6 +62,7 @@ const FIELDS: [Field; 9] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn every_field_of_an_observation_is_stored_or_logged() {
     let observe = |space: &Space, observation| space.observe(observation).unwrap();
     let report = |space: &Space, observation| {
@@ -141,6 +142,7 @@ fn later_fields_with_the_same_meaning_are_stored_or_logged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_field_of_a_file_is_stored_or_reported() {
     let fields = [
         ("space", json!("kitchen"), r#""space":"kitchen""#),

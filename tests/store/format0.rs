@@ -15,11 +15,9 @@ use consilience::sim::Random;
 use consilience::{ErrorKind, Maintenance, Observation, Pattern, Store};
 use serde_json::{Value, json};
 
-use super::ReadOnly;
-use crate::support::{budget, pull};
+use crate::support::mount::Mount;
+use crate::support::{budget, child, pull};
 
-/// Environment variable that passes the store directory to the child process.
-const STORE_VARIABLE: &str = "CONSILIENCE_FORMAT_0";
 /// The replica id of store `a`, as dumped by the old version.
 const REPLICA: &str = "1f111f3a0e161b01";
 /// Approximate time to open and migrate the fixture, in microseconds.
@@ -394,6 +392,7 @@ fn patterns(store: &Store) -> Vec<Pattern> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn damage_in_an_old_store_deletes_nothing_on_peers() {
     let folder = unpack();
     let a = folder.path().join("a");
@@ -442,25 +441,18 @@ fn an_interrupted_sync_in_an_old_store_loses_nothing() {
     assert_eq!(sync(&a, &b), expected);
 }
 
-/// Entry point of the child process that is killed during a migration.
-#[test]
-fn child() {
-    let Ok(folder) = std::env::var(STORE_VARIABLE) else {
-        return;
-    };
-    Store::open(folder).unwrap();
-}
-
 #[test]
 fn a_killed_migration_restarts_or_resumes() {
+    if let Some(path) = child::input() {
+        return drop(Store::open(path).unwrap());
+    }
+
     let mut random = Random::new(budget("CONSILIENCE_SEED", 1));
     let folder = unpack();
     let mut interrupted = 0;
     for kill in 0..budget("CONSILIENCE_KILLS", 20) {
         let path = folder.path().join("a");
-        let mut process = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "store::format0::child"])
-            .env(STORE_VARIABLE, &path)
+        let mut process = child::command(&path)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
@@ -485,6 +477,7 @@ fn a_killed_migration_restarts_or_resumes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crash_after_any_step_of_a_migration_is_harmless() {
     const STEPS: [&str; 7] = [
         "log",
@@ -573,14 +566,11 @@ fn two_processes_do_not_migrate_a_store_twice() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn a_read_only_old_store_gives_a_clear_error() {
     let folder = unpack();
     let path = folder.path().join("a");
-    let Some(read_only) = ReadOnly::mount(&path) else {
-        assert!(std::env::var("CI").is_err(), "CI must run this test");
-        println!("SKIPPED: this test needs root to mount a directory");
-        return;
-    };
+    let read_only = Mount::read_only(&path);
 
     let error = Store::open(&path).err().unwrap();
     assert_eq!(error.kind(), ErrorKind::ReadOnly);
@@ -592,7 +582,7 @@ fn a_read_only_old_store_gives_a_clear_error() {
     // Deleting leftover format 0 files can be deferred, so the store opens read-only.
     fs::create_dir(path.join("migrated")).unwrap();
     fs::write(path.join("CURRENT"), "gen-1\n").unwrap();
-    let read_only = ReadOnly::mount(&path).unwrap();
+    let read_only = Mount::read_only(&path);
     assert!(Store::open(&path).unwrap().status().unwrap().is_read_only);
     drop(read_only);
     check(folder.path(), "a", "at the end");

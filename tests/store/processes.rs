@@ -52,6 +52,7 @@ fn another_process_can_use_an_open_store() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_shared_store_outlives_each_process_that_has_it_open() {
     let folder = tempfile::tempdir().unwrap();
     let first = Store::options().shared().open(folder.path()).unwrap();

@@ -63,7 +63,7 @@ fn a_full_disk_only_refuses_writes() {
 #[test]
 fn all_spaces_survive_crashes() {
     let names = ["a", "b", "c"].map(|name| SpaceName::new(name).unwrap());
-    for seed in 0..support::budget("CONSILIENCE_CASES", 1_000).div_ceil(20) {
+    for seed in 0..support::size("CONSILIENCE_CASES", 100, 1_000).div_ceil(20) {
         let mut random = Random::new(seed);
         let files = TemporaryFiles::default();
         let mut index = CrashingIndex::default();

@@ -50,6 +50,7 @@ pub fn shell(folder: &Path, lines: &str) -> Command {
 
 /// Blocks that show no output need two machines, and are run by `machines.rs`.
 #[test]
+#[ignore = "slow"]
 fn commands_print_what_the_manual_shows() {
     let manual = fs::read_to_string(repository().join("docs/library/command-line.md")).unwrap();
     let blocks = manual.split("```console\n").skip(1);
@@ -161,6 +162,7 @@ fn examples() -> Vec<(String, String)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_examples_in_help_texts_work() {
     let folder = sample_directory();
     let [store, peer] = ["memories", "peer"].map(|name| folder.path().join(name));

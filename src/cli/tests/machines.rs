@@ -1,8 +1,7 @@
 //! Multi-machine tests. Each machine is a network namespace with its own addresses, and all are
 //! attached to the same two networks.
 //!
-//! These tests need Linux, root, and `ip` from iproute2. Otherwise they print SKIPPED, or fail if
-//! the environment variable `CI` is set.
+//! These tests need Linux, root, and `ip` from iproute2.
 
 use std::env;
 use std::fs::{self, File};
@@ -43,16 +42,9 @@ struct Machine {
     peer_id: String,
 }
 
-/// Starts machines on the same networks, or returns `None` if this host does not support it.
-fn machines(count: usize) -> Option<(Networks, Vec<Machine>)> {
-    let networks = match Networks::new() {
-        Ok(networks) => networks,
-        Err(why) => {
-            assert!(env::var_os("CI").is_none(), "no network namespaces: {why}");
-            println!("SKIPPED: this test needs Linux, root and iproute2: {why}");
-            return None;
-        }
-    };
+/// Starts machines on the same networks.
+fn machines(count: usize) -> (Networks, Vec<Machine>) {
+    let networks = Networks::new();
     let machine = |number| Machine {
         host: Host::new(&networks, number),
         folder: tempfile::tempdir().unwrap(),
@@ -60,7 +52,7 @@ fn machines(count: usize) -> Option<(Networks, Vec<Machine>)> {
         peer_id: String::new(),
     };
     let machines = (1..=count).map(machine).collect();
-    Some((networks, machines))
+    (networks, machines)
 }
 
 impl Machine {
@@ -251,12 +243,11 @@ fn readme_commands() -> Vec<Vec<String>> {
 
 /// `CONSILIENCE_RUNS` sets the number of runs.
 #[test]
+#[ignore = "needs root and iproute2"]
 fn two_machines_follow_the_readme_and_reconnect() {
     let runs = env::var("CONSILIENCE_RUNS").map_or(1, |runs| runs.parse().unwrap());
     for run in 1..=runs {
-        let Some((_networks, mut machines)) = machines(2) else {
-            return;
-        };
+        let (_networks, mut machines) = machines(2);
         println!("run {run}");
         follow_the_readme(&mut machines);
     }
@@ -291,10 +282,9 @@ fn follow_the_readme(machines: &mut [Machine]) {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn machines_stay_in_sync_when_one_of_two_networks_fails() {
-    let Some((networks, mut machines)) = machines(2) else {
-        return;
-    };
+    let (networks, mut machines) = machines(2);
     join(&mut machines, SERVE);
     for interface in INTERFACES {
         networks.set_link(&machines[0].host, interface, "down");
@@ -308,10 +298,9 @@ fn machines_stay_in_sync_when_one_of_two_networks_fails() {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn ipv6_is_enough_to_join_and_to_find_each_other() {
-    let Some((_networks, mut machines)) = machines(2) else {
-        return;
-    };
+    let (_networks, mut machines) = machines(2);
     for machine in &machines {
         machine.host.remove_ipv4();
     }
@@ -330,21 +319,19 @@ fn ipv6_is_enough_to_join_and_to_find_each_other() {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn a_machine_with_420_addresses_can_join_and_be_joined() {
     for number in 0..2 {
-        let Some((_networks, mut machines)) = machines(2) else {
-            return;
-        };
+        let (_networks, mut machines) = machines(2);
         machines[number].host.add_container_networks(210);
         join(&mut machines, SERVE);
     }
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn status_names_the_cause_if_large_packets_are_dropped() {
-    let Some((networks, mut machines)) = machines(2) else {
-        return;
-    };
+    let (networks, mut machines) = machines(2);
     networks.add_tunnel(&machines[0].host, 1400);
     let episodes: Vec<_> = (0..1000).map(|number| number.to_string()).collect();
     machines[0].run(&format!(
@@ -359,10 +346,9 @@ fn status_names_the_cause_if_large_packets_are_dropped() {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn a_cluster_outlives_the_machine_that_created_it() {
-    let Some((networks, mut machines)) = machines(3) else {
-        return;
-    };
+    let (networks, mut machines) = machines(3);
     join(&mut machines, SERVE_WITHOUT_MDNS);
     let first = machines.remove(0);
     networks.set_links(&first.host, "down");
@@ -376,10 +362,9 @@ fn a_cluster_outlives_the_machine_that_created_it() {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn status_shows_machines_that_hang_or_are_cut_off() {
-    let Some((networks, mut machines)) = machines(3) else {
-        return;
-    };
+    let (networks, mut machines) = machines(3);
     join(&mut machines, SERVE);
     let [first, hanging, cut_off] = &machines[..] else {
         unreachable!()
@@ -403,10 +388,9 @@ fn status_shows_machines_that_hang_or_are_cut_off() {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn a_failed_join_names_the_problem_and_the_next_step() {
-    let Some((networks, mut machines)) = machines(2) else {
-        return;
-    };
+    let (networks, mut machines) = machines(2);
     let (first, second) = machines.split_at_mut(1);
     let first = &mut first[0];
     let second = &second[0];
@@ -449,19 +433,20 @@ fn a_failed_join_names_the_problem_and_the_next_step() {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn idle_nodes_exchange_at_most_200_bytes_per_second() {
     let measure = |serve: &str| {
-        let (networks, mut machines) = machines(2)?;
+        let (networks, mut machines) = machines(2);
         join(&mut machines, serve);
         sleep(SETTLE_TIME);
         let before = networks.traffic(&machines[0].host);
         sleep(MEASUREMENT_TIME);
         let rate = (networks.traffic(&machines[0].host) - before) / MEASUREMENT_TIME.as_secs();
         println!("{rate} bytes per second with `{serve}`");
-        Some(rate)
+        rate
     };
     scope(|scope| {
         scope.spawn(|| measure(SERVE));
-        assert!(measure(SERVE_WITHOUT_MDNS).is_none_or(|rate| rate <= IDLE_MAX));
+        assert!(measure(SERVE_WITHOUT_MDNS) <= IDLE_MAX);
     });
 }

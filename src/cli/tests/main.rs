@@ -10,16 +10,21 @@ mod documentation;
 mod machines;
 mod memories;
 mod monitoring;
+#[path = "../../../tests/support/mount.rs"]
+mod mount;
 mod operations;
 mod patterns;
 mod remotes;
 #[path = "../../../tests/support/samples.rs"]
 mod samples;
 mod shared;
+#[path = "../../../tests/shim/library.rs"]
+mod shim;
 mod stores;
 mod sync;
 mod web_ui;
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -87,6 +92,31 @@ fn poll_until(what: &str, condition: &mut dyn FnMut() -> bool) {
             "timed out after {LIMIT:?} waiting until: {what}"
         );
         sleep(Duration::from_millis(20));
+    }
+}
+
+/// Returns the value of an environment variable that must locate `what` for a test to run.
+fn location_of(what: &str, variable: &str) -> OsString {
+    match std::env::var_os(variable) {
+        Some(location) if !location.is_empty() => location,
+        _ => panic!("this test needs {what}: set {variable}, as `.ci/run` does"),
+    }
+}
+
+/// Fails unless this process may create a mount namespace.
+fn assert_can_unshare() {
+    assert_installed("unshare");
+    let probe = Command::new("unshare").args(["--mount", "true"]).output();
+    assert!(
+        probe.unwrap().status.success(),
+        "this test needs root to create a mount namespace"
+    );
+}
+
+/// Fails unless `program` can be started.
+fn assert_installed(program: &str) {
+    if let Err(error) = Command::new(program).arg("--version").output() {
+        panic!("this test needs the program {program}: {error}");
     }
 }
 

@@ -1,13 +1,13 @@
 //! Tests for monitoring over HTTP, with real requests to real processes and the web UI in a
 //! browser.
 
-use std::io::{ErrorKind, Read, Write};
+use std::fs;
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::{env, fs};
 
 use serde_json::Value;
 
@@ -270,6 +270,7 @@ fn metrics_are_described_in_both_formats() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn slow_clients_and_oversized_requests_are_harmless() {
     let folder = tempfile::tempdir().unwrap();
     let served = Served::start(&folder.path().join("store"), &ANY_PORT);
@@ -292,7 +293,8 @@ fn slow_clients_and_oversized_requests_are_harmless() {
 }
 
 /// A page of a node's web UI, as rendered by a browser after its script has run.
-pub fn open_page(folder: &Path, served: &Served, path: &str) -> Option<String> {
+pub fn open_page(folder: &Path, served: &Served, path: &str) -> String {
+    crate::assert_installed("chromium");
     let mut browser = Command::new("chromium");
     browser.args([
         "--headless",
@@ -314,23 +316,18 @@ pub fn open_page(folder: &Path, served: &Served, path: &str) -> Option<String> {
     }
     let url = format!("{}{path}", served.ready["http"].as_str().unwrap());
     browser.args(["--virtual-time-budget=3000", "--dump-dom", &url]);
-    let output = match browser.output() {
-        Err(error) if error.kind() == ErrorKind::NotFound && env::var_os("CI").is_none() => {
-            eprintln!("SKIPPED: chromium is not installed");
-            return None;
-        }
-        output => output.unwrap(),
-    };
+    let output = browser.output().unwrap();
     let page = String::from_utf8(output.stdout).unwrap();
     assert!(
         page.contains("</html>"),
         "{page}\n{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    Some(page)
+    page
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn the_web_ui_shows_the_peers() {
     let folder = tempfile::tempdir().unwrap();
     let a = serve(folder.path(), "a", &[], &[]);
@@ -338,9 +335,7 @@ fn the_web_ui_shows_the_peers() {
     until("both nodes are in sync", || {
         get(&a, "/metrics").1.contains(r#"state="in sync""#)
     });
-    let Some(page) = open_page(folder.path(), &a, "") else {
-        return;
-    };
+    let page = open_page(folder.path(), &a, "");
     assert!(page.contains("Everything is in sync"), "{page}");
     assert!(
         page.contains(">&lt;i&gt;b<"),
@@ -351,7 +346,7 @@ fn the_web_ui_shows_the_peers() {
     until("the peer is unreachable", || {
         get(&a, "/metrics").1.contains(r#"state="unreachable""#)
     });
-    let page = open_page(folder.path(), &a, "").unwrap();
+    let page = open_page(folder.path(), &a, "");
     assert!(page.contains("1 peer is unreachable"), "{page}");
     assert!(
         page.contains(r#"id="summary" class="other""#),
@@ -361,6 +356,7 @@ fn the_web_ui_shows_the_peers() {
 
 /// Regression test: the web UI showed everything as in sync while `/health` reported a problem.
 #[test]
+#[ignore = "needs Chromium"]
 fn the_web_ui_shows_lost_patterns() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("a");
@@ -377,9 +373,7 @@ fn the_web_ui_shows_lost_patterns() {
         .unwrap()
         .trim_end_matches('.')
         .to_owned();
-    let Some(page) = open_page(folder.path(), &a, "") else {
-        return;
-    };
+    let page = open_page(folder.path(), &a, "");
     assert!(
         page.contains(&reason) && page.contains(r#"id="summary" class="bad""#),
         "{page}"

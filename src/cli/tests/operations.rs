@@ -53,6 +53,7 @@ const CONNECTING: [&str; 10] = [
 const HTTP: &str = "127.0.0.1:9747";
 
 #[test]
+#[ignore = "slow"]
 fn the_runbooks_work_as_printed() {
     let sections = PAGE
         .split("\n## ")

@@ -2,7 +2,7 @@
 //! it.
 
 mod browser;
-mod editing;
+pub mod editing;
 mod opening;
 mod shared;
 
@@ -275,6 +275,7 @@ fn memory_search_responses_are_bounded() {
 
 /// Also covers a token, which every link on both pages must carry.
 #[test]
+#[ignore = "needs Chromium"]
 fn the_web_ui_shows_memories_as_plain_text() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");
@@ -293,17 +294,14 @@ fn the_web_ui_shows_memories_as_plain_text() {
     );
     let served = Served::start(&store, &[&ANY_PORT[..], &["--http-token", TOKEN]].concat());
     let token = format!("token={TOKEN}");
-    let Some(page) = open_page(folder.path(), &served, &format!("?{token}")) else {
-        return;
-    };
+    let page = open_page(folder.path(), &served, &format!("?{token}"));
     assert!(page.contains(&format!(r#"memories?{token}""#)), "{page}");
 
     let page = open_page(
         folder.path(),
         &served,
         &format!("memories?query=eve&{token}"),
-    )
-    .unwrap();
+    );
     assert!(page.contains("1 fact found"), "{page}");
     for shown in [
         "&lt;img src=x onerror=alert(1)&gt;\u{202e}שלום</span>",
@@ -394,21 +392,35 @@ fn changes_in_the_web_ui_require_its_token() {
     ] {
         assert_eq!(post(&served, &path, "", &body).0, expected);
     }
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn a_page_offers_changes_only_with_the_token() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("store");
+    import(&store);
+    let served = Served::start(&store, &ANY_PORT);
+    let token = fs::read_to_string(store.join("http.token")).unwrap();
+    let tea = find(&served, &[("query", "green tea")])["memories"][0].take();
+    let correct = json!({
+        "action": "correct", "space": tea["space"], "pattern": tea["pattern"], "text": "Likes oolong"
+    });
+    let path = format!("/change.json?token={token}");
+    assert_eq!(post(&served, &path, "", &correct).0, 200);
 
     let page = |path: &str| open_page(folder.path(), &served, path);
-    let Some(read_only) = page("memories?query=oolong") else {
-        return;
-    };
+    let read_only = page("memories?query=oolong");
     assert!(
         read_only.contains("Likes oolong") && !read_only.contains(">Correct<"),
         "{read_only}"
     );
-    let all = page(&format!("memories?query=oolong&token={token}")).unwrap();
+    let all = page(&format!("memories?query=oolong&token={token}"));
     assert!(
         all.contains(">Correct<") && all.contains(">Delete<"),
         "{all}"
     );
-    let start = page("memories").unwrap();
+    let start = page("memories");
     assert!(
         start.contains("<h2>Topics</h2>") && start.contains("about=Anna"),
         "{start}"

@@ -74,6 +74,7 @@ fn log(numbers: Range<usize>) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_fact_that_repeats_in_a_later_write_is_added_once_and_cites_each_file_once() {
     let machine = Machine::new();
     machine.write("a.md", &format!("{}{}", log(0..LINES), log(0..1)));
@@ -91,6 +92,7 @@ fn a_fact_that_repeats_in_a_later_write_is_added_once_and_cites_each_file_once()
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_large_file_of_a_server_is_exported_in_its_order_and_without_duplicates() {
     let machine = Machine::new();
     let facts = (0..LINES).map(|number| format!("fact {number}"));
@@ -112,6 +114,7 @@ fn a_large_file_of_a_server_is_exported_in_its_order_and_without_duplicates() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_first_import_needs_little_memory_for_each_line() {
     const COUNT: usize = 20_000;
     // Includes the index rows that the store buffers, which take most of it.
@@ -129,6 +132,7 @@ fn a_first_import_needs_little_memory_for_each_line() {
 /// Each commit takes at least one system call that writes.
 #[cfg(target_os = "linux")]
 #[test]
+#[ignore = "slow"]
 fn changed_lines_share_their_commits() {
     let write_calls = || {
         let counters = fs::read_to_string("/proc/self/io").unwrap();

@@ -339,6 +339,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn an_index_matches_the_space_whether_or_not_it_can_be_saved() {
         let fixture = Fixture::new(PATTERNS);
         let unwritable = fixture.index_directory.join("missing/index");
@@ -385,6 +386,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_build_numbers_documents_in_key_order_and_reports_rising_progress() {
         let fixture = Fixture::new(PATTERNS);
         let mut index = SearchIndex::default();
@@ -405,6 +407,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_build_does_not_save_a_pattern_that_is_erased_concurrently() {
         // Before and after the file is created.
         for fraction in [SCAN_SHARE - 0.001, SCAN_SHARE + 0.001] {

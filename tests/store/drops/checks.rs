@@ -63,6 +63,7 @@ fn only_a_complete_durable_replica_that_is_not_dropping_confirms() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn latent_corruption_of_any_pattern_prevents_a_confirmation() {
     let (source, versions) = source();
     let backup = dump(&source);

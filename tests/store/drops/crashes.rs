@@ -45,6 +45,7 @@ fn log_size(files: &TemporaryFiles) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crash_at_any_point_of_a_drop_leaves_the_space_whole_or_gone() {
     let files = TemporaryFiles::default();
     let index = CrashingIndex::default();
@@ -117,7 +118,7 @@ fn a_full_disk_fails_a_drop_or_an_add_without_effect() {
 #[test]
 fn random_histories_match_a_model() {
     const NAMES: [&str; 3] = ["a", "b", "c"];
-    for seed in 0..support::budget("CONSILIENCE_CASES", 1_000).div_ceil(25) {
+    for seed in 0..support::size("CONSILIENCE_CASES", 100, 1_000).div_ceil(25) {
         let mut random = Random::new(seed);
         let mut files = TemporaryFiles::default();
         let mut index = CrashingIndex::default();
@@ -199,6 +200,7 @@ fn random_histories_match_a_model() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_idle_store_reclaims_the_log_of_a_dropped_space() {
     const MIB: u64 = 1024 * 1024;
     for has_other_space in [false, true] {

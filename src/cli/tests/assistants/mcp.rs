@@ -16,7 +16,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use self::client::Client;
-use crate::{consilience, json as parse, ok, until};
+use crate::{consilience, json as parse, location_of, ok, until};
 
 fn open(store: &Path) -> Client {
     Client::start(consilience(store).arg("mcp"))
@@ -145,29 +145,22 @@ fn names(answer: &Value) -> BTreeSet<String> {
         .collect()
 }
 
-/// The official server, if it is installed. `.ci/run` installs it.
-fn official(folder: &Path) -> Option<Command> {
-    let Ok(installed) = env::var("CONSILIENCE_MEMORY_SERVER") else {
-        eprintln!(
-            "not compared: CONSILIENCE_MEMORY_SERVER does not name the official memory server"
-        );
-        return None;
-    };
+/// The official server.
+fn official(folder: &Path) -> Command {
+    let installed = location_of("the official memory server", "CONSILIENCE_MEMORY_SERVER");
     let mut command = Command::new("node");
     command
         .arg(installed)
         .env("MEMORY_FILE_PATH", folder.join("memory.jsonl"))
         .stderr(Stdio::null());
-    Some(command)
+    command
 }
 
 #[test]
+#[ignore = "needs the official memory server"]
 fn the_same_calls_give_the_same_answers_as_the_official_server() {
     let folder = tempfile::tempdir().unwrap();
-    let Some(mut official) = official(folder.path()) else {
-        return;
-    };
-    let mut theirs = Client::start(&mut official);
+    let mut theirs = Client::start(&mut official(folder.path()));
     let mut ours = open(&folder.path().join("store"));
     let number = |name, default| env::var(name).map_or(default, |value| value.parse().unwrap());
     let first = number("CONSILIENCE_SEED", 1);
@@ -201,6 +194,7 @@ fn the_same_calls_give_the_same_answers_as_the_official_server() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn assistants_on_one_machine_share_their_memory() {
     const CLIENTS: usize = 4;
     const CALLS: usize = 30;

@@ -307,6 +307,7 @@ fn calls_are_limited_and_do_not_starve_the_health_check() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn calls_and_streams_outlast_the_timeout_that_ends_unfinished_requests() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open(directory.path()).unwrap();

@@ -51,10 +51,9 @@ fn add_facts(client: &mut Client, facts: &[String]) -> Value {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn assistants_on_two_machines_share_one_memory() {
-    let Some((_networks, machines)) = machines(2) else {
-        return;
-    };
+    let (_networks, machines) = machines(2);
     let start = |machine: &Machine| -> Vec<Client> {
         (0..CLIENTS)
             .map(|_| Client::start(&mut command(machine, "consilience mcp")))

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::hosts::{Host, Networks};
 use crate::remotes::{Repository, cluster_key, only_subdirectory};
-use crate::{Served, until};
+use crate::{Served, assert_installed, until};
 
 const SSHD: &str = "/usr/sbin/sshd";
 const SERVER: &str = "10.0.0.100";
@@ -86,9 +86,9 @@ fn sync_in_turn(machines: &[Account]) {
 /// `daemon` starts the server, and `base` gives the start of its URLs. Without credentials, git
 /// must fail with `refusal`.
 fn share_through(daemon: &str, base: impl Fn(&Path) -> String, refusal: &str) {
-    let Some((networks, _)) = super::machines(0) else {
-        return;
-    };
+    assert_installed(SSHD);
+    assert_installed("openssl");
+    let networks = Networks::new();
     let directory = tempfile::tempdir().unwrap();
     let server = Account {
         host: Host::new(&networks, 100),
@@ -179,17 +179,8 @@ fn share_through(daemon: &str, base: impl Fn(&Path) -> String, refusal: &str) {
     );
 }
 
-fn has_programs() -> bool {
-    let is_installed =
-        Path::new(SSHD).exists() && Command::new("openssl").arg("version").output().is_ok();
-    if !is_installed {
-        assert!(env::var_os("CI").is_none(), "OpenSSH or OpenSSL is missing");
-        println!("SKIPPED: this test needs the OpenSSH server and OpenSSL");
-    }
-    is_installed
-}
-
 #[test]
+#[ignore = "needs root, iproute2, OpenSSH and OpenSSL"]
 fn a_team_that_is_never_online_together_syncs_over_ssh() {
     // `ip netns exec` has made a mount namespace. An empty home keeps the login shell fast.
     let daemon = format!(
@@ -198,27 +189,24 @@ fn a_team_that_is_never_online_together_syncs_over_ssh() {
              -o AuthorizedKeysFile=$HOME/user.pub -o PasswordAuthentication=no \
              -o KexAlgorithms=curve25519-sha256 -o SetEnv=HOME=$HOME"
     );
-    if has_programs() {
-        share_through(
-            &daemon,
-            |home| format!("root@{SERVER}:{}", home.display()),
-            "Host key verification failed",
-        );
-    }
+    share_through(
+        &daemon,
+        |home| format!("root@{SERVER}:{}", home.display()),
+        "Host key verification failed",
+    );
 }
 
 #[test]
+#[ignore = "needs root, iproute2, OpenSSH and OpenSSL"]
 fn a_team_that_is_never_online_together_syncs_over_https() {
     let daemon = concat!(
         "exec python3 '",
         env!("CARGO_MANIFEST_DIR"),
         "/tests/machines/git_server.py'"
     );
-    if has_programs() {
-        share_through(
-            daemon,
-            |_| format!("https://{SERVER}"),
-            "terminal prompts disabled",
-        );
-    }
+    share_through(
+        daemon,
+        |_| format!("https://{SERVER}"),
+        "terminal prompts disabled",
+    );
 }

@@ -23,12 +23,14 @@ fn ip(args: &str) -> Result<String, String> {
 struct Namespace(String);
 
 impl Namespace {
-    fn new() -> Result<Self, String> {
+    fn new() -> Self {
         static COUNT: AtomicUsize = AtomicUsize::new(0);
         let number = COUNT.fetch_add(1, Ordering::Relaxed);
         let name = format!("consilience-{}-{number}", std::process::id());
-        ip(&format!("netns add {name}"))?;
-        Ok(Self(name))
+        if let Err(why) = ip(&format!("netns add {name}")) {
+            panic!("this test needs Linux, root and iproute2: {why}");
+        }
+        Self(name)
     }
 
     fn ip(&self, args: &str) -> String {
@@ -47,16 +49,15 @@ impl Drop for Namespace {
 pub struct Networks(Namespace);
 
 impl Networks {
-    /// Fails if this machine does not support network namespaces.
-    pub fn new() -> Result<Self, String> {
-        let networks = Self(Namespace::new()?);
+    pub fn new() -> Self {
+        let networks = Self(Namespace::new());
         for interface in INTERFACES {
             networks
                 .0
                 .ip(&format!("link add name {interface} type bridge"));
             networks.0.ip(&format!("link set {interface} up"));
         }
-        Ok(networks)
+        networks
     }
 
     /// Disconnects a host from one network (`down`), or connects it again (`up`).
@@ -116,7 +117,7 @@ impl Host {
     pub fn new(networks: &Networks, number: usize) -> Self {
         let host = Self {
             number,
-            namespace: Namespace::new().unwrap(),
+            namespace: Namespace::new(),
         };
         host.ip("link set lo up");
         for interface in INTERFACES {

@@ -128,10 +128,9 @@ fn ticket_has_public_address(home: &Machine) -> bool {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn a_machine_behind_a_router_can_be_joined_from_elsewhere() {
-    let Some((_networks, mut machines)) = machines(3) else {
-        return;
-    };
+    let (_networks, mut machines) = machines(3);
     let [router, home, away] = &mut machines[..] else {
         unreachable!()
     };
@@ -150,10 +149,9 @@ fn a_machine_behind_a_router_can_be_joined_from_elsewhere() {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn a_second_machine_in_one_home_gets_another_port_and_keeps_it() {
-    let Some((_networks, mut machines)) = machines(4) else {
-        return;
-    };
+    let (_networks, mut machines) = machines(4);
     let [router, first, second, away] = &mut machines[..] else {
         unreachable!()
     };
@@ -171,10 +169,9 @@ fn a_second_machine_in_one_home_gets_another_port_and_keeps_it() {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn each_kind_of_wan_service_opens_the_port() {
-    let Some((_networks, mut machines)) = machines(2) else {
-        return;
-    };
+    let (_networks, mut machines) = machines(2);
     let [router, home] = &mut machines[..] else {
         unreachable!()
     };
@@ -188,10 +185,9 @@ fn each_kind_of_wan_service_opens_the_port() {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn a_permanent_mapping_is_reused_after_a_crash_and_removed_on_exit() {
-    let Some((_networks, mut machines)) = machines(2) else {
-        return;
-    };
+    let (_networks, mut machines) = machines(2);
     let [router, home] = &mut machines[..] else {
         unreachable!()
     };
@@ -214,10 +210,9 @@ fn a_permanent_mapping_is_reused_after_a_crash_and_removed_on_exit() {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn a_router_without_a_public_address_leads_to_useful_advice() {
-    let Some((_networks, mut machines)) = machines(2) else {
-        return;
-    };
+    let (_networks, mut machines) = machines(2);
     let [router, home] = &mut machines[..] else {
         unreachable!()
     };
@@ -243,10 +238,9 @@ fn a_router_without_a_public_address_leads_to_useful_advice() {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn a_failed_router_discovery_names_the_likely_cause() {
-    let Some((_networks, mut machines)) = machines(3) else {
-        return;
-    };
+    let (_networks, mut machines) = machines(3);
     let [router, proxied, alone] = &mut machines[..] else {
         unreachable!()
     };
@@ -278,10 +272,9 @@ fn a_failed_router_discovery_names_the_likely_cause() {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn tickets_omit_the_address_that_a_killed_node_left_behind() {
-    let Some((_networks, mut machines)) = machines(2) else {
-        return;
-    };
+    let (_networks, mut machines) = machines(2);
     let [router, home] = &mut machines[..] else {
         unreachable!()
     };
@@ -309,10 +302,9 @@ fn tickets_omit_the_address_that_a_killed_node_left_behind() {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn machines_that_cannot_reach_each_other_sync_through_a_third() {
-    let Some((_networks, mut machines)) = machines(3) else {
-        return;
-    };
+    let (_networks, mut machines) = machines(3);
     for (machine, address) in machines[1..]
         .iter()
         .zip(["10.0.0.2/24 dev eth0", "10.0.1.3/24 dev wlan0"])

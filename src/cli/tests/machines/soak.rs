@@ -9,15 +9,13 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use self::library::library;
 use self::random::Random;
 use super::hosts::Networks;
 use super::{Machine, are_in_sync, join, machines};
+use crate::shim::library;
 use crate::sync::oracle::{Oracle, check};
 use crate::until;
 
-#[path = "../../../../tests/shim/library.rs"]
-mod library;
 #[path = "../../../sim/random.rs"]
 mod random;
 
@@ -238,15 +236,14 @@ impl Soak {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn a_long_running_cluster_converges_with_bounded_resources() {
-    let Some((networks, mut machines)) = machines(NODES) else {
-        return;
-    };
+    let (networks, mut machines) = machines(NODES);
     let minutes = env::var("CONSILIENCE_SOAK_MINUTES").unwrap_or_else(|_| "0.2".into());
     let seed = env::var("CONSILIENCE_SEED").unwrap_or_else(|_| "1".into());
     println!(
         "to repeat: CONSILIENCE_SEED={seed} CONSILIENCE_SOAK_MINUTES={minutes} \
-         cargo test --test cli soak -- --nocapture"
+         cargo test --test cli soak -- --ignored --nocapture"
     );
     machines[0].set_clock(-YEAR);
     join(&mut machines, &consilience("serve --no-mdns"));

@@ -127,10 +127,9 @@ fn write(assistant: &mut Client, memory: Option<&str>, text: &str) {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn a_team_converges_after_writes_corrections_partitions_and_a_removal() {
-    let Some((networks, machines)) = machines(6) else {
-        return;
-    };
+    let (networks, machines) = machines(6);
     // Only assistants are running. Their first call creates the store.
     let mut assistants: Vec<Client> = machines.iter().map(Machine::assistant).collect();
     for assistant in &mut assistants {
@@ -315,9 +314,7 @@ impl History {
 }
 
 fn run_history(seed: u64) {
-    let Some((networks, machines)) = machines(6) else {
-        return;
-    };
+    let (networks, machines) = machines(6);
     println!("to repeat: CONSILIENCE_SEED={seed}");
     let mut history = History {
         machines,
@@ -374,6 +371,7 @@ fn run_history(seed: u64) {
 }
 
 #[test]
+#[ignore = "needs root and iproute2"]
 fn private_facts_and_writes_after_a_removal_never_reach_other_people() {
     let number = |name, default| env::var(name).map_or(default, |text| text.parse().unwrap());
     let first: u64 = number("CONSILIENCE_SEED", 1);

@@ -29,6 +29,7 @@ fn with_readings(count: usize) -> (Memories, PathBuf) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_large_memory_has_the_rules_of_a_small_one() {
     let (memories, _) = with_readings(50_001);
     let start = memories.prompt("bakery-shop", "");
@@ -50,6 +51,7 @@ fn a_large_memory_has_the_rules_of_a_small_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_saved_catalog_follows_changes_survives_damage_and_is_erased() {
     let (memories, file) = with_readings(150);
     let start = || memories.prompt("bakery-shop", "");

@@ -358,6 +358,7 @@ fn invalid_bytes_in_a_record_of_the_official_server_are_replaced() {
 
 #[cfg(target_os = "linux")]
 #[test]
+#[ignore = "slow"]
 fn a_dry_run_does_not_hold_its_output_in_memory() {
     // The rows for these 5 MB would take more than 100 MB.
     const LINES: usize = 150_000;

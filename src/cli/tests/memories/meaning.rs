@@ -10,10 +10,9 @@ use super::ranking::Memories;
 use crate::json as parse;
 
 #[test]
+#[ignore = "needs the default model"]
 fn the_end_of_a_long_fact_is_found_and_shown() {
-    let Some(memories) = Memories::with_model() else {
-        return;
-    };
+    let memories = Memories::with_model();
     let long =
         "The group reviewed the budget. ".repeat(60) + "Mira is allergic to peni\u{ad}cillin.";
     memories.add(
@@ -36,10 +35,9 @@ fn the_end_of_a_long_fact_is_found_and_shown() {
 }
 
 #[test]
+#[ignore = "needs the default model"]
 fn an_english_model_does_not_guess_in_other_languages() {
-    let Some(memories) = Memories::with_model() else {
-        return;
-    };
+    let memories = Memories::with_model();
     let data = include_str!("../../../../benches/data/languages.json");
     let languages: BTreeMap<&str, BTreeMap<&str, Vec<&str>>> = serde_json::from_str(data).unwrap();
     for language in ["Spanish", "Russian", "Chinese"].map(|name| &languages[name]) {

@@ -87,11 +87,7 @@ fn entries(directory: &Path, prefix: &str) -> Vec<PathBuf> {
     paths
 }
 
-/// Returns the directory of the default model, or prints a notice that the test is skipped.
-fn default_model() -> Option<ModelDirectory> {
-    let path = std::env::var_os("CONSILIENCE_TEST_MODEL").filter(|path| !path.is_empty());
-    if path.is_none() {
-        eprintln!("skipped: CONSILIENCE_TEST_MODEL does not name an installed model");
-    }
-    path.map(ModelDirectory::new)
+/// Returns the directory in which the real default model is installed.
+pub fn default_model() -> PathBuf {
+    crate::location_of("the default model", "CONSILIENCE_TEST_MODEL").into()
 }

@@ -1,6 +1,5 @@
 //! Tests of the ranking in `search` and the MCP tools, and of their warnings.
 
-use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -28,16 +27,12 @@ impl Memories {
         }
     }
 
-    /// Uses the real default model, or returns `None` if it is missing. `.ci/run` installs it.
-    pub fn with_model() -> Option<Self> {
-        let Some(model) = env::var_os("CONSILIENCE_TEST_MODEL") else {
-            eprintln!("not tested: CONSILIENCE_TEST_MODEL does not name a model directory");
-            return None;
-        };
-        Some(Self {
-            model: Some(model.into()),
+    /// Uses the real default model.
+    pub fn with_model() -> Self {
+        Self {
+            model: Some(super::model::default_model()),
             ..Self::new()
-        })
+        }
     }
 
     pub fn command(&self) -> Command {
@@ -103,10 +98,9 @@ fn stop_words_alone_are_no_match() {
 }
 
 #[test]
+#[ignore = "needs the default model"]
 fn a_model_finds_a_fact_that_shares_no_word_with_the_question() {
-    let Some(memories) = Memories::with_model() else {
-        return;
-    };
+    let memories = Memories::with_model();
     let facts = [
         "Is allergic to peanuts",
         "Owns a Toyota Corolla",
@@ -120,10 +114,9 @@ fn a_model_finds_a_fact_that_shares_no_word_with_the_question() {
 }
 
 #[test]
+#[ignore = "needs the default model"]
 fn a_model_does_not_bury_an_exact_match_that_has_no_text() {
-    let Some(memories) = Memories::with_model() else {
-        return;
-    };
+    let memories = Memories::with_model();
     let facts: Vec<String> = (0..12).map(|n| format!("Applied for job {n}")).collect();
     let facts: Vec<&str> = facts.iter().map(String::as_str).collect();
     memories.add("User", "person", &facts);

@@ -54,19 +54,25 @@ impl Memories {
 
 #[test]
 fn facts_about_other_projects_are_left_out_unless_the_prompt_names_them() {
-    for memories in [Some(Memories::new()), Memories::with_model()] {
-        let Some(memories) = memories.map(Memories::with_two_projects) else {
-            continue;
-        };
-        let output = memories.prompt("bakery-shop/src", "How do we deploy?");
-        assert!(output.contains("rsync"), "{output}");
-        assert!(!output.contains("tides"), "{output}");
+    assert_projects_are_kept_apart(Memories::new());
+}
 
-        let output = memories.prompt("bakery-shop", "How does tides deploy?");
-        assert!(output.contains("Helm"), "{output}");
-        for prompt in ["continue", "thanks, looks good", "rename this variable"] {
-            assert_eq!(memories.prompt("bakery-shop", prompt), "", "{prompt}");
-        }
+#[test]
+#[ignore = "needs the default model"]
+fn a_model_does_not_add_facts_about_other_projects() {
+    assert_projects_are_kept_apart(Memories::with_model());
+}
+
+fn assert_projects_are_kept_apart(memories: Memories) {
+    let memories = memories.with_two_projects();
+    let output = memories.prompt("bakery-shop/src", "How do we deploy?");
+    assert!(output.contains("rsync"), "{output}");
+    assert!(!output.contains("tides"), "{output}");
+
+    let output = memories.prompt("bakery-shop", "How does tides deploy?");
+    assert!(output.contains("Helm"), "{output}");
+    for prompt in ["continue", "thanks, looks good", "rename this variable"] {
+        assert_eq!(memories.prompt("bakery-shop", prompt), "", "{prompt}");
     }
 }
 

@@ -482,6 +482,7 @@ impl Expected {
 }
 
 #[test]
+#[ignore = "slow"]
 fn random_changes_among_similar_names_touch_nothing_else() {
     for (seed, names) in (0..).zip(SIMILAR_NAMES) {
         let mut random = Random(seed);

@@ -487,6 +487,7 @@ fn compact_leaves_no_trace_of_removed_patterns() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_demo_ends_with_converged_nodes() {
     let demo = json(&ok(Path::new("unused"), &["demo", "--json"]));
     assert!(

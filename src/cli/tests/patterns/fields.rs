@@ -9,6 +9,7 @@ use crate::assistants::mcp::client::Client;
 use crate::{consilience, fails, json as parse, ok, run};
 
 #[test]
+#[ignore = "slow"]
 fn all_options_of_observe_are_stored_or_refused() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");

@@ -24,6 +24,7 @@ fn has_search_index(store: &Path) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn serve_indexes_patterns_that_arrive_after_it_starts() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("store");
@@ -40,6 +41,7 @@ fn serve_indexes_patterns_that_arrive_after_it_starts() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn background_indexing_continues_after_a_takeover() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("store");

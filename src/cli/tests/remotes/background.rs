@@ -33,6 +33,7 @@ pub fn make_old(path: &Path, days: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn assistants_push_after_a_write_take_over_and_push_at_exit_without_a_port() {
     let world = World::new();
     let laptop = world.laptop();
@@ -54,6 +55,7 @@ fn assistants_push_after_a_write_take_over_and_push_at_exit_without_a_port() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_long_running_command_syncs_the_shared_memories() {
     let world = World::new();
     let [anna, bob] = world.team(["anna", "bob"]);
@@ -111,6 +113,7 @@ fn tool_calls_hooks_other_remotes_and_the_exit_do_not_wait_for_a_server_that_han
 }
 
 #[test]
+#[ignore = "slow"]
 fn serve_http_takes_over_from_an_assistant_but_lets_a_node_restart() {
     let world = World::new();
     let laptop = world.machine("laptop");
@@ -135,9 +138,8 @@ fn serve_http_takes_over_from_an_assistant_but_lets_a_node_restart() {
     );
 }
 
-#[test]
-fn status_the_web_ui_and_the_session_start_report_a_day_without_sync() {
-    let world = World::new();
+/// Returns a machine whose remote has refused every push for two days.
+fn laptop_over_quota(world: &World) -> Machine {
     let laptop = world.laptop();
     laptop.ok("remember Likes oolong");
     world
@@ -150,6 +152,13 @@ fn status_the_web_ui_and_the_session_start_report_a_day_without_sync() {
     let mut state = crate::json(&fs::read_to_string(&path).unwrap());
     state["last_success"] = json!(days_ago(2));
     fs::write(path, state.to_string()).unwrap();
+    laptop
+}
+
+#[test]
+fn status_and_the_session_start_report_a_day_without_sync() {
+    let world = World::new();
+    let laptop = laptop_over_quota(&world);
 
     let warning = "has not synced for 2 days";
     laptop.says(0, "status", warning);
@@ -158,20 +167,27 @@ fn status_the_web_ui_and_the_session_start_report_a_day_without_sync() {
         start.contains(warning) && start.contains("&lt;/memory> over quota"),
         "{start}"
     );
-    let served = Served::run(
-        laptop.command("").args(crate::SERVE).args(ANY_PORT),
-        Stdio::null(),
-    );
-    if let Some(page) = open_page(world.path(), &served, "memories") {
-        assert!(
-            page.contains(warning) && page.contains("over quota"),
-            "{page}"
-        );
-    }
 
     world.repository.set_hook("pre-receive", "");
     laptop.ok("sync");
     assert!(!laptop.ok("recall").contains("has not synced"));
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn the_web_ui_reports_a_day_without_sync() {
+    let world = World::new();
+    let laptop = laptop_over_quota(&world);
+    let served = Served::run(
+        laptop.command("").args(crate::SERVE).args(ANY_PORT),
+        Stdio::null(),
+    );
+
+    let page = open_page(world.path(), &served, "memories");
+    assert!(
+        page.contains("has not synced for 2 days") && page.contains("over quota"),
+        "{page}"
+    );
 }
 
 #[test]

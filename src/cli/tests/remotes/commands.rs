@@ -56,6 +56,7 @@ fn invalid_locations_create_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_remote_with_another_personal_memory_is_left_alone() {
     let world = World::new();
     let laptop = world.laptop();
@@ -153,6 +154,7 @@ fn sync_reaches_the_peers_of_all_memories() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn removing_a_remote_reaches_the_other_machines_and_leaving_does_not() {
     let world = World::new();
     let laptop = world.laptop();

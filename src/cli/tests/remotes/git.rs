@@ -64,6 +64,7 @@ fn machines_without_new_writes_push_nothing_even_after_an_erasure() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_machines_follow_to_a_branch_when_the_host_refuses_other_refs() {
     let world = World::new();
     let [anna, bob] = world.team(["anna", "bob"]);
@@ -119,6 +120,7 @@ fn erased_text_leaves_the_caches_even_if_the_server_is_gone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn damaged_caches_are_rebuilt() {
     let world = World::new();
     let laptop = world.laptop();
@@ -149,6 +151,7 @@ fn damaged_caches_are_rebuilt() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_large_snapshot_is_split_into_small_blobs() {
     let world = World::new();
     let laptop = world.machine("laptop");
@@ -182,6 +185,7 @@ fn a_large_snapshot_is_split_into_small_blobs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn single_writes_keep_the_ref_below_three_times_a_dump() {
     let world = World::new();
     let laptop = world.laptop();

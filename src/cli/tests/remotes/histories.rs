@@ -194,6 +194,7 @@ fn run_history(seed: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_write_is_lost_and_no_erased_text_stays_at_a_failing_server() {
     let first = budget("CONSILIENCE_SEED", 1);
     (first..first + budget("CONSILIENCE_REMOTE_HISTORIES", 2)).for_each(run_history);

@@ -5,6 +5,7 @@ use crate::assistants::mcp::client::Client;
 use crate::{Served, until};
 
 #[test]
+#[ignore = "slow"]
 fn the_choice_limits_an_assistant_but_not_the_list_of_memories() {
     let world = World::new();
     let desktop = world.machine("desktop");
@@ -50,6 +51,7 @@ fn the_choice_limits_an_assistant_but_not_the_list_of_memories() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_choice_limits_remotes_but_not_the_list_of_memories() {
     let world = World::new();
     let laptop = world.laptop();

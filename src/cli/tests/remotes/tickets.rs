@@ -51,6 +51,7 @@ fn a_ticket_with_an_unsafe_url_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_token_in_a_url_stays_on_its_machine() {
     let world = World::new();
     let laptop = world.machine("laptop");
@@ -81,6 +82,7 @@ fn a_token_in_a_url_stays_on_its_machine() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_url_that_a_colleague_adds_is_only_offered() {
     let world = World::new();
     let [anna, bob] = world.team(["anna", "bob"]);
@@ -119,6 +121,7 @@ fn a_join_that_reaches_nothing_changes_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_machine_that_missed_a_rotation_is_told_and_loses_nothing() {
     let world = World::new();
     let laptop = world.laptop();
@@ -144,6 +147,7 @@ fn a_machine_that_missed_a_rotation_is_told_and_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_files_of_a_removed_member_stay_for_a_week_or_until_an_erasure() {
     for erases in [false, true] {
         let world = World::new();

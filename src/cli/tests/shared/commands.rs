@@ -114,6 +114,7 @@ fn shared_text_cannot_leave_its_quotation_marks_or_its_line() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_bound_memory_starts_a_session_with_facts_but_never_with_preferences() {
     let team = Team::new();
     let shop = project(&team, "shop");
@@ -178,6 +179,7 @@ fn shared_facts_about_other_projects_are_left_out() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn personal_and_shared_memories_divide_the_room() {
     let team = Team::new();
     let shop = project(&team, "shop");
@@ -225,6 +227,7 @@ fn a_session_tells_equal_patterns_in_two_memories_apart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_suspended_locked_or_damaged_shared_memory_does_not_affect_the_others() {
     let team = Team::new();
     let directory = shared_directory(&team.anna);
@@ -261,6 +264,7 @@ fn a_suspended_locked_or_damaged_shared_memory_does_not_affect_the_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn search_labels_results_only_if_a_shared_memory_is_involved() {
     let team = Team::new();
     remember(&team.bob, "team", "Ferry", "Leaves at nine");
@@ -335,6 +339,7 @@ fn search_without_a_store_says_how_to_get_a_first_memory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn changes_by_words_stay_personal_and_suggest_a_command_for_the_shared_memory() {
     let team = Team::new();
     let anna = &team.anna;
@@ -378,6 +383,7 @@ fn changes_by_words_stay_personal_and_suggest_a_command_for_the_shared_memory() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn matches_that_only_a_shared_memory_has_are_reported_and_the_command_still_fails() {
     let team = Team::new();
     let anna = &team.anna;

@@ -303,6 +303,7 @@ fn the_list_follows_the_user_through_a_shared_folder_and_is_in_no_dump() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_list_survives_a_rotation_of_the_personal_key() {
     let team = Team::new();
     let laptop = team.directory.path().join("laptop");
@@ -387,6 +388,7 @@ fn leaving_and_removing_need_a_confirmation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn concurrent_removals_merge_into_a_key_that_excludes_both() {
     let team = Team::new();
     let folder = team.directory.path().join("folder");
@@ -422,6 +424,7 @@ fn concurrent_removals_merge_into_a_key_that_excludes_both() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_removed_member_who_is_invited_again_is_listed_again() {
     let team = Team::new();
     let is_removed = || memories(&team.anna)[0]["members"][1]["removed"] == true;
@@ -436,6 +439,7 @@ fn a_removed_member_who_is_invited_again_is_listed_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_damaged_memory_does_not_affect_the_others() {
     let team = Team::new();
     ok(&team.anna, &["share", "broken"]);
@@ -496,6 +500,7 @@ fn a_member_who_syncs_through_a_folder_learns_of_a_missed_rotation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn status_shows_which_members_have_the_new_key() {
     let folder = tempfile::tempdir().unwrap();
     let stores = ["anna", "bob", "carol"].map(|name| folder.path().join(name));
@@ -518,6 +523,7 @@ fn status_shows_which_members_have_the_new_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_that_was_deleted_by_leaving_is_not_missed_after_joining_again() {
     let folder = tempfile::tempdir().unwrap();
     let stores = ["anna", "bob"].map(|name| folder.path().join(name));
@@ -544,6 +550,7 @@ fn a_node_that_was_deleted_by_leaving_is_not_missed_after_joining_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn status_shows_the_age_of_a_relayed_state() {
     let folder = tempfile::tempdir().unwrap();
     let stores = ["anna", "bob", "hub"].map(|name| folder.path().join(name));
@@ -579,6 +586,7 @@ fn a_paused_memory_is_not_shown_as_syncing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_space_of_a_memory_cannot_be_dropped_for_good() {
     let folder = tempfile::tempdir().unwrap();
     let [anna, bob] = ["anna", "bob"].map(|name| folder.path().join(name));
@@ -623,6 +631,7 @@ fn every_backup_names_what_it_leaves_out() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_keeps_the_authors_without_making_them_members() {
     let team = Team::new();
     ok(
@@ -656,6 +665,7 @@ fn a_backup_keeps_the_authors_without_making_them_members() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn verify_and_repair_fail_while_a_small_file_is_damaged() {
     let team = Team::new();
     let shared = directory(&team.anna);
@@ -741,6 +751,7 @@ fn setup_attaches_a_shared_memory_without_joining_its_cluster() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_running_exchange_stops_using_a_rotated_personal_key() {
     let directory = tempfile::tempdir().unwrap();
     let [desk, lost, folder] = ["desk", "lost", "folder"].map(|name| directory.path().join(name));

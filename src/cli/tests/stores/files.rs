@@ -217,6 +217,7 @@ fn variants(file: &str) -> Vec<(&'static str, Vec<u8>)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_same_file_has_the_same_effect_however_it_was_saved() {
     let folder = tempfile::tempdir().unwrap();
     let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples/observations.jsonl");

@@ -51,6 +51,7 @@ fn warnings(store: &Path, args: &[&str]) -> usize {
 }
 
 #[test]
+#[ignore = "slow"]
 fn only_the_write_that_needs_format_3_warns() {
     let directory = tempfile::tempdir().unwrap();
     let source = directory.path().join("source");

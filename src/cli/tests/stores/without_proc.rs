@@ -26,13 +26,12 @@ fn without_proc(store: &Path, arguments: &[&str]) -> Command {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn processes_share_a_store_with_a_long_path() {
+    crate::assert_can_unshare();
     let directory = tempfile::tempdir().unwrap();
     let store = directory.path().join("long".repeat(30));
     let run = |arguments: &[&str]| without_proc(&store, arguments).output();
-    if !run(&["--version"]).is_ok_and(|output| output.status.success()) {
-        return eprintln!("SKIPPED: mount namespaces are not available");
-    }
 
     let served = Served::run(&mut without_proc(&store, &SERVE), Stdio::null());
     let cited = run(&["cite", "p", "through-the-server"]).unwrap();

@@ -71,6 +71,7 @@ impl Pair {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_processes_converge_on_exactly_the_loaded_data() {
     let pair = Pair::new();
     let a = pair.serve(&pair.a, &[], &[]);
@@ -79,6 +80,7 @@ fn two_processes_converge_on_exactly_the_loaded_data() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_process_that_is_killed_during_the_first_sync_loses_nothing() {
     let pair = Pair::new();
     let a = pair.serve(&pair.a, &[], &[]);
@@ -96,6 +98,7 @@ fn a_process_that_is_killed_during_the_first_sync_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn nodes_converge_without_gossip_and_with_truncated_logs() {
     let pair = Pair::new();
     // The events are no longer in the logs, so the nodes must use Merkle anti-entropy.
@@ -185,6 +188,7 @@ fn a_command_continues_if_the_serving_process_is_killed() {
 /// Each command either opens the store itself, or goes through another process that has it open and
 /// is about to exit.
 #[test]
+#[ignore = "slow"]
 fn concurrent_commands_all_succeed() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");
@@ -303,6 +307,7 @@ fn idle_clients_do_not_lock_others_out() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_machine_is_revoked_on_all_nodes_by_its_name() {
     let folder = tempfile::tempdir().unwrap();
     let stores = ["desktop", "server", "laptop"].map(|name| folder.path().join(name));
@@ -458,18 +463,14 @@ fn nohup_keeps_a_store_served_after_the_terminal_is_gone() {
     );
 }
 
-/// Needs root to mount a small in-memory file system.
 #[test]
+#[ignore = "needs root"]
 fn a_store_on_a_full_disk_can_still_be_copied() {
     let folder = tempfile::tempdir().unwrap();
     let disk = folder.path().join("disk");
     let peer = folder.path().join("peer");
     fs::create_dir(&disk).unwrap();
-    let call = |command: &mut Command| command.status().is_ok_and(|status| status.success());
-    let options = ["-t", "tmpfs", "-o", "size=16m", "tmpfs"];
-    if !call(Command::new("mount").args(options).arg(&disk)) {
-        return println!("SKIPPED: cannot mount a small disk");
-    }
+    let _mount = crate::mount::Mount::small_disk(&disk, "16m");
     let store = disk.join("store");
     ok(&store, &["cite", "door", "ep-1"]);
     let mut rest = File::create(disk.join("rest")).unwrap();
@@ -491,8 +492,6 @@ fn a_store_on_a_full_disk_can_still_be_copied() {
     drop(served);
     let served = Served::start(&store, &[]);
     ok(&peer, &["sync", served.address()]);
-    drop(served);
-    assert!(call(Command::new("umount").arg(&disk)));
 }
 
 /// Creates a store with one pattern in each of the spaces "default", "team" and ".local". The id

@@ -332,6 +332,7 @@ impl FileSyncTool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn late_partial_and_duplicate_files_are_harmless() {
     let budget = |name, default| std::env::var(name).map_or(default, |text| text.parse().unwrap());
     let first: u64 = budget("CONSILIENCE_SEED", 1);
@@ -392,6 +393,7 @@ fn late_partial_and_duplicate_files_are_harmless() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_catches_up_after_a_long_time_offline() {
     let machines = Machines::new(3);
     let [a, b, _] = &machines.stores[..] else {
@@ -444,6 +446,7 @@ fn samples(count: usize) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ten_nodes_share_one_copy_of_the_patterns() {
     let machines = Machines::new(10);
     let file = machines.shared.with_extension("jsonl");
@@ -693,6 +696,7 @@ fn clones_become_distinct_nodes_through_a_shared_folder() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_damaged_snapshot_is_replaced() {
     let machines = Machines::new(2);
     let file = machines.shared.with_extension("jsonl");
@@ -750,6 +754,7 @@ fn changes_that_refer_to_a_missing_embedding_still_arrive() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn serve_exchanges_while_it_runs() {
     let machines = Machines::new(2);
     let [a, b] = &machines.stores[..] else {

@@ -196,6 +196,7 @@ impl Victim {
 }
 
 #[test]
+#[ignore = "slow"]
 fn compression_bombs_are_refused() {
     let victim = Victim::start();
     let zeros = vec![0; 32 * 1024 * 1024];
@@ -225,6 +226,7 @@ fn compression_bombs_are_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forged_version_vectors_are_harmless() {
     let victim = Victim::start();
     victim.survives(
@@ -257,6 +259,7 @@ fn forged_version_vectors_are_harmless() {
 
 /// Every node learns about every fork, so honest nodes must accept them from each other.
 #[test]
+#[ignore = "slow"]
 fn forged_forks_do_not_make_honest_nodes_diverge() {
     let victim = Victim::start();
     for (name, first) in [("25,000 forks", 0), ("50,000", 25_000), ("75,000", 50_000)] {
@@ -276,6 +279,7 @@ fn forged_forks_do_not_make_honest_nodes_diverge() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_survives_floods() {
     let victim = Victim::start();
     victim.survives("requests", None, |target| async move {
@@ -303,6 +307,7 @@ fn a_node_survives_floods() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_survives_gossip_floods() {
     let victim = Victim::start();
     victim.survives("long gossip", None, |target| async move {
@@ -351,6 +356,7 @@ fn a_node_survives_gossip_floods() {
 
 /// Any member can revoke any peer, including peers that do not exist.
 #[test]
+#[ignore = "slow"]
 fn a_node_survives_a_flood_of_membership_decisions() {
     let victim = Victim::start();
     victim.survives("20,000 decisions", None, |target| async move {
@@ -379,6 +385,7 @@ fn a_node_survives_a_flood_of_membership_decisions() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_revoked_node_reports_its_revocation() {
     let victim = Victim::start();
     let target = victim.target();
@@ -398,6 +405,7 @@ fn a_revoked_node_reports_its_revocation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forged_merkle_trees_are_harmless() {
     let victim = Victim::start();
     let wrong = "a response to another request";
@@ -436,6 +444,7 @@ fn state_chunk(pattern: &str, dot: (u64, u64), continues: bool) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forged_pattern_states_are_harmless() {
     let victim = Victim::start();
     let states = |piece: &[u8]| response("s", Bytes::new(piece));
@@ -473,6 +482,7 @@ fn forged_pattern_states_are_harmless() {
 
 /// Only one catch-up runs at a time.
 #[test]
+#[ignore = "slow"]
 fn an_endless_catch_up_does_not_block_others() {
     let victim = Victim::start();
     victim.survives("a catch-up without end", None, |target| async move {
@@ -497,6 +507,7 @@ fn an_endless_catch_up_does_not_block_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn replayed_and_forged_events_do_not_make_honest_nodes_diverge() {
     let victim = Victim::start();
     let target = victim.target();
@@ -540,6 +551,7 @@ fn replayed_and_forged_events_do_not_make_honest_nodes_diverge() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn silent_peers_do_not_block_others() {
     let victim = Victim::start();
     victim.survives("silence", None, |target| async move {
@@ -573,6 +585,7 @@ async fn stall(target: &Target, messages: &[&[u8]]) -> io::Result<Vec<(Member, S
 /// Yamux grants a larger send window on a slow connection, and the peer controls how slow the
 /// connection appears.
 #[test]
+#[ignore = "slow"]
 fn a_slow_connection_buffers_little() {
     let victim = Victim::start();
     victim.survives("a slow connection", None, |mut target| async move {
@@ -656,6 +669,7 @@ fn port(address: &Multiaddr) -> u16 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn non_members_do_not_lock_members_out() {
     let victim = Victim::start();
     victim.survives("garbage", None, |target| async move {
@@ -684,6 +698,7 @@ fn non_members_do_not_lock_members_out() {
 
 /// A former member cannot keep access by holding a connection half open across a key change.
 #[test]
+#[ignore = "slow"]
 fn a_new_key_also_closes_half_open_connections() {
     let victim = Victim::start();
     let target = victim.target();
@@ -704,6 +719,7 @@ fn a_new_key_also_closes_half_open_connections() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_node_has_at_most_128_connections() {
     let victim = Victim::start();
     victim.survives("many peers", None, |target| async move {
@@ -727,6 +743,7 @@ fn a_node_has_at_most_128_connections() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_traffic_cannot_be_read_or_changed() {
     const SECRET: &str = "a-text-that-only-members-may-read";
     let victim = Victim::start();
@@ -766,12 +783,13 @@ fn the_traffic_cannot_be_read_or_changed() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn other_users_cannot_use_an_open_store() {
     const OTHER_USER: u32 = 65_534;
     let folder = tempfile::tempdir().unwrap();
-    if folder.path().metadata().unwrap().uid() != 0 {
-        return println!("SKIPPED: only root can run a command as another user");
-    }
+    let user = folder.path().metadata().unwrap().uid();
+    assert_eq!(user, 0, "this test needs root to act as another user");
+
     // The most permissive setup: the operator created the directory, and new files are accessible
     // to everyone by default.
     let store = folder.path().join("store");

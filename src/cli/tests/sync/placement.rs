@@ -293,17 +293,18 @@ fn commands_on_a_dropped_space_exit_with_15_and_do_not_use_another_space() {
     assert!(!has_pattern(&store, "red", "milk"));
 }
 
+fn await_metric(node: &Node, line: &str) {
+    until(line, || {
+        let metrics = get(&node.served, "/metrics").1;
+        metrics.lines().any(|metric| metric == line)
+    });
+}
+
 #[test]
 fn status_and_monitoring_show_the_replicas() {
     let node = Node::start(&["red", "blue"], &ANY_PORT);
     let mut peer = node.add_peer(&["--replicate", "red", "--replicate", "green"]);
     assert!(has_pattern(&peer.store, "red", "tea") && !has_pattern(&peer.store, "blue", "tea"));
-    let await_metric = |line: &str| {
-        until(line, || {
-            let metrics = get(&node.served, "/metrics").1;
-            metrics.lines().any(|metric| metric == line)
-        });
-    };
     let row = |document: &str, name: &str| {
         let document = parse(document);
         let spaces = document["spaces"].as_array().unwrap();
@@ -311,8 +312,8 @@ fn status_and_monitoring_show_the_replicas() {
         row.unwrap().clone()
     };
 
-    await_metric("consilience_replicas{space=\"red\"} 2");
-    await_metric("consilience_replicas{space=\"blue\"} 1");
+    await_metric(&node, "consilience_replicas{space=\"red\"} 2");
+    await_metric(&node, "consilience_replicas{space=\"blue\"} 1");
     let cluster = get(&node.served, "/cluster.json").1;
     for document in [ok(&node.store, &["status", "--json"]), cluster] {
         assert_eq!(row(&document, "red")["replicas"], 2);
@@ -322,17 +323,27 @@ fn status_and_monitoring_show_the_replicas() {
 
     ok(&node.store, &["placement", "pause", "blue"]);
     peer.stop();
-    await_metric("consilience_unreachable_replicas{space=\"red\"} 1");
+    await_metric(&node, "consilience_unreachable_replicas{space=\"red\"} 1");
     let status = ok(&node.store, &["status"]);
     assert!(status.contains("1 (+1 unreachable)\n"), "{status}");
     assert!(status.contains("0 (not replicated here)\n"), "{status}");
     let status = ok(&node.store, &["status", "--json"]);
     assert_eq!(row(&status, "blue")["replicated"], false);
+}
 
-    if let Some(page) = open_page(node.directory.path(), &node.served, "") {
-        assert!(page.contains(">+1 unreachable<"), "{page}");
-        assert!(page.contains(">not replicated here<"), "{page}");
-    }
+#[test]
+#[ignore = "needs Chromium"]
+fn the_web_ui_shows_unreachable_replicas_and_paused_spaces() {
+    let node = Node::start(&["red", "blue"], &ANY_PORT);
+    let mut peer = node.add_peer(&["--replicate", "red"]);
+    await_metric(&node, "consilience_replicas{space=\"red\"} 2");
+    ok(&node.store, &["placement", "pause", "blue"]);
+    peer.stop();
+    await_metric(&node, "consilience_unreachable_replicas{space=\"red\"} 1");
+
+    let page = open_page(node.directory.path(), &node.served, "");
+    assert!(page.contains(">+1 unreachable<"), "{page}");
+    assert!(page.contains(">not replicated here<"), "{page}");
 }
 
 #[test]

@@ -1,6 +1,5 @@
 //! Drives a headless Chromium through the `DevTools` protocol, for tests that click and type.
 
-use std::env;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::MetadataExt;
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -21,13 +20,9 @@ pub struct Browser {
 }
 
 impl Browser {
-    /// Loads a URL. Returns `None` if Chromium is missing, except in CI.
-    pub fn open(url: &str) -> Option<Self> {
-        let is_installed = Command::new("chromium").arg("--version").output().is_ok();
-        if !is_installed && env::var_os("CI").is_none() {
-            eprintln!("SKIPPED: chromium is not installed");
-            return None;
-        }
+    /// Loads a URL.
+    pub fn open(url: &str) -> Self {
+        crate::assert_installed("chromium");
 
         let profile = tempfile::tempdir().unwrap();
         let mut command = Command::new("sh");
@@ -66,7 +61,7 @@ impl Browser {
             &json!({ "timezoneId": "Asia/Tokyo" }),
         );
         browser.call("Page.navigate", &json!({ "url": url }));
-        Some(browser)
+        browser
     }
 
     /// Calls a method and returns its result, which is null if the call fails.

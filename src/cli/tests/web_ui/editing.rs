@@ -15,13 +15,13 @@ pub fn token(store: &Path) -> String {
 }
 
 /// Opens the memories page with the token and these additional parameters.
-pub fn browse(served: &Served, store: &Path, parameters: &str) -> Option<Browser> {
+pub fn browse(served: &Served, store: &Path, parameters: &str) -> Browser {
     let url = served.ready["http"].as_str().unwrap();
     Browser::open(&format!("{url}memories?token={}{parameters}", token(store)))
 }
 
 /// Returns whether any file under a directory contains a text.
-fn is_on_disk(directory: &Path, text: &str) -> bool {
+pub fn is_on_disk(directory: &Path, text: &str) -> bool {
     fs::read_dir(directory).unwrap().any(|entry| {
         let path = entry.unwrap().path();
         if path.is_dir() {
@@ -57,13 +57,12 @@ fn create_conflict(store: &Path, original: &str, versions: &[&str]) {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn a_memory_is_added_in_the_browser_and_messages_are_shown_as_text() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");
     let served = Served::start(&store, &ANY_PORT);
-    let Some(mut browser) = browse(&served, &store, "") else {
-        return;
-    };
+    let mut browser = browse(&served, &store, "");
 
     browser.click("summary", "Add a fact");
     browser.fill("#add-text", "Likes <b>tea</b>");
@@ -100,14 +99,13 @@ fn a_memory_is_added_in_the_browser_and_messages_are_shown_as_text() {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn a_correction_in_the_browser_warns_about_a_secret() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");
     ok(&store, &["remember", "Uses a database"]);
     let served = Served::start(&store, &ANY_PORT);
-    let Some(mut browser) = browse(&served, &store, "") else {
-        return;
-    };
+    let mut browser = browse(&served, &store, "");
 
     browser.click("button", "Correct");
     browser.fill(
@@ -123,6 +121,7 @@ fn a_correction_in_the_browser_warns_about_a_secret() {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn a_conflict_is_resolved_with_the_current_version_another_one_or_a_new_text() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");
@@ -140,9 +139,7 @@ fn a_conflict_is_resolved_with_the_current_version_another_one_or_a_new_text() {
     let memory = |query: &str| find(&served, &[("query", query)])["memories"][0].take();
     let current = memory("standup")["text"].take();
     let other = details(&served, &memory("lunch"))["other_texts"]["shown"][0].take();
-    let Some(mut browser) = browse(&served, &store, "") else {
-        return;
-    };
+    let mut browser = browse(&served, &store, "");
 
     browser.click("a", "3 facts have conflicting versions");
     browser.wait_for("#summary", "3 facts found");
@@ -182,6 +179,7 @@ fn a_conflict_is_resolved_with_the_current_version_another_one_or_a_new_text() {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn erasing_shows_the_memories_and_needs_confirmation_and_reaches_other_nodes() {
     let folder = tempfile::tempdir().unwrap();
     let [store, peer] = ["store", "peer"].map(|name| folder.path().join(name));
@@ -201,9 +199,7 @@ fn erasing_shows_the_memories_and_needs_confirmation_and_reaches_other_nodes() {
             .contains(r#"name="laptop",state="in sync"} 1"#)
     });
     assert!(is_on_disk(&peer, "zq7xw41"));
-    let Some(mut browser) = browse(&served, &store, "&query=door") else {
-        return;
-    };
+    let mut browser = browse(&served, &store, "&query=door");
 
     browser.click("button", "Erase");
     let dialog = browser.wait_for("dialog[open]", "Erase 1 fact from all machines?");
@@ -314,10 +310,8 @@ fn adding_and_erasing_need_the_token_and_valid_input() {
     assert_eq!(ok(&store, &["root"]), before);
 }
 
-#[test]
-fn memories_are_filtered_by_local_date_and_by_source() {
-    let folder = tempfile::tempdir().unwrap();
-    let store = folder.path().join("store");
+/// Serves five facts about tea, from different dates and sources.
+fn serve_dated_facts(store: &Path) -> Served {
     // The browser is 9 hours ahead of UTC, so these fall on 17, 18, 18 and 19 March.
     for (id, episode) in [
         (
@@ -335,12 +329,19 @@ fn memories_are_filtered_by_local_date_and_by_source() {
         ("tea late", "claude@laptop-1a2b/2024-03-18T15:00:00.000000Z"),
     ] {
         ok(
-            &store,
+            store,
             &["observe", &id.replace(' ', "-"), episode, "--text", id],
         );
     }
-    ok(&store, &["remember", "Likes tea"]);
-    let served = Served::start(&store, &ANY_PORT);
+    ok(store, &["remember", "Likes tea"]);
+    Served::start(store, &ANY_PORT)
+}
+
+#[test]
+fn the_api_lists_sources_and_filters_by_them() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("store");
+    let served = serve_dated_facts(&store);
 
     let by_claude = find(&served, &[("query", "tea"), ("source", "claude@laptop")]);
     assert_eq!(texts(&by_claude), ["tea early", "tea late", "tea morning"]);
@@ -351,9 +352,15 @@ fn memories_are_filtered_by_local_date_and_by_source() {
     );
     let (status, message) = get(&served, "/memories.json?since=soon");
     assert!(status == 400 && message.contains("since=soon"), "{message}");
-    let Some(mut browser) = browse(&served, &store, "") else {
-        return;
-    };
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn memories_are_filtered_by_local_date_and_by_source() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("store");
+    let served = serve_dated_facts(&store);
+    let mut browser = browse(&served, &store, "");
 
     browser.wait_for("#summary", "5 facts");
     browser.click("summary", "Filters");

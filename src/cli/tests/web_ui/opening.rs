@@ -86,15 +86,26 @@ fn the_browser_gets_the_token_through_a_private_file_that_is_deleted_on_exit() {
     };
     assert!(!page.contains(&opened.token));
     assert_eq!(fs::metadata(page).unwrap().permissions().mode() & 0o077, 0);
-    if let Some(mut browser) = Browser::open(&format!("file://{page}")) {
-        browser.wait_for("#memories", "Likes tea");
-        browser.click("button", "Delete");
-        browser.wait_for("#done", "Deleted on all machines");
-    }
 
     signal(&opened.served.process, "-INT");
     assert!(opened.served.process.wait().unwrap().success());
     assert!(!Path::new(page).exists());
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn the_private_file_leads_to_a_page_that_can_make_changes() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("store");
+    ok(&store, &["remember", "Likes tea"]);
+    let program = recorder(folder.path(), "browser");
+    let _opened = Opened::start(&store, &[], &[("BROWSER", program.as_os_str())]);
+
+    let page = &recorded_arguments(folder.path())[0];
+    let mut browser = Browser::open(&format!("file://{page}"));
+    browser.wait_for("#memories", "Likes tea");
+    browser.click("button", "Delete");
+    browser.wait_for("#done", "Deleted on all machines");
 }
 
 #[test]

@@ -53,6 +53,7 @@ fn texts_in(served: &Served, memory: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn results_of_all_memories_are_labelled_and_can_be_filtered() {
     let team = team_with_equal_facts();
     let episode = "cursor@desk-1a2b/2024-03-18T15:00:00.000000Z";
@@ -216,8 +217,8 @@ fn a_shared_memory_refuses_secrets_from_the_web_ui() {
     assert_eq!(texts_in(&served, "team"), ["Uses PostgreSQL"]);
 }
 
-#[test]
-fn a_damaged_memory_is_a_notice_that_does_not_quote_its_key() {
+/// Damages the key file of Anna's memory "team", and gives her an intact memory "ops".
+fn team_with_damaged_key() -> Team {
     let team = team_with_equal_facts();
     let key_file = shared_directory(&team.anna).join("cluster.key");
     ok(&team.anna, &["share", "ops"]);
@@ -226,6 +227,12 @@ fn a_damaged_memory_is_a_notice_that_does_not_quote_its_key() {
     let mut key = parse(&fs::read_to_string(&key_file).unwrap());
     key["rotations"] = "zq7xw41k".into();
     fs::write(&key_file, key.to_string()).unwrap();
+    team
+}
+
+#[test]
+fn a_damaged_memory_is_a_notice_that_does_not_quote_its_key() {
+    let team = team_with_damaged_key();
     let served = Served::start(&team.anna, &ANY_PORT);
 
     let list = find(&served, &[]);
@@ -241,21 +248,25 @@ fn a_damaged_memory_is_a_notice_that_does_not_quote_its_key() {
         assert!(response.contains("cannot be opened"), "{response}");
         assert!(!response.contains("zq7xw41k"), "{response}");
     }
-
-    if let Some(mut browser) = browse(&served, &team.anna, "") {
-        browser.wait_for("#notices", "\"team\" cannot be opened");
-        browser.wait_for("#memories", "Ships on Fridays");
-    }
 }
 
 #[test]
+#[ignore = "needs Chromium"]
+fn the_page_shows_a_damaged_memory_as_a_notice() {
+    let team = team_with_damaged_key();
+    let served = Served::start(&team.anna, &ANY_PORT);
+    let mut browser = browse(&served, &team.anna, "");
+    browser.wait_for("#notices", "\"team\" cannot be opened");
+    browser.wait_for("#memories", "Ships on Fridays");
+}
+
+#[test]
+#[ignore = "needs Chromium"]
 fn the_form_adds_to_a_shared_memory_only_if_the_user_picks_it() {
     let team = Team::new();
     let served = Served::start(&team.anna, &ANY_PORT);
     let id = find(&served, &[])["shared"][0]["id"].take();
-    let Some(mut browser) = browse(&served, &team.anna, "&memory=team") else {
-        return;
-    };
+    let mut browser = browse(&served, &team.anna, "&memory=team");
 
     browser.click("summary", "Add a fact");
     browser.wait_for("#add-audience", "Only you");
@@ -281,6 +292,7 @@ fn the_form_adds_to_a_shared_memory_only_if_the_user_picks_it() {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn the_page_says_that_edits_of_a_shared_fact_affect_all_members() {
     let team = Team::new();
     let markup = "<img src=x onerror=alert(1)>";
@@ -288,9 +300,7 @@ fn the_page_says_that_edits_of_a_shared_fact_affect_all_members() {
     remember(&team.bob, "team", markup);
     team.sync();
     let served = Served::start(&team.anna, &ANY_PORT);
-    let Some(mut browser) = browse(&served, &team.anna, "&memory=team") else {
-        return;
-    };
+    let mut browser = browse(&served, &team.anna, "&memory=team");
 
     let row = browser.wait_for("#memories", "Changes affect all members of team");
     assert!(row.contains(markup) && row.contains("by bob"), "{row}");
@@ -310,13 +320,12 @@ fn the_page_says_that_edits_of_a_shared_fact_affect_all_members() {
 }
 
 #[test]
+#[ignore = "needs Chromium"]
 fn a_topic_is_erased_in_one_memory_at_a_time() {
     let team = team_with_equal_facts();
     let served = Served::start(&team.anna, &ANY_PORT);
     let id = find(&served, &[])["shared"][0]["id"].take();
-    let Some(mut browser) = browse(&served, &team.anna, "&about=Shop") else {
-        return;
-    };
+    let mut browser = browse(&served, &team.anna, "&about=Shop");
 
     browser.wait_for("#topic-note", "several places");
     assert_eq!(
@@ -356,14 +365,20 @@ fn a_shared_store_that_is_served_alone_is_shown_as_shared() {
     assert_eq!(send(&served, &directory, "change", &personal).0, 404);
     let secret = json!({ "action": "add", "space": "default", "text": SECRET });
     assert_eq!(send(&served, &directory, "change", &secret).0, 400);
-
-    if let Some(mut browser) = browse(&served, &directory, "") {
-        browser.click("summary", "Add a fact");
-        browser.wait_for("#add-audience", "members of team will see this");
-    }
 }
 
 #[test]
+#[ignore = "needs Chromium"]
+fn the_page_of_a_shared_store_that_is_served_alone_names_the_audience() {
+    let team = team_with_equal_facts();
+    let served = Served::start(&team.anna, &[&ANY_PORT[..], &["--memory", "team"]].concat());
+    let mut browser = browse(&served, &shared_directory(&team.anna), "");
+    browser.click("summary", "Add a fact");
+    browser.wait_for("#add-audience", "members of team will see this");
+}
+
+#[test]
+#[ignore = "needs Chromium"]
 fn the_page_previews_hooks_updates_live_and_pins_and_shares_a_fact() {
     let team = Team::new();
     ok(
@@ -378,9 +393,7 @@ fn the_page_previews_hooks_updates_live_and_pins_and_shares_a_fact() {
         ],
     );
     let served = Served::start(&team.anna, &ANY_PORT);
-    let Some(mut browser) = browse(&served, &team.anna, "") else {
-        return;
-    };
+    let mut browser = browse(&served, &team.anna, "");
 
     browser.click("#projects button", "Shop");
     browser.wait_for("#context", "Uses PostgreSQL");

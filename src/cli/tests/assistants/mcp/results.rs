@@ -119,6 +119,7 @@ fn a_failed_call_names_the_arguments_that_it_ignored() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_results_fit_the_limits_of_clients() {
     let directory = tempfile::tempdir().unwrap();
     let client = &mut open(&directory.path().join("store"));

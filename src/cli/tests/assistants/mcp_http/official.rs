@@ -1,21 +1,11 @@
 //! Tests with the official TypeScript and Python clients, over stdio and HTTP. `.ci/run` installs
 //! both clients.
 
-use std::env;
-use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::Node;
-
-/// Returns the variable that locates a client, or prints a notice if it is not set.
-fn installed(variable: &str) -> Option<OsString> {
-    let location = env::var_os(variable);
-    if location.is_none() {
-        eprintln!("SKIPPED: {variable} does not name an official MCP client");
-    }
-    location
-}
+use crate::location_of;
 
 fn script(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -49,10 +39,10 @@ fn passes_over_both_transports(client: impl Fn() -> Command) {
 }
 
 #[test]
+#[ignore = "needs the official MCP client"]
 fn the_typescript_client_works_over_stdio_and_http() {
-    if installed("CONSILIENCE_MCP_TYPESCRIPT").is_none() {
-        return;
-    }
+    // The script reads the variable.
+    location_of("the TypeScript MCP client", "CONSILIENCE_MCP_TYPESCRIPT");
     passes_over_both_transports(|| {
         let mut command = Command::new("node");
         command.arg(script("client.mjs"));
@@ -61,10 +51,9 @@ fn the_typescript_client_works_over_stdio_and_http() {
 }
 
 #[test]
+#[ignore = "needs the official MCP client"]
 fn the_python_client_works_over_stdio_and_http_with_and_without_sessions() {
-    let Some(python) = installed("CONSILIENCE_MCP_PYTHON") else {
-        return;
-    };
+    let python = location_of("the Python MCP client", "CONSILIENCE_MCP_PYTHON");
     for revision in ["sessions", "stateless"] {
         passes_over_both_transports(|| {
             let mut command = Command::new(&python);

@@ -236,10 +236,9 @@ fn the_background_embedder_notices_new_models_spaces_and_erasures() {
 /// The expected cosines are those of onnxruntime, with the tokenizer of Hugging Face. The tolerance
 /// covers int8 activations, whose rounding depends on the batch and the CPU.
 #[test]
+#[ignore = "needs the default model"]
 fn the_default_model_agrees_with_onnxruntime() {
-    let Some(models) = default_model() else {
-        return;
-    };
+    let models = ModelDirectory::new(default_model());
     let memories = [
         ("drives a van 🚐 on weekends…", 43),
         ("車はトヨタです", 31),

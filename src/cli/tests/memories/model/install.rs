@@ -210,10 +210,9 @@ fn one_installation_runs_at_a_time_and_cleans_up_after_an_interrupted_one() {
 }
 
 #[test]
+#[ignore = "needs the default model"]
 fn the_default_model_matches_its_pinned_checksums() {
-    let Some(models) = default_model() else {
-        return;
-    };
+    let models = super::ModelDirectory::new(default_model());
     let installed = entries(models.path(), "model-").remove(0);
     let read = |name| fs::read(installed.join(name)).unwrap();
     let files = Files::from([

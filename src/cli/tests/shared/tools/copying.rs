@@ -33,6 +33,7 @@ fn memory_with_fact(store: &Store, text: &str) -> Memory {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_copy_has_only_the_current_text_and_the_name_and_type_of_its_entity() {
     let team = Team::new();
     let mut client = assistant(&team.anna);
@@ -105,6 +106,7 @@ fn copy_shows_the_whole_text_and_needs_a_confirmation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_move_works_in_both_directions_and_the_original_can_be_restored() {
     let team = Team::new();
     remember(&team.anna, "personal", "Shop", "Sells tea");

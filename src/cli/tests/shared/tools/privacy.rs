@@ -35,6 +35,7 @@ fn assert_stayed_personal(result: &Value, name: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_tool_keeps_the_user_and_new_people_personal_and_says_so() {
     let team = Team::new();
     let mut client = assistant_in(&bound_directory(&team), &team);

@@ -103,6 +103,7 @@ fn results_have_no_labels_without_a_shared_memory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn relations_stay_with_the_entities_of_their_own_memory() {
     let team = team_with_facts();
     let relation =
@@ -155,6 +156,7 @@ fn the_best_match_wins_even_from_a_much_smaller_memory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn all_memories_share_one_size_budget() {
     let team = Team::new();
     let mut client = assistant(&team.anna);

@@ -190,6 +190,7 @@ fn files_under_a_replaced_key_leave_the_folder() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn ten_thousand_requests_block_no_revocation_and_inflate_no_file() {
     const REQUESTS: usize = 10_000;
     let root = tempfile::tempdir().unwrap();

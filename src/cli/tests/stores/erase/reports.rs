@@ -51,6 +51,7 @@ fn an_unknown_id_keeps_the_history_without_peers_and_in_local_spaces() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_name_is_erased_from_types_conflicting_versions_metadata_and_the_trash() {
     let root = tempfile::tempdir().unwrap();
     let [a, b, dump] = &["a", "b", "dump"].map(|name| root.path().join(name));

@@ -8,4 +8,6 @@ mod files;
 mod formats;
 pub mod processes;
 #[cfg(target_os = "linux")]
+mod samples;
+#[cfg(target_os = "linux")]
 mod without_proc;

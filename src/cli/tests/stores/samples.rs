@@ -1,0 +1,280 @@
+//! Opens the stores that earlier versions have written. `migrations/write-sample` describes them.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use crate::contains::assert_contains;
+use crate::json;
+use crate::shim::library;
+use crate::web_ui::editing::is_on_disk;
+
+const SAMPLES: [&str; 3] = ["v3/7f22dcd", "v4/45157eb", "v4/02e208a9"];
+/// Part of the text of a pattern that each sample has erased.
+const ERASED_TEXT: &str = "zq7xw41";
+
+/// The unpacked home directory of a sample.
+struct Sample {
+    home: TempDir,
+    /// Whether commands see the home directory at the path where it was written, which needs root.
+    is_at_original_path: bool,
+}
+
+impl Sample {
+    /// Unpacks a sample. To the command, it looks like a restored backup.
+    fn restored(name: &str) -> Self {
+        println!("sample {name}");
+        let home = tempfile::tempdir().unwrap();
+        let archive =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../migrations/{name}.tar.gz"));
+        let mut tar = Command::new("tar");
+        tar.arg("-xzf").arg(archive).current_dir(&home);
+        assert!(tar.status().unwrap().success());
+
+        // Set the clock back to shortly after the last write. Otherwise the trash would expire.
+        let sample = Self {
+            home,
+            is_at_original_path: false,
+        };
+        let written: i128 = sample.read("time").trim().parse().unwrap();
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
+        let offset = written + 60 - i128::from(now.as_secs());
+        fs::write(sample.path("clock"), offset.to_string()).unwrap();
+        sample
+    }
+
+    /// Unpacks a sample so that its stores look as if only the command had been replaced.
+    fn upgraded(name: &str) -> Self {
+        let sample = Self::restored(name);
+        for store in sample.stores() {
+            hide_copying(&store.join("FORMAT"));
+        }
+        sample
+    }
+
+    fn at_original_path(name: &str) -> Self {
+        Self {
+            is_at_original_path: true,
+            ..Self::upgraded(name)
+        }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.home.path().join(name)
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    /// Returns the directories of the personal store and of its shared memories.
+    fn stores(&self) -> Vec<PathBuf> {
+        let shared = fs::read_dir(self.path("store/shared"))
+            .into_iter()
+            .flatten();
+        shared
+            .map(|entry| entry.unwrap().path())
+            .filter(|path| path.is_dir())
+            .chain([self.path("store")])
+            .collect()
+    }
+
+    fn ok(&self, line: &str) -> String {
+        self.ok_in(".", line)
+    }
+
+    /// Runs a command that must succeed in a directory of the sample, and returns its stdout.
+    /// `line` is split at spaces.
+    fn ok_in(&self, directory: &str, line: &str) -> String {
+        let mut command = Command::new("env");
+        let mut home = self.home.path();
+        if self.is_at_original_path {
+            let script = r#"mount -t tmpfs none /srv && mkdir /srv/sample &&
+                mount --bind "$0" /srv/sample && exec env "$@""#;
+            command.args(["unshare", "--mount", "sh", "-c", script]);
+            command.arg(home);
+            home = Path::new("/srv/sample");
+        }
+
+        let output = command
+            .arg("--chdir")
+            .arg(home.join(directory))
+            .arg(env!("CARGO_BIN_EXE_consilience"))
+            .args(line.split(' '))
+            .env_clear()
+            .env("PATH", std::env::var_os("PATH").unwrap())
+            .env("HOME", home)
+            .env("CONSILIENCE_STORE", home.join("store"))
+            .env("LD_PRELOAD", library())
+            .env("SHIM_CLOCK", self.path("clock"))
+            .stdin(Stdio::null())
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Asserts that every command of the transcript prints what the earlier version has printed.
+    fn assert_is_whole(&self) {
+        let transcript = format!("\n{}", self.read("transcript"));
+        let commands: Vec<&str> = transcript.split("\n$ ").skip(1).collect();
+        assert!(commands.len() >= 7, "{transcript}");
+        for command in commands {
+            let mut lines = command.lines();
+            let line = lines.next().unwrap();
+            println!("$ {line}");
+            let expected: Vec<Value> = lines.map(json).collect();
+
+            // A newer dump has more internal spaces. Each space starts with a header.
+            let mut printed: Vec<Value> = self.ok(line).lines().map(json).collect();
+            let mut is_compared = true;
+            printed.retain(|row| {
+                if row.get("dump").is_some() {
+                    is_compared = expected.iter().any(|old| old["space"] == row["space"]);
+                }
+                is_compared
+            });
+            assert_contains(&printed.into(), &expected.into());
+        }
+        self.ok("verify");
+    }
+}
+
+/// Makes an unpacked `FORMAT` file name its new inode, as `migrations/v1/layout.md` describes.
+fn hide_copying(path: &Path) {
+    let file = fs::metadata(path).unwrap();
+    let created = file.created().unwrap_or(UNIX_EPOCH);
+    let created = created.duration_since(UNIX_EPOCH).unwrap().as_nanos();
+
+    let mut fields = String::new();
+    for line in fs::read_to_string(path).unwrap().lines() {
+        match line.split_once(' ') {
+            Some(("check", _)) => break,
+            Some(("file", _)) => fields.push_str(&format!("file {}:{created}", file.ino())),
+            _ => fields.push_str(line),
+        }
+        fields.push('\n');
+    }
+    let check = &blake3::hash(fields.as_bytes()).to_hex()[..8];
+    fs::write(path, format!("{fields}check {check}\n").repeat(2)).unwrap();
+}
+
+#[test]
+fn an_upgraded_store_is_whole_and_remains_the_same_node() {
+    for name in SAMPLES {
+        let sample = Sample::upgraded(name);
+        let identity = || {
+            let format = sample.read("store/FORMAT");
+            let replica = format.lines().find(|line| line.starts_with("replica "));
+            let keys = ["store/network.key", "store/cluster.key"];
+            let keys = keys.map(|key| fs::read(sample.path(key)).unwrap());
+            (replica.unwrap().to_owned(), keys)
+        };
+        let before = identity();
+
+        sample.assert_is_whole();
+        sample.ok("--space engine cite rain ep-11");
+        assert_eq!(identity(), before);
+        assert!(!sample.read("store/FORMAT").contains("moved"));
+    }
+}
+
+#[test]
+fn a_restored_store_is_whole_with_and_without_its_index() {
+    for name in SAMPLES {
+        Sample::restored(name).assert_is_whole();
+
+        let sample = Sample::restored(name);
+        for store in sample.stores() {
+            fs::remove_dir_all(store.join("index")).unwrap();
+        }
+        sample.assert_is_whole();
+    }
+}
+
+#[test]
+fn a_store_stays_whole_when_its_log_is_rewritten() {
+    for name in SAMPLES {
+        let sample = Sample::upgraded(name);
+        sample.ok("compact");
+        sample.assert_is_whole();
+    }
+}
+
+#[test]
+fn deleted_facts_can_be_restored_and_erased_ones_stay_erased() {
+    for name in SAMPLES {
+        let sample = Sample::upgraded(name);
+        assert!(sample.read("before-erasure.jsonl").contains(ERASED_TEXT));
+        sample.ok("load before-erasure.jsonl");
+        assert!(!is_on_disk(&sample.path("store"), ERASED_TEXT));
+
+        assert!(!sample.ok("--space default ls").contains("second floor"));
+        sample.ok("--space default removed Printer --bring-back --yes");
+        assert!(sample.ok("--space default ls").contains("second floor"));
+    }
+}
+
+#[test]
+fn a_new_machine_reads_the_shared_folder() {
+    for name in SAMPLES {
+        let sample = Sample::upgraded(name);
+        sample.ok("--store new exchange folder --cluster-key store/cluster.key --yes");
+        for space in ["default", "engine"] {
+            let root = format!("--space {space} root");
+            assert_eq!(sample.ok(&format!("--store new {root}")), sample.ok(&root));
+        }
+    }
+}
+
+#[test]
+fn a_dropped_space_stays_dropped() {
+    for name in ["v4/45157eb", "v4/02e208a9"] {
+        let sample = Sample::upgraded(name);
+        let write = ["--space", "dropped", "cite", "old", "ep-11"];
+        let message = crate::fails(&sample.path("store"), 15, &write);
+        assert!(message.contains("was dropped"), "{message}");
+    }
+}
+
+#[test]
+fn personal_and_shared_facts_stay_pinned() {
+    let start = Sample::upgraded("v4/02e208a9").ok("recall");
+    let (pinned, _) = start.split_once("Saved facts").unwrap();
+    for text in ["Pinned", "Prefers metric units", "Meets on Mondays"] {
+        assert!(pinned.contains(text), "{start}");
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn imports_bindings_and_remotes_keep_working() {
+    crate::assert_can_unshare();
+    for name in ["v4/45157eb", "v4/02e208a9"] {
+        let sample = Sample::at_original_path(name);
+        fs::remove_file(sample.path("notes/shop.md")).unwrap();
+        fs::write(sample.path("notes/garden.md"), "Has a pond").unwrap();
+        sample.ok("--space default mcp --import notes");
+        assert!(sample.ok("--space default removed").contains("PostgreSQL"));
+
+        sample.ok_in("project", "remember --about Shop Builds with make");
+        assert!(sample.ok("--memory team ls").contains("Builds with make"));
+    }
+
+    let sample = Sample::at_original_path("v4/02e208a9");
+    let note = ".claude/projects/-srv-sample-project/memory/style.md";
+    fs::write(sample.path(note), "Wants long answers").unwrap();
+    sample.ok("mcp");
+    let facts = sample.ok("--space default ls");
+    assert!(facts.contains("long answers"), "{facts}");
+    assert!(!facts.contains("short answers"), "{facts}");
+
+    sample.ok("sync");
+    sample.ok("--store new exchange folder --cluster-key store/cluster.key --yes");
+    assert_eq!(sample.ok("--store new --space default ls"), facts);
+}

@@ -1,4 +1,7 @@
 //! The extension module `consilience._native`, which the `consilience` package re-exports.
+//!
+//! The module uses the system allocator. mimalloc 3.3, which the binary uses, crashes the process
+//! if the module is first imported on a thread that then ends.
 
 mod calls;
 mod changes;
@@ -17,9 +20,6 @@ mod worker;
 use std::ffi::OsString;
 
 use pyo3::prelude::*;
-
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Runs the `consilience` command with these arguments and exits the process. `program` is the
 /// command line that starts `consilience` in a new process, such as `python -P -m consilience`.

@@ -29,6 +29,6 @@ def no_model(tmp_path_factory, monkeypatch):
 def model(no_model, monkeypatch):
     """Return the real default model."""
     if "CONSILIENCE_TEST_MODEL" not in os.environ:
-        pytest.skip("set CONSILIENCE_TEST_MODEL to a directory with the default model")
+        pytest.fail("this test needs the model: set CONSILIENCE_TEST_MODEL to its directory")
     monkeypatch.setenv("CONSILIENCE_MODEL_DIR", os.environ["CONSILIENCE_TEST_MODEL"])
     return consilience.Model()

@@ -38,6 +38,24 @@ def test_closing_a_store_closes_its_spaces(tmp_path: Path) -> None:
         assert store["default"]["a"].text == "1"
 
 
+def test_the_first_import_can_be_on_a_thread_that_ends(tmp_path: Path) -> None:
+    code = """if True:
+        import sys, threading, time
+        def request(number):
+            import consilience
+            with consilience.open(sys.argv[1], connect=False) as store:
+                consilience.Memory(store).remember(f"Asked question {number}")
+            print(number)
+        for number in range(10):
+            thread = threading.Thread(target=request, args=[number])
+            thread.start()
+            thread.join()
+            # `join` returns before the system has destroyed the thread.
+            time.sleep(0.1)
+    """
+    assert run(code, tmp_path).split() == [str(number) for number in range(10)]
+
+
 def test_several_processes_use_one_store(tmp_path: Path) -> None:
     code = """if True:
         import sys, consilience

@@ -22,7 +22,7 @@ def benchmarks(locomo: list[str], old: list[str]) -> dict[str, list[str] | None]
     """Return the command for each heading, or `None` if its input is missing."""
 
     def cargo(name: str) -> list[str]:
-        return ["cargo", "bench", "--quiet", "--bench", name]
+        return ["cargo", "bench", "--quiet", "-p", "benches", "--bench", name]
 
     def python(name: str, *arguments: str) -> list[str]:
         return [sys.executable, f"benches/{name}.py", *arguments]

@@ -21,6 +21,9 @@ const OBSERVATIONS: usize = 50;
 const CALLS: usize = 101;
 
 fn main() {
+    // Paths are relative to the repository, but Cargo starts a benchmark in its package.
+    std::env::set_current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/..")).unwrap();
+
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("memory.jsonl");
     let entity = |number| {

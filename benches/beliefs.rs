@@ -1,5 +1,5 @@
 //! Measures the time to compute beliefs after opening a store, and to update them after a change.
-//! Run it with `cargo bench --bench beliefs`.
+//! Run it with `cargo bench -p benches --bench beliefs`.
 
 use std::time::{Duration, Instant};
 

@@ -43,7 +43,7 @@ def run_python(vectors: np.ndarray, folder: str) -> tuple[float, float]:
 
 def run_rust(file: Path, folder: str) -> tuple[float, float]:
     """Run the same workload in Rust."""
-    command = ["cargo", "bench", "--quiet", "--bench", "bulk", "--", file, folder]
+    command = ["cargo", "bench", "--quiet", "-p", "benches", "--bench", "bulk", "--", file, folder]
     writing, search = subprocess.check_output(command, text=True).split()
     return float(writing), float(search)
 

@@ -1,5 +1,5 @@
 //! Measures the CPU time of a consolidation run in Engram, with and without the adapter in
-//! `examples/engram_adapter.rs`. Run it with `cargo bench --bench engram`.
+//! `examples/engram_adapter.rs`. Run it with `cargo bench -p benches --bench engram`.
 
 #[path = "../examples/engram_adapter.rs"]
 #[allow(dead_code)]

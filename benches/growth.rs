@@ -1,5 +1,5 @@
 //! Measures how a store scales up to a million patterns with 384 dimensions. Run it with `cargo
-//! bench --bench growth`. It needs 6 GB of disk space.
+//! bench -p benches --bench growth`. It needs 6 GB of disk space.
 
 use std::fs;
 use std::path::Path;

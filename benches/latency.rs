@@ -1,5 +1,5 @@
 //! Measures replication latency: the time until a write is durable and readable on another node.
-//! Run it with `cargo bench --bench latency`.
+//! Run it with `cargo bench -p benches --bench latency`.
 
 use std::fs::File;
 use std::io::Write;

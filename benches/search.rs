@@ -1,7 +1,7 @@
 //! Measures vector search, lookup by episode and belief clustering. Vector search is compared with
 //! a brute-force scan and an HNSW index.
 //!
-//! Run it with `cargo bench --bench search`. `vectors.py` measures other indexes.
+//! Run it with `cargo bench -p benches --bench search`. `vectors.py` measures other indexes.
 
 use std::time::Instant;
 

@@ -1,5 +1,5 @@
 //! Compares the store with sled, `SQLite` and redb on the same rows, with durable writes. Run it
-//! with `cargo bench --bench storage`.
+//! with `cargo bench -p benches --bench storage`.
 
 use std::fs::File;
 use std::ops::Range;

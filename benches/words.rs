@@ -1,5 +1,5 @@
 //! Measures full-text search on synthetic text with skewed word frequencies. Run it with `cargo
-//! bench --bench words`.
+//! bench -p benches --bench words`.
 
 use std::time::Instant;
 

@@ -434,7 +434,7 @@ fn queued_writes_are_durable_after_a_flush() {
 #[ignore = "needs root"]
 fn small_writes_can_fill_the_whole_disk() {
     let folder = tempfile::tempdir().unwrap();
-    let _disk = Mount::small_disk(folder.path(), "1m");
+    let disk = Mount::small_disk(folder.path(), "1m");
 
     let files = LogDirectory::open(&folder.path().join("log")).unwrap();
     files.create(0).unwrap();
@@ -443,6 +443,8 @@ fn small_writes_can_fill_the_whole_disk() {
         .step_by(30_000)
         .find(|offset| files.write(*offset, &bytes).is_err());
 
+    drop(files);
+    disk.unmount();
     assert!(
         written > Some(1_000_000),
         "only {written:?} bytes of 1 MiB were written"

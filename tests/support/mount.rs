@@ -22,12 +22,18 @@ impl Mount {
         mount(&["-o", "remount,ro,bind"], path);
         mounted
     }
+
+    /// Unmounts the file system, and fails if a file on it is still open.
+    pub fn unmount(self) {
+        let status = Command::new("umount").arg(&self.0).status();
+        assert!(status.unwrap().success());
+    }
 }
 
 impl Drop for Mount {
     fn drop(&mut self) {
         // Lazily, because a store that hangs still has files open.
-        let _ = Command::new("umount").arg("-l").arg(&self.0).status();
+        let _ = Command::new("umount").arg("-l").arg(&self.0).output();
     }
 }
 

@@ -104,6 +104,7 @@ fn location_of(what: &str, variable: &str) -> OsString {
 }
 
 /// Fails unless this process may create a mount namespace.
+#[cfg(target_os = "linux")]
 fn assert_can_unshare() {
     assert_installed("unshare");
     let probe = Command::new("unshare").args(["--mount", "true"]).output();

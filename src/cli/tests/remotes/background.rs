@@ -155,6 +155,13 @@ fn laptop_over_quota(world: &World) -> Machine {
     laptop
 }
 
+/// Lifts the quota, and asserts that a sync ends the warning.
+fn assert_recovers(world: &World, laptop: &Machine) {
+    world.repository.set_hook("pre-receive", "");
+    laptop.ok("sync");
+    assert!(!laptop.ok("recall").contains("has not synced"));
+}
+
 #[test]
 fn status_and_the_session_start_report_a_day_without_sync() {
     let world = World::new();
@@ -168,9 +175,7 @@ fn status_and_the_session_start_report_a_day_without_sync() {
         "{start}"
     );
 
-    world.repository.set_hook("pre-receive", "");
-    laptop.ok("sync");
-    assert!(!laptop.ok("recall").contains("has not synced"));
+    assert_recovers(&world, &laptop);
 }
 
 #[test]
@@ -188,6 +193,8 @@ fn the_web_ui_reports_a_day_without_sync() {
         page.contains("has not synced for 2 days") && page.contains("over quota"),
         "{page}"
     );
+
+    assert_recovers(&world, &laptop);
 }
 
 #[test]

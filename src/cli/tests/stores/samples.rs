@@ -1,5 +1,6 @@
 //! Opens the stores that earlier versions have written. `migrations/write-sample` describes them.
 
+use std::fmt::Write;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -135,7 +136,9 @@ impl Sample {
             let mut is_compared = true;
             printed.retain(|row| {
                 if row.get("dump").is_some() {
-                    is_compared = expected.iter().any(|old| old["space"] == row["space"]);
+                    let space = row["space"].as_str().unwrap();
+                    is_compared = !space.starts_with(".consilience-")
+                        || expected.iter().any(|old| old["space"] == space);
                 }
                 is_compared
             });
@@ -145,20 +148,23 @@ impl Sample {
     }
 }
 
-/// Makes an unpacked `FORMAT` file name its new inode, as `migrations/v1/layout.md` describes.
+/// Makes an unpacked `FORMAT` file name its new inode and the current boot, as
+/// `migrations/v1/layout.md` describes.
 fn hide_copying(path: &Path) {
     let file = fs::metadata(path).unwrap();
     let created = file.created().unwrap_or(UNIX_EPOCH);
     let created = created.duration_since(UNIX_EPOCH).unwrap().as_nanos();
+    let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
 
     let mut fields = String::new();
     for line in fs::read_to_string(path).unwrap().lines() {
         match line.split_once(' ') {
             Some(("check", _)) => break,
-            Some(("file", _)) => fields.push_str(&format!("file {}:{created}", file.ino())),
-            _ => fields.push_str(line),
+            Some(("boot", _)) => writeln!(fields, "boot {}", boot.trim()),
+            Some(("file", _)) => writeln!(fields, "file {}:{created}", file.ino()),
+            _ => writeln!(fields, "{line}"),
         }
-        fields.push('\n');
+        .unwrap();
     }
     let check = &blake3::hash(fields.as_bytes()).to_hex()[..8];
     fs::write(path, format!("{fields}check {check}\n").repeat(2)).unwrap();
@@ -168,19 +174,19 @@ fn hide_copying(path: &Path) {
 fn an_upgraded_store_is_whole_and_remains_the_same_node() {
     for name in SAMPLES {
         let sample = Sample::upgraded(name);
-        let identity = || {
-            let format = sample.read("store/FORMAT");
+        let identity = |store: &PathBuf| {
+            let format = fs::read_to_string(store.join("FORMAT")).unwrap();
+            assert!(!format.contains("moved"), "{format}");
             let replica = format.lines().find(|line| line.starts_with("replica "));
-            let keys = ["store/network.key", "store/cluster.key"];
-            let keys = keys.map(|key| fs::read(sample.path(key)).unwrap());
+            let keys = ["network.key", "cluster.key"].map(|key| fs::read(store.join(key)).unwrap());
             (replica.unwrap().to_owned(), keys)
         };
-        let before = identity();
+        let stores = sample.stores();
+        let before: Vec<_> = stores.iter().map(identity).collect();
 
         sample.assert_is_whole();
         sample.ok("--space engine cite rain ep-11");
-        assert_eq!(identity(), before);
-        assert!(!sample.read("store/FORMAT").contains("moved"));
+        assert_eq!(stores.iter().map(identity).collect::<Vec<_>>(), before);
     }
 }
 
@@ -210,7 +216,8 @@ fn a_store_stays_whole_when_its_log_is_rewritten() {
 fn deleted_facts_can_be_restored_and_erased_ones_stay_erased() {
     for name in SAMPLES {
         let sample = Sample::upgraded(name);
-        assert!(sample.read("before-erasure.jsonl").contains(ERASED_TEXT));
+        sample.ok("--store new load before-erasure.jsonl");
+        assert!(is_on_disk(&sample.path("new"), ERASED_TEXT));
         sample.ok("load before-erasure.jsonl");
         assert!(!is_on_disk(&sample.path("store"), ERASED_TEXT));
 
@@ -244,11 +251,19 @@ fn a_dropped_space_stays_dropped() {
 
 #[test]
 fn personal_and_shared_facts_stay_pinned() {
-    let start = Sample::upgraded("v4/02e208a9").ok("recall");
-    let (pinned, _) = start.split_once("Saved facts").unwrap();
-    for text in ["Pinned", "Prefers metric units", "Meets on Mondays"] {
-        assert!(pinned.contains(text), "{start}");
-    }
+    let sample = Sample::upgraded("v4/02e208a9");
+    let assert_pinned = || {
+        let start = sample.ok("recall");
+        let (pinned, _) = start.split_once("Saved facts").unwrap();
+        for text in ["Pinned", "Prefers metric units", "Meets on Mondays"] {
+            assert!(pinned.contains(text), "{start}");
+        }
+    };
+
+    assert_pinned();
+    sample.ok("compact");
+    fs::remove_dir_all(sample.path("store/index")).unwrap();
+    assert_pinned();
 }
 
 #[test]

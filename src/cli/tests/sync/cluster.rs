@@ -470,7 +470,7 @@ fn a_store_on_a_full_disk_can_still_be_copied() {
     let disk = folder.path().join("disk");
     let peer = folder.path().join("peer");
     fs::create_dir(&disk).unwrap();
-    let _mount = crate::mount::Mount::small_disk(&disk, "16m");
+    let mount = crate::mount::Mount::small_disk(&disk, "16m");
     let store = disk.join("store");
     ok(&store, &["cite", "door", "ep-1"]);
     let mut rest = File::create(disk.join("rest")).unwrap();
@@ -492,6 +492,8 @@ fn a_store_on_a_full_disk_can_still_be_copied() {
     drop(served);
     let served = Served::start(&store, &[]);
     ok(&peer, &["sync", served.address()]);
+    drop(served);
+    mount.unmount();
 }
 
 /// Creates a store with one pattern in each of the spaces "default", "team" and ".local". The id

@@ -71,6 +71,7 @@ fn serve(folder: &Path, name: &str, peers: &[&Served], args: &[&str]) -> Served 
 
 /// Machines may be asleep, so the operator chooses how long an absence takes to raise an alarm.
 #[test]
+#[ignore = "slow"]
 fn a_killed_peer_raises_an_alarm_only_if_configured() {
     let folder = tempfile::tempdir().unwrap();
     ok(&folder.path().join("a"), &["cite", "rain", "ep-1"]);

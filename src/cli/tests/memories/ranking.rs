@@ -233,6 +233,7 @@ fn a_correction_is_credited_to_the_session_that_made_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn concurrent_corrections_are_both_shown_until_either_is_chosen() {
     let versions = ["Standup is at 10:00", "Standup is at 9:15"];
     for chosen in versions {

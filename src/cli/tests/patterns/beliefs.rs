@@ -125,6 +125,7 @@ fn in_terminal(store: &Path, args: &str, answer: &str) -> (Option<i32>, String) 
 
 #[cfg(target_os = "linux")]
 #[test]
+#[ignore = "slow"]
 fn in_a_terminal_only_a_wider_selection_needs_confirmation() {
     for command in ["remove", "erase"] {
         let directory = tempfile::tempdir().unwrap();

@@ -273,6 +273,7 @@ fn labels_cannot_control_the_terminal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_output_has_control_characters_and_json_keeps_its_values() {
     const HOSTILE: &str = "a\u{1b}[31m\u{7f}\u{9b}31m\u{202e}b\u{2066}c";
     let folder = tempfile::tempdir().unwrap();

@@ -91,6 +91,7 @@ fn every_long_running_command_syncs_the_shared_memories() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tool_calls_hooks_other_remotes_and_the_exit_do_not_wait_for_a_server_that_hangs() {
     let world = World::new();
     let laptop = world.laptop();

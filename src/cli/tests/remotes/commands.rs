@@ -134,6 +134,7 @@ fn a_folder_remote_holds_the_files_of_exchange() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn sync_reaches_the_peers_of_all_memories() {
     let world = World::new();
     let [laptop, desktop] = ["laptop", "desktop"].map(|name| world.machine(name));

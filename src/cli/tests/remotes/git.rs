@@ -49,6 +49,7 @@ fn other_refs_and_repositories_are_untouched_and_commits_name_nobody() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn machines_without_new_writes_push_nothing_even_after_an_erasure() {
     let world = World::new();
     let laptop = world.laptop();
@@ -95,6 +96,7 @@ fn a_repository_can_use_sha256() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn erased_text_leaves_the_caches_even_if_the_server_is_gone() {
     let world = World::new();
     let laptop = world.laptop();

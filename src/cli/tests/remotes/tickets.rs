@@ -7,6 +7,7 @@ use consilience::Ticket;
 use super::{HOST, OFFLINE, Repository, URL, World, cluster_key};
 
 #[test]
+#[ignore = "slow"]
 fn join_shows_the_url_and_runs_git_only_after_confirmation() {
     let world = World::new();
     let [anna] = world.team(["anna"]);

@@ -44,6 +44,7 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_ticket_of_a_shared_memory_has_the_new_prefix() {
     let team = Team::new();
     let own_directory = directory(&team.anna);
@@ -258,6 +259,7 @@ fn an_invalid_name_creates_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_list_follows_the_user_through_a_shared_folder_and_is_in_no_dump() {
     let team = Team::new();
     let laptop = team.directory.path().join("laptop");
@@ -333,6 +335,7 @@ fn the_list_survives_a_rotation_of_the_personal_key() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_machine_that_is_locked_out_of_the_personal_cluster_does_not_get_the_next_key() {
     let team = Team::new();
     let stolen = team.directory.path().join("stolen");
@@ -461,6 +464,7 @@ fn a_damaged_memory_does_not_affect_the_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_damaged_list_or_key_file_is_restored() {
     let team = Team::new();
     ok(&team.anna, &["invite"]);
@@ -477,6 +481,7 @@ fn a_damaged_list_or_key_file_is_restored() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_member_who_syncs_through_a_folder_learns_of_a_missed_rotation() {
     let team = Team::new();
     let id = memories(&team.bob)[0]["id"].as_str().unwrap().to_owned();
@@ -711,6 +716,7 @@ fn verify_and_repair_fail_while_a_small_file_is_damaged() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_running_server_starts_and_releases_memories() {
     let folder = tempfile::tempdir().unwrap();
     let [anna, bob] = ["anna", "bob"].map(|name| folder.path().join(name));

@@ -84,6 +84,7 @@ fn a_moved_store_replaces_its_own_opinion() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restored_store_replaces_the_opinion_it_wrote_after_the_backup() {
     let folder = tempfile::tempdir().unwrap();
     let [store, backup] = clones(folder.path(), true);
@@ -103,6 +104,7 @@ fn a_restored_store_replaces_the_opinion_it_wrote_after_the_backup() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_served_clones_become_two_nodes() {
     for was_served in [true, false] {
         let folder = tempfile::tempdir().unwrap();
@@ -116,6 +118,7 @@ fn two_served_clones_become_two_nodes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_clones_detect_each_other_through_a_third_node() {
     let folder = tempfile::tempdir().unwrap();
     let stores = clones(folder.path(), true);

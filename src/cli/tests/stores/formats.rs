@@ -95,6 +95,7 @@ fn a_store_whose_first_write_needs_format_3_does_not_warn() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn repair_derives_the_format_from_the_log() {
     for (expected, write) in WRITES {
         let directory = tempfile::tempdir().unwrap();

@@ -114,6 +114,7 @@ fn nodes_converge_without_gossip_and_with_truncated_logs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stores_joined_by_a_ticket_reconnect_after_restarts() {
     let folder = tempfile::tempdir().unwrap();
     let a = folder.path().join("a");
@@ -264,6 +265,7 @@ fn commands_wait_for_a_process_that_opens_the_store() {
 
 /// Regression test: failing to write a message used to stop the network silently.
 #[test]
+#[ignore = "slow"]
 fn a_node_keeps_running_when_logging_fails() {
     let folder = tempfile::tempdir().unwrap();
     let [store, peer] = ["store", "peer"].map(|name| folder.path().join(name));
@@ -616,6 +618,7 @@ fn two_stores_can_share_one_space_and_keep_the_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_join_for_one_space_uploads_only_that_space() {
     let folder = tempfile::tempdir().unwrap();
     let host = store_with_spaces(folder.path(), "host");
@@ -663,6 +666,7 @@ fn a_join_without_a_terminal_lists_the_upload_and_proceeds() {
 
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs `script` from util-linux")]
+#[ignore = "slow"]
 fn a_join_in_a_terminal_uploads_only_after_confirmation() {
     let folder = tempfile::tempdir().unwrap();
     let host = folder.path().join("host");

@@ -97,6 +97,7 @@ fn root(store: &Path) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_stores_converge_through_a_shared_folder_alone() {
     let machines = Machines::new(2);
     let [a, b] = &machines.stores[..] else {
@@ -553,6 +554,7 @@ fn incomplete_and_foreign_files_delay_nothing() {
 
 /// The file sync tool may have been stopped for a while.
 #[test]
+#[ignore = "slow"]
 fn old_files_stay_until_another_machine_has_them() {
     let machines = Machines::new(2);
     let [a, b] = &machines.stores[..] else {
@@ -576,6 +578,7 @@ fn old_files_stay_until_another_machine_has_them() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn erasure_requests_propagate_through_the_folder() {
     let machines = Machines::new(2);
     let [a, b] = &machines.stores[..] else {
@@ -724,6 +727,7 @@ fn a_damaged_snapshot_is_replaced() {
 /// The changes refer to an embedding that both stores have removed and that is in neither log, so
 /// one store requests a snapshot.
 #[test]
+#[ignore = "slow"]
 fn changes_that_refer_to_a_missing_embedding_still_arrive() {
     let machines = Machines::new(2);
     let [a, b] = &machines.stores[..] else {

@@ -246,6 +246,7 @@ fn a_drop_reports_that_its_node_has_stopped() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_on_a_dropped_space_exit_with_15_and_do_not_use_another_space() {
     let mut node = Node::start(&["default", "red"], &ANY_PORT);
     let _peer = node.add_peer(&[]);

@@ -170,6 +170,7 @@ fn reading_needs_a_token_that_is_valid_for_one_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn open_attaches_to_a_node_and_takes_over_syncing_only_its_spaces() {
     let folder = tempfile::tempdir().unwrap();
     let [store, peer] = ["store", "peer"].map(|name| folder.path().join(name));

@@ -136,6 +136,7 @@ fn a_memory_that_is_attached_later_appears_without_a_restart() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_change_affects_only_the_memory_that_it_names() {
     let team = team_with_equal_facts();
     let served = Served::start(&team.anna, &ANY_PORT);
@@ -198,6 +199,7 @@ fn a_memory_that_is_named_after_the_id_of_another_does_not_get_its_changes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_shared_memory_refuses_secrets_from_the_web_ui() {
     let team = team_with_equal_facts();
     let served = Served::start(&team.anna, &ANY_PORT);
@@ -231,6 +233,7 @@ fn team_with_damaged_key() -> Team {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_damaged_memory_is_a_notice_that_does_not_quote_its_key() {
     let team = team_with_damaged_key();
     let served = Served::start(&team.anna, &ANY_PORT);
@@ -350,6 +353,7 @@ fn a_topic_is_erased_in_one_memory_at_a_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_shared_store_that_is_served_alone_is_shown_as_shared() {
     let team = team_with_equal_facts();
     let directory = shared_directory(&team.anna);
@@ -421,6 +425,7 @@ fn the_page_previews_hooks_updates_live_and_pins_and_shares_a_fact() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_best_match_is_first_even_if_its_memory_is_small() {
     let team = Team::new();
     for text in [

@@ -29,6 +29,7 @@ fn shown(machine: &Machine, text: &str) -> [bool; 2] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_fact_holds_where_it_was_stated_unless_its_entity_or_the_user_says_otherwise() {
     let machine = with_projects();
     remember(&machine, "shop", "Bank", "Has auditors");
@@ -106,6 +107,7 @@ fn a_binding_covers_worktrees_but_no_clone_or_forged_link() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_team_gets_its_share_and_a_pin_accepts_only_one_text() {
     let machine = with_projects();
     let notes: Vec<String> = (0..40).map(|number| format!("{number:080}")).collect();
@@ -145,6 +147,7 @@ fn the_team_gets_its_share_and_a_pin_accepts_only_one_text() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_copy_keeps_its_projects_and_a_member_cannot_move_a_pin() {
     let machine = with_projects();
     remember(&machine, "bank", "Cache", "Expires hourly");

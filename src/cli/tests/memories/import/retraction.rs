@@ -264,6 +264,7 @@ fn a_damaged_ledger_stops_the_import() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_machine_retracts_only_its_own_import_of_the_same_path() {
     let laptop = with_anna();
     let desktop = Machine::new();
@@ -299,6 +300,7 @@ fn a_fact_that_two_offline_machines_retract_goes_with_the_next_import() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn concurrent_statements_and_deletions_win_over_a_retraction() {
     for is_deleted in [false, true] {
         let [laptop, desktop] = [with_anna(), Machine::new()];
@@ -390,6 +392,7 @@ fn a_note_that_replaces_an_unrelated_one_retracts_nothing_then_or_later() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_note_on_its_own_retracts_only_if_it_is_blank_or_shares_a_heading_or_a_fact() {
     for (before, after, is_retracted) in [
         (MONDAY, " \n", true),

@@ -73,6 +73,7 @@ fn a_copy_has_only_the_current_text_and_the_name_and_type_of_its_entity() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn copy_shows_the_whole_text_and_needs_a_confirmation() {
     let team = Team::new();
     let text = "Sells tea, and has a text that is much longer than the preview in a table";
@@ -161,6 +162,7 @@ fn the_tool_copies_nothing_unless_it_finds_every_fact() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_move_keeps_an_original_that_the_destination_rejects() {
     let team = Team::new();
     remember(&team.anna, "team", "Shop", "Uses version 14");

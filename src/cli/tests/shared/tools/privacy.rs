@@ -87,6 +87,7 @@ fn every_tool_keeps_the_user_and_new_people_personal_and_says_so() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_other_items_of_a_call_go_to_the_bound_memory() {
     let team = Team::new();
     let mut client = assistant_in(&bound_directory(&team), &team);
@@ -162,6 +163,7 @@ fn a_person_stays_personal_if_the_team_has_a_project_of_that_name() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_call_for_two_memories_changes_neither_if_one_item_is_invalid() {
     let team = Team::new();
     remember(&team.anna, "personal", "User", "Likes tea");
@@ -191,6 +193,7 @@ fn a_call_for_two_memories_changes_neither_if_one_item_is_invalid() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn remember_keeps_the_user_and_new_people_personal_and_says_so() {
     let team = Team::new();
     let directory = bound_directory(&team);

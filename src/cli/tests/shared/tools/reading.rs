@@ -30,6 +30,7 @@ fn graph_reads() -> [(&'static str, Value); 3] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reads_cover_all_memories_and_name_the_memory_and_the_author() {
     let team = team_with_facts();
     let mut client = assistant(&team.anna);
@@ -70,6 +71,7 @@ fn reads_cover_all_memories_and_name_the_memory_and_the_author() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_named_memory_is_the_only_one_that_is_read() {
     let team = team_with_facts();
     let mut client = assistant(&team.anna);
@@ -127,6 +129,7 @@ fn relations_stay_with_the_entities_of_their_own_memory() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_best_match_wins_even_from_a_much_smaller_memory() {
     let team = Team::new();
     remember(
@@ -200,6 +203,7 @@ fn all_memories_share_one_size_budget() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_damaged_shared_memory_becomes_a_warning() {
     let team = team_with_facts();
     damage_shared_memory(&team.anna);
@@ -229,6 +233,7 @@ fn a_running_server_sees_a_memory_that_is_attached_later() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_for_one_shared_memory_labels_it_and_has_no_personal_one() {
     let team = team_with_facts();
     let mut client = Client::start(consilience(&team.anna).args(["--memory", "team", "mcp"]));

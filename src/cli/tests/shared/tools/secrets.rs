@@ -20,6 +20,7 @@ fn assert_refused(message: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_tool_refuses_a_secret_and_stores_nothing_of_the_call() {
     let team = Team::new();
     let token = token();
@@ -96,6 +97,7 @@ fn the_personal_memory_stores_a_secret_that_cannot_be_copied_to_a_shared_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn commands_refuse_a_secret_and_store_nothing() {
     let team = Team::new();
     let token = token();

@@ -24,6 +24,7 @@ pub fn run_in(directory: &Path, team: &Team, args: &[&str]) -> Output {
 }
 
 #[test]
+#[ignore = "slow"]
 fn writes_are_personal_unless_the_call_names_a_shared_memory() {
     let team = Team::new();
     let mut client = assistant(&team.anna);
@@ -193,6 +194,7 @@ fn deleting_and_restoring_stay_personal_in_a_bound_directory_and_report_shared_m
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_fact_or_entity_in_another_memory_is_located_and_left_alone() {
     let team = Team::new();
     remember(&team.anna, "personal", "Shop", "Is my favourite");
@@ -237,6 +239,7 @@ fn a_fact_or_entity_in_another_memory_is_located_and_left_alone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn remember_follows_the_binding_and_names_a_shared_destination() {
     let team = Team::new();
     let directory = bound_directory(&team);

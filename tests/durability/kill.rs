@@ -88,11 +88,11 @@ fn killed_bulk_writers_leave_an_index_that_matches_the_log() {
     });
 }
 
-/// Runs `writer` in child processes on one store, and kills each. After each kill, calls `check`
+/// Calls `run_child` in child processes on one store, and kills each. After a kill, calls `check`
 /// with the store's directory, the number of acknowledged writes, and a description of the round.
-fn kill_repeatedly(writer: fn(&str), kills: u64, check: fn(&Path, usize, &str)) {
+fn kill_repeatedly(run_child: fn(&str), kills: u64, check: fn(&Path, usize, &str)) {
     if let Some(folder) = child::input() {
-        return writer(&folder);
+        return run_child(&folder);
     }
 
     let folder = tempfile::tempdir().unwrap();

@@ -665,7 +665,6 @@ fn a_join_without_a_terminal_lists_the_upload_and_proceeds() {
 }
 
 #[test]
-#[cfg_attr(not(target_os = "linux"), ignore = "needs `script` from util-linux")]
 #[ignore = "slow"]
 fn a_join_in_a_terminal_uploads_only_after_confirmation() {
     let folder = tempfile::tempdir().unwrap();

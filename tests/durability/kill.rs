@@ -52,7 +52,7 @@ fn write_forever(folder: &str) {
     }
 }
 
-/// Like [`write_forever`], but the index buffers the updates, and writes them back from time to time.
+/// Like [`write_forever`], but the index buffers the updates and writes them back later.
 fn write_batches_forever(folder: &str) {
     println!("\nopening");
     let store = Store::open(folder).unwrap();

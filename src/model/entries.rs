@@ -109,16 +109,17 @@ impl Entries {
     }
 
     pub fn episodes(&self) -> BTreeSet<EpisodeId> {
-        self.clone().into_episodes()
+        let episodes = self.0.values().flat_map(|entry| &entry.episodes);
+        episodes.cloned().collect()
     }
 
     /// Like [`Entries::episodes`], but consumes the entries to avoid a copy.
     pub fn into_episodes(self) -> BTreeSet<EpisodeId> {
-        let mut episodes = BTreeSet::new();
-        for mut entry in self.0.into_values() {
-            episodes.append(&mut entry.episodes);
+        let mut sets = self.0.into_values().map(|entry| entry.episodes);
+        if sets.len() == 1 {
+            return sets.next().unwrap_or_default();
         }
-        episodes
+        sets.flatten().collect()
     }
 
     /// Returns only the manually written entries, excluding those of engines.

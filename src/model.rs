@@ -16,6 +16,7 @@ mod embedding;
 mod entries;
 mod event;
 mod ids;
+mod indexed;
 mod invalid;
 pub mod merkle;
 mod metadata;
@@ -37,6 +38,7 @@ pub use ids::{
     Actor, Digest, Dot, EpisodeId, Hash4, Key, Label, PatternId, ReplicaId, SpaceName, Text,
     Versions,
 };
+pub use indexed::IndexedEntries;
 pub use invalid::{DIMENSIONS_MAX, EPISODES_MAX, Invalid};
 pub use metadata::Metadata;
 pub use observation::{ContentDigests, Observation};

@@ -13,6 +13,7 @@
 //! [`Rule`](rules::Rule) at a time; everywhere else, `Rule::holds` is true.
 
 mod apply;
+mod cache;
 mod clones;
 pub mod erasure;
 mod error;
@@ -33,6 +34,7 @@ mod truncate;
 mod write;
 
 pub use apply::Applied;
+pub use cache::{CacheUse, eviction_cutoff};
 pub use error::Error;
 pub use events::BatchOutcome;
 #[cfg(feature = "internals")]
@@ -48,9 +50,9 @@ pub use rules::{Rule, without};
 #[cfg(feature = "internals")]
 pub use state::Random;
 pub use state::{AnyReplica, Replica};
+pub use storage::{
+    CacheLimits, Delta, EventHashes, IndexChange, Loaded, Place, Places, Position, Record, State,
+    Storage, Stored, Theirs, check_content,
+};
 #[cfg(feature = "internals")]
 pub use storage::{CatchUp, Fetched, Lost, Merge};
-pub use storage::{
-    EventHashes, IndexChange, Loaded, Place, Places, Position, Record, State, Storage, Stored,
-    Theirs, check_content,
-};

@@ -15,7 +15,7 @@ use super::ids::{Dot, EpisodeId, PatternId};
 use super::invalid::{EPISODES_MAX, Invalid};
 use super::observation::{ContentDigests, Observation};
 use super::opinion::{Author, Opinion};
-use super::planned::{Planned, parts_of};
+use super::planned::{Cited, Planned, parts_of};
 
 /// A requested change to one pattern.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -74,14 +74,35 @@ impl Change {
         is_foreign: impl Fn(&Dot) -> bool,
         now: u64,
     ) -> Result<Option<Planned>, Invalid> {
-        let cited = entries.episodes();
+        let episodes = entries.episodes();
+        let count = episodes.len();
+        self.plan_against(
+            digests,
+            entries,
+            &Cited { episodes, count },
+            author,
+            is_foreign,
+            now,
+        )
+    }
+
+    /// Like [`Change::plan`], but `entries` may leave out what this change cannot affect.
+    pub(super) fn plan_against(
+        &self,
+        digests: ContentDigests,
+        entries: &Entries,
+        cited: &Cited,
+        author: Author,
+        is_foreign: impl Fn(&Dot) -> bool,
+        now: u64,
+    ) -> Result<Option<Planned>, Invalid> {
         let planned = match self {
             Self::Observe(observation) => {
-                observation.plan(digests, entries, &cited, author, is_foreign, now)
+                observation.plan(digests, entries, cited, author, is_foreign, now)
             }
             Self::Cite(_, episodes) => {
                 let known = if author.is_engine {
-                    &cited
+                    &cited.episodes
                 } else {
                     &entries.manual_entries().episodes()
                 };
@@ -122,10 +143,10 @@ impl Change {
         };
 
         let added = &planned.writes.episodes;
-        let episode_count = if added.is_subset(&cited) {
+        let episode_count = if added.is_subset(&cited.episodes) {
             added.len()
         } else {
-            cited.union(added).count()
+            cited.count_with(added)
         };
         if episode_count > EPISODES_MAX {
             return Err(Invalid::Episodes(episode_count));

@@ -14,6 +14,14 @@ use super::event::{Entry, Event};
 use super::ids::{Actor, Digest, Dot, EpisodeId};
 use super::opinion::{Opinion, newest_opinions};
 
+/// Estimated bytes of memory per entry, excluding its episodes.
+pub(super) const ENTRY_BYTES: usize = 330;
+
+/// Estimates the bytes of memory that an episode adds to an entry.
+pub(super) fn episode_bytes(episode: &EpisodeId) -> usize {
+    40 + episode.as_str().len()
+}
+
 /// The live entries of one pattern, keyed by the dot of the event that wrote each.
 ///
 /// Together with a version vector, this is a state-based CRDT. If only one of two replicas has an
@@ -28,9 +36,11 @@ impl Entries {
         for (dot, removed) in &event.removes {
             if let Some(entry) = self.0.get_mut(dot) {
                 entry.remove(&removed.parts);
+                if entry.is_empty() {
+                    self.0.remove(dot);
+                }
             }
         }
-        self.0.retain(|_, entry| !entry.is_empty());
         if !event.writes.is_empty() {
             self.0.insert(event.dot.clone(), event.writes.clone());
         }
@@ -93,6 +103,10 @@ impl Entries {
     /// Adds the entries from another chunk of the same state.
     pub fn extend(&mut self, piece: Self) {
         self.0.extend(piece.0);
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.len()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -197,6 +211,12 @@ impl Entries {
         let mut digests = BTreeSet::new();
         digests.extend(self.descriptions().flat_map(Description::contents));
         digests
+    }
+
+    /// Estimates the memory of these entries in bytes.
+    pub fn memory_size(&self) -> usize {
+        let episodes = self.0.values().flat_map(|entry| &entry.episodes);
+        self.0.len() * ENTRY_BYTES + episodes.map(episode_bytes).sum::<usize>()
     }
 
     /// Returns the oldest disk format that can represent these entries.

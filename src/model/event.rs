@@ -123,7 +123,9 @@ impl Entry {
             *self = Self::default();
             return;
         };
-        self.episodes.retain(|episode| !episodes.contains(episode));
+        for episode in episodes {
+            self.episodes.remove(episode);
+        }
         self.opinion = self.opinion.filter(|_| !opinion);
         let kept = description.complement();
         self.description = self

@@ -14,7 +14,7 @@ use super::entries::Entries;
 use super::event::Entry;
 use super::ids::{Digest, Dot, EpisodeId, PatternId};
 use super::opinion::{Author, Opinion, Ratio, TIME_MAX};
-use super::planned::{Planned, parts_of};
+use super::planned::{Cited, Planned, parts_of};
 
 /// An observation backdated by more than this many milliseconds is treated as an import.
 const IMPORT_AGE: u64 = 24 * 3600 * 1000;
@@ -70,7 +70,7 @@ impl Observation {
         &self,
         digests: ContentDigests,
         entries: &Entries,
-        cited: &BTreeSet<EpisodeId>,
+        cited: &Cited,
         author: Author,
         is_foreign: impl Fn(&Dot) -> bool,
         now: u64,
@@ -91,7 +91,7 @@ impl Observation {
         let is_stale = self.is_stale(opinion, newest);
         let opinion = opinion.filter(|_| !is_stale);
         let episodes = if is_stale || author.is_engine {
-            self.episodes.difference(cited).cloned().collect()
+            self.episodes.difference(&cited.episodes).cloned().collect()
         } else {
             self.episodes.clone()
         };
@@ -102,7 +102,7 @@ impl Observation {
             entries.manual_entries()
         };
         let has_episodes = match &baseline {
-            Cow::Borrowed(_) => episodes.is_subset(cited),
+            Cow::Borrowed(_) => episodes.is_subset(&cited.episodes),
             Cow::Owned(baseline) => episodes.is_subset(&baseline.episodes()),
         };
         if has_episodes
@@ -248,10 +248,10 @@ impl Observation {
     /// Returns the default evidence weight, a count of episodes. The application may report only
     /// new episodes or repeat all of them. An episode that is removed and reported again counts
     /// once.
-    fn evidence(&self, cited: &BTreeSet<EpisodeId>, newest: Option<&Opinion>) -> u32 {
+    fn evidence(&self, cited: &Cited, newest: Option<&Opinion>) -> u32 {
         let count = |episodes: usize| u32::try_from(episodes).unwrap_or(u32::MAX);
-        let new = count(self.episodes.difference(cited).count());
-        let total = count(cited.union(&self.episodes).count());
+        let new = count(self.episodes.difference(&cited.episodes).count());
+        let total = count(cited.count_with(&self.episodes));
         let known = newest.map_or(0, |old| {
             old.weight.saturating_add(new).min(total).max(old.weight)
         });

@@ -49,6 +49,21 @@ impl Planned {
     }
 }
 
+/// What planning a change needs to know about the episodes of a pattern.
+pub(super) struct Cited {
+    /// At least those episodes of the pattern that the change names.
+    pub episodes: BTreeSet<EpisodeId>,
+    /// The number of episodes in the whole pattern.
+    pub count: usize,
+}
+
+impl Cited {
+    /// The number of episodes once `added`, which the change names, are cited too.
+    pub fn count_with(&self, added: &BTreeSet<EpisodeId>) -> usize {
+        self.count + added.difference(&self.episodes).count()
+    }
+}
+
 /// Locates the given episodes, opinions and description parts in `entries`, and returns the parts
 /// to remove from each entry.
 pub(super) fn parts_of(

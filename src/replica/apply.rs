@@ -14,10 +14,10 @@ use crdts::CmRDT;
 
 use super::error::Result;
 use super::rules::Rule;
-use super::state::{Batch, Replica};
+use super::state::{Batch, Replica, Writable};
 use super::storage::{
-    IndexChange, Place, Places, Position, Record, State, Storage, Stored, Theirs, check_content,
-    places,
+    Delta, IndexChange, Place, Places, Position, Record, State, Storage, Stored, Theirs,
+    check_content, places,
 };
 use crate::model::codec::{Malformed, content_digest, event_hash, unique_dot};
 use crate::model::{Actor, Content, Digest, Dot, Event, Hash4, Key, PatternId, Versions};
@@ -241,25 +241,8 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     fn apply_event(&mut self, event: &Event, hash: Hash4, position: Position) -> Result<Batch> {
         let key = self.key(&event.pattern);
-        let stored = self.stored(&key)?;
-        let (mut entries, mut contents) = stored
-            .map(|stored| (stored.entries, stored.contents))
-            .unwrap_or_default();
-        // Reuse the digests in the description instead of hashing the contents again.
-        for (number, content) in (0..).zip(&event.contents) {
-            let description = event.writes.description.as_ref();
-            if let Some(digest) = description.and_then(|new| new.digest_of(content)) {
-                contents.insert(digest, Place::new(position, number, content));
-            }
-        }
-
-        entries.apply(event);
         let mut rows = Vec::new();
-        self.set_pattern(
-            key,
-            Stored::new(&event.pattern, entries, contents),
-            &mut rows,
-        );
+        self.update_pattern(key, event, position, &mut rows)?;
         self.versions.apply(event.dot.clone().into());
         if let Some(lost) = self.lost.get(&key) {
             let mut versions = Versions::clone(&lost.versions);
@@ -276,6 +259,43 @@ impl<S: Storage + ?Sized> Replica<S> {
             ));
         }
         Ok(rows)
+    }
+
+    /// Applies the event at `position` to the entries of its pattern.
+    fn update_pattern(
+        &mut self,
+        key: Key,
+        event: &Event,
+        position: Position,
+        rows: &mut Batch,
+    ) -> Result<()> {
+        // Reuse the digests in the description instead of hashing the contents again.
+        let new_contents = (0..).zip(&event.contents).filter_map(|(number, content)| {
+            let digest = event.writes.description.as_ref()?.digest_of(content)?;
+            Some((digest, Place::new(position, number, content)))
+        });
+
+        match self.load_for_write(key)? {
+            Writable::Uncached(mut entries, mut contents) => {
+                entries.apply(event);
+                contents.extend(new_contents);
+                self.set_pattern(key, Stored::new(&event.pattern, entries, contents), rows);
+            }
+            Writable::Cached => {
+                let mut delta = Delta {
+                    event: event.clone(),
+                    contents: new_contents.collect(),
+                };
+                delta.event.contents.clear();
+                if self.cache.apply(key, &delta, position) {
+                    self.snapshots.remove(&key);
+                    rows.push(IndexChange::Delta(key, delta));
+                } else {
+                    self.set_pattern(key, None, rows);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// The current state of every pattern that changed since a log position. The state is `None`
@@ -367,6 +387,9 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// The log locations of a pattern's embeddings and texts.
     pub(super) fn places(&self, key: &Key) -> Result<Places> {
+        if let Some(cached) = self.cache.get(key) {
+            return Ok(cached.contents.clone());
+        }
         Ok(self
             .stored(key)?
             .map(|stored| stored.contents)

@@ -91,22 +91,27 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// The receiver may have removed them and cannot request them.
     fn with_contents(&self, events: &[u8]) -> Result<Vec<u8>> {
         let mut complete = Vec::with_capacity(events.len());
+        // Reading a pattern for each of its events would be quadratic.
+        let mut stored = BTreeMap::new();
         for event in Sequence::<Event>::new(events) {
             let event = event?;
             let mut referenced: BTreeSet<Digest> = event.writes.contents().collect();
             for content in &event.contents {
                 referenced.remove(&content_digest(&event.pattern, content));
             }
-            let mut places = self.places(&self.key(&event.pattern))?;
-            places.retain(|digest, _| referenced.contains(digest));
+
+            let key = self.key(&event.pattern);
+            if !referenced.is_empty() && !stored.contains_key(&key) {
+                // Damaged contents are omitted.
+                let contents = self.contents(&event.pattern, &self.places(&key)?);
+                stored.insert(key, contents.unwrap_or_default());
+            }
 
             let mut enriched = event.clone();
-            // Damaged contents are omitted.
-            enriched.contents.extend(
-                self.contents(&event.pattern, &places)
-                    .unwrap_or_default()
-                    .into_values(),
-            );
+            let found = referenced
+                .iter()
+                .filter_map(|digest| stored[&key].get(digest));
+            enriched.contents.extend(found.cloned());
             let fits = check_event(&enriched).is_ok();
             complete.extend(encode(if fits { &enriched } else { &event }));
         }

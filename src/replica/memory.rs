@@ -56,6 +56,11 @@ impl Index {
         for row in rows {
             match row {
                 IndexChange::Pattern(key, stored) => set(&mut self.patterns, key, stored),
+                IndexChange::Delta(key, delta) => {
+                    let stored = self.patterns.remove(&key);
+                    let stored = stored.and_then(|stored| stored.with_deltas([delta]));
+                    set(&mut self.patterns, key, stored);
+                }
                 IndexChange::Event(dot, hash, _) => {
                     self.hashes.insert(dot.clone(), hash);
                     rest.versions.apply(dot.into());

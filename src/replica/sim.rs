@@ -83,6 +83,7 @@ impl<S: Storage> Replica<S> {
             actor: self.actor,
             versions: self.versions.clone(),
             tree: self.tree.clone(),
+            cache: self.cache.clone(),
             is_fast_path: self.is_fast_path,
             lost: self.lost.clone(),
             merge: self.merge,

@@ -1,15 +1,17 @@
 //! A replica's state in memory: how it is opened and read, and how a record enters the log. The
 //! other files of this directory add the operations on it.
 
+use std::cell::{Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Weak};
 
+use super::cache::{Cache, CacheUse, eviction_cutoff};
 use super::error::{Error, Result, unless_damaged};
 use super::pull::message::VersionRow;
 use super::rules::Rule;
 use super::storage::{
-    EventHashes, Fetched, IndexChange, Lost, Merge, Position, Record, Storage, Stored,
+    EventHashes, Fetched, IndexChange, Lost, Merge, Places, Position, Record, Storage, Stored,
 };
 use crate::model::codec::key;
 use crate::model::merkle::{Prefix, Tree};
@@ -42,8 +44,9 @@ pub struct Replica<S: ?Sized> {
     /// that is derived from it.
     pub(super) actor: Option<Actor>,
     pub(super) versions: Versions,
-    /// Empty if `is_fast_path`.
-    pub(super) tree: Tree,
+    /// Empty if `is_fast_path`. Its digests may be stale: read them through [`Replica::tree`].
+    pub(super) tree: RefCell<Tree>,
+    pub(super) cache: Cache,
     /// See [`Loaded::is_fast_path`](super::Loaded::is_fast_path).
     pub(super) is_fast_path: bool,
     pub(super) lost: BTreeMap<Key, Lost>,
@@ -66,6 +69,14 @@ pub struct Replica<S: ?Sized> {
     /// a second could overwrite the states fetched by the first.
     pub(super) catch_up: Weak<()>,
     pub(super) storage: S,
+}
+
+/// Where [`Replica::load_for_write`] has put a pattern.
+pub(super) enum Writable {
+    /// The pattern is large, and in the cache.
+    Cached,
+    /// The pattern is small or lost, or does not exist.
+    Uncached(Entries, Places),
 }
 
 /// A replica with any kind of storage.
@@ -96,7 +107,8 @@ impl<S: Storage> Replica<S> {
             storage,
             actor: None,
             versions: loaded.versions,
-            tree,
+            tree: tree.into(),
+            cache: Cache::default(),
             is_fast_path: loaded.is_fast_path,
             lost: loaded.lost,
             merge: loaded.merge,
@@ -111,6 +123,8 @@ impl<S: Storage> Replica<S> {
         };
 
         replica.replay(loaded.position)?;
+        // A store opens all of its replicas before it can bound the sum of their caches.
+        replica.evict_cached(Position::MAX)?;
         replica.finish_interrupted_repair()?;
         Ok(replica)
     }
@@ -134,14 +148,54 @@ impl<S: Storage + ?Sized> Replica<S> {
         .map(Some)
     }
 
-    /// Reads a pattern from the index. Skips the read if the Merkle tree shows that the pattern
-    /// does not exist.
+    /// Reads a pattern from the cache or the index. Skips the read if the Merkle tree shows that the
+    /// pattern does not exist.
     pub(super) fn stored(&self, key: &Key) -> io::Result<Option<Stored>> {
-        if self.has(key) {
-            self.storage.pattern(key)
-        } else {
-            Ok(None)
+        match self.cache.get(key) {
+            Some(cached) => Ok(cached.to_stored()),
+            None if self.has(key) => self.storage.pattern(key),
+            None => Ok(None),
         }
+    }
+
+    /// Loads a pattern that is about to change.
+    pub(super) fn load_for_write(&mut self, key: Key) -> Result<Writable> {
+        let limits = self.storage.cache_limits();
+        if self.cache.bytes() > limits.total_max {
+            self.evict_cached(eviction_cutoff(self.cache.uses(), limits))?;
+        }
+        if self.cache.get(&key).is_some() {
+            return Ok(Writable::Cached);
+        }
+
+        let Some(stored) = self.stored(&key)? else {
+            return Ok(Writable::Uncached(Entries::default(), Places::new()));
+        };
+        if stored.entries.memory_size() < limits.pattern_min || self.lost.contains_key(&key) {
+            return Ok(Writable::Uncached(stored.entries, stored.contents));
+        }
+        self.cache.insert(key, stored, self.storage.log_end());
+        Ok(Writable::Cached)
+    }
+
+    /// Evicts the cached patterns that were last used before `cutoff`, and writes their index rows.
+    pub fn evict_cached(&mut self, cutoff: Position) -> Result<()> {
+        for (key, cached) in self.cache.evict(cutoff) {
+            let mut rows = Vec::new();
+            self.set_pattern(key, cached.into_stored(), &mut rows);
+            self.change_index(rows)?;
+        }
+        Ok(())
+    }
+
+    /// The last use and the size of each cached pattern.
+    pub fn cache_uses(&self) -> impl Iterator<Item = CacheUse> {
+        self.cache.uses()
+    }
+
+    /// The bytes that were added to the cache since the last call.
+    pub fn take_cache_growth(&mut self) -> usize {
+        self.cache.take_growth()
     }
 
     /// The CRDT state of a pattern, which is empty if the pattern does not exist.
@@ -154,14 +208,28 @@ impl<S: Storage + ?Sized> Replica<S> {
         Ok(stored.map(|stored| stored.entries).unwrap_or_default())
     }
 
+    /// The Merkle tree, with current digests.
+    pub(super) fn tree(&self) -> Ref<'_, Tree> {
+        // Digests only become stale through `&mut self`, so the tree cannot be borrowed here.
+        for (key, digest) in self.cache.refresh_digests() {
+            self.tree.borrow_mut().set(key, Some(digest));
+        }
+        self.tree.borrow()
+    }
+
     /// The root of the Merkle tree. Replicas with equal roots have equal patterns.
     pub fn root(&self) -> Digest {
-        self.tree.root()
+        self.tree().root()
+    }
+
+    /// Whether [`Replica::root`] would have to hash a large pattern that has changed.
+    pub fn has_stale_digests(&self) -> bool {
+        self.cache.has_stale_digests()
     }
 
     /// The number of patterns, including lost ones.
     pub fn len(&self) -> usize {
-        self.tree.len()
+        self.tree.borrow().len()
     }
 
     /// The version vector of all applied events.
@@ -182,12 +250,13 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// The digest of every pattern by Merkle tree key, including lost patterns.
     pub fn digests(&self) -> BTreeMap<Key, Digest> {
-        self.tree.below(&Prefix::default()).into_iter().collect()
+        self.tree().below(&Prefix::default()).into_iter().collect()
     }
 
     /// The Merkle tree key of every pattern, including lost patterns.
     pub fn keys(&self) -> impl Iterator<Item = Key> + use<S> {
-        self.digests().into_keys()
+        let patterns = self.tree.borrow().below(&Prefix::default());
+        patterns.into_iter().map(|(key, _)| key)
     }
 
     /// Whether the storage failed during a change. If so, the replica must be reopened.
@@ -198,7 +267,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// Whether a pattern with this key may exist. Always true on the fast open path, which has no
     /// Merkle tree.
     pub fn has(&self, key: &Key) -> bool {
-        self.is_fast_path || self.tree.get(key).is_some()
+        self.is_fast_path || self.tree.borrow().get(key).is_some()
     }
 
     pub fn storage(&self) -> &S {
@@ -395,7 +464,9 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// Updates a pattern's digest in the Merkle tree and adds its index change to `rows`.
     pub(super) fn set_pattern(&mut self, key: Key, stored: Option<Stored>, rows: &mut Batch) {
         self.snapshots.remove(&key);
+        self.cache.remove(&key);
         self.tree
+            .get_mut()
             .set(key, stored.as_ref().map(|stored| stored.digest));
         rows.push(IndexChange::Pattern(key, stored));
     }

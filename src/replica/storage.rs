@@ -306,6 +306,42 @@ impl Stored {
             digest,
         })
     }
+
+    /// Applies deltas in order. Returns `None` if no entry remains.
+    pub fn with_deltas(mut self, deltas: impl IntoIterator<Item = Delta>) -> Option<Self> {
+        for delta in deltas {
+            self.entries.apply(&delta.event);
+            self.contents.extend(delta.contents);
+        }
+        Self::new(&self.pattern, self.entries, self.contents)
+    }
+}
+
+/// The effect of one event on a [`Stored`] pattern.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Delta {
+    /// The event, without its embeddings and texts.
+    pub event: Event,
+    /// Where the log has those embeddings and texts.
+    pub contents: Places,
+}
+
+/// Which patterns a replica keeps decoded: see `cache.rs`. Sizes are estimated bytes of memory.
+#[derive(Clone, Copy, Debug)]
+pub struct CacheLimits {
+    /// Smaller patterns are decoded and rewritten for every event.
+    pub pattern_min: usize,
+    /// The limit for all cached patterns. The last one to be written may exceed it.
+    pub total_max: usize,
+}
+
+impl CacheLimits {
+    pub const DEFAULT: Self = Self {
+        // About 20 entries or 100 episodes, which take microseconds to rewrite.
+        pattern_min: 8 * 1024,
+        // Two patterns at the episode limit, each cited one episode at a time.
+        total_max: 64 * 1024 * 1024,
+    };
 }
 
 /// The cursor of a merge in progress.
@@ -322,6 +358,8 @@ pub struct Merge {
 pub enum IndexChange {
     /// A pattern; `None` removes it.
     Pattern(Key, Option<Stored>),
+    /// A change to a pattern that exists both before and after the change.
+    Delta(Key, Delta),
     /// An event has been applied. Its record is at this position of the log.
     Event(Dot, Hash4, Position),
     /// Hashes of events received in a catch-up, or whose records have been compacted away.
@@ -421,6 +459,10 @@ pub trait Storage {
         Ok(())
     }
 
+    /// Which patterns are worth keeping decoded.
+    fn cache_limits(&self) -> CacheLimits {
+        CacheLimits::DEFAULT
+    }
     /// Loads the parts of the index that a replica keeps in memory.
     fn load(&self) -> io::Result<Loaded>;
     /// The hash of an applied event, even if its record has been compacted away.

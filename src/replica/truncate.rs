@@ -123,7 +123,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     fn has_current_snapshot(&self, key: &Key, from: Position) -> bool {
         // If the pattern does not exist, its snapshot is empty and no later record refers to the
         // pattern, so the snapshot can be dropped without being rewritten.
-        let is_missing = self.tree.get(key).is_none();
+        let is_missing = !self.has(key);
         self.snapshots
             .get(key)
             .is_some_and(|snapshot| *snapshot >= from || is_missing)

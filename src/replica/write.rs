@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::error::{Error, Result};
 use super::rules::Rule;
-use super::state::Replica;
+use super::state::{Replica, Writable};
 use super::storage::{State, Storage};
 use crate::model::codec::{self, content_digest, event_hash};
 use crate::model::{
@@ -33,9 +33,9 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// Applies a local change and returns the events to send to other replicas. Returns no events
     /// if the change contains nothing new.
     ///
-    /// `now` is in milliseconds since the Unix epoch. The cost is linear in the size of the
-    /// pattern. Fails if the change is invalid, if the storage fails, or if the pattern is lost and
-    /// the change is neither an observation nor a citation.
+    /// `now` is in milliseconds since the Unix epoch. Fails if the change is invalid, if the
+    /// storage fails, or if the pattern is lost and the change is neither an observation nor a
+    /// citation.
     pub fn write(&mut self, change: &Change, now: u64) -> Result<Vec<Event>> {
         self.write_hashed(change, change.digests(), now)
     }
@@ -69,7 +69,7 @@ impl<S: Storage + ?Sized> Replica<S> {
             return Err(Error::Lost(pattern.clone()));
         }
 
-        let entries = self.entries_at(&key)?;
+        let writable = self.load_for_write(key)?;
         let author = if Rule::Hide.holds() {
             self.author
         } else {
@@ -80,7 +80,18 @@ impl<S: Storage + ?Sized> Replica<S> {
             ..author
         };
 
-        let planned = change.plan(digests, &entries, author, |dot| self.is_foreign(dot), now)?;
+        let is_foreign = |dot: &Dot| self.is_foreign(dot);
+        let planned = match writable {
+            Writable::Uncached(entries, _) => {
+                change.plan(digests, &entries, author, is_foreign, now)?
+            }
+            Writable::Cached => {
+                let cached = self.cache.get(&key).expect("the pattern is cached");
+                cached
+                    .entries
+                    .plan(change, digests, author, is_foreign, now)?
+            }
+        };
         match planned {
             Some(planned) => self.write_plan(pattern, planned, is_engine),
             None => Ok(Vec::new()),

@@ -7,7 +7,13 @@ use std::sync::Arc;
 use super::Random;
 use crate::model::{Actor, Content, Dot, Hash4, Key, Versions};
 use crate::replica::{
-    Index, IndexChange, Loaded, Memory, Place, Position, Record, Rule, Storage, Stored,
+    CacheLimits, Index, IndexChange, Loaded, Memory, Place, Position, Record, Rule, Storage, Stored,
+};
+
+/// Small enough that simulated patterns are cached from their second entry on, and often evicted.
+pub(super) const CACHE_LIMITS: CacheLimits = CacheLimits {
+    pattern_min: 600,
+    total_max: 4000,
 };
 
 /// Storage for a simulated node.
@@ -117,6 +123,10 @@ impl Storage for Disk {
 
     fn truncate(&mut self, until: Position) -> io::Result<()> {
         self.current.truncate(until)
+    }
+
+    fn cache_limits(&self) -> CacheLimits {
+        CACHE_LIMITS
     }
 
     fn load(&self) -> io::Result<Loaded> {

@@ -3,11 +3,11 @@
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use super::disk::{Keep, Medium};
+use super::disk::{CACHE_LIMITS, Keep, Medium};
 use super::{CrashingIndex, Random};
 use crate::model::{Actor, Content, Dot, Hash4, Key, SpaceName, Versions};
 use crate::replica::{
-    IndexChange, Loaded, Place, Position, Record, Storage, Stored as StoredPattern,
+    CacheLimits, IndexChange, Loaded, Place, Position, Record, Storage, Stored as StoredPattern,
 };
 use crate::storage::{Disk, SpaceStorage, TemporaryFiles};
 
@@ -79,6 +79,11 @@ impl Medium for Stored {
 
 impl Clone for Stored {
     fn clone(&self) -> Self {
+        // A snapshot of a process includes the rows in its memory.
+        self.disk
+            .lock()
+            .expect("mutex is not poisoned")
+            .write_back();
         Self::open(self.files.copy(), self.index.copy())
     }
 }
@@ -118,6 +123,10 @@ impl Storage for Stored {
 
     fn truncate(&mut self, until: Position) -> io::Result<()> {
         self.space.truncate(until)
+    }
+
+    fn cache_limits(&self) -> CacheLimits {
+        CACHE_LIMITS
     }
 
     fn load(&self) -> io::Result<Loaded> {

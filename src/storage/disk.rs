@@ -13,15 +13,16 @@ use crdts::{CmRDT, CvRDT};
 
 use super::binding::{Binder, Binding};
 use super::drops::{self, DroppedSpace, Drops};
+use super::index::deferred::{DeferredIndex, Deltas, merge_deltas};
 use super::index::rows::{self, DROPS, Events, Kind, POSITION, actor_of, damaged, events_key};
 use super::index::{Batch, Index, Visit};
 use super::log::files::Files;
 use super::log::{END, Log};
 use super::reader::Reader;
 use super::sharing::copy_error;
-use crate::model::codec::{encode, read};
+use crate::model::codec::{encode, read, with_encoding};
 use crate::model::{Key, SpaceName, Versions};
-use crate::replica::Position;
+use crate::replica::{Delta, Position};
 
 /// Maximum number of rows staged in memory during a replay. Most rows are under 1 KB.
 const REPLAY_ROWS_MAX: usize = 16 * 1024;
@@ -50,6 +51,10 @@ pub struct Disk {
     is_end_marked: bool,
     /// Index updates whose log records are not durable yet.
     staged: Batch,
+    /// Staged changes to large patterns, which apply after `staged`.
+    staged_deltas: Deltas,
+    /// The number of deltas that were staged since the last commit.
+    staged_delta_count: usize,
     /// Staged rows of events by key. Consecutive events share a row, so it stays decoded until the
     /// commit.
     staged_events: BTreeMap<Vec<u8>, Events>,
@@ -146,7 +151,10 @@ impl Disk {
     ) -> io::Result<Self> {
         let mut disk = Self {
             log: Log::open(files.clone())?,
-            reader: Reader { index, files },
+            reader: Reader {
+                index: Arc::new(DeferredIndex::new(index)),
+                files,
+            },
             spaces: BTreeMap::new(),
             highest_space: None,
             drops: Drops::default(),
@@ -156,6 +164,8 @@ impl Disk {
             checkpoint: None,
             is_end_marked: true,
             staged: Batch::new(),
+            staged_deltas: Deltas::new(),
+            staged_delta_count: 0,
             staged_events: BTreeMap::new(),
             staged_position: None,
             binder: Binder::new(binding),
@@ -581,6 +591,8 @@ impl Disk {
         }
 
         let mut staged = std::mem::take(&mut self.staged);
+        let deltas = std::mem::take(&mut self.staged_deltas);
+        self.staged_delta_count = 0;
         self.log.end_write();
         if let Err(error) = self.log.sync() {
             self.write_failure = Some(copy_error(&error));
@@ -589,7 +601,7 @@ impl Disk {
 
         self.binder.update(&self.log, &mut staged);
         if self.index_failure.is_none()
-            && let Err(error) = self.reader.index.apply(&staged)
+            && let Err(error) = self.reader.index.commit(staged, deltas)
         {
             // The commit still succeeds, because the log has all the data.
             self.fail_index(error);
@@ -603,14 +615,27 @@ impl Disk {
         Ok(())
     }
 
+    /// Writes the deferred rows of large patterns to the index that this disk was opened with. If
+    /// that fails, marks the index for a rebuild.
+    pub fn write_back(&mut self) {
+        if self.index_failure.is_none()
+            && let Err(error) = self.reader.index.write_back()
+        {
+            self.fail_index(error);
+        }
+    }
+
     /// Rolls back all changes since the last commit. The replicas must be reopened.
     pub fn undo(&mut self) {
         self.staged.clear();
+        self.staged_deltas.clear();
         self.staged_events.clear();
         self.staged_position = None;
         self.log.undo();
         self.write_failure = None;
 
+        // The reopened replicas have empty caches, so they would never evict these rows.
+        self.write_back();
         // Reload the spaces, because their in-memory state still reflects the discarded changes.
         if let Err(error) = self.load() {
             self.index_failure.get_or_insert(error);
@@ -711,9 +736,10 @@ impl Disk {
         self.check_index().is_err()
     }
 
-    /// Switches to an index that has the same rows as the current one.
-    pub fn replace_index(&mut self, index: Arc<dyn Index>) {
-        self.reader.index = index;
+    /// Switches all readers to an index that has the same rows as the current one. Returns a
+    /// function that tells whether a read is still using the former index.
+    pub fn replace_index(&mut self, index: Arc<dyn Index>) -> impl Fn() -> bool + use<> {
+        self.reader.index.replace_below(index)
     }
 
     pub fn log(&self) -> &Log {
@@ -839,13 +865,21 @@ impl Disk {
 
     /// Stages a row for the next commit. `None` deletes the row.
     pub(super) fn stage(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
+        self.staged_deltas.remove(&*key);
         self.staged.insert(key.into(), value.map(Into::into));
+    }
+
+    /// Stages a change to the row of a pattern.
+    pub(super) fn stage_delta(&mut self, key: Vec<u8>, delta: &Delta) {
+        let deltas = self.staged_deltas.entry(key.into()).or_default();
+        deltas.push(with_encoding(delta, |bytes| bytes.into()));
+        self.staged_delta_count += 1;
     }
 
     /// Bounds the memory of a replay by committing early. This is safe because replayed records are
     /// already durable.
     pub(super) fn limit_replay(&mut self) -> io::Result<()> {
-        let rows = self.staged.len() + self.staged_events.len();
+        let rows = self.staged.len() + self.staged_events.len() + self.staged_delta_count;
         let is_long = rows > REPLAY_ROWS_MAX && self.replayed_from.is_some();
         if is_long { self.commit() } else { Ok(()) }
     }
@@ -881,6 +915,13 @@ impl Disk {
 
     /// Reads a row, including staged changes. For rows of events, use [`Disk::read_events`].
     pub(super) fn get(&mut self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        match (self.get_without_deltas(key)?, self.staged_deltas.get(key)) {
+            (Some(row), Some(deltas)) => merge_deltas(&row, deltas).map(Some),
+            (row, _) => Ok(row),
+        }
+    }
+
+    fn get_without_deltas(&mut self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         if let Some(staged) = self.staged.get(key) {
             return Ok(staged.as_ref().map(|value| value.to_vec()));
         }

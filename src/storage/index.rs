@@ -3,6 +3,7 @@
 
 pub(super) mod buffered;
 pub(super) mod checkpoint;
+pub(super) mod deferred;
 mod packed;
 pub(super) mod rows;
 pub(super) mod sled;
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 
+use self::rows::{ACTIVE_CHECKSUM, Kind, POSITION, SEALED_CHECKSUMS};
 use super::sharing::lock;
 
 /// Index updates by key. A `None` value deletes the row.
@@ -90,9 +92,23 @@ pub(super) fn scan_with_changes(
     })?;
 
     for (key, value) in changes {
-        visit(&key, value.as_deref())?;
+        if !visit(&key, value.as_deref())? {
+            break;
+        }
     }
     Ok(has_more)
+}
+
+/// Whether a batch has only the rows that events produce. Such batches can be combined into one,
+/// whereas any other may depend on the order of commits.
+fn can_coalesce(batch: &Batch) -> bool {
+    batch.iter().all(|(key, value)| {
+        let is_kind = |kind: Kind| key.first() == Some(&(kind as u8));
+        // Removing the position invalidates the index, so that has to precede later rows.
+        let is_progress =
+            || value.is_some() && [POSITION, ACTIVE_CHECKSUM, SEALED_CHECKSUMS].contains(&&**key);
+        is_kind(Kind::Pattern) || is_kind(Kind::Events) || is_progress()
+    })
 }
 
 /// Adds all rows of `from` to `to`, in key order.

@@ -11,6 +11,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny as Skipped;
 
 use super::index::Index;
+use super::index::deferred::DeferredIndex;
 use super::index::rows;
 use super::index::rows::{Kind, damaged, decode_pattern, digest_of};
 use super::log::files::Files;
@@ -26,7 +27,7 @@ const RECORD_OVERHEAD: usize = 512;
 /// A read handle to the durable state of a store. A read blocks for at most one index batch.
 #[derive(Clone)]
 pub struct Reader {
-    pub(super) index: Arc<dyn Index>,
+    pub(super) index: Arc<DeferredIndex>,
     pub(super) files: Arc<dyn Files>,
 }
 

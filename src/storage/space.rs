@@ -11,6 +11,7 @@ use crdts::{CmRDT, CvRDT};
 use serde::de::DeserializeOwned;
 
 use super::disk::{Disk, Space};
+use super::index::Index;
 use super::index::rows::{
     self, Events, Kind, actor_of, damaged, decode_pattern, digest_of, encode_pattern, events_key,
 };
@@ -91,6 +92,9 @@ impl SpaceStorage {
                     &key.0,
                     stored.as_ref().map(encode_pattern),
                 );
+            }
+            IndexChange::Delta(key, delta) => {
+                disk.stage_delta(self.key(Kind::Pattern, &key.0), &delta);
             }
             IndexChange::Event(dot, hash, position) => {
                 self.change_events(disk, &dot, |events| {
@@ -281,7 +285,7 @@ impl Storage for SpaceStorage {
         let position = disk.replay_position()?;
         let mut digests = Vec::new();
         if !disk.is_fast_path() {
-            let index = disk.checkpoint.as_ref().unwrap_or(&disk.reader.index);
+            let index = disk.checkpoint.as_deref().unwrap_or(&*disk.reader.index);
             index.scan(&self.key(Kind::Pattern, &[]), &[], &mut |key, row| {
                 digests.push((digest_of(key)?, rows::pattern_digest(row)?));
                 Ok(true)

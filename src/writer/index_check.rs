@@ -48,8 +48,8 @@ impl Writer {
 impl WriterThread {
     fn check_index(&mut self) -> Result<IndexCheck> {
         for (name, replica) in &mut self.replicas {
-            replica.merge_all()?;
             self.touched_spaces.insert(name.clone());
+            replica.merge_all()?;
         }
         self.commit()?;
 

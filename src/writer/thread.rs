@@ -22,7 +22,7 @@ use super::shared::{Commit, Shared, View};
 use crate::model::codec::{encode, read};
 use crate::model::{Author, Dot, SpaceName};
 use crate::platform::boot_id;
-use crate::replica::{Position, Replica};
+use crate::replica::{CacheLimits, Position, Replica, eviction_cutoff};
 use crate::storage::{
     Checkpoint, Disk, Files, Index, MemoryIndex, Reader, SpaceReplica, SpaceStorage, lock,
 };
@@ -56,8 +56,13 @@ pub struct WriterThread {
     pub author: Author,
     pub disk: Arc<Mutex<Disk>>,
     pub replicas: BTreeMap<SpaceName, SpaceReplica>,
-    /// Spaces accessed by the current group, whose views are republished after the commit.
+    /// Spaces accessed by the current group, whose views are republished after the commit. A
+    /// commit looks at no other space, so add a space before changing its replica.
     pub touched_spaces: BTreeSet<SpaceName>,
+    /// The spaces that had a merge in progress at their last commit.
+    pub merging_spaces: BTreeSet<SpaceName>,
+    /// An upper bound for the size of the cached patterns of all replicas.
+    pub cached_bytes: usize,
     /// Notifications to send to listeners after the commit.
     pub pending_commits: Vec<Commit>,
     pub shared: Arc<Shared>,
@@ -83,6 +88,7 @@ impl WriterThread {
             tracing::debug!(%error, "cannot write the clean-shutdown marker; the next process will use new actors");
         }
 
+        lock(&self.disk).write_back();
         // The checkpoint is written while the index writes back its buffer.
         self.index.start_drain();
         self.save_checkpoint();
@@ -155,7 +161,8 @@ impl WriterThread {
     /// Makes all changes durable, and then visible to readers. After an error, call
     /// [`WriterThread::recover`].
     pub fn commit(&mut self) -> Result<()> {
-        self.commit_log()
+        self.limit_caches()
+            .and_then(|()| self.commit_log())
             .map_err(|error| error.context(NOTHING_WRITTEN))?;
         if lock(&self.disk).must_rebuild() {
             // The changes are in the log, so the rebuilt index will include them.
@@ -166,11 +173,36 @@ impl WriterThread {
         Ok(())
     }
 
+    /// Evicts the least recently written patterns if all caches together exceed their limit.
+    fn limit_caches(&mut self) -> Result<()> {
+        for name in &self.touched_spaces {
+            if let Some(replica) = self.replicas.get_mut(name) {
+                self.cached_bytes += replica.take_cache_growth();
+            }
+        }
+        if self.cached_bytes <= CacheLimits::DEFAULT.total_max {
+            return Ok(());
+        }
+
+        let uses = self.replicas.values().flat_map(Replica::cache_uses);
+        let cutoff = eviction_cutoff(uses, CacheLimits::DEFAULT);
+        self.cached_bytes = 0;
+        for replica in self.replicas.values_mut() {
+            replica.evict_cached(cutoff)?;
+            self.cached_bytes += replica.cache_uses().map(|(_, bytes)| bytes).sum::<usize>();
+        }
+        Ok(())
+    }
+
     /// Writes the staged records, unless one of the changes has failed halfway.
     fn commit_log(&self) -> Result<()> {
         let mut disk = lock(&self.disk);
         let has_write_failed = disk.ensure_writable().is_err();
-        if !has_write_failed && self.replicas.values().any(Replica::has_failed) {
+        let mut touched = self
+            .touched_spaces
+            .iter()
+            .filter_map(|name| self.replicas.get(name));
+        if !has_write_failed && touched.any(Replica::has_failed) {
             let message = "the stored data is damaged and will be rebuilt";
             return Err(match disk.check_index() {
                 Err(cause) if cause.kind() != io::ErrorKind::InvalidData => cause.into(),
@@ -305,17 +337,21 @@ impl WriterThread {
         }
 
         let end = lock(&self.disk).log().durable_end();
+        let pending = self
+            .pending_commits
+            .iter()
+            .map(|commit| commit.space.clone());
+        let pending: BTreeSet<SpaceName> = pending.collect();
         for name in std::mem::take(&mut self.touched_spaces) {
             let Some(replica) = self.replicas.get(&name) else {
                 continue;
             };
+            if replica.is_merging() {
+                self.merging_spaces.insert(name.clone());
+            }
 
-            let is_pending = self
-                .pending_commits
-                .iter()
-                .any(|commit| commit.space == name);
             let has_changed = replica.storage().take_changed();
-            if has_changed && !is_pending {
+            if has_changed && !pending.contains(&name) {
                 self.pending_commits.push(Commit {
                     space: name.clone(),
                     events: Vec::new(),
@@ -329,7 +365,9 @@ impl WriterThread {
             let known = lock(&self.shared.spaces)
                 .get(&name)
                 .map_or(0, |view| view.patterns);
-            let root = (replica.len() < known + DEFERRED_ROOT_PATTERNS).then(|| replica.root());
+            let is_cheap =
+                replica.len() < known + DEFERRED_ROOT_PATTERNS && !replica.has_stale_digests();
+            let root = is_cheap.then(|| replica.root());
             let lost = Arc::new(replica.lost().keys().copied().collect());
             let valid_from = replica.storage().valid_from();
             let is_unused =

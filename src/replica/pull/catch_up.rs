@@ -89,7 +89,7 @@ impl CatchUpClient {
         replica.catch_up = Arc::downgrade(&lock);
         let mut client = Self {
             _lock: lock,
-            tree: replica.tree.clone(),
+            tree: replica.tree().clone(),
             is_damaged,
             local_changes_since: end,
             requested_at: end,
@@ -346,7 +346,7 @@ impl CatchUpClient {
             return Err(Error::Unexpected("too many lost patterns"));
         }
         for key in nothing {
-            if replica.tree.get(&key).is_some() || self.result.patterns.contains_key(&key) {
+            if replica.has(&key) || self.result.patterns.contains_key(&key) {
                 self.result.patterns.insert(key, Theirs::Nothing);
             }
         }

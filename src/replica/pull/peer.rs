@@ -3,7 +3,7 @@
 use super::message::{Piece, UNEXPECTED, VersionRow};
 use super::server::LIST_MAX;
 use crate::model::codec::Sequence;
-use crate::model::{Content, Entries, Entry, EpisodeId, Key, PatternId};
+use crate::model::{Content, Entries, Key, PatternId};
 use crate::replica::error::{Error, Result};
 use crate::replica::state::AnyReplica;
 use crate::replica::storage::{Position, State};
@@ -11,11 +11,6 @@ use crate::replica::storage::{Position, State};
 /// Memory limit in bytes for reassembling one state from its pieces. It is enough for a pattern
 /// whose 65,536 episodes were cited one by one on each of two replicas.
 const STATE_MAX: usize = 52 * 1024 * 1024;
-
-/// Estimated bytes of memory per entry, and per episode excluding its text.
-const ENTRY_SIZE: usize = 330;
-
-const EPISODE_SIZE: usize = 40;
 
 /// Per-connection state, shared by pulls and catch-ups.
 #[derive(Default)]
@@ -59,14 +54,7 @@ impl Peer {
             continues,
         } = piece;
 
-        let episode_size = |episode: &EpisodeId| EPISODE_SIZE + episode.as_str().len();
-        let entry_size =
-            |entry: &Entry| ENTRY_SIZE + entry.episodes.iter().map(episode_size).sum::<usize>();
-        let entries: usize = next
-            .entries
-            .iter()
-            .map(|(_, entry)| entry_size(entry))
-            .sum();
+        let entries = next.entries.memory_size();
         let contents: usize = next.contents.iter().map(Content::size).sum();
 
         let (mut state, before) = match self.partial.take() {

@@ -264,7 +264,7 @@ impl Server {
             let (digests, []) = digests.as_chunks::<8>() else {
                 return Err(Error::Unexpected("a truncated list of digests"));
             };
-            let own = replica.tree.below(node);
+            let own = replica.tree().below(node);
             let local_digests: BTreeSet<[u8; 8]> = own
                 .iter()
                 .map(|(_, digest)| digest_prefix(digest))
@@ -556,7 +556,7 @@ fn compare(replica: &AnyReplica, levels: u8, nodes: &[Prefix], digests: &[u8]) -
     let below = nodes.iter().flat_map(|node| descendants(node, levels));
     for (at, (node, theirs)) in below.zip(theirs).enumerate() {
         differ[at / 8] |=
-            u8::from(digest_prefix(&replica.tree.digest(&node)) != *theirs) << (at % 8);
+            u8::from(digest_prefix(&replica.tree().digest(&node)) != *theirs) << (at % 8);
     }
     Ok(Response::Differ {
         position: replica.storage.log_end(),

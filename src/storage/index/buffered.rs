@@ -17,8 +17,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use super::packed::{KEY_MAX, PackedRows};
-use super::rows::{ACTIVE_CHECKSUM, Kind, POSITION, SEALED_CHECKSUMS};
-use super::{Batch, Index, Visit, scan_with_changes};
+use super::{Batch, Index, Visit, can_coalesce, scan_with_changes};
 use crate::storage::sharing::{copy_error, lock};
 
 /// A batch with at least this many rows starts buffering. One message of a pull has about 80
@@ -92,10 +91,7 @@ impl BufferedIndex {
     /// Adds `batch` to the buffer, waiting while that is full. Returns `false` if the batch must be
     /// written through instead.
     fn try_buffer(&self, batch: &Batch) -> bool {
-        if !batch
-            .iter()
-            .all(|(key, value)| can_coalesce(key, value.is_some()))
-        {
+        if !can_coalesce(batch) || batch.keys().any(|key| key.len() > KEY_MAX) {
             return false;
         }
 
@@ -238,15 +234,6 @@ impl Buffer {
     }
 }
 
-/// Whether an update of this row may be coalesced with those of other commits.
-fn can_coalesce(key: &[u8], has_value: bool) -> bool {
-    let is_kind = |kind: Kind| key.first() == Some(&(kind as u8));
-    let is_from_event = is_kind(Kind::Pattern) || is_kind(Kind::Events);
-    // Removing the position invalidates the index, so that has to precede later rows.
-    let is_progress = has_value && [POSITION, ACTIVE_CHECKSUM, SEALED_CHECKSUMS].contains(&key);
-    key.len() <= KEY_MAX && (is_from_event || is_progress)
-}
-
 impl Index for BufferedIndex {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let buffer = lock(&self.shared.buffer);
@@ -329,6 +316,7 @@ mod tests {
 
     use super::*;
     use crate::storage::index::MemoryIndex;
+    use crate::storage::index::rows::{Kind, POSITION};
 
     const NEVER: Duration = Duration::from_secs(3600);
 

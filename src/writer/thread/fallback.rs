@@ -66,8 +66,7 @@ impl WriterThread {
             Ok(None) => {}
             Ok(Some(index)) => {
                 self.index = Arc::new(BufferedIndex::new(index));
-                lock(&self.disk).replace_index(self.index.clone());
-                self.publish_reader();
+                let _ = lock(&self.disk).replace_index(self.index.clone());
                 *fallback = Fallback::new();
                 tracing::info!("the index is on disk again");
             }

@@ -10,7 +10,6 @@ use std::time::Duration;
 use super::fallback::Fallback;
 use super::job::Job;
 use super::{Completion, WriterThread};
-use crate::replica::Replica;
 use crate::storage::lock;
 use crate::writer::error::Result;
 use crate::writer::expiry::Sweep;
@@ -30,7 +29,7 @@ impl WriterThread {
         let mut fallback = Fallback::new();
         loop {
             let idle_time = sweep.time_left().min(self.fallback_time_left(&fallback));
-            let is_merging = self.replicas.values().any(Replica::is_merging);
+            let is_merging = !self.merging_spaces.is_empty();
             let first = match next.take() {
                 Some(job) => Ok(job),
                 None if is_merging || self.is_reclaiming => queue.recv_timeout(Duration::ZERO),
@@ -101,10 +100,10 @@ impl WriterThread {
 
     /// Merges the next batch of the states that a catch-up has fetched.
     fn merge_next(&mut self) -> Result<()> {
-        for (name, replica) in &mut self.replicas {
-            if replica.is_merging() {
+        self.touched_spaces.append(&mut self.merging_spaces);
+        for name in &self.touched_spaces {
+            if let Some(replica) = self.replicas.get_mut(name) {
                 replica.merge_next(MERGE_STEP)?;
-                self.touched_spaces.insert(name.clone());
             }
         }
         Ok(())

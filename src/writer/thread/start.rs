@@ -127,6 +127,8 @@ impl WriterThread {
             disk: Arc::new(Mutex::new(disk)),
             replicas: BTreeMap::new(),
             touched_spaces: BTreeSet::new(),
+            merging_spaces: BTreeSet::new(),
+            cached_bytes: 0,
             pending_commits: Vec::new(),
             shared,
             compaction: Compaction::IdleUpTo(LOG_SLACK),
@@ -228,6 +230,7 @@ impl WriterThread {
         self.replicas.clear();
         self.pending_commits.clear();
         let index = self.index_source.open();
+        lock(&self.disk).write_back();
         let checkpoint = self.checkpoint.take();
 
         // Bring the index up to date from the checkpoint. If that fails, the replicas replay the
@@ -251,7 +254,7 @@ impl WriterThread {
         Ok(())
     }
 
-    pub(super) fn publish_reader(&self) {
+    fn publish_reader(&self) {
         let reader = lock(&self.disk).reader();
         *self
             .shared

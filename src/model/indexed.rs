@@ -1,0 +1,213 @@
+//! The entries of a large pattern, indexed so that a change costs the same as in a small one.
+//!
+//! The rules of planning are not repeated here. The indexes select the part of the pattern that a
+//! change can affect, and the change is planned against that part alone.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use itertools::Itertools;
+
+use super::change::Change;
+use super::entries::{ENTRY_BYTES, Entries, episode_bytes};
+use super::event::{Entry, Event, Parts};
+use super::ids::{Actor, Digest, Dot, EpisodeId};
+use super::invalid::Invalid;
+use super::observation::ContentDigests;
+use super::opinion::Author;
+use super::planned::{Cited, Planned};
+
+/// Estimated bytes of memory per element of [`Citations::pairs`].
+const CITATION_BYTES: usize = 56;
+
+/// [`Entries`] with indexes of their episodes, opinions and descriptions.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct IndexedEntries {
+    entries: Entries,
+    citations: Citations,
+    with_opinion: BTreeSet<Dot>,
+    with_description: BTreeSet<Dot>,
+}
+
+/// Which entries hold which episodes.
+#[derive(Clone, PartialEq, Eq, Debug)]
+struct Citations {
+    pairs: BTreeSet<(EpisodeId, Dot)>,
+    /// The number of distinct episodes.
+    count: usize,
+    /// The sum of [`episode_bytes`] over all pairs.
+    bytes: usize,
+}
+
+impl IndexedEntries {
+    pub fn new(entries: Entries) -> Self {
+        let dots_with = |has: fn(&Entry) -> bool| {
+            let matching = entries.iter().filter(|(_, entry)| has(entry));
+            matching.map(|(dot, _)| dot.clone()).collect()
+        };
+        Self {
+            citations: Citations::new(&entries),
+            with_opinion: dots_with(|entry| entry.opinion.is_some()),
+            with_description: dots_with(|entry| entry.description.is_some()),
+            entries,
+        }
+    }
+
+    pub fn entries(&self) -> &Entries {
+        &self.entries
+    }
+
+    pub fn into_entries(self) -> Entries {
+        self.entries
+    }
+
+    /// Estimates the memory of the entries and their indexes in bytes.
+    pub fn memory_size(&self) -> usize {
+        let Citations { pairs, bytes, .. } = &self.citations;
+        self.entries.len() * ENTRY_BYTES + pairs.len() * CITATION_BYTES + bytes
+    }
+
+    /// Like [`Entries::contents`], but visits only the entries with a description.
+    pub fn contents(&self) -> BTreeSet<Digest> {
+        let described = self
+            .with_description
+            .iter()
+            .filter_map(|dot| self.entries.get(dot));
+        described.flat_map(Entry::contents).collect()
+    }
+
+    /// Like [`Entries::apply`].
+    pub fn apply(&mut self, event: &Event) {
+        for (dot, removed) in &event.removes {
+            let episodes = match (&removed.parts, self.entries.get(dot)) {
+                (_, None) => continue,
+                (Parts::All, Some(entry)) => &entry.episodes,
+                (Parts::Some { episodes, .. }, _) => episodes,
+            };
+            for episode in episodes {
+                self.citations.remove(episode, dot);
+            }
+        }
+        for episode in &event.writes.episodes {
+            self.citations.insert(episode, &event.dot);
+        }
+
+        self.entries.apply(event);
+        for dot in event.removes.keys().chain([&event.dot]) {
+            self.with_opinion.remove(dot);
+            self.with_description.remove(dot);
+            let Some(entry) = self.entries.get(dot) else {
+                continue;
+            };
+            if entry.opinion.is_some() {
+                self.with_opinion.insert(dot.clone());
+            }
+            if entry.description.is_some() {
+                self.with_description.insert(dot.clone());
+            }
+        }
+    }
+
+    /// Returns the same as [`Change::plan`], without visiting episodes that the change leaves alone.
+    pub fn plan(
+        &self,
+        change: &Change,
+        digests: ContentDigests,
+        author: Author,
+        is_foreign: impl Fn(&Dot) -> bool,
+        now: u64,
+    ) -> Result<Option<Planned>, Invalid> {
+        let affected = match change {
+            Change::Observe(observation) => {
+                let dots = self.with_opinion.union(&self.with_description);
+                self.select(dots, &observation.episodes)
+            }
+            Change::Cite(_, episodes) | Change::Retract(_, episodes) => self.select([], episodes),
+            Change::Withdraw(_) => self.select(&self.with_opinion, &BTreeSet::new()),
+            Change::Undo(_, dots) if !dots.is_empty() => self.select(dots, &BTreeSet::new()),
+            Change::Undo(..) | Change::Remove(_) => {
+                return change.plan(digests, &self.entries, author, is_foreign, now);
+            }
+        };
+
+        let cited = Cited {
+            episodes: affected.episodes(),
+            count: self.citations.count,
+        };
+        change.plan_against(digests, &affected, &cited, author, is_foreign, now)
+    }
+
+    /// Copies the entries with these dots, and the entries that hold one of the `named` episodes.
+    /// Of its other episodes, a copy keeps one, so that a plan does not remove the whole entry.
+    fn select<'a>(
+        &'a self,
+        dots: impl IntoIterator<Item = &'a Dot>,
+        named: &'a BTreeSet<EpisodeId>,
+    ) -> Entries {
+        let mut selected: BTreeMap<&Dot, BTreeSet<EpisodeId>> =
+            dots.into_iter().map(|dot| (dot, BTreeSet::new())).collect();
+        for episode in named {
+            for dot in self.citations.dots(episode) {
+                selected.entry(dot).or_default().insert(episode.clone());
+            }
+        }
+
+        let copies = selected.into_iter().filter_map(|(dot, mut episodes)| {
+            let entry = self.entries.get(dot)?;
+            let other = entry.episodes.iter().find(|other| !named.contains(*other));
+            episodes.extend(other.cloned());
+            let copy = Entry {
+                episodes,
+                opinion: entry.opinion,
+                description: entry.description.clone(),
+            };
+            Some((dot.clone(), copy))
+        });
+        copies.collect()
+    }
+}
+
+impl Citations {
+    fn new(entries: &Entries) -> Self {
+        let pairs = entries.iter().flat_map(|(dot, entry)| {
+            let episodes = entry.episodes.iter();
+            episodes.map(move |episode| (episode.clone(), dot.clone()))
+        });
+        let pairs: BTreeSet<_> = pairs.collect();
+        let episodes = pairs.iter().map(|(episode, _)| episode);
+        Self {
+            count: episodes.clone().dedup().count(),
+            bytes: episodes.map(episode_bytes).sum(),
+            pairs,
+        }
+    }
+
+    /// The dots of the entries that hold an episode.
+    fn dots<'a>(&'a self, episode: &'a EpisodeId) -> impl Iterator<Item = &'a Dot> {
+        let lowest = Dot {
+            actor: Actor(0),
+            counter: 0,
+        };
+        let pairs = self.pairs.range((episode.clone(), lowest)..);
+        pairs
+            .take_while(move |(other, _)| other == episode)
+            .map(|(_, dot)| dot)
+    }
+
+    fn contains(&self, episode: &EpisodeId) -> bool {
+        self.dots(episode).next().is_some()
+    }
+
+    fn insert(&mut self, episode: &EpisodeId, dot: &Dot) {
+        self.count += usize::from(!self.contains(episode));
+        if self.pairs.insert((episode.clone(), dot.clone())) {
+            self.bytes += episode_bytes(episode);
+        }
+    }
+
+    fn remove(&mut self, episode: &EpisodeId, dot: &Dot) {
+        if self.pairs.remove(&(episode.clone(), dot.clone())) {
+            self.bytes -= episode_bytes(episode);
+            self.count -= usize::from(!self.contains(episode));
+        }
+    }
+}

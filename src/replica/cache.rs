@@ -1,0 +1,156 @@
+//! Keeps recently written large patterns decoded, so that an event costs the same as in a small one.
+//!
+//! An event changes a cached pattern in place, and the storage receives only a [`Delta`]. The
+//! pattern's digest becomes **stale**, and is computed when the Merkle tree is next read.
+//!
+//! The storage always has the same entries as the cache, so the cache can be discarded with its
+//! replica. A lost pattern is never cached, because its digest is not that of its entries.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::storage::{CacheLimits, Delta, Places, Position, Stored};
+use crate::model::codec::entries_digest;
+use crate::model::{Digest, IndexedEntries, Key, PatternId};
+
+/// The cached patterns of one replica.
+#[derive(Clone, Default)]
+pub(super) struct Cache {
+    patterns: BTreeMap<Key, Cached>,
+    /// The cached patterns whose digest in the Merkle tree is out of date.
+    stale: RefCell<BTreeSet<Key>>,
+    bytes: usize,
+    /// The bytes added since the last [`Cache::take_growth`].
+    growth: usize,
+}
+
+#[derive(Clone)]
+pub(super) struct Cached {
+    pattern: PatternId,
+    pub entries: IndexedEntries,
+    pub contents: Places,
+    /// Whether an event has been applied since the pattern was decoded.
+    is_changed: bool,
+    used_at: Position,
+}
+
+/// The log position at which a cached pattern was last used, and its size in bytes.
+pub type CacheUse = (Position, usize);
+
+impl Cache {
+    pub fn get(&self, key: &Key) -> Option<&Cached> {
+        self.patterns.get(key)
+    }
+
+    /// Adds a pattern that is not cached yet.
+    pub fn insert(&mut self, key: Key, stored: Stored, used_at: Position) {
+        let cached = Cached {
+            pattern: stored.pattern,
+            entries: IndexedEntries::new(stored.entries),
+            contents: stored.contents,
+            is_changed: false,
+            used_at,
+        };
+        self.bytes += cached.entries.memory_size();
+        self.growth += cached.entries.memory_size();
+        let replaced = self.patterns.insert(key, cached);
+        debug_assert!(replaced.is_none());
+    }
+
+    /// Removes a pattern. The caller must update its digest if that is stale.
+    pub fn remove(&mut self, key: &Key) -> Option<Cached> {
+        let cached = self.patterns.remove(key)?;
+        self.bytes -= cached.entries.memory_size();
+        self.stale.get_mut().remove(key);
+        Some(cached)
+    }
+
+    /// Applies the event at `position` to a cached pattern, and returns whether any entry remains.
+    pub fn apply(&mut self, key: Key, delta: &Delta, position: Position) -> bool {
+        let cached = self.patterns.get_mut(&key).expect("the pattern is cached");
+        let before = cached.entries.memory_size();
+        cached.entries.apply(&delta.event);
+        cached.contents.extend(&delta.contents);
+        if !delta.event.removes.is_empty() {
+            let referenced = cached.entries.contents();
+            cached
+                .contents
+                .retain(|digest, _| referenced.contains(digest));
+        }
+        cached.is_changed = true;
+        cached.used_at = position;
+
+        let after = cached.entries.memory_size();
+        self.bytes = self.bytes + after - before;
+        self.growth += after.saturating_sub(before);
+        self.stale.get_mut().insert(key);
+        !cached.entries.entries().is_empty()
+    }
+
+    pub fn has_stale_digests(&self) -> bool {
+        !self.stale.borrow().is_empty()
+    }
+
+    /// Hashes the patterns whose digests are stale. The caller must put all results into the tree.
+    pub fn refresh_digests(&self) -> impl Iterator<Item = (Key, Digest)> {
+        let stale = self.stale.take().into_iter();
+        stale.map(|key| (key, entries_digest(self.patterns[&key].entries.entries())))
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub fn take_growth(&mut self) -> usize {
+        std::mem::take(&mut self.growth)
+    }
+
+    pub fn uses(&self) -> impl Iterator<Item = CacheUse> {
+        let patterns = self.patterns.values();
+        patterns.map(|cached| (cached.used_at, cached.entries.memory_size()))
+    }
+
+    /// Removes the patterns last used before `cutoff`, and returns those that have changed.
+    pub fn evict(&mut self, cutoff: Position) -> Vec<(Key, Cached)> {
+        let old = self
+            .patterns
+            .iter()
+            .filter(|(_, cached)| cached.used_at < cutoff);
+        let keys: Vec<Key> = old.map(|(key, _)| *key).collect();
+        let evicted = keys
+            .into_iter()
+            .filter_map(|key| Some((key, self.remove(&key)?)));
+        evicted.filter(|(_, cached)| cached.is_changed).collect()
+    }
+}
+
+impl Cached {
+    pub fn to_stored(&self) -> Option<Stored> {
+        Stored::new(
+            &self.pattern,
+            self.entries.entries().clone(),
+            self.contents.clone(),
+        )
+    }
+
+    pub fn into_stored(self) -> Option<Stored> {
+        Stored::new(&self.pattern, self.entries.into_entries(), self.contents)
+    }
+}
+
+/// Chooses the least recently used patterns to evict: those last used before the returned position.
+pub fn eviction_cutoff(uses: impl Iterator<Item = CacheUse>, limits: CacheLimits) -> Position {
+    // Leave some room, so that the patterns are not sorted again for the next write.
+    let target = limits.total_max - limits.total_max / 16;
+    let mut uses: Vec<CacheUse> = uses.collect();
+    uses.sort_unstable();
+
+    let (_, mut kept) = uses.pop().unwrap_or_default();
+    for (used_at, bytes) in uses.into_iter().rev() {
+        kept += bytes;
+        if kept > target {
+            return used_at + 1;
+        }
+    }
+    0
+}

@@ -25,6 +25,7 @@ mod memory;
 mod merge;
 mod pull;
 mod repair;
+mod rewrite;
 mod rules;
 #[cfg(feature = "internals")]
 mod sim;
@@ -45,6 +46,7 @@ pub use pull::client::Client;
 pub use pull::message::{Listing, Piece};
 pub use pull::message::{Next, Outcome, Request, Response, VersionRow};
 pub use pull::server::{Server, pull_with};
+pub use rewrite::Rewrite;
 #[cfg(feature = "internals")]
 pub use rules::{Rule, without};
 #[cfg(feature = "internals")]

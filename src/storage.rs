@@ -23,6 +23,7 @@ pub use format::{FormatScan, has_write_before_format};
 pub use index::Batch;
 pub use index::buffered::BufferedIndex;
 pub use index::checkpoint::Checkpoint;
+pub use index::interim::InterimIndex;
 pub use index::sled::SledIndex;
 pub use index::sorted::{SortedFile, SortedWriter};
 pub use index::{Index, MemoryIndex, Visit, copy_rows};

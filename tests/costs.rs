@@ -6,6 +6,10 @@
 
 #[path = "costs/large_patterns.rs"]
 mod large_patterns;
+#[path = "costs/log.rs"]
+mod log;
+#[path = "costs/shared_log.rs"]
+mod shared_log;
 
 use std::alloc::System;
 use std::sync::{Mutex, MutexGuard, PoisonError};

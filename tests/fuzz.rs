@@ -225,12 +225,7 @@ pub fn log(input: &[u8]) {
     }
 
     let roots = node.roots();
-    if node
-        .replicas
-        .iter_mut()
-        .try_for_each(Replica::rewrite_log)
-        .is_ok()
-    {
+    if node.rewrite_log().is_ok() {
         assert_eq!(node.roots(), roots);
         assert!(node.disk.lock().unwrap().log().verify().unwrap().is_empty());
         node.check();
@@ -395,6 +390,16 @@ impl Node {
             node.replicas[0].write(&change, 1).unwrap();
         }
         node
+    }
+
+    fn rewrite_log(&mut self) -> Result<(), consilience::replica::Error> {
+        self.replicas.iter_mut().try_for_each(Replica::merge_all)?;
+        let cut = self.disk.lock().unwrap().seal_files()?;
+        for replica in &mut self.replicas {
+            let mut rewrite = replica.begin_rewrite()?;
+            while replica.rewrite_next(&mut rewrite)? {}
+        }
+        Ok(self.disk.lock().unwrap().truncate(cut)?)
     }
 
     fn roots(&self) -> Vec<Digest> {

@@ -4,6 +4,7 @@
 mod costs;
 pub mod crdt_laws;
 mod forks;
+mod indexed;
 mod pulls;
 mod regressions;
 mod rules;

@@ -9,7 +9,9 @@ mod dumps;
 mod errors;
 mod fields;
 mod format0;
+mod large_patterns;
 mod processes;
+mod rewrites;
 mod writer;
 
 use std::fs;

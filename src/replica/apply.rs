@@ -368,21 +368,18 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// The full state of a pattern with its embeddings and texts, or `None` if it does not exist.
     pub fn state(&self, key: &Key) -> Result<Option<State>> {
-        let Some(Stored {
-            pattern,
-            entries,
-            contents,
-            ..
-        }) = self.stored(key)?
-        else {
-            return Ok(None);
-        };
-        let contents = self.contents(&pattern, &contents)?.into_values().collect();
-        Ok(Some(State {
-            pattern,
-            entries,
-            contents,
-        }))
+        let stored = self.stored(key)?;
+        stored.map(|stored| self.read_contents(stored)).transpose()
+    }
+
+    /// Completes a stored pattern with those of its embeddings and texts that are in the log.
+    pub(super) fn read_contents(&self, stored: Stored) -> Result<State> {
+        let contents = self.contents(&stored.pattern, &stored.contents)?;
+        Ok(State {
+            pattern: stored.pattern,
+            entries: stored.entries,
+            contents: contents.into_values().collect(),
+        })
     }
 
     /// The log locations of a pattern's embeddings and texts.

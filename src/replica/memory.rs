@@ -23,6 +23,7 @@ pub struct Memory {
     log: VecDeque<Arc<Record>>,
     pub(super) log_start: Position,
     /// The events whose records have been compacted away.
+    #[cfg(feature = "internals")]
     pub(super) dropped: Versions,
     /// A peer that has these versions finds all later events in the log.
     complete_from: Versions,
@@ -180,6 +181,7 @@ impl Storage for Memory {
             .cloned())
     }
 
+    #[cfg(feature = "internals")]
     fn truncate(&mut self, until: Position) -> io::Result<()> {
         while self.log_start < until.min(self.log_end()) {
             let record = self.log.pop_front();

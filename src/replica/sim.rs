@@ -13,8 +13,9 @@ use super::memory::{Index, Memory};
 use super::pull::client::Client;
 use super::pull::message::Outcome;
 use super::pull::server::{Server, pull_with};
+use super::rewrite::Rewrite;
 use super::state::{Random, Replica};
-use super::storage::{Loaded, Record, Storage};
+use super::storage::{Loaded, Position, Record, Storage};
 use crate::model::codec::event_hash;
 use crate::model::{Digest, Event, Key, PatternId, Versions};
 
@@ -29,6 +30,42 @@ impl<S: Storage> Replica<S> {
         })?;
         self.merge_all()?;
         Ok(outcome)
+    }
+
+    /// Compacts a log that no other replica shares, by dropping the records before `until`. Keeps
+    /// the states fetched by an unfinished catch-up, and does nothing during a merge.
+    pub fn truncate(&mut self, until: Position) -> Result<()> {
+        let fetched = self.fetched.values().map(|fetched| fetched.position);
+        let until = fetched.fold(until.min(self.storage.log_end()), Position::min);
+        if self.is_merging() || until <= self.storage.log_start() {
+            return Ok(());
+        }
+        self.copy_live_data(until)?;
+        self.drop_records(until)
+    }
+
+    /// Rewrites a log that no other replica shares, all at once.
+    pub fn rewrite_log(&mut self) -> Result<()> {
+        let mut rewrite = self.cut_log()?;
+        while self.rewrite_next(&mut rewrite)? {}
+        self.finish_rewrite()
+    }
+
+    /// Starts a new file of a log that no other replica shares, and begins a rewrite there.
+    pub fn cut_log(&mut self) -> Result<Rewrite> {
+        self.merge_all()?;
+        self.storage.start_file()?;
+        self.begin_rewrite()
+    }
+
+    /// Drops the records before the cut.
+    pub fn finish_rewrite(&mut self) -> Result<()> {
+        self.drop_records(self.cut)
+    }
+
+    fn drop_records(&mut self, until: Position) -> Result<()> {
+        self.storage.sync_index()?;
+        Ok(self.storage.truncate(until)?)
     }
 
     /// Whether the replica has no patterns.
@@ -90,6 +127,7 @@ impl<S: Storage> Replica<S> {
             merge_record: None,
             fetched: self.fetched.clone(),
             snapshots: self.snapshots.clone(),
+            cut: self.cut,
             forks: self.forks.clone(),
             foreign: self.foreign.clone(),
             clone_id: self.clone_id,

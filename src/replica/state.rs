@@ -57,6 +57,8 @@ pub struct Replica<S: ?Sized> {
     pub(super) fetched: BTreeMap<Key, Fetched>,
     /// Log position of the latest snapshot of each pattern that has not changed since.
     pub(super) snapshots: BTreeMap<Key, Position>,
+    /// Where the last rewrite of the log began: see `rewrite.rs`.
+    pub(super) cut: Position,
     pub(super) forks: BTreeSet<Actor>,
     /// For each actor with foreign events, the counter of its last event that is not foreign. See
     /// `clones.rs`.
@@ -115,6 +117,7 @@ impl<S: Storage> Replica<S> {
             merge_record: None,
             fetched: loaded.fetched,
             snapshots: BTreeMap::new(),
+            cut: 0,
             forks: loaded.forks,
             foreign: loaded.foreign,
             clone_id: None,

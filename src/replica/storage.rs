@@ -49,7 +49,7 @@ pub enum Record {
     /// Hashes of compacted events, which are kept for fork detection. An empty list marks the
     /// actor's later events as foreign: see `clones.rs`.
     OldHashes(Vec<EventHashes>),
-    /// Placeholder for a record that belongs to another space or to the storage itself. It has no
+    /// Placeholder for records that belong to other spaces or to the storage itself. It has no
     /// effect and is never written.
     #[serde(skip)]
     Unrelated,
@@ -453,8 +453,10 @@ pub trait Storage {
     fn content(&self, place: Place) -> io::Result<Option<Content>>;
     /// Drops the records before `until`, although some may be retained. The caller must already
     /// have rewritten any data that is still needed.
+    #[cfg(feature = "internals")]
     fn truncate(&mut self, until: Position) -> io::Result<()>;
     /// Starts a new log file, so that all records before the current end can be dropped.
+    #[cfg(feature = "internals")]
     fn start_file(&mut self) -> io::Result<()> {
         Ok(())
     }

@@ -25,7 +25,7 @@ use crate::model::{
     Author, Change, Dot, Embedding, EpisodeId, Event, Label, Metadata, NewDescription, Observation,
     PatternId, Ratio, ReplicaId, Text, Versions,
 };
-use crate::replica::{Client, Error, Replica, Server, VersionRow};
+use crate::replica::{Client, Error, Replica, Rewrite, Server, VersionRow};
 
 /// The name of the simulated space.
 pub(super) const SPACE: &str = "space";
@@ -79,6 +79,8 @@ pub(super) struct Node<M> {
     durable: Versions,
     /// The last dot that the previous process wrote. The next process may continue that actor.
     last: Option<Dot>,
+    /// The unfinished rewrite of the log, and the incarnation that began it.
+    rewrite: Option<(u64, Rewrite)>,
 }
 
 /// A node's replica id and peer id.
@@ -253,6 +255,7 @@ impl<M: Medium> Cluster<M> {
             since: 0,
             durable: Versions::new(),
             last: None,
+            rewrite: None,
         });
         self.schedule(0, Task::Start { node });
     }

@@ -51,6 +51,8 @@ pub enum Step {
     Fill { node: usize, bytes: usize },
     /// Truncates this percentage of a node's log.
     Truncate { node: usize, percent: u64 },
+    /// Runs this many steps of a rewrite of a node's log, which begins if none is in progress.
+    Rewrite { node: usize, steps: usize },
     /// Makes the stored entries of a pattern unreadable.
     Lose { node: usize, pattern: usize },
     /// Copies the disk of a node.
@@ -128,7 +130,7 @@ pub struct Plan {
 const PATTERNS: [usize; 4] = [2, 4, 6, 60];
 
 /// Each kind of fault with its weight, roughly per 100 writes, in the plans that enable it.
-const FAULTS: [(u64, DrawStep); 17] = [
+const FAULTS: [(u64, DrawStep); 18] = [
     (16, |draw| Step::Partition {
         a: draw.node(),
         b: draw.node(),
@@ -146,6 +148,10 @@ const FAULTS: [(u64, DrawStep); 17] = [
     (24, |draw| Step::Truncate {
         node: draw.node(),
         percent: draw.random.between(1, 100),
+    }),
+    (40, |draw| Step::Rewrite {
+        node: draw.node(),
+        steps: draw.random.pick(&[0, 1, 3, 100]),
     }),
     (10, |draw| Step::Lose {
         node: draw.node(),

@@ -125,6 +125,10 @@ impl Storage for Stored {
         self.space.truncate(until)
     }
 
+    fn start_file(&mut self) -> io::Result<()> {
+        self.space.start_file()
+    }
+
     fn cache_limits(&self) -> CacheLimits {
         CACHE_LIMITS
     }

@@ -2,14 +2,16 @@
 //!
 //! A change is first staged: its record goes to the log buffer and its index rows to an in-memory
 //! batch. A commit syncs the log and then applies the batch, so the index is never ahead of the
-//! durable log. Each log file begins with start records that describe all spaces, which allows
-//! earlier files to be deleted. `drops.rs` describes how a space leaves the log.
+//! durable log. `disk/rotation.rs` starts and deletes log files, and `drops.rs` describes how a
+//! space leaves the log.
+
+mod rotation;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-use crdts::{CmRDT, CvRDT};
+use crdts::CmRDT;
 
 use super::binding::{Binder, Binding};
 use super::drops::{self, DroppedSpace, Drops};
@@ -49,6 +51,8 @@ pub struct Disk {
     pub(super) checkpoint: Option<Arc<dyn Index>>,
     /// Whether nothing was appended since the last end marker: see [`Disk::mark_end`].
     is_end_marked: bool,
+    /// The size in bytes of the start records at the beginning of a log file.
+    start_records_size: u64,
     /// Index updates whose log records are not durable yet.
     staged: Batch,
     /// Staged changes to large patterns, which apply after `staged`.
@@ -80,8 +84,8 @@ pub(super) struct Space {
     /// The version vector of the events that are not in the log, because they were compacted away
     /// or arrived in a catch-up. The log can serve a pull from any peer that already has them.
     pub complete_from: Versions,
-    /// The space needs no record before this position.
-    pub needed_from: Position,
+    /// A lower bound for the positions of the space's records.
+    pub created_at: Position,
     /// Earlier positions belong to a dropped replica of the space.
     pub valid_from: Position,
     pub is_merging: bool,
@@ -99,7 +103,7 @@ impl Space {
             name,
             versions: Versions::new(),
             complete_from: Versions::new(),
-            needed_from: 0,
+            created_at: 0,
             valid_from: 0,
             is_merging: false,
             is_changed: false,
@@ -154,6 +158,7 @@ impl Disk {
             reader: Reader {
                 index: Arc::new(DeferredIndex::new(index)),
                 files,
+                runs: Arc::default(),
             },
             spaces: BTreeMap::new(),
             highest_space: None,
@@ -163,6 +168,7 @@ impl Disk {
             unindexed: 0,
             checkpoint: None,
             is_end_marked: true,
+            start_records_size: 0,
             staged: Batch::new(),
             staged_deltas: Deltas::new(),
             staged_delta_count: 0,
@@ -364,22 +370,6 @@ impl Disk {
         Ok(())
     }
 
-    /// Advances each space's `complete_from` past the events that precede the first log file.
-    fn update_complete_from(&mut self) -> io::Result<()> {
-        for scanned in self.log.records(self.log.start()) {
-            let (_, Some(raw)) = scanned? else { continue };
-            if !raw.is_start {
-                break;
-            }
-
-            if let Some(space) = self.spaces.get_mut(&raw.space) {
-                let (_, versions): StartRecord = read(raw.body()).map_err(damaged)?;
-                space.complete_from.merge(versions);
-            }
-        }
-        Ok(())
-    }
-
     /// The number of the space with this name. Creates the space if it is missing.
     pub(super) fn space_number(&mut self, name: &SpaceName) -> io::Result<u16> {
         if let Some((number, _)) = self.spaces.iter().find(|(_, space)| space.name == *name) {
@@ -388,6 +378,7 @@ impl Disk {
 
         let number = self.unused_number()?;
         let space = Space {
+            created_at: self.log.end(),
             valid_from: self.drops.end_of_last_drop(name),
             ..Space::new(name.clone())
         };
@@ -478,23 +469,26 @@ impl Disk {
         retired.map(|(number, retired)| (*number, &retired.name, retired.position))
     }
 
-    /// Deletes all earlier log files if every space has been dropped. Otherwise, the replicas
-    /// truncate the log.
-    pub fn truncate_if_all_dropped(&mut self) -> io::Result<()> {
-        if !self.spaces.is_empty() || self.drops.is_empty() {
-            return Ok(());
+    /// Checks about `length` bytes of the log from `from`. Returns the number of damaged records,
+    /// and the position at which to continue.
+    pub fn find_damage(&mut self, from: Position, length: u64) -> io::Result<(usize, Position)> {
+        let from = from.max(self.log.start());
+        let mut count = 0;
+        for scanned in self.log.records(from) {
+            let (at, raw) = scanned?;
+            if at - from >= length {
+                return Ok((count, at));
+            }
+            if raw.is_none() {
+                count += 1;
+                self.last_damage = self.last_damage.max(Some(at));
+            }
         }
-
-        self.commit()?;
-        self.start_file()?;
-        self.truncate()?;
-        // The position in the index is no longer in the log.
-        self.invalidate_index();
-        Ok(())
+        Ok((count, self.log.end()))
     }
 
     /// Remembers that the record at this position is damaged.
-    pub fn note_damage(&mut self, at: Position) {
+    pub(super) fn note_damage(&mut self, at: Position) {
         self.last_damage = self.last_damage.max(Some(at));
     }
 
@@ -565,20 +559,6 @@ impl Disk {
             .map_or(Ok(()), Err)
     }
 
-    /// Describes all spaces and drops if the current file is empty, so that earlier files can be
-    /// deleted.
-    fn append_start_records(&mut self) -> io::Result<()> {
-        if self.log.is_at_file_start() {
-            for (number, space) in &self.spaces {
-                space.append_start(*number, &mut self.log)?;
-            }
-            if !self.drops.is_empty() {
-                self.drops.append_to(&mut self.log)?;
-            }
-        }
-        Ok(())
-    }
-
     /// Makes all staged changes durable with one `fdatasync`, then applies them to the index. On
     /// error, none of them is stored and the replicas must be reopened.
     pub fn commit(&mut self) -> io::Result<()> {
@@ -607,7 +587,7 @@ impl Disk {
             self.fail_index(error);
         }
 
-        if self.log.is_file_full()
+        if self.should_rotate()
             && let Err(error) = self.start_file()
         {
             tracing::warn!(%error, "cannot start a new log file; writing to the old one");
@@ -625,13 +605,19 @@ impl Disk {
         }
     }
 
-    /// Rolls back all changes since the last commit. The replicas must be reopened.
-    pub fn undo(&mut self) {
+    /// Drops the records and rows since the last commit, but not their effect on the spaces.
+    pub fn discard_staged(&mut self) {
         self.staged.clear();
         self.staged_deltas.clear();
+        self.staged_delta_count = 0;
         self.staged_events.clear();
         self.staged_position = None;
         self.log.undo();
+    }
+
+    /// Rolls back all changes since the last commit. The replicas must be reopened.
+    pub fn undo(&mut self) {
+        self.discard_staged();
         self.write_failure = None;
 
         // The reopened replicas have empty caches, so they would never evict these rows.
@@ -687,36 +673,6 @@ impl Disk {
         }
     }
 
-    /// Rotates to a new log file. Call it after a commit. Does nothing during a merge, because the
-    /// start records of the new file would be missing the versions being merged.
-    pub(super) fn start_file(&mut self) -> io::Result<()> {
-        let is_merging = self.spaces.values().any(|space| space.is_merging);
-        if is_merging {
-            Ok(())
-        } else {
-            self.log.start_file()
-        }
-    }
-
-    /// Deletes the files of the log that no space needs.
-    pub(super) fn truncate(&mut self) -> io::Result<()> {
-        // The remaining files must describe all spaces, including empty ones.
-        let unused_until = self.log.end();
-        self.append_start_records()?;
-        self.commit()?;
-
-        // Append an end marker, so that damage in the last write is never mistaken for a torn
-        // write. Once the old files are deleted, that write holds the only copy of the re-appended
-        // data.
-        self.is_end_marked = false;
-        self.mark_end()?;
-        self.reader.index.sync()?;
-        let needed_from = self.spaces.values().map(|space| space.needed_from).min();
-        self.log.truncate(needed_from.unwrap_or(unused_until))?;
-        self.drops.forget_before(self.log.start());
-        self.update_complete_from()
-    }
-
     /// Marks the index for a rebuild.
     pub fn invalidate_index(&mut self) {
         self.index_failure
@@ -736,44 +692,13 @@ impl Disk {
         self.check_index().is_err()
     }
 
-    /// Switches all readers to an index that has the same rows as the current one. Returns a
-    /// function that tells whether a read is still using the former index.
-    pub fn replace_index(&mut self, index: Arc<dyn Index>) -> impl Fn() -> bool + use<> {
-        self.reader.index.replace_below(index)
+    /// Switches all readers to an index that has the same rows as the current one.
+    pub fn replace_index(&mut self, index: Arc<dyn Index>) {
+        self.reader.index.replace_below(index);
     }
 
     pub fn log(&self) -> &Log {
         &self.log
-    }
-
-    /// Estimates the compacted log size in bytes of a space that has `patterns` patterns.
-    pub fn live_size(&self, number: u16, patterns: usize) -> io::Result<u64> {
-        // The keys are hashes, so the first patterns are a random sample.
-        const SAMPLE: u64 = 256;
-        let Some(space) = self.spaces.get(&number) else {
-            return Ok(0);
-        };
-
-        let mut count = 0;
-        let mut size = 0;
-        self.reader.index.scan(
-            &rows::key(Kind::Pattern, number, &[]),
-            &[],
-            &mut |_, row| {
-                let contents = rows::decode_pattern(row)?.contents;
-                size += row.len() as u64;
-                size += contents
-                    .values()
-                    .map(|place| u64::from(place.size))
-                    .sum::<u64>();
-                count += 1;
-                Ok(count < SAMPLE)
-            },
-        )?;
-
-        // Compaction keeps the hash of every event, at about 5 bytes each.
-        let events: u64 = space.versions.iter().map(|dot| dot.counter).sum();
-        Ok(size * patterns as u64 / count.max(1) + 5 * events)
     }
 
     /// Whether the index covers the whole log, apart from the records that opening applies: start

@@ -4,6 +4,8 @@
 pub(super) mod buffered;
 pub(super) mod checkpoint;
 pub(super) mod deferred;
+pub(super) mod interim;
+mod overlay;
 mod packed;
 pub(super) mod rows;
 pub(super) mod sled;

@@ -21,6 +21,7 @@
 pub(super) mod files;
 pub(super) mod fingerprint;
 pub(super) mod read_only;
+pub(super) mod runs;
 mod segments;
 
 use std::collections::BTreeSet;
@@ -298,7 +299,12 @@ impl Log {
 
     /// Whether the current file exceeds [`Files::file_max`], so that the log should rotate.
     pub fn is_file_full(&self) -> bool {
-        self.end() - self.file_start(self.end()) > self.files.file_max()
+        self.file_size() > self.files.file_max()
+    }
+
+    /// The size of the current file in bytes, including buffered records.
+    pub fn file_size(&self) -> u64 {
+        self.end() - self.file_start(self.end())
     }
 
     pub fn read(&self, at: Position) -> io::Result<RawRecord> {
@@ -369,6 +375,7 @@ impl Log {
     }
 
     /// Reads all records, and returns the positions of the damaged ones.
+    #[cfg(feature = "internals")]
     pub fn verify(&self) -> io::Result<Vec<Position>> {
         let damaged = self
             .records(self.start())

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use serde::Deserialize;
 use serde::de::IgnoredAny as Skipped;
@@ -16,7 +16,9 @@ use super::index::rows;
 use super::index::rows::{Kind, damaged, decode_pattern, digest_of};
 use super::log::files::Files;
 use super::log::fingerprint::Fingerprint;
+use super::log::runs::Runs;
 use super::log::{self, RawRecord};
+use super::sharing::lock;
 use crate::model::codec::read;
 use crate::model::{Content, Digest, Key, PatternId};
 use crate::replica::{Place, Places, Position, Record, Stored, check_content};
@@ -29,6 +31,7 @@ const RECORD_OVERHEAD: usize = 512;
 pub struct Reader {
     pub(super) index: Arc<DeferredIndex>,
     pub(super) files: Arc<dyn Files>,
+    pub(super) runs: Arc<Mutex<Runs>>,
 }
 
 impl Reader {
@@ -45,6 +48,11 @@ impl Reader {
     /// Whether a file with this fingerprint was derived from this log.
     pub fn has_fingerprint(&self, fingerprint: &Fingerprint) -> bool {
         fingerprint.matches(&*self.files)
+    }
+
+    /// Whether any thread is still reading the index that was last replaced.
+    pub fn uses_former_index(&self) -> bool {
+        self.index.uses_former()
     }
 
     pub fn pattern(&self, space: u16, key: &Key) -> io::Result<Option<Stored>> {
@@ -74,6 +82,12 @@ impl Reader {
         Ok((record(&raw, space)?, raw.next))
     }
 
+    /// Skips further records that do not change `space`, given the position after one of them.
+    /// Returns the position at which to read on, which does not pass the durable position `end`.
+    pub fn skip_others(&self, space: u16, at: Position, end: Position) -> Position {
+        lock(&self.runs).skip_others(&*self.files, space, at, end)
+    }
+
     /// Reads all embeddings and texts of a pattern. Fails if the log was truncated after `places`
     /// was read, or if a value does not match its digest.
     pub fn contents(
@@ -82,24 +96,16 @@ impl Reader {
         places: &Places,
     ) -> io::Result<BTreeMap<Digest, Content>> {
         let mut contents = BTreeMap::new();
-        let mut cached = None;
-        for (digest, place) in places {
-            let mut record = match cached.take() {
-                Some((at, record)) if at == place.record => record,
-                _ => {
-                    let in_record = places.values().filter(|other| other.record == place.record);
-                    let size: usize = in_record.map(|other| other.size as usize).sum();
-                    all_contents(&log::read(
-                        &*self.files,
-                        place.record,
-                        size + RECORD_OVERHEAD,
-                    )?)?
-                }
-            };
-
-            let content = take(&mut record, *place)?;
-            contents.insert(*digest, check_content(pattern, digest, content)?);
-            cached = Some((place.record, record));
+        let mut places: Vec<_> = places.iter().collect();
+        places.sort_unstable_by_key(|(_, place)| place.record);
+        for in_record in places.chunk_by(|(_, a), (_, b)| a.record == b.record) {
+            let size: usize = in_record.iter().map(|(_, place)| place.size as usize).sum();
+            let raw = log::read(&*self.files, in_record[0].1.record, size + RECORD_OVERHEAD)?;
+            let mut record = all_contents(&raw)?;
+            for &(digest, place) in in_record {
+                let content = take(&mut record, *place)?;
+                contents.insert(*digest, check_content(pattern, digest, content)?);
+            }
         }
 
         Ok(contents)

@@ -39,6 +39,11 @@ impl SpaceStorage {
         Ok(Self { disk, number })
     }
 
+    /// Opens a space by a number from [`Disk::spaces`].
+    pub fn existing(disk: Arc<Mutex<Disk>>, number: u16) -> Self {
+        Self { disk, number }
+    }
+
     /// The number of the space in the log and in the index.
     pub fn number(&self) -> u16 {
         self.number
@@ -207,7 +212,13 @@ impl Storage for SpaceStorage {
 
     fn read(&self, at: Position) -> io::Result<(Arc<Record>, Position)> {
         let raw = lock(&self.disk).log.read(at)?;
-        let record = record(&raw, self.number)?.unwrap_or(Record::Unrelated);
+        let Some(record) = record(&raw, self.number)? else {
+            let disk = lock(&self.disk);
+            let next = disk
+                .reader
+                .skip_others(self.number, raw.next, disk.log.durable_end());
+            return Ok((Arc::new(Record::Unrelated), next));
+        };
         lock(&self.disk).raise_format_for_replay(record.format());
         Ok((Arc::new(record), raw.next))
     }
@@ -268,21 +279,21 @@ impl Storage for SpaceStorage {
         content(&disk.log.read(place.record)?, place).map(Some)
     }
 
+    /// Also drops the records of all other spaces.
+    #[cfg(feature = "internals")]
     fn truncate(&mut self, until: Position) -> io::Result<()> {
-        let disk = &mut *lock(&self.disk);
-        self.space(disk, |space| space.needed_from = until);
-        disk.truncate()
+        lock(&self.disk).truncate(until)
     }
 
+    #[cfg(feature = "internals")]
     fn start_file(&mut self) -> io::Result<()> {
-        let mut disk = lock(&self.disk);
-        disk.commit()?;
-        disk.start_file()
+        lock(&self.disk).seal_files().map(drop)
     }
 
     fn load(&self) -> io::Result<Loaded> {
         let disk = &mut *lock(&self.disk);
-        let position = disk.replay_position()?;
+        let created_at = self.space(disk, |space| space.created_at).unwrap_or(0);
+        let position = disk.replay_position()?.max(created_at);
         let mut digests = Vec::new();
         if !disk.is_fast_path() {
             let index = disk.checkpoint.as_deref().unwrap_or(&*disk.reader.index);

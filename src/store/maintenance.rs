@@ -46,7 +46,7 @@ impl Maintenance<'_> {
     }
 
     /// Rewrites the store without its damaged records, and reports the data that remains lost until
-    /// a peer restores it. Blocks writes while it runs.
+    /// a peer restores it. Blocks writes while it compares the index with the log.
     pub fn repair(&self) -> Result<Damage> {
         self.store.call(&Call::Repair)
     }
@@ -63,10 +63,10 @@ impl Maintenance<'_> {
         process::repair(directory.as_ref())
     }
 
-    /// Rewrites the store without obsolete data. Blocks other calls while it runs.
+    /// Rewrites the store without obsolete data. Reads and writes continue while it runs.
     ///
-    /// Afterwards the files on this node hold no data of removed patterns, except for tombstones,
-    /// the state of each [`Feed`](crate::Feed), and the [`Trash`](crate::Trash).
+    /// Afterwards the files on this node hold no data of patterns removed before the call, except
+    /// for tombstones, the state of each [`Feed`](crate::Feed), and the [`Trash`](crate::Trash).
     pub fn compact(&self) -> Result<()> {
         self.expire_in_earlier_version()?;
         self.store.call(&Call::Compact)

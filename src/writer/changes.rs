@@ -154,7 +154,7 @@ impl Writer {
                 break;
             }
 
-            let (record, next) = reader.record(space, position)?;
+            let (record, mut next) = reader.record(space, position)?;
             match record {
                 Some(Record::Event { event, .. }) => {
                     patterns.insert(event.pattern);
@@ -174,7 +174,8 @@ impl Writer {
                 Some(Record::Restored(pattern)) => {
                     patterns.insert(pattern);
                 }
-                _ => {}
+                Some(_) => {}
+                None => next = reader.skip_others(space, next, end),
             }
 
             position = next;

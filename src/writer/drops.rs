@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 use super::error::{Error, ErrorKind, ErrorReason, Result};
 use super::handle::Writer;
 use super::restrictions::{SpaceSet, SpaceVersions};
-use super::thread::job::{GROUP_COMMIT, Job, OWN_COMMIT};
+use super::thread::job::{GROUP_COMMIT, OWN_COMMIT, self_committing};
 use super::thread::{WriterThread, is_blank};
 use crate::model::SpaceName;
 use crate::storage::{DroppedSpace, lock};
@@ -264,9 +264,7 @@ impl WriterThread {
     }
 
     fn add_space(&mut self, space: &SpaceName) -> Result<()> {
-        if let Some(error) = &self.failure {
-            return Err(error.clone());
-        }
+        self.check_open()?;
         if space.is_hidden() {
             let message = format!("space name \"{space}\" is reserved");
             return Err(Error::new(ErrorKind::Invalid, message));
@@ -311,20 +309,5 @@ impl WriterThread {
             self.recover();
         }
         result
-    }
-}
-
-/// Creates a job that commits its own changes. Its result stands even if the commit that follows
-/// it fails, for example because of a merge in another space.
-fn self_committing<T: Send + 'static>(
-    run: impl FnOnce(&mut WriterThread) -> Result<T> + Send + 'static,
-    done: impl FnOnce(Result<T>) + Send + 'static,
-) -> Job {
-    Job {
-        run: Box::new(move |writer| {
-            let result = run(writer);
-            Box::new(move |_| done(result))
-        }),
-        kind: OWN_COMMIT,
     }
 }

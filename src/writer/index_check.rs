@@ -58,12 +58,12 @@ impl WriterThread {
             log_start: lock(&self.disk).log().start(),
             ..Comparison::default()
         };
+        let files = Arc::new(ReadOnlyFiles(self.files.clone()));
+        let mut disk = Disk::open(files, Arc::new(MemoryIndex::default()))?;
+        disk.start_replay()?;
+        let disk = Arc::new(Mutex::new(disk));
         for (name, replica) in &self.replicas {
-            // One space at a time, to limit memory.
-            let files = Arc::new(ReadOnlyFiles(self.files.clone()));
-            let mut disk = Disk::open(files, Arc::new(MemoryIndex::default()))?;
-            disk.start_replay()?;
-            let storage = SpaceStorage::open(Arc::new(Mutex::new(disk)), name)?;
+            let storage = SpaceStorage::open(disk.clone(), name)?;
             // The replay writes nothing, so it needs no random actor.
             let mut replayed = Replica::open(name.as_str(), self.author, storage, Box::new(|| 0))?;
             replayed.merge_all()?;
@@ -76,6 +76,9 @@ impl WriterThread {
                 }
                 result => result?,
             }
+            // Keep one space at a time, to limit memory.
+            lock(&disk).discard_staged();
+            lock(&disk).delete_rows(&[replayed.storage().number()]);
         }
         Ok(comparison.result())
     }

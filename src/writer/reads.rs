@@ -28,6 +28,8 @@ const PAGE_BYTES: usize = 1024 * 1024;
 /// Estimated sizes in bytes of a pattern without its embeddings and texts, and of an id.
 const ROW_BYTES: usize = 1000;
 const ID_BYTES: usize = 100;
+/// The bytes of the log that one job checks for damage.
+const VERIFY_STEP_BYTES: u64 = 1024 * 1024;
 /// Attempts for a read that races with log truncation or a failure of the index. Both are rare.
 const READ_TRIES: usize = 5;
 
@@ -359,16 +361,19 @@ impl Writer {
         snapshot.ok_or_else(|| Error::new(ErrorKind::Busy, message))
     }
 
-    /// Reads the whole log. Returns how many records are damaged.
+    /// Reads the whole log, in short jobs. Returns how many records are damaged.
     pub(super) fn damaged_records(&self) -> Result<usize> {
-        self.inspect_store(|writer| {
-            let mut disk = lock(&writer.disk);
-            let damaged = disk.log().verify()?;
-            if let Some(last) = damaged.last() {
-                disk.note_damage(*last);
-            }
-            Ok(damaged.len())
-        })
+        let end = self.inspect_store(|writer| Ok(lock(&writer.disk).log().end()))?;
+        let mut position = 0;
+        let mut total = 0;
+        while position < end {
+            let count;
+            (count, position) = self.inspect_store(move |writer| {
+                Ok(lock(&writer.disk).find_damage(position, VERIFY_STEP_BYTES)?)
+            })?;
+            total += count;
+        }
+        Ok(total)
     }
 
     /// Finds damaged records, and patterns that cannot be read.
@@ -453,7 +458,7 @@ impl Writer {
 }
 
 fn estimated_size(stored: &Stored) -> usize {
-    ROW_BYTES
+    ROW_BYTES.max(stored.entries.memory_size())
         + stored
             .contents
             .values()

@@ -78,6 +78,8 @@ pub struct Shared {
     pub commits: Mutex<Option<u64>>,
     pub committed: Condvar,
     pub is_fast_path: AtomicBool,
+    /// Held during a rewrite of the log or a renewal of the index, which take many jobs.
+    pub maintenance: Mutex<()>,
     pub write_failure: Mutex<Option<String>>,
     pub listeners: Mutex<Vec<Listener>>,
     pub drop_listeners: Mutex<Vec<DropListener>>,

@@ -14,7 +14,7 @@ mod start;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 
 use self::index_source::IndexSource;
 use super::error::{Error, ErrorKind, Result, closed};
@@ -42,6 +42,11 @@ pub type Completion = Box<dyn FnOnce(Result<()>) + Send>;
 pub enum Compaction {
     /// Idle until the log exceeds this size in bytes.
     IdleUpTo(u64),
+    /// Estimating the live size, a few spaces after each job.
+    Measuring {
+        remaining: Vec<SpaceName>,
+        live: u64,
+    },
     /// Dropping the files that end at or before this position, one after each job.
     DroppingUntil(Position),
 }
@@ -67,6 +72,8 @@ pub struct WriterThread {
     pub pending_commits: Vec<Commit>,
     pub shared: Arc<Shared>,
     pub compaction: Compaction,
+    /// Where the last rewrite of the log began.
+    pub cut: Position,
     /// Whether compaction is reclaiming a dropped space, and so continues without waiting for jobs.
     pub is_reclaiming: bool,
     /// The error from the last recovery, if it failed.
@@ -124,11 +131,27 @@ impl WriterThread {
         }
     }
 
-    pub fn replica(&mut self, name: &SpaceName) -> Result<&mut SpaceReplica> {
-        if let Some(error) = &self.failure {
-            return Err(error.clone());
-        }
+    /// Fails if the replicas could not be reopened after an error.
+    pub fn check_open(&self) -> Result<()> {
+        self.failure.clone().map_or(Ok(()), Err)
+    }
 
+    /// Whether another thread is rewriting the log or renewing the index.
+    pub fn is_in_maintenance(&self) -> bool {
+        matches!(
+            self.shared.maintenance.try_lock(),
+            Err(TryLockError::WouldBlock)
+        )
+    }
+
+    /// Switches to an index that has the same rows as the current one.
+    pub fn use_index(&mut self, index: Arc<dyn Index>) {
+        lock(&self.disk).replace_index(index.clone());
+        self.index = index;
+    }
+
+    pub fn replica(&mut self, name: &SpaceName) -> Result<&mut SpaceReplica> {
+        self.check_open()?;
         if !self.replicas.contains_key(name) {
             lock(&self.shared.restrictions).check_not_dropped(name)?;
             let existing: Vec<SpaceName> = self.replicas.keys().cloned().collect();
@@ -148,7 +171,7 @@ impl WriterThread {
     /// Like [`WriterThread::create_space`], even if the space was dropped.
     pub fn create_replica(&mut self, name: &SpaceName) -> Result<()> {
         if !self.replicas.contains_key(name) {
-            self.open_replica(name)?;
+            self.open_replica(name, SpaceStorage::open(self.disk.clone(), name)?)?;
             self.touched_spaces.insert(name.clone());
             self.pending_commits.push(Commit {
                 space: name.clone(),
@@ -279,11 +302,11 @@ impl WriterThread {
     pub fn open_replicas(&mut self) -> Result<()> {
         let names: Vec<_> = lock(&self.disk)
             .spaces()
-            .map(|(_, name)| name.clone())
+            .map(|(number, name)| (number, name.clone()))
             .collect();
         lock(&self.disk).start_replay()?;
-        for name in names {
-            self.open_replica(&name)?;
+        for (number, name) in names {
+            self.open_replica(&name, SpaceStorage::existing(self.disk.clone(), number))?;
             self.touched_spaces.insert(name);
         }
 
@@ -293,10 +316,10 @@ impl WriterThread {
         Ok(())
     }
 
-    fn open_replica(&mut self, name: &SpaceName) -> Result<()> {
-        let storage = SpaceStorage::open(self.disk.clone(), name)?;
+    fn open_replica(&mut self, name: &SpaceName, storage: SpaceStorage) -> Result<()> {
         let random = Box::new(|| getrandom::u64().expect("the OS random number generator failed"));
-        let replica = Replica::open(name.as_str(), self.author, storage, random)?;
+        let mut replica = Replica::open(name.as_str(), self.author, storage, random)?;
+        replica.set_cut(self.cut);
         self.replicas.insert(name.clone(), replica);
         Ok(())
     }

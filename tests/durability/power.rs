@@ -6,9 +6,10 @@
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
+use std::thread;
 
 use consilience::sim::Random;
-use consilience::{Space, Store};
+use consilience::{Observation, Space, Store};
 
 use self::disk::{Disk, Keep};
 use super::kill::{count, write};
@@ -20,6 +21,9 @@ mod disk;
 
 const PROCESSES: u64 = 6;
 const WRITES: usize = 30;
+/// Together, the patterns of these spaces take more than one step of a rewrite.
+const TENANTS: [&str; 3] = ["a", "b", "z"];
+const TENANT_PATTERNS: usize = 200;
 
 fn open(folder: &Path) -> (Store, Space) {
     let store = Store::open(folder.join("store")).unwrap();
@@ -76,10 +80,67 @@ fn a_power_cut_loses_no_acknowledged_write() {
         shim::output(child);
     }
 
+    cut_power(&shim::read_log(&log), 0, |_| {});
+}
+
+/// A child process that adds to a large pattern while another thread rewrites the log.
+fn write_during_a_rewrite(folder: &str) {
+    let mut acknowledged = File::create(format!("{folder}.acks")).unwrap();
+    let (store, space) = open(Path::new(folder));
+    for tenant in TENANTS {
+        let notes = (0..TENANT_PATTERNS).map(|id| Observation::new(id.to_string()).text(tenant));
+        store.space(tenant).unwrap().observe_all(notes).unwrap();
+    }
+    space
+        .cite("count", (0..500).map(|number| number.to_string()))
+        .unwrap();
+    acknowledged.write_all(b"500").unwrap();
+
+    thread::scope(|scope| {
+        let rewrite = scope.spawn(|| store.maintenance().compact().unwrap());
+        for number in (500..500 + WRITES).take_while(|_| !rewrite.is_finished()) {
+            write(&space, number, 4).unwrap();
+            acknowledged
+                .write_all((number + 1).to_string().as_bytes())
+                .unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_power_cut_during_a_rewrite_loses_nothing() {
+    if let Some(folder) = child::input() {
+        return write_during_a_rewrite(&folder);
+    }
+
+    let scratch = shim::scratch();
+    let folder = scratch.path().join("disk");
+    let log = scratch.path().join("log");
+    fs::create_dir(&folder).unwrap();
+    let mut child = shim::child(&folder);
+    child.env("SHIM_LOG", &log);
+    assert!(shim::output(child).status.success());
+
     let events = shim::read_log(&log);
+    let filled = events
+        .iter()
+        .position(|event| matches!(event, Event::Ack(_)));
+    cut_power(&events, filled.unwrap() + 1, |store| {
+        assert!(store.maintenance().verify().unwrap().is_empty());
+        for tenant in TENANTS {
+            assert_eq!(store.space(tenant).unwrap().len().unwrap(), TENANT_PATTERNS);
+        }
+    });
+}
+
+/// Cuts the power at random events from `first` on. Each store that results must have all
+/// acknowledged writes, and pass `check`.
+fn cut_power(events: &[Event], first: usize, check: impl Fn(&Store)) {
     let mut random = Random::new(budget("CONSILIENCE_SEED", 1));
     let cuts = size("CONSILIENCE_KILLS", 8, 40).max(1);
-    let mut cuts: Vec<usize> = (0..cuts).map(|_| random.below(events.len() + 1)).collect();
+    let mut cuts: Vec<usize> = (0..cuts)
+        .map(|_| first + random.below(events.len() + 1 - first))
+        .collect();
     cuts.sort_unstable();
 
     let mut disk = Disk::new(|_, _, _| true);
@@ -104,7 +165,9 @@ fn a_power_cut_loses_no_acknowledged_write() {
         let image = shim::scratch();
         disk.image(image.path(), keep, &mut random);
 
-        let recovered = count(&open(image.path()).1);
+        let (store, space) = open(image.path());
+        check(&store);
+        let recovered = count(&space);
         // Two unacknowledged writes may be durable: the one in flight, and the last one of a killed
         // process.
         let is_expected = (acknowledged..=acknowledged + 2).contains(&recovered);

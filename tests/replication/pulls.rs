@@ -233,3 +233,36 @@ fn a_backup_reveals_that_a_node_was_rolled_back() {
         assert_eq!(replica.len(), 2);
     }
 }
+
+#[test]
+fn a_catch_up_that_begins_during_a_rewrite_finishes_without_restarting() {
+    for steps_per_message in [0, 1, 7, 100] {
+        let mut peer = with_patterns(1, 40);
+        let mut local = copy(&peer, 2);
+        for number in 0..40 {
+            // The fetched states share their embeddings with records before the cut.
+            let change = Change::Cite(pattern(&format!("{number}")), episodes(&["new"]));
+            peer.write(&change, 1).unwrap();
+        }
+        peer.truncate(u64::MAX).unwrap();
+
+        let mut rewrite = local.cut_log().unwrap();
+        let mut client = Client::default();
+        let mut server = Server::default();
+        let mut next = client.pull(&local).unwrap();
+        while !matches!(next, Next::Done(_)) {
+            for _ in 0..steps_per_message {
+                local.rewrite_next(&mut rewrite).unwrap();
+            }
+            let response = ask(&mut server, &mut peer, next);
+            next = client.receive(&mut local, response).unwrap();
+        }
+        while local.rewrite_next(&mut rewrite).unwrap() {}
+        local.finish_rewrite().unwrap();
+
+        assert_eq!(local.root(), peer.root());
+        for key in peer.keys() {
+            assert_eq!(local.state(&key).unwrap(), peer.state(&key).unwrap());
+        }
+    }
+}

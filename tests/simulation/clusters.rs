@@ -9,7 +9,7 @@ use consilience::sim::{Failure, Plan, Stored, Totals, run, run_on, shrink, sprea
 use crate::support::{budget, size};
 
 /// Events that a long run must exercise at least 1,000 times each.
-const FAULTS: [&str; 17] = [
+const FAULTS: [&str; 19] = [
     "backups restored",
     "catch-ups completed",
     "connections closed after an error",
@@ -25,6 +25,8 @@ const FAULTS: [&str; 17] = [
     "patterns damaged",
     "processes resumed from a memory snapshot",
     "pulls interrupted",
+    "rewrites completed",
+    "rewrites interrupted",
     "times all nodes converged after a fork",
     "times all nodes converged without a network",
 ];

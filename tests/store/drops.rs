@@ -80,7 +80,7 @@ fn assert_fenced<T>(result: Result<T, Error>) {
 }
 
 /// Whether any file below `directory` contains `text`.
-fn contains(directory: &Path, text: &str) -> bool {
+pub fn contains(directory: &Path, text: &str) -> bool {
     fs::read_dir(directory).unwrap().any(|entry| {
         let path = entry.unwrap().path();
         if path.is_dir() {

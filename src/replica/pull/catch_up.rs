@@ -193,7 +193,7 @@ impl CatchUpClient {
     /// the peer's version vector together with the patterns that changed there.
     fn next_request(&mut self, replica: &AnyReplica, peer: &mut Peer) -> Result<Next> {
         self.requested_at = replica.storage.log_end();
-        if self.local_changes_since < replica.storage.log_start() {
+        if self.local_changes_since < replica.retained_from() {
             return Ok(Next::Done(Outcome::Busy));
         }
 
@@ -464,7 +464,7 @@ impl CatchUpClient {
                 Theirs::Nothing | Theirs::Lost => true,
             });
         // Compaction preserves fetched states, but not the hashes received since the last request.
-        if self.requested_at < replica.storage.log_start() || !has_all_states {
+        if self.requested_at < replica.retained_from() || !has_all_states {
             return Ok(Next::Done(Outcome::Busy));
         }
 

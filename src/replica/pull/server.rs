@@ -27,6 +27,9 @@ const ROWS_MAX: usize = 1 << 19;
 /// honest peers relay them over several connections, so exceeding the limit is not treated as
 /// misbehavior.
 pub(in crate::replica) const FORKS_MAX: usize = 1 << 16;
+/// The bytes of the log that are searched for one `Events` response, which is empty if they hold
+/// only snapshots. This bounds how long the response delays a write.
+const SCAN_MAX: Position = 4 * 1024 * 1024;
 /// The states for a `Finish` request are read atomically up to this many bytes. Beyond that, the
 /// server answers `Again`.
 const FINISH_MAX: usize = 1024 * 1024;
@@ -132,7 +135,9 @@ impl Server {
                 self.pending = PendingResponse::default();
                 return Ok(Some(Response::Busy));
             }
-            let (events, is_damaged) = replica.next_events(&self.client, &mut range)?;
+            let mut window = range.start..range.end.min(range.start + SCAN_MAX);
+            let (events, is_damaged) = replica.next_events(&self.client, &mut window)?;
+            range.start = window.start;
             if is_damaged {
                 // Later events could not be applied across the gap. The next pull starts a
                 // catch-up.
@@ -140,7 +145,7 @@ impl Server {
             } else if !range.is_empty() {
                 self.pending.events = Some(range);
             }
-            if !events.is_empty() {
+            if !events.is_empty() || self.pending.events.is_some() {
                 return Ok(Some(Response::Events(events)));
             }
         }

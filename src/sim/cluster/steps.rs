@@ -43,6 +43,7 @@ impl<M: Medium> Cluster<M> {
             Step::Merge { node } => {
                 self.change(node % count, |replica| replica.merge_next(1))?;
             }
+            Step::Rewrite { node, steps } => self.rewrite(node % count, steps)?,
             Step::Partition { a, b, ms } if a % count != b % count => {
                 self.disconnect(a % count, b % count);
                 self.partitions
@@ -117,6 +118,36 @@ impl<M: Medium> Cluster<M> {
             if !self.network.is_manual {
                 self.gossip(node, &event);
             }
+        }
+        Ok(())
+    }
+
+    fn rewrite(&mut self, node: usize, steps: usize) -> Result<()> {
+        let started = self.nodes[node].started;
+        let mut current = self.nodes[node].rewrite.take();
+        if current
+            .take_if(|(begun_by, _)| *begun_by != started)
+            .is_some()
+        {
+            self.totals.count("rewrites interrupted");
+        }
+
+        let unfinished = self.change(node, |replica| {
+            let mut rewrite = match current {
+                Some((_, rewrite)) => rewrite,
+                None => replica.cut_log()?,
+            };
+            for _ in 0..steps {
+                if !replica.rewrite_next(&mut rewrite)? {
+                    return replica.finish_rewrite().map(|()| None);
+                }
+            }
+            Ok(Some(rewrite))
+        })?;
+        match unfinished {
+            Some(Some(rewrite)) => self.nodes[node].rewrite = Some((started, rewrite)),
+            Some(None) => self.totals.count("rewrites completed"),
+            None => {}
         }
         Ok(())
     }

@@ -100,8 +100,16 @@ impl Node {
         }
     }
 
+    /// Restarts the node, in half of the cases after the first steps of a rewrite.
     pub fn crash(&mut self, keep: Keep) -> Result<()> {
-        for (space, replica) in std::mem::take(&mut self.replicas) {
+        let is_rewriting = self.random.percent(50);
+        for (space, mut replica) in std::mem::take(&mut self.replicas) {
+            if is_rewriting {
+                let mut rewrite = replica.cut_log()?;
+                for _ in 0..self.random.below(4) {
+                    replica.rewrite_next(&mut rewrite)?;
+                }
+            }
             let disk = replica.into_storage().crash(keep, &mut self.random);
             self.open(space, disk)?;
         }

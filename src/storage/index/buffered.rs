@@ -56,6 +56,8 @@ struct Buffer {
     active: PackedRows,
     /// The rows that are being written back. They stay readable until the index has all of them.
     frozen: Arc<PackedRows>,
+    /// The number of completed write-backs.
+    write_backs: u64,
 }
 
 #[derive(Default)]
@@ -151,6 +153,8 @@ impl Shared {
 
             // `rows` is freed after the lock has been released.
             buffer.frozen = Arc::default();
+            buffer.write_backs += 1;
+            self.changed.notify_all();
         }
     }
 
@@ -194,7 +198,9 @@ impl Shared {
     }
 
     fn make_due(&self, buffer: &mut Buffer) {
-        if let State::Buffering { due } = &mut buffer.state {
+        if let State::Buffering { due } = &mut buffer.state
+            && *due > Instant::now()
+        {
             *due = Instant::now();
             self.changed.notify_all();
         }
@@ -281,7 +287,15 @@ impl Index for BufferedIndex {
     }
 
     fn drain(&self) -> io::Result<()> {
-        self.shared.stop().check()
+        // Wait for the frozen and the active rows, but not for those that another thread adds.
+        let shared = &self.shared;
+        let buffer = lock(&shared.buffer);
+        let last = buffer.write_backs + 2;
+        let buffer = shared.wait_while(buffer, |buffer| {
+            shared.make_due(buffer);
+            buffer.is_buffering() && buffer.write_backs < last
+        });
+        buffer.check()
     }
 
     fn check(&self) -> io::Result<()> {

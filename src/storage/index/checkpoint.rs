@@ -5,18 +5,16 @@
 //! it can be deleted at any time.
 
 use std::io;
-use std::ops::Bound;
 use std::path::Path;
-use std::sync::Mutex;
 
+use super::overlay::Overlay;
 use super::rows::{Kind, LAST_FULL_POSITION, POSITION, damaged, position};
 use super::sorted::{SortedFile, SortedWriter};
-use super::{Batch, Index, Visit, scan_with_changes};
+use super::{Batch, Index, Visit};
 use crate::platform;
 use crate::replica::Position;
 use crate::storage::binding::Binding;
 use crate::storage::log::files::Files;
-use crate::storage::sharing::lock;
 
 /// File name of the checkpoint, in the index directory.
 const NAME: &str = "table";
@@ -24,7 +22,7 @@ const NAME: &str = "table";
 /// A checkpoint file, with an in-memory overlay of the changes since it was written.
 pub struct Checkpoint {
     file: SortedFile,
-    changes: Mutex<Batch>,
+    overlay: Overlay,
 }
 
 impl Checkpoint {
@@ -36,7 +34,7 @@ impl Checkpoint {
     pub fn new(file: SortedFile) -> Self {
         Self {
             file,
-            changes: Mutex::default(),
+            overlay: Overlay::default(),
         }
     }
 
@@ -95,7 +93,7 @@ impl Checkpoint {
             .is_some_and(|at| covered.contains(&Some(at)))
             && Binding::check(index, files)?.matches();
         if can_apply {
-            index.apply(&lock(&self.changes))?;
+            index.apply(&self.overlay.changes())?;
         }
 
         Ok(can_apply)
@@ -104,39 +102,20 @@ impl Checkpoint {
 
 impl Index for Checkpoint {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        if let Some(change) = lock(&self.changes).get(key) {
-            return Ok(change.as_ref().map(|value| value.to_vec()));
-        }
-
-        self.file.get(key)
+        self.overlay.get(key, || self.file.get(key))
     }
 
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
-        let from = from.max(prefix);
-        let changes: Vec<_> = {
-            let changes = lock(&self.changes);
-            let bounds = (Bound::Included(from), Bound::Unbounded);
-            let changes = changes.range::<[u8], _>(bounds);
-            let changes = changes.take_while(|(key, _)| key.starts_with(prefix));
-            changes
-                .map(|(key, value)| (key.clone(), value.clone()))
-                .collect()
-        };
-
         let scan_file = |visit: &mut Visit<'_>| {
-            self.file.scan(from, &mut |key, value| {
+            self.file.scan(from.max(prefix), &mut |key, value| {
                 Ok(key.starts_with(prefix) && visit(key, value)?)
             })
         };
-        scan_with_changes(scan_file, changes, visit).map(drop)
+        self.overlay.scan(prefix, from, scan_file, visit)
     }
 
     fn apply(&self, batch: &Batch) -> io::Result<()> {
-        lock(&self.changes).extend(
-            batch
-                .iter()
-                .map(|(key, value)| (key.clone(), value.clone())),
-        );
+        self.overlay.apply(batch);
         Ok(())
     }
 

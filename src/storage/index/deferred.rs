@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
 use itertools::Itertools;
 
@@ -34,6 +34,7 @@ pub struct DeferredIndex(Mutex<State>);
 
 struct State {
     below: Arc<Below>,
+    former: Weak<Below>,
     patterns: BTreeMap<Arc<[u8]>, DeferredRow>,
     /// The rows that must not be written before `patterns`.
     held: Batch,
@@ -68,18 +69,23 @@ impl DeferredIndex {
     pub fn new(below: Arc<dyn Index>) -> Self {
         Self(Mutex::new(State {
             below: Arc::new(Below(below)),
+            former: Weak::new(),
             patterns: BTreeMap::new(),
             held: Batch::new(),
             held_since: None,
         }))
     }
 
-    /// Switches to an index that has the same rows as the one below. Returns a function that tells
-    /// whether a read is still using the former index.
-    pub fn replace_below(&self, below: Arc<dyn Index>) -> impl Fn() -> bool + use<> {
-        let former = std::mem::replace(&mut lock(&self.0).below, Arc::new(Below(below)));
-        let former = Arc::downgrade(&former);
-        move || former.strong_count() > 0
+    /// Switches to an index that has the same rows as the one below.
+    pub fn replace_below(&self, below: Arc<dyn Index>) {
+        let mut state = lock(&self.0);
+        state.former = Arc::downgrade(&state.below);
+        state.below = Arc::new(Below(below));
+    }
+
+    /// Whether a read that began before the last [`DeferredIndex::replace_below`] is in progress.
+    pub fn uses_former(&self) -> bool {
+        lock(&self.0).former.strong_count() > 0
     }
 
     fn below(&self) -> Arc<Below> {

@@ -2,11 +2,12 @@
 
 use std::io;
 
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use crate::model::codec::{read, with_encoding};
 use crate::model::{Actor, Digest, Hash4};
-use crate::replica::{Position, Stored};
+use crate::replica::{Places, Position, Stored};
 
 /// Row kinds, in the order in which a commit writes them.
 ///
@@ -142,6 +143,13 @@ pub fn decode_pattern(row: &[u8]) -> io::Result<Stored> {
         digest,
         ..read(&row[16..]).map_err(damaged)?
     })
+}
+
+/// Decodes only the log locations of a pattern's embeddings and texts.
+pub fn pattern_places(row: &[u8]) -> io::Result<Places> {
+    pattern_digest(row)?;
+    let (IgnoredAny, IgnoredAny, places) = read(&row[16..]).map_err(damaged)?;
+    Ok(places)
 }
 
 pub fn pattern_digest(row: &[u8]) -> io::Result<Digest> {

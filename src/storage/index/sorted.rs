@@ -39,7 +39,28 @@ type Directory = Vec<(ByteBuf, u64)>;
 
 impl SortedFile {
     pub fn open(path: &Path) -> io::Result<Self> {
-        let file = File::open(path)?;
+        Self::from_file(File::open(path)?)
+    }
+
+    /// Writes the rows of `scan` to a file in `directory` that has no name, so that not even a
+    /// crash leaves the rows behind.
+    pub fn temporary(
+        directory: &Path,
+        scan: impl FnOnce(&mut Visit<'_>) -> io::Result<()>,
+    ) -> io::Result<Self> {
+        let named =
+            platform::temporary_file(&tempfile::Builder::new(), directory, Visibility::Private)?;
+        let readable = File::open(named.path())?;
+        let (file, path) = named.into_parts();
+        path.close()?;
+
+        let mut writer = SortedWriter::with_file(file);
+        scan(&mut |key, value| writer.add(key, value).map(|()| true))?;
+        writer.into_file()?;
+        Self::from_file(readable)
+    }
+
+    fn from_file(file: File) -> io::Result<Self> {
         let length = file.metadata()?.len();
         let footer_start = length
             .checked_sub(FOOTER as u64)
@@ -142,8 +163,8 @@ fn rows_of(mut block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
 }
 
 /// Builds a sorted file. Rows must be added in key order.
-pub struct SortedWriter {
-    file: BufWriter<tempfile::NamedTempFile>,
+pub struct SortedWriter<F: Write = tempfile::NamedTempFile> {
+    file: BufWriter<F>,
     directory: Directory,
     end: u64,
     block: Vec<u8>,
@@ -154,13 +175,24 @@ impl SortedWriter {
     pub fn new(directory: &Path) -> io::Result<Self> {
         let file =
             platform::temporary_file(&tempfile::Builder::new(), directory, Visibility::Private)?;
-        let file = BufWriter::new(file);
-        Ok(Self {
-            file,
+        Ok(Self::with_file(file))
+    }
+
+    /// Finishes the file and renames it to `path`. It is not synced, so a power loss can damage it,
+    /// which readers detect by the checksums.
+    pub fn finish(self, path: &Path) -> io::Result<()> {
+        platform::persist_derived(self.into_file()?, path)
+    }
+}
+
+impl<F: Write> SortedWriter<F> {
+    fn with_file(file: F) -> Self {
+        Self {
+            file: BufWriter::new(file),
             directory: Vec::new(),
             end: 0,
             block: Vec::new(),
-        })
+        }
     }
 
     /// Adds a row. Fails if the key is longer than 255 bytes.
@@ -196,9 +228,8 @@ impl SortedWriter {
         Ok(())
     }
 
-    /// Finishes the file and renames it to `path`. It is not synced, so a power loss can damage it,
-    /// which readers detect by the checksums.
-    pub fn finish(mut self, path: &Path) -> io::Result<()> {
+    /// Writes the directory and the footer.
+    fn into_file(mut self) -> io::Result<F> {
         if !self.block.is_empty() {
             self.finish_block()?;
         }
@@ -206,10 +237,8 @@ impl SortedWriter {
         let end = self.end;
         self.write(&encode(&self.directory))?;
         self.write(&end.to_le_bytes())?;
-        let file = self
-            .file
+        self.file
             .into_inner()
-            .map_err(io::IntoInnerError::into_error)?;
-        platform::persist_derived(file, path)
+            .map_err(io::IntoInnerError::into_error)
     }
 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use super::WriterThread;
 use super::index_source::IndexSource;
-use crate::storage::{BufferedIndex, Index, SledIndex, copy_rows, lock};
+use crate::storage::{BufferedIndex, Index, SledIndex, copy_rows};
 
 /// How often the free space is checked, and the delay after the first failed attempt.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,11 +62,13 @@ impl WriterThread {
         };
 
         fallback.next_check = Instant::now() + CHECK_INTERVAL;
+        if self.is_in_maintenance() {
+            return;
+        }
         match self.copy_index(directory, fallback) {
             Ok(None) => {}
             Ok(Some(index)) => {
-                self.index = Arc::new(BufferedIndex::new(index));
-                let _ = lock(&self.disk).replace_index(self.index.clone());
+                self.use_index(Arc::new(BufferedIndex::new(index)));
                 *fallback = Fallback::new();
                 tracing::info!("the index is on disk again");
             }

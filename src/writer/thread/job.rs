@@ -49,3 +49,18 @@ impl JobKind {
         }
     }
 }
+
+/// Creates a job that commits its own changes. Its result stands even if the commit that follows
+/// it fails, for example because of a merge in another space.
+pub fn self_committing<T: Send + 'static>(
+    run: impl FnOnce(&mut WriterThread) -> Result<T> + Send + 'static,
+    done: impl FnOnce(Result<T>) + Send + 'static,
+) -> Job {
+    Job {
+        run: Box::new(move |writer| {
+            let result = run(writer);
+            Box::new(move |_| done(result))
+        }),
+        kind: OWN_COMMIT,
+    }
+}

@@ -40,10 +40,9 @@ fn open_disk(files: &Arc<dyn Files>, index: Arc<dyn Index>) -> Result<(Disk, Arc
     Ok((Disk::open(files.clone(), index.clone())?, index))
 }
 
-/// How many log records may follow the checkpoint. The budget is divided by the number of spaces,
-/// because each space replays all of those records.
-fn max_unindexed(checkpoint: &Checkpoint, disk: &Disk) -> usize {
-    (UNINDEXED_BASE + checkpoint.blocks() / 2) / disk.spaces().count().max(1)
+/// How many log records may follow the checkpoint.
+fn max_unindexed(checkpoint: &Checkpoint) -> usize {
+    UNINDEXED_BASE + checkpoint.blocks() / 2
 }
 
 /// Opens the log with the checkpoint, if the checkpoint is usable and recent.
@@ -72,7 +71,7 @@ fn open_checkpoint(
     };
 
     let disk = disk.filter(|disk| {
-        disk.unindexed <= max_unindexed(&checkpoint, disk)
+        disk.unindexed <= max_unindexed(&checkpoint)
             && growth(disk).is_some_and(|growth| growth < FILE_MAX)
     });
 
@@ -108,6 +107,7 @@ impl WriterThread {
             commits: Mutex::new(Some(0)),
             committed: Condvar::new(),
             is_fast_path: AtomicBool::new(disk.is_fast_path()),
+            maintenance: Mutex::default(),
             write_failure: Mutex::default(),
             listeners: Mutex::default(),
             drop_listeners: Mutex::default(),
@@ -132,6 +132,7 @@ impl WriterThread {
             pending_commits: Vec::new(),
             shared,
             compaction: Compaction::IdleUpTo(LOG_SLACK),
+            cut: 0,
             is_reclaiming: false,
             failure: None,
         };
@@ -280,12 +281,12 @@ impl WriterThread {
         }
 
         let is_recent = |checkpoint: &Checkpoint| {
-            disk.is_behind_by_at_most(checkpoint, max_unindexed(checkpoint, &disk) / 2)
+            disk.is_behind_by_at_most(checkpoint, max_unindexed(checkpoint) / 2)
         };
         let is_recent = match &self.checkpoint {
             // Use a lower threshold, because every short-lived process replays the records after
             // the checkpoint.
-            Some(checkpoint) => disk.unindexed <= max_unindexed(checkpoint, &disk) / 8,
+            Some(checkpoint) => disk.unindexed <= max_unindexed(checkpoint) / 8,
             None => Checkpoint::open(path).is_ok_and(|checkpoint| is_recent(&checkpoint)),
         };
 

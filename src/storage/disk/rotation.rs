@@ -1,0 +1,148 @@
+//! Starts and deletes the files of the log.
+//!
+//! Each file begins with start records that describe all spaces. Earlier files can therefore be
+//! deleted as soon as every replica has copied its live data out of them.
+
+use std::io;
+
+use crdts::CvRDT;
+
+use super::{Disk, StartRecord};
+use crate::model::codec::read;
+use crate::replica::Position;
+use crate::storage::index::Index;
+use crate::storage::index::rows::{self, Kind, damaged};
+use crate::storage::sharing::lock;
+
+/// A file grows to at least this multiple of its start records, however many spaces and actors
+/// those describe.
+const FILE_PER_START_RECORDS: u64 = 8;
+/// The size of a space is estimated from this many patterns or bytes of rows.
+const SAMPLE_PATTERNS: usize = 256;
+const SAMPLE_BYTES: usize = 16 * 1024 * 1024;
+
+impl Disk {
+    /// Describes all spaces and drops if the current file is empty.
+    pub(super) fn append_start_records(&mut self) -> io::Result<()> {
+        if self.log.is_at_file_start() {
+            for (number, space) in &self.spaces {
+                space.append_start(*number, &mut self.log)?;
+            }
+            if !self.drops.is_empty() {
+                self.drops.append_to(&mut self.log)?;
+            }
+            self.start_records_size = self.log.file_size();
+        }
+        Ok(())
+    }
+
+    /// Advances each space's `complete_from` past the events that precede the first log file.
+    pub(super) fn update_complete_from(&mut self) -> io::Result<()> {
+        for scanned in self.log.records(self.log.start()) {
+            let (_, Some(raw)) = scanned? else { continue };
+            if !raw.is_start {
+                break;
+            }
+
+            self.start_records_size = self.start_records_size.max(raw.next - self.log.start());
+            if let Some(space) = self.spaces.get_mut(&raw.space) {
+                let (_, versions): StartRecord = read(raw.body()).map_err(damaged)?;
+                space.complete_from.merge(versions);
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn should_rotate(&self) -> bool {
+        self.log.is_file_full()
+            && self.log.file_size() > FILE_PER_START_RECORDS * self.start_records_size
+    }
+
+    /// Rotates to a new log file. Call it after a commit. Does nothing during a merge, because the
+    /// start records of the new file would be missing the versions being merged.
+    pub(super) fn start_file(&mut self) -> io::Result<()> {
+        let is_merging = self.spaces.values().any(|space| space.is_merging);
+        if is_merging {
+            Ok(())
+        } else {
+            self.log.start_file()
+        }
+    }
+
+    /// Commits, and starts a new file so that all existing records can be deleted. Returns the
+    /// position of that file. No merge may be in progress.
+    pub fn seal_files(&mut self) -> io::Result<Position> {
+        debug_assert!(self.spaces.values().all(|space| !space.is_merging));
+        self.commit()?;
+        self.log.start_file()?;
+        Ok(self.log.end())
+    }
+
+    /// Deletes the files that end at or before `until`. No space may need their records.
+    pub fn truncate(&mut self, until: Position) -> io::Result<()> {
+        self.prepare_truncation()?;
+        self.reader.index.sync()?;
+        while self.delete_oldest_file(until)? {}
+        Ok(())
+    }
+
+    /// The first step of [`Disk::truncate`], which commits. Sync the index next.
+    pub fn prepare_truncation(&mut self) -> io::Result<()> {
+        // The remaining files must describe all spaces, and contain the position of the index.
+        self.append_start_records()?;
+        self.stage_position(self.log.end());
+        self.commit()?;
+        self.write_back();
+
+        // Append an end marker, so that damage in the last write is never mistaken for a torn
+        // write. Once the old files are deleted, that write holds the only copy of the re-appended
+        // data.
+        self.is_end_marked = false;
+        self.mark_end()
+    }
+
+    /// The last step of [`Disk::truncate`]. Returns `false` if no file ends at or before `until`.
+    pub fn delete_oldest_file(&mut self, until: Position) -> io::Result<bool> {
+        let Some(end) = self.log.oldest_file_end().filter(|end| *end <= until) else {
+            return Ok(false);
+        };
+
+        // The file may be gone even after an error.
+        let deleted = self.log.truncate(end);
+        self.drops.forget_before(self.log.start());
+        lock(&self.reader.runs).forget_before(self.log.start());
+        self.update_complete_from()?;
+        if !self.has_known_damage() {
+            for space in self.spaces.values_mut() {
+                space.is_damaged = false;
+            }
+        }
+        deleted.map(|()| true)
+    }
+
+    /// Estimates the compacted log size in bytes of a space that has `patterns` patterns.
+    pub fn live_size(&self, number: u16, patterns: usize) -> io::Result<u64> {
+        let Some(space) = self.spaces.get(&number) else {
+            return Ok(0);
+        };
+
+        // The keys are hashes, so the first patterns are a random sample.
+        let mut count = 0;
+        let mut row_bytes = 0;
+        let mut content_bytes = 0;
+        let prefix = rows::key(Kind::Pattern, number, &[]);
+        self.reader.index.scan(&prefix, &[], &mut |_, row| {
+            let places = rows::pattern_places(row)?.into_values();
+            content_bytes += places.map(|place| u64::from(place.size)).sum::<u64>();
+            row_bytes += row.len();
+            count += 1;
+            Ok(count < SAMPLE_PATTERNS && row_bytes < SAMPLE_BYTES)
+        })?;
+        let size = (row_bytes as u64 + content_bytes) * patterns as u64 / count.max(1) as u64;
+
+        // Compaction keeps about 5 bytes for each event, its hash. An actor takes about 32, in the
+        // start records and the list of its hashes.
+        let history: u64 = space.versions.iter().map(|dot| 32 + 5 * dot.counter).sum();
+        Ok(size + history)
+    }
+}

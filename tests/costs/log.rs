@@ -1,0 +1,86 @@
+//! A writer thread on a log that counts its reads and writes.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+
+use consilience::model::{Change, EpisodeId, PatternId, SpaceName};
+use consilience::storage::{Files, MemoryIndex, TemporaryFiles};
+use consilience::writer::{Identity, IndexSource, Writer};
+
+#[derive(Clone, Default)]
+pub struct CountingLog {
+    files: TemporaryFiles,
+    counts: Arc<Mutex<Counts>>,
+}
+
+#[derive(Default)]
+pub struct Counts {
+    pub reads: usize,
+    /// The size of each write, which ends with a file sync.
+    pub writes: Vec<usize>,
+}
+
+impl CountingLog {
+    /// Opens the log with an empty index, which replays it.
+    pub fn open(&self) -> Writer {
+        let index = IndexSource::Open(Arc::new(MemoryIndex::default()));
+        Writer::open(Arc::new(self.clone()), index, Identity::new().unwrap(), 0).unwrap()
+    }
+
+    pub fn count(&self, work: impl FnOnce()) -> Counts {
+        *self.counts.lock().unwrap() = Counts::default();
+        work();
+        std::mem::take(&mut self.counts.lock().unwrap())
+    }
+}
+
+pub fn space(number: usize) -> SpaceName {
+    SpaceName::new(&format!("tenant-{number}")).unwrap()
+}
+
+pub fn cite(pattern: usize, episode: usize) -> (Change, u64) {
+    let pattern = PatternId::new(&format!("p{pattern}")).unwrap();
+    let episode = EpisodeId::new(&format!("e{episode}")).unwrap();
+    (Change::Cite(pattern, [episode].into()), 1)
+}
+
+impl Files for CountingLog {
+    fn read(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        self.counts.lock().unwrap().reads += 1;
+        self.files.read(at, buffer)
+    }
+
+    fn write(&self, at: u64, bytes: &[u8]) -> io::Result<()> {
+        self.counts.lock().unwrap().writes.push(bytes.len());
+        self.files.write(at, bytes)
+    }
+
+    fn list(&self) -> io::Result<BTreeMap<u64, u64>> {
+        self.files.list()
+    }
+
+    fn create(&self, start: u64) -> io::Result<()> {
+        self.files.create(start)
+    }
+
+    fn delete(&self, start: u64) -> io::Result<()> {
+        self.files.delete(start)
+    }
+
+    fn cut(&self, at: u64) -> io::Result<()> {
+        self.files.cut(at)
+    }
+
+    fn free(&self) -> io::Result<u64> {
+        self.files.free()
+    }
+
+    fn format(&self) -> u32 {
+        self.files.format()
+    }
+
+    fn raise_format(&self, format: u32) -> io::Result<()> {
+        self.files.raise_format(format)
+    }
+}

@@ -57,7 +57,9 @@ def benchmarks(locomo: list[str], old: list[str]) -> dict[str, list[str] | None]
         "Comparing two versions": without_model(python("versions", *old, BINARY)) if old else None,
         "Scaling, with texts": without_model(python("scale", *old, BINARY)),
         "Scaling, with embeddings": cargo("growth"),
+        "Shapes of data": python("shapes"),
         "Comparison with iroh-docs and Automerge": peers,
+        "One addition to a large set": [*peers, "--", "large-set"],
     }
 
 

@@ -1,10 +1,13 @@
 //! Runs the same workload on consilience, iroh-docs and Automerge, and prints a comparison table.
 //!
-//! `cargo run --release --manifest-path benches/peers/Cargo.toml [-- --runs N]`
+//! `cargo run --release --manifest-path benches/peers/Cargo.toml -- [large-set] [--runs N]`
+//!
+//! `large-set` runs the comparison in `large_set.rs` instead.
 
 mod automerge_node;
 mod consilience_node;
 mod iroh_node;
+mod large_set;
 mod measure;
 mod node;
 mod pattern;
@@ -27,6 +30,7 @@ fn main() -> Result<()> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [NODE, system, folder] => node::serve(system, Path::new(folder)),
+        ["large-set", ref rest @ ..] => large_set::compare(runs(rest)?),
         [ISOLATED, ref rest @ ..] => compare(runs(rest)?),
         ref rest => {
             let runs = runs(rest)?;
@@ -50,7 +54,7 @@ fn runs(arguments: &[&str]) -> Result<usize> {
     let runs = match arguments {
         [] => 5,
         ["--runs", runs] => runs.parse().context("--runs must be a number")?,
-        _ => bail!("usage: peers [--runs N]"),
+        _ => bail!("usage: peers [large-set] [--runs N]"),
     };
     ensure!(runs > 0, "--runs must be at least 1");
     Ok(runs)
@@ -71,6 +75,6 @@ fn compare(runs: usize) -> Result<()> {
         }
     }
     println!("{PATTERNS} patterns, written in batches of {BATCH}; {runs} runs\n");
-    measure::print_table(&systems);
+    measure::print_table(&SYSTEMS, &systems);
     Ok(())
 }

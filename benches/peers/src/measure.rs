@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
 
-use crate::node::{Call, Process, SYSTEMS};
+use crate::node::{Call, Process};
 use crate::pattern::Patterns;
 
 pub const PATTERNS: usize = 10_000;
@@ -108,7 +108,7 @@ fn size(patterns: &Patterns) -> f64 {
 }
 
 #[allow(clippy::cast_precision_loss)]
-fn as_number(count: usize) -> f64 {
+pub fn as_number(count: usize) -> f64 {
     count as f64
 }
 
@@ -163,9 +163,9 @@ impl Spread {
 }
 
 /// Prints a table with one column per system, summarizing all runs.
-pub fn print_table(systems: &[Vec<Results>]) {
-    println!("| median (lowest to highest) | {} |", SYSTEMS.join(" | "));
-    println!("|---|{}", "---:|".repeat(SYSTEMS.len()));
+pub fn print_table(names: &[&str], systems: &[Vec<Results>]) {
+    println!("| median (lowest to highest) | {} |", names.join(" | "));
+    println!("|---|{}", "---:|".repeat(names.len()));
     for (row, (name, _)) in systems[0][0].iter().enumerate() {
         let cells = systems.iter().map(|runs| {
             let spread = Spread::new(runs.iter().map(|results| results[row].1).collect());

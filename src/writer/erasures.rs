@@ -52,33 +52,34 @@ impl ErasureIo for &Writer {
     }
 
     fn find_in_dropped_spaces(&mut self, requests: &[Erasure]) -> Result<Vec<Key>> {
-        let requests = requests.to_vec();
-        self.inspect_store(move |writer| {
+        let (start, dropped) = self.inspect_store(|writer| {
             let disk = lock(&writer.disk);
-            let reader = disk.reader();
-            let mut found = Vec::new();
-            for (number, name, dropped_at) in disk.retired_spaces() {
-                let mut keys = Erasure::keys_in(&requests, name);
-                let mut position = disk.log().start();
-                while position < dropped_at && !keys.is_empty() {
-                    let read = reader.record(number, position).ok();
-                    // An unreadable record may be about any pattern.
-                    let Some((record, next)) = read.filter(|_| !keys.contains(&ALL_PATTERNS))
-                    else {
-                        return Ok(vec![ALL_PATTERNS]);
-                    };
+            let dropped = disk.retired_spaces();
+            let dropped = dropped.map(|(number, name, at)| (number, name.clone(), at));
+            Ok((disk.log().start(), dropped.collect::<Vec<_>>()))
+        })?;
 
-                    let referenced = record.map(|record| record.referenced_keys(name.as_str()));
-                    found.extend(
-                        referenced
-                            .into_iter()
-                            .flatten()
-                            .filter(|key| keys.remove(key)),
-                    );
-                    position = next;
+        // The log is read on this thread, so that writes continue.
+        let reader = self.reader().clone();
+        let mut found = Vec::new();
+        for (number, name, dropped_at) in dropped {
+            let mut keys = Erasure::keys_in(requests, &name);
+            let mut position = start;
+            while position < dropped_at && !keys.is_empty() {
+                let read = reader.record(number, position).ok();
+                // An unreadable record may be about any pattern. If compaction has just deleted
+                // it, the log is rewritten needlessly, which is safe.
+                let Some((record, next)) = read.filter(|_| !keys.contains(&ALL_PATTERNS)) else {
+                    return Ok(vec![ALL_PATTERNS]);
+                };
+
+                if let Some(record) = record {
+                    let referenced = record.referenced_keys(name.as_str());
+                    found.extend(referenced.into_iter().filter(|key| keys.remove(key)));
                 }
+                position = next;
             }
-            Ok(found)
-        })
+        }
+        Ok(found)
     }
 }

@@ -22,6 +22,7 @@ use crate::model::{Change, Digest, Dot, Key, PatternId};
 use crate::replica::error;
 use crate::replica::rules::Rule;
 use crate::replica::state::AnyReplica;
+use crate::replica::storage::Position;
 
 /// Prefix of the mark that holds the stamp of a completed request.
 const STAMP: &str = "stamp-";
@@ -232,14 +233,21 @@ fn review<I: ErasureIo>(io: &mut I, held: Vec<Held>) -> Result<Vec<Reviewed>, I:
 
 /// Returns the keys of the requests about which the log holds removed data.
 fn find_traces<I: ErasureIo>(io: &mut I, requests: &[Erasure]) -> Result<BTreeSet<Key>, I::Error> {
-    let mut found = BTreeSet::from_iter(io.find_in_dropped_spaces(requests)?);
+    let mut found = BTreeSet::new();
     for space in io.spaces() {
-        let keys = Erasure::keys_in(requests, &space);
-        if !keys.is_empty() {
-            let traces = io.read(&space, move |replica| replica.find_traces(&keys))?;
-            found.extend(traces.unwrap_or_default());
+        let keys = Arc::new(Erasure::keys_in(requests, &space));
+        let mut rest = 0..Position::MAX;
+        while !rest.is_empty() && !keys.is_subset(&found) && !found.contains(&ALL_PATTERNS) {
+            let keys = keys.clone();
+            let scan = move |replica: &AnyReplica| replica.find_traces(&keys, rest.clone());
+            let traces;
+            (traces, rest) = io.read(&space, scan)?.unwrap_or_default();
+            found.extend(traces);
         }
     }
+
+    // This comes last, because a space can be dropped during its scan.
+    found.extend(io.find_in_dropped_spaces(requests)?);
     Ok(found)
 }
 

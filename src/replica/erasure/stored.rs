@@ -19,8 +19,10 @@ const KEY: &str = "key-";
 const EVENT: &str = "event-";
 /// Prefix of the request's time in the local space, in seconds since the Unix epoch.
 const AT: &str = "at-";
-/// Number of patterns read at once. Other jobs of the writer thread wait for each batch.
+/// A read ends after this many patterns, or once it has this many episodes. Other jobs of the
+/// writer thread wait for each batch.
 const READ_BATCH: usize = 256;
+const READ_BATCH_EPISODES: usize = 16_384;
 
 /// The episodes of one pattern.
 pub type Episodes = BTreeSet<EpisodeId>;
@@ -100,20 +102,31 @@ pub fn read_patterns<I: ErasureIo>(
 ) -> Result<Vec<(PatternId, Episodes)>, I::Error> {
     let keys = io.read(space, |replica| Ok(replica.keys().collect::<Vec<Key>>()))?;
     let mut patterns = Vec::new();
-    for keys in keys.unwrap_or_default().chunks(READ_BATCH) {
-        let keys = keys.to_vec();
+    let mut rest = keys.as_deref().unwrap_or_default();
+    while !rest.is_empty() {
+        let keys: Vec<Key> = rest.iter().take(READ_BATCH).copied().collect();
         let read = move |replica: &AnyReplica| {
             let mut batch = Vec::new();
-            for key in &keys {
+            let mut size = 0;
+            for (count, key) in keys.iter().enumerate() {
+                if size >= READ_BATCH_EPISODES {
+                    return Ok((batch, count));
+                }
                 if let Some(stored) = replica.stored(key)?
                     && stored.pattern.as_str().starts_with(prefix)
                 {
-                    batch.push((stored.pattern, stored.entries.into_episodes()));
+                    let episodes = stored.entries.into_episodes();
+                    size += episodes.len();
+                    batch.push((stored.pattern, episodes));
                 }
             }
-            Ok(batch)
+            Ok((batch, keys.len()))
         };
-        patterns.extend(io.read(space, read)?.unwrap_or_default());
+        let Some((batch, count)) = io.read(space, read)? else {
+            break;
+        };
+        patterns.extend(batch);
+        rest = &rest[count..];
     }
     Ok(patterns)
 }

@@ -1,16 +1,18 @@
 //! Finds removed data in the log of a replica, and keeps it out of fetched states.
 
-use std::collections::BTreeSet;
+use std::collections::btree_map;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use super::request::ALL_PATTERNS;
 use crate::model::codec::content_digest;
-use crate::model::{Content, Dot, Entries, Entry, Key, PatternId};
+use crate::model::{Content, Digest, Dot, Entries, Entry, Key, PatternId};
 use crate::replica::error::Result;
 use crate::replica::state::{DAMAGED_LOG, Replica};
 use crate::replica::storage::{Position, Record, State, Storage};
 
-/// [`Replica::logged_texts`] returns a page once it has read this many bytes of the log.
-const TEXTS_PAGE_BYTES: Position = 1024 * 1024;
+/// A scan returns once it has read this many bytes of the log, so that writes can run in between.
+const PAGE_BYTES: Position = 1024 * 1024;
 
 impl<S: Storage + ?Sized> Replica<S> {
     /// Drops the parts of a peer's state that this replica has removed. A merge would ignore them,
@@ -42,38 +44,62 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.lost.contains_key(key) || self.lost.contains_key(&DAMAGED_LOG)
     }
 
-    /// Scans the whole log, and returns the keys among `keys` of the patterns about which it holds
-    /// more than their current state.
+    /// Scans the first page of `range` in the log. Returns the keys among `keys` of the patterns
+    /// about which the page holds more than their current state, and the rest of the range.
+    ///
+    /// The rest ends at the current end of the log at the latest, so writes cannot prolong a scan.
+    /// Later records hold nothing that has been removed by now.
     ///
     /// Returns [`ALL_PATTERNS`] alone if a record is damaged, or if `keys` contains it and any
     /// pattern has such a record.
-    pub(super) fn find_traces(&self, keys: &BTreeSet<Key>) -> Result<BTreeSet<Key>> {
+    pub(super) fn find_traces(
+        &self,
+        keys: &BTreeSet<Key>,
+        range: Range<Position>,
+    ) -> Result<(BTreeSet<Key>, Range<Position>)> {
+        let mut position = range.start.max(self.storage.log_start());
+        let end = range.end.min(self.storage.log_end());
+        let page_end = end.min(position.saturating_add(PAGE_BYTES));
+
         let is_all = keys.contains(&ALL_PATTERNS);
         let mut found = BTreeSet::new();
-        for record in self.records(self.storage.log_start(), self.storage.log_end()) {
-            let Some(record) = record? else {
-                return Ok([ALL_PATTERNS].into());
+        // A large pattern has many records, and is read only once for all of them.
+        let mut states = BTreeMap::new();
+        while position < page_end {
+            let record;
+            (record, position) = self.read_record(position)?;
+            let Some(record) = record else {
+                return Ok(([ALL_PATTERNS].into(), end..end));
             };
 
             for pattern in named_patterns(&record) {
                 let key = self.key(pattern);
                 let is_sought = is_all || keys.contains(&key) && !found.contains(&key);
-                if is_sought && !is_current(&record, pattern, &self.entries_at(&key)?) {
+                if !is_sought {
+                    continue;
+                }
+                let current = match states.entry(key) {
+                    btree_map::Entry::Occupied(slot) => slot.into_mut(),
+                    btree_map::Entry::Vacant(slot) => {
+                        slot.insert(Current::new(self.entries_at(&key)?))
+                    }
+                };
+                if !current.includes(&record, pattern) {
                     if is_all {
-                        return Ok([ALL_PATTERNS].into());
+                        return Ok(([ALL_PATTERNS].into(), end..end));
                     }
                     found.insert(key);
                 }
             }
         }
-        Ok(found)
+        Ok((found, position..end))
     }
 
     /// Returns a page of the labels, texts and metadata in the log from `position` on, current or
     /// not, and the position of the next page. Skips damaged records.
     pub fn logged_texts(&self, position: Position) -> Result<(Vec<String>, Option<Position>)> {
         let mut position = position.max(self.storage.log_start());
-        let page_end = position.saturating_add(TEXTS_PAGE_BYTES);
+        let page_end = position.saturating_add(PAGE_BYTES);
         let mut texts = Vec::new();
         while position < page_end.min(self.storage.log_end()) {
             let record;
@@ -128,15 +154,27 @@ fn entries_in(record: &Record) -> Box<dyn Iterator<Item = (&Dot, &Entry)> + '_> 
     }
 }
 
-/// Whether everything that a record holds about a pattern is part of its `current` entries.
-fn is_current(record: &Record, pattern: &PatternId, current: &Entries) -> bool {
-    let referenced = current.contents();
-    let is_referenced = |content| referenced.contains(&content_digest(pattern, content));
-    // A removal can name episodes.
-    let is_removal = matches!(record, Record::Event { event, .. } if !event.removes.is_empty());
+/// The current state of a pattern.
+struct Current {
+    entries: Entries,
+    contents: BTreeSet<Digest>,
+}
 
-    !current.is_empty()
-        && !is_removal
-        && entries_in(record).all(|(dot, entry)| current.get(dot) == Some(entry))
-        && record.contents().iter().all(is_referenced)
+impl Current {
+    fn new(entries: Entries) -> Self {
+        let contents = entries.contents();
+        Self { entries, contents }
+    }
+
+    /// Whether everything that a record holds about the pattern is part of this state.
+    fn includes(&self, record: &Record, pattern: &PatternId) -> bool {
+        let is_referenced = |content| self.contents.contains(&content_digest(pattern, content));
+        // A removal can name episodes.
+        let is_removal = matches!(record, Record::Event { event, .. } if !event.removes.is_empty());
+
+        !self.entries.is_empty()
+            && !is_removal
+            && entries_in(record).all(|(dot, entry)| self.entries.get(dot) == Some(entry))
+            && record.contents().iter().all(is_referenced)
+    }
 }

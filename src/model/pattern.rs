@@ -275,13 +275,12 @@ impl Pattern {
 
 /// Returns the distinct digests of one description part, in ranking order.
 fn distinct(sorted: &[&Description], part: fn(&Description) -> Option<Digest>) -> Vec<Digest> {
-    let mut digests = Vec::new();
-    for digest in sorted.iter().filter_map(|description| part(description)) {
-        if !digests.contains(&digest) {
-            digests.push(digest);
-        }
-    }
+    let digests = sorted.iter().filter_map(|description| part(description));
+    // Most patterns have one description, and are read without allocating the set.
+    let mut seen = BTreeSet::new();
     digests
+        .filter(|digest| sorted.len() == 1 || seen.insert(*digest))
+        .collect()
 }
 
 /// Returns whether all embeddings are similar to the first, and their mean if they are similar but

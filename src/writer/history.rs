@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 use super::error::Result;
 use super::handle::Writer;
 use super::system::time;
-use crate::model::codec::{content_digest, key, unique_dot};
+use crate::model::codec::{content_digest, encode, key, unique_dot};
 use crate::model::{
-    Actor, Content, Description, Digest, Dot, Entries, Entry, EpisodeId, Event, Hash4, Label,
-    PatternId, Removed, SpaceName, Text,
+    Actor, Content, Digest, Dot, Entries, Entry, EpisodeId, Event, Hash4, Label, Parts, PatternId,
+    Removed, SpaceName, Text,
 };
 use crate::replica::{Record, Storage};
 use crate::storage::SpaceReplica;
@@ -105,9 +105,8 @@ impl Writer {
                     history.add_texts(id, contents);
                 }
                 Some(Record::CatchUp(_)) => {
-                    for (index, _) in history.live_entries.values_mut() {
-                        *index = None;
-                    }
+                    history.citing.clear();
+                    history.describing.clear();
                 }
                 _ => {}
             }
@@ -167,8 +166,11 @@ struct History {
     snapshot_texts: BTreeMap<Dot, Digest>,
     replicas: BTreeMap<Actor, String>,
     /// The entries that have not been replaced, each with the index of the change that wrote it.
-    /// The index is `None` if a catch-up may have replaced the entry.
-    live_entries: BTreeMap<Dot, (Option<usize>, Entry)>,
+    live_entries: BTreeMap<Dot, (usize, Entry)>,
+    /// The live entries that cite each episode, and those that have a description. Both leave out
+    /// the entries that a catch-up may have replaced.
+    citing: BTreeMap<EpisodeId, Vec<Dot>>,
+    describing: BTreeSet<Dot>,
     /// Maps every dot of an event to its original dot. A fork gives an event a second dot.
     original_dots: BTreeMap<Dot, Dot>,
     /// The events whose entries the scanned changes remove, fully or in part.
@@ -198,52 +200,77 @@ impl History {
             .extend([unique_dot(&dot, hash), dot.clone()].map(|alias| (alias, dot.clone())));
         self.add_texts(id, contents);
         for (old, Removed { parts, .. }) in removes {
-            if let Some((_, entry)) = self
-                .live_entries
-                .get_mut(self.original_dots.get(&old).unwrap_or(&old))
-            {
-                let before = entry.episodes.clone();
-                entry.remove(&parts);
-                change
-                    .removed
-                    .extend(before.difference(&entry.episodes).cloned());
-            }
-
+            let original = self.original_dots.get(&old).unwrap_or(&old).clone();
+            change.removed.extend(self.remove(&original, &parts));
             self.replaced.insert(old);
         }
-
-        self.live_entries.retain(|_, (_, entry)| !entry.is_empty());
 
         // An observation rewrites known episodes and replaces their older entries, which does not
         // count as removing them.
         change
             .removed
             .retain(|episode| !writes.episodes.contains(episode));
-        let written_parts = writes
-            .description
-            .as_deref()
-            .map(Description::parts)
-            .unwrap_or_default();
-        let would_replace = |entry: &Entry| {
-            entry
-                .description
-                .as_ref()
-                .is_some_and(|old| old.only(written_parts).is_some())
-                || !writes.episodes.is_disjoint(&entry.episodes)
-        };
+        change.concurrent = self.overlapping(dot.actor, &writes);
 
-        let others = self
-            .live_entries
-            .iter()
-            .filter(|(other, _)| other.actor != dot.actor);
-        let unseen = others.filter(|(_, (_, entry))| would_replace(entry));
-        change.concurrent = unseen.filter_map(|(_, (number, _))| *number).collect();
-        change.concurrent.sort_unstable();
         let number = self.changes.len();
         self.changes.push((change, dot.actor, text_of(&writes)));
-        if !writes.is_empty() {
-            self.live_entries.insert(dot, (Some(number), writes));
+        for episode in &writes.episodes {
+            let citing = self.citing.entry(episode.clone()).or_default();
+            citing.push(dot.clone());
         }
+        if writes.description.is_some() {
+            self.describing.insert(dot.clone());
+        }
+        if !writes.is_empty() {
+            self.live_entries.insert(dot, (number, writes));
+        }
+    }
+
+    /// Removes parts of a live entry, and returns the episodes that the entry loses.
+    fn remove(&mut self, dot: &Dot, parts: &Parts) -> BTreeSet<EpisodeId> {
+        let Some((_, entry)) = self.live_entries.get_mut(dot) else {
+            return BTreeSet::new();
+        };
+        let removed = match parts {
+            Parts::All => entry.episodes.clone(),
+            Parts::Some { episodes, .. } => episodes & &entry.episodes,
+        };
+        entry.remove(parts);
+
+        for episode in &removed {
+            if let Some(citing) = self.citing.get_mut(episode) {
+                citing.retain(|other| other != dot);
+            }
+        }
+        if entry.description.is_none() {
+            self.describing.remove(dot);
+        }
+        if entry.is_empty() {
+            self.live_entries.remove(dot);
+        }
+        removed
+    }
+
+    /// Returns the sorted indexes of other actors' changes whose entries `writes` would replace.
+    fn overlapping(&self, actor: Actor, writes: &Entry) -> Vec<usize> {
+        let citing = writes.episodes.iter().filter_map(|id| self.citing.get(id));
+        let mut dots: BTreeSet<&Dot> = citing.flatten().collect();
+        if let Some(written) = &writes.description {
+            let shared_parts = |dot: &Dot| {
+                let (_, entry) = self.live_entries.get(dot)?;
+                entry.description.as_ref()?.only(written.parts())
+            };
+            let describing = self.describing.iter();
+            dots.extend(describing.filter(|dot| shared_parts(dot).is_some()));
+        }
+
+        dots.retain(|dot| dot.actor != actor);
+        let live = dots
+            .into_iter()
+            .filter_map(|dot| self.live_entries.get(dot));
+        let mut numbers: Vec<usize> = live.map(|(number, _)| *number).collect();
+        numbers.sort_unstable();
+        numbers
     }
 
     /// Indexes the texts among `contents` by their digests.
@@ -279,7 +306,9 @@ impl History {
         }
 
         let written = || self.live_entries.values().map(|(_, entry)| entry);
-        if written().any(|written| entries.iter().all(|(_, entry)| entry != written)) {
+        // Entries are compared by value, because a fork changes their dots.
+        let current: BTreeSet<_> = entries.iter().map(|(_, entry)| encode(entry)).collect();
+        if written().any(|written| !current.contains(&encode(written))) {
             // An entry that is live according to the log differs from the current state, or is
             // missing from it. The removal must have arrived in a catch-up.
             let cited: BTreeSet<_> = written()

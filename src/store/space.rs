@@ -57,10 +57,14 @@ impl Store {
     /// Like [`Store::space`], but fails if the space does not exist.
     pub fn existing_space(&self, name: impl AsRef<str>) -> Result<Space> {
         let name = SpaceName::new(name.as_ref())?;
-        let existing = self.spaces()?;
-        if !existing.contains(&name) {
-            self.check_not_dropping(&name)?;
-            return Err(Error::no_space(&name, &existing));
+        // Listing all spaces is the slower way to find one.
+        let is_present = self.read_locally(|writer| Ok(writer.space(&name).is_some()));
+        if name.is_hidden() || is_present != Some(Ok(true)) {
+            let existing = self.spaces()?;
+            if !existing.contains(&name) {
+                self.check_not_dropping(&name)?;
+                return Err(Error::no_space(&name, &existing));
+            }
         }
 
         Ok(Space {

@@ -80,6 +80,11 @@ impl Writer {
         }
 
         self.check_not_dropped(name)?;
+        if name.is_hidden() {
+            // Many reads probe for a tombstone space, and must not pay for a list of all spaces.
+            let message = format!("no space \"{name}\" in this store");
+            return Err(Error::new(ErrorKind::NotFound, message));
+        }
         let known: Vec<SpaceName> = views.keys().cloned().collect();
         Err(Error::no_space(name, &known))
     }

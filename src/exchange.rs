@@ -17,7 +17,7 @@ mod sealed;
 mod shared;
 mod space;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::Path;
@@ -79,7 +79,7 @@ pub struct Exchanger {
     /// Whether the store is a shared one, which has a subdirectory of its own.
     is_shared: bool,
     /// The spaces that the store has chosen to replicate, or `None` for all.
-    chosen: Option<Vec<SpaceName>>,
+    chosen: Option<BTreeSet<SpaceName>>,
     /// When an exchange was last allowed to replace the files of other nodes.
     last_replacement: Option<Instant>,
 }
@@ -293,19 +293,24 @@ impl Exchanger {
         }
 
         let spaces = self.spaces_including_remote(&scan, &mut outcome.problems)?;
-        let headers = scan.files.iter().map(|shared| &shared.header);
+        let headers = scan.files().map(|shared| &shared.header);
         let carried = headers.flat_map(|header| &header.erasures.requests);
         let carried: BTreeMap<_, _> = carried.map(|request| (&request.id, request)).collect();
         let requests = self.erasures(carried.into_values().cloned().collect())?;
         let progress = self.erasure_progress(&requests)?;
+
+        let pending = progress.iter().filter(|request| !request.is_complete);
+        let pending: BTreeSet<_> = pending.map(|request| &request.id).collect();
 
         let mut failure = None;
         for (name, space) in spaces {
             let erasures = Erasures::new(&space.name, &requests, &progress);
             // A node that is behind with an erasure would replace files that are already clean.
             let may_replace_others = if self.folder.is_atomic {
-                let mut pending = progress.iter().filter(|request| !request.is_complete);
-                !pending.any(|pending| erasures.requests.iter().any(|own| own.id == pending.id))
+                !erasures
+                    .requests
+                    .iter()
+                    .any(|own| pending.contains(&own.id))
             } else {
                 may_replace_others
             };
@@ -313,13 +318,14 @@ impl Exchanger {
                 let shared_space = SharedSpace {
                     store: &self.store,
                     folder: &self.folder,
+                    scan: &scan,
                     space,
                     generation,
                     name,
                     may_replace_others,
                     problems: Vec::new(),
                 };
-                shared_space.run(&scan, &erasures, &mut outcome)
+                shared_space.run(&erasures, &mut outcome)
             });
             if result.as_ref().is_err_and(Error::is_about_a_drop) {
                 continue;
@@ -400,7 +406,9 @@ impl Exchanger {
                     is_complete,
                     has_found: true,
                 });
-                Ok(progress.collect())
+                let mut progress: Vec<_> = progress.collect();
+                progress.sort_by(|a, b| a.id.cmp(&b.id));
+                Ok(progress)
             }
             result => result,
         }
@@ -409,11 +417,7 @@ impl Exchanger {
     /// Looks for files written by a clone of this store. If this store must take a new identity,
     /// returns the time since which both have been in use.
     fn detect_clone(&self, scan: &Scan) -> Result<Option<u64>> {
-        for shared in scan
-            .files
-            .iter()
-            .filter(|shared| self.folder.is_own(shared))
-        {
+        for shared in scan.files().filter(|shared| self.folder.is_own(shared)) {
             // With a wrong clock, one of this store's own old files can look like a clone's. Only
             // events that the file's writer had and this store is missing prove a clone.
             if let Some(since) = shared.file.writer.diverged_since(&self.folder.own.starts)
@@ -488,13 +492,16 @@ impl Exchanger {
     /// Like `spaces`, but also creates and returns the spaces that only exist in the shared folder.
     fn spaces_including_remote(&self, scan: &Scan, problems: &mut Vec<String>) -> Result<Spaces> {
         let mut spaces = self.spaces()?;
-        for name in scan.files.iter().map(|shared| &shared.file.space) {
+        let known: BTreeSet<Name> = spaces.iter().map(|(name, _)| name.clone()).collect();
+        let is_counted = |name: &&Name| name.removed != Some(SpaceName::settings());
+        let mut count = known.iter().filter(is_counted).count();
+        for name in scan.by_space.keys() {
             let is_selected = self.is_selected(&name.space);
             let is_settings = self.space.is_none() && name.removed == Some(SpaceName::settings());
-            if !(is_selected || is_settings) || spaces.iter().any(|(known, _)| known == name) {
+            if !(is_selected || is_settings) || known.contains(name) {
                 continue;
             }
-            if spaces.len() >= 2 * SPACES_MAX {
+            if count >= 2 * SPACES_MAX && !is_settings {
                 problems.push(format!("too many spaces: only {SPACES_MAX} are exchanged"));
                 break;
             }
@@ -507,6 +514,7 @@ impl Exchanger {
                 None => self.store.space(&name.space),
             };
             if let Some(space) = unless_dropping(space)? {
+                count += usize::from(!is_settings);
                 spaces.push((name.clone(), space));
             }
         }
@@ -544,7 +552,9 @@ fn tombstones_to_exchange(space: &Space) -> Result<Option<Space>> {
     let Some(tombstones) = space.replication().tombstones()? else {
         return Ok(None);
     };
-    let is_unused = space.replication().versions()?.0.is_empty()
+    // Unlike the versions, the count is read without the writer thread.
+    let is_unused = space.is_empty()?
+        && space.replication().versions()?.0.is_empty()
         && is_blank(tombstones.len()?, |id| {
             matches!(tombstones.get(id), Ok(Some(_)))
         });

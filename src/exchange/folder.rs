@@ -34,8 +34,12 @@ const SUFFIX: &str = ".consilience";
 /// Prefix and suffix of files still being written. Most sync tools ignore such names, and readers
 /// skip them because they do not end in `SUFFIX`.
 const UNFINISHED: (&str, &str) = ("~consilience-", ".tmp");
-/// The maximum number of files to read. Any further files are reported as damaged.
-const FILES_MAX: usize = 16_384;
+/// The maximum number of files to read, which is 32 for each of the most spaces and tombstone
+/// spaces. Any further files are reported as damaged.
+const FILES_MAX: usize = 65_536;
+/// A folder with more files is crowded. Every poll lists them all, and earlier versions read at
+/// most 16,384.
+const FILES_CROWDED: usize = 4096;
 /// The maximum size of one header, in bytes.
 const HEADER_MAX: usize = 64 * 1024 * 1024;
 /// The limit on the total size of the headers kept in memory, in bytes.
@@ -197,7 +201,10 @@ type Content = BufReader<Guarded<GzDecoder<Opener<File>>>>;
 /// The result of scanning the shared folder.
 #[derive(Default)]
 pub struct Scan {
-    pub files: Vec<Arc<SharedFile>>,
+    /// The readable files of each space, in the order of their names.
+    pub by_space: BTreeMap<Name, Vec<Arc<SharedFile>>>,
+    /// Whether the folder has so many files that superseded ones are deleted at once.
+    pub is_crowded: bool,
     /// Files that are damaged, incomplete, or over the scan limits.
     pub damaged: Vec<OsString>,
     /// The number of files encrypted with another cluster's key.
@@ -217,13 +224,18 @@ pub struct FormerFile {
 }
 
 impl Scan {
+    /// The readable files of all spaces.
+    pub fn files(&self) -> impl Iterator<Item = &Arc<SharedFile>> {
+        self.by_space.values().flatten()
+    }
+
     /// Returns whether the folder has no files under the current key, and may be in use by a
     /// cluster that this node does not belong to.
     pub fn is_of_another_cluster(&self) -> bool {
         let may_be_in_use =
             |file: &FormerFile| !file.is_own && file.key_change == KeyChange::Adopted;
         let has_only_unknown_keys = self.former.is_empty() && self.other_keys > 0;
-        self.files.is_empty() && (has_only_unknown_keys || self.former.iter().any(may_be_in_use))
+        self.by_space.is_empty() && (has_only_unknown_keys || self.former.iter().any(may_be_in_use))
     }
 }
 
@@ -324,7 +336,9 @@ impl Folder {
         let mut header_bytes = 0;
         let mut verified = std::mem::take(&mut self.verified);
 
-        for (number, (name, size, modified)) in self.list()?.into_iter().enumerate() {
+        let listing = self.list()?;
+        scan.is_crowded = listing.len() > FILES_CROWDED;
+        for (number, (name, size, modified)) in listing.into_iter().enumerate() {
             let cached = verified.remove(&name);
             let cached =
                 cached.filter(|cached| (cached.size, cached.file.modified) == (size, modified));
@@ -344,7 +358,8 @@ impl Folder {
                     };
                     let file = Arc::new(Shared { age, ..shared });
                     self.verified.insert(name, file.clone());
-                    scan.files.push(file);
+                    let space = file.file.space.clone();
+                    scan.by_space.entry(space).or_default().push(file);
                 }
                 Err(Unreadable::Damaged) => scan.damaged.push(name),
                 Err(Unreadable::OtherKey(id)) => {

@@ -21,6 +21,7 @@ const NOT_ARRIVED: &str = "some files depend on earlier files that have not arri
 pub struct SharedSpace<'a> {
     pub store: &'a Store,
     pub folder: &'a Folder,
+    pub scan: &'a Scan,
     pub space: Space,
     /// The generation of the space when the exchange began.
     pub generation: u32,
@@ -96,18 +97,22 @@ impl ExchangeIo for SharedSpace<'_> {
     fn may_replace_others(&self) -> bool {
         self.may_replace_others
     }
+
+    fn is_crowded(&self) -> bool {
+        self.scan.is_crowded
+    }
 }
 
 impl SharedSpace<'_> {
     /// Exchanges this space and adds the results to `outcome`.
-    pub fn run(mut self, scan: &Scan, erasures: &Erasures, outcome: &mut Exchanged) -> Result<()> {
+    pub fn run(mut self, erasures: &Erasures, outcome: &mut Exchanged) -> Result<()> {
         let folder = self.folder;
-        let mut files: Vec<_> = scan
-            .files
-            .iter()
-            .filter(|shared| shared.file.space == self.name)
+        let mut files = self
+            .scan
+            .by_space
+            .get(&self.name)
             .cloned()
-            .collect();
+            .unwrap_or_default();
 
         let mut from_before_erasure = files.clone();
         from_before_erasure.retain(|file| {

@@ -150,16 +150,20 @@ pub struct Erasures {
 }
 
 impl Erasures {
-    /// Selects the requests that concern `space` from all those of a store.
+    /// Selects the requests that concern `space` from all those of a store. `progress` must be
+    /// sorted by id.
     pub fn new(space: &SpaceName, requests: &[Erasure], progress: &[Progress]) -> Self {
         let name = Erasure::space_digest(space);
         let requests = requests.iter().filter(|request| request.concerns(name));
         let requests: Vec<Erasure> = requests.cloned().collect();
 
-        let ids: BTreeSet<&PatternId> = requests.iter().map(|request| &request.id).collect();
-        let completed = progress.iter().filter(|request| request.is_complete);
-        let mut completed: BTreeSet<&PatternId> = completed.map(|request| &request.id).collect();
-        completed.retain(|id| ids.contains(id));
+        debug_assert!(progress.is_sorted_by_key(|request| &request.id));
+        let is_complete = |id: &&PatternId| {
+            let found = progress.binary_search_by_key(id, |request| &request.id);
+            found.is_ok_and(|at| progress[at].is_complete)
+        };
+        let ids = requests.iter().map(|request| &request.id);
+        let completed: BTreeSet<&PatternId> = ids.filter(is_complete).collect();
         Self {
             completed: (!completed.is_empty()).then(|| digest(&encode(&completed))),
             requests,
@@ -217,6 +221,10 @@ pub trait ExchangeIo {
     /// be old, and their writers would keep writing them again.
     fn may_replace_others(&self) -> bool {
         true
+    }
+    /// Whether the folder has no room for superseded files, given the files of all its spaces.
+    fn is_crowded(&self) -> bool {
+        false
     }
 }
 
@@ -713,7 +721,8 @@ impl<S: ExchangeIo> Folder<'_, S> {
                 .filter(|listed| listed.file.node.is_some());
             let has_arrived =
                 others.any(|listed| !self.is_own(&listed.file) && listed.until.includes(until));
-            let is_unneeded = has_arrived || kept == RETAINED_FILES_MAX || bytes >= needed;
+            let has_room = kept < RETAINED_FILES_MAX && bytes < needed && !self.io.is_crowded();
+            let is_unneeded = has_arrived || !has_room;
             if !is_unneeded {
                 kept += 1;
                 bytes += file.size;

@@ -97,22 +97,7 @@ impl Space {
         &self,
         cursor: &mut Option<Cursor>,
     ) -> Result<Option<BTreeSet<PatternId>>> {
-        let end = self.cursor()?;
-        let mut changed = BTreeSet::new();
-        while cursor.is_none_or(|cursor| !cursor.reaches(end)) {
-            let Changes {
-                patterns,
-                cursor: next,
-            } = self.changes(*cursor, Duration::ZERO)?;
-            *cursor = Some(next);
-            // A reset moves the cursor to the end. Stop here, because if the log id has changed,
-            // for example when a clone separates, no cursor will ever reach `end`.
-            let Some(patterns) = patterns else {
-                return Ok(None);
-            };
-            changed.extend(patterns);
-        }
-        Ok(Some(changed))
+        Changes::collect(cursor, |cursor| self.changes(cursor, Duration::ZERO))
     }
 }
 

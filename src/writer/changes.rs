@@ -18,8 +18,10 @@ use super::shared::View;
 use crate::model::{PatternId, SpaceName};
 use crate::replica::{Position, Record, Theirs};
 
-/// Maximum number of log records scanned in one batch.
-const SCAN_BATCH_RECORDS: usize = 1024;
+/// A batch ends after this many changed patterns, or this many bytes of the log. A watcher reads
+/// each pattern of a batch in full, so one batch must span many events of a large pattern.
+const BATCH_PATTERNS: usize = 1024;
+const BATCH_BYTES: Position = 4 * 1024 * 1024;
 
 /// A position in the change feed of a space, valid for one store. Save it with `Display` and
 /// restore it with `FromStr`.
@@ -74,6 +76,32 @@ pub struct Changes {
     /// `None` if the log does not reach back to the cursor.
     pub patterns: Option<Vec<PatternId>>,
     pub cursor: Cursor,
+}
+
+impl Changes {
+    /// Advances `cursor` to the latest change with calls of `read`, which must not wait for one.
+    /// Returns the patterns changed in between, or `None` if any pattern may have changed.
+    pub fn collect(
+        cursor: &mut Option<Cursor>,
+        read: impl Fn(Option<Cursor>) -> Result<Self>,
+    ) -> Result<Option<BTreeSet<PatternId>>> {
+        let end = read(None)?.cursor;
+        let mut changed = BTreeSet::new();
+        while cursor.is_none_or(|cursor| !cursor.reaches(end)) {
+            let Self {
+                patterns,
+                cursor: next,
+            } = read(*cursor)?;
+            *cursor = Some(next);
+            // A reset moves the cursor to the end. Stop here, because if the log id has changed,
+            // for example when a clone separates, no cursor will ever reach `end`.
+            let Some(patterns) = patterns else {
+                return Ok(None);
+            };
+            changed.extend(patterns);
+        }
+        Ok(Some(changed))
+    }
 }
 
 impl Writer {
@@ -149,11 +177,8 @@ impl Writer {
     ) -> io::Result<(BTreeSet<PatternId>, Position)> {
         let reader = self.reader();
         let mut patterns = BTreeSet::new();
-        for _ in 0..SCAN_BATCH_RECORDS {
-            if position >= end {
-                break;
-            }
-
+        let batch_end = end.min(position.saturating_add(BATCH_BYTES));
+        while position < batch_end && patterns.len() < BATCH_PATTERNS {
             let (record, mut next) = reader.record(space, position)?;
             match record {
                 Some(Record::Event { event, .. }) => {

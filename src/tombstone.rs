@@ -69,6 +69,7 @@ mod marker;
 mod record;
 mod restore;
 mod survivors;
+mod tally;
 #[cfg(test)]
 mod tests;
 mod threshold;
@@ -77,10 +78,10 @@ mod verdict;
 
 pub use self::content::{expire, keep_content, real_embedding, real_label, without_text};
 pub use self::coverage::{Overrides, Related, Suspect};
-pub use self::evidence::Admission;
+pub use self::evidence::{Admission, Evidence};
 pub use self::index::TombstoneIndex;
 pub use self::marker::{BY_MEANING, THRESHOLD_SETTING, is_blank, space_of};
 pub use self::record::Tombstone;
 pub use self::threshold::Threshold;
 pub use self::updates::{forever, retracted, updates_for, written_again};
-pub use self::verdict::{Candidate, Verdict};
+pub use self::verdict::Verdict;

@@ -3,14 +3,14 @@
 //!
 //! The rules are in [`crate::tombstone`]. This module caches their result and updates it
 //! incrementally: a change to a pattern that is unrelated to any tombstone costs one comparison per
-//! tombstone.
+//! tombstone, and a change to a tombstone one search for its neighbors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::groups::Groups;
 use crate::model::{Pattern, PatternId, Snapshot};
-use crate::tombstone::{Overrides, Related, TombstoneIndex, Verdict};
+use crate::tombstone::{BY_MEANING, Overrides, Related, TombstoneIndex, Verdict};
 
 /// Up to this many changed patterns are compared with every tombstone. For more, it is cheaper to
 /// look up the neighbors of each tombstone, which skips most comparisons.
@@ -20,10 +20,12 @@ const INCREMENTAL_MAX: usize = 64;
 #[derive(Default)]
 pub struct BeliefFilter {
     index: TombstoneIndex,
-    /// Whether the tombstones have changed since the last update.
-    has_new_tombstones: bool,
-    /// For each pattern, the indices of the tombstones that have its id or its meaning.
-    related: BTreeMap<PatternId, BTreeSet<usize>>,
+    /// The tombstones that have changed since the last update.
+    changed_tombstones: BTreeSet<PatternId>,
+    /// Whether the erased episodes have changed since the last update.
+    has_new_erasures: bool,
+    /// For each pattern, the ids of the tombstones that have its id or its meaning.
+    related: BTreeMap<PatternId, BTreeSet<PatternId>>,
     /// The patterns to which engines have added erased episodes.
     citing_erased: BTreeSet<PatternId>,
     overrides: Overrides,
@@ -34,8 +36,11 @@ pub struct BeliefFilter {
 impl BeliefFilter {
     /// Sets the tombstones for the next update. Returns `true` if they have changed.
     pub fn set_tombstones(&mut self, tombstones: Option<Snapshot>) -> bool {
-        self.has_new_tombstones |= self.index.rebuild(tombstones);
-        self.has_new_tombstones
+        let erased = self.index.erased().clone();
+        self.changed_tombstones
+            .extend(self.index.rebuild(tombstones));
+        self.has_new_erasures |= !Arc::ptr_eq(&erased, self.index.erased());
+        !self.changed_tombstones.is_empty()
     }
 
     /// Brings the filter up to date, and returns the patterns that may now be read differently.
@@ -47,21 +52,26 @@ impl BeliefFilter {
         changed: &BTreeSet<PatternId>,
         groups: &mut Groups,
     ) -> BTreeSet<PatternId> {
-        let has_new_tombstones = std::mem::take(&mut self.has_new_tombstones);
+        let tombstones = std::mem::take(&mut self.changed_tombstones);
+        let has_new_tombstones = !tombstones.is_empty();
         let is_related = |filter: &Self| {
             changed
                 .iter()
                 .any(|id| filter.related.contains_key(id) || filter.citing_erased.contains(id))
         };
         let was_related = is_related(self);
-        if has_new_tombstones || changed.len() > INCREMENTAL_MAX {
-            self.relate_all(patterns, groups);
+        if tombstones.contains(BY_MEANING) || changed.len() > INCREMENTAL_MAX {
+            self.related.clear();
+            self.relate_tombstones(patterns, groups, |_| true);
         } else {
+            if has_new_tombstones {
+                self.relate_tombstones(patterns, groups, |id| tombstones.contains(id));
+            }
             for id in changed {
                 self.relate(patterns, id);
             }
         }
-        if has_new_tombstones {
+        if std::mem::take(&mut self.has_new_erasures) {
             self.citing_erased.clear();
             self.find_erased(patterns.values());
         } else {
@@ -113,7 +123,6 @@ impl BeliefFilter {
             .collect();
         for (id, tombstones) in &self.related {
             for tombstone in tombstones {
-                let tombstone = &self.index.all()[*tombstone].pattern.id;
                 if let Some((position, pattern)) = index.position(tombstone).zip(patterns.get(id)) {
                     let related = related.entry(position).or_default();
                     let at = if id == tombstone { 0 } else { related.len() };
@@ -133,23 +142,46 @@ impl BeliefFilter {
     /// Finds the tombstones that are related to one pattern.
     fn relate(&mut self, patterns: &Snapshot, id: &PatternId) {
         let related = patterns.get(id).map(|pattern| self.index.related(pattern));
+        let id_of = |index: usize| self.index.all()[index].pattern.id.clone();
         match related.filter(|related| !related.is_empty()) {
-            Some(related) => self.related.insert(id.clone(), related),
+            Some(related) => self
+                .related
+                .insert(id.clone(), related.into_iter().map(id_of).collect()),
             None => self.related.remove(id),
         };
     }
 
-    /// Finds the patterns that are related to each tombstone.
-    fn relate_all(&mut self, patterns: &Snapshot, groups: &mut Groups) {
-        self.related.clear();
-        let mut ungrouped: Vec<PatternId> = self.overrides.keys().cloned().collect();
+    /// Finds the patterns that are related to each tombstone that was added, changed or deleted.
+    fn relate_tombstones(
+        &mut self,
+        patterns: &Snapshot,
+        groups: &mut Groups,
+        has_changed: impl Fn(&PatternId) -> bool,
+    ) {
+        let mut ungrouped: BTreeSet<PatternId> = self.overrides.keys().cloned().collect();
+        self.related.retain(|id, tombstones| {
+            // Such a pattern can be related to one tombstone through another.
+            if patterns
+                .get(id)
+                .is_some_and(|pattern| pattern.embedding.is_none())
+            {
+                ungrouped.insert(id.clone());
+            }
+            tombstones.retain(|id| !has_changed(id));
+            !tombstones.is_empty()
+        });
+
         let mut embeddings = Vec::new();
         for (index, tombstone) in self.index.all().iter().enumerate() {
             let tombstone = &tombstone.pattern;
+            if !has_changed(&tombstone.id) {
+                continue;
+            }
             if let Some(pattern) = patterns.get(&tombstone.id) {
-                self.related.insert(pattern.id.clone(), [index].into());
+                let related = self.related.entry(pattern.id.clone()).or_default();
+                related.insert(tombstone.id.clone());
                 if pattern.embedding.is_none() {
-                    ungrouped.push(pattern.id.clone());
+                    ungrouped.insert(pattern.id.clone());
                 }
             }
             if let Some(embedding) = &tombstone.embedding {
@@ -174,7 +206,7 @@ impl BeliefFilter {
             let tombstone = &self.index.all()[index];
             for (_, id) in near.iter().filter(|other| tombstone.is_similar_to(other)) {
                 let related = self.related.entry(id.clone()).or_default();
-                related.insert(index);
+                related.insert(tombstone.pattern.id.clone());
             }
             None
         });

@@ -17,7 +17,7 @@ use crate::model::{
     self, Change, NewDescription, Pattern, PatternId, ReplicaId, Snapshot, drop_excess_episodes,
 };
 use crate::store::Observation;
-use crate::tombstone::{Admission, Related, TombstoneIndex};
+use crate::tombstone::{Admission, Evidence, TombstoneIndex};
 use crate::writer::Result;
 
 /// The number of characters kept when a suffix is added to an id that is already taken. Each
@@ -51,7 +51,7 @@ impl Run<'_> {
             let mut assignments = Assignments {
                 patterns,
                 filter: &belief_cache.filter,
-                related: belief_cache.filter.related(patterns, tombstone_index),
+                evidence: Evidence::new(belief_cache.filter.related(patterns, tombstone_index)),
                 tombstone_index,
                 by_pattern: BTreeMap::new(),
                 returning: BTreeMap::new(),
@@ -113,7 +113,7 @@ struct Assignments<'a> {
     patterns: &'a Snapshot,
     filter: &'a BeliefFilter,
     tombstone_index: &'a mut TombstoneIndex,
-    related: Related,
+    evidence: Evidence,
     by_pattern: BTreeMap<PatternId, model::Observation>,
     /// Like [`BeliefFilter::returned_against`], for the patterns that return with this report.
     returning: BTreeMap<PatternId, Vec<PatternId>>,
@@ -141,17 +141,14 @@ impl Assignments<'_> {
             .label()
             .filter(|label| label.as_str() != new.pattern.as_str());
         let target = nearest.map_or(&new.pattern, |(_, id)| id);
-        let admission = index.admit(&tombstones, &self.related, &new, label);
+        let has_returned = !returned_against(target).is_empty();
+        let admission = index.admit(&tombstones, &mut self.evidence, &new, label, has_returned);
         let id_of = |position: &usize| index.all()[*position].pattern.id.clone();
         let against =
             matches!(admission, Admission::Only(_)).then(|| tombstones.iter().map(id_of).collect());
         match admission {
             Admission::All => {}
-            // The pattern returns now, with the evidence of earlier reports.
-            Admission::Only(episodes) if returned_against(target).is_empty() => {
-                new.episodes = episodes;
-            }
-            Admission::Only(episodes) => new.episodes.retain(|episode| episodes.contains(episode)),
+            Admission::Only(episodes) => new.episodes = episodes,
             Admission::Nothing => return None,
         }
 
@@ -199,7 +196,8 @@ impl Assignments<'_> {
             Entry::Vacant(entry) => drop(entry.insert(new)),
             Entry::Occupied(mut entry) => {
                 let merged = entry.get_mut();
-                merged.episodes.append(&mut new.episodes);
+                // `append` would rebuild the whole set for each observation.
+                merged.episodes.extend(new.episodes);
                 let is_better = (new.weight, new.opinion) > (merged.weight, merged.opinion);
                 if new.opinion.is_some() && (is_better || merged.opinion.is_none()) {
                     merged.opinion = new.opinion;

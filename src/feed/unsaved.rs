@@ -6,7 +6,7 @@ use crate::beliefs::{BeliefFilter, Groups};
 use crate::model::similarity::Neighbor;
 use crate::model::{self, Snapshot};
 use crate::store::Observation;
-use crate::tombstone::{Candidate, Related, TombstoneIndex, Verdict};
+use crate::tombstone::{Admission, Evidence, TombstoneIndex};
 use crate::writer::Result;
 
 /// The state of a space that observations are checked against.
@@ -14,7 +14,7 @@ struct Context<'a> {
     patterns: &'a Snapshot,
     filter: &'a BeliefFilter,
     index: &'a TombstoneIndex,
-    related: Related,
+    evidence: Evidence,
     is_by_meaning: bool,
 }
 
@@ -41,11 +41,11 @@ impl Feed {
             } else {
                 vec![None; checked.len()]
             };
-            let context = Context {
+            let mut context = Context {
                 patterns,
                 filter: &cache.filter,
                 index: &index,
-                related: cache.filter.related(patterns, &index),
+                evidence: Evidence::new(cache.filter.related(patterns, &index)),
                 is_by_meaning: self.is_by_meaning,
             };
 
@@ -66,7 +66,11 @@ impl Feed {
 
 impl Context<'_> {
     /// Removes the episodes that tombstones exclude. Returns `false` if the pattern is suppressed.
-    fn filter_episodes(&self, new: &mut model::Observation, nearest: Option<&Neighbor>) -> bool {
+    fn filter_episodes(
+        &mut self,
+        new: &mut model::Observation,
+        nearest: Option<&Neighbor>,
+    ) -> bool {
         let embedding = new.embedding();
         let target = nearest.map_or(&new.pattern, |(_, id)| id);
         let stored = self.filter.get(self.patterns, target);
@@ -80,16 +84,13 @@ impl Context<'_> {
             self.index.applicable_by_id(new, stored.is_some())
         };
 
-        let judge = |candidate| self.index.judge(&tombstones, &self.related, candidate);
-        match judge(Candidate::WithoutEvidence).verdict {
-            Verdict::Unaffected => {}
-            Verdict::Returned if self.index.is_backlog(&tombstones, new) => return false,
-            Verdict::Returned => {
-                let counted = judge(Candidate::Reported(&new.episodes)).new;
-                let episodes = new.episodes.iter().filter(|id| counted.contains(id));
-                new.episodes = episodes.cloned().collect();
-            }
-            Verdict::Unconfirmed | Verdict::Suppressed | Verdict::Overruled => return false,
+        match self
+            .index
+            .admit_unrecorded(&tombstones, &mut self.evidence, new)
+        {
+            Admission::All => {}
+            Admission::Only(episodes) => new.episodes = episodes,
+            Admission::Nothing => return false,
         }
 
         let meaning = stored.and_then(|stored| stored.meaning());

@@ -242,7 +242,7 @@ pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply>
             Reply::from(writer.inspect(&space, move |replica| replica.compare(&theirs))?)
         }
         Call::Write(space, changes) => {
-            record_survivors(&local.writer, &local.search, &space, &changes)?;
+            record_survivors(writer, search, &local.recent_tombstones, &space, &changes)?;
             Reply::from(writer.write(&space, changes)?)
         }
         Call::Forget(space, ids, by) => {
@@ -250,11 +250,11 @@ pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply>
                 .iter()
                 .map(|id| (Change::Remove(id.clone()), 0))
                 .collect();
-            record_survivors(&local.writer, &local.search, &space, &removals)?;
+            record_survivors(writer, search, &local.recent_tombstones, &space, &removals)?;
             Reply::from(writer.forget(space, ids, by)?)
         }
         Call::RemoveForever(space, removals) => {
-            record_survivors(writer, search, &space, &removals)?;
+            record_survivors(writer, search, &local.recent_tombstones, &space, &removals)?;
             Reply::from(writer.remove_forever(space, removals)?)
         }
         Call::ForceDrop(space) => Reply::from(writer.force_drop(space)?),

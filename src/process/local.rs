@@ -15,6 +15,7 @@ use super::reply::decode;
 use super::shared_key::{CLUSTER_KEY, SharedKey};
 use super::status::{Incarnations, SpaceStatus, Status};
 use super::store_dir::{StoreDir, read_only, replace_file};
+use super::survivors::RecentTombstones;
 use crate::model::{ReplicaId, SpaceName};
 use crate::search::Search;
 use crate::storage::{Files, LogDirectory, MemoryIndex, TemporaryFiles};
@@ -44,6 +45,7 @@ pub struct Local {
     /// Whether the store was opened in shared mode.
     pub allows_takeover: bool,
     pub eraser: Eraser,
+    pub recent_tombstones: Mutex<Option<RecentTombstones>>,
     pub search: Arc<Search>,
     pub writer: Writer,
     /// Holds the directory lock. `None` for an in-memory store.
@@ -111,6 +113,7 @@ impl Local {
             key_update: Mutex::default(),
             allows_takeover: false,
             eraser: Eraser::start(writer.clone(), search.clone(), is_read_only)?,
+            recent_tombstones: Mutex::default(),
             search,
             writer,
             store_dir,

@@ -2,12 +2,13 @@
 //! `tombstone/survivors.rs` decides what is recorded.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
-use crate::model::{Change, Key, Pattern, PatternId, SpaceName};
+use crate::model::{Change, Key, Pattern, PatternId, Snapshot, SpaceName};
 use crate::search::{Search, Selection};
 use crate::tombstone::{BY_MEANING, Related, TombstoneIndex, space_of};
-use crate::writer::{Result, Writer, random};
+use crate::writer::{Changes, Cursor, Result, Writer, lock, random};
 
 /// The most removals per write for which survivors are recorded, and the most neighbors that are
 /// looked up for one embedding.
@@ -20,7 +21,17 @@ struct Lookup<'a> {
     writer: &'a Writer,
     search: &'a Search,
     space: &'a SpaceName,
-    tombstones: TombstoneIndex,
+    tombstones: &'a TombstoneIndex,
+}
+
+/// The tombstones of the space with the latest removal, so that a series of removals does not read
+/// all of them each time.
+pub struct RecentTombstones {
+    space: SpaceName,
+    /// `snapshot` reflects all changes before this cursor.
+    cursor: Option<Cursor>,
+    snapshot: Snapshot,
+    index: TombstoneIndex,
 }
 
 /// Before the removals and retractions among `changes`, records which similar patterns survive
@@ -29,6 +40,7 @@ struct Lookup<'a> {
 pub fn record_survivors(
     writer: &Writer,
     search: &Search,
+    recent: &Mutex<Option<RecentTombstones>>,
     space: &SpaceName,
     changes: &[(Change, u64)],
 ) -> Result<()> {
@@ -50,13 +62,21 @@ pub fn record_survivors(
         return Ok(());
     }
 
+    // The lock is not held during the lookup, so removals in other spaces do not wait.
+    let cached = lock(recent)
+        .take()
+        .filter(|cached| cached.space == tombstone_space);
+    let mut tombstones = cached.unwrap_or_else(|| RecentTombstones::new(tombstone_space.clone()));
+    tombstones.update(writer)?;
     let lookup = Lookup {
         writer,
         search,
         space,
-        tombstones: read_tombstones(writer, &tombstone_space)?,
+        tombstones: &tombstones.index,
     };
     let updates = lookup.updates(&changes)?;
+    *lock(recent) = Some(tombstones);
+
     if updates.is_empty() {
         return Ok(());
     }
@@ -71,8 +91,37 @@ pub fn record_survivors(
     }
 }
 
+impl RecentTombstones {
+    fn new(space: SpaceName) -> Self {
+        Self {
+            space,
+            cursor: None,
+            snapshot: Snapshot::default(),
+            index: TombstoneIndex::default(),
+        }
+    }
+
+    /// Reads the tombstones that have changed. After an error, `self` must be discarded.
+    fn update(&mut self, writer: &Writer) -> Result<()> {
+        let changes = |cursor| writer.changes(&self.space, cursor, Duration::ZERO);
+        if let Some(changed) = Changes::collect(&mut self.cursor, changes)? {
+            for id in changed {
+                let tombstones = Arc::make_mut(&mut self.snapshot);
+                match writer.get_readable(&self.space, &id)? {
+                    Some(tombstone) => tombstones.insert(id, Arc::new(tombstone)),
+                    None => tombstones.remove(&id),
+                };
+            }
+        } else {
+            self.snapshot = read_tombstones(writer, &self.space)?;
+        }
+        self.index.rebuild(Some(self.snapshot.clone()));
+        Ok(())
+    }
+}
+
 /// Reads the tombstone space `name`, skipping unreadable tombstones.
-fn read_tombstones(writer: &Writer, name: &SpaceName) -> Result<TombstoneIndex> {
+fn read_tombstones(writer: &Writer, name: &SpaceName) -> Result<Snapshot> {
     let mut tombstones = BTreeMap::new();
     let mut next = Some(Key::default());
     while let Some(from) = next {
@@ -82,7 +131,7 @@ fn read_tombstones(writer: &Writer, name: &SpaceName) -> Result<TombstoneIndex> 
             tombstones.insert(pattern.id.clone(), Arc::new(pattern));
         }
     }
-    Ok(TombstoneIndex::new(Some(Arc::new(tombstones))))
+    Ok(Arc::new(tombstones))
 }
 
 impl Lookup<'_> {
@@ -111,7 +160,7 @@ impl Lookup<'_> {
             for pattern in &similar {
                 self.add_covering(pattern, &mut related)?;
             }
-            let tombstones = &self.tombstones;
+            let tombstones = self.tombstones;
             updates.extend(tombstones.record_survivors(change, similar, &related, random()?));
         }
         Ok(updates)

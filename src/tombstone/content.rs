@@ -4,8 +4,9 @@
 //! The kept content lasts until the pattern is written again, or until it expires after 90 days.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 
-use super::marker::{Family, Marker};
+use super::marker::{Family, KEPT_PREFIX, Marker};
 use crate::model::{
     Change, Embedding, Entries, EpisodeId, Invalid, Label, NewDescription, Observation, Pattern,
     PatternId, Ratio, Summary,
@@ -68,12 +69,12 @@ pub fn keep_content(pattern: &Pattern, at: u64, by: &str) -> Result<Change, Inva
 /// Returns the changes that rewrite a tombstone without the kept label and text. Empty if it keeps
 /// none.
 pub fn without_text(tombstone: &Pattern) -> Vec<Change> {
-    let mut episodes = tombstone.episodes.clone();
-    episodes.retain(|episode| !Family::Kept.contains(episode));
-    if episodes.len() == tombstone.episodes.len() {
+    if !keeps_content(tombstone) {
         return Vec::new();
     }
 
+    let mut episodes = tombstone.episodes.clone();
+    episodes.retain(|episode| !Family::Kept.contains(episode));
     let mut updates = vec![Change::Remove(tombstone.id.clone())];
     updates.extend(observe(tombstone, episodes));
     updates
@@ -152,16 +153,18 @@ pub fn expire(id: &PatternId, entries: &Entries, tombstone: Option<&Pattern>) ->
 /// the tombstone needs no label.
 pub fn add_label(tombstone: &Pattern, label: &Label) -> Option<Change> {
     // Undoing `Trash::put` must restore the pattern unchanged, so its label is never replaced.
-    let is_kept = || {
-        tombstone
-            .episodes
-            .iter()
-            .any(|id| Family::Kept.contains(id))
-    };
-    let needs_label =
-        tombstone.embedding.is_some() && real_label(tombstone).is_none() && !is_kept();
+    let needs_label = tombstone.embedding.is_some()
+        && real_label(tombstone).is_none()
+        && !keeps_content(tombstone);
     let observation = || tombstone_observation(tombstone, BTreeSet::new(), Some(label.clone()));
     needs_label.then(|| Change::Observe(observation()))
+}
+
+/// Whether a tombstone keeps the content of its pattern.
+pub fn keeps_content(tombstone: &Pattern) -> bool {
+    let from = (Bound::Included(KEPT_PREFIX), Bound::Unbounded);
+    let first = tombstone.episodes.range::<str, _>(from).next();
+    first.is_some_and(|episode| Family::Kept.contains(episode))
 }
 
 fn has_marker(tombstone: &Pattern, marker: Marker) -> bool {

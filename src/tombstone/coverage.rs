@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::erased::Erased;
 use super::index::{Entry, TombstoneIndex};
 use super::marker::id_digest;
-use super::verdict::{Candidate, Cover, Judgement, Verdict, judge};
+use super::verdict::{Candidate, Cover, Judgement, Scope, Verdict, judge};
 use crate::model::{EpisodeId, Pattern, PatternId};
 
 /// The stored patterns that are [related](TombstoneIndex::related) to each tombstone, keyed by the
@@ -38,14 +38,22 @@ impl TombstoneIndex {
         related: &'a Related,
         candidate: Candidate<'a>,
     ) -> Judgement<'a> {
-        let covers = tombstones.iter().map(|index| self.cover(*index, related));
-        judge(&covers.collect::<Vec<_>>(), candidate)
+        judge(&self.covers(tombstones, related), candidate, Scope::All)
     }
 
     /// Like [`TombstoneIndex::judge`], but only with the evidence that the tombstones record.
     pub(super) fn judge_recorded(&self, tombstones: &[usize]) -> Judgement<'_> {
         static NONE: Related = Related::new();
         self.judge(tombstones, &NONE, Candidate::WithoutEvidence)
+    }
+
+    pub(super) fn covers<'a>(
+        &'a self,
+        tombstones: &[usize],
+        related: &'a Related,
+    ) -> Vec<Cover<'a>> {
+        let covers = tombstones.iter().map(|index| self.cover(*index, related));
+        covers.collect()
     }
 
     pub(super) fn cover<'a>(&'a self, index: usize, related: &'a Related) -> Cover<'a> {
@@ -72,11 +80,16 @@ impl TombstoneIndex {
         }
 
         let mut suspects = BTreeMap::new();
+        // The episodes of all covered patterns are pooled, so equal tombstones give equal verdicts.
+        let mut verdicts = BTreeMap::new();
         for (id, (pattern, tombstones)) in covering {
             let candidate = Candidate::Stored(&pattern.episodes);
+            let verdict = verdicts
+                .entry(tombstones.clone())
+                .or_insert_with(|| self.judge(&tombstones, related, candidate).verdict);
             let suspect = Suspect {
                 pattern: pattern.clone(),
-                verdict: self.judge(&tombstones, related, candidate).verdict,
+                verdict: *verdict,
                 tombstones,
             };
             suspects.insert(id.clone(), suspect);

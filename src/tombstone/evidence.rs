@@ -18,8 +18,9 @@ use super::content::{add_label, cite};
 use super::coverage::{Related, Suspect};
 use super::index::TombstoneIndex;
 use super::marker::{Marker, id_digest, is_marker};
+use super::tally::Tallies;
 use super::updates::markers;
-use super::verdict::{Candidate, Verdict};
+use super::verdict::{Candidate, Cover, Verdict};
 use crate::model::{Change, EPISODES_MAX, EpisodeId, Label, Observation, PatternId};
 
 /// Feeds let a tombstone grow to this many episodes and markers. The rest is left for manual
@@ -36,24 +37,47 @@ const SAMPLE_SIZE: usize = 8;
 pub enum Admission {
     /// Everything, because no tombstone counts against the report.
     All,
-    /// Only these episodes: all new evidence, including that of earlier reports.
+    /// Only these episodes, which are new evidence.
     Only(BTreeSet<EpisodeId>),
     /// Nothing.
     Nothing,
 }
 
+/// What the observations of one report are judged against. Invalid once the index is rebuilt.
+pub struct Evidence {
+    /// Includes the stored patterns that the tombstones cover.
+    pooled: Tallies,
+    /// Only what the tombstones record.
+    recorded: Tallies,
+}
+
+impl Evidence {
+    /// Starts a report. Nothing is judged until it is needed.
+    pub fn new(related: Related) -> Self {
+        Self {
+            pooled: Tallies::new(related),
+            recorded: Tallies::default(),
+        }
+    }
+}
+
 impl TombstoneIndex {
     /// Judges a report, and records its episodes in the first of the tombstones that count against
     /// it. A tombstone without a label takes `label`, unless the pattern returns.
+    ///
+    /// Unless the pattern `has_returned` before, the admitted episodes include the new evidence of
+    /// earlier reports.
     pub fn admit(
         &mut self,
         tombstones: &[usize],
-        related: &Related,
+        evidence: &mut Evidence,
         report: &Observation,
         label: Option<&Label>,
+        has_returned: bool,
     ) -> Admission {
+        let Evidence { pooled, recorded } = evidence;
         let mut tombstones = tombstones.to_vec();
-        tombstones.retain(|index| self.cover(*index, related).is_in_force());
+        tombstones.retain(|index| self.cover(*index, &pooled.related).is_in_force());
         let Some(&first) = tombstones.first() else {
             return Admission::All;
         };
@@ -75,9 +99,12 @@ impl TombstoneIndex {
         } else {
             self.without_unconfirmed(&tombstones, &report.episodes)
         };
-        let judgement = self.judge(&tombstones, related, Candidate::Reported(&reported));
-        let verdict = judgement.verdict;
-        let new: BTreeSet<EpisodeId> = judgement.new.into_iter().cloned().collect();
+        let is_first = !pooled.contains(&tombstones);
+        let (mut new, returns) = pooled.weigh(self, &tombstones, Candidate::Reported(&reported));
+        if is_first {
+            // Earlier versions leave some of the new evidence unrecorded.
+            new = &new | &pooled.get(self, &tombstones).new;
+        }
 
         let is_unrecorded = |episode: &&EpisodeId| {
             let is_recorded =
@@ -85,7 +112,7 @@ impl TombstoneIndex {
             !tombstones.iter().any(is_recorded)
         };
         let unrecorded: Vec<_> = new.iter().filter(is_unrecorded).collect();
-        if verdict.hides() {
+        if !returns {
             let repeats: Vec<_> = reported.difference(&new).filter(is_unrecorded).collect();
             self.record(first, unrecorded, SIZE_MAX, label);
             self.record(first, repeats, SIZE_MAX_FOR_REPEATS, label);
@@ -94,16 +121,23 @@ impl TombstoneIndex {
 
         // Recording continues after the return, because old evidence can still arrive.
         self.record(first, unrecorded, SIZE_MAX, None);
-        if self.judge_recorded(&[first]).verdict.hides() {
+        let (_, returns_alone) = recorded.weigh(self, &[first], Candidate::WithoutEvidence);
+        if !returns_alone {
             // The other tombstones may not cover the pattern that returns.
-            self.record(first, &new, SIZE_MAX, None);
+            let earlier = &pooled.get(self, &tombstones).new;
+            self.record(first, new.union(earlier), SIZE_MAX, None);
         }
+
         // Readers only count what the tombstones could hold.
-        let as_stored = self.judge(&tombstones, related, Candidate::Stored(&new));
-        if as_stored.verdict.hides() {
+        let (_, is_visible) = pooled.weigh(self, &tombstones, Candidate::Stored(&new));
+        if !is_visible {
             Admission::Nothing
+        } else if has_returned {
+            let earlier = &pooled.get(self, &tombstones).new;
+            let is_new = |id: &&EpisodeId| new.contains(*id) || earlier.contains(*id);
+            Admission::Only(report.episodes.iter().filter(is_new).cloned().collect())
         } else {
-            Admission::Only(new)
+            Admission::Only(&new | &pooled.get(self, &tombstones).new)
         }
     }
 
@@ -131,7 +165,33 @@ impl TombstoneIndex {
                 return Admission::Only(new);
             }
         }
-        self.admit(tombstones, related, report, report.label())
+        let mut evidence = Evidence::new(related.clone());
+        self.admit(tombstones, &mut evidence, report, report.label(), false)
+    }
+
+    /// Like [`TombstoneIndex::admit`], for a report that cannot be recorded, and therefore does not
+    /// count as evidence.
+    pub fn admit_unrecorded(
+        &self,
+        tombstones: &[usize],
+        evidence: &mut Evidence,
+        report: &Observation,
+    ) -> Admission {
+        let pooled = &mut evidence.pooled;
+        if !self
+            .covers(tombstones, &pooled.related)
+            .iter()
+            .any(Cover::is_in_force)
+        {
+            return Admission::All;
+        }
+
+        let (_, has_returned) = pooled.weigh(self, tombstones, Candidate::WithoutEvidence);
+        if !has_returned || self.is_backlog(tombstones, report) {
+            return Admission::Nothing;
+        }
+        let (new, _) = pooled.weigh(self, tombstones, Candidate::Reported(&report.episodes));
+        Admission::Only(new)
     }
 
     /// Whether a report is dated before one of these removals (rule 6).
@@ -214,6 +274,7 @@ impl TombstoneIndex {
         let tombstone = self.entry_mut(first);
         tombstone.size += unknown.len();
         tombstone.record.removed.extend(unknown.iter().cloned());
+        tombstone.added.extend(unknown.iter().cloned());
         let updates = cite(&tombstone.pattern.id, unknown);
         self.pending_updates.extend(updates);
 
@@ -253,7 +314,8 @@ impl TombstoneIndex {
             if !tombstone.record.is_active() {
                 continue;
             }
-            let outdated = self.all()[index].record.outdated_by(&tombstone.pattern.id);
+            let record = &self.all()[index].record;
+            let outdated = record.outdated_by(&tombstone.pattern.id, record.reported.iter());
             let unknown = outdated.filter(|episode| {
                 !is_marker(episode) && !tombstone.record.removed.contains(*episode)
             });
@@ -268,6 +330,7 @@ impl TombstoneIndex {
                 earlier.chain(unknown.iter().cloned()),
             );
             tombstone.size += 2 * unknown.len();
+            tombstone.added.extend(unknown.iter().cloned());
             tombstone.record.removed.extend(unknown);
             self.pending_updates.extend(updates);
         }
@@ -323,6 +386,7 @@ impl TombstoneIndex {
         }
 
         tombstone.size += cost * episodes.len();
+        tombstone.added.extend(episodes.iter().cloned());
         let added = tombstone.record.add_reported(episodes);
         let mut updates = cite(&tombstone.pattern.id, added);
         updates.extend(label.and_then(|label| add_label(&tombstone.pattern, label)));

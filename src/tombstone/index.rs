@@ -6,9 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use itertools::{EitherOrBoth, Itertools};
+
 use super::content::real_embedding;
 use super::erased::Erased;
-use super::marker::{BY_MEANING, id_digest};
+use super::marker::{BY_MEANING, ERASED_PREFIX, id_digest};
 use super::record::Tombstone;
 use super::threshold::Threshold;
 use crate::model::similarity::{Neighbor, cosine_to_dot, quantize, similarity};
@@ -24,8 +26,8 @@ pub struct TombstoneIndex {
     snapshot: Option<Snapshot>,
     /// Ordered by id.
     all: Vec<Entry>,
-    by_episode: BTreeMap<EpisodeId, Vec<usize>>,
-    by_retracted: BTreeMap<Digest, Vec<usize>>,
+    by_episode: Postings<EpisodeId>,
+    by_retracted: Postings<Digest>,
     /// The active tombstones that were removed forever.
     forever: Vec<usize>,
     erased: Arc<Erased>,
@@ -35,6 +37,9 @@ pub struct TombstoneIndex {
     pub(super) unconfirmed: BTreeMap<PatternId, Vec<Arc<Pattern>>>,
 }
 
+/// The sorted ids of the tombstones that have each key.
+type Postings<K> = BTreeMap<K, Vec<PatternId>>;
+
 /// The tombstone of one pattern.
 pub struct Entry {
     /// The tombstone as it is stored.
@@ -43,6 +48,8 @@ pub struct Entry {
     pub record: Tombstone,
     /// The number of episodes and markers, including those in pending updates.
     pub(super) size: usize,
+    /// The episodes that were added to the evidence in `record` since it was read, in order.
+    pub(super) added: Vec<EpisodeId>,
     /// The quantized embedding, or empty if there is none.
     embedding: Vec<i16>,
     /// See [`Tombstone::threshold`]. Never lower than the threshold of the space.
@@ -57,49 +64,75 @@ impl TombstoneIndex {
         index
     }
 
-    /// Rebuilds the index from a snapshot of the tombstone space. Returns `false` if the index was
-    /// already built from that snapshot.
-    pub fn rebuild(&mut self, snapshot: Option<Snapshot>) -> bool {
+    /// Rebuilds the index from a snapshot of the tombstone space, and returns the ids of the
+    /// tombstones that have changed. Only those are decoded.
+    pub fn rebuild(&mut self, snapshot: Option<Snapshot>) -> BTreeSet<PatternId> {
+        let mut changed = BTreeSet::new();
         if snapshot.as_ref().map(Arc::as_ptr) == self.snapshot.as_ref().map(Arc::as_ptr) {
-            return false;
+            return changed;
         }
 
-        self.all.clear();
-        self.by_episode.clear();
-        self.by_retracted.clear();
-        self.forever.clear();
-        self.erased = Arc::new(snapshot.as_ref().map(Erased::read).unwrap_or_default());
         let threshold = Threshold::of_space(snapshot.as_ref());
+        let is_same_threshold = threshold == self.threshold();
         let patterns = snapshot.iter().flat_map(|snapshot| snapshot.values());
-        for (index, pattern) in patterns.enumerate() {
-            let record = Tombstone::read(pattern);
-            for episode in record.removed.iter().filter(|_| record.is_active()) {
-                self.by_episode
-                    .entry(episode.clone())
-                    .or_default()
-                    .push(index);
+        let capacity = snapshot.as_ref().map_or(0, |snapshot| snapshot.len());
+        let entries = std::mem::replace(&mut self.all, Vec::with_capacity(capacity)).into_iter();
+        for pair in entries.merge_join_by(patterns, |old, new| old.pattern.id.cmp(&new.id)) {
+            let (old, new) = match pair {
+                EitherOrBoth::Both(old, new) if is_same_threshold && old.is_read_from(new) => {
+                    self.all.push(old);
+                    continue;
+                }
+                pair => pair.left_and_right(),
+            };
+            if let Some(old) = old {
+                changed.insert(old.pattern.id.clone());
+                remove_postings(&mut self.by_episode, &old.record.removed, &old.pattern.id);
+                remove_postings(
+                    &mut self.by_retracted,
+                    &old.record.retracted,
+                    &old.pattern.id,
+                );
             }
-            if record.is_forever && record.is_active() {
-                self.forever.push(index);
+            if let Some(new) = new {
+                changed.insert(new.id.clone());
+                self.push(new, threshold);
             }
-            for episode in &record.retracted {
-                self.by_retracted.entry(*episode).or_default().push(index);
-            }
-            let embedding = pattern
-                .embedding
-                .as_deref()
-                .map(quantize)
-                .unwrap_or_default();
-            self.all.push(Entry {
-                pattern: pattern.clone(),
-                threshold: record.threshold(pattern, threshold),
-                record,
-                size: pattern.episodes.len(),
-                embedding,
-            });
+        }
+
+        let is_forever = |record: &Tombstone| record.is_forever && record.is_active();
+        self.forever = self
+            .all
+            .iter()
+            .positions(|entry| is_forever(&entry.record))
+            .collect();
+        if changed
+            .iter()
+            .any(|id| id.as_str().starts_with(ERASED_PREFIX))
+        {
+            self.erased = Arc::new(snapshot.as_ref().map(Erased::read).unwrap_or_default());
         }
         self.snapshot = snapshot;
-        true
+        changed
+    }
+
+    /// Decodes a tombstone whose id follows all others. `threshold` is that of the space.
+    fn push(&mut self, pattern: &Arc<Pattern>, threshold: Threshold) {
+        let record = Tombstone::read(pattern);
+        if record.is_active() {
+            add_postings(&mut self.by_episode, &record.removed, &pattern.id);
+        }
+        add_postings(&mut self.by_retracted, &record.retracted, &pattern.id);
+
+        let embedding = pattern.embedding.as_deref().map(quantize);
+        self.all.push(Entry {
+            pattern: pattern.clone(),
+            threshold: record.threshold(pattern, threshold),
+            record,
+            size: pattern.episodes.len(),
+            added: Vec::new(),
+            embedding: embedding.unwrap_or_default(),
+        });
     }
 
     /// Returns all tombstones. The other methods return indices into this slice.
@@ -164,8 +197,8 @@ impl TombstoneIndex {
             .episodes
             .iter()
             .filter_map(|episode| self.by_episode.get(episode));
-        let mut sharing: BTreeSet<usize> =
-            sharing.flatten().chain(&self.forever).copied().collect();
+        let sharing = sharing.flatten().dedup().filter_map(|id| self.position(id));
+        let mut sharing: BTreeSet<usize> = sharing.chain(self.forever.iter().copied()).collect();
         sharing.retain(|index| !exists && Some(*index) != own);
         if !sharing.is_empty() {
             let embedding = quantize(&new.embedding().unwrap_or_default());
@@ -308,15 +341,44 @@ impl TombstoneIndex {
             .by_retracted
             .get(&id_digest(episode))
             .into_iter()
-            .flatten();
-        tombstones.map(|index| &self.all[*index]).any(|tombstone| {
+            .flatten()
+            .filter_map(|id| self.position(id));
+        tombstones.map(|index| &self.all[index]).any(|tombstone| {
             let is_similar = |embedding| tombstone.similarity(&quantize(embedding)).is_some();
             tombstone.pattern.id == *id || embedding.is_some_and(is_similar)
         })
     }
 }
 
+fn add_postings<K: Ord + Clone>(postings: &mut Postings<K>, keys: &BTreeSet<K>, id: &PatternId) {
+    for key in keys {
+        // Most keys belong to one tombstone.
+        let ids = postings
+            .entry(key.clone())
+            .or_insert_with(|| Vec::with_capacity(1));
+        ids.insert(ids.partition_point(|other| other < id), id.clone());
+    }
+}
+
+fn remove_postings<K: Ord>(postings: &mut Postings<K>, keys: &BTreeSet<K>, id: &PatternId) {
+    for key in keys {
+        if let Some(ids) = postings.get_mut(key)
+            && let Ok(at) = ids.binary_search(id)
+        {
+            ids.remove(at);
+            if ids.is_empty() {
+                postings.remove(key);
+            }
+        }
+    }
+}
+
 impl Entry {
+    /// Whether the entry was decoded from `pattern`, and no update has been applied to it since.
+    fn is_read_from(&self, pattern: &Arc<Pattern>) -> bool {
+        Arc::ptr_eq(&self.pattern, pattern) && self.size == pattern.episodes.len()
+    }
+
     /// Whether the tombstone covers a pattern that is [related](TombstoneIndex::related) to it.
     pub fn covers(&self, pattern: &Pattern) -> bool {
         self.pattern.id == pattern.id || self.record.covers_similar(pattern)

@@ -18,6 +18,9 @@ pub const THRESHOLD_SETTING: &str = "\0belief-threshold";
 /// The start of the id of a sentinel pattern that holds digests of erased episodes.
 pub const ERASED_PREFIX: &str = "\0erased-";
 
+/// The start of every marker of [`Family::Kept`].
+pub const KEPT_PREFIX: &str = "\0kept-";
+
 /// The name of the tombstone space for the space `name`.
 pub fn space_of(name: &SpaceName) -> SpaceName {
     name.tombstone_space(id_digest(name))

@@ -120,21 +120,30 @@ impl Tombstone {
         }
 
         tombstone.is_removed |= !tombstone.removed.is_empty();
-        let outdated: Vec<_> = tombstone.reported_before(own_round).cloned().collect();
+        let outdated = tombstone.reported_before(own_round, tombstone.reported.iter());
+        let outdated: Vec<_> = outdated.cloned().collect();
         tombstone.removed.extend(outdated);
         tombstone
     }
 
-    /// Returns the episodes that were reported without knowledge of the last removal of `other`, a
-    /// pattern with another id that this tombstone covered at the time.
-    pub fn outdated_by(&self, other: &PatternId) -> impl Iterator<Item = &EpisodeId> + use<'_> {
+    /// Returns those of `reported` that were reported without knowledge of the last removal of
+    /// `other`, a pattern with another id that this tombstone covered at the time.
+    pub fn outdated_by<'a>(
+        &self,
+        other: &PatternId,
+        reported: impl Iterator<Item = &'a EpisodeId>,
+    ) -> impl Iterator<Item = &'a EpisodeId> {
         let round = self.rounds.get(&id_digest(other));
-        self.reported_before(round.copied().unwrap_or(0))
+        self.reported_before(round.copied().unwrap_or(0), reported)
     }
 
-    /// Returns the episodes that were reported before `round`, except for retracted ones.
-    fn reported_before(&self, round: u32) -> impl Iterator<Item = &EpisodeId> {
-        let reported = self.reported.iter().take_while(move |_| round > 0);
+    /// Returns those of `reported` that were reported before `round`, except for retracted ones.
+    fn reported_before<'a>(
+        &self,
+        round: u32,
+        reported: impl Iterator<Item = &'a EpisodeId>,
+    ) -> impl Iterator<Item = &'a EpisodeId> {
+        let reported = reported.take_while(move |_| round > 0);
         reported.filter(move |episode| {
             let reported_in = self.reported_in.get(&id_digest(episode));
             reported_in.is_none_or(|reported_in| *reported_in < round)

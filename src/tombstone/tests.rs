@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::marker::{Marker, id_digest};
-use super::{BY_MEANING, Candidate, Related, TombstoneIndex, Verdict};
+use super::verdict::Candidate;
+use super::{BY_MEANING, Related, TombstoneIndex, Verdict};
 use crate::model::{
     Embedding, EpisodeId, NewDescription, Observation, Pattern, PatternId, ReplicaId,
 };

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 
+use itertools::Either;
+
 use super::record::Tombstone;
 use crate::model::{EpisodeId, Pattern, PatternId};
 
@@ -28,6 +30,27 @@ pub enum Candidate<'a> {
     /// Something that brings no evidence of its own: the removed pattern itself, or a report that
     /// cannot be recorded.
     WithoutEvidence,
+}
+
+/// The episodes that a judgement considers.
+#[derive(Clone, Copy)]
+pub enum Scope<'a> {
+    /// All of the evidence.
+    All,
+    /// Only these, at a cost that depends on their number alone. The verdict is then meaningless.
+    Among(&'a BTreeSet<EpisodeId>),
+}
+
+impl<'a> Scope<'a> {
+    fn select(
+        self,
+        episodes: &'a BTreeSet<EpisodeId>,
+    ) -> impl Iterator<Item = &'a EpisodeId> + Clone {
+        match self {
+            Self::All => Either::Left(episodes.iter()),
+            Self::Among(scope) => Either::Right(episodes.intersection(scope)),
+        }
+    }
 }
 
 /// What the tombstones mean for a candidate.
@@ -58,6 +81,8 @@ impl Verdict {
 pub struct Judgement<'a> {
     /// The verdict.
     pub verdict: Verdict,
+    /// The old evidence. Empty for an unaffected candidate.
+    pub old: BTreeSet<&'a EpisodeId>,
     /// The new evidence. Empty for an unaffected candidate.
     pub new: BTreeSet<&'a EpisodeId>,
 }
@@ -70,23 +95,35 @@ impl Cover<'_> {
     }
 }
 
+/// Whether this much new evidence brings back a pattern with this much old evidence (rule 9).
+pub fn outweighs(new: usize, old: usize) -> bool {
+    new > old
+}
+
 /// Judges a candidate against the tombstones that apply to it.
-pub fn judge<'a>(covers: &[Cover<'a>], candidate: Candidate<'a>) -> Judgement<'a> {
+pub fn judge<'a>(
+    covers: &[Cover<'a>],
+    candidate: Candidate<'a>,
+    scope: Scope<'a>,
+) -> Judgement<'a> {
     // Rule 5.
     let covers: Vec<&Cover<'a>> = covers.iter().filter(|cover| cover.is_in_force()).collect();
     let tombstones = || covers.iter().map(|cover| cover.tombstone);
     if covers.is_empty() {
         return Judgement {
             verdict: Verdict::Unaffected,
+            old: BTreeSet::new(),
             new: BTreeSet::new(),
         };
     }
 
     // Rule 6.
-    let mut old: BTreeSet<&EpisodeId> = tombstones().flat_map(|each| &each.removed).collect();
+    let mut old: BTreeSet<&EpisodeId> = tombstones()
+        .flat_map(|each| scope.select(&each.removed))
+        .collect();
     for tombstone in tombstones().filter(|tombstone| tombstone.has_successors()) {
         for cover in &covers {
-            old.extend(tombstone.outdated_by(cover.id));
+            old.extend(tombstone.outdated_by(cover.id, scope.select(&tombstone.reported)));
         }
     }
 
@@ -102,7 +139,7 @@ pub fn judge<'a>(covers: &[Cover<'a>], candidate: Candidate<'a>) -> Judgement<'a
     let recorded = tombstones().map(|tombstone| &tombstone.reported);
     let mut new: BTreeSet<&EpisodeId> = recorded
         .chain(reported)
-        .flatten()
+        .flat_map(|episodes| scope.select(episodes))
         .filter(can_be_new)
         .collect();
 
@@ -112,16 +149,21 @@ pub fn judge<'a>(covers: &[Cover<'a>], candidate: Candidate<'a>) -> Judgement<'a
         .clone()
         .map(|pattern| &pattern.episodes)
         .chain(stored);
-    let cited = cited.flatten().filter(can_be_new);
+    let cited = cited
+        .flat_map(|episodes| scope.select(episodes))
+        .filter(can_be_new);
     if !tombstones().any(|tombstone| tombstone.is_tracked) {
         new.extend(cited.clone());
     }
 
     // Rule 9.
     let unconfirmed = cited.filter(|episode| !new.contains(*episode));
-    let mut verdict = if new.len() > old.len() {
+    let mut verdict = if outweighs(new.len(), old.len()) {
         Verdict::Returned
-    } else if new.len() + unconfirmed.collect::<BTreeSet<_>>().len() > old.len() {
+    } else if outweighs(
+        new.len() + unconfirmed.collect::<BTreeSet<_>>().len(),
+        old.len(),
+    ) {
         Verdict::Unconfirmed
     } else {
         Verdict::Suppressed
@@ -141,8 +183,8 @@ pub fn judge<'a>(covers: &[Cover<'a>], candidate: Candidate<'a>) -> Judgement<'a
                 || tombstones().any(|tombstone| tombstone.is_reported_in_time(episode))
         });
     }
-    if verdict == Verdict::Returned && new.len() <= old.len() {
+    if verdict == Verdict::Returned && !outweighs(new.len(), old.len()) {
         verdict = Verdict::Overruled;
     }
-    Judgement { verdict, new }
+    Judgement { verdict, old, new }
 }

@@ -1,0 +1,102 @@
+//! [`Tallies`]: running totals of the evidence in tombstones, for the duration of one report.
+//!
+//! An engine can report thousands of small patterns with the meaning of one large, removed belief.
+//! Whether an episode is old or new depends on no other episode, so the whole evidence is judged
+//! once, and after that only the episodes that the report records.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::coverage::Related;
+use super::index::TombstoneIndex;
+use super::verdict::{Candidate, Cover, Judgement, Scope, judge, outweighs};
+use crate::model::EpisodeId;
+
+/// The tallies of the sets of tombstones that have been judged together. Invalid once the index is
+/// rebuilt.
+#[derive(Default)]
+pub struct Tallies {
+    /// The stored patterns that count, which do not change during a report.
+    pub related: Related,
+    by_pool: BTreeMap<BTreeSet<usize>, Tally>,
+}
+
+/// The pooled evidence of some tombstones, without that of any candidate.
+#[derive(Default)]
+pub struct Tally {
+    old: BTreeSet<EpisodeId>,
+    pub new: BTreeSet<EpisodeId>,
+    /// How many of the added episodes of each tombstone are included.
+    counted: BTreeMap<usize, usize>,
+}
+
+impl Tallies {
+    pub fn new(related: Related) -> Self {
+        Self {
+            related,
+            by_pool: BTreeMap::new(),
+        }
+    }
+
+    /// Whether these tombstones have been judged together before.
+    pub fn contains(&self, tombstones: &[usize]) -> bool {
+        self.by_pool
+            .contains_key(&tombstones.iter().copied().collect())
+    }
+
+    /// Returns the current tally of these tombstones.
+    pub fn get(&mut self, index: &TombstoneIndex, tombstones: &[usize]) -> &Tally {
+        let pool = tombstones.iter().copied().collect();
+        let tally = self.by_pool.entry(pool).or_default();
+        let is_first = tally.counted.is_empty();
+
+        let mut changed = BTreeSet::new();
+        for position in tombstones {
+            let added = &index.all()[*position].added;
+            if let Some(counted) = tally.counted.insert(*position, added.len()) {
+                changed.extend(added[counted..].iter().cloned());
+            }
+        }
+
+        let covers = || index.covers(tombstones, &self.related);
+        if is_first {
+            tally.add(&covers(), Scope::All);
+        } else if !changed.is_empty() {
+            for episode in &changed {
+                tally.old.remove(episode);
+                tally.new.remove(episode);
+            }
+            tally.add(&covers(), Scope::Among(&changed));
+        }
+        tally
+    }
+
+    /// Returns the episodes of `candidate` that are new evidence, and whether they make it return.
+    /// One of the tombstones must be in force.
+    pub fn weigh(
+        &mut self,
+        index: &TombstoneIndex,
+        tombstones: &[usize],
+        candidate: Candidate<'_>,
+    ) -> (BTreeSet<EpisodeId>, bool) {
+        let new = match candidate {
+            Candidate::Stored(episodes) | Candidate::Reported(episodes) => {
+                let covers = index.covers(tombstones, &self.related);
+                let judgement = judge(&covers, candidate, Scope::Among(episodes));
+                judgement.new.into_iter().cloned().collect()
+            }
+            Candidate::WithoutEvidence => BTreeSet::new(),
+        };
+
+        let tally = self.get(index, tombstones);
+        let total = tally.new.len() + new.difference(&tally.new).count();
+        (new, outweighs(total, tally.old.len()))
+    }
+}
+
+impl Tally {
+    fn add(&mut self, covers: &[Cover<'_>], scope: Scope<'_>) {
+        let Judgement { old, new, .. } = judge(covers, Candidate::WithoutEvidence, scope);
+        self.old.extend(old.into_iter().cloned());
+        self.new.extend(new.into_iter().cloned());
+    }
+}

@@ -5,7 +5,7 @@
 //! between other jobs. Log compaction sweeps them first, so that it never copies expired text.
 //!
 //! A sweep writes ordinary events, which replicate to nodes of any version. It does not compact the
-//! log, because that blocks writes and drops the history of every pattern. Readers check
+//! log, because that drops the history of every pattern. Readers check
 //! [`Tombstone::is_expired`] themselves, so what they return does not depend on when a sweep ran.
 
 use std::time::{Duration, Instant, SystemTime};
@@ -36,11 +36,8 @@ pub struct Sweep {
     remaining: Vec<Batch>,
 }
 
-/// Up to [`STEP`] tombstones of one space.
-struct Batch {
-    space: SpaceName,
-    keys: Vec<Key>,
-}
+/// Up to [`STEP`] tombstones, of any spaces.
+type Batch = Vec<(SpaceName, Key)>;
 
 impl Sweep {
     pub fn new(index_source: &IndexSource) -> Self {
@@ -107,31 +104,24 @@ impl WriterThread {
     }
 
     fn tombstone_batches(&self) -> Vec<Batch> {
-        let mut batches = Vec::new();
+        let mut tombstones = Vec::new();
         for (space, replica) in &self.replicas {
             if !space.is_hidden() || space.is_membership_space() {
                 continue;
             }
-            let keys: Vec<Key> = replica.keys().collect();
-            for keys in keys.chunks(STEP) {
-                batches.push(Batch {
-                    space: space.clone(),
-                    keys: keys.to_vec(),
-                });
-            }
+            tombstones.extend(replica.keys().map(|key| (space.clone(), key)));
         }
-        batches
+        tombstones.chunks(STEP).map(Batch::from).collect()
     }
 
     fn expire(&mut self, batch: &Batch) -> Result<()> {
-        if self.failure.is_none() && !self.accepts_writes(&batch.space) {
-            return Ok(());
-        }
-
         let now = SystemTime::now();
-        for key in &batch.keys {
-            for change in expiry_changes(self.replica(&batch.space)?, key, now)? {
-                match self.write(&batch.space, &[(change, milliseconds(now))]) {
+        for (space, key) in batch {
+            if self.failure.is_none() && !self.accepts_writes(space) {
+                continue;
+            }
+            for change in expiry_changes(self.replica(space)?, key, now)? {
+                match self.write(space, &[(change, milliseconds(now))]) {
                     Ok(_) => {}
                     // One bad tombstone must not block the others, or log compaction.
                     Err(error) if error.is_about_one_pattern() => {

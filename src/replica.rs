@@ -18,6 +18,7 @@ mod clones;
 pub mod erasure;
 mod error;
 mod events;
+mod excerpt;
 #[cfg(feature = "exchange")]
 pub mod exchange;
 mod forks;

@@ -83,5 +83,5 @@ pub use self::index::TombstoneIndex;
 pub use self::marker::{BY_MEANING, THRESHOLD_SETTING, is_blank, space_of};
 pub use self::record::Tombstone;
 pub use self::threshold::Threshold;
-pub use self::updates::{forever, retracted, updates_for, written_again};
+pub use self::updates::{Source, forever, retracted, updates_for, written_again};
 pub use self::verdict::Verdict;

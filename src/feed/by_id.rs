@@ -4,22 +4,27 @@
 //! space. Changes are written before they are recorded as reported. After a crash between the two
 //! steps they are reported again, which has no effect.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::legacy::parse_event_marker;
 use super::run::{BATCH_SIZE, Run};
 use crate::model::codec::{digest, encode};
 use crate::model::{
-    self, Change, EPISODES_MAX, Embedding, Label, NewDescription, Pattern, drop_excess_episodes,
-    without_opinion,
+    self, Change, EPISODES_MAX, Embedding, EpisodeId, Label, NewDescription, Pattern, PatternId,
+    drop_excess_episodes, without_opinion,
 };
-use crate::store::{Observation, timestamped};
+use crate::store::{Observation, Space, timestamped};
 use crate::tombstone::{Admission, Related};
 use crate::writer::{ErrorKind, Result};
 
 /// The most episodes that the record of earlier reports keeps for one pattern. The rest of the
 /// limit is reserved for the markers of restores.
 const REPORTED_MAX: usize = EPISODES_MAX - 128;
+/// A pattern with this many episodes takes longer to read than a job of the writer thread.
+const LARGE_EPISODES: usize = 256;
+/// Looking up one episode takes about as long as reading this many.
+const EPISODES_PER_LOOKUP: usize = 8;
 
 /// A change to the space, and the matching change to the record of earlier reports.
 struct Delta {
@@ -53,7 +58,14 @@ impl Run<'_> {
         let mut new = observation.validate()?;
         let id = new.pattern.clone();
         let mut cited = new.episodes.clone();
-        let mut previous = match self.spaces.reported.get(&id) {
+        let is_admitted = self.filter_suppressed(&mut new)?;
+        let restored = self.state.tombstones.restored(&id);
+        let previous = if is_admitted {
+            self.read(&self.spaces.reported, &id, &[&new.episodes, &restored])
+        } else {
+            self.spaces.reported.get(&id)
+        };
+        let mut previous = match previous {
             // The record is node-local, so no peer can repair it. At worst, losing it lets a
             // removed pattern reappear.
             Err(error) if error.kind() == ErrorKind::Damaged => {
@@ -63,7 +75,7 @@ impl Run<'_> {
             }
             previous => previous?,
         };
-        if !self.filter_suppressed(&mut new)? {
+        if !is_admitted {
             // An undo would also remove the unconfirmed writes of other nodes.
             let previous = previous.filter(|_| !self.state.tombstones.is_deferred(&id));
             return Ok(previous.as_ref().map(Delta::undo));
@@ -75,7 +87,6 @@ impl Run<'_> {
         let description = digest(&encode(&new.description)).to_string();
         let opinion = digest(&encode(&(new.opinion, weight))).to_string();
 
-        let restored = self.state.tombstones.restored(&id);
         let recorded = previous
             .as_ref()
             .map_or(0, |previous| previous.episodes.len());
@@ -95,7 +106,7 @@ impl Run<'_> {
             return Ok(None);
         }
 
-        let stored = self.spaces.patterns.get(&id)?;
+        let stored = self.read(&self.spaces.patterns, &id, &[&new.episodes])?;
         drop_excess_episodes(&mut new.episodes, stored.as_ref());
         let has_new_episodes = !new.episodes.is_empty();
         if !has_new_episodes && is_unchanged {
@@ -124,6 +135,29 @@ impl Run<'_> {
             observed: Change::Observe(new),
             reported,
         }))
+    }
+
+    /// Reads a pattern or the record of its reports. If that is known to be large, the result may
+    /// have only the `sought` episodes.
+    fn read(
+        &mut self,
+        space: &Space,
+        id: &PatternId,
+        sought: &[&BTreeSet<EpisodeId>],
+    ) -> Result<Option<Pattern>> {
+        let lookups: usize = sought.iter().map(|episodes| episodes.len()).sum();
+        let known_size = self.state.sizes.get(id).copied().unwrap_or(0);
+        if known_size > lookups * EPISODES_PER_LOOKUP {
+            return space.excerpt(id, sought.iter().copied().flatten().cloned().collect());
+        }
+
+        let pattern = space.get(id)?;
+        if let Some(Pattern { episodes, .. }) = &pattern
+            && episodes.len() >= known_size.max(LARGE_EPISODES)
+        {
+            self.state.sizes.insert(id.clone(), episodes.len());
+        }
+        Ok(pattern)
     }
 
     /// Filters the episodes of an observation against the tombstones. Returns `false` if the

@@ -1,6 +1,6 @@
 //! [`Run`]: the processing of one report, and the writes that all its steps share.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::{Change, PatternId};
 use crate::store::{Space, timestamped};
@@ -28,6 +28,8 @@ pub struct State {
     pub tombstones: TombstoneIndex,
     /// The cursors up to which the space and its tombstones have been reconciled, in that order.
     pub reconciled: [Option<Cursor>; 2],
+    /// The most episodes that each large pattern had when a report by id read it.
+    pub sizes: BTreeMap<PatternId, usize>,
     /// The generation of the space that this state belongs to. It changes when the space is dropped
     /// and added again.
     pub generation: Option<u32>,

@@ -11,7 +11,7 @@ use super::change::Change;
 use super::entries::{ENTRY_BYTES, Entries, episode_bytes};
 use super::event::{Entry, Event, Parts};
 use super::ids::{Actor, Digest, Dot, EpisodeId};
-use super::invalid::Invalid;
+use super::invalid::{EPISODES_MAX, Invalid};
 use super::observation::ContentDigests;
 use super::opinion::Author;
 use super::planned::{Cited, Planned};
@@ -136,6 +136,25 @@ impl IndexedEntries {
         change.plan_against(digests, &affected, &cited, author, is_foreign, now)
     }
 
+    /// Copies all opinions and descriptions, and at least the first episode at or after each of
+    /// `sought`. That shows whether the pattern cites an episode, or any with a prefix.
+    ///
+    /// Copies everything if adding `sought` would nearly fill the pattern, so checks of its
+    /// capacity have the same result for the copy.
+    pub fn excerpt(&self, sought: &BTreeSet<EpisodeId>) -> Entries {
+        /// The most capacity that any such check reserves.
+        const RESERVE: usize = 128;
+        if self.citations.count + sought.len() + RESERVE > EPISODES_MAX {
+            return self.entries.clone();
+        }
+
+        let found = sought
+            .iter()
+            .filter_map(|episode| self.citations.starting_at(episode).next());
+        let found = found.map(|(episode, _)| episode.clone()).collect();
+        self.select(self.with_opinion.union(&self.with_description), &found)
+    }
+
     /// Copies the entries with these dots, and the entries that hold one of the `named` episodes.
     /// Of its other episodes, a copy keeps one, so that a plan does not remove the whole entry.
     fn select<'a>(
@@ -181,14 +200,21 @@ impl Citations {
         }
     }
 
-    /// The dots of the entries that hold an episode.
-    fn dots<'a>(&'a self, episode: &'a EpisodeId) -> impl Iterator<Item = &'a Dot> {
+    /// The pairs from those of `episode` on.
+    fn starting_at(
+        &self,
+        episode: &EpisodeId,
+    ) -> impl Iterator<Item = &(EpisodeId, Dot)> + use<'_> {
         let lowest = Dot {
             actor: Actor(0),
             counter: 0,
         };
-        let pairs = self.pairs.range((episode.clone(), lowest)..);
-        pairs
+        self.pairs.range((episode.clone(), lowest)..)
+    }
+
+    /// The dots of the entries that hold an episode.
+    fn dots<'a>(&'a self, episode: &'a EpisodeId) -> impl Iterator<Item = &'a Dot> {
+        self.starting_at(episode)
             .take_while(move |(other, _)| other == episode)
             .map(|(_, dot)| dot)
     }

@@ -234,6 +234,20 @@ impl Space {
         self.call(|space| Call::Get(space, id))
     }
 
+    /// Like [`Space::get`], but may leave out the episodes that are not `sought`, unless the pattern
+    /// is nearly full. Waits for the writer thread, so it only pays off for a large pattern.
+    pub(crate) fn excerpt(
+        &self,
+        id: &PatternId,
+        sought: BTreeSet<EpisodeId>,
+    ) -> Result<Option<Pattern>> {
+        let excerpt = self.store.read_locally(|writer| {
+            let id = id.clone();
+            writer.inspect(&self.name, move |replica| replica.excerpt(&id, &sought))
+        });
+        excerpt.unwrap_or_else(|| self.get(id))
+    }
+
     /// Returns the number of patterns.
     pub fn len(&self) -> Result<usize> {
         // Unlike the root, the count never has to wait for another write.

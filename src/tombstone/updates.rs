@@ -5,47 +5,75 @@
 
 use std::collections::BTreeSet;
 
-use super::content::{cite, observe, tombstone_observation, without_text};
-use super::marker::{Family, Marker, id_digest, is_marker, nonce_text, to_episodes};
+use super::content::{cite, keeps_content, observe, tombstone_observation, without_text};
+use super::marker::{Family, KEPT_PREFIX, Marker, id_digest, is_marker, nonce_text, to_episodes};
 use super::record::Tombstone;
 use crate::model::{Change, Digest, EPISODES_MAX, EpisodeId, Observation, Pattern, PatternId};
 
 /// The number of markers for which a removal reserves capacity in the tombstone.
 const RESERVED_MARKERS: usize = 24;
 
+/// Reads a changed pattern and its tombstone. Each is `None` if it is missing or unreadable.
+///
+/// Given the episodes that are `sought`, a result only needs the first episode at or after each of
+/// them, unless it is nearly full. A write to a large pattern then costs no more than any other.
+pub trait Source {
+    /// Reads the pattern.
+    fn pattern(&mut self, sought: Option<&BTreeSet<EpisodeId>>) -> Option<Pattern>;
+    /// Reads its tombstone.
+    fn tombstone(&mut self, sought: Option<&BTreeSet<EpisodeId>>) -> Option<Pattern>;
+    /// Whether there may be a tombstone. Reads nothing.
+    fn may_have_tombstone(&self) -> bool;
+}
+
 /// Returns the tombstone updates that `change` implies. Call it before applying the change.
 ///
-/// `pattern` reads the changed pattern, and is only called if it is needed. `at` is the time of the
-/// change in milliseconds since the Unix epoch, and `nonce` is a random number.
-pub fn updates_for(
-    change: &Change,
-    at: u64,
-    pattern: impl FnOnce() -> Option<Pattern>,
-    tombstone: Option<&Pattern>,
-    nonce: u64,
-) -> Vec<Change> {
+/// `at` is the time of the change in milliseconds since the Unix epoch, and `nonce` is a random
+/// number.
+pub fn updates_for(change: &Change, at: u64, source: &mut impl Source, nonce: u64) -> Vec<Change> {
     let mut updates = Vec::new();
-    match (change, tombstone) {
-        (Change::Remove(_), _) => {
-            if let Some(pattern) = pattern() {
-                updates = removal_updates(&pattern, tombstone, at);
+    match change {
+        Change::Remove(_) => {
+            if let Some(pattern) = source.pattern(None) {
+                updates = removal_updates(&pattern, source.tombstone(None).as_ref(), at);
             }
         }
-        (Change::Retract(_, episodes), _) => {
-            if let Some(pattern) = pattern() {
+        Change::Retract(_, episodes) => {
+            if let Some(pattern) = source.pattern(Some(episodes)) {
                 let episodes = &pattern.episodes & episodes;
-                let free = |tombstone| free_capacity(tombstone, episodes.len());
-                updates.extend(tombstone.and_then(free));
+                if let Some(tombstone) = source.tombstone(Some(&episodes)) {
+                    updates.extend(free_capacity(&tombstone, episodes.len()));
+                }
                 updates.extend(retracted(&pattern, &episodes));
             }
         }
-        (
-            Change::Observe(Observation { episodes, .. }) | Change::Cite(_, episodes),
-            Some(tombstone),
-        ) => updates = written_again(tombstone, episodes, nonce),
-        (Change::Observe(_) | Change::Cite(..) | Change::Withdraw(_) | Change::Undo(..), _) => {}
+        Change::Observe(Observation { episodes, .. }) | Change::Cite(_, episodes) => {
+            if let Some(tombstone) = read_for_write(source, episodes) {
+                updates = written_again(&tombstone, episodes, nonce);
+            }
+        }
+        Change::Withdraw(_) | Change::Undo(..) => {}
     }
     updates
+}
+
+/// Reads as much of a tombstone as [`written_again`] needs. Only the first write after a removal
+/// needs all of it.
+fn read_for_write(source: &mut impl Source, episodes: &BTreeSet<EpisodeId>) -> Option<Pattern> {
+    if !source.may_have_tombstone() {
+        return None;
+    }
+
+    // These decide whether a tombstone is active. Old evidence sorts after all markers.
+    let mut sought = markers(Marker::Retracted, episodes);
+    sought.extend(to_episodes([Marker::Removed, Marker::Restored("")]));
+    sought.extend([KEPT_PREFIX, "\u{1}"].into_iter().flat_map(EpisodeId::new));
+
+    let excerpt = source.tombstone(Some(&sought))?;
+    if keeps_content(&excerpt) || Tombstone::read(&excerpt).is_active() {
+        return source.tombstone(None);
+    }
+    Some(excerpt)
 }
 
 /// Returns the tombstone updates for a manual write that cites `episodes`.

@@ -3,7 +3,7 @@
 //! A batch of changes is atomic: it gets a commit of its own, and is rolled back if any change
 //! fails. Manual writes also update the tombstones of the space in the same commit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
 
@@ -13,7 +13,9 @@ use super::shared::{Commit, Identity};
 use super::system::{milliseconds, random};
 use super::thread::job::{GROUP_COMMIT, JobKind, OWN_COMMIT};
 use super::thread::{NOTHING_WRITTEN, WriterThread};
-use crate::model::{Change, ContentDigests, Dot, Event, Pattern, PatternId, ReplicaId, SpaceName};
+use crate::model::{
+    Change, ContentDigests, Dot, EpisodeId, Event, Pattern, PatternId, ReplicaId, SpaceName,
+};
 use crate::replica::{self, BatchOutcome, Client, Next, Response, State, VersionRow};
 use crate::storage::{SpaceReplica, lock};
 use crate::tombstone;
@@ -327,18 +329,17 @@ impl WriterThread {
     ) -> Result<usize> {
         let tombstone_space = tombstone::space_of(space);
         let mut updates = Vec::new();
-        if let Some((replica, tombstones)) = self
-            .replicas
-            .get(space)
-            .zip(self.replicas.get(&tombstone_space))
-        {
+        if self.replicas.contains_key(&tombstone_space) {
             let nonce = random()?;
             for (change, at) in changes {
                 // An unreadable pattern needs no update, because the change itself will fail.
-                let pattern = || readable(replica, change.pattern());
-                let tombstone = readable(tombstones, change.pattern());
-                let implied =
-                    tombstone::updates_for(change, *at, pattern, tombstone.as_ref(), nonce);
+                let mut source = Changed {
+                    writer: self,
+                    space,
+                    tombstone_space: &tombstone_space,
+                    id: change.pattern(),
+                };
+                let implied = tombstone::updates_for(change, *at, &mut source, nonce);
                 updates.extend(implied.into_iter().map(|update| (update, *at)));
             }
         }
@@ -423,9 +424,9 @@ impl WriterThread {
                 continue;
             }
 
+            self.touched_spaces.insert(name.clone());
             let events = rewrite(name, replica)?;
             if !events.is_empty() {
-                self.touched_spaces.insert(name.clone());
                 self.pending_commits.push(Commit {
                     space: name.clone(),
                     events,
@@ -433,6 +434,39 @@ impl WriterThread {
             }
         }
         Ok(())
+    }
+}
+
+/// A pattern that is about to be changed manually.
+struct Changed<'a> {
+    writer: &'a mut WriterThread,
+    space: &'a SpaceName,
+    tombstone_space: &'a SpaceName,
+    id: &'a PatternId,
+}
+
+impl Changed<'_> {
+    fn read(&mut self, space: &SpaceName, sought: Option<&BTreeSet<EpisodeId>>) -> Option<Pattern> {
+        let replica = self.writer.replica(space).ok()?;
+        match sought {
+            Some(sought) => replica.excerpt(self.id, sought).ok()?,
+            None => readable(replica, self.id),
+        }
+    }
+}
+
+impl tombstone::Source for Changed<'_> {
+    fn pattern(&mut self, sought: Option<&BTreeSet<EpisodeId>>) -> Option<Pattern> {
+        self.read(self.space, sought)
+    }
+
+    fn tombstone(&mut self, sought: Option<&BTreeSet<EpisodeId>>) -> Option<Pattern> {
+        self.read(self.tombstone_space, sought)
+    }
+
+    fn may_have_tombstone(&self) -> bool {
+        let tombstones = self.writer.replicas.get(self.tombstone_space);
+        tombstones.is_some_and(|tombstones| tombstones.has(&tombstones.key(self.id)))
     }
 }
 

@@ -4,12 +4,18 @@
 //! binary because it measures all allocations of the process.
 #![allow(clippy::unwrap_used, missing_docs)]
 
+#[path = "costs/engines.rs"]
+mod engines;
 #[path = "costs/large_patterns.rs"]
 mod large_patterns;
 #[path = "costs/log.rs"]
 mod log;
 #[path = "costs/shared_log.rs"]
 mod shared_log;
+#[path = "costs/scans.rs"]
+mod scans;
+#[path = "costs/transfers.rs"]
+mod transfers;
 
 use std::alloc::System;
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -12,6 +12,8 @@ mod large_patterns;
 mod log;
 #[path = "costs/shared_log.rs"]
 mod shared_log;
+#[path = "costs/opinions.rs"]
+mod opinions;
 #[path = "costs/scans.rs"]
 mod scans;
 #[path = "costs/transfers.rs"]

@@ -10,7 +10,7 @@ use itertools::Itertools;
 use super::change::Change;
 use super::entries::{ENTRY_BYTES, Entries, episode_bytes};
 use super::event::{Entry, Event, Parts};
-use super::ids::{Actor, Digest, Dot, EpisodeId};
+use super::ids::{Actor, Digest, Dot, EpisodeId, ReplicaId};
 use super::invalid::{EPISODES_MAX, Invalid};
 use super::observation::ContentDigests;
 use super::opinion::Author;
@@ -18,13 +18,19 @@ use super::planned::{Cited, Planned};
 
 /// Estimated bytes of memory per element of [`Citations::pairs`].
 const CITATION_BYTES: usize = 56;
+/// Sorts before every other dot.
+const LOWEST_DOT: Dot = Dot {
+    actor: Actor(0),
+    counter: 0,
+};
 
 /// [`Entries`] with indexes of their episodes, opinions and descriptions.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct IndexedEntries {
     entries: Entries,
     citations: Citations,
-    with_opinion: BTreeSet<Dot>,
+    /// The author and the dot of each opinion.
+    opinions: BTreeSet<(ReplicaId, Dot)>,
     with_description: BTreeSet<Dot>,
 }
 
@@ -40,14 +46,16 @@ struct Citations {
 
 impl IndexedEntries {
     pub fn new(entries: Entries) -> Self {
-        let dots_with = |has: fn(&Entry) -> bool| {
-            let matching = entries.iter().filter(|(_, entry)| has(entry));
-            matching.map(|(dot, _)| dot.clone()).collect()
-        };
+        let opinions = entries
+            .iter()
+            .filter_map(|(dot, entry)| Some((entry.opinion?.replica, dot.clone())));
+        let described = entries
+            .iter()
+            .filter(|(_, entry)| entry.description.is_some());
         Self {
             citations: Citations::new(&entries),
-            with_opinion: dots_with(|entry| entry.opinion.is_some()),
-            with_description: dots_with(|entry| entry.description.is_some()),
+            opinions: opinions.collect(),
+            with_description: described.map(|(dot, _)| dot.clone()).collect(),
             entries,
         }
     }
@@ -91,15 +99,20 @@ impl IndexedEntries {
             self.citations.insert(episode, &event.dot);
         }
 
-        self.entries.apply(event);
-        for dot in event.removes.keys().chain([&event.dot]) {
-            self.with_opinion.remove(dot);
+        let changed = event.removes.keys().chain([&event.dot]);
+        for dot in changed.clone() {
+            if let Some(opinion) = self.entries.get(dot).and_then(|entry| entry.opinion) {
+                self.opinions.remove(&(opinion.replica, dot.clone()));
+            }
             self.with_description.remove(dot);
+        }
+        self.entries.apply(event);
+        for dot in changed {
             let Some(entry) = self.entries.get(dot) else {
                 continue;
             };
-            if entry.opinion.is_some() {
-                self.with_opinion.insert(dot.clone());
+            if let Some(opinion) = entry.opinion {
+                self.opinions.insert((opinion.replica, dot.clone()));
             }
             if entry.description.is_some() {
                 self.with_description.insert(dot.clone());
@@ -118,11 +131,20 @@ impl IndexedEntries {
     ) -> Result<Option<Planned>, Invalid> {
         let affected = match change {
             Change::Observe(observation) => {
-                let dots = self.with_opinion.union(&self.with_description);
+                // Of the opinions of other replicas, a plan only asks whether there are any.
+                let any_opinion = self.opinions.first().map(|(_, dot)| dot);
+                let described = observation
+                    .description
+                    .iter()
+                    .flat_map(|_| &self.with_description);
+                let dots = self
+                    .opinions_of(author.id)
+                    .chain(any_opinion)
+                    .chain(described);
                 self.select(dots, &observation.episodes)
             }
             Change::Cite(_, episodes) | Change::Retract(_, episodes) => self.select([], episodes),
-            Change::Withdraw(_) => self.select(&self.with_opinion, &BTreeSet::new()),
+            Change::Withdraw(_) => self.select(self.opinions_of(author.id), &BTreeSet::new()),
             Change::Undo(_, dots) if !dots.is_empty() => self.select(dots, &BTreeSet::new()),
             Change::Undo(..) | Change::Remove(_) => {
                 return change.plan(digests, &self.entries, author, is_foreign, now);
@@ -136,7 +158,15 @@ impl IndexedEntries {
         change.plan_against(digests, &affected, &cited, author, is_foreign, now)
     }
 
-    /// Copies all opinions and descriptions, and at least the first episode at or after each of
+    /// The dots of the entries with an opinion of `replica`.
+    fn opinions_of(&self, replica: ReplicaId) -> impl Iterator<Item = &Dot> {
+        let opinions = self.opinions.range((replica, LOWEST_DOT)..);
+        opinions
+            .take_while(move |(author, _)| *author == replica)
+            .map(|(_, dot)| dot)
+    }
+
+    /// Copies all descriptions, and at least the first episode at or after each of
     /// `sought`. That shows whether the pattern cites an episode, or any with a prefix.
     ///
     /// Copies everything if adding `sought` would nearly fill the pattern, so checks of its
@@ -152,7 +182,7 @@ impl IndexedEntries {
             .iter()
             .filter_map(|episode| self.citations.starting_at(episode).next());
         let found = found.map(|(episode, _)| episode.clone()).collect();
-        self.select(self.with_opinion.union(&self.with_description), &found)
+        self.select(&self.with_description, &found)
     }
 
     /// Copies the entries with these dots, and the entries that hold one of the `named` episodes.
@@ -205,11 +235,7 @@ impl Citations {
         &self,
         episode: &EpisodeId,
     ) -> impl Iterator<Item = &(EpisodeId, Dot)> + use<'_> {
-        let lowest = Dot {
-            actor: Actor(0),
-            counter: 0,
-        };
-        self.pairs.range((episode.clone(), lowest)..)
+        self.pairs.range((episode.clone(), LOWEST_DOT)..)
     }
 
     /// The dots of the entries that hold an episode.

@@ -10,7 +10,7 @@ use crate::model::{EpisodeId, Pattern, PatternId};
 impl<S: Storage + ?Sized> Replica<S> {
     /// Like [`Replica::get`], but may leave out episodes, so that the cost does not depend on their
     /// number: see [`IndexedEntries::excerpt`](crate::model::IndexedEntries::excerpt). The result
-    /// does not tell reliably whether the pattern has manual writes.
+    /// may also lack opinions, and signs of manual writes.
     pub fn excerpt(
         &mut self,
         id: &PatternId,

@@ -234,8 +234,9 @@ impl Space {
         self.call(|space| Call::Get(space, id))
     }
 
-    /// Like [`Space::get`], but may leave out the episodes that are not `sought`, unless the pattern
-    /// is nearly full. Waits for the writer thread, so it only pays off for a large pattern.
+    /// Like [`Space::get`], but may leave out opinions and the episodes that are not `sought`,
+    /// unless the pattern is nearly full. Waits for the writer thread, so it only pays off for a
+    /// large pattern.
     pub(crate) fn excerpt(
         &self,
         id: &PatternId,

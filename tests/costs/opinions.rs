@@ -1,0 +1,41 @@
+//! A pattern on which many nodes have an opinion.
+
+use consilience::model::codec::encode;
+use consilience::model::{self, Change, PatternId, Ratio, ReplicaId};
+use consilience::replica::{Memory, Replica};
+use consilience::{Observation, Store};
+
+use crate::{allocated, assert_growth, exclusive};
+
+#[test]
+fn writing_an_opinion_does_not_copy_those_of_other_nodes() {
+    let _guard = exclusive();
+    assert_growth(100, 2, |nodes| {
+        let change = Change::Observe(model::Observation {
+            pattern: PatternId::new("p").unwrap(),
+            episodes: [].into(),
+            description: None,
+            opinion: Some((Some(Ratio::ONE), Ratio::ONE)),
+            weight: None,
+            at: None,
+        });
+        let mut events = Vec::new();
+        for node in 1..=nodes as u64 {
+            let random = Box::new(move || node);
+            let mut replica =
+                Replica::open("s", ReplicaId(node), Memory::default(), random).unwrap();
+            events.extend(replica.write(&change, 0).unwrap().iter().flat_map(encode));
+        }
+        let space = Store::in_memory().unwrap().space("s").unwrap();
+        space.replication().apply(&events).unwrap();
+
+        let write = |confidence| {
+            space
+                .observe(Observation::new("p").confidence(confidence))
+                .unwrap()
+        };
+        let costs = [0.1, 0.2, 0.3].map(|confidence| allocated(|| write(confidence)));
+        assert!(space.withdraw("p").unwrap() && !space.withdraw("p").unwrap());
+        costs.into_iter().min().unwrap()
+    });
+}

@@ -8,6 +8,7 @@
 //! thread discards the uncommitted changes and reopens the replicas from disk.
 
 mod awaited;
+mod batch;
 mod changes;
 mod compaction;
 mod drops;
@@ -28,6 +29,7 @@ mod system;
 mod thread;
 mod writes;
 
+pub use self::batch::Replicas;
 pub use self::changes::{Changes, Cursor};
 #[cfg(feature = "internals")]
 pub use self::drops::changed_during_drop;

@@ -13,6 +13,8 @@ mod members;
 mod placement;
 #[path = "net/rebalance.rs"]
 mod rebalance;
+#[path = "net/tenants.rs"]
+mod tenants;
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -38,7 +38,7 @@ pub use self::context::Safeguard;
 pub use self::ids::{CallId, ConnectionId, DialId};
 pub use self::input::{
     Attempt, Command, Connected, ControlLevel, Counterpart, Encounter, Input, JobResult,
-    MemberList, Pulled, StoredSpaces,
+    MemberList, Polled, PullResult, Pulled, StoredSpaces,
 };
 pub use self::membership::key::{ClusterKey, Keys};
 pub use self::membership::members::MEMBERS_MAX;
@@ -49,5 +49,9 @@ pub use self::output::{Action, DialTarget, Job, Output, Response};
 pub use self::saved::SavedPeer;
 pub use self::saved::{Saved, SavedSpaces};
 pub use self::state::{State, TICK};
+pub use self::sync::journal::{Journal, Tracker};
+pub use self::sync::offer::withhold_from_earlier;
 pub use self::sync::progress::Comparison;
+#[cfg(test)]
+pub use self::sync::topics::SUBSCRIBED_MAX;
 pub use self::time::Now;

@@ -4,6 +4,7 @@
 //! out [`Action`]s. It decides nothing about peers. It does enforce the limits on memory and
 //! message size, because only it sees the raw data.
 
+mod batch;
 mod channel;
 mod clone_handshake;
 mod connections;
@@ -46,6 +47,7 @@ use self::links::Links;
 use self::listen::LocalAddresses;
 pub use self::listen::{DEFAULT_PORT, Ports, unsupported_address};
 use self::meter::Meter;
+use self::outbound::Work;
 use self::swarm::{Behaviour, BehaviourEvent};
 use self::tasks::Tasks;
 use super::error::cannot_start;
@@ -54,7 +56,7 @@ use super::proto::{Action, ClusterKey, Input, Keys, State};
 use super::settings::Settings;
 use crate::writer::{Result, Writer};
 
-/// The most reports that stream tasks can queue. The largest is a list of spaces, of 256 KiB.
+/// The most reports that stream tasks can queue. The largest is a list of spaces, of 600 KiB.
 const REPORTS_MAX: usize = 64;
 /// Starting to listen normally takes a few milliseconds.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -256,7 +258,8 @@ impl Transport {
                 self.tasks
                     .spawn(self.handshakes.clone().initiate(peer, control));
             }
-            Action::Pull(peer, space) => return self.links.pull(peer, space),
+            Action::Pull(peer, spaces) => return self.links.start(peer, Work::Pull(spaces)),
+            Action::Poll(peer) => return self.links.start(peer, Work::Poll),
             Action::Send(peer, message) => return self.links.send(peer, message),
             Action::RequireSubscriptions(peers) => {
                 for peer in gossip::unsubscribed(swarm.behaviour().gossip.as_ref(), peers) {

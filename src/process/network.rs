@@ -105,11 +105,11 @@ pub struct PeerStatus {
     pub traffic: Traffic,
     /// When the last message from the peer arrived.
     pub last_contact: Option<SystemTime>,
-    /// Why the last connection failed or ended.
+    /// Why the last connection failed or ended, or which limit keeps spaces from syncing.
     pub failure: Option<String>,
     // Responses from older processes omit the following fields.
     /// The number of completed pulls from the peer since the store was opened. A pull fetches the
-    /// new events of one space.
+    /// new events of one space. A poll, which checks all spaces for changes, counts as one.
     #[serde(default)]
     pub pulls: u64,
     /// The time that those pulls spent waiting for the peer to report differences, excluding the
@@ -242,7 +242,8 @@ pub struct SpacePlacement {
 pub enum PlacementState {
     /// The space is synced with other nodes.
     Replicated,
-    /// The space stays on this node, because it is paused or the configuration does not list it.
+    /// The space stays on this node, because it is paused, the configuration does not list it, or
+    /// the node already replicates 1,024 other spaces.
     NotReplicated,
     /// A drop is waiting for another node to take over. Writes fail in the meantime.
     Dropping,

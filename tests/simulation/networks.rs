@@ -13,8 +13,9 @@ use consilience::sim::network::{PlantedBug, Rebalancing, Report, Scenario};
 use crate::support::{budget, size};
 
 /// Events that the histories must exercise.
-const EXERCISED: [&str; 17] = [
+const EXERCISED: [&str; 20] = [
     "barriers passed",
+    "batches answered in part",
     "black-holed dials",
     "connections denied",
     "connections dropped",
@@ -29,8 +30,10 @@ const EXERCISED: [&str; 17] = [
     "new replica ids",
     "nodes stopped",
     "partitions",
+    "polls that found changes",
     "refused dials",
     "streams reset",
+    "streams without polls",
 ];
 /// Each planted bug must be found within this many histories.
 const SEARCH_SEEDS: u64 = 200;
@@ -171,7 +174,7 @@ fn without_probing_clones_keep_the_same_ids() {
 /// replicate everything.
 fn rebalancing(seed: u64) -> Rebalancing {
     let nodes = budget("CONSILIENCE_PLACEMENT_NODES", 30 + seed % 3 * 15);
-    // A node replicates at most 1,024 spaces, including those for tombstones.
+    // Nodes that replicate everything make a large cluster slow to simulate.
     let has_full_nodes = seed.is_multiple_of(3) && nodes <= 50;
     Rebalancing {
         seed,

@@ -88,8 +88,10 @@ pub enum Input {
         at: Instant,
         comparison: Comparison,
     },
-    /// A pull by this node has ended.
+    /// Pulls by this node have ended.
     Pulled(Pulled),
+    /// A poll by this node has ended.
+    Polled(Polled),
     /// Gossip has shown that the peer has events of this space that this node is missing.
     GossipGap(PeerId, SpaceName),
     /// Gossip from the peer was dropped, because the store is overloaded.
@@ -108,12 +110,14 @@ pub enum Input {
 }
 
 /// The control messages that a sync stream can carry.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum ControlLevel {
     /// Heartbeats, overlay messages and barriers.
     Overlay,
     /// Also the placement directory and handoffs.
     Placement,
+    /// Also polls, batches of pulls, and hellos that list a tombstone space for every space.
+    Batches,
 }
 
 /// The spaces of a store.
@@ -194,18 +198,62 @@ pub struct Attempt {
     pub reason: String,
 }
 
-/// A pull that has ended.
+/// Pulls of one batch that have ended.
 pub struct Pulled {
     /// The peer that was pulled from.
     pub peer: PeerId,
-    /// The space that was pulled.
-    pub space: SpaceName,
-    /// When the pull started.
+    /// When the batch started.
     pub started: Instant,
     /// The time spent waiting for the peer to report differences.
     pub comparing: Duration,
-    /// `None` if the pull failed.
-    pub outcome: Option<Outcome>,
+    /// The result for each space.
+    pub results: Vec<(SpaceName, PullResult)>,
+}
+
+impl Pulled {
+    /// Reports that the pulls of all these spaces have failed.
+    pub fn failed(peer: PeerId, spaces: Vec<SpaceName>, started: Instant) -> Self {
+        let results = spaces.into_iter().map(|space| (space, PullResult::Failed));
+        Self {
+            peer,
+            started,
+            comparing: Duration::ZERO,
+            results: results.collect(),
+        }
+    }
+}
+
+/// What has become of a pull.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PullResult {
+    /// The pull has run to its end.
+    Ended(Outcome),
+    /// The batch ended before it was the turn of this pull.
+    Deferred,
+    /// The stream or the store has failed.
+    Failed,
+}
+
+/// A poll that has ended.
+pub struct Polled {
+    /// The peer that was polled.
+    pub peer: PeerId,
+    /// When the poll started.
+    pub started: Instant,
+    /// The spaces that have changed on either node since their last pull on the current stream.
+    /// `None` if any space may have changed, because the poll failed or the peer has no polls.
+    pub changed: Option<Vec<SpaceName>>,
+}
+
+impl Polled {
+    /// Reports a poll that got no answer.
+    pub fn unanswered(peer: PeerId, started: Instant) -> Self {
+        Self {
+            peer,
+            started,
+            changed: None,
+        }
+    }
 }
 
 /// The other end of a clone handshake.

@@ -24,9 +24,9 @@ use super::placement::announcements::Placement;
 use super::placement::handoff::Handoffs;
 use super::placement::selection::Selection;
 use super::saved::{Saved, SavedPeer};
-use super::sync::barrier::Barriers;
+use super::sync::barrier::{Barriers, Need};
 use super::sync::spaces::Spaces;
-use super::wire::{CONTACTS_MAX, Contact, Hello, NAME_MAX, NodeInfo, SPACES_MAX};
+use super::wire::{Contact, Hello, NAME_MAX, NodeInfo};
 use crate::model::{ReplicaId, SpaceName};
 use crate::replica::erasure;
 
@@ -204,7 +204,6 @@ impl Node {
     }
 
     pub fn refresh_spaces(&mut self, cx: &mut Context) {
-        self.barriers.on_spaces_changed();
         self.spaces
             .refresh(self.membership.list(), &self.cluster, cx);
         self.heartbeats
@@ -256,7 +255,6 @@ impl Node {
     /// Call this when the spaces of any node may have changed.
     pub fn on_placement_changed(&mut self) {
         self.partners_chosen = None;
-        self.barriers.on_spaces_changed();
     }
 
     /// Chooses the partner groups again, unless the last choice is still current.
@@ -290,8 +288,7 @@ impl Node {
         }
 
         if self.shares(&space) {
-            self.spaces
-                .on_committed(&space, local_events, cx.now.instant);
+            self.spaces.on_committed(&space, local_events, cx);
             self.heartbeats.on_space_changed(space);
         }
     }
@@ -300,8 +297,11 @@ impl Node {
     pub fn advance_sync_and_request_pulls(&mut self, cx: &mut Context) {
         self.update_partners_for_barriers(cx);
         self.barriers.resend_replies(&self.cluster, cx);
-        for (peer, space) in self.barriers.advance(&self.cluster, &self.spaces, cx) {
-            self.spaces.request_pull(peer, &space, cx.now.instant);
+        for (peer, need) in self.barriers.advance(&self.cluster, &self.spaces, cx) {
+            match need {
+                Need::Pull(space) => self.spaces.request_pull(peer, &space, cx.now.instant),
+                Need::Poll => self.spaces.request_poll(&peer),
+            }
         }
         self.spaces.start_pulls(&self.cluster, cx);
     }
@@ -317,7 +317,10 @@ impl Node {
     /// Like [`Self::advance_sync`], after an event that can only have brought `peer` into sync.
     /// Checking all neighbors after each pull would take quadratic time.
     pub fn advance_sync_with(&mut self, peer: &PeerId, cx: &mut Context) {
-        if self.barriers.is_unblocked_by(peer, &self.spaces) {
+        if self
+            .barriers
+            .is_unblocked_by(peer, &self.cluster, &self.spaces)
+        {
             self.update_partners_for_barriers(cx);
             self.barriers.advance(&self.cluster, &self.spaces, cx);
         }
@@ -410,9 +413,7 @@ impl Node {
         if hello.name.len() > NAME_MAX {
             return self.cluster.peers.reject(id, "its name is too long", cx);
         }
-        if hello.spaces.len().max(hello.unused.len()) > SPACES_MAX
-            || hello.peers.len() > CONTACTS_MAX
-        {
+        if !hello.has_valid_lists() {
             let reason = "it has too many spaces or peers";
             return self.cluster.peers.reject(id, reason, cx);
         }
@@ -441,9 +442,8 @@ impl Node {
             cx.save_soon();
         }
         if has_new_spaces {
-            self.barriers.on_spaces_changed();
-            self.spaces.create_missing(&self.cluster, cx);
             self.spaces.reschedule(id, &self.cluster, cx);
+            self.spaces.create_missing(cx);
         }
     }
 
@@ -494,7 +494,7 @@ impl Node {
         cx.network(Action::CloseLink(id));
         self.barriers.on_stream_reset(&id);
         self.heartbeats.on_disconnected(&id);
-        self.spaces.on_disconnected(id, cx.now.instant)
+        self.spaces.on_disconnected(&id)
     }
 
     pub fn on_listening(&mut self, port: u16, cx: &mut Context) {

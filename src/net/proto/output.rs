@@ -56,8 +56,11 @@ pub enum Action {
     CloseLink(PeerId),
     /// Starts a clone handshake with a connected peer.
     Greet(PeerId),
-    /// Pulls a space over a link. There is at most one pull per link at a time.
-    Pull(PeerId, SpaceName),
+    /// Pulls a batch of spaces over a link. There is at most one batch per link at a time.
+    Pull(PeerId, Vec<SpaceName>),
+    /// Finds out which spaces have changed since they were pulled over a link. There is at most one
+    /// poll per link at a time. Polls and batches must run, and be reported, one after another.
+    Poll(PeerId),
     /// Sends a control message over a link.
     Send(PeerId, ControlMessage),
     /// Disconnects those of these peers that have not subscribed to any gossip topic.

@@ -75,6 +75,7 @@ impl State {
         let pulling_peer = match &input {
             Input::Compared { peer, .. } | Input::GossipGap(peer, _) => Some(*peer),
             Input::Pulled(pulled) => Some(pulled.peer),
+            Input::Polled(polled) => Some(polled.peer),
             _ => None,
         };
 
@@ -213,6 +214,7 @@ impl State {
                 }
                 node.placement.on_stream_opened(peer);
                 node.barriers.on_stream_reset(&peer);
+                node.spaces.on_stream_opened(&peer, cx.now.instant);
                 node.heartbeats.send(peer, BATCH, &mut node.cluster, cx);
             }
             Input::Incompatible(peer) => {
@@ -247,6 +249,7 @@ impl State {
                     .on_compared(peer, &space, at, comparison, cx.now.instant);
             }
             Input::Pulled(pulled) => node.spaces.on_pulled(&pulled, &mut node.cluster, cx),
+            Input::Polled(polled) => node.spaces.on_polled(polled, &mut node.cluster, cx),
             Input::GossipGap(peer, space) | Input::GossipDropped(peer, space) => {
                 node.spaces.request_pull(peer, &space, cx.now.instant);
             }
@@ -319,7 +322,7 @@ impl State {
             if self.is_save_failing {
                 cx.save_soon();
             }
-            node.spaces.create_missing(&node.cluster, cx);
+            node.spaces.create_missing(cx);
             node.synchronize_members(cx);
 
             let roster_time = node.cluster.clock.seconds(cx.now);
@@ -443,7 +446,7 @@ impl State {
         let current_list = node.membership.list().clone();
         match result {
             JobResult::CreateSpaces { all_created } => {
-                node.spaces.on_created(all_created, cluster, cx);
+                node.spaces.on_created(all_created, cx);
             }
             JobResult::CountEvents(space, events) => {
                 node.heartbeats.on_counted(&space, events.ok(), cluster, cx);

@@ -15,7 +15,7 @@ use super::membership::roster::Heartbeat;
 use crate::model::codec::{digest, encode};
 use crate::model::{ReplicaId, SpaceName};
 use crate::net::error::invalid;
-use crate::replica::Request;
+use crate::replica::{Request, Response};
 use crate::tombstone;
 use crate::writer::{ReplicaCheck, SpaceVersions};
 
@@ -23,8 +23,22 @@ use crate::writer::{ReplicaCheck, SpaceVersions};
 pub const NAME_MAX: usize = 256;
 /// The longest zone name, in bytes.
 pub const ZONE_MAX: usize = 64;
-/// The most spaces that a node replicates. Each needs gossip topics.
+/// The most application spaces that a node replicates.
 pub const SPACES_MAX: usize = 1024;
+/// The most hidden spaces that a node replicates besides the member list: the tombstones of each
+/// application space, and a margin for the settings and for tombstones that arrive first.
+pub const HIDDEN_MAX: usize = SPACES_MAX + 64;
+/// The most spaces that a [`Hello`] lists, including the member list.
+pub const OFFERED_MAX: usize = SPACES_MAX + HIDDEN_MAX + 1;
+/// The value of [`OFFERED_MAX`] before version 7 of the sync protocol.
+pub const EARLIER_OFFERED_MAX: usize = 1024;
+/// The most requests in a [`StreamMessage::Batch`], which one job of the writer thread handles.
+pub const BATCH_SPACES_MAX: usize = 256;
+/// A [`StreamMessage::Batch`] is answered until the responses have reached this total
+/// [`response_size`]. Both nodes hold them in memory.
+pub const BATCH_BYTES: usize = 1024 * 1024;
+/// The memory that a decoded response takes in addition to its data, rounded up.
+const RESPONSE_OVERHEAD: usize = 256;
 /// The most neighbors that a [`Hello`] lists.
 pub const CONTACTS_MAX: usize = 64;
 /// The most addresses in a [`NodeInfo`].
@@ -51,12 +65,28 @@ pub enum StreamMessage {
     /// Sent first, and again after each change.
     #[serde(rename = "h")]
     Hello(Hello),
-    /// A step of a pull. The other node replies with [`Response`](crate::replica::Response)s.
+    /// A step of a pull. The other node replies with [`Response`]s.
     #[serde(rename = "r")]
     Request(SpaceName, Request),
     /// Sent only with version 3 of the sync protocol or later.
     #[serde(rename = "n")]
     Control(ControlMessage),
+    /// One step of the pulls of several distinct spaces. Sent only with version 7 or later.
+    ///
+    /// The other node answers one or more of the requests, in order, and ignores the rest. It sends
+    /// a list with the number of [`Response`]s to each, and then those responses. If it has stopped
+    /// at [`BATCH_BYTES`], the remaining responses to the last answered request follow uncounted.
+    #[serde(rename = "b")]
+    Batch(Vec<(SpaceName, Request)>),
+    /// Asks which spaces have changed since they were last pulled on this stream. The other node
+    /// replies with a list of names. Sent only with version 7 or later.
+    #[serde(rename = "p")]
+    Poll,
+}
+
+/// The bytes that a response counts toward [`BATCH_BYTES`].
+pub fn response_size(response: &Response) -> usize {
+    RESPONSE_OVERHEAD + encode(response).len()
 }
 
 /// The description of itself that a node sends to its neighbors.
@@ -74,6 +104,13 @@ pub struct Hello {
     /// with version 6 of the sync protocol or later.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unused: BTreeSet<SpaceName>,
+}
+
+impl Hello {
+    /// Whether the lists of spaces and neighbors are within their limits.
+    pub fn has_valid_lists(&self) -> bool {
+        self.spaces.len().max(self.unused.len()) <= OFFERED_MAX && self.peers.len() <= CONTACTS_MAX
+    }
 }
 
 /// A node and its addresses.

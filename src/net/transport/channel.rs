@@ -4,10 +4,11 @@
 //! Semaphores in [`Shared`] bound the memory that all peers together can make this node use.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use itertools::Itertools;
 use libp2p::{PeerId, Stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -17,12 +18,12 @@ use tokio::time::{sleep, timeout};
 use super::event::{Event, EventSender};
 use super::sync::Version;
 use crate::model::SpaceName;
-use crate::model::codec::{self, Assembler, HEADER};
-use crate::net::proto::Input;
+use crate::model::codec::{self, Assembler, FRAME_MAX, HEADER};
 use crate::net::proto::backoff::back_off;
 use crate::net::proto::wire::Hello;
+use crate::net::proto::{Input, Journal};
 use crate::replica;
-use crate::writer::{SpaceReplica, Writer};
+use crate::writer::{self, Replicas, SpaceReplica, Writer, lock};
 
 /// The time that a peer has to send or accept a frame, or to start a response. A frame holds up to
 /// 256 KiB, so a connection must sustain 9 KB/s.
@@ -30,7 +31,7 @@ pub const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most multi-frame messages that are reassembled at once. Each takes up to 4.3 MiB.
 const LONG_MESSAGES_MAX: usize = 4;
 /// The most jobs from all peers that await the writer thread or a commit. Each result takes up to
-/// 4.3 MiB, and a job cannot be cancelled when its stream ends.
+/// 5.3 MiB, and a job cannot be cancelled when its stream ends.
 const JOBS_MAX: usize = 8;
 /// The most gossip messages that await the writer thread. Together they take up to 10 MiB.
 const GOSSIP_JOBS_MAX: usize = 64;
@@ -55,6 +56,23 @@ impl From<codec::Malformed> for Fault {
     }
 }
 
+impl From<writer::Error> for Fault {
+    fn from(error: writer::Error) -> Self {
+        Self::Store(error.to_string())
+    }
+}
+
+impl From<replica::Error> for Fault {
+    fn from(error: replica::Error) -> Self {
+        match error {
+            replica::Error::Malformed(_) | replica::Error::Unexpected(_) => {
+                Self::Peer(error.to_string())
+            }
+            error => writer::Error::from(error).into(),
+        }
+    }
+}
+
 /// Handles and memory budgets that all stream tasks share.
 #[derive(Clone)]
 pub struct Shared {
@@ -62,8 +80,9 @@ pub struct Shared {
     pub events: EventSender,
     /// A bounded queue to the transport, which applies backpressure to peers.
     pub reports: mpsc::Sender<Event>,
-    /// This node's current greeting, which lists the spaces that peers may pull.
+    /// This node's current greeting, which lists the spaces that peers may pull, in order.
     pub hello: watch::Sender<Hello>,
+    pub journal: Arc<Mutex<Journal>>,
     pub long_messages: Arc<Semaphore>,
     /// Allows one catch-up at a time, because a large pattern can make it take 52 MiB.
     pub catch_up: Arc<Semaphore>,
@@ -76,12 +95,22 @@ pub struct Shared {
 
 impl Shared {
     pub fn new(writer: Writer, events: EventSender, reports: mpsc::Sender<Event>) -> Self {
+        let journal = Arc::<Mutex<Journal>>::default();
+        // The writer can outlive the network.
+        let weak_journal = Arc::downgrade(&journal);
+        writer.on_commit(move |commit| {
+            if let Some(journal) = weak_journal.upgrade() {
+                lock(&journal).record(&commit.space);
+            }
+        });
+
         let semaphore = |permits| Arc::new(Semaphore::new(permits));
         Self {
             writer,
             events,
             reports,
             hello: watch::Sender::default(),
+            journal,
             long_messages: semaphore(LONG_MESSAGES_MAX),
             catch_up: semaphore(1),
             busy: watch::Sender::default(),
@@ -112,6 +141,21 @@ impl Shared {
         space: &SpaceName,
         job: impl FnOnce(&mut SpaceReplica) -> Result<T, replica::Error> + Send + 'static,
     ) -> Result<T, Fault> {
+        let space = space.clone();
+        self.run_batch(move |replicas| Ok(job(replicas.get(&space)?)?))
+            .await
+    }
+
+    /// Waits until the journal has every change that readers of the store may have seen.
+    pub async fn flush_journal(&self) -> Result<(), Fault> {
+        self.run_batch(|_| Ok(())).await
+    }
+
+    /// Like [`Shared::run`], for any number of spaces.
+    pub async fn run_batch<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&mut Replicas<'_>) -> Result<T, Fault> + Send + 'static,
+    ) -> Result<T, Fault> {
         let permit = self
             .jobs
             .clone()
@@ -120,23 +164,13 @@ impl Shared {
             .map_err(io::Error::other)?;
         let (done, result) = oneshot::channel();
 
-        // The writer must not treat a protocol violation as a failure of the store.
-        let job = |replica: &mut SpaceReplica| match job(replica) {
-            Err(error @ (replica::Error::Malformed(_) | replica::Error::Unexpected(_))) => {
-                Ok(Err(Fault::Peer(error.to_string())))
-            }
-            result => result.map(Ok),
-        };
-        self.writer.submit(space, job, move |result| {
+        self.writer.submit_batch(job, move |result| {
             let _ = done.send(result);
             drop(permit);
         });
 
         let ended = |_| Fault::Store("the writer thread has ended".into());
-        result
-            .await
-            .map_err(ended)?
-            .map_err(|error| Fault::Store(error.to_string()))?
+        result.await.map_err(ended)??
     }
 }
 
@@ -149,9 +183,23 @@ pub struct Channel {
 
 impl Channel {
     pub async fn send<T: Serialize>(&mut self, message: T) -> Result<(), Fault> {
-        let frames = codec::frames_with(&message, self.version.compression());
-        // Free the message now, because the peer may read slowly.
-        drop(message);
+        self.send_all(vec![message]).await
+    }
+
+    /// Sends several messages, with one write for as many as fit in the size of a frame.
+    pub async fn send_all<T: Serialize>(&mut self, messages: Vec<T>) -> Result<(), Fault> {
+        // The messages are freed now, because the peer may read slowly.
+        let frames = messages
+            .into_iter()
+            .flat_map(|message| codec::frames_with(&message, self.version.compression()))
+            .coalesce(|mut first, second| {
+                if first.len() + second.len() > FRAME_MAX {
+                    return Err((first, second));
+                }
+                first.extend(second);
+                Ok(first)
+            })
+            .collect();
         send_frames(&mut self.stream, frames, FRAME_TIMEOUT).await
     }
 
@@ -174,26 +222,6 @@ impl Channel {
             }
             limit = FRAME_TIMEOUT;
         }
-    }
-
-    /// Like [`Shared::run`], but fails if the store has a disk format that the peer cannot read.
-    /// When the peer reconnects, it finds that its protocol version is no longer offered.
-    pub async fn run<T: Send + 'static>(
-        &mut self,
-        space: &SpaceName,
-        job: impl FnOnce(&mut SpaceReplica) -> Result<T, replica::Error> + Send + 'static,
-    ) -> Result<T, Fault> {
-        let format = self.version.format();
-        let job = move |replica: &mut SpaceReplica| {
-            let needs_upgrade = replica.storage().format() > format;
-            if needs_upgrade {
-                Ok(None)
-            } else {
-                job(replica).map(Some)
-            }
-        };
-        let result = self.shared.run(space, job).await?;
-        result.ok_or_else(|| io::Error::other("the peer needs an upgrade").into())
     }
 }
 

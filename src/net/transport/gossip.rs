@@ -82,6 +82,9 @@ pub struct Gossip {
     shared: Shared,
     outbox: Arc<Outbox>,
     last_published: Option<Instant>,
+    /// The subscribed spaces, and the key from which their topics were derived.
+    spaces: BTreeSet<SpaceName>,
+    key: Option<ClusterKey>,
     topics: BTreeMap<TopicHash, SpaceName>,
     /// The bytes received from all peers.
     received_bytes: Window<usize>,
@@ -129,6 +132,8 @@ impl Gossip {
             shared,
             outbox,
             last_published: None,
+            spaces: BTreeSet::new(),
+            key: None,
             topics: BTreeMap::new(),
             received_bytes: Window::new(BYTES_WINDOW),
             received_messages: Window::new(MESSAGES_WINDOW),
@@ -144,25 +149,31 @@ impl Gossip {
     ) {
         let Some(gossipsub) = gossipsub else { return };
 
-        let mut topics = BTreeMap::new();
-        for space in spaces {
-            for (_, version) in PROTOCOLS {
-                topics.insert(
-                    TopicHash::from_raw(key.topic(space, version.format())),
-                    space.clone(),
-                );
-            }
+        let is_same_key = self.key.replace(key.clone()).as_ref() == Some(key);
+        if is_same_key && *spaces == self.spaces {
+            return;
         }
+        let mut kept = mem::replace(&mut self.spaces, spaces.clone());
+        kept.retain(|space| is_same_key && spaces.contains(space));
 
-        for topic in self.topics.keys().filter(|old| !topics.contains_key(old)) {
-            gossipsub.unsubscribe(&IdentTopic::new(topic.as_str()));
-        }
-        for topic in topics.keys().filter(|new| !self.topics.contains_key(new)) {
-            if let Err(error) = gossipsub.subscribe(&IdentTopic::new(topic.as_str())) {
-                tracing::warn!(%error, "cannot subscribe to the gossip of a space");
+        self.topics.retain(|topic, space| {
+            let is_kept = kept.contains(space);
+            if !is_kept {
+                gossipsub.unsubscribe(&IdentTopic::new(topic.as_str()));
+            }
+            is_kept
+        });
+
+        let formats = BTreeSet::from(PROTOCOLS.map(|(_, version)| version.format()));
+        for space in spaces.difference(&kept) {
+            for format in &formats {
+                let topic = IdentTopic::new(key.topic(space, *format));
+                if let Err(error) = gossipsub.subscribe(&topic) {
+                    tracing::warn!(%error, "cannot subscribe to the gossip of a space");
+                }
+                self.topics.insert(topic.hash(), space.clone());
             }
         }
-        self.topics = topics;
     }
 
     /// Waits until there are commits to publish. Cancel safe.

@@ -1,15 +1,17 @@
 //! The inbound sync stream of a link, on which a peer pulls and sends control messages.
 //!
 //! Greetings and control messages go to the state machine. Requests go to a sync [`Server`] on the
-//! writer thread, which produces each response only after the previous one has been sent.
+//! writer thread, which produces each response only after the previous one has been sent. The
+//! exception is a batch, whose first [`BATCH_BYTES`] come from one job.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
 use std::mem::take;
 use std::time::{Duration, Instant};
 
 use futures::StreamExt;
+use itertools::Itertools;
 use libp2p::PeerId;
 use libp2p_stream::IncomingStreams;
 use tokio::sync::OwnedSemaphorePermit;
@@ -18,13 +20,15 @@ use super::channel::{Channel, Fault, Shared};
 use super::event::Event;
 use super::sync::Version;
 use crate::model::SpaceName;
-use crate::net::proto::wire::StreamMessage;
-use crate::net::proto::{Comparison, Input};
+use crate::net::proto::wire::{BATCH_BYTES, BATCH_SPACES_MAX, StreamMessage, response_size};
+use crate::net::proto::{Comparison, Input, Tracker};
 use crate::replica::{Request, Response, Server};
-use crate::writer::SpaceReplica;
+use crate::writer::{Replicas, lock};
 
 /// The timeout for the next request. A peer that is up to date may send none.
 const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
+/// A budget in bytes that any response uses up.
+const FIRST_RESPONSE: usize = 1;
 
 /// Forwards the streams that peers open with one version of the protocol.
 ///
@@ -50,6 +54,8 @@ pub async fn serve(peer: PeerId, channel: Channel) {
         peer,
         channel,
         spaces: BTreeMap::new(),
+        offered_there: Vec::new(),
+        tracker: Tracker::default(),
     };
     let Err(fault) = responder.run().await;
     responder.channel.shared.report_fault(peer, fault).await;
@@ -59,8 +65,13 @@ pub async fn serve(peer: PeerId, channel: Channel) {
 struct Responder {
     peer: PeerId,
     channel: Channel,
-    spaces: BTreeMap<SpaceName, ServedSpace>,
+    spaces: Servers,
+    /// The spaces in the peer's last greeting, sorted.
+    offered_there: Vec<SpaceName>,
+    tracker: Tracker,
 }
+
+type Servers = BTreeMap<SpaceName, ServedSpace>;
 
 /// The state of one space between requests.
 #[derive(Default)]
@@ -96,10 +107,12 @@ impl ServedSpace {
     }
 }
 
-/// The result of handling a request on the writer thread. Returns ownership of the server.
-struct JobOutput {
-    server: Server,
-    response: Option<Response>,
+/// The result of handling a request on the writer thread.
+struct Answer {
+    space: SpaceName,
+    responses: Vec<Response>,
+    /// Whether the server is known to have no further response.
+    is_complete: bool,
     comparison: Option<Comparison>,
     unknown_rows: usize,
 }
@@ -111,75 +124,170 @@ impl Responder {
             let peer = self.peer;
             let shared = &self.channel.shared;
             match message {
-                StreamMessage::Hello(hello) => shared.report(Input::Hello(peer, hello)).await,
+                StreamMessage::Hello(hello) => {
+                    // The state machine rejects the peer otherwise.
+                    if hello.has_valid_lists() {
+                        self.offered_there = hello.spaces.iter().cloned().sorted().collect();
+                    }
+                    shared.report(Input::Hello(peer, hello)).await;
+                }
                 StreamMessage::Control(message) => {
                     shared.report(Input::Control(peer, message)).await;
                 }
-                StreamMessage::Request(space, request) => self.answer(space, request).await?,
+                StreamMessage::Request(space, request) => {
+                    let answers = self.receive(vec![(space, request)], FIRST_RESPONSE).await?;
+                    self.respond(answers).await?;
+                }
+                _ if !self.channel.version.has_batches() => {
+                    return Err(Fault::Peer("it sent a message of a later version".into()));
+                }
+                StreamMessage::Batch(requests) => self.answer_batch(requests).await?,
+                StreamMessage::Poll => self.answer_poll().await?,
             }
         }
     }
 
-    async fn answer(&mut self, space: SpaceName, request: Request) -> Result<(), Fault> {
-        let mut state = self.spaces.remove(&space).unwrap_or_default();
-        let channel = &mut self.channel;
-        let at = Instant::now();
-        if !channel.shared.hello.borrow().spaces.contains(&space) {
-            return Err(
-                io::Error::other("the peer asks for a space that is not replicated").into(),
-            );
-        }
-
-        let mut server = take(&mut state.server);
-        let has_answer = !matches!(request, Request::Versions(_));
-        let is_pull = matches!(request, Request::Pull { .. });
-        let receive = move |replica: &mut SpaceReplica| {
-            server.receive(replica, request)?;
-            let comparison = is_pull.then(|| Comparison::new(replica.versions(), server.client()));
-            let unknown_rows = server
-                .client()
-                .dots
-                .len()
-                .saturating_sub(replica.versions().dots.len());
-            let response = if has_answer {
-                server.next(replica)?
-            } else {
-                None
-            };
-            Ok(JobOutput {
-                server,
-                response,
-                comparison,
-                unknown_rows,
-            })
-        };
-        let JobOutput {
-            mut server,
-            mut response,
-            comparison,
-            unknown_rows,
-        } = channel.run(&space, receive).await?;
-        state.reserve_rows(unknown_rows, &channel.shared)?;
-
-        if let Some(comparison) = comparison {
-            let input = Input::Compared {
-                peer: self.peer,
-                space: space.clone(),
-                at,
-                comparison,
-            };
-            channel.shared.report(input).await;
-        }
-
-        while let Some(message) = response {
-            channel.send(message).await?;
-            (response, server) = channel
-                .run(&space, |replica| Ok((server.next(replica)?, server)))
-                .await?;
-        }
-
-        state.server = server;
-        self.spaces.insert(space, state);
-        Ok(())
+    async fn answer_poll(&mut self) -> Result<(), Fault> {
+        let shared = &self.channel.shared;
+        shared.flush_journal().await?;
+        let changed = self.tracker.answer(
+            &lock(&shared.journal),
+            [&shared.hello.borrow().spaces, &self.offered_there],
+        );
+        self.channel.send(changed).await
     }
+
+    async fn answer_batch(&mut self, requests: Vec<(SpaceName, Request)>) -> Result<(), Fault> {
+        let spaces: BTreeSet<_> = requests.iter().map(|(space, _)| space).collect();
+        let is_valid = (1..=BATCH_SPACES_MAX).contains(&requests.len())
+            && spaces.len() == requests.len()
+            && !requests
+                .iter()
+                .any(|(_, request)| matches!(request, Request::Versions(_)));
+        if !is_valid {
+            return Err(Fault::Peer("it sent an invalid batch of requests".into()));
+        }
+
+        let answers = self.receive(requests, BATCH_BYTES).await?;
+        let counts: Vec<_> = answers
+            .iter()
+            .map(|answer| answer.responses.len())
+            .collect();
+        self.channel.send(counts).await?;
+        self.respond(answers).await
+    }
+
+    /// Handles requests in one job, until their responses have reached `budget` bytes.
+    async fn receive(
+        &mut self,
+        requests: Vec<(SpaceName, Request)>,
+        budget: usize,
+    ) -> Result<Vec<Answer>, Fault> {
+        let shared = &self.channel.shared;
+        let at = Instant::now();
+        for (space, request) in &requests {
+            if shared.hello.borrow().spaces.binary_search(space).is_err() {
+                let reason = "the peer asks for a space that is not replicated";
+                return Err(io::Error::other(reason).into());
+            }
+            if let Request::Pull { .. } = request {
+                self.tracker.on_pull(space, &lock(&shared.journal));
+            }
+        }
+
+        let version = self.channel.version;
+        let mut servers = take(&mut self.spaces);
+        let job = shared.run_batch(move |replicas| {
+            let answers = answer(replicas, &mut servers, version, requests, budget)?;
+            Ok((answers, servers))
+        });
+        let (mut answers, servers) = job.await?;
+        self.spaces = servers;
+
+        for answer in &mut answers {
+            let state = self.spaces.entry(answer.space.clone()).or_default();
+            state.reserve_rows(answer.unknown_rows, shared)?;
+            if let Some(comparison) = answer.comparison.take() {
+                let input = Input::Compared {
+                    peer: self.peer,
+                    space: answer.space.clone(),
+                    at,
+                    comparison,
+                };
+                shared.report(input).await;
+            }
+        }
+        Ok(answers)
+    }
+
+    /// Sends the responses in `answers`, and then the remaining ones to the last request.
+    async fn respond(&mut self, mut answers: Vec<Answer>) -> Result<(), Fault> {
+        let responses = answers
+            .iter_mut()
+            .flat_map(|answer| take(&mut answer.responses))
+            .collect();
+        self.channel.send_all(responses).await?;
+        let Some(last) = answers.pop().filter(|last| !last.is_complete) else {
+            return Ok(());
+        };
+
+        let version = self.channel.version;
+        let state = self.spaces.entry(last.space.clone()).or_default();
+        loop {
+            let space = last.space.clone();
+            let mut server = take(&mut state.server);
+            let job = self.channel.shared.run_batch(move |replicas| {
+                let replica = replicas.get(&space)?;
+                version.check_format(replica)?;
+                Ok((server.next(replica)?, server))
+            });
+            let (response, server) = job.await?;
+            state.server = server;
+
+            match response {
+                Some(response) => self.channel.send(response).await?,
+                None => return Ok(()),
+            }
+        }
+    }
+}
+
+/// Passes requests to their servers, and collects responses until they have reached `budget` bytes.
+fn answer(
+    replicas: &mut Replicas<'_>,
+    servers: &mut Servers,
+    version: Version,
+    requests: Vec<(SpaceName, Request)>,
+    budget: usize,
+) -> Result<Vec<Answer>, Fault> {
+    let mut answers = Vec::new();
+    let mut bytes = 0;
+    for (space, request) in requests {
+        let replica = replicas.get(&space)?;
+        version.check_format(replica)?;
+        let server = &mut servers.entry(space.clone()).or_default().server;
+        let is_pull = matches!(request, Request::Pull { .. });
+        server.receive(replica, request)?;
+
+        let mut responses = Vec::new();
+        while bytes < budget
+            && let Some(response) = server.next(replica)?
+        {
+            bytes += response_size(&response);
+            responses.push(response);
+        }
+
+        let (ours, theirs) = (replica.versions(), server.client());
+        answers.push(Answer {
+            space,
+            responses,
+            is_complete: bytes < budget,
+            comparison: is_pull.then(|| Comparison::new(ours, theirs)),
+            unknown_rows: theirs.dots.len().saturating_sub(ours.dots.len()),
+        });
+        if bytes >= budget {
+            break;
+        }
+    }
+    Ok(answers)
 }

@@ -1,7 +1,7 @@
 //! The tasks that run the two sync streams of each link.
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use libp2p::{PeerId, Stream};
 use libp2p_stream::Control;
@@ -9,15 +9,16 @@ use tokio::sync::mpsc;
 
 use super::channel::{Channel, Shared};
 use super::inbound;
-use super::outbound::{self, Inbox};
+use super::outbound::{self, Inbox, Work};
 use super::sync::Version;
 use super::tasks::Tasks;
-use crate::model::SpaceName;
 use crate::net::proto::wire::ControlMessage;
-use crate::net::proto::{Input, Pulled};
+use crate::net::proto::{Input, Polled, Pulled};
 
 /// The most control messages that can queue for one peer, for example behind a long pull.
 const CONTROL_QUEUE: usize = 64;
+/// One batch of pulls and one poll.
+const WORK_QUEUE: usize = 2;
 
 pub struct Links {
     shared: Shared,
@@ -29,7 +30,7 @@ pub struct Links {
 
 /// The task that pulls from a peer and sends it control messages.
 struct Outbound {
-    pulls: mpsc::Sender<SpaceName>,
+    work: mpsc::Sender<Work>,
     messages: mpsc::Sender<ControlMessage>,
     _task: Tasks,
 }
@@ -45,13 +46,13 @@ impl Links {
     }
 
     pub fn open(&mut self, peer: PeerId) {
-        let (pull_sender, pulls) = mpsc::channel(1);
+        let (work_sender, work) = mpsc::channel(WORK_QUEUE);
         let (message_sender, messages) = mpsc::channel(CONTROL_QUEUE);
-        let inbox = Inbox { pulls, messages };
+        let inbox = Inbox { work, messages };
         let task = outbound::run(self.shared.clone(), peer, self.control.clone(), inbox);
 
         let outbound = Outbound {
-            pulls: pull_sender,
+            work: work_sender,
             messages: message_sender,
             _task: Tasks::with(task),
         };
@@ -74,18 +75,15 @@ impl Links {
         self.inbound.remove(peer);
     }
 
-    /// Queues a pull. Returns a failed one if that is impossible.
-    pub fn pull(&self, peer: PeerId, space: SpaceName) -> Option<Input> {
-        let link = self.outbound.get(&peer);
-        let is_queued = link.is_some_and(|link| link.pulls.try_send(space.clone()).is_ok());
-        (!is_queued).then(|| {
-            Input::Pulled(Pulled {
-                peer,
-                space,
-                started: Instant::now(),
-                comparing: Duration::ZERO,
-                outcome: None,
-            })
+    /// Queues pulls or a poll. Returns their failure if that is impossible.
+    pub fn start(&self, peer: PeerId, work: Work) -> Option<Input> {
+        let rejected = match self.outbound.get(&peer) {
+            Some(link) => link.work.try_send(work).err()?.into_inner(),
+            None => work,
+        };
+        Some(match rejected {
+            Work::Pull(spaces) => Input::Pulled(Pulled::failed(peer, spaces, Instant::now())),
+            Work::Poll => Input::Polled(Polled::unanswered(peer, Instant::now())),
         })
     }
 

@@ -1,28 +1,32 @@
 //! The outbound sync stream of a link, on which this node pulls and sends control messages.
 //!
-//! Pulls run one at a time, in the order that the state machine requests them. Each step of the
-//! sync [`Client`] runs on the writer thread. A failed stream is reopened with exponential backoff.
+//! Polls and batches of pulls run one at a time, in the order that the state machine requests them.
+//! Each step of the sync [`Client`]s runs on the writer thread. A failed stream is reopened with
+//! exponential backoff.
 
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::io;
-use std::mem::take;
-use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use futures::AsyncReadExt;
 use libp2p::PeerId;
 use libp2p_stream::{Control, OpenStreamError};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::time::{sleep_until, timeout};
 
+use super::batch::{Batch, Pull, invalid_answer};
 use super::channel::{Channel, FRAME_TIMEOUT, Fault, Shared, sleep_after_failures};
 use super::sync::PROTOCOLS;
 use crate::model::SpaceName;
-use crate::net::proto::wire::{ControlMessage, Hello, StreamMessage};
-use crate::net::proto::{Input, Pulled};
+use crate::net::proto::wire::{
+    BATCH_BYTES, BATCH_SPACES_MAX, ControlMessage, Hello, OFFERED_MAX, StreamMessage, response_size,
+};
+use crate::net::proto::{Input, Polled, PullResult, Tracker};
 use crate::replica::{Client, Next, Outcome, Request, Response};
-use crate::writer::SpaceReplica;
+use crate::writer::lock;
 
 /// The timeout for opening a stream, because libp2p can lose one without reporting an error.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -33,8 +37,14 @@ const CATCH_UP_TURN_MAX: Duration = Duration::from_secs(80);
 
 /// The work that is queued for the outbound stream to one peer.
 pub struct Inbox {
-    pub pulls: mpsc::Receiver<SpaceName>,
+    pub work: mpsc::Receiver<Work>,
     pub messages: mpsc::Receiver<ControlMessage>,
+}
+
+/// An exchange that occupies the stream until the peer has answered.
+pub enum Work {
+    Pull(Vec<SpaceName>),
+    Poll,
 }
 
 /// Runs the outbound stream to one peer, and reopens it after failures, until the task is aborted.
@@ -54,11 +64,13 @@ pub async fn run(shared: Shared, peer: PeerId, mut control: Control, mut inbox: 
                 hello,
                 failures,
                 turn,
-                comparing: Duration::ZERO,
+                tracker: Tracker::default(),
+                catch_up: None,
             };
 
-            // Any result means that the stream has failed. `run` reports failed pulls itself.
-            let _ = puller.run(&mut inbox).await;
+            if let Err(fault) = puller.run(&mut inbox).await {
+                shared.report_fault(peer, fault).await;
+            }
             failures = puller.failures;
             turn = puller.turn;
         }
@@ -102,8 +114,9 @@ struct Puller {
     failures: u32,
     /// How long a catch-up may keep others waiting.
     turn: Duration,
-    /// The time that the current pull has spent waiting for the peer to report differences.
-    comparing: Duration,
+    tracker: Tracker,
+    /// Held until the pulls that are running have ended.
+    catch_up: Option<CatchUpTurn>,
 }
 
 /// The exclusive right to fetch whole patterns, which takes much memory. Required for catch-ups,
@@ -125,9 +138,10 @@ impl Puller {
                 Some(message) = inbox.messages.recv() => {
                     self.channel.send(StreamMessage::Control(message)).await?;
                 }
-                Some(space) = inbox.pulls.recv() => {
-                    if self.pull_and_report(space).await.is_break() {
-                        return Ok(());
+                Some(work) = inbox.work.recv() => {
+                    match work {
+                        Work::Pull(spaces) => self.pull(spaces, inbox).await?,
+                        Work::Poll => self.poll().await?,
                     }
                     self.failures = 1;
                 }
@@ -137,101 +151,240 @@ impl Puller {
         }
     }
 
-    /// Runs a pull and reports its result to the state machine. Breaks if the stream has failed.
-    async fn pull_and_report(&mut self, space: SpaceName) -> ControlFlow<()> {
-        let started = Instant::now();
-        let outcome = match self.pull(&space).await {
-            Ok(outcome) => Some(outcome),
-            Err(fault) => {
-                self.channel.shared.report_fault(self.peer, fault).await;
-                None
-            }
-        };
-        if let Some(Outcome::Busy) = outcome {
-            self.channel.shared.busy.send_replace(());
-        }
-
-        let pulled = Pulled {
-            peer: self.peer,
-            space,
-            started,
-            comparing: take(&mut self.comparing),
-            outcome,
-        };
-        self.channel.shared.report(Input::Pulled(pulled)).await;
-        match outcome {
-            Some(_) => ControlFlow::Continue(()),
-            None => ControlFlow::Break(()),
-        }
-    }
-
     async fn send_hello(&mut self) -> Result<(), Fault> {
         let hello = self.hello.borrow_and_update().clone();
         let hello = self.channel.version.adapt(hello);
         self.channel.send(StreamMessage::Hello(hello)).await
     }
 
-    async fn pull(&mut self, space: &SpaceName) -> Result<Outcome, Fault> {
-        let shared = self.channel.shared.clone();
-        let mut client = self.clients.remove(space).unwrap_or_default();
-        let mut catch_up = None;
-        let start = |replica: &mut SpaceReplica| Ok((client.pull(replica)?, client));
-        let (mut next, mut client) = self.channel.run(space, start).await?;
+    async fn update_hello(&mut self) -> Result<(), Fault> {
+        if self.hello.has_changed().unwrap_or(false) {
+            self.send_hello().await?;
+        }
+        Ok(())
+    }
 
-        // Set while a request to compare the replicas awaits its response.
-        let mut compare_sent_at = None;
-        loop {
-            match next {
-                Next::Wait => {}
-                Next::Done(outcome) => {
-                    self.clients.insert(space.clone(), client);
-                    return Ok(outcome);
-                }
-                Next::Send(requests) => {
-                    let is_pull = |request: &_| {
-                        matches!(request, Request::Versions(_) | Request::Pull { .. })
-                    };
-                    if catch_up.is_none() && !requests.iter().all(is_pull) {
-                        let Ok(permit) = shared.catch_up.clone().try_acquire_owned() else {
-                            // The next pull starts with a new client.
-                            return Ok(Outcome::Busy);
-                        };
-                        catch_up = Some(CatchUpTurn {
-                            _permit: permit,
-                            end: Instant::now() + self.turn,
-                            busy: shared.busy.subscribe(),
-                        });
-                    }
-
-                    if self.hello.has_changed().unwrap_or(false) {
-                        self.send_hello().await?;
-                    }
-                    for request in requests {
-                        if matches!(request, Request::Pull { .. } | Request::Compare { .. }) {
-                            compare_sent_at = Some(Instant::now());
-                        }
-                        self.channel
-                            .send(StreamMessage::Request(space.clone(), request))
-                            .await?;
-                    }
-                }
+    /// Runs a poll, and reports it to the state machine even if it fails.
+    async fn poll(&mut self) -> Result<(), Fault> {
+        let mut polled = Polled::unanswered(self.peer, Instant::now());
+        let mut result = Ok(());
+        if self.channel.version.has_batches() {
+            match self.find_changes().await {
+                Ok(changed) => polled.changed = Some(changed),
+                Err(fault) => result = Err(fault),
             }
+        }
+        self.channel.shared.report(Input::Polled(polled)).await;
+        result
+    }
 
-            let response = self.receive(&mut catch_up).await?;
-            self.comparing += compare_sent_at
-                .take()
-                .map(|at| at.elapsed())
-                .unwrap_or_default();
-            let receive =
-                |replica: &mut SpaceReplica| Ok((client.receive(replica, response)?, client));
-            (next, client) = shared.run(space, receive).await?;
+    async fn find_changes(&mut self) -> Result<Vec<SpaceName>, Fault> {
+        self.update_hello().await?;
+        self.channel.send(StreamMessage::Poll).await?;
+        self.channel.shared.flush_journal().await?;
+
+        let mut changed: Vec<SpaceName> = self.channel.receive(FRAME_TIMEOUT).await?;
+        if changed.len() > OFFERED_MAX {
+            return Err(Fault::Peer("it reported too many changed spaces".into()));
+        }
+        let journal = lock(&self.channel.shared.journal);
+        changed.extend(self.tracker.changed(&journal).iter().cloned());
+        Ok(changed)
+    }
+
+    /// Runs a batch of pulls, and reports each to the state machine even if it fails.
+    async fn pull(&mut self, spaces: Vec<SpaceName>, inbox: &mut Inbox) -> Result<(), Fault> {
+        let mut batch = Batch::new(spaces);
+        while !batch.is_finished() {
+            let result = self.advance(&mut batch, inbox).await;
+            match result {
+                Ok(()) => batch.defer_if_late(),
+                Err(_) => batch.fail(),
+            }
+            if !batch.has_requests() {
+                self.catch_up = None;
+            }
+            if let Some(pulled) = batch.take_report(self.peer) {
+                self.channel.shared.report(Input::Pulled(pulled)).await;
+            }
+            result?;
+        }
+        Ok(())
+    }
+
+    /// Runs one round of a batch.
+    async fn advance(&mut self, batch: &mut Batch, inbox: &mut Inbox) -> Result<(), Fault> {
+        if !batch.has_requests() {
+            let pulls = self.start(batch).await?;
+            self.sort_out(pulls, batch);
+        }
+
+        self.update_hello().await?;
+        for _ in 0..inbox.messages.len() {
+            if let Ok(message) = inbox.messages.try_recv() {
+                self.channel.send(StreamMessage::Control(message)).await?;
+            }
+        }
+
+        let mut pulls = batch.next_round();
+        if pulls.is_empty() {
+            return Ok(());
+        }
+        let mut requests = pulls.iter().flat_map(Pull::requests);
+        let compares = requests
+            .any(|request| matches!(request, Request::Pull { .. } | Request::Compare { .. }));
+        let sent_at = Instant::now();
+        let responses = self.exchange(&mut pulls).await?;
+        if compares {
+            batch.comparing += sent_at.elapsed();
+        }
+
+        let unanswered = pulls.split_off(responses.len());
+        let mut pulls = self.apply(pulls, responses).await?;
+        while let Some(last) = pulls.pop_if(|last| last.next == Next::Wait) {
+            let response = self.receive().await?;
+            pulls.extend(self.apply(vec![last], vec![vec![response]]).await?);
+        }
+        if pulls.iter().any(|pull| pull.next == Next::Wait) {
+            return Err(invalid_answer());
+        }
+
+        pulls.extend(unanswered);
+        self.sort_out(pulls, batch);
+        Ok(())
+    }
+
+    /// Starts as many pulls as the peer's version can run together.
+    async fn start(&mut self, batch: &mut Batch) -> Result<Vec<Pull>, Fault> {
+        let shared = &self.channel.shared;
+        let version = self.channel.version;
+        let count = if version.has_batches() {
+            BATCH_SPACES_MAX
+        } else {
+            1
+        };
+
+        let mut clients = Vec::new();
+        for space in batch.start(count) {
+            self.tracker.on_pull(&space, &lock(&shared.journal));
+            clients.push((self.clients.remove(&space).unwrap_or_default(), space));
+        }
+        let job = shared.run_batch(move |replicas| {
+            let start = |(client, space)| {
+                let replica = replicas.get(&space)?;
+                version.check_format(replica)?;
+                Pull::start(space, client, replica)
+            };
+            clients.into_iter().map(start).collect()
+        });
+        job.await
+    }
+
+    /// Sends the requests of `pulls`. Returns the first responses for one or more of them.
+    async fn exchange(&mut self, pulls: &mut [Pull]) -> Result<Vec<Vec<Response>>, Fault> {
+        let mut requests = Vec::new();
+        for Pull { space, next, .. } in pulls.iter_mut() {
+            let Next::Send(unsent) = next else { continue };
+            // Only the last request has a response. It is kept in case the peer does not get to it.
+            while unsent.len() > 1 {
+                let message = StreamMessage::Request(space.clone(), unsent.remove(0));
+                self.channel.send(message).await?;
+            }
+            requests.extend(
+                unsent
+                    .iter()
+                    .map(|request| (space.clone(), request.clone())),
+            );
+        }
+
+        if requests.len() == 1 {
+            let (space, request) = requests.remove(0);
+            self.channel
+                .send(StreamMessage::Request(space, request))
+                .await?;
+            return Ok(vec![vec![self.receive().await?]]);
+        }
+
+        self.channel.send(StreamMessage::Batch(requests)).await?;
+        let counts: Vec<usize> = self.receive().await?;
+        if !(1..=pulls.len()).contains(&counts.len()) || counts.contains(&0) {
+            return Err(invalid_answer());
+        }
+
+        let mut answers = Vec::new();
+        let mut bytes = 0;
+        for count in counts {
+            let mut responses = Vec::new();
+            for _ in 0..count {
+                if bytes >= BATCH_BYTES {
+                    return Err(invalid_answer());
+                }
+                let response = self.receive().await?;
+                bytes += response_size(&response);
+                responses.push(response);
+            }
+            answers.push(responses);
+        }
+        Ok(answers)
+    }
+
+    /// Passes each pull its responses, with one commit for all.
+    async fn apply(
+        &mut self,
+        mut pulls: Vec<Pull>,
+        responses: Vec<Vec<Response>>,
+    ) -> Result<Vec<Pull>, Fault> {
+        let job = self.channel.shared.run_batch(move |replicas| {
+            for (pull, responses) in pulls.iter_mut().zip(responses) {
+                pull.receive(replicas.get(&pull.space)?, responses)?;
+            }
+            Ok(pulls)
+        });
+        job.await
+    }
+
+    /// Finishes the pulls that have ended or must wait for a turn, and queues the others in order.
+    fn sort_out(&mut self, pulls: Vec<Pull>, batch: &mut Batch) {
+        for pull in pulls.into_iter().rev() {
+            let outcome = if let Next::Done(outcome) = pull.next {
+                self.clients.insert(pull.space.clone(), pull.client);
+                outcome
+            } else if pull.fetches_patterns() && !self.take_turn() {
+                // The next pull starts with a new client.
+                Outcome::Busy
+            } else {
+                batch.put_back(pull);
+                continue;
+            };
+
+            // A stream must not preempt its own catch-ups.
+            if outcome == Outcome::Busy && self.catch_up.is_none() {
+                self.channel.shared.busy.send_replace(());
+            }
+            if pull.is_damaged {
+                self.tracker.mark_changed(pull.space.clone());
+            }
+            batch.finish(pull.space, PullResult::Ended(outcome));
         }
     }
 
-    /// Receives the next response. Fails if the catch-up is preempted first.
-    async fn receive(&mut self, catch_up: &mut Option<CatchUpTurn>) -> Result<Response, Fault> {
+    /// Takes the turn for catch-ups if it is free. Returns whether this stream has the turn.
+    fn take_turn(&mut self) -> bool {
+        let shared = &self.channel.shared;
+        if let Ok(permit) = shared.catch_up.clone().try_acquire_owned() {
+            self.catch_up = Some(CatchUpTurn {
+                _permit: permit,
+                end: Instant::now() + self.turn,
+                busy: shared.busy.subscribe(),
+            });
+        }
+        self.catch_up.is_some()
+    }
+
+    /// Receives the next message. Fails if the catch-up is preempted first.
+    async fn receive<T: Serialize + DeserializeOwned>(&mut self) -> Result<T, Fault> {
         let preempted = async {
-            let Some(CatchUpTurn { end, busy, .. }) = catch_up else {
+            let Some(CatchUpTurn { end, busy, .. }) = &mut self.catch_up else {
                 return pending().await;
             };
             sleep_until((*end).into()).await;

@@ -39,7 +39,7 @@ use super::muxer::Upgrade;
 use super::tap::Tapped;
 use crate::net::error::cannot_start;
 use crate::net::proto::links::address::ADDRESSES_MAX;
-use crate::net::proto::wire::SPACES_MAX;
+use crate::net::proto::wire::EARLIER_OFFERED_MAX;
 use crate::net::proto::{ClusterKey, Keys};
 use crate::net::settings::Settings;
 use crate::writer::{Result, lock};
@@ -71,8 +71,9 @@ const CONTROL_SIZE: usize = 256 * 1024;
 /// message. Exceeding it silently stops gossip on the connection.
 const TRANSMIT_SIZE: usize = CONTROL_SIZE + 16 * 1024;
 const _: () = assert!(TRANSMIT_SIZE >= GOSSIP_MESSAGE_MAX + 16 * 1024);
-/// The most topics per peer: one for each space and disk format. See [`ClusterKey::topic`].
-pub const TOPICS_MAX: usize = 3 * SPACES_MAX;
+/// The most topics per peer: earlier versions have one for each offered space and disk format.
+/// See [`ClusterKey::topic`].
+const TOPICS_MAX: usize = 3 * EARLIER_OFFERED_MAX;
 /// The most messages queued for a slow peer, at most 6 MiB. Pulls make up for dropped ones.
 const QUEUE_MAX: usize = 128;
 /// How long gossipsub remembers message ids. The default of 60 s would take too much memory.

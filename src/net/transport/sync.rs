@@ -4,14 +4,18 @@
 //! starting with its `Hello`, and the other node answers requests with `Response`s. Both are sent
 //! in [frames](crate::model::codec::frames). `outbound.rs` and `inbound.rs` implement the two ends.
 
+use std::io;
+
 use libp2p::StreamProtocol;
 
 use crate::model::codec::Compression;
-use crate::net::proto::ControlLevel;
 use crate::net::proto::wire::Hello;
+use crate::net::proto::{ControlLevel, withhold_from_earlier};
+use crate::writer::SpaceReplica;
 
 /// The versions of the sync protocol, newest first.
-pub const PROTOCOLS: [(StreamProtocol, Version); 6] = [
+pub const PROTOCOLS: [(StreamProtocol, Version); 7] = [
+    (StreamProtocol::new("/consilience/sync/7"), Version(7)),
     (StreamProtocol::new("/consilience/sync/6"), Version(6)),
     (StreamProtocol::new("/consilience/sync/5"), Version(5)),
     (StreamProtocol::new("/consilience/sync/4"), Version(4)),
@@ -55,16 +59,36 @@ impl Version {
         match self.0 {
             ..=2 => None,
             3 | 4 => Some(ControlLevel::Overlay),
-            5.. => Some(ControlLevel::Placement),
+            5 | 6 => Some(ControlLevel::Placement),
+            7.. => Some(ControlLevel::Batches),
         }
+    }
+
+    /// Whether it has polls and batches. Without them, spaces are pulled one after another.
+    pub fn has_batches(self) -> bool {
+        self.control_level() >= Some(ControlLevel::Batches)
+    }
+
+    /// Fails if the store has a disk format that its nodes cannot read. When the peer reconnects,
+    /// it finds that this version is no longer offered.
+    pub fn check_format(self, replica: &SpaceReplica) -> io::Result<()> {
+        if replica.storage().format() > self.format() {
+            return Err(io::Error::other("the peer needs an upgrade"));
+        }
+        Ok(())
     }
 
     pub fn compression(self) -> Compression {
         if self.0 >= 6 { ZSTD } else { Compression::LZ4 }
     }
 
-    /// Leaves out the fields that its nodes would reject.
+    /// Leaves out the fields and spaces that its nodes would reject.
     pub fn adapt(self, mut hello: Hello) -> Hello {
+        if !self.has_batches() {
+            for space in withhold_from_earlier(&mut hello.spaces) {
+                hello.unused.remove(&space);
+            }
+        }
         if self.0 < 6 {
             hello.unused.clear();
         }

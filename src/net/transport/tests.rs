@@ -1,5 +1,7 @@
 //! Tests a real node against a bare libp2p swarm that plays the peer.
 
+mod batches;
+
 use std::time::Duration;
 
 use futures::{AsyncReadExt, AsyncWriteExt, StreamExt};
@@ -12,12 +14,12 @@ use tokio::time::{sleep, timeout};
 
 use super::clone_handshake;
 use super::meter::Meter;
-use super::swarm::{self, Behaviour, BehaviourEvent, TOPICS_MAX};
+use super::swarm::{self, Behaviour, BehaviourEvent};
 use super::sync::PROTOCOLS;
 use crate::model::{SpaceName, codec};
 use crate::net::proto::membership::roster::{BATCH_MAX, Heartbeat};
-use crate::net::proto::wire::{ControlMessage, Hello, SPACES_MAX, StreamMessage};
-use crate::net::proto::{Keys, Ticket};
+use crate::net::proto::wire::{ControlMessage, Hello, StreamMessage};
+use crate::net::proto::{Keys, SUBSCRIBED_MAX, Ticket};
 use crate::net::settings::Settings;
 use crate::process::{PeerState, PeerStatus};
 use crate::replica::Request;
@@ -30,6 +32,11 @@ fn runtime() -> Runtime {
 /// Starts a node on the loopback interface, and returns it with a ticket for its cluster.
 fn start() -> (Store, Ticket) {
     let store = Store::in_memory().unwrap();
+    let ticket = connect(&store);
+    (store, ticket)
+}
+
+fn connect(store: &Store) -> Ticket {
     let listen = vec!["/ip4/127.0.0.1/tcp/0".into()];
     store
         .cluster()
@@ -38,14 +45,13 @@ fn start() -> (Store, Ticket) {
             ..Config::default()
         })
         .unwrap();
-    let ticket = store
+    store
         .cluster()
         .invite(&[])
         .unwrap()
         .as_str()
         .parse()
-        .unwrap();
-    (store, ticket)
+        .unwrap()
 }
 
 /// Builds a bare swarm with the cluster key, and dials the issuer of the ticket.
@@ -104,7 +110,7 @@ async fn send(ticket: &Ticket, identity: &Keypair, bytes: Vec<u8>) {
                 let mut control = control.clone();
                 let bytes = bytes.clone();
                 tokio::spawn(async move {
-                    let mut stream = control.open_stream(peer, PROTOCOLS[1].0.clone()).await?;
+                    let mut stream = control.open_stream(peer, PROTOCOLS[2].0.clone()).await?;
                     stream.write_all(&bytes).await?;
                     stream.flush().await?;
                     // Keeps the stream open until the connection ends.
@@ -157,7 +163,7 @@ async fn accepts(ticket: &Ticket, protocol: StreamProtocol) -> bool {
 #[test]
 fn peers_receive_subscriptions_for_the_maximum_number_of_spaces() {
     let (store, ticket) = start();
-    for i in 0..SPACES_MAX {
+    for i in 0..SUBSCRIBED_MAX {
         store.space(format!("s{i}")).unwrap();
     }
 
@@ -166,7 +172,7 @@ fn peers_receive_subscriptions_for_the_maximum_number_of_spaces() {
         let mut swarm = member(&ticket, &Keypair::generate_ed25519());
         let subscribed = async {
             let mut topics = 0;
-            while topics < TOPICS_MAX {
+            while topics < 3 * SUBSCRIBED_MAX {
                 let event = swarm.select_next_some().await;
                 if let SwarmEvent::Behaviour(BehaviourEvent::Gossip(event)) = event {
                     topics += usize::from(matches!(event, gossipsub::Event::Subscribed { .. }));
@@ -186,15 +192,15 @@ fn a_store_refuses_protocols_of_versions_that_cannot_read_it() {
     let runtime = runtime();
     let accepts = |protocol| runtime.block_on(accepts(&ticket, protocol));
     let accepted = || PROTOCOLS.map(|(protocol, _)| accepts(protocol));
-    assert_eq!(accepted(), [true; 6]);
+    assert_eq!(accepted(), [true; 7]);
     let observe = |new| store.space("s").unwrap().observe(new).unwrap();
     // The first stream after the change may still open, but gets no answer.
     observe(crate::Observation::new("p").text("a text"));
     accepted();
-    assert_eq!(accepted(), [true, true, true, true, true, false]);
+    assert_eq!(accepted(), [true, true, true, true, true, true, false]);
     observe(crate::Observation::new("p").strength(0.5));
     accepted();
-    assert_eq!(accepted(), [true, true, true, false, false, false]);
+    assert_eq!(accepted(), [true, true, true, true, false, false, false]);
 }
 
 #[test]
@@ -231,6 +237,10 @@ fn a_peer_that_sends_malformed_data_must_wait() {
         (vec![1, 0, 0, 0, 1, 0, 7], "malformed"),
         (request, "wrong number of digests"),
         (hello, "name is too long"),
+        (
+            codec::frames(&StreamMessage::Poll).concat(),
+            "later version",
+        ),
     ];
 
     let runtime = runtime();

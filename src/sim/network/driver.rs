@@ -13,13 +13,14 @@ use super::connections::Packet;
 use super::dials::Dial;
 use super::machine::{Files, PORT, Process, ProcessId};
 use super::store::Delta;
+use super::streams::Work;
 use super::writer::{Task, Writer};
 use crate::model::{Actor, SpaceName};
 use crate::net::proto::membership::admission::Rules;
 use crate::net::proto::membership::clone_detection::{Greeter, Greeting};
 use crate::net::proto::wire::Hello;
 use crate::net::proto::{
-    Action, Attempt, ConnectionId, DialId, Input, Keys, Output, Setup, State, TICK,
+    Action, Attempt, ConnectionId, DialId, Input, Journal, Keys, Output, Setup, State, TICK,
 };
 use crate::writer::Result;
 
@@ -110,6 +111,8 @@ impl Simulation {
             connections: BTreeMap::new(),
             links: BTreeMap::new(),
             inbound: BTreeMap::new(),
+            served: BTreeMap::new(),
+            journal: Journal::default(),
             seen_gossip: BTreeSet::new(),
         });
         self.log(node, format_args!("starts as {}", files.peer));
@@ -251,7 +254,8 @@ impl Simulation {
                 let delay = self.round_trip();
                 self.schedule(node, delay, Event::Greet(peer, 0));
             }
-            Action::Pull(peer, space) => return self.queue_pull(node, peer, space),
+            Action::Pull(peer, spaces) => return self.queue_work(node, peer, Work::Pull(spaces)),
+            Action::Poll(peer) => return self.queue_work(node, peer, Work::Poll),
             Action::Send(peer, message) => return self.queue_message(node, peer, message),
             Action::RequireSubscriptions(_)
             | Action::ThrottleDiscovery(_)

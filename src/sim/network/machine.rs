@@ -8,14 +8,14 @@ use libp2p::{Multiaddr, PeerId};
 
 use super::connections::Connection;
 use super::store::Store;
-use super::streams::{Link, Stream};
+use super::streams::{Link, Served, Stream};
 use super::writer::Writer;
 use crate::model::{Actor, ReplicaId, SpaceName};
 use crate::net::proto::links::address::tcp;
 use crate::net::proto::membership::admission::Rules;
 use crate::net::proto::membership::clone_detection::Greeter;
 use crate::net::proto::wire::Hello;
-use crate::net::proto::{ClusterKey, ConnectionId, DialId, Keys, Saved, State};
+use crate::net::proto::{ClusterKey, ConnectionId, DialId, Journal, Keys, Saved, State};
 use crate::sim::Random;
 use crate::writer::SpaceVersions;
 
@@ -82,6 +82,9 @@ pub struct Process {
     pub links: BTreeMap<PeerId, Link>,
     /// The streams on which peers pull.
     pub inbound: BTreeMap<PeerId, Stream>,
+    /// The state of the latest inbound stream of each peer.
+    pub served: BTreeMap<PeerId, Served>,
+    pub journal: Journal,
     pub seen_gossip: BTreeSet<u64>,
 }
 

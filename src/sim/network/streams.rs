@@ -1,10 +1,11 @@
 //! Plays `transport/links.rs` and `transport/sync.rs`: the sync streams between neighbors.
 //!
 //! Each node opens one stream to each neighbor, and reopens it after a failure. The stream carries
-//! the node's description, control messages and pulls. Messages wait while a pull is running. A
-//! pull takes one round trip.
+//! the node's description, control messages, polls and batches of pulls. A poll or a batch takes one
+//! round trip, during which messages wait. Some batches are answered only in part, and some streams
+//! have no polls, like those to an earlier version.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::mem;
 use std::time::{Duration, Instant};
 
@@ -19,13 +20,20 @@ use super::writer::Task;
 use crate::model::{SpaceName, Versions};
 use crate::net::proto::backoff::back_off;
 use crate::net::proto::wire::{ControlMessage, Hello};
-use crate::net::proto::{Comparison, ConnectionId, ControlLevel, Input, Pulled};
+use crate::net::proto::{
+    Comparison, ConnectionId, ControlLevel, Input, Journal, Polled, PullResult, Pulled, Tracker,
+};
 use crate::replica::Outcome;
 
 // The limits of the real transport.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 const PULL_TIMEOUT: Duration = Duration::from_secs(30);
 const CONTROL_QUEUE: usize = 64;
+const WORK_QUEUE: usize = 2;
+
+/// The percentages of streams without polls, and of batches that are answered only in part.
+const EARLIER_STREAMS: u64 = 10;
+const PARTIAL_BATCHES: u64 = 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Stream {
@@ -38,12 +46,42 @@ pub enum Frame {
     Open,
     Hello(Hello),
     Control(ControlMessage),
-    Request(SpaceName, Versions),
+    Batch(Vec<(SpaceName, Versions)>),
+    Poll,
     // From the other node.
     Opened,
-    Response { delta: Delta, has_all: bool },
+    Answers(Vec<Answer>),
+    Changed(Vec<SpaceName>),
     // From either.
     Reset,
+}
+
+/// The response to one pull of a batch.
+pub struct Answer {
+    delta: Delta,
+    has_all: bool,
+}
+
+#[derive(Clone)]
+pub enum Work {
+    Pull(Vec<SpaceName>),
+    Poll,
+}
+
+impl Work {
+    fn failure(self, peer: PeerId, started: Instant) -> Input {
+        match self {
+            Self::Pull(spaces) => Input::Pulled(Pulled::failed(peer, spaces, started)),
+            Self::Poll => Input::Polled(Polled::unanswered(peer, started)),
+        }
+    }
+}
+
+/// What a node remembers about an inbound stream.
+#[derive(Default)]
+pub struct Served {
+    offered_there: Vec<SpaceName>,
+    tracker: Tracker,
 }
 
 /// The outbound stream to a neighbor, and the work that is queued for it.
@@ -60,8 +98,10 @@ pub struct Link {
     /// rows that have changed, so they cannot remove a row.
     sent_versions: BTreeMap<SpaceName, Versions>,
     messages: Vec<ControlMessage>,
-    queued_pull: Option<SpaceName>,
-    running_pull: Option<(SpaceName, Instant)>,
+    queued: VecDeque<Work>,
+    running: Option<(Work, Instant)>,
+    has_polls: bool,
+    tracker: Tracker,
 }
 
 impl Link {
@@ -94,19 +134,14 @@ impl Simulation {
         }
     }
 
-    /// Queues a pull. Returns a failed one if that is impossible.
-    pub(super) fn queue_pull(
-        &mut self,
-        node: usize,
-        peer: PeerId,
-        space: SpaceName,
-    ) -> Option<Input> {
+    /// Queues pulls or a poll. Returns their failure if that is impossible.
+    pub(super) fn queue_work(&mut self, node: usize, peer: PeerId, work: Work) -> Option<Input> {
         let link = self.process(node).links.get_mut(&peer);
-        let Some(link) = link.filter(|link| link.queued_pull.is_none()) else {
-            return Some(pulled(peer, space, self.timeline.now().instant, None));
+        let Some(link) = link.filter(|link| link.queued.len() < WORK_QUEUE) else {
+            return Some(work.failure(peer, self.timeline.now().instant));
         };
 
-        link.queued_pull = Some(space);
+        link.queued.push_back(work);
         self.flush(node, peer);
         None
     }
@@ -160,19 +195,34 @@ impl Simulation {
         let is_outbound = self.is_outbound(node, peer, stream);
         match frame {
             Frame::Open => self.accept_stream(node, peer, stream),
-            Frame::Hello(hello) if is_inbound => self.handle(node, Input::Hello(peer, hello)),
+            Frame::Hello(hello) if is_inbound => {
+                let served = self.process(node).served.entry(peer).or_default();
+                served.offered_there.clone_from(&hello.spaces);
+                self.handle(node, Input::Hello(peer, hello));
+            }
             Frame::Control(message) if is_inbound => {
                 self.handle(node, Input::Control(peer, message));
             }
-            Frame::Request(space, versions) if is_inbound => {
-                if !self.process(node).hello.spaces.contains(&space) {
-                    return self.fail_inbound(node, peer);
+            Frame::Poll if is_inbound => {
+                let process = self.process(node);
+                let served = process.served.entry(peer).or_default();
+                let offers = [&process.hello.spaces[..], &served.offered_there];
+                let changed = served.tracker.answer(&process.journal, offers);
+                self.send_frame(node, stream, Frame::Changed(changed));
+            }
+            Frame::Batch(pulls) if is_inbound => {
+                let process = self.process(node);
+                let served = process.served.entry(peer).or_default();
+                for (space, _) in &pulls {
+                    if !process.hello.spaces.contains(space) {
+                        return self.fail_inbound(node, peer);
+                    }
+                    served.tracker.on_pull(space, &process.journal);
                 }
                 let request = Request {
                     peer,
                     stream,
-                    space,
-                    versions,
+                    pulls,
                     at: self.timeline.now().instant,
                 };
                 self.submit(node, Task::Serve(request));
@@ -180,20 +230,22 @@ impl Simulation {
             Frame::Reset if is_inbound => self.fail_inbound(node, peer),
 
             Frame::Opened if is_outbound => {
+                let has_polls = !self.injects(EARLIER_STREAMS, "streams without polls");
                 let now = self.now();
                 let link = self.link(node, peer);
                 link.opened = Some(now);
+                link.has_polls = has_polls;
                 link.timer = None;
-                self.handle(node, Input::ControlStream(peer, ControlLevel::Placement));
+                self.handle(node, Input::ControlStream(peer, ControlLevel::Batches));
                 self.flush(node, peer);
             }
-            Frame::Response { delta, has_all } if is_outbound => {
+            Frame::Changed(changed) if is_outbound => self.end_poll(node, peer, changed),
+            Frame::Answers(answers) if is_outbound => {
                 self.link(node, peer).timer = None;
                 let response = Response {
                     peer,
                     stream,
-                    delta,
-                    has_all,
+                    answers,
                 };
                 self.submit(node, Task::Merge(response));
             }
@@ -204,59 +256,106 @@ impl Simulation {
         }
     }
 
-    /// Answers a pull, on the writer thread.
+    /// Answers a batch, on the writer thread.
     pub(super) fn serve(&mut self, node: usize, request: Request) {
         let Request {
             peer,
             stream,
-            space,
-            versions,
+            mut pulls,
             at,
         } = request;
         if !self.is_inbound(node, peer, stream) {
             return;
         }
-        let Ok(replica) = self.open_space(node, &space) else {
+        if self.access_disk().is_err() {
             return self.fail_inbound(node, peer);
-        };
+        }
+        if pulls.len() > 1 && self.injects(PARTIAL_BATCHES, "batches answered in part") {
+            pulls.truncate(1 + self.random.below(pulls.len() - 1));
+        }
 
-        let comparison = Comparison::new(replica.versions(), &versions);
-        let response = Frame::Response {
-            has_all: comparison.missing_here == 0,
-            delta: replica.since(versions),
-        };
-        self.send_frame(node, stream, response);
-        self.handle(
-            node,
-            Input::Compared {
+        let mut answers = Vec::new();
+        let mut inputs = Vec::new();
+        for (space, versions) in pulls {
+            let Some(replica) = self.machines[node].store.get_mut(&space) else {
+                return self.fail_inbound(node, peer);
+            };
+            let comparison = Comparison::new(replica.versions(), &versions);
+            answers.push(Answer {
+                has_all: comparison.missing_here == 0,
+                delta: replica.since(versions),
+            });
+            inputs.push(Input::Compared {
                 peer,
                 space,
                 at,
                 comparison,
-            },
-        );
+            });
+        }
+
+        self.send_frame(node, stream, Frame::Answers(answers));
+        for input in inputs {
+            self.handle(node, input);
+        }
     }
 
-    /// Applies the response to a pull, on the writer thread.
-    pub(super) fn merge(&mut self, node: usize, response: &Response) {
+    /// Applies the answers to a batch, on the writer thread.
+    pub(super) fn merge(&mut self, node: usize, response: Response) {
         let peer = response.peer;
         if !self.is_outbound(node, peer, response.stream) {
             return;
         }
-        let Some((space, started)) = self.link(node, peer).running_pull.clone() else {
+        let Some((Work::Pull(spaces), started)) = self.link(node, peer).running.clone() else {
             return;
         };
-        if self.apply(node, &space, &response.delta).is_err() {
+        if self.access_disk().is_err() {
             return self.fail_outbound(node, peer);
         }
 
+        let deferred = |space| (space, PullResult::Deferred);
+        let mut results: Vec<_> = spaces.into_iter().map(deferred).collect();
+        for ((space, result), Answer { delta, has_all }) in results.iter_mut().zip(response.answers)
+        {
+            if self.apply(node, space, &delta).is_none() {
+                return self.fail_outbound(node, peer);
+            }
+            *result = PullResult::Ended(Outcome::UpToDate { has_all });
+        }
+
+        let pulled = Pulled {
+            peer,
+            started,
+            comparing: Duration::ZERO,
+            results,
+        };
+        self.end_work(node, peer, Input::Pulled(pulled));
+    }
+
+    fn end_poll(&mut self, node: usize, peer: PeerId, mut changed: Vec<SpaceName>) {
+        if !changed.is_empty() {
+            self.totals.count("polls that found changes");
+        }
+        let (link, journal) = self.link_and_journal(node, peer);
+        let Some((Work::Poll, started)) = link.running else {
+            return;
+        };
+
+        changed.extend(link.tracker.changed(journal).iter().cloned());
+        let polled = Polled {
+            peer,
+            started,
+            changed: link.has_polls.then_some(changed),
+        };
+        self.end_work(node, peer, Input::Polled(polled));
+    }
+
+    fn end_work(&mut self, node: usize, peer: PeerId, report: Input) {
         let link = self.link(node, peer);
-        link.running_pull = None;
+        link.running = None;
+        link.timer = None;
         link.failures = 0;
-        let has_all = response.has_all;
-        let outcome = Outcome::UpToDate { has_all };
         self.flush(node, peer);
-        self.handle(node, pulled(peer, space, started, Some(outcome)));
+        self.handle(node, report);
     }
 
     /// Ends the streams of a connection that has closed.
@@ -279,16 +378,17 @@ impl Simulation {
         link.opened = None;
         link.has_sent_hello = false;
         link.sent_versions.clear();
+        link.tracker = Tracker::default();
         link.failures += 1;
         let delay = back_off(link.failures, jitter);
-        let pull = link.running_pull.take();
+        let running = link.running.take();
 
         if let Some(stream) = link.stream.take() {
             self.send_frame(node, stream, Frame::Reset);
         }
         self.set_link_timer(node, peer, delay);
-        if let Some((space, started)) = pull {
-            self.handle(node, pulled(peer, space, started, None));
+        if let Some((work, started)) = running {
+            self.handle(node, work.failure(peer, started));
         }
     }
 
@@ -303,6 +403,7 @@ impl Simulation {
         if self.process(node).state.is_connected(&peer) {
             self.fail_inbound(node, peer);
             self.process(node).inbound.insert(peer, stream);
+            self.process(node).served.remove(&peer);
         } else {
             self.send_frame(node, stream, Frame::Reset);
         }
@@ -313,7 +414,7 @@ impl Simulation {
     fn flush(&mut self, node: usize, peer: PeerId) {
         let now = self.timeline.now().instant;
         let link = self.process(node).links.get_mut(&peer);
-        let Some(link) = link.filter(|link| link.running_pull.is_none()) else {
+        let Some(link) = link.filter(|link| link.running.is_none()) else {
             return;
         };
         let Some((stream, _)) = link.open_stream() else {
@@ -322,8 +423,8 @@ impl Simulation {
 
         let has_sent_hello = mem::replace(&mut link.has_sent_hello, true);
         let messages = mem::take(&mut link.messages);
-        let pull = link.queued_pull.take();
-        link.running_pull = pull.clone().map(|space| (space, now));
+        let work = link.queued.pop_front();
+        link.running = work.clone().map(|work| (work, now));
 
         if !has_sent_hello {
             let hello = self.process(node).hello.clone();
@@ -332,16 +433,26 @@ impl Simulation {
         for message in messages {
             self.send_frame(node, stream, Frame::Control(message));
         }
-        if let Some(space) = pull {
-            let stored = self.machines[node].store.versions(&space);
-            let sent = &mut self.link(node, peer).sent_versions;
-            let cached = sent.entry(space.clone()).or_default();
-            cached.merge(stored);
+        let frame = match work {
+            None => return,
+            Some(Work::Poll) => Frame::Poll,
+            Some(Work::Pull(spaces)) => {
+                let start = |space| self.start_pull(node, peer, space);
+                Frame::Batch(spaces.into_iter().map(start).collect())
+            }
+        };
+        self.send_frame(node, stream, frame);
+        self.set_link_timer(node, peer, PULL_TIMEOUT);
+    }
 
-            let versions = cached.clone();
-            self.send_frame(node, stream, Frame::Request(space, versions));
-            self.set_link_timer(node, peer, PULL_TIMEOUT);
-        }
+    fn start_pull(&mut self, node: usize, peer: PeerId, space: SpaceName) -> (SpaceName, Versions) {
+        let stored = self.machines[node].store.versions(&space);
+        let (link, journal) = self.link_and_journal(node, peer);
+        link.tracker.on_pull(&space, journal);
+
+        let cached = link.sent_versions.entry(space.clone()).or_default();
+        cached.merge(stored);
+        (space, cached.clone())
     }
 
     fn set_link_timer(&mut self, node: usize, peer: PeerId, delay: Duration) {
@@ -364,34 +475,30 @@ impl Simulation {
     }
 
     fn link(&mut self, node: usize, peer: PeerId) -> &mut Link {
-        let link = self.process(node).links.get_mut(&peer);
-        link.expect("the caller has found the link")
+        self.link_and_journal(node, peer).0
+    }
+
+    fn link_and_journal(&mut self, node: usize, peer: PeerId) -> (&mut Link, &Journal) {
+        let process = self.process(node);
+        let link = process.links.get_mut(&peer);
+        (
+            link.expect("the caller has found the link"),
+            &process.journal,
+        )
     }
 }
 
-/// A peer's pull, waiting for the writer thread.
+/// A peer's batch, waiting for the writer thread.
 pub struct Request {
     peer: PeerId,
     stream: Stream,
-    space: SpaceName,
-    versions: Versions,
+    pulls: Vec<(SpaceName, Versions)>,
     at: Instant,
 }
 
-/// The response to a pull, waiting for the writer thread.
+/// The answers to a batch, waiting for the writer thread.
 pub struct Response {
     peer: PeerId,
     stream: Stream,
-    delta: Delta,
-    has_all: bool,
-}
-
-fn pulled(peer: PeerId, space: SpaceName, started: Instant, outcome: Option<Outcome>) -> Input {
-    Input::Pulled(Pulled {
-        peer,
-        space,
-        started,
-        comparing: Duration::ZERO,
-        outcome,
-    })
+    answers: Vec<Answer>,
 }

@@ -71,9 +71,11 @@ impl Simulation {
                 }
             }
             Task::Serve(request) => self.serve(node, request),
-            Task::Merge(response) => self.merge(node, &response),
+            Task::Merge(response) => self.merge(node, response),
             Task::Gossip(from, gossip) => {
-                if let Ok(Applied::Gap) = self.apply(node, &gossip.space, &gossip.delta) {
+                if self.access_disk().is_ok()
+                    && let Some(Applied::Gap) = self.apply(node, &gossip.space, &gossip.delta)
+                {
                     self.handle(node, Input::GossipGap(from, gossip.space));
                 }
             }
@@ -91,18 +93,18 @@ impl Simulation {
         self.commit(node, space, Some(delta));
     }
 
-    /// Applies the events of another node.
+    /// Applies the events of another node. Returns `None` if the space is missing.
     pub(super) fn apply(
         &mut self,
         node: usize,
         space: &SpaceName,
         delta: &Delta,
-    ) -> Result<Applied> {
-        let applied = self.open_space(node, space)?.apply(delta);
+    ) -> Option<Applied> {
+        let applied = self.machines[node].store.get_mut(space)?.apply(delta);
         if applied == Applied::New {
             self.commit(node, space.clone(), None);
         }
-        Ok(applied)
+        Some(applied)
     }
 
     /// Returns a space, unless it is missing or the disk fails.
@@ -209,6 +211,7 @@ impl Simulation {
         if space.is_membership_space() {
             self.expect_decisions(node, Duration::ZERO);
         }
+        self.process(node).journal.record(&space);
         let event = Event::Committed(space, written);
         self.notify(node, event, COLLECT_MS, |writer| &mut writer.commits);
     }

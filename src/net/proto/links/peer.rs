@@ -54,7 +54,7 @@ pub struct Peer {
     pub redial: Redial,
     /// Why the last connection failed or ended.
     pub failure: Option<String>,
-    /// The number of completed pulls from the peer.
+    /// The number of completed pulls and polls of the peer.
     pub pulls: u64,
     /// The time that those pulls spent waiting for the peer to report differences.
     pub comparing: Duration,
@@ -138,13 +138,22 @@ impl Peer {
     /// Whether the peer takes part in the placement and handoff protocols.
     pub fn accepts_placement(&self) -> bool {
         self.link()
-            .is_some_and(|link| link.control == Some(ControlLevel::Placement))
+            .is_some_and(|link| link.control >= Some(ControlLevel::Placement))
+    }
+
+    /// Whether the peer runs a version that counts hidden spaces toward its limit.
+    pub fn has_earlier_limit(&self) -> bool {
+        match self.link().and_then(|link| link.control) {
+            Some(level) => level < ControlLevel::Batches,
+            // The stream is still opening, or the peer runs a version without control messages.
+            None => self.pulls > 0,
+        }
     }
 
     /// Whether the peer is about to send announcements that this node does not have.
     pub fn is_sending_directory(&self, now: Now) -> bool {
         self.link().is_some_and(|link| match link.control {
-            Some(ControlLevel::Placement) => {
+            Some(ControlLevel::Placement | ControlLevel::Batches) => {
                 let awaited = link.awaited_announcements.as_ref();
                 awaited.is_none_or(|nodes| !nodes.is_empty())
             }

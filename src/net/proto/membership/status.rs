@@ -48,7 +48,11 @@ fn describe(node: &KnownNode<'_>, cluster: &Cluster, spaces: &Spaces, now: Now) 
         state: relayed.unwrap_or_else(|| direct_state(&node.id, peer, cluster, spaces, now)),
         traffic: peer.traffic(),
         last_contact: report.map(|(_, seen)| seen).or(peer.last_contact),
-        failure: if through_others { None } else { peer.problem() },
+        failure: if through_others {
+            None
+        } else {
+            spaces.limit_problem(node).or_else(|| peer.problem())
+        },
         pulls: peer.pulls,
         comparing: peer.comparing,
         through_others,
@@ -93,16 +97,24 @@ pub fn direct_state(
     if !peer.is_linked() && (peer.failure.is_some() || peer.addresses.is_empty()) {
         return unreachable;
     }
-    if peer.hello().is_none() || !peer.is_linked() {
+    let Some(session) = spaces.session(id).filter(|_| peer.is_linked()) else {
+        return PeerState::Connecting;
+    };
+
+    let node = cluster.node(*id);
+    let mut is_in_sync = spaces.absent(&node).next().is_none();
+    if !is_in_sync && spaces.limit_problem(&node).is_none() {
         return PeerState::Connecting;
     }
 
     let mut missing_events = 0;
-    let mut is_in_sync = true;
-    for space in spaces.shared_with(&cluster.node(*id)) {
-        let Some(progress) = spaces.progress(id, &space).filter(|p| p.is_known()) else {
+    for (_, progress) in session
+        .pending()
+        .filter(|(space, _)| spaces.replicates(space))
+    {
+        if !progress.is_known() {
             return PeerState::Connecting;
-        };
+        }
         is_in_sync &= progress.is_in_sync(now.instant);
         missing_events = progress.behind().saturating_add(missing_events);
     }

@@ -56,7 +56,7 @@ impl Placement {
         for (peer, mut outbox) in mem::take(&mut self.outboxes) {
             let link = cluster.peers.get(&peer).and_then(Peer::link);
             match link.map(|link| link.control) {
-                Some(Some(ControlLevel::Placement)) => {}
+                Some(Some(ControlLevel::Placement | ControlLevel::Batches)) => {}
                 // The neighbor's summary can arrive before this node's own stream is open.
                 Some(None) => {
                     self.outboxes.insert(peer, outbox);

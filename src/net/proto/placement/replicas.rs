@@ -27,7 +27,7 @@ pub fn list(node: &Node, now: Now) -> Vec<SpacePlacement> {
         let placement = SpacePlacement {
             space: space.clone(),
             state,
-            replicas: usize::from(selection.contains(space)),
+            replicas: usize::from(is_replicated(space, node)),
             unreachable: 0,
         };
         placements.insert(space, (space_key(space), placement));
@@ -65,11 +65,15 @@ fn state(space: &SpaceName, node: &Node) -> PlacementState {
         PlacementState::Dropped
     } else if node.handoffs.is_dropping(space) {
         PlacementState::Dropping
-    } else if selection.contains(space) {
+    } else if is_replicated(space, node) {
         PlacementState::Replicated
     } else {
         PlacementState::NotReplicated
     }
+}
+
+fn is_replicated(space: &SpaceName, node: &Node) -> bool {
+    node.spaces.replicates(space) && !node.spaces.is_over_limit(space)
 }
 
 /// The spaces of another node, if they are known.

@@ -25,6 +25,7 @@ use crate::net::proto::node::Node;
 use crate::net::proto::output::{Action, DialTarget, Job, Output, Response};
 use crate::net::proto::placement::directory::Directory;
 use crate::net::proto::saved::SavedSpaces;
+use crate::net::proto::sync::offer::Room;
 use crate::net::proto::wire::{SPACES_MAX, check_zone, node_key};
 use crate::process::{Decision, Joined};
 use crate::writer::{Error, ErrorKind, Result};
@@ -506,12 +507,10 @@ fn check_may_change(space: &SpaceName, node: &Node) -> Result<()> {
 fn check_may_add(space: &SpaceName, node: &Node) -> Result<()> {
     check_may_change(space, node)?;
 
-    // The space needs a second slot for its tombstones, and the member list needs one.
     let offered = node.spaces.offered();
-    if !offered.contains(space) && offered.len() + 2 > SPACES_MAX {
+    if !offered.contains(space) && Room::beside(offered).is_full() {
         return Err(invalid(format!(
-            "cannot add space \"{space}\": a node replicates at most {SPACES_MAX} spaces, including \
-             hidden ones"
+            "cannot add space \"{space}\": a node replicates at most {SPACES_MAX} spaces"
         )));
     }
     Ok(())

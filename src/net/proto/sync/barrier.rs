@@ -1,6 +1,6 @@
 //! The sync barrier: waits until other nodes have all events.
 //!
-//! Pulls show when a neighbor is in sync. If that neighbor has links that this node does not have,
+//! Pulls and polls show when a neighbor is in sync. If it has links that this node does not have,
 //! it is then asked to wait for its own neighbors, and so on. This is an echo algorithm: each node
 //! takes part in a round once, and replies to its parent, the neighbor that asked it first, when
 //! all of its children have replied. If a reply is lost or negative, the initiator starts a new
@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use libp2p::PeerId;
 
+use super::session::Session;
 use super::spaces::Spaces;
 use crate::model::SpaceName;
 use crate::net::proto::backoff::back_off;
@@ -62,12 +63,12 @@ struct Barrier {
     /// A neighbor is in sync once both nodes have every event that either had at this time.
     started: Instant,
     deadline: Option<Instant>,
-    /// Caches the spaces of the current round that each neighbor shares with this node.
-    covered: BTreeMap<PeerId, BTreeSet<SpaceName>>,
     /// The neighbors that were not in sync at the last check.
     unsynced: BTreeSet<PeerId>,
     round: Round,
     failed_rounds: u32,
+    /// The lagging nodes of the last round that failed.
+    last_lagging: Vec<String>,
     /// No requests are sent before this time.
     next_round_at: Instant,
 }
@@ -113,6 +114,12 @@ struct Round {
     lagging: Vec<String>,
 }
 
+/// What a barrier needs in order to learn that a neighbor is in sync.
+pub enum Need {
+    Pull(SpaceName),
+    Poll,
+}
+
 /// How far a barrier has come.
 enum Status {
     NoPeer,
@@ -120,7 +127,7 @@ enum Status {
     /// to open a link.
     Pending {
         lagging: Vec<String>,
-        needed_pulls: Vec<(PeerId, SpaceName)>,
+        needs: Vec<(PeerId, Need)>,
     },
     /// All neighbors are in sync, but a reply about more distant nodes was negative or lost.
     RoundFailed,
@@ -253,14 +260,6 @@ impl Barriers {
     pub fn on_stream_reset(&mut self, peer: &PeerId) {
         for barrier in &mut self.active {
             barrier.round.record_reply(peer, None);
-            barrier.covered.remove(peer);
-        }
-    }
-
-    /// Call this when the spaces of this node or of a neighbor may have changed.
-    pub fn on_spaces_changed(&mut self) {
-        for barrier in &mut self.active {
-            barrier.covered.clear();
         }
     }
 
@@ -271,22 +270,22 @@ impl Barriers {
     }
 
     /// Whether a barrier was waiting for a neighbor that is now in sync.
-    pub fn is_unblocked_by(&self, peer: &PeerId, spaces: &Spaces) -> bool {
+    pub fn is_unblocked_by(&self, peer: &PeerId, cluster: &Cluster, spaces: &Spaces) -> bool {
         self.active.iter().any(|barrier| {
-            barrier.unsynced.contains(peer) && barrier.unsynced_spaces(peer, spaces).is_empty()
+            barrier.unsynced.contains(peer) && barrier.is_in_sync(peer, cluster, spaces)
         })
     }
 
     /// Sends the requests that are due, and ends the barriers that are complete or have timed out.
     ///
-    /// Returns the pulls that the remaining barriers are waiting for.
+    /// Returns the pulls and polls that the remaining barriers are waiting for.
     pub fn advance(
         &mut self,
         cluster: &Cluster,
         spaces: &Spaces,
         cx: &mut Context,
-    ) -> Vec<(PeerId, SpaceName)> {
-        let mut pulls = Vec::new();
+    ) -> Vec<(PeerId, Need)> {
+        let mut all_needs = Vec::new();
         for mut barrier in mem::take(&mut self.active) {
             let is_orphan = barrier
                 .parent()
@@ -312,8 +311,9 @@ impl Barriers {
             }
 
             match status {
-                Status::Pending { needed_pulls, .. } => pulls.extend(needed_pulls),
+                Status::Pending { needs, .. } => all_needs.extend(needs),
                 Status::RoundFailed => {
+                    barrier.last_lagging = mem::take(&mut barrier.round.lagging);
                     self.start_round(&mut barrier, cx);
                     barrier.failed_rounds += 1;
                     let delay = back_off(barrier.failed_rounds, cx.jitter());
@@ -323,14 +323,13 @@ impl Barriers {
             }
             self.active.push(barrier);
         }
-        pulls
+        all_needs
     }
 
     /// Starts another round of a barrier that this node has initiated.
     fn start_round(&mut self, barrier: &mut Barrier, cx: &mut Context) {
         let id = self.new_round_id(cx);
         barrier.round = Round::new(id);
-        barrier.covered.clear();
         if let Reach::Spaces { wave, .. } = &mut barrier.reach {
             *wave = id;
             self.claim(id, &mut barrier.reach);
@@ -343,10 +342,10 @@ impl Barriers {
             reach,
             started: now.instant,
             deadline: now.instant.checked_add(timeout),
-            covered: BTreeMap::new(),
             unsynced: BTreeSet::new(),
             round: Round::new(round_id),
             failed_rounds: 0,
+            last_lagging: Vec::new(),
             next_round_at: now.instant,
         });
     }
@@ -399,7 +398,6 @@ impl Barrier {
     /// Determines the status, and relays the barrier to neighbors that have come into sync.
     fn check(&mut self, cluster: &Cluster, spaces: &Spaces, cx: &mut Context) -> Status {
         let now = cx.now;
-        self.update_covered_spaces(cluster, spaces);
         let awaited: Vec<_> = cluster
             .peers
             .iter()
@@ -412,26 +410,29 @@ impl Barrier {
         let is_transitive = !matches!(self.scope, Scope::Peer { .. });
         let relays = is_transitive && cx.is_enabled(Safeguard::RelayBarrier);
         let mut lagging = Vec::new();
-        let mut needed_pulls = Vec::new();
+        let mut needs = Vec::new();
         let mut awaits_reply = false;
         self.unsynced.clear();
         for (id, peer) in awaited {
-            let unsynced = self.unsynced_spaces(id, spaces);
-            if peer.hello().is_none() || !unsynced.is_empty() {
+            if !self.is_in_sync(id, cluster, spaces) {
                 self.unsynced.insert(*id);
-                lagging.push(name_or_id(&peer.name, id));
-                needed_pulls.extend(unsynced.into_iter().map(|space| (*id, space)));
-            } else if relays && has_other_neighbors(peer, cluster) {
+                let name = name_or_id(&peer.name, id);
+                lagging.push(match spaces.limit_problem(&cluster.node(*id)) {
+                    Some(problem) => format!("{name} ({problem})"),
+                    None => name,
+                });
+                needs.extend(self.needs(id, spaces).map(|need| (*id, need)));
+            } else if relays
+                && peer.accepts_control()
+                && (has_other_neighbors(peer, cluster) || spaces.is_full(id))
+            {
                 self.send_request(*id, cluster, spaces, cx);
                 awaits_reply |= self.round.requests.get(id) != Some(&true);
             }
         }
 
         if !lagging.is_empty() || awaits_reply || self.awaits_overlay(cluster, now) {
-            Status::Pending {
-                lagging,
-                needed_pulls,
-            }
+            Status::Pending { lagging, needs }
         } else if self.round.has_failed {
             Status::RoundFailed
         } else {
@@ -469,7 +470,8 @@ impl Barrier {
         if self.follows_spaces() {
             return peer.is_linked()
                 && Some(*id) != self.parent()
-                && (peer.hello().is_none() || self.covered_spaces(id).next().is_some());
+                && (peer.hello().is_none()
+                    || self.covered_spaces(id, cluster, spaces).next().is_some());
         }
 
         match self.scope {
@@ -480,10 +482,15 @@ impl Barrier {
                         && direct_state(id, peer, cluster, spaces, now) == PeerState::Connecting)
             }
             Scope::Peer { peer: target, .. } => *id == target && peer.is_linked(),
-            Scope::Relay { parent, .. } => {
+            // The parent cannot see the spaces that this node has no room to offer.
+            Scope::Relay { parent, .. } if *id == parent => {
+                let mut absent = spaces.absent(&cluster.node(parent));
+                absent.any(|space| spaces.is_over_limit(space))
+            }
+            Scope::Relay { .. } => {
                 let is_excluded =
                     matches!(self.reach, Reach::OwnGroup) && has_other_spaces(id, cluster);
-                *id != parent && peer.is_linked() && !is_excluded
+                peer.is_linked() && !is_excluded
             }
         }
     }
@@ -492,36 +499,42 @@ impl Barrier {
         matches!(self.reach, Reach::Spaces { .. })
     }
 
-    /// Fills the gaps in `self.covered`.
-    fn update_covered_spaces(&mut self, cluster: &Cluster, spaces: &Spaces) {
-        for (id, peer) in cluster.peers.iter() {
-            if peer.hello().is_none() || self.covered.contains_key(id) {
-                continue;
-            }
-
-            let mut shared = spaces.shared_with(&cluster.node(*id));
-            if let Reach::Spaces { spaces: keys, .. } = &self.reach {
-                shared.retain(|space| keys.contains(&spaces.key(space)));
-            }
-            self.covered.insert(*id, shared);
+    /// Whether the current round waits for a space.
+    fn covers(&self, space: &SpaceName, spaces: &Spaces) -> bool {
+        match &self.reach {
+            Reach::Spaces { spaces: keys, .. } if !keys.contains(&spaces.key(space)) => false,
+            _ => spaces.replicates(space),
         }
     }
 
-    /// The spaces of the current round that a neighbor shares with this node.
-    fn covered_spaces(&self, id: &PeerId) -> impl Iterator<Item = &SpaceName> + use<'_> {
-        self.covered.get(id).into_iter().flatten()
+    /// The spaces of the current round that this node and a neighbor should both have eventually.
+    fn covered_spaces<'a>(
+        &self,
+        id: &PeerId,
+        cluster: &'a Cluster,
+        spaces: &'a Spaces,
+    ) -> impl Iterator<Item = &'a SpaceName> {
+        let common = spaces.session(id).into_iter().flat_map(Session::spaces);
+        common
+            .chain(spaces.absent(&cluster.node(*id)))
+            .filter(|space| self.covers(space, spaces))
     }
 
-    fn unsynced_spaces(&self, id: &PeerId, spaces: &Spaces) -> Vec<SpaceName> {
-        let is_synced = |space: &SpaceName| {
-            spaces
-                .progress(id, space)
-                .is_some_and(|progress| progress.is_complete_since(self.started))
-        };
-        self.covered_spaces(id)
-            .filter(|space| !is_synced(space))
-            .cloned()
-            .collect()
+    fn needs(&self, id: &PeerId, spaces: &Spaces) -> impl Iterator<Item = Need> {
+        let is_covered = |space: &&SpaceName| self.covers(space, spaces);
+        spaces.session(id).into_iter().flat_map(move |session| {
+            let pulls = session.unpulled_since(self.started).filter(is_covered);
+            let polls = session.unpolled_since(self.started).filter(is_covered);
+            let poll = polls.take(1).map(|_| Need::Poll);
+            pulls.cloned().map(Need::Pull).chain(poll)
+        })
+    }
+
+    fn is_in_sync(&self, id: &PeerId, cluster: &Cluster, spaces: &Spaces) -> bool {
+        let is_covered = |space| self.covers(space, spaces);
+        spaces.session(id).is_some()
+            && self.needs(id, spaces).next().is_none()
+            && !spaces.absent(&cluster.node(*id)).any(is_covered)
     }
 
     /// Asks a neighbor to relay the current round, unless it has already been asked.
@@ -540,7 +553,7 @@ impl Barrier {
 
         let request = match self.reach {
             Reach::Spaces { wave, .. } if cluster.node(to).peer.accepts_placement() => {
-                let covered = self.covered_spaces(&to);
+                let covered = self.covered_spaces(&to, cluster, spaces);
                 ControlMessage::SpaceBarrierRequest {
                     id,
                     wave,
@@ -565,6 +578,9 @@ impl Barrier {
         let has_timed_out = self.deadline.is_some_and(|end| end <= now.instant);
         let timeout = |neighbors: &[String]| {
             let mut names = [neighbors, &self.round.lagging].concat();
+            if names.is_empty() {
+                names.clone_from(&self.last_lagging);
+            }
             if names.is_empty() {
                 names.push("indirectly connected nodes".into());
             }
@@ -667,5 +683,5 @@ fn has_other_spaces(id: &PeerId, cluster: &Cluster) -> bool {
 fn has_other_neighbors(peer: &Peer, cluster: &Cluster) -> bool {
     let is_truncated = peer.neighbors().count() == CONTACTS_MAX;
     let is_other = |id| id != cluster.own_id() && !cluster.peers.is_linked(&id);
-    peer.accepts_control() && (is_truncated || peer.neighbors().any(is_other))
+    is_truncated || peer.neighbors().any(is_other)
 }

@@ -1,197 +1,187 @@
-//! Pull scheduling: decides when to pull which space from which neighbor.
+//! Pull scheduling: decides when to pull from which neighbor, and when to poll one.
 //!
-//! A pull is due when a link opens, when the neighbor is known to have new events, and one second
-//! after a change, repeated until both replicas are equal. While a space is idle, one neighbor at a
-//! time is polled, at intervals that double.
+//! A pull is due when a link opens, when the neighbor is known to have new events, and shortly
+//! after a change, repeated until both replicas are equal. An idle node polls one neighbor at a
+//! time for changes to any space, at intervals that double.
 //!
-//! At most one pull runs per neighbor. Pulls of the same space run one after another, so that no
-//! event is transferred twice, unless one of them is slow.
+//! At most one batch of pulls runs per neighbor. Pulls of the same space run one after another, so
+//! that no event is transferred twice, unless one of them is slow.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use libp2p::PeerId;
 
+use super::session::{CHANGE_DELAY, Session};
 use crate::model::SpaceName;
-use crate::net::proto::backoff::{back_off, jitter};
+use crate::net::proto::backoff::jitter;
+use crate::net::proto::input::{Polled, Pulled};
+use crate::net::proto::output::Action;
 
-/// The delay between a change and a pull. Gossip takes a few milliseconds, so the pull rarely has
-/// events to transfer.
-const CHANGE_DELAY: Duration = Duration::from_secs(1);
-/// Bounds on the polling interval of an idle space. A pull between equal replicas takes about 200
-/// bytes.
+/// Bounds on the polling interval of an idle node.
 const IDLE_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// Each pull that a poll calls for delays the next idle poll by this much. Polling a neighbor that
+/// cannot name its changes pulls every space, which happens once a minute for 1,000 spaces.
+const IDLE_PAUSE_PER_PULL: Duration = Duration::from_millis(60);
 /// How long a running pull keeps other pulls of the same space from starting.
 const EXCLUSIVE_MAX: Duration = Duration::from_secs(5);
 
-/// The outcome of a pull.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Ended {
-    /// Both replicas have the same events.
-    Equal,
-    /// One of the replicas is still missing events.
-    Differ,
-    Failed,
-}
-
 #[derive(Default)]
 pub struct Schedule {
-    pulls: BTreeMap<(PeerId, SpaceName), Pull>,
-    idle: BTreeMap<SpaceName, IdlePoll>,
+    sessions: BTreeMap<PeerId, Session>,
+    /// The latest running pull of each space: its neighbor and its start.
+    running: BTreeMap<SpaceName, (PeerId, Instant)>,
+    /// `None` until there has been a neighbor.
+    idle: Option<IdlePoll>,
 }
 
-/// The schedule for one space and one neighbor.
-struct Pull {
-    /// `None` if the peer had the same events after the last change.
-    due: Option<Instant>,
-    /// Set while the pull is in progress.
-    started: Option<Instant>,
-    /// Consecutive failed pulls.
-    failures: u32,
-    /// The end of the backoff after a failure.
-    blocked_until: Instant,
-}
-
-/// The timer that polls a neighbor when a space has not changed.
+/// The timer that polls a neighbor when nothing has changed.
 struct IdlePoll {
     due: Instant,
     interval: Duration,
+    not_before: Instant,
+    /// Steady writes to one space must not keep the others from being polled.
+    not_after: Instant,
 }
 
 impl IdlePoll {
-    fn after_change(now: Instant) -> Self {
+    fn new(now: Instant) -> Self {
         Self {
             due: now + CHANGE_DELAY + IDLE_INTERVAL_MIN,
             interval: IDLE_INTERVAL_MIN,
+            not_before: now,
+            not_after: now + IDLE_INTERVAL_MAX,
         }
+    }
+
+    fn is_due(&self, now: Instant) -> bool {
+        self.due.max(self.not_before).min(self.not_after) <= now
     }
 }
 
 impl Schedule {
     /// Sets the spaces to pull from `peer`. Newly added ones are due immediately.
     pub fn set(&mut self, peer: PeerId, spaces: &BTreeSet<SpaceName>, now: Instant) {
-        self.pulls
-            .retain(|(other, space), _| *other != peer || spaces.contains(space));
+        let session = self.sessions.entry(peer).or_default();
+        session.set_spaces(spaces, now);
+        self.idle.get_or_insert_with(|| IdlePoll::new(now));
+    }
 
-        let due_now = || Pull {
-            due: Some(now),
-            started: None,
-            failures: 0,
-            blocked_until: now,
-        };
-        for space in spaces {
-            self.pulls
-                .entry((peer, space.clone()))
-                .or_insert_with(due_now);
-            self.idle
-                .entry(space.clone())
-                .or_insert_with(|| IdlePoll::after_change(now));
+    pub fn remove(&mut self, peer: &PeerId) -> Option<Session> {
+        self.running.retain(|_, (other, _)| other != peer);
+        self.sessions.remove(peer)
+    }
+
+    pub fn session(&self, peer: &PeerId) -> Option<&Session> {
+        self.sessions.get(peer)
+    }
+
+    pub fn session_mut(&mut self, peer: &PeerId) -> Option<&mut Session> {
+        self.sessions.get_mut(peer)
+    }
+
+    /// The neighbors whose sessions match `predicate`.
+    pub fn select(&self, predicate: impl Fn(&Session) -> bool) -> Vec<PeerId> {
+        self.sessions
+            .iter()
+            .filter(|(_, session)| predicate(session))
+            .map(|(peer, _)| *peer)
+            .collect()
+    }
+
+    /// Schedules a pull of `space` from every neighbor within `delay`, and resets the polling
+    /// interval. The commit has `events` local writes.
+    pub fn on_committed(&mut self, space: &SpaceName, events: u64, delay: Duration, now: Instant) {
+        for session in self.sessions.values_mut() {
+            session.on_committed(space, events, delay, now);
+        }
+        if let Some(idle) = &mut self.idle {
+            *idle = IdlePoll {
+                not_before: idle.not_before,
+                not_after: idle.not_after,
+                ..IdlePoll::new(now)
+            };
         }
     }
 
-    /// Schedules a pull of `space` from every neighbor, and resets its polling interval.
-    pub fn changed(&mut self, space: &SpaceName, now: Instant) {
-        let latest = now + CHANGE_DELAY;
-        for ((_, pulled_space), pull) in &mut self.pulls {
-            if pulled_space == space {
-                pull.due = Some(pull.due.map_or(latest, |due| due.min(latest)));
-            }
-        }
-
-        if let Some(idle) = self.idle.get_mut(space) {
-            *idle = IdlePoll::after_change(now);
-        }
-    }
-
-    /// Makes a pull due immediately. It still waits for any backoff.
-    pub fn request(&mut self, peer: PeerId, space: &SpaceName, now: Instant) {
-        if let Some(pull) = self.pulls.get_mut(&(peer, space.clone())) {
-            pull.due = Some(now);
-        }
-    }
-
-    /// Schedules a pull for each space whose polling interval has elapsed.
+    /// Schedules a poll if the polling interval has elapsed.
     ///
-    /// `choose` picks one of the neighbors that share the space. `random` supplies the jitter.
+    /// `choose` picks one of the neighbors that share a space. `random` supplies the jitter.
     pub fn poll_idle(
         &mut self,
         now: Instant,
         random: u32,
-        mut choose: impl FnMut(&[PeerId]) -> Option<PeerId>,
+        choose: impl FnOnce(&[PeerId]) -> Option<PeerId>,
     ) {
-        for (space, idle) in self.idle.iter_mut().filter(|(_, idle)| idle.due <= now) {
-            idle.interval = IDLE_INTERVAL_MAX.min(idle.interval * 2);
-            idle.due = now + jitter(idle.interval, random);
-
-            let with_space = self.pulls.keys().filter(|(_, other)| other == space);
-            let peers: Vec<PeerId> = with_space.map(|(peer, _)| *peer).collect();
-            let chosen = choose(&peers).map(|peer| (peer, space.clone()));
-            if let Some(pull) = chosen.and_then(|key| self.pulls.get_mut(&key)) {
-                pull.due.get_or_insert(now);
-            }
-        }
-    }
-
-    /// Marks the most overdue pull that may run as started, and returns it.
-    pub fn next(&mut self, now: Instant) -> Option<(PeerId, SpaceName)> {
-        let is_due = |pull: &Pull| {
-            pull.due
-                .is_some_and(|due| due.max(pull.blocked_until) <= now)
-        };
-        if !self.pulls.values().any(is_due) {
-            return None;
-        }
-
-        let mut busy_peers = BTreeSet::new();
-        let mut busy_spaces = BTreeSet::new();
-        for ((peer, space), pull) in &self.pulls {
-            if let Some(started) = pull.started {
-                busy_peers.insert(*peer);
-                if started + EXCLUSIVE_MAX > now {
-                    busy_spaces.insert(space.clone());
-                }
-            }
-        }
-
-        let runnable = self.pulls.iter_mut().filter(|((peer, space), pull)| {
-            is_due(pull) && !busy_peers.contains(peer) && !busy_spaces.contains(space)
-        });
-        let ((peer, space), pull) = runnable.min_by_key(|(_, pull)| pull.due)?;
-
-        pull.started = Some(now);
-        pull.due = None;
-        Some((*peer, space.clone()))
-    }
-
-    /// Records the outcome of a pull, and schedules a retry if needed. `random` supplies the
-    /// jitter.
-    pub fn ended(
-        &mut self,
-        peer: PeerId,
-        space: &SpaceName,
-        outcome: Ended,
-        now: Instant,
-        random: u32,
-    ) {
-        let Some(pull) = self.pulls.get_mut(&(peer, space.clone())) else {
+        let Some(idle) = self.idle.as_mut().filter(|idle| idle.is_due(now)) else {
             return;
         };
+        idle.interval = IDLE_INTERVAL_MAX.min(idle.interval * 2);
+        idle.due = now + jitter(idle.interval, random);
+        idle.not_after = now + IDLE_INTERVAL_MAX;
 
-        pull.started = None;
-        pull.failures = if outcome == Ended::Failed {
-            pull.failures + 1
-        } else {
-            0
-        };
+        if let Some(peer) = choose(&self.select(|session| !session.is_empty()))
+            && let Some(session) = self.session_mut(&peer)
+        {
+            session.request_poll();
+        }
+    }
 
-        match outcome {
-            Ended::Equal => {}
-            Ended::Differ => pull.due = pull.due.or(Some(now + jitter(CHANGE_DELAY, random))),
-            Ended::Failed => {
-                pull.blocked_until = now + back_off(pull.failures, random);
-                pull.due.get_or_insert(now);
+    /// Marks the pulls and polls that may run as started, and returns them. The `draining` spaces
+    /// are not pulled.
+    pub fn start(
+        &mut self,
+        now: Instant,
+        draining: &BTreeSet<SpaceName>,
+        is_linked: impl Fn(&PeerId) -> bool,
+    ) -> Vec<Action> {
+        // The longest wait goes first, or a neighbor that is always due could keep a space busy.
+        let mut sessions: Vec<_> = self
+            .sessions
+            .iter_mut()
+            .filter_map(|(peer, session)| Some((session.due_since(now)?, *peer, session)))
+            .filter(|(_, peer, _)| is_linked(peer))
+            .collect();
+        sessions.sort_by_key(|(due, ..)| *due);
+
+        let mut actions = Vec::new();
+        for (_, peer, session) in sessions {
+            let spaces = session.start_pulls(now, |space| match self.running.get(space) {
+                Some((_, started)) if *started + EXCLUSIVE_MAX > now => false,
+                _ => !draining.contains(space),
+            });
+            if !spaces.is_empty() {
+                let started = spaces.iter().map(|space| (space.clone(), (peer, now)));
+                self.running.extend(started);
+                actions.push(Action::Pull(peer, spaces));
             }
+            if session.start_poll() {
+                actions.push(Action::Poll(peer));
+            }
+        }
+        actions
+    }
+
+    /// Records the results of pulls. `random` supplies the jitter for retries.
+    pub fn on_pulled(&mut self, pulled: &Pulled, now: Instant, random: u32) {
+        let Some(session) = self.sessions.get_mut(&pulled.peer) else {
+            return;
+        };
+        for (space, result) in &pulled.results {
+            if matches!(self.running.get(space), Some((peer, _)) if *peer == pulled.peer) {
+                self.running.remove(space);
+            }
+            session.on_pulled(space, *result, pulled.started, now, random);
+        }
+    }
+
+    pub fn on_polled(&mut self, polled: Polled, now: Instant) {
+        if let Some(session) = self.sessions.get_mut(&polled.peer)
+            && let Some(idle) = &mut self.idle
+        {
+            let pulls = session.on_polled(polled.started, polled.changed, now);
+            idle.not_before = now + IDLE_PAUSE_PER_PULL * u32::try_from(pulls).unwrap_or(u32::MAX);
         }
     }
 }
@@ -199,6 +189,10 @@ impl Schedule {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::net::proto::{Comparison, PullResult};
+    use crate::replica::Outcome;
+
+    const EQUAL: PullResult = PullResult::Ended(Outcome::UpToDate { has_all: true });
 
     struct Test {
         schedule: Schedule,
@@ -227,63 +221,103 @@ mod tests {
     }
 
     impl Test {
-        /// Advances from second `from` until a pull starts, and returns that second.
-        fn next(&mut self, from: u64) -> Option<u64> {
-            let at = |second| self.start + Duration::from_secs(second);
-            (from..from + 200).find(|second| {
-                self.schedule
-                    .poll_idle(at(*second), 0, |peers| peers.first().copied());
-                self.schedule.next(at(*second)).is_some()
-            })
+        fn at(&self, second: u64) -> Instant {
+            self.start + Duration::from_secs(second)
         }
 
-        fn ended(&mut self, peer: usize, ended: Ended, second: u64) {
-            let now = self.start + Duration::from_secs(second);
+        /// Starts what is due. Polls end at once, and find no change.
+        fn start(&mut self, second: u64) -> Vec<Action> {
+            let now = self.at(second);
             self.schedule
-                .ended(self.peers[peer], &self.space, ended, now, 0);
+                .poll_idle(now, 0, |peers| peers.first().copied());
+            let actions = self.schedule.start(now, &BTreeSet::new(), |_| true);
+            for action in &actions {
+                if let Action::Poll(peer) = *action {
+                    let polled = Polled {
+                        peer,
+                        started: now,
+                        changed: Some(Vec::new()),
+                    };
+                    self.schedule.on_polled(polled, now);
+                }
+            }
+            actions
+        }
+
+        /// Advances from second `from` until a pull or a poll starts, and returns that second.
+        fn next(&mut self, from: u64) -> u64 {
+            (from..from + 200)
+                .find(|second| !self.start(*second).is_empty())
+                .unwrap()
+        }
+
+        fn end(&mut self, peer: PeerId, spaces: Vec<SpaceName>, result: PullResult, second: u64) {
+            let pulled = Pulled {
+                peer,
+                started: self.at(second),
+                comparing: Duration::ZERO,
+                results: spaces.into_iter().map(|space| (space, result)).collect(),
+            };
+            self.schedule.on_pulled(&pulled, self.at(second), 0);
+        }
+
+        /// Ends all pulls that become due with `result`. Returns the number of batches and polls.
+        fn run(&mut self, second: u64, result: PullResult) -> usize {
+            let actions = self.start(second);
+            let count = actions.len();
+            for action in actions {
+                if let Action::Pull(peer, spaces) = action {
+                    self.end(peer, spaces, result, second);
+                }
+            }
+            if count == 0 {
+                0
+            } else {
+                count + self.run(second, result)
+            }
+        }
+
+        fn commit(&mut self, second: u64) {
+            self.schedule
+                .on_committed(&self.space, 1, CHANGE_DELAY, self.at(second));
+        }
+
+        fn request(&mut self, second: u64) {
+            let now = self.at(second);
+            let session = self.schedule.session_mut(&self.peers[0]).unwrap();
+            session.request_pull(&self.space, now);
+        }
+
+        fn set_spaces(&mut self, count: usize) {
+            let spaces = (0..count).map(|number| SpaceName::new(&number.to_string()).unwrap());
+            self.schedule
+                .set(self.peers[0], &spaces.collect(), self.start);
         }
     }
 
     #[test]
     fn the_interval_doubles_until_something_changes() {
         let mut test = new(1);
-        let mut now = test.next(0).unwrap();
-        let mut waits = Vec::new();
-        for _ in 0..8 {
-            test.ended(0, Ended::Equal, now);
-            let next = test.next(now).unwrap();
-            waits.push(next - now);
-            now = next;
+        test.run(0, EQUAL);
+        let mut now = 0;
+        for wait in [3, 4, 8, 16, 32, 60, 60, 60] {
+            assert_eq!(test.next(now), now + wait);
+            now += wait;
         }
-        assert_eq!(waits, [3, 4, 8, 16, 32, 60, 60, 60]);
-        test.ended(0, Ended::Equal, now);
-        test.schedule
-            .changed(&test.space, test.start + Duration::from_secs(now));
-        assert_eq!(test.next(now), Some(now + 1));
+        test.commit(now);
+        assert_eq!(test.next(now), now + 1);
     }
 
     #[test]
     fn a_change_pulls_from_all_peers_and_idle_polls_from_one() {
         let mut test = new(5);
-        let pulls = |test: &mut Test, second| {
-            let now = test.start + Duration::from_secs(second);
-            let choose = |peers: &[PeerId]| peers.first().copied();
-            test.schedule.poll_idle(now, 0, choose);
-            let mut count = 0;
-            while let Some((peer, space)) = test.schedule.next(now) {
-                test.schedule.ended(peer, &space, Ended::Equal, now, 0);
-                count += 1;
-            }
-            count
-        };
         assert_eq!(
-            [0, 2, 3, 6, 7].map(|second| pulls(&mut test, second)),
+            [0, 2, 3, 6, 7].map(|second| test.run(second, EQUAL)),
             [5, 0, 1, 0, 1]
         );
-        test.schedule
-            .changed(&test.space, test.start + Duration::from_secs(8));
+        test.commit(8);
         assert_eq!(
-            [8, 9, 10, 11].map(|second| pulls(&mut test, second)),
+            [8, 9, 10, 11].map(|second| test.run(second, EQUAL)),
             [0, 5, 0, 1]
         );
     }
@@ -291,38 +325,67 @@ mod tests {
     #[test]
     fn peers_take_turns_unless_one_is_slow() {
         let mut test = new(2);
-        assert_eq!(test.next(0), Some(0));
-        assert_eq!(test.next(0), Some(5), "the first one is slow");
-        let mut test = new(2);
-        let (first, _) = test.schedule.next(test.start).unwrap();
-        test.schedule
-            .ended(first, &test.space, Ended::Equal, test.start, 0);
-        let (second, _) = test.schedule.next(test.start).unwrap();
-        assert_ne!(first, second);
+        assert_eq!(test.start(0).len(), 1);
+        assert_eq!(test.next(0), 5, "the first one is slow");
+        assert_eq!(new(2).run(0, EQUAL), 2);
     }
 
     #[test]
     fn a_request_during_a_pull_schedules_another() {
         let mut test = new(1);
-        assert_eq!(test.next(0), Some(0));
-        test.schedule
-            .request(test.peers[0], &test.space, test.start);
-        assert!(test.schedule.next(test.start).is_none(), "one at a time");
-        test.ended(0, Ended::Equal, 1);
-        assert_eq!(test.next(1), Some(1));
+        assert_eq!(test.next(0), 0);
+        test.request(0);
+        assert!(test.start(0).is_empty(), "one at a time");
+        test.end(test.peers[0], vec![test.space.clone()], EQUAL, 1);
+        assert_eq!(test.next(1), 1);
     }
 
     #[test]
     fn failures_delay_even_requested_pulls() {
         let mut test = new(1);
-        let mut now = test.next(0).unwrap();
+        let mut now = test.next(0);
         for wait in [1, 1, 2, 4, 8, 16, 32, 64, 64] {
-            test.ended(0, Ended::Failed, now);
-            let at = test.start + Duration::from_secs(now);
-            test.schedule.request(test.peers[0], &test.space, at);
-            let next = test.next(now).unwrap();
-            assert_eq!(next - now, wait);
-            now = next;
+            test.end(
+                test.peers[0],
+                vec![test.space.clone()],
+                PullResult::Failed,
+                now,
+            );
+            test.request(now);
+            assert_eq!(test.next(now), now + wait);
+            now += wait;
         }
+    }
+
+    #[test]
+    fn idle_spaces_share_their_polls() {
+        let mut test = new(1);
+        test.set_spaces(1000);
+        assert_eq!(test.run(0, EQUAL), 4);
+        let exchanges: usize = (1..=123).map(|second| test.run(second, EQUAL)).sum();
+        assert_eq!(exchanges, 6);
+    }
+
+    #[test]
+    fn spaces_that_keep_failing_are_pulled_alone() {
+        let mut test = new(1);
+        test.set_spaces(3);
+        assert_eq!(
+            [0, 1, 2].map(|second| test.run(second, PullResult::Failed)),
+            [1, 1, 3]
+        );
+    }
+
+    #[test]
+    fn a_peer_that_is_ahead_learns_at_once_that_its_events_have_arrived() {
+        let mut test = new(1);
+        test.run(0, EQUAL);
+        let ahead = Comparison {
+            missing_here: 1,
+            ..Comparison::default()
+        };
+        let session = test.schedule.session_mut(&test.peers[0]).unwrap();
+        session.on_compared(&test.space, test.start, ahead, test.start);
+        assert_eq!(test.run(0, EQUAL), 2);
     }
 }

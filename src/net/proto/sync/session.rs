@@ -1,0 +1,290 @@
+//! The state of each space that this node has in common with one neighbor.
+//!
+//! A space is *settled* once a pull has found both replicas equal, and *pending* from the time that
+//! either may have changed. Only pending spaces are pulled, or visited by periodic work. One poll
+//! covers all settled spaces: it names those that have changed at either end since their last pull,
+//! and so shows that the others were still equal when the poll started.
+//!
+//! That conclusion needs the pull and the poll to have run on the same stream, one after the other.
+//! A new stream therefore makes every space pending.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+use std::time::{Duration, Instant};
+
+use super::progress::{Comparison, Progress};
+use crate::model::SpaceName;
+use crate::net::proto::backoff::{back_off, jitter};
+use crate::net::proto::input::PullResult;
+use crate::net::proto::wire::BATCH_SPACES_MAX;
+use crate::replica::Outcome;
+
+/// The delay between a change and a pull. Gossip takes a few milliseconds, so the pull rarely has
+/// events to transfer.
+pub const CHANGE_DELAY: Duration = Duration::from_secs(1);
+/// A pull that fails takes its batch with it, so a space is pulled alone after this many failures.
+const BATCH_FAILURES_MAX: u32 = 2;
+
+#[derive(Default)]
+pub struct Session {
+    /// The start of the pull that has settled each space.
+    settled: BTreeMap<SpaceName, Instant>,
+    pending: BTreeMap<SpaceName, Pending>,
+    /// The unfinished pulls of the current batch, and when each was due.
+    running: BTreeMap<SpaceName, Instant>,
+    /// The start of the last poll that was answered.
+    polled_at: Option<Instant>,
+    is_poll_due: bool,
+    is_polling: bool,
+}
+
+#[derive(Default)]
+struct Pending {
+    progress: Progress,
+    /// `None` while a pull is running, unless another one must follow.
+    due: Option<Instant>,
+    /// Consecutive failed pulls.
+    failures: u32,
+    /// The end of the backoff after a failure.
+    blocked_until: Option<Instant>,
+    /// Whether the neighbor has seen that this node is behind. It may be waiting at a barrier, so a
+    /// second pull shows it at once that the first has caught up.
+    must_confirm: bool,
+}
+
+impl Pending {
+    fn is_due(&self, now: Instant) -> bool {
+        self.due.is_some() && self.due.max(self.blocked_until) <= Some(now)
+    }
+
+    fn pull_by(&mut self, latest: Instant) {
+        self.due = Some(self.due.map_or(latest, |due| due.min(latest)));
+    }
+}
+
+impl Session {
+    /// Sets the common spaces. Pulls of new ones are due immediately.
+    pub fn set_spaces(&mut self, spaces: &BTreeSet<SpaceName>, now: Instant) {
+        self.settled.retain(|space, _| spaces.contains(space));
+        self.pending.retain(|space, _| spaces.contains(space));
+        if self.settled.len() + self.pending.len() == spaces.len() {
+            return;
+        }
+
+        for space in spaces {
+            if !self.contains(space) {
+                self.pending.entry(space.clone()).or_default().pull_by(now);
+            }
+        }
+    }
+
+    pub fn contains(&self, space: &SpaceName) -> bool {
+        self.settled.contains_key(space) || self.pending.contains_key(space)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.settled.is_empty() && self.pending.is_empty()
+    }
+
+    pub fn spaces(&self) -> impl Iterator<Item = &SpaceName> {
+        self.settled.keys().chain(self.pending.keys())
+    }
+
+    pub fn pending(&self) -> impl Iterator<Item = (&SpaceName, &Progress)> {
+        let pending = self.pending.iter();
+        pending.map(|(space, pending)| (space, &pending.progress))
+    }
+
+    /// The spaces that need a pull to show that both nodes have all events from before `time`.
+    pub fn unpulled_since(&self, time: Instant) -> impl Iterator<Item = &SpaceName> {
+        self.pending()
+            .filter(move |(_, progress)| !progress.is_complete_since(time))
+            .map(|(space, _)| space)
+    }
+
+    /// The spaces that need a poll to show that both nodes have all events from before `time`.
+    pub fn unpolled_since(&self, time: Instant) -> impl Iterator<Item = &SpaceName> {
+        let is_polled = self.polled_at >= Some(time);
+        self.settled
+            .iter()
+            .take_while(move |_| !is_polled)
+            .filter(move |(_, pulled_at)| **pulled_at < time)
+            .map(|(space, _)| space)
+    }
+
+    /// Makes a pull due at `latest` or earlier. It still waits for any backoff.
+    pub fn request_pull(&mut self, space: &SpaceName, latest: Instant) {
+        if let Some(pending) = self.unsettle(space) {
+            pending.pull_by(latest);
+        }
+    }
+
+    pub fn request_poll(&mut self) {
+        self.is_poll_due = true;
+    }
+
+    /// Makes a pull of every settled space due. Returns their number.
+    pub fn unsettle_all(&mut self, now: Instant) -> usize {
+        let spaces: Vec<_> = self.settled.keys().cloned().collect();
+        for space in &spaces {
+            self.request_pull(space, now);
+        }
+        spaces.len()
+    }
+
+    /// Records a commit with `events` local writes, and makes a pull due within `delay`.
+    pub fn on_committed(&mut self, space: &SpaceName, events: u64, delay: Duration, now: Instant) {
+        if let Some(pending) = self.unsettle(space) {
+            pending.progress.changed(events, now);
+            pending.pull_by(now + delay);
+        }
+    }
+
+    /// Records the version vector of a pull by the neighbor, which was compared just after `at`.
+    pub fn on_compared(
+        &mut self,
+        space: &SpaceName,
+        at: Instant,
+        comparison: Comparison,
+        now: Instant,
+    ) {
+        if self.settled.contains_key(space) && comparison != Comparison::default() {
+            self.request_pull(space, now + CHANGE_DELAY);
+        }
+        let Some(pending) = self.pending.get_mut(space) else {
+            return;
+        };
+
+        if comparison.missing_here > 0 {
+            pending.pull_by(now);
+            pending.must_confirm = true;
+        }
+        pending.progress.reported(comparison, at);
+    }
+
+    /// Since when a pull or a poll has been waiting to start, if any has.
+    pub fn due_since(&self, now: Instant) -> Option<Instant> {
+        let poll = self.is_poll_due.then_some(now);
+        if !self.running.is_empty() {
+            return poll;
+        }
+        let pulls = self.pending.values().filter(|pending| pending.is_due(now));
+        pulls.filter_map(|pending| pending.due).min().or(poll)
+    }
+
+    /// Returns whether a poll is due. If so, the caller must start it.
+    pub fn start_poll(&mut self) -> bool {
+        if self.is_polling {
+            return false;
+        }
+        self.is_polling = mem::take(&mut self.is_poll_due) && !self.settled.is_empty();
+        self.is_polling
+    }
+
+    /// Records the result of a poll, and returns how many pulls it calls for.
+    pub fn on_polled(
+        &mut self,
+        started: Instant,
+        changed: Option<Vec<SpaceName>>,
+        now: Instant,
+    ) -> usize {
+        self.is_polling = false;
+        let Some(mut changed) = changed else {
+            return self.unsettle_all(now);
+        };
+
+        changed.retain(|space| self.settled.contains_key(space));
+        for space in &changed {
+            self.request_pull(space, now);
+        }
+        self.polled_at = Some(started);
+        changed.len()
+    }
+
+    /// Returns the most overdue pulls that `may_start`, unless a batch is running. The caller must
+    /// start them.
+    pub fn start_pulls(
+        &mut self,
+        now: Instant,
+        may_start: impl Fn(&SpaceName) -> bool,
+    ) -> Vec<SpaceName> {
+        if !self.running.is_empty() {
+            return Vec::new();
+        }
+
+        let mut batch: Vec<_> = self
+            .pending
+            .iter_mut()
+            .filter(|(space, pending)| pending.is_due(now) && may_start(space))
+            .collect();
+        batch.sort_by_key(|(_, pending)| pending.due);
+
+        let runs_alone = |(_, pending): &(_, &mut Pending)| pending.failures >= BATCH_FAILURES_MAX;
+        if batch.first().is_some_and(runs_alone) {
+            batch.truncate(1);
+        } else {
+            batch.retain(|pull| !runs_alone(pull));
+            batch.truncate(BATCH_SPACES_MAX);
+        }
+
+        let mut spaces = Vec::new();
+        for (space, pending) in batch {
+            let due = pending.due.take().unwrap_or(now);
+            self.running.insert(space.clone(), due);
+            spaces.push(space.clone());
+        }
+        spaces
+    }
+
+    /// Records the result of a pull, and either settles the space or schedules another pull.
+    /// `random` supplies the jitter.
+    pub fn on_pulled(
+        &mut self,
+        space: &SpaceName,
+        result: PullResult,
+        started: Instant,
+        now: Instant,
+        random: u32,
+    ) {
+        let was_due = self.running.remove(space).unwrap_or(now);
+        let Some(pending) = self.unsettle(space) else {
+            return;
+        };
+
+        let outcome = match result {
+            PullResult::Ended(outcome) => outcome,
+            PullResult::Deferred => return pending.pull_by(was_due),
+            PullResult::Failed => {
+                pending.failures += 1;
+                pending.blocked_until = Some(now + back_off(pending.failures, random));
+                return pending.pull_by(now);
+            }
+        };
+
+        pending.failures = 0;
+        if let Outcome::UpToDate { has_all } = outcome {
+            pending.progress.pulled(started, has_all);
+            if mem::take(&mut pending.must_confirm) {
+                pending.pull_by(now);
+            }
+            if has_all && pending.due.is_none() {
+                self.pending.remove(space);
+                self.settled.insert(space.clone(), started);
+                return;
+            }
+        }
+        pending
+            .due
+            .get_or_insert(now + jitter(CHANGE_DELAY, random));
+    }
+
+    /// Makes a common space pending. The caller must schedule its pull.
+    fn unsettle(&mut self, space: &SpaceName) -> Option<&mut Pending> {
+        if let Some(pulled_at) = self.settled.remove(space) {
+            let equal_at = pulled_at.max(self.polled_at.unwrap_or(pulled_at));
+            let pending = self.pending.entry(space.clone()).or_default();
+            pending.progress.pulled(equal_at, true);
+        }
+        self.pending.get_mut(space)
+    }
+}

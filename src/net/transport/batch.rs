@@ -1,0 +1,202 @@
+//! The pulls of one batch, which advance together in rounds.
+//!
+//! A round sends the next request of many pulls in one message, and applies the responses in one
+//! job. Round trips and commits therefore follow the amount of data, not the number of spaces.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::mem::take;
+use std::time::{Duration, Instant};
+
+use itertools::Itertools;
+use libp2p::PeerId;
+
+use super::channel::Fault;
+use crate::model::SpaceName;
+use crate::model::codec::{FRAME_MAX, encode};
+use crate::net::proto::wire::{BATCH_BYTES, response_size};
+use crate::net::proto::{PullResult, Pulled};
+use crate::replica::{Client, Next, Request, Response};
+use crate::writer::SpaceReplica;
+
+/// After this time, pulls that have had no answer are deferred. Their version vectors are getting
+/// stale, and another neighbor may be free.
+const BATCH_TIME: Duration = Duration::from_secs(1);
+/// Requests share a message up to this size, which keeps it within one frame.
+const REQUEST_BYTES_MAX: usize = FRAME_MAX / 2;
+/// A catch-up may keep what it has received in memory. Once the unfinished pulls have received this
+/// much, the largest continues alone, so that only one can hold a large pattern.
+const RECEIVED_BYTES_MAX: usize = 2 * BATCH_BYTES;
+
+/// The pull of one space.
+pub struct Pull {
+    pub space: SpaceName,
+    pub client: Client,
+    pub next: Next,
+    /// Whether the replica has lost patterns, which a later pull may restore.
+    pub is_damaged: bool,
+    received_bytes: usize,
+}
+
+impl Pull {
+    pub fn start(
+        space: SpaceName,
+        mut client: Client,
+        replica: &SpaceReplica,
+    ) -> Result<Self, Fault> {
+        Ok(Self {
+            space,
+            next: client.pull(replica)?,
+            client,
+            is_damaged: false,
+            received_bytes: 0,
+        })
+    }
+
+    /// The requests to send. Only the last one has a response.
+    pub fn requests(&self) -> &[Request] {
+        match &self.next {
+            Next::Send(requests) => requests,
+            Next::Wait | Next::Done(_) => &[],
+        }
+    }
+
+    /// Whether the next step belongs to a catch-up, or fetches contents or lost patterns.
+    pub fn fetches_patterns(&self) -> bool {
+        !matches!(self.requests().last(), None | Some(Request::Pull { .. }))
+    }
+
+    /// Applies responses to the last request.
+    pub fn receive(
+        &mut self,
+        replica: &mut SpaceReplica,
+        responses: Vec<Response>,
+    ) -> Result<(), Fault> {
+        self.next = Next::Wait;
+        for response in responses {
+            if self.next != Next::Wait {
+                return Err(invalid_answer());
+            }
+            self.received_bytes += response_size(&response);
+            self.next = self.client.receive(replica, response)?;
+        }
+        self.is_damaged = !replica.lost().is_empty();
+        Ok(())
+    }
+}
+
+pub fn invalid_answer() -> Fault {
+    Fault::Peer("it sent an invalid answer to a batch of requests".into())
+}
+
+pub struct Batch {
+    started: Instant,
+    /// The spaces whose pulls have yet to start.
+    waiting: VecDeque<SpaceName>,
+    /// The spaces whose pulls have started, and have no result.
+    unfinished: BTreeSet<SpaceName>,
+    /// The pulls that have a request to send, the most advanced first.
+    ready: VecDeque<Pull>,
+    /// The results since the last report.
+    results: Vec<(SpaceName, PullResult)>,
+    /// The time since the last report that was spent waiting for the peer to report differences.
+    pub comparing: Duration,
+}
+
+impl Batch {
+    pub fn new(spaces: Vec<SpaceName>) -> Self {
+        Self {
+            started: Instant::now(),
+            waiting: spaces.into(),
+            unfinished: BTreeSet::new(),
+            ready: VecDeque::new(),
+            results: Vec::new(),
+            comparing: Duration::ZERO,
+        }
+    }
+
+    pub fn is_finished(&self) -> bool {
+        self.waiting.is_empty() && self.unfinished.is_empty()
+    }
+
+    pub fn has_requests(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Returns up to `count` spaces, whose pulls the caller must start.
+    pub fn start(&mut self, count: usize) -> Vec<SpaceName> {
+        let spaces: Vec<_> = self
+            .waiting
+            .drain(..count.min(self.waiting.len()))
+            .collect();
+        self.unfinished.extend(spaces.iter().cloned());
+        spaces
+    }
+
+    /// Removes the pulls for the next round. Each must be put back or finished.
+    pub fn next_round(&mut self) -> Vec<Pull> {
+        let received = self.ready.iter().map(|pull| pull.received_bytes);
+        if received.clone().sum::<usize>() > RECEIVED_BYTES_MAX
+            && let Some(largest) = received.position_max()
+        {
+            return Vec::from_iter(self.ready.remove(largest));
+        }
+
+        let mut bytes = 0;
+        let fitting = self.ready.iter().take_while(|pull| {
+            bytes += encode(&(&pull.space, pull.requests())).len();
+            bytes <= REQUEST_BYTES_MAX
+        });
+        let count = fitting.count().max(1).min(self.ready.len());
+        self.ready.drain(..count).collect()
+    }
+
+    /// Puts a pull at the front of the queue for the next round.
+    pub fn put_back(&mut self, pull: Pull) {
+        self.ready.push_front(pull);
+    }
+
+    pub fn finish(&mut self, space: SpaceName, result: PullResult) {
+        self.unfinished.remove(&space);
+        self.results.push((space, result));
+    }
+
+    /// Defers the pulls that have had no answer, if the batch has used up its time.
+    pub fn defer_if_late(&mut self) {
+        if self.started.elapsed() < BATCH_TIME {
+            return;
+        }
+        for pull in take(&mut self.ready) {
+            if pull.received_bytes == 0 {
+                self.finish(pull.space, PullResult::Deferred);
+            } else {
+                self.ready.push_back(pull);
+            }
+        }
+        self.defer_waiting();
+    }
+
+    /// Ends the batch after its stream has failed.
+    pub fn fail(&mut self) {
+        self.ready.clear();
+        for space in take(&mut self.unfinished) {
+            self.finish(space, PullResult::Failed);
+        }
+        self.defer_waiting();
+    }
+
+    /// Returns the results since the last call, if there are any.
+    pub fn take_report(&mut self, peer: PeerId) -> Option<Pulled> {
+        (!self.results.is_empty()).then(|| Pulled {
+            peer,
+            started: self.started,
+            comparing: take(&mut self.comparing),
+            results: take(&mut self.results),
+        })
+    }
+
+    fn defer_waiting(&mut self) {
+        for space in take(&mut self.waiting) {
+            self.finish(space, PullResult::Deferred);
+        }
+    }
+}

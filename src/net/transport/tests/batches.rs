@@ -1,0 +1,224 @@
+//! Polls and batches, as they appear on the wire.
+
+use libp2p::Stream;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::*;
+use crate::model::Digest;
+use crate::net::proto::wire::{BATCH_SPACES_MAX, EARLIER_OFFERED_MAX};
+use crate::net::transport::channel::receive_frame;
+use crate::net::transport::sync::Version;
+use crate::replica::Response;
+
+const LIMIT: Duration = Duration::from_secs(60);
+
+/// One end of a sync stream.
+struct Wire(Stream, Version);
+
+impl Wire {
+    async fn send(&mut self, message: impl Serialize) {
+        let frames = codec::frames_with(&message, self.1.compression());
+        self.0.write_all(&frames.concat()).await.unwrap();
+        self.0.flush().await.unwrap();
+    }
+
+    async fn receive<T: Serialize + DeserializeOwned>(&mut self) -> T {
+        let frame = receive_frame(&mut self.0, LIMIT, LIMIT).await.unwrap();
+        let mut assembler = codec::Assembler::new(self.1.compression());
+        assembler.push(&frame).unwrap().unwrap()
+    }
+
+    async fn offer(&mut self, spaces: &[SpaceName]) {
+        let hello = Hello {
+            spaces: spaces.to_vec(),
+            ..Hello::default()
+        };
+        self.send(StreamMessage::Hello(hello)).await;
+    }
+
+    async fn poll(&mut self) -> Vec<SpaceName> {
+        self.send(StreamMessage::Poll).await;
+        self.receive().await
+    }
+
+    /// Receives the next message that needs an answer.
+    async fn next_request(&mut self) -> StreamMessage {
+        loop {
+            match self.receive().await {
+                StreamMessage::Hello(_) | StreamMessage::Control(_) => {}
+                request => return request,
+            }
+        }
+    }
+}
+
+/// Connects as a peer that has only one version of the protocol. Returns the stream on which the
+/// peer asks, and the one on which it answers.
+async fn link(ticket: &Ticket, version: usize) -> (Wire, Wire) {
+    let (protocol, version) = PROTOCOLS[PROTOCOLS.len() - version].clone();
+    let mut swarm = member(ticket, &Keypair::generate_ed25519());
+    // The node disconnects a peer without topics.
+    let topic = gossipsub::IdentTopic::new("t".repeat(32));
+    swarm
+        .behaviour_mut()
+        .gossip
+        .as_mut()
+        .unwrap()
+        .subscribe(&topic)
+        .unwrap();
+    let mut control = swarm.behaviour().streams.new_control();
+    let mut incoming = control.accept(protocol.clone()).unwrap();
+    tokio::spawn(swarm.for_each(|_| async {}));
+
+    let (_, inbound) = timeout(LIMIT, incoming.next()).await.unwrap().unwrap();
+    let outbound = control.open_stream(ticket.peer, protocol).await.unwrap();
+    (Wire(outbound, version), Wire(inbound, version))
+}
+
+fn names(count: usize) -> Vec<SpaceName> {
+    let name = |number| SpaceName::new(&format!("s{number:04}")).unwrap();
+    (0..count).map(name).collect()
+}
+
+fn write(store: &Store, spaces: &[SpaceName], pattern: &str) {
+    for space in spaces {
+        store
+            .space(space)
+            .unwrap()
+            .cite(pattern, ["episode"])
+            .unwrap();
+    }
+}
+
+fn pulls(spaces: &[SpaceName]) -> StreamMessage {
+    let pull = Request::Pull {
+        root: Digest::default(),
+        versions: Vec::new(),
+    };
+    StreamMessage::Batch(
+        spaces
+            .iter()
+            .map(|space| (space.clone(), pull.clone()))
+            .collect(),
+    )
+}
+
+/// Waits until the status of a peer has a failure that contains `reason`.
+async fn expect_failure(store: &Store, reason: &str) {
+    let has_reason = |peer: &PeerStatus| peer.failure.iter().any(|text| text.contains(reason));
+    let reported = async {
+        while !store.cluster().peers().unwrap().iter().any(has_reason) {
+            sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(LIMIT, reported).await.expect(reason);
+}
+
+#[test]
+fn a_poll_reveals_only_spaces_that_are_replicated_to_the_peer() {
+    let (store, ticket) = start();
+    let spaces = ["shared", "paused", "abandoned", "unwanted", ".private"];
+    let spaces = spaces.map(|name| SpaceName::new(name).unwrap());
+    write(&store, &spaces, "first");
+
+    runtime().block_on(async {
+        let (mut wire, _inbound) = link(&ticket, 7).await;
+        wire.offer(&spaces[..3]).await;
+        wire.send(pulls(&spaces[..3])).await;
+        assert_eq!(wire.receive::<Vec<usize>>().await, [2; 3]);
+        for _ in 0..6 {
+            wire.receive::<Response>().await;
+        }
+        assert!(wire.poll().await.is_empty());
+
+        store.cluster().pause_space("paused").unwrap();
+        write(&store, &spaces, "second");
+        wire.offer(&spaces[..2]).await;
+        assert_eq!(wire.poll().await, spaces[..1]);
+
+        // A change that was withheld is not forgotten, and guessing a name does not help.
+        wire.offer(&spaces[1..]).await;
+        assert_eq!(wire.poll().await, spaces[2..3]);
+    });
+}
+
+#[test]
+fn a_peer_that_sends_an_invalid_batch_is_rejected() {
+    let unanswerable = vec![(names(1).remove(0), Request::Versions(Vec::new()))];
+    for batch in [
+        pulls(&[]),
+        pulls(&names(BATCH_SPACES_MAX + 1)),
+        pulls(&[names(1), names(1)].concat()),
+        StreamMessage::Batch(unanswerable),
+    ] {
+        let (store, ticket) = start();
+        runtime().block_on(async {
+            let (mut wire, _inbound) = link(&ticket, 7).await;
+            wire.send(batch).await;
+            expect_failure(&store, "invalid batch").await;
+        });
+    }
+}
+
+#[test]
+fn a_peer_that_answers_a_batch_wrongly_is_rejected() {
+    let events = |bytes| Response::Events(vec![0; bytes]);
+    for (counts, responses) in [
+        (vec![], vec![]),
+        (vec![0], vec![]),
+        (vec![1, 1, 1], vec![]),
+        (vec![2], vec![Response::Equal; 2]),
+        (vec![1, 1], vec![events(0), Response::Equal]),
+        (vec![u32::MAX], vec![events(codec::FRAME_MAX); 4]),
+    ] {
+        let (store, ticket) = start();
+        write(&store, &names(2), "pattern");
+        runtime().block_on(async {
+            let (mut outbound, mut wire) = link(&ticket, 7).await;
+            outbound.offer(&names(2)).await;
+            assert!(matches!(wire.next_request().await, StreamMessage::Batch(_)));
+            wire.send(counts).await;
+            for response in responses {
+                wire.send(response).await;
+            }
+            expect_failure(&store, "invalid answer").await;
+        });
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_earlier_version_is_offered_1024_spaces_and_pulled_space_by_space() {
+    let store = Store::in_memory().unwrap();
+    let spaces = names(EARLIER_OFFERED_MAX);
+    write(&store, &spaces, "pattern");
+    let ticket = connect(&store);
+
+    runtime().block_on(async {
+        let (mut outbound, mut wire) = link(&ticket, 6).await;
+        loop {
+            if let StreamMessage::Hello(hello) = wire.receive().await
+                && hello.spaces.contains(&ticket.key.member_list())
+            {
+                break assert_eq!(hello.spaces.len(), EARLIER_OFFERED_MAX);
+            }
+        }
+
+        let hello = Hello {
+            spaces: names(3),
+            all_spaces: true,
+            ..Hello::default()
+        };
+        outbound.send(StreamMessage::Hello(hello)).await;
+        // The second three pulls stand in for a poll.
+        for _ in 0..6 {
+            assert!(matches!(
+                wire.next_request().await,
+                StreamMessage::Request(..)
+            ));
+            wire.send(Response::Equal).await;
+        }
+        expect_failure(&store, "until the peer is upgraded").await;
+    });
+}

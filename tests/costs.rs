@@ -10,12 +10,12 @@ mod engines;
 mod large_patterns;
 #[path = "costs/log.rs"]
 mod log;
-#[path = "costs/shared_log.rs"]
-mod shared_log;
 #[path = "costs/opinions.rs"]
 mod opinions;
 #[path = "costs/scans.rs"]
 mod scans;
+#[path = "costs/shared_log.rs"]
+mod shared_log;
 #[path = "costs/transfers.rs"]
 mod transfers;
 

@@ -130,7 +130,9 @@ impl TombstoneIndex {
 
         // Readers only count what the tombstones could hold.
         let (_, is_visible) = pooled.weigh(self, &tombstones, Candidate::Stored(&new));
-        if !is_visible {
+        // What was just recorded can make the tombstones cover a manually written pattern.
+        let is_in_force = |index: &usize| self.cover(*index, &pooled.related).is_in_force();
+        if !is_visible && tombstones.iter().any(is_in_force) {
             Admission::Nothing
         } else if has_returned {
             let earlier = &pooled.get(self, &tombstones).new;

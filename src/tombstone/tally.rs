@@ -2,7 +2,8 @@
 //!
 //! An engine can report thousands of small patterns with the meaning of one large, removed belief.
 //! Whether an episode is old or new depends on no other episode, so the whole evidence is judged
-//! once, and after that only the episodes that the report records.
+//! once, and after that only the episodes that the report records. If those make the tombstones
+//! cover another stored pattern, everything is judged again.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,6 +28,8 @@ pub struct Tally {
     pub new: BTreeSet<EpisodeId>,
     /// How many of the added episodes of each tombstone are included.
     counted: BTreeMap<usize, usize>,
+    /// The number of stored patterns that the tombstones covered, which can only grow.
+    covered: usize,
 }
 
 impl Tallies {
@@ -57,15 +60,23 @@ impl Tallies {
             }
         }
 
-        let covers = || index.covers(tombstones, &self.related);
-        if is_first {
-            tally.add(&covers(), Scope::All);
-        } else if !changed.is_empty() {
+        if !is_first && changed.is_empty() {
+            return tally;
+        }
+
+        let covers = index.covers(tombstones, &self.related);
+        let covered = covers.iter().map(|cover| cover.patterns.len()).sum();
+        if is_first || covered != tally.covered {
+            tally.covered = covered;
+            tally.old.clear();
+            tally.new.clear();
+            tally.add(&covers, Scope::All);
+        } else {
             for episode in &changed {
                 tally.old.remove(episode);
                 tally.new.remove(episode);
             }
-            tally.add(&covers(), Scope::Among(&changed));
+            tally.add(&covers, Scope::Among(&changed));
         }
         tally
     }

@@ -19,7 +19,7 @@ use crate::model::{Actor, Key};
 const HASHES_PER_STEP: u64 = 1024;
 
 /// What remains to be copied. It stays valid if the replica is reopened after the last step has
-/// been committed.
+/// been committed, but not if the index is rebuilt: a replay brings back discarded fetched states.
 #[derive(Clone, Debug)]
 pub struct Rewrite {
     /// In descending order, so that the index is updated in key order.
@@ -36,6 +36,10 @@ impl<S: Storage + ?Sized> Replica<S> {
         // Fetched states may hold data that is being erased.
         self.drop_fetched()?;
         self.set_cut(self.storage.log_end());
+        // The marker changes how every pattern is merged, so a replay needs it from the cut on.
+        if self.lost.contains_key(&DAMAGED_LOG) {
+            self.write_snapshot(DAMAGED_LOG)?;
+        }
 
         let mut keys: Vec<Key> = self.keys().collect();
         keys.reverse();
@@ -84,10 +88,6 @@ impl<S: Storage + ?Sized> Replica<S> {
             return Ok(true);
         }
 
-        // A rebuild of the index may have found damage since the cut.
-        if self.lost.contains_key(&DAMAGED_LOG) {
-            self.write_snapshot(DAMAGED_LOG)?;
-        }
         self.copy_markers()?;
         Ok(false)
     }

@@ -138,9 +138,14 @@ impl Index for MemoryIndex {
         loop {
             // Copy one page at a time, so that the lock is not held while `visit` runs.
             let copy = |(key, value)| (Arc::clone(key), Arc::clone(value));
-            let page: Vec<_> = lock(&self.0).range(from..).take(PAGE).map(copy).collect();
+            let page: Vec<_> = lock(&self.0)
+                .range(from..)
+                .take_while(|(key, _)| key.starts_with(prefix))
+                .take(PAGE)
+                .map(copy)
+                .collect();
             for (key, value) in &page {
-                if !key.starts_with(prefix) || !visit(key, value)? {
+                if !visit(key, value)? {
                     return Ok(());
                 }
             }

@@ -158,7 +158,7 @@ impl Writer {
                     patterns: Some(patterns.into_iter().collect()),
                     cursor: at(next),
                 }),
-                // The log has been truncated, or a record is damaged.
+                // The log has been truncated, a record is damaged, or a pattern is lost.
                 Err(error) if matches!(error.kind(), NotFound | InvalidData) => {
                     Ok(unknown_changes())
                 }
@@ -199,6 +199,7 @@ impl Writer {
                 Some(Record::Restored(pattern)) => {
                     patterns.insert(pattern);
                 }
+                Some(Record::Snapshot { lost: Some(_), .. }) => return Err(InvalidData.into()),
                 Some(_) => {}
                 None => next = reader.skip_others(space, next, end),
             }

@@ -4,6 +4,9 @@
 //! log file after each job, first re-appending the live data of all spaces in it. A file is only
 //! deleted once its replacement is durable.
 
+mod renewal;
+mod rewrite;
+
 use super::error::Result;
 use super::thread::{Compaction, WriterThread};
 use crate::replica::Position;
@@ -36,7 +39,7 @@ impl WriterThread {
     /// Runs one step of incremental compaction, and returns whether it made progress. Called after
     /// each job.
     pub fn compact_oldest_file(&mut self) -> bool {
-        if self.is_in_maintenance() || self.failure.is_some() {
+        if self.failure.is_some() {
             return false;
         }
         if self.measure_step() {

@@ -73,11 +73,13 @@ impl ErasureIo for &Writer {
                     return Ok(vec![ALL_PATTERNS]);
                 };
 
+                position = next;
                 if let Some(record) = record {
                     let referenced = record.referenced_keys(name.as_str());
                     found.extend(referenced.into_iter().filter(|key| keys.remove(key)));
+                } else {
+                    position = reader.skip_others(number, next, dropped_at);
                 }
-                position = next;
             }
         }
         Ok(found)

@@ -84,6 +84,7 @@ impl Writer {
                         Ok(replica.storage().after_damage(position)?)
                     })?,
                 ),
+                Ok((None, next)) => (None, reader.skip_others(view.number, next, view.end)),
                 result => result?,
             };
 

@@ -74,6 +74,8 @@ pub struct WriterThread {
     pub compaction: Compaction,
     /// Where the last rewrite of the log began.
     pub cut: Position,
+    /// Whether the log has been replayed since then, which forces a rewrite to start again.
+    pub has_replayed: bool,
     /// Whether compaction is reclaiming a dropped space, and so continues without waiting for jobs.
     pub is_reclaiming: bool,
     /// The error from the last recovery, if it failed.
@@ -304,6 +306,7 @@ impl WriterThread {
             .spaces()
             .map(|(number, name)| (number, name.clone()))
             .collect();
+        self.has_replayed |= !lock(&self.disk).is_index_complete()?;
         lock(&self.disk).start_replay()?;
         for (number, name) in names {
             self.open_replica(&name, SpaceStorage::existing(self.disk.clone(), number))?;

@@ -793,3 +793,36 @@ fn a_pull_after_a_bulk_write_sends_all_rows_instead_of_scanning_the_log() {
     assert_eq!(rows_after_writing(10..100), 2);
     assert_eq!(rows_after_writing(100..100), 0);
 }
+
+#[test]
+fn patterns_that_a_peer_restores_during_a_repair_survive_a_replay() {
+    let cite = |id: &str| Change::Cite(pattern(id), episodes(&["e"]));
+    let folder = tempfile::tempdir().unwrap();
+    let mut store = Store::open(folder.path(), MemoryIndex::default(), 1);
+    for id in ["before", "damaged", "after"] {
+        store.replica.write(&cite(id), 1).unwrap();
+        store.commit();
+    }
+    let mut peer = replica(2);
+    peer.pull_from(&mut store.replica).unwrap();
+    peer.write(&cite("new"), 1).unwrap();
+    peer.truncate(u64::MAX).unwrap();
+    drop(store);
+
+    let path = folder.path().join("00000000000000000000.log");
+    let mut bytes = std::fs::read(&path).unwrap();
+    let offset = bytes.windows(7).position(|id| id == b"damaged").unwrap();
+    bytes[offset] ^= 1;
+    std::fs::write(path, bytes).unwrap();
+
+    let mut store = Store::open(folder.path(), MemoryIndex::default(), 3);
+    let mut rewrite = store.replica.cut_log().unwrap();
+    store.replica.pull_from(&mut peer).unwrap();
+    while store.replica.rewrite_next(&mut rewrite).unwrap() {}
+    store.replica.finish_rewrite().unwrap();
+    assert_eq!(store.replica.root(), peer.root());
+    drop(store);
+
+    let replayed = Store::open(folder.path(), MemoryIndex::default(), 4);
+    assert_eq!(replayed.replica.root(), peer.root());
+}

@@ -1,11 +1,18 @@
 //! Rewrites of the log, and renewals of the index, in a store that stays in use.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use std::{fs, thread};
+use std::{fs, io, thread};
 
+use consilience::model::SpaceName;
+use consilience::replica::{Client, Server};
+use consilience::storage::{Batch, Index, MemoryIndex, TemporaryFiles, Visit};
+use consilience::writer::SpaceReplica;
 use consilience::{Observation, Space, Store};
 
 use super::drops::contains;
+use crate::support::{self, ask, observe};
 
 const PATTERNS: usize = 600;
 
@@ -83,4 +90,64 @@ fn an_erasure_finishes_under_steady_writes_and_loses_none() {
     assert_eq!(roots(&Store::open(directory.path()).unwrap()), expected);
     fs::remove_dir_all(directory.path().join("index")).unwrap();
     assert_eq!(roots(&Store::open(directory.path()).unwrap()), expected);
+}
+
+/// An index that rejects one batch, when the counter reaches zero.
+struct FailsOnce(MemoryIndex, Arc<AtomicUsize>);
+
+impl Index for FailsOnce {
+    fn apply(&self, batch: &Batch) -> io::Result<()> {
+        if self.1.fetch_sub(1, Ordering::Relaxed) == 0 {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        self.0.apply(batch)
+    }
+
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.0.get(key)
+    }
+
+    fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
+        self.0.scan(prefix, from, visit)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn clear(&self) -> io::Result<()> {
+        self.0.clear()
+    }
+}
+
+#[test]
+fn a_rebuild_of_the_index_during_a_rewrite_revives_no_fetched_state() {
+    let space = SpaceName::new("space").unwrap();
+    for batches in 0..10 {
+        let countdown = Arc::new(AtomicUsize::new(usize::MAX));
+        let index = FailsOnce(MemoryIndex::default(), countdown.clone());
+        let writer = support::writer(TemporaryFiles::default(), index);
+        writer.create_space(&space).unwrap();
+
+        let abandon_catch_up = |replica: &mut SpaceReplica| {
+            let mut peer = support::replica(2);
+            peer.write(&observe("p", &["e"], "rain", &[1.0]), 1)?;
+            peer.truncate(u64::MAX)?;
+            let (mut client, mut server) = (Client::default(), Server::default());
+            let mut next = client.pull(replica)?;
+            while replica.can_truncate(u64::MAX) {
+                next = client.receive(replica, ask(&mut server, &mut peer, next))?;
+            }
+            Ok(peer)
+        };
+        let mut peer = writer.run(&space, abandon_catch_up).unwrap();
+
+        countdown.store(batches, Ordering::Relaxed);
+        writer.rewrite().unwrap();
+        countdown.store(usize::MAX, Ordering::Relaxed);
+        writer
+            .run(&space, move |replica| replica.pull_from(&mut peer))
+            .unwrap();
+        assert_eq!(writer.pattern_count(&space).unwrap(), 1);
+    }
 }

@@ -1,4 +1,5 @@
-//! Serves reads and writes while the files of the index are replaced: see `writer/renewal.rs`.
+//! Serves reads and writes while the files of the index are replaced: see
+//! `writer/compaction/renewal.rs`.
 
 use std::io;
 use std::path::Path;

@@ -19,8 +19,8 @@ const GROUP_JOBS: usize = 1024;
 const GROUP_BYTES: u64 = 1024 * 1024;
 /// Number of patterns that a merge processes between groups of jobs.
 const MERGE_STEP: usize = 64;
-/// Delay before a failed merge is retried.
-const MERGE_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Delay before a failed merge is retried, or compaction that waits for a rewrite.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl WriterThread {
     /// Runs `next`, if given, and then jobs from `queue` until all handles are dropped.
@@ -32,7 +32,11 @@ impl WriterThread {
             let is_merging = !self.merging_spaces.is_empty();
             let first = match next.take() {
                 Some(job) => Ok(job),
-                None if is_merging || self.is_reclaiming => queue.recv_timeout(Duration::ZERO),
+                None if is_merging => queue.recv_timeout(Duration::ZERO),
+                None if self.is_reclaiming && self.is_in_maintenance() => {
+                    queue.recv_timeout(RETRY_DELAY)
+                }
+                None if self.is_reclaiming => queue.recv_timeout(Duration::ZERO),
                 None => queue.recv_timeout(idle_time),
             };
 
@@ -59,6 +63,7 @@ impl WriterThread {
             let committed = self.merge_next().and_then(|()| self.commit());
             self.notify(completions, &committed);
             match committed {
+                Ok(()) if self.is_in_maintenance() => {}
                 Ok(()) => {
                     let has_advanced = self.compact_oldest_file();
                     self.is_reclaiming &= has_advanced;
@@ -69,7 +74,7 @@ impl WriterThread {
                     if is_merging {
                         // The merge is retried, and no caller sees this error, so log it.
                         tracing::warn!(%error, "cannot merge the patterns fetched from a peer");
-                        thread::sleep(MERGE_RETRY_DELAY);
+                        thread::sleep(RETRY_DELAY);
                     }
                 }
             }

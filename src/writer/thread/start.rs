@@ -133,6 +133,7 @@ impl WriterThread {
             shared,
             compaction: Compaction::IdleUpTo(LOG_SLACK),
             cut: 0,
+            has_replayed: false,
             is_reclaiming: false,
             failure: None,
         };

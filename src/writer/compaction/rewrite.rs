@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use super::error::{Error, ErrorKind, ErrorReason, Result};
-use super::handle::Writer;
-use super::thread::job::OWN_COMMIT;
-use super::thread::{NOTHING_WRITTEN, WriterThread};
 use crate::model::SpaceName;
 use crate::replica::{Replica, Rewrite};
 use crate::storage::{Index, lock};
+use crate::writer::error::{Error, ErrorKind, ErrorReason, Result};
+use crate::writer::handle::Writer;
+use crate::writer::thread::job::OWN_COMMIT;
+use crate::writer::thread::{NOTHING_WRITTEN, WriterThread};
 
 /// A job ends after this many patterns or bytes, which take a few milliseconds to copy.
 const STEP_PATTERNS: usize = 512;
@@ -70,6 +70,15 @@ impl Writer {
     fn rewrite_after_catch_ups(&self, timeout: Duration) -> Result<()> {
         let _maintenance = lock(&self.shared.maintenance);
         let deadline = Instant::now() + timeout;
+        let mut result = self.rewrite_log(deadline);
+        if result.is_err() && self.inspect_store(|writer| Ok(writer.has_replayed))? {
+            // The index has been rebuilt, in memory if it cannot be written.
+            result = self.rewrite_log(deadline);
+        }
+        result.and_then(|()| self.renew_index())
+    }
+
+    fn rewrite_log(&self, deadline: Instant) -> Result<()> {
         let mut pending = loop {
             match self.wait(OWN_COMMIT, move |writer| writer.begin_rewrite(deadline))? {
                 Some(pending) => break pending,
@@ -90,9 +99,10 @@ impl Writer {
         self.wait(OWN_COMMIT, WriterThread::prepare_truncation)?
             .sync()?;
         while self.wait(OWN_COMMIT, |writer| {
+            writer.check_rewrite()?;
             Ok(lock(&writer.disk).delete_oldest_file(writer.cut)?)
         })? {}
-        self.renew_index()
+        Ok(())
     }
 }
 
@@ -101,6 +111,7 @@ impl WriterThread {
     /// for a catch-up.
     fn begin_rewrite(&mut self, deadline: Instant) -> Result<Option<Vec<Pending>>> {
         self.check_open()?;
+        self.has_replayed = false;
         let now = Instant::now();
         if (now < deadline && self.replicas.values().any(Replica::is_catching_up))
             || (now < deadline + MERGE_TIMEOUT && !self.merging_spaces.is_empty())
@@ -150,9 +161,19 @@ impl WriterThread {
         Err(error.with_reason(ErrorReason::DiskFull))
     }
 
+    /// Fails if the list of what has to be copied is no longer valid: see [`Rewrite`].
+    fn check_rewrite(&self) -> Result<()> {
+        self.check_open()?;
+        if self.has_replayed {
+            let message = "the index failed while the log was being compacted";
+            return Err(Error::new(ErrorKind::Storage, message));
+        }
+        Ok(())
+    }
+
     /// Copies the next few patterns, and returns what remains.
     fn rewrite_step(&mut self, mut pending: Vec<Pending>) -> Result<Vec<Pending>> {
-        self.check_open()?;
+        self.check_rewrite()?;
         for _ in 0..STEP_PATTERNS {
             let Some(space) = pending.last_mut() else {
                 break;
@@ -177,7 +198,7 @@ impl WriterThread {
 
     /// Returns the index, which has to be synced before the old files are deleted.
     fn prepare_truncation(&mut self) -> Result<Arc<dyn Index>> {
-        self.check_open()?;
+        self.check_rewrite()?;
         // Move the cursors of idle spaces into the files that remain.
         self.touched_spaces.extend(self.replicas.keys().cloned());
         lock(&self.disk).prepare_truncation()?;

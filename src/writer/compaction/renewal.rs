@@ -14,13 +14,13 @@ use std::sync::mpsc::sync_channel;
 use std::thread::sleep;
 use std::time::Duration;
 
-use super::error::{Error, ErrorKind, Result, closed};
-use super::handle::Writer;
-use super::thread::WriterThread;
-use super::thread::index_source::IndexSource;
-use super::thread::job::self_committing;
 use crate::platform;
 use crate::storage::{Index, InterimIndex, lock};
+use crate::writer::error::{Error, ErrorKind, Result, closed};
+use crate::writer::handle::Writer;
+use crate::writer::thread::WriterThread;
+use crate::writer::thread::index_source::IndexSource;
+use crate::writer::thread::job::self_committing;
 
 /// The new index takes over once a round of copying has found at most this many changed rows.
 const LAST_ROUND_ROWS: usize = 1024;
@@ -39,7 +39,7 @@ struct Renewal {
 
 impl Writer {
     /// Deletes the index directory, and writes the live rows to new files. The caller must hold
-    /// [`Shared::maintenance`](super::shared::Shared::maintenance).
+    /// [`Shared::maintenance`](crate::writer::shared::Shared::maintenance).
     pub(super) fn renew_index(&self) -> Result<()> {
         let Some(renewal) = self.switch(WriterThread::begin_renewal)? else {
             return Ok(());

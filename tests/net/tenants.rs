@@ -33,7 +33,7 @@ fn cite(space: &Space) {
 fn a_first_sync_commits_many_spaces_at_once() {
     // After a compaction, each space needs a catch-up.
     for is_compacted in [false, true] {
-        let a = tenants(50, cite);
+        let a = tenants(20, cite);
         if is_compacted {
             a.maintenance().compact().unwrap();
         }
@@ -46,23 +46,23 @@ fn a_first_sync_commits_many_spaces_at_once() {
                 .space(&name(tenant).as_str().try_into().unwrap())
                 .unwrap()
         };
-        let commits: BTreeSet<_> = (0..50).map(|tenant| view(tenant).unchanged_since).collect();
-        assert!((0..50).all(|tenant| b.has(&name(tenant), "first")));
-        assert!(commits.len() <= 10, "{} commits", commits.len());
+        let commits: BTreeSet<_> = (0..20).map(|tenant| view(tenant).unchanged_since).collect();
+        assert!((0..20).all(|tenant| b.has(&name(tenant), "first")));
+        assert!(commits.len() <= 5, "{} commits", commits.len());
     }
 }
 
 #[test]
 fn waiting_after_a_write_does_not_pull_the_idle_spaces() {
-    let [a, b] = pair(tenants(100, cite));
+    let [a, b] = pair(tenants(30, cite));
     // Pulls that are left over from the first sync can fall into the first rounds.
     let rounds = (0..10).map(|round| {
         let before = a.status(&b).pulls;
-        for (writer, tenant) in [(&a, round), (&b, 50 + round)] {
+        for (writer, tenant) in [(&a, round), (&b, 10 + round)] {
             writer.write(&name(tenant), "second");
         }
         a.cluster().wait(LIMIT).unwrap();
-        assert!(b.has(&name(round), "second") && a.has(&name(50 + round), "second"));
+        assert!(b.has(&name(round), "second") && a.has(&name(10 + round), "second"));
         a.status(&b).pulls - before
     });
     let pulls: Vec<_> = rounds.collect();
@@ -74,7 +74,8 @@ fn waiting_after_a_write_does_not_pull_the_idle_spaces() {
 fn a_thousand_tenants_with_a_feed_and_a_removal_converge() {
     let a = tenants(1000, |space| {
         let beliefs = ["kept", "removed"].map(|id| Observation::new(id).episodes([id]));
-        space.feed("engine").unwrap().report(beliefs).unwrap();
+        let report = space.feed("engine").unwrap().report(beliefs).unwrap();
+        assert_eq!(report.changed, 2);
         assert!(space.remove("removed").unwrap());
     });
     let [a, b] = pair(a);

@@ -300,6 +300,7 @@ impl Node {
         for (peer, need) in self.barriers.advance(&self.cluster, &self.spaces, cx) {
             match need {
                 Need::Pull(space) => self.spaces.request_pull(peer, &space, cx.now.instant),
+                Need::RunningPull => {}
                 Need::Poll => self.spaces.request_poll(&peer),
             }
         }

@@ -117,6 +117,8 @@ struct Round {
 /// What a barrier needs in order to learn that a neighbor is in sync.
 pub enum Need {
     Pull(SpaceName),
+    /// The end of a pull that is recent enough. Requesting another would keep its space pending.
+    RunningPull,
     Poll,
 }
 
@@ -526,7 +528,14 @@ impl Barrier {
             let pulls = session.unpulled_since(self.started).filter(is_covered);
             let polls = session.unpolled_since(self.started).filter(is_covered);
             let poll = polls.take(1).map(|_| Need::Poll);
-            pulls.cloned().map(Need::Pull).chain(poll)
+            let pull = |space: &SpaceName| {
+                if session.is_pulling_since(space, self.started) {
+                    Need::RunningPull
+                } else {
+                    Need::Pull(space.clone())
+                }
+            };
+            pulls.map(pull).chain(poll)
         })
     }
 

@@ -32,6 +32,7 @@ pub struct Session {
     pending: BTreeMap<SpaceName, Pending>,
     /// The unfinished pulls of the current batch, and when each was due.
     running: BTreeMap<SpaceName, Instant>,
+    batch_started: Option<Instant>,
     /// The start of the last poll that was answered.
     polled_at: Option<Instant>,
     is_poll_due: bool,
@@ -110,6 +111,11 @@ impl Session {
             .take_while(move |_| !is_polled)
             .filter(move |(_, pulled_at)| **pulled_at < time)
             .map(|(space, _)| space)
+    }
+
+    /// Whether a pull of `space` is running that started at `time` or later.
+    pub fn is_pulling_since(&self, space: &SpaceName, time: Instant) -> bool {
+        self.batch_started >= Some(time) && self.running.contains_key(space)
     }
 
     /// Makes a pull due at `latest` or earlier. It still waits for any backoff.
@@ -227,6 +233,7 @@ impl Session {
             batch.truncate(BATCH_SPACES_MAX);
         }
 
+        self.batch_started = Some(now);
         let mut spaces = Vec::new();
         for (space, pending) in batch {
             let due = pending.due.take().unwrap_or(now);

@@ -9,10 +9,11 @@ use super::sync::progress::Comparison;
 use super::wire::{Contact, ControlMessage, Hello, NodeInfo, node_key};
 use super::{
     Action, CallId, ClusterKey, Command, Connected, ConnectionId, ControlLevel, DialId, Input,
-    JobResult, Now, Output, Saved, Setup, State, StoredSpaces, TICK, Ticket,
+    JobResult, Now, Output, PullResult, Pulled, Saved, Setup, State, StoredSpaces, TICK, Ticket,
 };
 use crate::model::{ReplicaId, SpaceName};
 use crate::process::{Admission, PeerState, PeerStatus, Traffic};
+use crate::replica::Outcome;
 use crate::writer::{Error, ErrorKind};
 
 const OWN_KEY: ClusterKey = ClusterKey([1; 32]);
@@ -140,6 +141,17 @@ impl Test {
         });
     }
 
+    /// Ends a pull of [`space`] that has found both replicas equal.
+    fn end_pull(&mut self, peer: PeerId) -> Vec<Output> {
+        let equal = PullResult::Ended(Outcome::UpToDate { has_all: true });
+        self.handle(Input::Pulled(Pulled {
+            peer,
+            started: self.now.instant,
+            comparing: Duration::ZERO,
+            results: vec![(space(), equal)],
+        }))
+    }
+
     fn close(&mut self, peer: PeerId) {
         self.handle(Input::Closed {
             peer,
@@ -201,6 +213,10 @@ impl Test {
 
 fn space() -> SpaceName {
     SpaceName::new("default").unwrap()
+}
+
+fn is_pull(output: &Output) -> bool {
+    matches!(output, Output::Network(Action::Pull(..)))
 }
 
 fn address() -> Multiaddr {
@@ -420,4 +436,28 @@ fn links_that_never_get_as_far_as_a_comparison_point_to_the_mtu() {
         test.close(peer);
         assert_eq!(test.blames_the_mtu(peer), is_blamed);
     }
+}
+
+/// The polls of the new stream would otherwise never report a change to the space.
+#[test]
+fn a_settled_space_is_pulled_again_on_a_new_stream() {
+    let mut test = Test::with_events(0);
+    let peer = PeerId::random();
+    test.link(peer, OWN_KEY, 0);
+    assert!(!test.end_pull(peer).iter().any(is_pull));
+
+    let outputs = test.handle(Input::ControlStream(peer, ControlLevel::Batches));
+    assert!(outputs.iter().any(is_pull));
+}
+
+#[test]
+fn a_barrier_does_not_repeat_a_slow_pull() {
+    let mut test = Test::with_events(0);
+    let peer = PeerId::random();
+    test.link(peer, OWN_KEY, 0);
+    let wait = Command::WaitInSync(Duration::from_secs(60));
+    test.handle(Input::Command(CallId(0), wait));
+
+    test.wait(5 * TICK);
+    assert!(!test.end_pull(peer).iter().any(is_pull));
 }

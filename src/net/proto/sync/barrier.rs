@@ -526,8 +526,8 @@ impl Barrier {
         let is_covered = |space: &&SpaceName| self.covers(space, spaces);
         spaces.session(id).into_iter().flat_map(move |session| {
             let pulls = session.unpulled_since(self.started).filter(is_covered);
-            let polls = session.unpolled_since(self.started).filter(is_covered);
-            let poll = polls.take(1).map(|_| Need::Poll);
+            let unconfirmed = session.unpolled_since(self.started).filter(is_covered);
+            let poll = unconfirmed.take(1).map(|_| Need::Poll);
             let pull = |space: &SpaceName| {
                 if session.is_pulling_since(space, self.started) {
                     Need::RunningPull

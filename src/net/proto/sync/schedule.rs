@@ -367,6 +367,21 @@ mod tests {
     }
 
     #[test]
+    fn a_space_that_changes_during_a_poll_is_pulled_when_the_poll_ends() {
+        let mut test = new(1);
+        test.run(0, EQUAL);
+        test.commit(0);
+        assert_eq!(test.run(0, EQUAL), 0);
+        let polled = Polled {
+            peer: test.peers[0],
+            started: test.start,
+            changed: Some(vec![test.space.clone()]),
+        };
+        test.schedule.on_polled(polled, test.start);
+        assert_eq!(test.run(0, EQUAL), 1);
+    }
+
+    #[test]
     fn spaces_that_keep_failing_are_pulled_alone() {
         let mut test = new(1);
         test.set_spaces(3);

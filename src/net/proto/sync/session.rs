@@ -195,6 +195,13 @@ impl Session {
         now: Instant,
     ) -> usize {
         self.is_polling = false;
+        // A barrier may have counted on this poll for a space that has become pending since.
+        for (space, pending) in &mut self.pending {
+            if !self.running.contains_key(space) {
+                pending.pull_by(now);
+            }
+        }
+
         let Some(mut changed) = changed else {
             return self.unsettle_all(now);
         };

@@ -106,6 +106,8 @@ fn a_space_beyond_the_limit_is_reported_and_revocations_still_spread() {
             error.to_string().contains("at most 1024")
         });
     }
+    let synced = b.cluster().sync_with(a.address(), Duration::from_secs(2));
+    assert!(!synced.is_ok_and(|synced| synced.is_up_to_date));
     let status = a.status(&b);
     assert_ne!(status.state, PeerState::InSync);
     assert!(status.failure.unwrap().contains("at most 1024"));
@@ -115,4 +117,10 @@ fn a_space_beyond_the_limit_is_reported_and_revocations_still_spread() {
 
     a.cluster().pause_space(&name(1024)).unwrap();
     a.cluster().wait(LIMIT).unwrap();
+    assert!(
+        b.cluster()
+            .sync_with(a.address(), LIMIT)
+            .unwrap()
+            .is_up_to_date
+    );
 }

@@ -276,7 +276,8 @@ impl Node {
 
     /// Whether changes to `space` are sent to other nodes.
     pub fn shares(&self, space: &SpaceName) -> bool {
-        space == self.membership.list() || self.spaces.replicates(space)
+        space == self.membership.list()
+            || self.spaces.replicates(space) && !self.spaces.is_over_limit(space)
     }
 
     pub fn on_committed(&mut self, space: SpaceName, local_events: u64, cx: &mut Context) {

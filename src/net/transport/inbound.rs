@@ -274,6 +274,10 @@ fn answer(
             && let Some(response) = server.next(replica)?
         {
             bytes += response_size(&response);
+            if matches!(&response, Response::Events(events) if events.is_empty()) {
+                // The server has searched as much of the log as one job may.
+                bytes = budget;
+            }
             responses.push(response);
         }
 

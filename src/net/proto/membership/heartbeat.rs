@@ -22,6 +22,9 @@ use crate::net::proto::wire::{ControlMessage, INFOS_MAX, NodeInfo, node_key};
 pub struct Heartbeats {
     /// The number of events in each replicated space. `None` until it is first counted.
     event_counts: BTreeMap<SpaceName, Option<u64>>,
+    /// The sum of `event_counts`, and how many of them are `None`.
+    total: u128,
+    uncounted: usize,
     /// Spaces that have changed since they were counted.
     stale_counts: BTreeSet<SpaceName>,
     /// The nodes whose descriptions are yet to be requested from each peer.
@@ -38,6 +41,10 @@ impl Heartbeats {
                 self.stale_counts.insert(space.clone());
             }
         }
+
+        let counts = self.event_counts.values().flatten().copied();
+        self.uncounted = spaces.len() - counts.clone().count();
+        self.total = counts.map(u128::from).sum();
         cluster.own_events = self.total_events();
     }
 
@@ -70,7 +77,12 @@ impl Heartbeats {
     ) {
         let was_complete = self.has_all_counts();
         if let Some(count) = self.event_counts.get_mut(space) {
-            *count = events.or(*count).or(Some(0));
+            let events = events.or(*count).unwrap_or(0);
+            self.total += u128::from(events);
+            match count.replace(events) {
+                Some(previous) => self.total -= u128::from(previous),
+                None => self.uncounted -= 1,
+            }
         }
         cluster.own_events = self.total_events();
 
@@ -234,11 +246,10 @@ impl Heartbeats {
     }
 
     fn has_all_counts(&self) -> bool {
-        self.event_counts.values().all(Option::is_some)
+        self.uncounted == 0
     }
 
     fn total_events(&self) -> u64 {
-        let counts = self.event_counts.values().flatten().copied();
-        counts.fold(0, u64::saturating_add)
+        u64::try_from(self.total).unwrap_or(u64::MAX)
     }
 }

@@ -424,9 +424,8 @@ impl Barrier {
                     None => name,
                 });
                 needs.extend(self.needs(id, spaces).map(|need| (*id, need)));
-            } else if relays
-                && peer.accepts_control()
-                && (has_other_neighbors(peer, cluster) || spaces.is_full(id))
+            } else if peer.accepts_control()
+                && (relays && has_other_neighbors(peer, cluster) || spaces.is_full(id))
             {
                 self.send_request(*id, cluster, spaces, cx);
                 awaits_reply |= self.round.requests.get(id) != Some(&true);

@@ -20,7 +20,7 @@ use crate::net::proto::output::Action;
 
 /// Bounds on the polling interval of an idle node.
 const IDLE_INTERVAL_MIN: Duration = Duration::from_secs(2);
-const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(60);
+pub const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Each pull that a poll calls for delays the next idle poll by this much. Polling a neighbor that
 /// cannot name its changes pulls every space, which happens once a minute for 1,000 spaces.
 const IDLE_PAUSE_PER_PULL: Duration = Duration::from_millis(60);

@@ -12,7 +12,7 @@ use libp2p::PeerId;
 
 use super::offer::{Room, withhold_from_earlier};
 use super::progress::Comparison;
-use super::schedule::Schedule;
+use super::schedule::{IDLE_INTERVAL_MAX, Schedule};
 use super::session::{CHANGE_DELAY, Session};
 use super::topics::Topics;
 use crate::model::SpaceName;
@@ -381,10 +381,10 @@ impl Spaces {
         }
     }
 
-    /// Makes a pull due now.
-    pub fn request_pull(&mut self, peer: PeerId, space: &SpaceName, now: Instant) {
+    /// Makes a pull due at `latest` or earlier.
+    pub fn request_pull(&mut self, peer: PeerId, space: &SpaceName, latest: Instant) {
         if let Some(session) = self.schedule.session_mut(&peer) {
-            session.request_pull(space, now);
+            session.request_pull(space, latest);
         }
     }
 
@@ -409,9 +409,25 @@ impl Spaces {
     }
 
     pub fn on_pulled(&mut self, pulled: &Pulled, cluster: &mut Cluster, cx: &mut Context) {
+        let peer = pulled.peer;
+        if let Some(state) = cluster.peers.connected_mut(&peer)
+            && state.has_earlier_limit()
+        {
+            // The peer cannot catch up on a withheld space, so checking again soon is useless.
+            let is_behind = |result| {
+                matches!(
+                    result,
+                    PullResult::Ended(Outcome::UpToDate { has_all: false })
+                )
+            };
+            for (space, result) in &pulled.results {
+                if is_behind(*result) && self.withheld.contains(space) {
+                    self.request_pull(peer, space, cx.now.instant + IDLE_INTERVAL_MAX);
+                }
+            }
+        }
         self.schedule.on_pulled(pulled, cx.now.instant, cx.jitter());
 
-        let peer = pulled.peer;
         let Some(state) = cluster.peers.connected_mut(&peer) else {
             return;
         };

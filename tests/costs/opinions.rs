@@ -32,7 +32,7 @@ fn writing_an_opinion_does_not_copy_those_of_other_nodes() {
         let write = |confidence| {
             space
                 .observe(Observation::new("p").confidence(confidence))
-                .unwrap()
+                .unwrap();
         };
         let costs = [0.1, 0.2, 0.3].map(|confidence| allocated(|| write(confidence)));
         assert!(space.withdraw("p").unwrap() && !space.withdraw("p").unwrap());

@@ -99,7 +99,7 @@ impl Writer {
         // The switch stands even if the commit after it fails.
         let (sender, receiver) = sync_channel(1);
         self.send(self_committing(run, move |result| {
-            drop(sender.send(result))
+            drop(sender.send(result));
         }));
         let value = receiver.recv().map_err(|_| closed())??;
         while self.reader().uses_former_index() {

@@ -527,14 +527,14 @@ impl Barrier {
             let pulls = session.unpulled_since(self.started).filter(is_covered);
             let unconfirmed = session.unpolled_since(self.started).filter(is_covered);
             let poll = unconfirmed.take(1).map(|_| Need::Poll);
-            let pull = |space: &SpaceName| {
+            let need = |space: &SpaceName| {
                 if session.is_pulling_since(space, self.started) {
                     Need::RunningPull
                 } else {
                     Need::Pull(space.clone())
                 }
             };
-            pulls.map(pull).chain(poll)
+            pulls.map(need).chain(poll)
         })
     }
 

@@ -15,8 +15,8 @@ use super::state::{DAMAGED_LOG, Replica};
 use super::storage::{Position, Record, Storage};
 use crate::model::{Actor, Key};
 
-/// The number of event hashes that one step copies.
-const HASHES_PER_STEP: u64 = 1024;
+/// The number of event hashes that one step copies, which take about as long as a few patterns.
+const HASHES_PER_STEP: u64 = 64;
 
 /// What remains to be copied. It stays valid if the replica is reopened after the last step has
 /// been committed, but not if the index is rebuilt: a replay brings back discarded fetched states.

@@ -51,8 +51,8 @@ impl WriterThread {
         lock(&self.disk).log().start() > start
     }
 
-    /// Finds out whether most of the log is obsolete, once the log has grown enough. Returns whether
-    /// that takes further steps.
+    /// Finds out whether most of the log is obsolete, once the log has grown enough. Returns
+    /// whether that takes further steps.
     fn measure_step(&mut self) -> bool {
         let disk = lock(&self.disk);
         let size = disk.log().size();
@@ -147,7 +147,13 @@ impl WriterThread {
             if drops_fetched {
                 replica.drop_fetched()?;
             }
+
+            let lost = replica.lost().len();
             replica.copy_live_data(until)?;
+            if replica.lost().len() == lost {
+                // Copying changes no pattern, so the cursors of an idle space stay valid.
+                replica.storage().take_changed();
+            }
         }
 
         if self.replicas.is_empty() {

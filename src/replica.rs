@@ -36,7 +36,7 @@ mod truncate;
 mod write;
 
 pub use apply::Applied;
-pub use cache::{CacheUse, eviction_cutoff};
+pub use cache::eviction_cutoff;
 pub use error::Error;
 pub use events::BatchOutcome;
 #[cfg(feature = "internals")]

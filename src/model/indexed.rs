@@ -120,7 +120,8 @@ impl IndexedEntries {
         }
     }
 
-    /// Returns the same as [`Change::plan`], without visiting episodes that the change leaves alone.
+    /// Returns the same as [`Change::plan`], without visiting episodes that the change leaves
+    /// alone.
     pub fn plan(
         &self,
         change: &Change,

@@ -1,4 +1,5 @@
-//! Keeps recently written large patterns decoded, so that an event costs the same as in a small one.
+//! Keeps recently written large patterns decoded, so that an event costs the same as in a small
+//! one.
 //!
 //! An event changes a cached pattern in place, and the storage receives only a [`Delta`]. The
 //! pattern's digest becomes **stale**, and is computed when the Merkle tree is next read.

@@ -6,7 +6,8 @@
 //! Every pattern that existed at the cut gets a snapshot of its state at some later time. A replay
 //! from the cut may compute a wrong state before that snapshot, which the snapshot then replaces.
 //! All other patterns have only records after the cut. So the work is fixed at the cut, and later
-//! writes cannot prolong it. A snapshot changes no pattern, so a rewrite can be abandoned at any step.
+//! writes cannot prolong it. A snapshot changes no pattern, so a rewrite can be abandoned at any
+//! step.
 
 use std::ops::Range;
 

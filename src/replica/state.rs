@@ -151,8 +151,8 @@ impl<S: Storage + ?Sized> Replica<S> {
         .map(Some)
     }
 
-    /// Reads a pattern from the cache or the index. Skips the read if the Merkle tree shows that the
-    /// pattern does not exist.
+    /// Reads a pattern from the cache or the index. Skips the read if the Merkle tree shows that
+    /// the pattern does not exist.
     pub(super) fn stored(&self, key: &Key) -> io::Result<Option<Stored>> {
         match self.cache.get(key) {
             Some(cached) => Ok(cached.to_stored()),

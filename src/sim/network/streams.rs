@@ -1,9 +1,9 @@
 //! Plays `transport/links.rs` and `transport/sync.rs`: the sync streams between neighbors.
 //!
 //! Each node opens one stream to each neighbor, and reopens it after a failure. The stream carries
-//! the node's description, control messages, polls and batches of pulls. A poll or a batch takes one
-//! round trip, during which messages wait. Some batches are answered only in part, and some streams
-//! have no polls, like those to an earlier version.
+//! the node's description, control messages, polls and batches of pulls. A poll or a batch takes
+//! one round trip, during which messages wait. Some batches are answered only in part, and some
+//! streams have no polls, like those to an earlier version.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;

@@ -5,6 +5,8 @@ mod costs;
 pub mod crdt_laws;
 mod forks;
 mod indexed;
+mod nested_map;
+mod orswot;
 mod pulls;
 mod regressions;
 mod rules;

@@ -8,3 +8,5 @@ mod member_removal;
 mod networks;
 #[cfg(feature = "net")]
 mod scale;
+#[cfg(feature = "net")]
+mod zones;

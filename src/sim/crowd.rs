@@ -31,6 +31,7 @@ pub struct Crowd {
     now: u64,
     random: Random,
     layout: Layout,
+    zone_rule: ZoneRule,
     /// The percentage of messages that are lost.
     lost: u64,
     is_partitioned: bool,
@@ -57,6 +58,21 @@ impl Default for Layout {
             can_be_dialed: |_| true,
         }
     }
+}
+
+/// Which zone a node prefers for its links, and for the partner of a heartbeat or a periodic pull.
+///
+/// Every rule runs the production overlay code, and changes only which nodes count as near.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ZoneRule {
+    /// Prefers the same zone for links and partners, as real nodes do.
+    Same,
+    /// Prefers the same zone for links, but other zones for partners.
+    OtherPartners,
+    /// Prefers other zones for links and partners.
+    Other,
+    /// Has no preference.
+    Ignore,
 }
 
 struct Member {
@@ -100,12 +116,25 @@ impl Crowd {
     /// Builds a cluster by adding nodes one at a time, each invited by a random member. `lost` is
     /// the percentage of messages to drop.
     pub fn new(nodes: usize, layout: Layout, has_data: bool, lost: u64, seed: u64) -> Self {
+        Self::with_zone_rule(ZoneRule::Same, nodes, layout, has_data, lost, seed)
+    }
+
+    /// Like [`Self::new`], for nodes that follow `zone_rule`.
+    pub fn with_zone_rule(
+        zone_rule: ZoneRule,
+        nodes: usize,
+        layout: Layout,
+        has_data: bool,
+        lost: u64,
+        seed: u64,
+    ) -> Self {
         let random = Random::new(seed);
         let mut crowd = Self {
             members: BTreeMap::new(),
             now: 2 * GONE,
             random,
             layout,
+            zone_rule,
             lost,
             is_partitioned: false,
             sent: Sent::default(),
@@ -232,9 +261,14 @@ impl Crowd {
     /// Classifies `other` by its spaces and zone, relative to `node`.
     fn side(&self, node: NodeKey, other: NodeKey) -> Side {
         let spaces = (self.layout.spaces)(other);
+        let is_avoided = match self.zone_rule {
+            ZoneRule::Same | ZoneRule::OtherPartners => self.is_far(node, other),
+            ZoneRule::Other => !self.is_far(node, other),
+            ZoneRule::Ignore => false,
+        };
         if spaces != (self.layout.spaces)(node) {
             Side::Other(spaces)
-        } else if self.is_far(node, other) {
+        } else if is_avoided {
             Side::Far
         } else {
             Side::Near
@@ -278,9 +312,14 @@ impl Crowd {
 
     /// Chooses the neighbor for a node's next heartbeat or pull.
     fn partner(&mut self, key: NodeKey) -> Option<NodeKey> {
+        let preferred = if self.zone_rule == ZoneRule::OtherPartners {
+            Side::Far
+        } else {
+            Side::Near
+        };
         let links = self.members[&key].links.iter();
         let links: Vec<_> = links
-            .map(|other| (*other, self.side(key, *other) != Side::Near))
+            .map(|other| (*other, self.side(key, *other) != preferred))
             .collect();
         overlay::partner(&links, |end| self.random.below(end))
     }

@@ -28,13 +28,17 @@ pub struct Schedule {
     pub lagging_percent: u64,
 }
 
-/// The cost of converging after a partition has healed.
+/// The cost of bringing every write to every node.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Convergence {
     /// The rounds until every node has every write.
     pub rounds: u32,
     /// The syncs that all nodes have started in those rounds.
     pub syncs: u32,
+    /// The syncs between nodes of different zones.
+    pub far_syncs: u32,
+    /// The copies of writes that crossed a zone boundary. A node pulls each write only once.
+    pub far_writes: u32,
 }
 
 /// The replicas of all nodes under one schedule.
@@ -50,13 +54,7 @@ impl Crowd {
     /// result of each schedule, on the same overlay and with the same writes.
     pub fn compare_schedules(&mut self, schedules: &[Schedule]) -> Vec<Convergence> {
         self.cut(true);
-        let mut writes: BTreeMap<_, _> = self.keys().into_iter().map(|key| (key, 0)).collect();
-        let mut changed = BTreeSet::new();
-        for bit in 0..u64::BITS {
-            let author = self.pick().expect("the cluster has nodes");
-            *writes.entry(author).or_default() |= 1 << bit;
-            changed.insert(author);
-        }
+        let (writes, changed) = self.random_writes();
 
         let mut trials = Vec::new();
         for &schedule in schedules {
@@ -66,7 +64,7 @@ impl Crowd {
                 changed: changed.clone(),
             };
             for _ in 0..PARTITION_ROUNDS {
-                self.run_round(&mut trial);
+                self.run_round(&mut trial, &mut Convergence::default());
             }
             trials.push(trial);
         }
@@ -79,19 +77,40 @@ impl Crowd {
             .collect()
     }
 
+    /// Makes 64 writes on random nodes, and syncs until every node has all of them.
+    pub fn spread_writes(&mut self, schedule: Schedule) -> Convergence {
+        let (writes, changed) = self.random_writes();
+        self.converge(Trial {
+            schedule,
+            writes,
+            changed,
+        })
+    }
+
+    /// Assigns 64 writes to random nodes. Returns the writes of each node, and the authors.
+    fn random_writes(&mut self) -> (BTreeMap<NodeKey, u64>, BTreeSet<NodeKey>) {
+        let mut writes: BTreeMap<_, _> = self.keys().into_iter().map(|key| (key, 0)).collect();
+        let mut changed = BTreeSet::new();
+        for bit in 0..u64::BITS {
+            let author = self.pick().expect("the cluster has nodes");
+            *writes.entry(author).or_default() |= 1 << bit;
+            changed.insert(author);
+        }
+        (writes, changed)
+    }
+
     fn converge(&mut self, mut trial: Trial) -> Convergence {
         let mut cost = Convergence::default();
         while cost.rounds < ROUNDS_MAX && trial.writes.values().any(|writes| *writes != u64::MAX) {
-            cost.syncs += self.run_round(&mut trial);
-            cost.rounds += 1;
+            self.run_round(&mut trial, &mut cost);
         }
         cost
     }
 
-    /// Returns the number of syncs.
-    fn run_round(&mut self, trial: &mut Trial) -> u32 {
+    /// Runs one round, and adds it to `cost`.
+    fn run_round(&mut self, trial: &mut Trial, cost: &mut Convergence) {
         let before = trial.writes.clone();
-        let mut syncs = 0;
+        cost.rounds += 1;
         for (&node, own) in &before {
             let neighbors = self.members[&node].links.iter().copied();
             let chosen = if trial.schedule.follows_changes && trial.changed.contains(&node) {
@@ -103,10 +122,16 @@ impl Crowd {
             };
 
             for other in chosen {
-                syncs += 1;
+                let is_far = self.is_far(node, other);
+                cost.syncs += 1;
+                cost.far_syncs += u32::from(is_far);
                 for (to, from) in [(node, other), (other, node)] {
                     if !self.random.percent(self.lost) {
-                        *trial.writes.entry(to).or_default() |= before[&from];
+                        let writes = trial.writes.entry(to).or_default();
+                        if is_far {
+                            cost.far_writes += (before[&from] & !*writes).count_ones();
+                        }
+                        *writes |= before[&from];
                     }
                 }
             }
@@ -117,6 +142,5 @@ impl Crowd {
             .into_iter()
             .filter(|node| trial.writes[node] != before[node])
             .collect();
-        syncs
     }
 }

@@ -215,8 +215,8 @@ pub use monitor::Monitor;
 #[cfg(feature = "net")]
 pub use net::{Config, ConnectionSettings, SavedSpaces};
 pub use process::{
-    Admission, Decision, ErasedNode, Joined, PeerState, PeerStatus, PlacementState, SharedKey,
-    SpacePlacement, SpaceStatus, Status, Synced, Traffic,
+    Admission, Arrivals, Decision, ErasedNode, Joined, PeerState, PeerStatus, PlacementState,
+    SharedKey, SpacePlacement, SpaceStatus, Status, Synced, Traffic,
 };
 pub use search::{Filter, Keywords, excerpt};
 // Earlier versions exported this name.

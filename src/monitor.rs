@@ -14,7 +14,7 @@ use std::time::{Duration, Instant, SystemTime};
 use serde_json::{Value, json};
 
 use self::reading::{FeedReading, Reading, is_only_alive};
-use crate::process::Call;
+use crate::process::{Call, NetworkCall};
 use crate::writer::{Result, lock};
 use crate::{
     Beliefs, Change, Cursor, Error, ErrorKind, ErrorReason, Overlaps, PeerState, PeerStatus, Space,
@@ -136,6 +136,10 @@ impl Reader {
         };
         peers.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         let placements = self.read_placements()?;
+        let settings_problem = match self.store.network(&NetworkCall::SettingsProblem) {
+            Err(error) if error.is_unsupported() => None,
+            problem => problem?,
+        };
 
         let mut changes = Vec::new();
         let mut cursors = BTreeMap::new();
@@ -154,6 +158,7 @@ impl Reader {
         self.cursors = Some(cursors);
         Ok(Reading {
             is_connected,
+            settings_problem,
             status,
             peers,
             placements,
@@ -390,10 +395,13 @@ impl State {
         let is_disconnected = self.was_connected && !self.last.is_connected;
         let disconnected =
             is_disconnected.then(|| "The store is no longer connected to its peers.".into());
+        let settings = self.last.settings_problem.iter();
+        let settings = settings.map(|why| format!("Check the connection settings: {why}."));
         self.reading_problem()
             .or(failed)
             .or(read_only)
             .into_iter()
+            .chain(settings)
             .chain(disconnected)
             .chain(lost)
             .chain(waiting)
@@ -493,6 +501,7 @@ mod tests {
         });
         Reading {
             is_connected: true,
+            settings_problem: None,
             status: from_json(status),
             peers: vec![from_json(peer)],
             placements: BTreeMap::new(),

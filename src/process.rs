@@ -25,10 +25,10 @@ pub use self::access::Access;
 pub use self::calls::Call;
 pub use self::conflicted::warn_about_conflicted_copies;
 pub use self::former_keys::{FolderKey, FormerKeys, KeyChange};
-pub use self::local::{Local, StartNetwork};
+pub use self::local::{Local, PreparedNetwork};
 pub use self::network::{
-    Admission, Decision, ErasedNode, Joined, NETWORK_KEY, Network, NetworkCall, PeerState,
-    PeerStatus, PlacementState, SpacePlacement, Synced, Traffic,
+    Admission, Arrivals, Decision, ErasedNode, Joined, NETWORK_KEY, Network, NetworkCall,
+    PeerState, PeerStatus, PlacementState, SpacePlacement, Synced, Traffic, no_network,
 };
 pub use self::reply::{Decoded, FromReply, decode};
 pub use self::shared_key::{CLUSTER_KEY, SharedKey};

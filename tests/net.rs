@@ -5,6 +5,8 @@
 
 #[path = "support/child.rs"]
 mod child;
+#[path = "net/configured.rs"]
+mod configured;
 #[path = "net/embedded.rs"]
 mod embedded;
 #[path = "net/members.rs"]

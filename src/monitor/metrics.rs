@@ -125,6 +125,27 @@ fn add_peers(peers: &[PeerStatus], mut add: impl FnMut(&str, &str, Vec<String>))
         "Time that pulls spent waiting for the peer to report differences",
         comparing,
     );
+
+    add(
+        "peer_gossip_events_total",
+        "New events that arrived from the peer by gossip",
+        each_peer(|peer| Some(peer.arrivals.gossip_events)),
+    );
+    add(
+        "peer_pull_events_total",
+        "New events that arrived from the peer by pulls",
+        each_peer(|peer| Some(peer.arrivals.pull_events)),
+    );
+    add(
+        "peer_catch_ups_total",
+        "Completed catch-ups (Merkle repairs) from the peer",
+        each_peer(|peer| Some(peer.arrivals.catch_ups)),
+    );
+    add(
+        "peer_catch_up_patterns_total",
+        "Patterns that arrived from the peer by catch-ups (Merkle repairs)",
+        each_peer(|peer| Some(peer.arrivals.catch_up_patterns)),
+    );
 }
 
 /// Returns a row for each stored space whose placement is known.

@@ -9,6 +9,8 @@ use crate::{FeedCounters, Overlaps, PeerState, PeerStatus, SpaceName, SpacePlace
 /// The result of polling the store once.
 pub struct Reading {
     pub is_connected: bool,
+    /// Why the connection settings are not in effect, such as a missing key file.
+    pub settings_problem: Option<String>,
     pub status: Status,
     pub peers: Vec<PeerStatus>,
     /// Empty if the store is not connected, or is open in a process of an older version.

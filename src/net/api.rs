@@ -1,17 +1,18 @@
 //! The methods of [`Cluster`] that start the network, or that work on its files.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use super::connection_settings::ConnectionSettings;
 use super::error::invalid;
-use super::handle::Handle;
-use super::persist::Files;
+use super::launcher::Launcher;
+use super::persist::{Files, KeyFileAccess};
+use super::proto::links::address::port;
 use super::proto::wire::{NAME_MAX, check_zone};
 use super::proto::{SavedSpaces, TicketKind};
-use super::settings::{Settings, parse_addresses};
+use super::settings::{Settings, parse_addresses, parse_peer_address};
+use super::transport::DEFAULT_PORT;
 use crate::model::SpaceName;
-use crate::process::{Joined, NETWORK_KEY, NetworkCall, StartNetwork};
+use crate::process::{Joined, NETWORK_KEY, NetworkCall, PreparedNetwork};
 use crate::store::{Cluster, Ticket};
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
@@ -49,6 +50,14 @@ pub struct Config {
     pub no_gossip: bool,
 }
 
+/// Which method has asked for the network.
+#[derive(Clone, Copy, PartialEq)]
+enum Start {
+    Now,
+    WhenNeeded,
+    FromSettings,
+}
+
 impl Cluster<'_> {
     /// Connects to the cluster, and syncs in the background until the store is closed. Call this
     /// after each start. A store that has not joined a cluster starts a new one. Has no effect if
@@ -57,30 +66,50 @@ impl Cluster<'_> {
     /// Fails with [`ErrorKind::Locked`] if another process has the store
     /// open.
     pub fn connect(&self, config: Config) -> Result<()> {
-        self.start_network(config, None, false)
+        self.start_network(config, None, Start::Now)
     }
 
-    /// Like [`Cluster::connect`], but a store that has never been connected stays offline until any
-    /// process calls [`Cluster::invite`] or [`Cluster::join`].
+    /// Like [`Cluster::connect`], but a store that has never been connected, or has left its
+    /// cluster, stays offline until any process calls [`Cluster::invite`] or [`Cluster::join`].
     pub fn connect_when_needed(&self, config: Config) -> Result<()> {
-        self.start_network(config, None, true)
+        self.start_network(config, None, Start::WhenNeeded)
     }
 
     /// Like [`Cluster::connect_when_needed`], with the settings from a configuration file. Invalid
     /// addresses and names fail at once, even if the store stays offline.
+    ///
+    /// With [`peers`](ConnectionSettings::peers), the store connects without a ticket, unless it
+    /// has [left](Cluster::leave). A key file that is missing, unreadable or outdated fails
+    /// [`Monitor::health`](crate::Monitor::health) instead of this call, and a node without a key
+    /// waits for the file.
     pub fn connect_with(&self, settings: &ConnectionSettings) -> Result<()> {
         settings.zone.as_deref().map_or(Ok(()), check_zone)?;
+        let default_port = match parse_addresses(&settings.listen)?.first().map(port) {
+            None | Some(0) => DEFAULT_PORT,
+            Some(port) => port,
+        };
+        let mut peers = Vec::new();
+        for peer in &settings.peers {
+            peers.push(parse_peer_address(peer, default_port)?.to_string());
+        }
+        if !peers.is_empty() && settings.key_file.is_none() {
+            return Err(invalid(
+                "`peers` needs a `key_file` with the key that all nodes share",
+            ));
+        }
+
         let config = Config {
             name: settings.node_name(),
             listen: settings.listen.clone(),
+            peers,
             cluster_key: settings.key_file.clone(),
             spaces: settings.spaces.clone(),
             ..Config::default()
         };
-        self.start_network(config, settings.zone.clone(), true)
+        self.start_network(config, settings.zone.clone(), Start::FromSettings)
     }
 
-    fn start_network(&self, config: Config, zone: Option<String>, may_wait: bool) -> Result<()> {
+    fn start_network(&self, config: Config, zone: Option<String>, start: Start) -> Result<()> {
         self.store.check_mode()?;
         let why = "another process has this store open, and only that process can connect it";
         let local = self
@@ -99,7 +128,7 @@ impl Cluster<'_> {
         }
 
         let names = |names: &[String]| names.iter().map(|name| SpaceName::new(name)).collect();
-        let settings = Settings {
+        let mut settings = Settings {
             name: config.name.clone(),
             listen: parse_addresses(&config.listen)?,
             peers: parse_addresses(&config.peers)?,
@@ -107,8 +136,12 @@ impl Cluster<'_> {
             spaces: config.spaces.as_deref().map(names).transpose()?,
             no_gossip: config.no_gossip,
             zone: zone.clone(),
+            is_offline: false,
         };
-        if local.network().is_some() {
+        if let Some(network) = local.network() {
+            if start == Start::Now {
+                network.listen()?;
+            }
             // The running node keeps its settings, and a reconnect must use the same ones.
             if settings.spaces.is_some()
                 && self
@@ -120,32 +153,43 @@ impl Cluster<'_> {
             return Ok(());
         }
 
-        let spaces = settings.spaces.clone();
-        let store = Arc::downgrade(&local);
-        let writer = local.writer.clone();
-        let key = config.cluster_key.clone();
-        let start: StartNetwork = Box::new(move |folder| {
-            let files = Files::new(folder, key.clone());
-            Ok(Arc::new(Handle::start(
-                store.clone(),
-                writer.clone(),
-                files,
-                settings.clone(),
-            )?))
-        });
-        let was_connected = || {
-            local
-                .folder()
-                .is_some_and(|path| path.join(NETWORK_KEY).exists())
+        let has_peers = start == Start::FromSettings && !config.peers.is_empty();
+        let files = match config.cluster_key.clone() {
+            Some(path) if has_peers => {
+                Files::with_key_file(local.folder(), path, KeyFileAccess::Read)
+            }
+            Some(path) if start == Start::FromSettings => {
+                Files::with_key_file(local.folder(), path, KeyFileAccess::ReadWrite)
+            }
+            path => Files::new(local.folder(), path),
         };
-        if may_wait && !was_connected() {
-            local.connect_later(start, spaces);
-        } else {
-            local.connect(start)?;
+        settings.is_offline = start != Start::Now && files.has_left()?;
+        if settings.is_offline && has_peers {
+            tracing::warn!(
+                "this node has left its cluster, and ignores `peers` until it joins again"
+            );
         }
+
+        let was_connected = local
+            .folder()
+            .is_some_and(|path| path.join(NETWORK_KEY).exists());
+        let launcher = Launcher::new(&local, files, settings);
+        if start == Start::Now {
+            launcher.start(&local)?;
+        } else {
+            if has_peers || was_connected {
+                launcher.start_with_key(&local)?;
+            }
+            local.connect_later(launcher);
+        }
+
         // Reconnect if this process hands the store over and later reopens it.
-        self.store.after_hand_over(|store| {
-            if let Err(error) = store.cluster().start_network(config, zone, true) {
+        let start = match start {
+            Start::Now => Start::WhenNeeded,
+            other => other,
+        };
+        self.store.after_hand_over(move |store| {
+            if let Err(error) = store.cluster().start_network(config, zone, start) {
                 tracing::warn!(%error, "cannot sync with other machines");
             }
         });

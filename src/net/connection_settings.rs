@@ -31,7 +31,15 @@ pub struct ConnectionSettings {
     pub name: Option<String>,
     /// See [`Config::listen`](crate::Config::listen).
     pub listen: Vec<String>,
-    /// See [`Config::cluster_key`](crate::Config::cluster_key).
+    /// The nodes to connect to without a ticket: `host`, `host:port`, `ip`, `ip:port` or a
+    /// multiaddress. Needs `key_file`. The list may include this node, and names that do not
+    /// resolve yet. The default port is that of the first `listen` address, or else 4747.
+    pub peers: Vec<String>,
+    /// A file with the cluster key as 64 hexadecimal digits, as from `openssl rand -hex 32`. A new
+    /// key in the file takes effect at the next start. A key that the store has replaced does not.
+    ///
+    /// With `peers`, the file is only read, and the store keeps a copy of the key. Without `peers`,
+    /// an invitation or a join creates the file, and a new key is written to it if possible.
     pub key_file: Option<PathBuf>,
     /// See [`Cluster::set_zone`](crate::Cluster::set_zone). Defaults to the saved zone.
     pub zone: Option<String>,

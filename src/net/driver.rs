@@ -199,13 +199,17 @@ impl Driver {
         self.handle_all(inputs);
     }
 
+    fn update_spaces(&mut self) {
+        let version = self.writer.spaces_version();
+        if version != self.spaces_version {
+            self.spaces_version = version;
+            self.handle(Input::StoredSpaces(stored_spaces(&self.writer)));
+        }
+    }
+
     fn handle_all(&mut self, inputs: impl IntoIterator<Item = Input>) {
         for input in inputs {
-            let version = self.writer.spaces_version();
-            if version != self.spaces_version {
-                self.spaces_version = version;
-                self.handle(Input::StoredSpaces(stored_spaces(&self.writer)));
-            }
+            self.update_spaces();
             self.handle(input);
         }
     }
@@ -250,6 +254,7 @@ impl Driver {
     }
 
     fn on_request(&mut self, request: Request, reply: Reply) {
+        self.update_spaces();
         self.update_traffic();
         match request {
             Request::Query(query) => {

@@ -1,4 +1,6 @@
 //! Owns the network thread, and turns the calls of a store into requests to it.
+//!
+//! A node that has left its cluster runs an offline driver, which answers calls but has no port.
 
 use std::slice;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -15,6 +17,7 @@ use super::error::{cannot_start, invalid};
 use super::persist::{Files, generate_cluster_key};
 use super::proto::{Command, SharedTicket, Ticket};
 use super::request::{Query, Reply, Request};
+use super::resolver;
 use super::settings::{Settings, parse_address, parse_addresses};
 use crate::model::SpaceName;
 use crate::model::codec::encode;
@@ -31,11 +34,21 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// A running network. Dropping it closes all connections and stops the thread.
 pub struct Handle {
-    /// `None` once the network is stopping. Unbounded, but each caller waits for its response.
-    requests: Mutex<Option<UnboundedSender<(Request, Reply)>>>,
-    thread: Option<JoinHandle<()>>,
+    /// Locked while one driver replaces another, so that calls wait for the new one.
+    driver: Mutex<DriverThread>,
+    store: Weak<Local>,
     writer: Writer,
     files: Files,
+    settings: Settings,
+}
+
+/// The thread that runs a driver. The default value is a stopped one.
+#[derive(Default)]
+struct DriverThread {
+    /// `None` once the network is stopping. Unbounded, but callers wait for their responses.
+    requests: Option<UnboundedSender<(Request, Reply)>>,
+    thread: Option<JoinHandle<()>>,
+    is_offline: bool,
 }
 
 impl Handle {
@@ -46,13 +59,34 @@ impl Handle {
         files: Files,
         settings: Settings,
     ) -> Result<Self> {
+        let handle = Self {
+            driver: Mutex::default(),
+            store,
+            writer,
+            files,
+            settings,
+        };
+        *lock(&handle.driver) = handle.spawn(handle.settings.is_offline)?;
+        Ok(handle)
+    }
+
+    fn spawn(&self, is_offline: bool) -> Result<DriverThread> {
         let (sender, requests) = unbounded_channel();
         let (ready, started) = mpsc::sync_channel(1);
+        let peers = if is_offline {
+            Vec::new()
+        } else {
+            resolver::start(&self.settings.peers, sender.downgrade()).map_err(cannot_start)?
+        };
         let resources = Resources {
-            store,
-            writer: writer.clone(),
-            files: files.clone(),
-            settings,
+            store: self.store.clone(),
+            writer: self.writer.clone(),
+            files: self.files.clone(),
+            settings: Settings {
+                peers,
+                is_offline,
+                ..self.settings.clone()
+            },
         };
 
         let runtime = runtime::Builder::new_current_thread()
@@ -65,12 +99,41 @@ impl Handle {
             .map_err(cannot_start)?;
         started.recv().map_err(|_| stopped())??;
 
-        Ok(Self {
-            requests: Mutex::new(Some(sender)),
+        Ok(DriverThread {
+            requests: Some(sender),
             thread: Some(thread),
-            writer,
-            files,
+            is_offline,
         })
+    }
+
+    /// Closes or opens the port by replacing the driver. Returns whether that was necessary.
+    fn set_offline(&self, is_offline: bool) -> Result<bool> {
+        let mut driver = lock(&self.driver);
+        if driver.is_offline == is_offline || driver.requests.is_none() {
+            return Ok(false);
+        }
+
+        // The old driver saves the state that the new one reads.
+        *driver = DriverThread::default();
+        match self.spawn(is_offline) {
+            Ok(new) => *driver = new,
+            Err(error) => {
+                // Another program may have taken the port.
+                *driver = self.spawn(true)?;
+                return Err(error);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Executes a call. After a `leave`, an invitation or a join opens the port unless it fails.
+    fn execute(&self, call: NetworkCall) -> Result<Vec<u8>> {
+        let was_offline = call.enters_cluster() && self.set_offline(false)?;
+        let result = self.dispatch(call);
+        if was_offline && self.files.has_left()? {
+            self.set_offline(true)?;
+        }
+        result
     }
 
     fn dispatch(&self, call: NetworkCall) -> Result<Vec<u8>> {
@@ -83,7 +146,11 @@ impl Handle {
             NetworkCall::SpaceFilter => query(Query::SpaceFilter),
             NetworkCall::Placement => query(Query::Placement),
             NetworkCall::Addresses => query(Query::Addresses),
-            NetworkCall::Invite(addresses) => query(Query::Invite(parse_addresses(&addresses)?)),
+            NetworkCall::Invite(addresses) => {
+                let ticket = query(Query::Invite(parse_addresses(&addresses)?))?;
+                self.files.record_invitation().map(|()| ticket)
+            }
+            NetworkCall::SettingsProblem => unreachable!("the store answers this call itself"),
             NetworkCall::Peers => query(Query::Peers),
             NetworkCall::Decisions => query(Query::Decisions),
             NetworkCall::Admission => query(Query::Admission),
@@ -97,7 +164,8 @@ impl Handle {
                 "a shared store cannot leave its cluster: delete the store instead",
             )),
             NetworkCall::Leave => {
-                let response = command(Command::Leave(generate_cluster_key()?))?;
+                let response = self.files.leave(|key| command(Command::Leave(key)))?;
+                self.set_offline(true)?;
                 self.files.forget_former_keys().map(|()| response)
             }
             NetworkCall::RotateKey => command(Command::RotateKey(generate_cluster_key()?)),
@@ -165,7 +233,8 @@ impl Handle {
     /// Sends a request to the driver, and waits for the encoded response.
     fn request(&self, request: Request, timeout: Duration) -> Result<Vec<u8>> {
         let (reply, response) = mpsc::sync_channel(1);
-        lock(&self.requests)
+        lock(&self.driver)
+            .requests
             .as_ref()
             .ok_or_else(stopped)?
             .send((request, reply))
@@ -194,21 +263,25 @@ impl Handle {
 impl Network for Handle {
     fn end(&self) {
         // The driver stops when the channel closes.
-        *lock(&self.requests) = None;
+        lock(&self.driver).requests = None;
+    }
+
+    fn listen(&self) -> Result<()> {
+        self.set_offline(false).map(drop)
     }
 
     fn call(&self, call: NetworkCall) -> Result<Vec<u8>> {
-        match self.dispatch(call.clone()) {
-            // A clone that takes new ids restarts its driver, which drops all open requests.
-            Err(error) if error.is_store_closed() => self.dispatch(call),
+        match self.execute(call.clone()) {
+            // A driver that restarts, for example to take new ids, drops all open requests.
+            Err(error) if error.is_store_closed() => self.execute(call),
             result => result,
         }
     }
 }
 
-impl Drop for Handle {
+impl Drop for DriverThread {
     fn drop(&mut self) {
-        self.end();
+        self.requests = None;
 
         // The network thread itself can hold the last reference to the store.
         if let Some(thread) = self.thread.take()

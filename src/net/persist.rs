@@ -4,6 +4,10 @@
 //! Keys are generated on first use, and only the owner can read the files. A damaged file is
 //! reported and left in place. If the disk is full, a new key is kept in memory until it can be
 //! written, so that the node can still serve its data.
+//!
+//! An operator's key file supplies the cluster key, unless the store has replaced that key, has
+//! left its cluster or is in another one. The history is written before the key, so a crash cannot
+//! reinstate a key.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -16,10 +20,11 @@ use libp2p::identity::Keypair;
 use serde::de::DeserializeOwned;
 
 use super::error::{cannot_start, invalid};
+use super::key_history::KeyHistory;
 use super::proto::{ClusterKey, Saved, SavedSpaces};
 use crate::platform::Visibility;
 use crate::process::{CLUSTER_KEY, FormerKeys, KeyChange, NETWORK_KEY, SharedKey, replace_file};
-use crate::writer::{Error, ErrorKind, Result, lock};
+use crate::writer::{Error, ErrorKind, ErrorReason, Result, lock};
 
 /// The file that holds [`Saved`].
 const PEERS: &str = "peers.json";
@@ -27,6 +32,9 @@ const PEERS: &str = "peers.json";
 /// The file that holds [`Saved::spaces`]. Older versions would omit that field when they rewrite
 /// [`PEERS`].
 const SPACES: &str = "spaces.json";
+
+/// The file that holds the [`KeyHistory`].
+const KEY_HISTORY: &str = "key-history.json";
 
 /// Generates a random cluster key.
 pub fn generate_cluster_key() -> Result<ClusterKey> {
@@ -39,30 +47,54 @@ fn encode_cluster_key(key: &ClusterKey) -> String {
     format!("{}\n", blake3::Hash::from(key.0).to_hex())
 }
 
-/// Reads and writes the network files. An in-memory store has no directory, and persists nothing
-/// there.
+/// What a node may do with [`ConnectionSettings::key_file`](crate::ConnectionSettings::key_file).
+#[derive(Clone, Copy, PartialEq)]
+pub enum KeyFileAccess {
+    /// The node copies the key into the store, where commands find it while the server is stopped.
+    Read,
+    /// The node creates the file, and keeps its key there if it can.
+    ReadWrite,
+}
+
+/// Reads and writes the network files. An in-memory store has no directory, and keeps them in this
+/// value and its clones.
 #[derive(Clone)]
 pub struct Files {
     directory: Option<PathBuf>,
     identity: File,
     cluster_key: File,
+    key_file: Option<(File, KeyFileAccess)>,
+    key_history: File,
     peers: File,
     spaces: File,
     /// New keys that could not be written because the disk was full.
-    unsaved: Arc<Mutex<BTreeMap<File, Vec<u8>>>>,
+    unsaved: Arc<Mutex<BTreeMap<PathBuf, Vec<u8>>>>,
 }
 
 impl Files {
     /// `cluster_key` overrides the path of the cluster key file.
     pub fn new(directory: Option<&Path>, cluster_key: Option<PathBuf>) -> Self {
-        let file = |name: &str| File(directory.map(|directory| directory.join(name)));
+        let file = |name: &str| match directory {
+            Some(directory) => File::Disk(directory.join(name)),
+            None => File::Memory(Arc::default()),
+        };
         Self {
             directory: directory.map(Into::into),
             identity: file(NETWORK_KEY),
-            cluster_key: File(cluster_key.or_else(|| file(CLUSTER_KEY).0)),
+            cluster_key: cluster_key.map_or_else(|| file(CLUSTER_KEY), File::Disk),
+            key_file: None,
+            key_history: file(KEY_HISTORY),
             peers: file(PEERS),
             spaces: file(SPACES),
             unsaved: Arc::default(),
+        }
+    }
+
+    /// Like [`Files::new`], for a node that takes its key from the operator's file at `path`.
+    pub fn with_key_file(directory: Option<&Path>, path: PathBuf, access: KeyFileAccess) -> Self {
+        Self {
+            key_file: Some((File::Disk(path), access)),
+            ..Self::new(directory, None)
         }
     }
 
@@ -71,7 +103,7 @@ impl Files {
     fn read_or_create(&self, file: &File, new: Vec<u8>) -> Result<Vec<u8>> {
         let existing = file
             .read()?
-            .or_else(|| lock(&self.unsaved).get(file).cloned());
+            .or_else(|| lock(&self.unsaved).get(file.path()).cloned());
         if let Some(existing) = existing {
             return Ok(existing);
         }
@@ -84,7 +116,7 @@ impl Files {
                     "{error}; the key is only in memory until there is disk space, and peers will \
                      need a new ticket if the process exits before then"
                 );
-                lock(&self.unsaved).insert(file.clone(), new.clone());
+                lock(&self.unsaved).insert(file.path().into(), new.clone());
             }
             result => result?,
         }
@@ -123,24 +155,197 @@ impl Files {
             return Ok(ClusterKey(key.cluster_key()));
         }
 
+        let Some((file, access)) = &self.key_file else {
+            return self.read_or_create_key(&self.cluster_key);
+        };
+        let key = match self.configured_key(file) {
+            Err(_)
+                if *access == KeyFileAccess::ReadWrite
+                    && file.read()?.is_none()
+                    && self.history()?.is_empty() =>
+            {
+                self.read_or_create_key(file)?
+            }
+            key => key?,
+        };
+
+        let recorded = match access {
+            KeyFileAccess::Read => {
+                self.replace_key(self.stored_key().as_ref(), &key, KeyChange::Adopted)
+            }
+            KeyFileAccess::ReadWrite => self.record_key(None, &key, KeyChange::Adopted),
+        };
+        match recorded {
+            Err(error) if error.reason() == Some(ErrorReason::DiskFull) => {
+                tracing::warn!(%error, "cannot record the cluster key until the next start");
+            }
+            result => result?,
+        }
+        Ok(key)
+    }
+
+    fn read_or_create_key(&self, file: &File) -> Result<ClusterKey> {
         let new = encode_cluster_key(&generate_cluster_key()?);
-        let text = self.read_or_create(&self.cluster_key, new.into())?;
-        self.parse_cluster_key(&text)
+        file.parse_key(&self.read_or_create(file, new.into())?)
+    }
+
+    /// Returns the key in the store's own file, if that holds an ordinary key.
+    fn stored_key(&self) -> Option<ClusterKey> {
+        self.cluster_key
+            .parse_key(&self.cluster_key.read().ok()??)
+            .ok()
+    }
+
+    /// Chooses between the key in the operator's `file` and the store's own. Changes nothing.
+    fn configured_key(&self, file: &File) -> Result<ClusterKey> {
+        let history = self.history()?;
+        match (self.stored_key(), self.read_key_file(file)) {
+            (Some(stored), _) if history.has_left_with(&stored) => Ok(stored),
+            (Some(stored), Err(_))
+                if history.is_current(&stored) || self.is_foreign(&stored)? =>
+            {
+                Ok(stored)
+            }
+            (_, from_file) => from_file,
+        }
+    }
+
+    fn read_key_file(&self, file: &File) -> Result<ClusterKey> {
+        let path = file.path().display();
+        let Some(text) = file.read()? else {
+            let message = format!("the key file {path} is missing");
+            return Err(Error::new(ErrorKind::NotFound, message));
+        };
+
+        let key = file.parse_key(&text)?;
+        if self.history()?.is_replaced(&key) {
+            return Err(invalid(format!(
+                "the key file {path} holds a key that this node has replaced: put the current key \
+                 there"
+            )));
+        }
+        if let Some(stored) = self.stored_key()
+            && stored != key
+            && self.is_foreign(&stored)?
+        {
+            return Err(invalid(format!(
+                "the key file {path} may belong to another cluster than this store: copy {} there, \
+                 or delete that file to share all data with the configured peers",
+                self.cluster_key.path().display()
+            )));
+        }
+        Ok(key)
+    }
+
+    /// Whether the store is using its own key, for a cluster that the key file has not put it in.
+    /// Replacing that key could send the data of one cluster to another.
+    fn is_foreign(&self, stored: &ClusterKey) -> Result<bool> {
+        let history = self.history()?;
+        if history.is_configured(stored) || history.is_replaced(stored) {
+            return Ok(false);
+        }
+        if matches!(self.key_file, Some((_, KeyFileAccess::ReadWrite))) {
+            return Ok(history.is_current(stored));
+        }
+
+        // Earlier versions keep no history.
+        let former = self
+            .directory
+            .as_deref()
+            .map(|directory| FormerKeys::of(directory).read());
+        let has_rotated = !former.transpose()?.unwrap_or_default().is_empty();
+        Ok(!history.is_empty() || has_rotated || !self.read_peers()?.peers.is_empty())
+    }
+
+    /// Whether the operator's key file holds `key`.
+    fn is_in_key_file(&self, key: &ClusterKey) -> bool {
+        let Some((file, _)) = &self.key_file else {
+            return false;
+        };
+        matches!(file.read(), Ok(Some(text)) if file.parse_key(&text).as_ref() == Ok(key))
+    }
+
+    /// Returns whether the node has no key until the operator corrects the key file.
+    pub fn awaits_key(&self) -> bool {
+        matches!(&self.key_file, Some((file, _)) if self.configured_key(file).is_err())
+    }
+
+    /// Returns the path and the key of the operator's key file, or `None` if the node needs none.
+    /// Fails if the file is missing or unreadable, or holds a replaced key.
+    pub fn check_key_file(&self) -> Result<Option<(&Path, ClusterKey)>> {
+        match &self.key_file {
+            Some((file, _)) if !self.has_left()? => {
+                Ok(Some((file.path(), self.read_key_file(file)?)))
+            }
+            _ => Ok(None),
+        }
+    }
+
+    /// Like [`Files::check_key_file`], but also fails if the key has changed since the start.
+    pub fn check_key_file_is_in_use(&self) -> Result<()> {
+        match self.check_key_file()? {
+            Some((path, key)) if !self.history()?.is_current(&key) => Err(invalid(format!(
+                "the key file {} holds a new key: restart this node to use it",
+                path.display()
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether the node has left its cluster, and has neither invited nor joined since.
+    pub fn has_left(&self) -> Result<bool> {
+        Ok(self.left_with()?.is_some())
+    }
+
+    fn left_with(&self) -> Result<Option<ClusterKey>> {
+        let history = self.history()?;
+        Ok(self.stored_key().filter(|key| history.has_left_with(key)))
+    }
+
+    /// Records that the node leaves its cluster, and calls `switch` with its new key.
+    pub fn leave<T>(&self, switch: impl FnOnce(ClusterKey) -> Result<T>) -> Result<T> {
+        let earlier = self.left_with()?;
+        let key = generate_cluster_key()?;
+        self.update_history(|history| history.set_left_with(Some(&key)))?;
+
+        let result = switch(key);
+        if !self.has_left()? {
+            self.update_history(|history| history.set_left_with(earlier.as_ref()))?;
+        }
+        result
+    }
+
+    /// Records that a node that has left now has a cluster of its own.
+    pub fn record_invitation(&self) -> Result<()> {
+        let Some(key) = self.left_with()? else {
+            return Ok(());
+        };
+        self.update_history(|history| history.set_left_with(None))?;
+        self.replace_key(None, &key, KeyChange::Adopted)
+    }
+
+    fn history(&self) -> Result<KeyHistory> {
+        self.key_history.read_json(
+            "delete it; the node forgets its replaced keys, and that it has left a cluster",
+        )
+    }
+
+    fn update_history(&self, change: impl FnOnce(&mut KeyHistory)) -> Result<()> {
+        let before = self.history()?;
+        let mut history = before.clone();
+        change(&mut history);
+
+        if history != before {
+            let text = serde_json::to_vec_pretty(&history).map_err(cannot_start)?;
+            self.key_history.write(&text, IfExists::Replace)?;
+        }
+        Ok(())
     }
 
     /// Returns whether the key file holds this ordinary key. Does not create the file.
     pub fn has_cluster_key(&self, key: &ClusterKey) -> Result<bool> {
         let text = self.cluster_key.read()?;
-        Ok(text.is_some_and(|text| self.parse_cluster_key(&text).as_ref() == Ok(key)))
-    }
-
-    fn parse_cluster_key(&self, text: &[u8]) -> Result<ClusterKey> {
-        let remedy = "copy it from another node of the cluster, or delete it and join again";
-        let key = blake3::Hash::from_hex(text.trim_ascii()).map(|key| ClusterKey(key.into()));
-        key.map_err(|_| {
-            self.cluster_key
-                .damaged("not 64 hexadecimal digits", remedy)
-        })
+        Ok(text.is_some_and(|text| self.cluster_key.parse_key(&text).as_ref() == Ok(key)))
     }
 
     /// Forgets the replaced cluster keys, after the node has left their cluster. The files of that
@@ -159,15 +364,65 @@ impl Files {
             None => {}
         }
 
-        if let Some(directory) = &self.directory
-            && let Ok(old) = self.cluster_key()
-            && old != *key
+        let old = match (&self.key_file, self.stored_key()) {
+            // The key file may already hold the key for the next start.
+            (Some(_), Some(stored)) if self.history()?.is_current(&stored) => Ok(stored),
+            (Some((file, _)), _) => self.configured_key(file),
+            (None, _) => self.cluster_key(),
+        };
+        self.replace_key(old.ok().as_ref(), key, change)
+    }
+
+    fn record_key(
+        &self,
+        old: Option<&ClusterKey>,
+        new: &ClusterKey,
+        change: KeyChange,
+    ) -> Result<()> {
+        self.update_history(|history| {
+            let is_same_cluster = change == KeyChange::Rotated && !history.has_left_with(new);
+            if self.is_in_key_file(new)
+                || is_same_cluster && old.is_some_and(|old| history.is_configured(old))
+            {
+                history.set_configured(new);
+            }
+            history.replace(old, new);
+        })
+    }
+
+    fn replace_key(
+        &self,
+        old: Option<&ClusterKey>,
+        new: &ClusterKey,
+        change: KeyChange,
+    ) -> Result<()> {
+        if let (Some(directory), Some(old)) = (&self.directory, old)
+            && old != new
         {
             FormerKeys::of(directory).add(&old.0, change)?;
         }
-        Ok(self
-            .cluster_key
-            .write(encode_cluster_key(key).as_bytes(), IfExists::Replace)?)
+
+        let before = self.history()?;
+        self.record_key(old, new, change)?;
+
+        // Other nodes may read the operator's file, so leaving does not touch it.
+        let text = encode_cluster_key(new);
+        if let Some((file, KeyFileAccess::ReadWrite)) = &self.key_file
+            && !before.has_left_with(new)
+        {
+            match file.write(text.as_bytes(), IfExists::Replace) {
+                Ok(()) => return Ok(()),
+                Err(error) => tracing::warn!(%error, "keeping the new cluster key in the store"),
+            }
+        }
+
+        if self.stored_key().as_ref() != Some(new)
+            && let Err(error) = self.cluster_key.write(text.as_bytes(), IfExists::Replace)
+        {
+            self.update_history(|history| *history = before)?;
+            return Err(error.into());
+        }
+        Ok(())
     }
 
     /// Reads the saved state, or returns the default if there is none.
@@ -195,12 +450,13 @@ impl Files {
     pub fn damaged(&self) -> Vec<(PathBuf, Error)> {
         let check_cluster_key = |text: &[u8]| match self.shared_key()? {
             Some(_) => Ok(()),
-            None => self.parse_cluster_key(text).map(drop),
+            None => self.cluster_key.parse_key(text).map(drop),
         };
         let results = [
             self.identity
                 .check(|key| self.parse_identity(key).map(drop)),
             self.cluster_key.check(check_cluster_key),
+            self.key_history.check(|_| self.history().map(drop)),
             self.peers.check(|_| self.read_peers().map(drop)),
             self.spaces.check(|_| self.read_spaces().map(drop)),
         ];
@@ -211,7 +467,7 @@ impl Files {
     pub fn save(&self, saved: &Saved) -> Result<()> {
         let mut unsaved = lock(&self.unsaved);
         while let Some(entry) = unsaved.first_entry() {
-            match entry.key().write(entry.get(), IfExists::Fail) {
+            match File::Disk(entry.key().clone()).write(entry.get(), IfExists::Fail) {
                 // Another key has been written in the meantime.
                 Err(error) if error.kind() == AlreadyExists => {}
                 result => result?,
@@ -235,9 +491,12 @@ impl Files {
     }
 }
 
-/// A file that may have no path, in which case it reads as missing and ignores writes.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct File(Option<PathBuf>);
+#[derive(Clone)]
+enum File {
+    Disk(PathBuf),
+    /// The content of an in-memory store's file, which outlasts a restart of the driver.
+    Memory(Arc<Mutex<Option<Vec<u8>>>>),
+}
 
 #[derive(Clone, Copy, PartialEq)]
 enum IfExists {
@@ -246,8 +505,24 @@ enum IfExists {
 }
 
 impl File {
+    fn path(&self) -> &Path {
+        match self {
+            Self::Disk(path) => path,
+            Self::Memory(_) => Path::new(""),
+        }
+    }
+
+    fn parse_key(&self, text: &[u8]) -> Result<ClusterKey> {
+        let remedy = "copy it from another node of the cluster, or delete it and join again";
+        let key = blake3::Hash::from_hex(text.trim_ascii()).map(|key| ClusterKey(key.into()));
+        key.map_err(|_| self.damaged("not 64 hexadecimal digits", remedy))
+    }
+
     fn read(&self) -> io::Result<Option<Vec<u8>>> {
-        let Some(path) = &self.0 else { return Ok(None) };
+        let path = match self {
+            Self::Disk(path) => path,
+            Self::Memory(content) => return Ok(lock(content).clone()),
+        };
         match fs::read(path) {
             Err(error) if error.kind() == NotFound => Ok(None),
             read => read.map(Some).map_err(|error| with_path(path, &error)),
@@ -262,7 +537,7 @@ impl File {
             Err(error) if error.kind() == PermissionDenied => return None,
             Err(error) => error.into(),
         };
-        Some((self.0.clone()?, error))
+        Some((self.path().into(), error))
     }
 
     /// Parses the file, or returns the default value if it is missing.
@@ -277,7 +552,13 @@ impl File {
 
     /// Writes the file with permissions for its owner only.
     fn write(&self, bytes: &[u8], if_exists: IfExists) -> io::Result<()> {
-        let Some(path) = &self.0 else { return Ok(()) };
+        let path = match self {
+            Self::Disk(path) => path,
+            Self::Memory(content) => {
+                *lock(content) = Some(bytes.to_vec());
+                return Ok(());
+            }
+        };
         let written = replace_file(
             path,
             if_exists == IfExists::Fail,
@@ -288,7 +569,7 @@ impl File {
     }
 
     fn damaged(&self, reason: impl Display, remedy: &str) -> Error {
-        let path = self.0.as_deref().unwrap_or(Path::new(""));
+        let path = self.path();
         Error::new(
             ErrorKind::Damaged,
             format!("{} is damaged: {reason}: {remedy}", path.display()),

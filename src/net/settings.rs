@@ -1,8 +1,13 @@
 //! The validated form of a `Config`.
 
+use std::net::{IpAddr, SocketAddr};
+
 use libp2p::Multiaddr;
+use libp2p::multiaddr::Protocol;
 
 use super::error::invalid;
+use super::proto::links::address::{is_dialable, tcp};
+use super::resolver::Host;
 use crate::model::SpaceName;
 use crate::writer::Result;
 
@@ -17,6 +22,33 @@ pub struct Settings {
     pub no_gossip: bool,
     /// Replaces the saved zone.
     pub zone: Option<String>,
+    /// Whether the node neither listens nor dials `peers`, because it has left its cluster.
+    pub is_offline: bool,
+}
+
+/// Parses an entry of [`ConnectionSettings::peers`](crate::ConnectionSettings::peers).
+pub fn parse_peer_address(text: &str, default_port: u16) -> Result<Multiaddr> {
+    let named =
+        |name: &str, port| Multiaddr::from(Protocol::Dns(name.into())).with(Protocol::Tcp(port));
+    let address = if text.starts_with('/') {
+        text.parse().ok()
+    } else if let Ok(ip) = text.parse::<IpAddr>() {
+        Some(tcp(ip, default_port))
+    } else if let Ok(socket) = text.parse::<SocketAddr>() {
+        Some(tcp(socket.ip(), socket.port()))
+    } else if let Some((name, port)) = text.split_once(':') {
+        port.parse().ok().map(|port| named(name, port))
+    } else {
+        Some(named(text, default_port))
+    };
+
+    match address {
+        Some(address) if is_dialable(&address) || Host::new(&address).is_some() => Ok(address),
+        _ => Err(invalid(format!(
+            "\"{text}\" in `peers` is not the address of a node; use one like node-1, \
+             node-1:4747, 192.0.2.1:4747 or /ip4/192.0.2.1/tcp/4747"
+        ))),
+    }
 }
 
 pub fn parse_address(text: &str) -> Result<Multiaddr> {

@@ -24,6 +24,7 @@ mod tap;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod trace;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -141,6 +142,9 @@ impl Transport {
 
     /// Starts listening and discovery. `saved_port` is the port of the previous run, or 0.
     pub async fn listen(&mut self, settings: &Settings, ports: Ports) -> Result<Vec<Input>> {
+        if settings.is_offline {
+            return Ok(Vec::new());
+        }
         listen::start(&mut self.swarm, &settings.listen, ports)?;
 
         // There is one event for each interface, and tickets need all of them. Other events do not
@@ -212,9 +216,11 @@ impl Transport {
         }
     }
 
-    /// Reports the connections that have carried data since the last call.
+    /// Reports the connections that have carried data since the last call, and what has arrived.
     pub fn traffic(&mut self) -> Vec<Input> {
-        self.connections.traffic()
+        let mut inputs = self.connections.traffic();
+        inputs.extend(self.shared.arrivals.take());
+        inputs
     }
 
     /// Returns the new ids that this node must take, if it has just yielded to a clone.

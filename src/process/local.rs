@@ -23,15 +23,14 @@ use crate::writer::{
     Erasure, Error, ErrorKind, Identity, IndexSource, Own, Result, Writer, lock, unless_dropped,
 };
 
-/// Starts the network of a store, given its directory.
-pub type StartNetwork = Box<dyn Fn(Option<&Path>) -> Result<Arc<dyn Network>> + Send>;
-
-/// A network that starts with the first invitation or join.
-#[cfg_attr(not(feature = "net"), allow(dead_code))]
-struct PreparedNetwork {
-    start: StartNetwork,
-    /// The spaces that it will replicate, or `None` for all.
-    spaces: Option<Vec<SpaceName>>,
+/// The settings of a network that starts with the first invitation or join, if not before.
+pub trait PreparedNetwork: Send + Sync {
+    /// Starts the network unless it is already running.
+    fn start(&self, local: &Local) -> Result<()>;
+    /// The spaces that the network will replicate, or `None` for all.
+    fn spaces(&self) -> Option<&[SpaceName]>;
+    /// Fails if the settings cannot take effect without the operator's help.
+    fn check(&self, local: &Local) -> Result<()>;
 }
 
 /// A store that is open in this process.
@@ -39,7 +38,7 @@ pub struct Local {
     /// Dropped first, because it uses the writer.
     network: RwLock<Option<Arc<dyn Network>>>,
     /// Starts the network when another process needs it.
-    prepared_network: Mutex<Option<PreparedNetwork>>,
+    prepared_network: Mutex<Option<Arc<dyn PreparedNetwork>>>,
     /// Held while the key of a shared store is being changed.
     key_update: Mutex<()>,
     /// Whether the store was opened in shared mode.
@@ -290,24 +289,21 @@ impl Local {
         Ok(())
     }
 
-    /// Starts the network unless it is already running. `start` receives the store's directory.
+    /// Starts the network unless it is already running.
     #[cfg(feature = "net")]
-    pub fn connect(
-        &self,
-        start: impl FnOnce(Option<&Path>) -> Result<Arc<dyn Network>>,
-    ) -> Result<()> {
+    pub fn connect(&self, start: impl FnOnce() -> Result<Arc<dyn Network>>) -> Result<()> {
         self.check_writable()?;
         let mut network = self.network.write().unwrap_or_else(PoisonError::into_inner);
         if network.is_none() {
-            *network = Some(start(self.folder())?);
+            *network = Some(start()?);
         }
         Ok(())
     }
 
     /// Defers starting the network until another process invites or joins.
     #[cfg(feature = "net")]
-    pub fn connect_later(&self, start: StartNetwork, spaces: Option<Vec<SpaceName>>) {
-        *lock(&self.prepared_network) = Some(PreparedNetwork { start, spaces });
+    pub fn connect_later(&self, prepared: Arc<dyn PreparedNetwork>) {
+        *lock(&self.prepared_network) = Some(prepared);
     }
 
     /// Whether [`Local::connect_later`] was called.
@@ -340,7 +336,10 @@ impl Local {
     pub fn call_network(&self, call: NetworkCall) -> Result<Vec<u8>> {
         // Fail if the writer thread has exited, so that `serve` exits too.
         self.writer.commits()?;
+        let prepared = lock(&self.prepared_network).clone();
+        let problem = || Some(prepared.as_ref()?.check(self).err()?.to_string());
         match &call {
+            NetworkCall::SettingsProblem => return Ok(crate::model::codec::encode(&problem())),
             NetworkCall::MergeSharedKey(key) => return self.merge_shared_key(key),
             // A forced drop needs no network, so undoing it needs none either.
             NetworkCall::AddSpace(space)
@@ -360,22 +359,23 @@ impl Local {
 
         #[cfg(feature = "net")]
         if self.network().is_none()
-            && let Some(prepared) = &*lock(&self.prepared_network)
+            && let Some(prepared) = &prepared
         {
             match call {
                 // The settings stay in place, so that a retry after a failure uses them too.
-                NetworkCall::Invite(_)
-                | NetworkCall::Join { .. }
-                | NetworkCall::JoinOffline { .. } => {
-                    self.connect(&prepared.start)?;
-                }
+                _ if call.enters_cluster() => prepared.start(self)?,
                 NetworkCall::SpaceFilter => {
-                    return Ok(crate::model::codec::encode(&prepared.spaces));
+                    return Ok(crate::model::codec::encode(&prepared.spaces()));
                 }
                 _ => {}
             }
         }
-        self.network().ok_or_else(no_network)?.call(call)
+
+        let not_connected = || match problem() {
+            Some(problem) => Error::new(ErrorKind::NotConnected, problem),
+            None => no_network(),
+        };
+        self.network().ok_or_else(not_connected)?.call(call)
     }
 
     /// The key of this store, if it is a shared one.

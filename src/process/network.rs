@@ -4,7 +4,7 @@
 //! between processes of different versions, so their encoding must stay compatible.
 
 use std::fmt;
-use std::ops::{Add, Sub};
+use std::ops::{Add, AddAssign, Sub};
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
@@ -19,6 +19,9 @@ pub const NETWORK_KEY: &str = "network.key";
 pub trait Network: Send + Sync {
     /// Closes all connections and cancels running calls. Later calls fail.
     fn end(&self);
+    /// Opens the port again if leaving the cluster has closed it.
+    #[cfg(feature = "net")]
+    fn listen(&self) -> Result<()>;
     /// Executes a call and returns the encoded response.
     fn call(&self, call: NetworkCall) -> Result<Vec<u8>>;
 }
@@ -75,9 +78,19 @@ pub enum NetworkCall {
         ticket: String,
         replace: bool,
     },
+    /// Asks what is wrong with the connection settings, if anything. Needs no running network.
+    SettingsProblem,
 }
 
 impl NetworkCall {
+    /// Whether the call brings a store online that is in no cluster.
+    pub fn enters_cluster(&self) -> bool {
+        matches!(
+            self,
+            Self::Invite(_) | Self::Join { .. } | Self::JoinOffline { .. }
+        )
+    }
+
     /// The timeout that the call itself specifies, or zero.
     pub fn timeout(&self) -> Duration {
         match self {
@@ -123,6 +136,9 @@ pub struct PeerStatus {
     /// The peer's zone: see [`Cluster::set_zone`](crate::Cluster::set_zone).
     #[serde(default)]
     pub zone: String,
+    /// What has arrived from the peer since the store was connected.
+    #[serde(default)]
+    pub arrivals: Arrivals,
 }
 
 impl PeerStatus {
@@ -288,6 +304,32 @@ impl ErasedNode {
             is_connected: true,
             is_done: true,
         }
+    }
+}
+
+/// Counts what a node has received and committed, by the mechanism that delivered it.
+///
+/// Covers all spaces, including internal ones. An event that is delivered twice counts once.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Arrivals {
+    /// New events that gossip delivered.
+    pub gossip_events: u64,
+    /// New events that pulls fetched from a peer's log.
+    pub pull_events: u64,
+    /// Completed catch-ups (Merkle repairs), which transfer whole patterns instead of events.
+    pub catch_ups: u64,
+    /// Patterns that those catch-ups fetched. A removal needs no fetch, and is not counted.
+    pub catch_up_patterns: u64,
+}
+
+impl AddAssign for Arrivals {
+    fn add_assign(&mut self, other: Self) {
+        self.gossip_events += other.gossip_events;
+        self.pull_events += other.pull_events;
+        self.catch_ups += other.catch_ups;
+        self.catch_up_patterns += other.catch_up_patterns;
     }
 }
 

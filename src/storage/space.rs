@@ -61,6 +61,12 @@ impl SpaceStorage {
         lock(&self.disk).reader.files.format()
     }
 
+    /// Whether the space has changed since the last call of [`SpaceStorage::take_changed`].
+    pub fn is_changed(&self) -> bool {
+        self.space(&mut lock(&self.disk), |space| space.is_changed)
+            .unwrap_or(false)
+    }
+
     /// Whether the space has changed since the last call.
     pub fn take_changed(&self) -> bool {
         let take = |space: &mut Space| std::mem::take(&mut space.is_changed);

@@ -63,6 +63,9 @@ impl Cluster<'_> {
 
     /// Leaves the cluster: generates a new cluster key and forgets all peers. No patterns are
     /// removed, here or on other nodes.
+    ///
+    /// The node closes its port until it invites or joins. After a restart, `connect_when_needed`
+    /// and `connect_with` keep the port closed, and `connect` listens with the new key.
     pub fn leave(&self) -> Result<()> {
         self.store.network(&NetworkCall::Leave)
     }

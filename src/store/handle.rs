@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 
 use self::cached::{FeedCounters, Views};
 use crate::model::SpaceName;
-use crate::process::{self, Access, Call, Decoded, Local, NetworkCall, Status};
+use crate::process::{self, Access, Call, Decoded, Local, NetworkCall, Status, no_network};
 use crate::writer::{Error, ErrorKind, Result, Writer, lock};
 
 /// Whether a handle may change the store.
@@ -242,8 +242,15 @@ impl Store {
 
     /// Like [`Store::call`], for a call that the network handles.
     pub(crate) fn network<T: DeserializeOwned + 'static>(&self, call: &NetworkCall) -> Result<T> {
-        self.call(&Call::Network(call.clone()))
-            .map(|Decoded(value)| value)
+        match self.call(&Call::Network(call.clone())) {
+            Ok(Decoded(value)) => Ok(value),
+            Err(error) if self.is_attached() && error == no_network() => Err(Error::new(
+                ErrorKind::NotConnected,
+                "the program that has this store open is not connected to its peers: it must call \
+                 `Cluster::connect`, or `connect_with` so that `invite` and `join` can connect it",
+            )),
+            Err(error) => Err(error),
+        }
     }
 
     /// Fails if this handle was opened as read-only.
@@ -272,6 +279,7 @@ fn changes_store(call: &Call) -> bool {
                 | NetworkCall::PeerId
                 | NetworkCall::Peers
                 | NetworkCall::Placement
+                | NetworkCall::SettingsProblem
                 | NetworkCall::Replicas
                 | NetworkCall::SpaceFilter
                 | NetworkCall::WaitInSync(_)

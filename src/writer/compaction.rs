@@ -6,6 +6,7 @@
 
 mod renewal;
 mod rewrite;
+mod trace;
 
 use super::error::Result;
 use super::thread::{Compaction, WriterThread};
@@ -132,7 +133,8 @@ impl WriterThread {
             return;
         }
 
-        if let Err(error) = self.drop_until(until, drops_fetched) {
+        if let Err(error) = trace::in_span("incremental", || self.drop_until(until, drops_fetched))
+        {
             tracing::warn!(%error, "cannot compact the log");
             // Back off until the log has grown by another file.
             self.compaction = Compaction::IdleUpTo(size + FILE_MAX);
@@ -150,6 +152,7 @@ impl WriterThread {
 
             let lost = replica.lost().len();
             replica.copy_live_data(until)?;
+            trace::log_copied(name);
             if replica.lost().len() == lost {
                 // Copying changes no pattern, so the cursors of an idle space stay valid.
                 replica.storage().take_changed();

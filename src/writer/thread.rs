@@ -16,6 +16,8 @@ use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 
+use itertools::Itertools;
+
 use self::index_source::IndexSource;
 use super::error::{Error, ErrorKind, Result, closed};
 use super::shared::{Commit, Shared, View};
@@ -186,9 +188,16 @@ impl WriterThread {
     /// Makes all changes durable, and then visible to readers. After an error, call
     /// [`WriterThread::recover`].
     pub fn commit(&mut self) -> Result<()> {
-        self.limit_caches()
-            .and_then(|()| self.commit_log())
-            .map_err(|error| error.context(NOTHING_WRITTEN))?;
+        // Jobs that only read end in a commit too, and would flood the debug log.
+        let bytes = lock(&self.disk).log().unsynced();
+        let span = (bytes > 0)
+            .then(|| tracing::debug_span!("commit", spaces = %self.changed_spaces()).entered());
+
+        let result = self.limit_caches().and_then(|()| self.commit_log());
+        if span.is_some() {
+            tracing::debug!(ok = result.is_ok(), bytes, "commit ended");
+        }
+        result.map_err(|error| error.context(NOTHING_WRITTEN))?;
         if lock(&self.disk).must_rebuild() {
             // The changes are in the log, so the rebuilt index will include them.
             self.recover();
@@ -196,6 +205,15 @@ impl WriterThread {
 
         self.publish();
         Ok(())
+    }
+
+    /// The names of the spaces with uncommitted changes, separated by commas.
+    fn changed_spaces(&self) -> String {
+        let is_changed = |name: &&SpaceName| match self.replicas.get(*name) {
+            Some(replica) => replica.storage().is_changed(),
+            None => false,
+        };
+        self.touched_spaces.iter().filter(is_changed).join(",")
     }
 
     /// Evicts the least recently written patterns if all caches together exceed their limit.

@@ -1,7 +1,10 @@
 //! `consilience demo`: three nodes learn independently, are partitioned, and converge.
 //!
 //! The nodes are real `serve` processes. This process only starts them and attaches to their
-//! stores.
+//! stores. Each phase needs another mechanism: pulls for what was written offline, gossip while the
+//! nodes are connected, and a Merkle repair for events that have been compacted away.
+
+mod conflicts;
 
 use std::ffi::OsString;
 use std::fs;
@@ -12,9 +15,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use consilience::{Digest, Observation, Space, Store};
+use consilience::{Arrivals, Digest, Observation, Space, Store};
 use serde_json::{Value, json};
 
+use self::conflicts::{CONFLICTS, DIMENSIONS, SAME_PATTERN};
 use crate::failure::{Code, Failure, Result, ensure, require};
 use crate::options::Cli;
 use crate::ui::terminal::say;
@@ -25,6 +29,8 @@ const PATTERNS: usize = 300;
 /// Number of patterns that each side writes during the partition.
 const NEW_PATTERNS: usize = 40;
 const REMOVED_PATTERNS: usize = 10;
+/// Number of episodes that are cited at a time while all nodes are connected.
+const LIVE_EPISODES: usize = 10;
 
 static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
@@ -66,7 +72,13 @@ fn run_scenario(program: &[OsString], folder: &Path, cli: &Cli) -> Result<()> {
     let b = Node::start(program, folder, "b", &[&a])?;
     let c = Node::start(program, folder, "c", &[&a, &b])?;
     wait_for_convergence(&[&a, &b, &c])?;
-    say!("all three nodes have the same {} patterns", a.space.len()?);
+    say!(
+        "pull: the nodes connect, and all have the same {} patterns",
+        a.space.len()?
+    );
+
+    write_while_connected(&a, &b, &c)?;
+    say!("gossip: node a cites new episodes, which reach b and c");
 
     a.store.isolate(&[&b.id, &c.id])?;
     b.store.isolate(&[&a.id])?;
@@ -85,14 +97,27 @@ fn run_scenario(program: &[OsString], folder: &Path, cli: &Cli) -> Result<()> {
     b.space.remove_all((0..REMOVED_PATTERNS).map(pattern_id))?;
     // Concurrently, the other side adds new evidence to one of the removed patterns.
     a.space.cite(pattern_id(0), ["new-evidence"])?;
+    for conflict in &CONFLICTS {
+        conflict.write([&a.space, &b.space])?;
+    }
     wait_for_convergence(&[&b, &c])?;
 
+    b.store.maintenance().compact()?;
+    c.store.maintenance().compact()?;
+    say!("nodes b and c compact their logs, which drops the events that a has missed");
+
+    // A node's counters end with its process.
+    let mut arrivals = count_arrivals(&[&a])?;
     drop(a);
     say!("node a is killed during the partition and restarted");
     a = Node::start(program, folder, "a", &[&b, &c])?;
     b.store.isolate(&[])?;
     c.store.isolate(&[])?;
     let root = wait_for_convergence(&[&a, &b, &c])?;
+    // Data becomes visible just before it is counted.
+    a.store.cluster().wait(TIMEOUT)?;
+    arrivals += count_arrivals(&[&a, &b, &c])?;
+    say!("Merkle repair: node a compares trees with a peer, and fetches the patterns that differ");
 
     let is_resurrected = (1..REMOVED_PATTERNS).any(|id| {
         a.space
@@ -106,15 +131,68 @@ fn run_scenario(program: &[OsString], folder: &Path, cli: &Cli) -> Result<()> {
     say!(
         "all three nodes converged: {REMOVED_PATTERNS} patterns were removed, and new evidence kept one of them"
     );
+
+    let beliefs = c.space.current_beliefs()?;
+    let conflicts = CONFLICTS
+        .each_ref()
+        .map(|conflict| conflict.report(&beliefs));
     let row = json!({
         "equal": true,
         "removals_kept": !is_resurrected && survived,
         "patterns": a.space.len()?,
+        "gossip_events": arrivals.gossip_events,
+        "pull_events": arrivals.pull_events,
+        "catch_up_patterns": arrivals.catch_up_patterns,
+        "conflicts": conflicts,
+        "dump": dump_line(&c.space, SAME_PATTERN)?,
         "root": root.to_string(),
         "seconds": start.elapsed().as_secs_f64(),
     });
-    cli.block("equal removals_kept patterns root seconds", &row)?;
+    let fields = "equal removals_kept patterns gossip_events=events_by_gossip \
+                  pull_events=events_by_pull catch_up_patterns=patterns_by_Merkle_repair \
+                  root seconds dump=line_of_dump";
+    cli.block(fields, &row)?;
     ensure(!is_resurrected && survived, "")
+}
+
+/// Cites episodes on `a` until gossip has delivered some. One round is usually enough, but gossip
+/// is best effort, and a pull can overtake it.
+fn write_while_connected(a: &Node, b: &Node, c: &Node) -> Result<()> {
+    let deadline = Instant::now() + TIMEOUT;
+    let before = count_arrivals(&[b, c])?.gossip_events;
+    let mut episodes = (0_u32..).map(|number| format!("live-{number}"));
+    loop {
+        for episode in episodes.by_ref().take(LIVE_EPISODES) {
+            a.space.cite(pattern_id(PATTERNS - 1), [episode])?;
+        }
+        wait_for_convergence(&[a, b, c])?;
+        if count_arrivals(&[b, c])?.gossip_events > before {
+            return Ok(());
+        }
+        pause(deadline, "no gossip arrived")?;
+    }
+}
+
+/// Adds up what the nodes have received from all their peers.
+fn count_arrivals(nodes: &[&Node]) -> Result<Arrivals> {
+    let mut total = Arrivals::default();
+    for node in nodes {
+        for peer in node.store.cluster().peers()? {
+            total += peer.arrivals;
+        }
+    }
+    Ok(total)
+}
+
+/// Returns the line that `dump` prints for a pattern.
+fn dump_line(space: &Space, pattern: &str) -> Result<Option<String>> {
+    let mut dump = Vec::new();
+    space.dump(&mut dump)?;
+
+    let start = format!(r#"{{"pattern":"{pattern}""#);
+    let dump = String::from_utf8_lossy(&dump);
+    let line = dump.lines().find(|line| line.starts_with(&start));
+    Ok(line.map(str::to_owned))
 }
 
 /// Waits until the nodes have the same root hash, and returns it.
@@ -128,17 +206,23 @@ fn wait_for_convergence(nodes: &[&Node]) -> Result<Digest> {
         if roots.iter().all(|root| *root == roots[0]) {
             return Ok(roots[0]);
         }
-        require(
-            !IS_INTERRUPTED.load(Ordering::SeqCst),
-            Code::Interrupted,
-            "interrupted",
-        )?;
-        ensure(
-            Instant::now() <= deadline,
-            format!("the nodes did not converge within {TIMEOUT:?}"),
-        )?;
-        sleep(Duration::from_millis(50));
+        pause(deadline, "the nodes did not converge")?;
     }
+}
+
+/// Sleeps between two attempts. Fails after a signal, and with `problem` after the deadline.
+fn pause(deadline: Instant, problem: &str) -> Result<()> {
+    require(
+        !IS_INTERRUPTED.load(Ordering::SeqCst),
+        Code::Interrupted,
+        "interrupted",
+    )?;
+    ensure(
+        Instant::now() <= deadline,
+        format!("{problem} within {TIMEOUT:?}"),
+    )?;
+    sleep(Duration::from_millis(50));
+    Ok(())
 }
 
 /// A `serve` child process, which is killed on drop.
@@ -219,7 +303,7 @@ fn observation(node: usize, number: usize) -> Option<Observation> {
             .map(|episode| value(episode * 31 + at * 17))
             .sum()
     };
-    let vector: Vec<f32> = (0..64).map(sum).collect();
+    let vector: Vec<f32> = (0..DIMENSIONS).map(sum).collect();
 
     let observation = Observation::new(pattern_id(number))
         .episodes(seen.iter().map(|episode| format!("episode-{episode:04}")))

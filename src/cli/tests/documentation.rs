@@ -68,8 +68,13 @@ fn commands_print_what_the_manual_shows() {
             .unwrap();
         let printed = String::from_utf8(output.stdout).unwrap();
         // These values differ between runs.
-        let constant = |line: &str| match line.split_once(' ') {
-            Some((name @ ("seconds" | "root"), _)) => name.to_owned(),
+        let constant = |line: &str| match line.split_once("  ") {
+            Some((name @ ("seconds" | "root" | "line of dump"), _)) => name.to_owned(),
+            // Gossip and pulls race, but each mechanism must deliver something.
+            Some((
+                name @ ("events by gossip" | "events by pull" | "patterns by Merkle repair"),
+                count,
+            )) if count.trim() != "0" => name.to_owned(),
             _ => line.to_owned(),
         };
         let shown: Vec<String> = shown.into_iter().map(constant).collect();

@@ -1,6 +1,8 @@
 //! Tests for monitoring over HTTP, with real requests to real processes and the web UI in a
 //! browser.
 
+mod replication;
+
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;

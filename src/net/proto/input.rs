@@ -12,7 +12,7 @@ use super::membership::ticket::Ticket;
 use super::sync::progress::Comparison;
 use super::wire::{ControlMessage, Hello};
 use crate::model::{ReplicaId, SpaceName};
-use crate::process::{Admission, Decision, Traffic};
+use crate::process::{Admission, Arrivals, Decision, Traffic};
 use crate::replica::Outcome;
 use crate::writer::{ReplicaCheck, Result, SpaceVersions};
 
@@ -92,6 +92,8 @@ pub enum Input {
     Pulled(Pulled),
     /// A poll by this node has ended.
     Polled(Polled),
+    /// The store has committed this much more data from the peer.
+    Arrived(PeerId, Arrivals),
     /// Gossip has shown that the peer has events of this space that this node is missing.
     GossipGap(PeerId, SpaceName),
     /// Gossip from the peer was dropped, because the store is overloaded.
@@ -155,6 +157,8 @@ pub enum Command {
     Forget(PeerId),
     /// Sets the admission policy.
     SetAdmission(Admission),
+    /// Replaces the configured addresses to dial, after a host name has been looked up.
+    SetEntryPoints(Vec<Multiaddr>),
     /// Sets this node's zone.
     SetZone(String),
     /// Refuses exactly these peers, to test a partition.

@@ -250,6 +250,11 @@ impl State {
             }
             Input::Pulled(pulled) => node.spaces.on_pulled(&pulled, &mut node.cluster, cx),
             Input::Polled(polled) => node.spaces.on_polled(polled, &mut node.cluster, cx),
+            Input::Arrived(peer, arrivals) => {
+                if let Some(peer) = peers.get_mut(&peer) {
+                    peer.arrivals += arrivals;
+                }
+            }
             Input::GossipGap(peer, space) | Input::GossipDropped(peer, space) => {
                 node.spaces.request_pull(peer, &space, cx.now.instant);
             }

@@ -11,10 +11,12 @@ use itertools::Itertools;
 use libp2p::PeerId;
 
 use super::channel::Fault;
+use super::trace::PullTrace;
 use crate::model::SpaceName;
 use crate::model::codec::{FRAME_MAX, encode};
 use crate::net::proto::wire::{BATCH_BYTES, response_size};
 use crate::net::proto::{PullResult, Pulled};
+use crate::process::Arrivals;
 use crate::replica::{Client, Next, Request, Response};
 use crate::writer::SpaceReplica;
 
@@ -34,20 +36,24 @@ pub struct Pull {
     pub next: Next,
     /// Whether the replica has lost patterns, which a later pull may restore.
     pub is_damaged: bool,
+    pub trace: PullTrace,
     received_bytes: usize,
 }
 
 impl Pull {
     pub fn start(
+        peer: PeerId,
         space: SpaceName,
         mut client: Client,
         replica: &SpaceReplica,
     ) -> Result<Self, Fault> {
+        let trace = PullTrace::new(peer, &space);
         Ok(Self {
             space,
-            next: client.pull(replica)?,
+            next: trace.span().in_scope(|| client.pull(replica))?,
             client,
             is_damaged: false,
+            trace,
             received_bytes: 0,
         })
     }
@@ -71,6 +77,7 @@ impl Pull {
         replica: &mut SpaceReplica,
         responses: Vec<Response>,
     ) -> Result<(), Fault> {
+        let _span = self.trace.span().enter();
         self.next = Next::Wait;
         for response in responses {
             if self.next != Next::Wait {
@@ -81,6 +88,11 @@ impl Pull {
         }
         self.is_damaged = !replica.lost().is_empty();
         Ok(())
+    }
+
+    /// Returns what has arrived. Call this once after each [`Pull::receive`], even if that fails.
+    pub fn take_arrivals(&mut self) -> Arrivals {
+        self.trace.record(&self.space, &mut self.client, &self.next)
     }
 }
 

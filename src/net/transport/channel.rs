@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::event::{Event, EventSender};
 use super::sync::Version;
+use super::trace::UnreportedArrivals;
 use crate::model::SpaceName;
 use crate::model::codec::{self, Assembler, FRAME_MAX, HEADER};
 use crate::net::proto::backoff::back_off;
@@ -83,6 +84,7 @@ pub struct Shared {
     /// This node's current greeting, which lists the spaces that peers may pull, in order.
     pub hello: watch::Sender<Hello>,
     pub journal: Arc<Mutex<Journal>>,
+    pub arrivals: UnreportedArrivals,
     pub long_messages: Arc<Semaphore>,
     /// Allows one catch-up at a time, because a large pattern can make it take 52 MiB.
     pub catch_up: Arc<Semaphore>,
@@ -111,6 +113,7 @@ impl Shared {
             reports,
             hello: watch::Sender::default(),
             journal,
+            arrivals: UnreportedArrivals::default(),
             long_messages: semaphore(LONG_MESSAGES_MAX),
             catch_up: semaphore(1),
             busy: watch::Sender::default(),
@@ -156,6 +159,16 @@ impl Shared {
         &self,
         job: impl FnOnce(&mut Replicas<'_>) -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, Fault> {
+        self.run_then(job, |result| result).await?
+    }
+
+    /// Runs `job`, and passes its result to `on_commit` once it is durable. Both run on the writer
+    /// thread, even if the stream ends in the meantime.
+    pub async fn run_then<T: Send + 'static, U: Send + 'static>(
+        &self,
+        job: impl FnOnce(&mut Replicas<'_>) -> T + Send + 'static,
+        on_commit: impl FnOnce(T) -> U + Send + 'static,
+    ) -> Result<U, Fault> {
         let permit = self
             .jobs
             .clone()
@@ -165,12 +178,12 @@ impl Shared {
         let (done, result) = oneshot::channel();
 
         self.writer.submit_batch(job, move |result| {
-            let _ = done.send(result);
+            let _ = done.send(result.map(on_commit));
             drop(permit);
         });
 
         let ended = |_| Fault::Store("the writer thread has ended".into());
-        result.await.map_err(ended)??
+        Ok(result.await.map_err(ended)??)
     }
 }
 

@@ -24,6 +24,7 @@ use super::sync::PROTOCOLS;
 use crate::model::codec::{self, Malformed, Sequence};
 use crate::model::{Dot, Event, SpaceName};
 use crate::net::proto::{ClusterKey, Input, State};
+use crate::process::Arrivals;
 use crate::replica::{Applied, Error};
 use crate::writer::{Commit, SpaceReplica, lock};
 
@@ -254,14 +255,19 @@ impl Gossip {
 
         let reports = self.shared.reports.clone();
         let name = space.clone();
-        let done = move |has_gap| {
+        let unreported = self.shared.arrivals.clone();
+        let done = move |result| {
             drop(permit);
-            match has_gap {
-                // If this report is dropped, the sender's next pull reveals the gap.
-                Ok(true) => {
-                    let _ = reports.try_send(TransportEvent::Input(Input::GossipGap(peer, name)));
+            match result {
+                Ok(Delivery { arrivals, has_gap }) => {
+                    tracing::debug!(%peer, space = %name, has_gap, "applied gossip");
+                    unreported.add(peer, arrivals);
+                    if has_gap {
+                        // If this report is dropped, the sender's next pull reveals the gap.
+                        let _ =
+                            reports.try_send(TransportEvent::Input(Input::GossipGap(peer, name)));
+                    }
                 }
-                Ok(false) => {}
                 Err(error) => tracing::warn!(space = %name, %error, "cannot apply events"),
             }
         };
@@ -335,24 +341,36 @@ impl Outbox {
     }
 }
 
-/// Applies the events that are next in sequence. Returns whether a gap calls for a pull.
-fn apply_payload(replica: &mut SpaceReplica, payload: Payload) -> Result<bool, Error> {
+/// The effect of one message on a replica.
+#[derive(Default)]
+struct Delivery {
+    arrivals: Arrivals,
+    /// Whether events are missing, which calls for a pull.
+    has_gap: bool,
+}
+
+/// Applies the events that are next in sequence.
+fn apply_payload(replica: &mut SpaceReplica, payload: Payload) -> Result<Delivery, Error> {
+    let mut delivery = Delivery::default();
     let events = match payload {
         Payload::Events(events) => events,
-        Payload::Newest(dot) => return Ok(!replica.has_applied(&dot)),
+        Payload::Newest(dot) => {
+            delivery.has_gap = !replica.has_applied(&dot);
+            return Ok(delivery);
+        }
     };
 
-    let mut has_gap = false;
     for event in events {
         match replica.apply(&event) {
-            Ok(Applied::New | Applied::Known) => {}
-            Ok(_) => has_gap = true,
+            Ok(Applied::New) => delivery.arrivals.gossip_events += 1,
+            Ok(Applied::Known) => {}
+            Ok(_) => delivery.has_gap = true,
             // The sender is not blamed, because it may only have forwarded the event.
             Err(Error::Malformed(error)) => tracing::debug!(%error, "ignored an event"),
             Err(error) => return Err(error),
         }
     }
-    Ok(has_gap)
+    Ok(delivery)
 }
 
 #[cfg(test)]

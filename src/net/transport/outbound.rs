@@ -25,8 +25,9 @@ use crate::net::proto::wire::{
     BATCH_BYTES, BATCH_SPACES_MAX, ControlMessage, Hello, OFFERED_MAX, StreamMessage, response_size,
 };
 use crate::net::proto::{Input, Polled, PullResult, Tracker};
+use crate::process::Arrivals;
 use crate::replica::{Client, Next, Outcome, Request, Response};
-use crate::writer::lock;
+use crate::writer::{Replicas, lock};
 
 /// The timeout for opening a stream, because libp2p can lose one without reporting an error.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -269,11 +270,12 @@ impl Puller {
             self.tracker.on_pull(&space, &lock(&shared.journal));
             clients.push((self.clients.remove(&space).unwrap_or_default(), space));
         }
+        let peer = self.peer;
         let job = shared.run_batch(move |replicas| {
             let start = |(client, space)| {
                 let replica = replicas.get(&space)?;
                 version.check_format(replica)?;
-                Pull::start(space, client, replica)
+                Pull::start(peer, space, client, replica)
             };
             clients.into_iter().map(start).collect()
         });
@@ -334,13 +336,26 @@ impl Puller {
         mut pulls: Vec<Pull>,
         responses: Vec<Vec<Response>>,
     ) -> Result<Vec<Pull>, Fault> {
-        let job = self.channel.shared.run_batch(move |replicas| {
-            for (pull, responses) in pulls.iter_mut().zip(responses) {
-                pull.receive(replicas.get(&pull.space)?, responses)?;
-            }
-            Ok(pulls)
-        });
-        job.await
+        let job = move |replicas: &mut Replicas<'_>| {
+            let mut arrivals = Arrivals::default();
+            let result = pulls
+                .iter_mut()
+                .zip(responses)
+                .try_for_each(|(pull, responses)| {
+                    let result = pull.receive(replicas.get(&pull.space)?, responses);
+                    arrivals += pull.take_arrivals();
+                    result
+                });
+            (result.map(|()| pulls), arrivals)
+        };
+
+        let peer = self.peer;
+        let unreported = self.channel.shared.arrivals.clone();
+        let count = move |(result, arrivals)| {
+            unreported.add(peer, arrivals);
+            result
+        };
+        self.channel.shared.run_then(job, count).await?
     }
 
     /// Finishes the pulls that have ended or must wait for a turn, and queues the others in order.
@@ -364,6 +379,7 @@ impl Puller {
             if pull.is_damaged {
                 self.tracker.mark_changed(pull.space.clone());
             }
+            pull.trace.finish(outcome);
             batch.finish(pull.space, PullResult::Ended(outcome));
         }
     }

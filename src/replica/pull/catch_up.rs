@@ -489,9 +489,14 @@ impl CatchUpClient {
         }
 
         let mut removed = Vec::new();
+        let mut fetched = 0;
         for (key, theirs) in &self.result.patterns {
-            if *theirs == Theirs::Nothing {
-                removed.extend(replica.stored(key)?.map(|stored| stored.pattern));
+            match theirs {
+                Theirs::Nothing => {
+                    removed.extend(replica.stored(key)?.map(|stored| stored.pattern));
+                }
+                Theirs::Fetched(_) => fetched += 1,
+                Theirs::Lost => {}
             }
         }
         let result = CatchUp {
@@ -500,6 +505,7 @@ impl CatchUpClient {
             ..std::mem::take(&mut self.result)
         };
         replica.record(Record::CatchUp(result))?;
+        peer.fetched_patterns += fetched;
         Ok(Next::Done(Outcome::Merging {
             was_damaged: self.is_damaged,
         }))

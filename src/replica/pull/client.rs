@@ -73,6 +73,21 @@ impl Client {
         matches!(self.stage, Stage::Idle)
     }
 
+    /// Whether the pull in progress has fallen back to a catch-up.
+    pub fn is_catching_up(&self) -> bool {
+        matches!(self.stage, Stage::CatchUp(_))
+    }
+
+    /// Returns how many new events this client has applied since the last call.
+    pub fn take_new_events(&mut self) -> u64 {
+        std::mem::take(&mut self.peer.new_events)
+    }
+
+    /// Returns how many fetched patterns catch-ups have committed since the last call.
+    pub fn take_fetched_patterns(&mut self) -> u64 {
+        std::mem::take(&mut self.peer.fetched_patterns)
+    }
+
     /// Starts a pull, if none is in progress.
     pub fn pull(&mut self, replica: &AnyReplica) -> Result<Next> {
         replica.check_generation(&mut self.generation)?;
@@ -228,7 +243,8 @@ impl Client {
             let mut event = event?;
             event.add_contents(|digest| self.needed.get(digest)?.1.as_ref());
             match replica.apply(&event)? {
-                Applied::New | Applied::Known => {}
+                Applied::New => self.peer.new_events += 1,
+                Applied::Known => {}
                 Applied::NeedsContent(digest) if self.needed.len() < CONTENTS_MAX => {
                     self.needed.insert(digest, (event.pattern, None));
                 }

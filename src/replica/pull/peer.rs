@@ -21,6 +21,10 @@ pub(super) struct Peer {
     pub next_lost: Key,
     /// A partly reassembled state and its estimated size in bytes.
     pub partial: Option<(State, usize)>,
+    /// The events from the peer that were new, until the caller takes the count.
+    pub new_events: u64,
+    /// The fetched states of committed catch-ups, until the caller takes the count.
+    pub fetched_patterns: u64,
 }
 
 impl Peer {

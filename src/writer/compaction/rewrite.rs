@@ -8,6 +8,9 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use tracing::Span;
+
+use super::trace;
 use crate::model::SpaceName;
 use crate::replica::{Replica, Rewrite};
 use crate::storage::{Index, lock};
@@ -70,12 +73,14 @@ impl Writer {
     fn rewrite_after_catch_ups(&self, timeout: Duration) -> Result<()> {
         let _maintenance = lock(&self.shared.maintenance);
         let deadline = Instant::now() + timeout;
-        let mut result = self.rewrite_log(deadline);
-        if result.is_err() && self.inspect_store(|writer| Ok(writer.has_replayed))? {
-            // The index has been rebuilt, in memory if it cannot be written.
-            result = self.rewrite_log(deadline);
-        }
-        result.and_then(|()| self.renew_index())
+        trace::in_span("rewrite", || {
+            let mut result = self.rewrite_log(deadline);
+            if result.is_err() && self.inspect_store(|writer| Ok(writer.has_replayed))? {
+                // The index has been rebuilt, in memory if it cannot be written.
+                result = self.rewrite_log(deadline);
+            }
+            result.and_then(|()| self.renew_index())
+        })
     }
 
     fn rewrite_log(&self, deadline: Instant) -> Result<()> {
@@ -87,8 +92,10 @@ impl Writer {
         };
 
         while !pending.is_empty() {
+            let span = Span::current();
             let index;
-            (pending, index) = self.wait(OWN_COMMIT, |writer| {
+            (pending, index) = self.wait(OWN_COMMIT, move |writer| {
+                let _span = span.enter();
                 Ok((writer.rewrite_step(pending)?, writer.index.clone()))
             })?;
             // Wait here, or the writer thread would have to wait for a long backlog. That thread
@@ -187,6 +194,7 @@ impl WriterThread {
                 _ => false,
             };
             if !has_more {
+                trace::log_copied(&space.name);
                 pending.pop();
             }
             if lock(&self.disk).log().unsynced() >= STEP_BYTES {

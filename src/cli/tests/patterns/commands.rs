@@ -495,6 +495,21 @@ fn the_demo_ends_with_converged_nodes() {
         demo["equal"] == true && demo["removals_kept"] == true,
         "{demo}"
     );
+
+    // Each of three nodes pulls 300 patterns from two others, and node b writes 43 patterns.
+    for (key, least) in [
+        ("gossip_events", 1),
+        ("pull_events", 1800),
+        ("catch_up_patterns", 43),
+    ] {
+        assert!(demo[key].as_u64().unwrap() >= least, "{key}: {demo}");
+    }
+    let confidence = json(r#"{"max": 0.9, "mean": 0.7}"#);
+    assert_eq!(demo["conflicts"][2]["beliefs"][0]["confidence"], confidence);
+    assert_eq!(
+        json(demo["dump"].as_str().unwrap())["confidence"],
+        confidence
+    );
 }
 
 #[test]

@@ -82,6 +82,17 @@ impl Dialer {
         }
     }
 
+    /// Replaces the configured addresses. Those that remain keep their backoff.
+    pub fn set_configured(&mut self, configured: Vec<Multiaddr>) {
+        self.entry_points.retain(|address, _| {
+            configured.contains(address) || !self.configured.contains(address)
+        });
+        for address in &configured {
+            self.entry_points.entry(address.clone()).or_default();
+        }
+        self.configured = configured;
+    }
+
     pub fn dial(&mut self, target: DialTarget, purpose: Purpose, cx: &mut Context) {
         let id = DialId(self.next_id);
         self.next_id += 1;
@@ -144,8 +155,10 @@ impl Dialer {
         match self.dials.remove(&id)?.purpose {
             Purpose::Peer(peer) => self.finish_peer_dial(peer, result, cluster, cx),
             Purpose::EntryPoint(address) => {
-                // A discovered node may belong to another cluster, so its failure is expected.
-                let is_expected = !self.configured.contains(&address);
+                // A discovered node may belong to another cluster, and a configuration that all
+                // nodes share lists this node too.
+                let is_expected = !self.configured.contains(&address)
+                    || cluster.own.contact.addresses.contains(&address);
                 if let Some(redial) = self.entry_points.get_mut(&address) {
                     record_result(redial, result, is_expected, cx);
                 }

@@ -18,7 +18,7 @@ use crate::net::proto::input::ControlLevel;
 use crate::net::proto::saved::SavedPeer;
 use crate::net::proto::time::Now;
 use crate::net::proto::wire::Hello;
-use crate::process::Traffic;
+use crate::process::{Arrivals, Traffic};
 
 /// A connection is dead after this long without incoming data, which is two failed pings. Pings
 /// alone are no test, because they queue behind bulk data on a slow connection.
@@ -58,6 +58,7 @@ pub struct Peer {
     pub pulls: u64,
     /// The time that those pulls spent waiting for the peer to report differences.
     pub comparing: Duration,
+    pub arrivals: Arrivals,
     pub is_without_gossip: bool,
     pub needs_upgrade: bool,
 

@@ -55,6 +55,7 @@ fn describe(node: &KnownNode<'_>, cluster: &Cluster, spaces: &Spaces, now: Now) 
         },
         pulls: peer.pulls,
         comparing: peer.comparing,
+        arrivals: peer.arrivals,
         through_others,
         zone: node
             .info()

@@ -112,6 +112,10 @@ impl Commands {
                 peers.change_rules(cx, |rules| rules.admission = admission);
                 self.save_and_reply(call, Response::Done, node, cx);
             }
+            Command::SetEntryPoints(addresses) => {
+                node.dialer.set_configured(addresses);
+                cx.reply(call, Ok(Response::Done));
+            }
             Command::SetZone(zone) => {
                 let result = set_zone(zone, node, cx);
                 cx.reply(call, result);

@@ -46,6 +46,7 @@ def benchmarks(locomo: list[str], old: list[str]) -> dict[str, list[str] | None]
         "Building the search index": python("index", *old, BINARY),
         "Beliefs": cargo("beliefs"),
         "Engram": cargo("engram"),
+        "A year of one tenant": cargo("year"),
         "MCP memory server": without_model(cargo("assistants")) if has_server else None,
         "Relevance of facts": python("relevance", BINARY),
         "Relevance of facts, without a model": without_model(python("relevance", BINARY)),

@@ -10,22 +10,26 @@ pub mod engram_core;
 
 // BEGIN adapter
 use std::path::PathBuf;
+use std::sync::{OnceLock, Weak};
 
-use consilience::{CachedFeed, Error, Observation, Pattern, Store};
+use consilience::{CachedFeed, Error, ErrorReason, Observation, Pattern, Store};
 use engram_core::completion::{ConsolidationSnapshot, ConsolidationStats, SemanticPattern};
 use engram_core::consolidation::{self as engram, ConsolidationCacheSource, ConsolidationService};
 
-/// Serves the beliefs of all nodes. Engram's own `service` writes the metrics and the alert log.
+/// Serves the beliefs of all nodes. Engram's `inner` service writes the metrics and the alert log.
 pub struct Adapter<S> {
     feed: CachedFeed<SemanticPattern, ConsolidationStats>,
-    service: S,
+    inner: S,
+    /// The store that this service belongs to, which knows when each episode happened.
+    pub owner: OnceLock<Weak<engram_core::MemoryStore>>,
 }
 
 impl<S> Adapter<S> {
     /// Opens the adapter of one space. Engram's ids are not stable, so it matches by meaning.
-    pub fn open(store: &Store, space: &str, service: S) -> Result<Self, Error> {
+    pub fn open(store: &Store, space: &str, inner: S) -> Result<Self, Error> {
         let feed = CachedFeed::new(store.space(space)?.feed("engram")?.by_meaning()?, semantic);
-        Ok(Self { feed, service })
+        let owner = OnceLock::new();
+        Ok(Self { feed, inner, owner })
     }
 }
 
@@ -41,32 +45,37 @@ impl<S: ConsolidationService> ConsolidationService for Adapter<S> {
     }
 
     fn update_cache(&self, run: &ConsolidationSnapshot, source: ConsolidationCacheSource) {
-        let observations = run.patterns.iter().map(observation);
+        let owner = self.owner.get().and_then(Weak::upgrade);
+        let owner = owner.as_deref();
+        let observations = run.patterns.iter().map(|each| observation(each, owner));
         let result = self.feed.report(observations, run.stats.clone());
-        if !result.is_ok_and(|report| report.refused.is_empty()) {
+        let is_dropped = |error: Error| error.reason() == Some(ErrorReason::SpaceDropped);
+        if !result.map_or_else(is_dropped, |report| report.refused.is_empty()) {
             engram_core::metrics::increment_counter("engram_consolidation_failures_total", 1);
         }
         if let Some(merged) = self.cached_snapshot() {
-            self.service.update_cache(&merged, source);
+            self.inner.update_cache(&merged, source);
         }
     }
 
     fn set_alert_log_path(&self, path: PathBuf) {
-        self.service.set_alert_log_path(path);
+        self.inner.set_alert_log_path(path);
     }
 
     fn alert_log_path(&self) -> PathBuf {
-        self.service.alert_log_path()
+        self.inner.alert_log_path()
     }
 
     fn recent_updates(&self) -> Vec<engram::BeliefUpdateRecord> {
-        self.service.recent_updates()
+        self.inner.recent_updates()
     }
 }
 
-fn observation(pattern: &SemanticPattern) -> Observation {
+fn observation(pattern: &SemanticPattern, owner: Option<&engram_core::MemoryStore>) -> Observation {
+    let with_time = |id: &String| Some((id.clone(), owner?.get_episode(id)?.when.into()));
     Observation::new(&pattern.id)
         .episodes(&pattern.source_episodes)
+        .episode_times(pattern.source_episodes.iter().filter_map(with_time))
         .embedding(&pattern.id, &pattern.embedding)
         .confidence(pattern.schema_confidence.raw().into())
         .strength(pattern.strength.into())
@@ -91,9 +100,10 @@ fn semantic(belief: &Pattern) -> Option<SemanticPattern> {
 impl<S> Adapter<S> {
     /// Creates an adapter that reports to `space` under the name `engine`.
     #[allow(clippy::needless_pass_by_value)] // The adapter keeps the space open.
-    pub fn new(space: consilience::Space, engine: &str, service: S) -> Result<Self, Error> {
+    pub fn new(space: consilience::Space, engine: &str, inner: S) -> Result<Self, Error> {
         let feed = CachedFeed::new(space.feed(engine)?.by_meaning()?, semantic);
-        Ok(Self { feed, service })
+        let owner = OnceLock::new();
+        Ok(Self { feed, inner, owner })
     }
 
     /// Quantizes embeddings to 8 bits per dimension, a quarter of their size.

@@ -14,6 +14,7 @@ mod handle;
 mod legacy;
 mod reconcile;
 mod run;
+mod series;
 mod unsaved;
 
 pub use self::cached::{CachedFeed, FeedSnapshot};

@@ -7,6 +7,7 @@
 mod access;
 mod calls;
 mod conflicted;
+mod continuations;
 mod control;
 mod eraser;
 mod former_keys;

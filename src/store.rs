@@ -41,7 +41,7 @@ pub use self::options::OpenOptions;
 pub use self::patterns::Patterns;
 pub use self::query::{Hit, QueryBuilder};
 pub use self::space::Space;
-pub(crate) use self::space::{parse_ids, timestamped};
+pub(crate) use self::space::{LARGE_EPISODES, parse_ids, timestamped};
 pub use self::transport::{Replication, Versions};
 pub use self::trash::{Forgotten, HeldBack, Trash};
 pub use self::watch::{Change, Watch};

@@ -23,6 +23,7 @@
 //!    that remained visible after the removal. If survivors were not recorded at all, as in a
 //!    removal of more than 100 patterns, it covers only the similar patterns that cite one of its
 //!    old or reported episodes. A pattern that a feed undid stays covered without its embedding.
+//!    The continuations of a survivor are survivors too.
 //! 3. A report by id is judged against the tombstone with its id. If no pattern has that id, it is
 //!    also judged against the similar tombstones whose old evidence it cites, or that were
 //!    removed **forever**.
@@ -40,7 +41,7 @@
 //! 6. **Old** evidence is the episodes of the removed pattern, those that engines wrote before
 //!    their node knew of the removal, and those that were reported before the latest removal of any
 //!    of the pooled tombstones' patterns. It also includes the **backlog**: the unrecorded episodes
-//!    of a report whose explicit time is before the recorded time of a removal.
+//!    whose time, or else the explicit time of their report, is before that of a removal.
 //! 7. **New** evidence is the episodes that the tombstones record as reported since the removal,
 //!    and those of a report that is about to be recorded. An old or retracted episode is never new.
 //!    Feeds do not record the episodes of another node's unconfirmed pattern.
@@ -78,9 +79,9 @@ mod verdict;
 
 pub use self::content::{expire, keep_content, real_embedding, real_label, without_text};
 pub use self::coverage::{Overrides, Related, Suspect};
-pub use self::evidence::{Admission, Evidence};
+pub use self::evidence::{Admission, EpisodeTimes, Evidence};
 pub use self::index::TombstoneIndex;
-pub use self::marker::{BY_MEANING, THRESHOLD_SETTING, is_blank, space_of};
+pub use self::marker::{BY_MEANING, THRESHOLD_SETTING, is_blank, is_sentinel, space_of};
 pub use self::record::Tombstone;
 pub use self::threshold::Threshold;
 pub use self::updates::{Source, forever, retracted, updates_for, written_again};

@@ -3,6 +3,7 @@
 //! snapshot. It has no engine, scheduler or Prometheus exporter.
 #![allow(missing_docs)] // Engram documents them.
 
+use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::SystemTime;
 
@@ -40,6 +41,19 @@ impl Confidence {
 
     pub const fn raw(self) -> f32 {
         self.0
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct Episode {
+    pub when: DateTime,
+}
+
+pub struct MemoryStore(pub HashMap<String, Episode>);
+
+impl MemoryStore {
+    pub fn get_episode(&self, id: &str) -> Option<Episode> {
+        self.0.get(id).cloned()
     }
 }
 

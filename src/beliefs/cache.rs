@@ -77,11 +77,14 @@ impl Beliefs {
 /// The beliefs derived from a view, and the pending work to bring them up to date.
 pub struct BeliefCache {
     pub groups: Groups,
-    pub beliefs: Arc<Beliefs>,
+    /// Combining the members takes time linear in their episodes, so it waits for a reader.
+    beliefs: Arc<Beliefs>,
+    /// The patterns that have changed since `beliefs` was built, or `None` if it is up to date.
+    uncombined: Option<BTreeSet<PatternId>>,
     pub filter: BeliefFilter,
     /// Patterns that have changed since the last update. Initially all patterns.
     pub changed: BTreeSet<PatternId>,
-    /// Leaders whose group has changed since the last update.
+    /// Leaders whose group has changed since `beliefs` was built.
     pub dirty_leaders: BTreeSet<PatternId>,
 }
 
@@ -94,29 +97,49 @@ impl BeliefCache {
                 threshold,
                 ..Beliefs::default()
             }),
+            uncombined: None,
             filter: BeliefFilter::default(),
             changed: patterns.keys().cloned().collect(),
             dirty_leaders: BTreeSet::new(),
         }
     }
 
+    /// The threshold at which the patterns are grouped.
+    pub fn threshold(&self) -> Threshold {
+        self.beliefs.threshold
+    }
+
     /// Regroups the changed patterns, and applies the tombstones.
     pub fn update(&mut self, patterns: &Snapshot, tombstones: Option<Snapshot>) {
         let has_new_tombstones = self.filter.set_tombstones(tombstones);
-        if !has_new_tombstones && self.changed.is_empty() && self.dirty_leaders.is_empty() {
+        if !has_new_tombstones && self.changed.is_empty() {
             return;
         }
 
         let mut changed = std::mem::take(&mut self.changed);
-        let mut dirty_leaders = std::mem::take(&mut self.dirty_leaders);
+        let dirty_leaders = &mut self.dirty_leaders;
         dirty_leaders.extend(regroup(&mut self.groups, &changed, |id| patterns.get(id)));
 
         let filtered = self.filter.update(patterns, &changed, &mut self.groups);
         let visible = |id: &PatternId| self.filter.get(patterns, id);
         dirty_leaders.extend(regroup(&mut self.groups, &filtered, visible));
         changed.extend(filtered);
+        self.uncombined.get_or_insert_default().extend(changed);
+    }
 
-        for id in &changed {
+    /// Returns the beliefs. `patterns` must be those of the last update.
+    pub fn beliefs(&mut self, patterns: &Snapshot) -> Arc<Beliefs> {
+        if let Some(changed) = self.uncombined.take() {
+            self.combine(patterns, &changed);
+        }
+        self.beliefs.clone()
+    }
+
+    /// Rebuilds the beliefs whose members have changed.
+    fn combine(&mut self, patterns: &Snapshot, changed: &BTreeSet<PatternId>) {
+        let visible = |id: &PatternId| self.filter.get(patterns, id);
+        let mut dirty_leaders = std::mem::take(&mut self.dirty_leaders);
+        for id in changed {
             dirty_leaders.extend(self.groups.leader(id).cloned());
             // A pattern without an embedding is a belief by itself, and may have just got one.
             dirty_leaders.insert(id.clone());
@@ -124,7 +147,7 @@ impl BeliefCache {
 
         let is_initial_build = self.beliefs.is_empty();
         let beliefs = Arc::make_mut(&mut self.beliefs);
-        for id in &changed {
+        for id in changed {
             beliefs.leader_by_follower.remove(id);
         }
 

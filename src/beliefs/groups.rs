@@ -12,9 +12,8 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::matrix::EmbeddingMatrix;
-use crate::model::codec::digest;
 use crate::model::similarity::{Neighbor, quantize};
-use crate::model::{Digest, PatternId};
+use crate::model::{Part, PatternId};
 use crate::tombstone::Threshold;
 
 /// The number of rows per batched neighbor query.
@@ -42,8 +41,9 @@ struct Clustering {
 /// The pattern of a row.
 struct Member {
     id: PatternId,
-    /// Hash of the id. Lower ranks come first.
-    rank: Digest,
+    /// The hash of the id. Lower ranks come first. A continuation directly follows the pattern that
+    /// it continues, so it joins the same belief and never changes the id of one.
+    rank: Part,
     /// The row of this pattern's leader: its own row if it leads, or `None` while unassigned.
     leader: Option<usize>,
     /// The rows of this pattern's followers, if it is a leader.
@@ -59,7 +59,7 @@ struct Changes<'a> {
 }
 
 /// Rows that need a leader, in rank order.
-type Queue = BTreeSet<(Digest, usize)>;
+type Queue = BTreeSet<(Part, usize)>;
 
 impl Groups {
     /// Creates an empty clustering. Its threshold cannot change.
@@ -170,7 +170,8 @@ impl Groups {
         Some((self.by_dimensions.get(dimensions)?, *row))
     }
 
-    /// Calls `accept` with the index of each embedding and its neighbors, most similar first.
+    /// Calls `accept` with the index of each embedding and its neighbors, most similar first. A
+    /// pattern precedes its continuations.
     ///
     /// If `accept` returns an id, the embedding is inserted as a new pattern and can be a neighbor
     /// of later embeddings. Returns the leaders of the beliefs that changed.
@@ -213,7 +214,9 @@ impl Groups {
                         Some((*similarity, clustering.id(*other)?.clone()))
                     };
                     let mut neighbors: Vec<Neighbor> = near.iter().filter_map(with_id).collect();
-                    neighbors.sort_by(|a, b| (b.0, &a.1).cmp(&(a.0, &b.1)));
+                    neighbors.sort_by_cached_key(|(similarity, id)| {
+                        (Reverse(*similarity), Part::of_continuation(id), id.clone())
+                    });
                     let Some(id) = accept(*index, &neighbors) else {
                         clustering.clear(row);
                         continue;
@@ -231,7 +234,7 @@ impl Groups {
 
 impl Member {
     fn new(id: PatternId) -> Self {
-        let rank = digest(id.as_str().as_bytes());
+        let rank = Part::of(&id);
         Self {
             id,
             rank,
@@ -310,7 +313,7 @@ impl Clustering {
         Some(&self.members[row].as_ref()?.id)
     }
 
-    fn rank(&self, row: usize) -> Option<Digest> {
+    fn rank(&self, row: usize) -> Option<Part> {
         Some(self.members[row].as_ref()?.rank)
     }
 
@@ -323,7 +326,7 @@ impl Clustering {
     }
 
     /// Returns the [`Queue`] entry for `row`, or `None` if the row is free.
-    fn queue_entry(&self, row: usize) -> Option<(Digest, usize)> {
+    fn queue_entry(&self, row: usize) -> Option<(Part, usize)> {
         Some((self.rank(row)?, row))
     }
 

@@ -17,7 +17,7 @@ use itertools::Itertools;
 use crate::commands::assistants::{copy, mcp, model, open, pin, recall, remember, setup};
 use crate::commands::patterns::filters::Filters;
 use crate::commands::patterns::ids::Exact;
-use crate::commands::patterns::{changes, queries, threshold};
+use crate::commands::patterns::{changes, erase, queries, threshold};
 use crate::commands::replication::{cluster, join, placement, remote, serve, service};
 use crate::commands::{maintenance, team};
 use crate::node::scope::Selection;
@@ -193,7 +193,7 @@ pub enum Verb {
     ///
     /// Each node whose log has a record of the patterns rewrites its log, which drops the history
     /// of all its patterns. This cannot be undone.
-    Erase(changes::Erase),
+    Erase(erase::Erase),
     /// Print changes as they happen
     Watch {
         /// Resume after this cursor, taken from earlier JSON output [default: now]
@@ -326,6 +326,8 @@ pub enum Verb {
         peers: Vec<String>,
     },
     /// Leave the cluster and keep the local patterns
+    ///
+    /// A running node closes its port until the next `invite` or `join`.
     ///
     /// With --memory, leaves that shared memory on all your machines instead, and deletes its local
     /// copy.

@@ -34,7 +34,7 @@ use tracing_subscriber::EnvFilter;
 
 use arguments::{Arguments, Verb, ignored_options};
 use commands::assistants::{copy, mcp, model, open, pin, recall, remember, setup};
-use commands::patterns::{changes, queries, threshold, words};
+use commands::patterns::{changes, erase, queries, threshold, words};
 use commands::replication::{cluster, join, placement, remote, serve, service, status, sync};
 use commands::{demo, maintenance, team};
 use failure::{Code, Failure, Result};
@@ -170,7 +170,7 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
             yes,
         } => words::restore(&words, yes, cli),
         Verb::Removed { words, .. } => words::removed(&words, cli),
-        Verb::Erase(options) => changes::erase(&options, cli),
+        Verb::Erase(options) => erase::erase(&options, cli),
         Verb::Watch { after, since } => queries::watch(after, since, cli),
         Verb::Serve(options) => serve::serve(options, cli),
         Verb::Mcp(options) => mcp::mcp(options, cli),

@@ -14,15 +14,13 @@ use crate::model::{
     self, Change, EPISODES_MAX, Embedding, EpisodeId, Label, NewDescription, Pattern, PatternId,
     drop_excess_episodes, without_opinion,
 };
-use crate::store::{Observation, Space, timestamped};
-use crate::tombstone::{Admission, Related};
+use crate::store::{LARGE_EPISODES, Observation, Space, timestamped};
+use crate::tombstone::{Admission, EpisodeTimes, Related};
 use crate::writer::{ErrorKind, Result};
 
 /// The most episodes that the record of earlier reports keeps for one pattern. The rest of the
 /// limit is reserved for the markers of restores.
 const REPORTED_MAX: usize = EPISODES_MAX - 128;
-/// A pattern with this many episodes takes longer to read than a job of the writer thread.
-const LARGE_EPISODES: usize = 256;
 /// Looking up one episode takes about as long as reading this many.
 const EPISODES_PER_LOOKUP: usize = 8;
 
@@ -54,11 +52,12 @@ impl Run<'_> {
     }
 
     /// Diffs an observation against earlier reports. Returns `None` if there is nothing to write.
-    fn diff(&mut self, observation: Observation) -> Result<Option<Delta>> {
+    fn diff(&mut self, mut observation: Observation) -> Result<Option<Delta>> {
+        let times = observation.take_episode_times().collect();
         let mut new = observation.validate()?;
         let id = new.pattern.clone();
         let mut cited = new.episodes.clone();
-        let is_admitted = self.filter_suppressed(&mut new)?;
+        let is_admitted = self.filter_suppressed(&mut new, times)?;
         let restored = self.state.tombstones.restored(&id);
         let previous = if is_admitted {
             self.read(&self.spaces.reported, &id, &[&new.episodes, &restored])
@@ -162,7 +161,11 @@ impl Run<'_> {
 
     /// Filters the episodes of an observation against the tombstones. Returns `false` if the
     /// pattern is suppressed.
-    fn filter_suppressed(&mut self, new: &mut model::Observation) -> Result<bool> {
+    fn filter_suppressed(
+        &mut self,
+        new: &mut model::Observation,
+        times: EpisodeTimes,
+    ) -> Result<bool> {
         let index = &mut self.state.tombstones;
         // Most reports meet no tombstone, and need not read the stored pattern.
         if !index.applicable_by_id(new, false).is_empty() {
@@ -170,7 +173,7 @@ impl Run<'_> {
             let tombstones = index.applicable_by_id(new, stored.is_some());
             let with_stored = |index: &usize| (*index, Vec::from_iter(stored.clone()));
             let related: Related = tombstones.iter().map(with_stored).collect();
-            match index.admit_by_id(&tombstones, &related, new) {
+            match index.admit_by_id(&tombstones, &related, new, times) {
                 Admission::All => {}
                 Admission::Only(episodes) => new.episodes = episodes,
                 Admission::Nothing => return Ok(false),

@@ -10,14 +10,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::run::{BATCH_SIZE, Run};
+use super::series::Series;
 use crate::beliefs::BeliefFilter;
 use crate::model::codec::{digest, encode};
 use crate::model::similarity::Neighbor;
-use crate::model::{
-    self, Change, NewDescription, Pattern, PatternId, ReplicaId, Snapshot, drop_excess_episodes,
-};
+use crate::model::{self, Change, NewDescription, Pattern, PatternId, ReplicaId, Snapshot};
 use crate::store::Observation;
-use crate::tombstone::{Admission, Evidence, TombstoneIndex};
+use crate::tombstone::{Admission, EpisodeTimes, Evidence, TombstoneIndex};
 use crate::writer::Result;
 
 /// The number of characters kept when a suffix is added to an id that is already taken. Each
@@ -34,7 +33,9 @@ impl Run<'_> {
         observations: &mut dyn Iterator<Item = Observation>,
     ) -> Result<IgnoredFields> {
         let mut checked = Vec::new();
-        for observation in observations {
+        let mut times = EpisodeTimes::new();
+        for mut observation in observations {
+            times.extend(observation.take_episode_times());
             let id = observation.pattern.clone();
             match observation.validate() {
                 Ok(observation) => checked.push(observation),
@@ -48,10 +49,11 @@ impl Run<'_> {
         let mut ignored = IgnoredFields::new();
         let own_replica = space.store.incarnations()?.replica;
         let changes = space.with_beliefs(|patterns, belief_cache| {
+            let related = belief_cache.filter.related(patterns, tombstone_index);
             let mut assignments = Assignments {
                 patterns,
                 filter: &belief_cache.filter,
-                evidence: Evidence::new(belief_cache.filter.related(patterns, tombstone_index)),
+                evidence: Evidence::new(related, times),
                 tombstone_index,
                 by_pattern: BTreeMap::new(),
                 returning: BTreeMap::new(),
@@ -224,17 +226,13 @@ impl Assignments<'_> {
             let embedding = stored
                 .and_then(|stored| stored.meaning())
                 .or(reported_embedding.as_deref());
+            let series = Series::find(self.patterns, &id);
             new.episodes.retain(|episode| {
-                stored.is_none_or(|stored| !stored.episodes.contains(episode))
+                !series.cites(episode)
                     && !self.tombstone_index.is_retracted(episode, &id, embedding)
             });
-            drop_excess_episodes(&mut new.episodes, stored.map(Arc::as_ref));
             if let Some(stored) = stored {
-                let old = stored
-                    .sources
-                    .opinions
-                    .iter()
-                    .find(|old| old.replica == own);
+                let old = series.opinion_of(own);
                 let is_known = old.is_some_and(|old| {
                     Some(old.weight) >= new.weight
                         && Some((old.confidence, old.strength)) == new.opinion
@@ -254,11 +252,13 @@ impl Assignments<'_> {
                     new.description =
                         missing.filter(|missing| *missing != NewDescription::default());
                 }
-                if new.episodes.is_empty() && new.opinion.is_none() && new.description.is_none() {
-                    continue;
-                }
             }
-            changes.push(Change::Observe(new));
+
+            let mut divided = series.divide(new, embedding, self.tombstone_index);
+            divided.retain(|new| {
+                !new.episodes.is_empty() || new.opinion.is_some() || new.description.is_some()
+            });
+            changes.extend(divided.into_iter().map(Change::Observe));
         }
         changes
     }

@@ -123,7 +123,7 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
 
     /// Stores the result of a run with [`Feed::report`], and records the run's statistics. Blocks
     /// until the changes are durable. Failures are logged and counted, so the caller may ignore
-    /// the result.
+    /// the result. A report to a dropped space returns an error, but is not a failure.
     ///
     /// If the report fails, `observations` is iterated a second time and kept in memory until it
     /// has been stored or the next report replaces it. Nothing is kept after [`ErrorKind::Closed`].
@@ -196,6 +196,9 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
                     tracing::warn!(space, pattern, %error, "cannot store a pattern");
                 }
             }
+            Err(_) if is_dropped(&result) => {
+                tracing::debug!(space, "ignored a consolidation run of a dropped space");
+            }
             Err(error) => tracing::error!(space, %error, "cannot store a consolidation run"),
         }
         result
@@ -206,7 +209,7 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
         let refused = result.as_ref().map_or(0, |report| report.refused.len());
         space.store.count(&space.name, |counters| {
             counters.reports += 1;
-            counters.failures += u64::from(result.is_err() || refused > 0);
+            counters.failures += u64::from(result.is_err() && !is_dropped(result) || refused > 0);
             counters.refused_patterns += refused as u64;
         });
     }
@@ -239,11 +242,7 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
         let space = self.feed.spaces.patterns.name();
         let is_waiting = self.feed.awaits_tombstones() == Ok(true);
         let mut current = self.feed.spaces.patterns.current_beliefs();
-        if is_waiting
-            || current
-                .as_ref()
-                .is_err_and(|error| error.reason() == Some(ErrorReason::SpaceDropped))
-        {
+        if is_waiting || is_dropped(&current) {
             // This node does not know all removals, so no belief may be served.
             cache.set_unsaved(Vec::new());
             current = Ok(Arc::default());
@@ -296,6 +295,10 @@ impl<P, S> Cache<P, S> {
         self.is_stale |= !self.unsaved.is_empty() || !unsaved.is_empty();
         self.unsaved = unsaved;
     }
+}
+
+fn is_dropped<T>(result: &Result<T>) -> bool {
+    matches!(result, Err(error) if error.reason() == Some(ErrorReason::SpaceDropped))
 }
 
 /// Whether a report failed for a reason that may pass, such as a full disk.

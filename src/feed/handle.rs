@@ -72,6 +72,10 @@ impl Feed {
     /// there is no such pattern. The embedding of an existing pattern is never changed. It takes a
     /// label, a text or metadata only if it has none, and other values are logged as ignored.
     ///
+    /// Once a pattern has 16,384 episodes, further ones go to **continuations**: patterns of the
+    /// same belief, whose ids start with `continued-`. Removing, restoring or erasing a pattern, or
+    /// retracting its episodes, includes its continuations. Counts of patterns include them too.
+    ///
     /// A removed pattern stays suppressed under any id until most of its evidence is new; see
     /// [`Trash::suppressed`](crate::Trash::suppressed). The first report loads all patterns into
     /// memory.
@@ -89,8 +93,8 @@ impl Feed {
     /// A pattern that cannot be stored is listed in [`Report::refused`] and retried with the next
     /// report.
     ///
-    /// A pattern that has 65,536 episodes takes no more, but its other fields are still updated.
-    /// The episodes that do not fit are ignored, and the pattern is not refused.
+    /// Unless it is matched [by meaning](Feed::by_meaning), a pattern that has 65,536 episodes
+    /// ignores further ones. Its other fields are still updated, and it is not refused.
     ///
     /// # Removed patterns
     ///
@@ -102,7 +106,7 @@ impl Feed {
     ///
     /// Reports on all nodes count, but only from the time each node has received the removal. The
     /// episodes that a node wrote before then are old, like those of the removed pattern. So are
-    /// those of an observation whose [time](Observation::at) is before the removal.
+    /// those whose [time](Observation::episode_times) is before the removal.
     ///
     /// Episodes that were retracted or erased on any node are never restored. Nodes keep tombstones
     /// from the time the first feed is created. After a space was dropped and added again, reports
@@ -142,6 +146,9 @@ impl Feed {
             is_by_meaning: self.is_by_meaning,
             report: Report::default(),
         };
+        if self.is_by_meaning {
+            self.spaces.patterns.update_view_before_write()?;
+        }
         run.reconcile()?;
 
         let erased = run.state.tombstones.erased().clone();

@@ -30,6 +30,10 @@ impl Feed {
     ) -> Result<Vec<Observation>> {
         let index = self.spaces.patterns.tombstone_index()?;
         observations.retain_mut(|observation| index.erased().filter(&mut observation.episodes));
+        let times = observations
+            .iter_mut()
+            .flat_map(Observation::take_episode_times)
+            .collect();
         let (checked, observations): (Vec<_>, Vec<_>) = observations
             .into_iter()
             .filter_map(|observation| Some((observation.clone().validate().ok()?, observation)))
@@ -45,7 +49,7 @@ impl Feed {
                 patterns,
                 filter: &cache.filter,
                 index: &index,
-                evidence: Evidence::new(cache.filter.related(patterns, &index)),
+                evidence: Evidence::new(cache.filter.related(patterns, &index), times),
                 is_by_meaning: self.is_by_meaning,
             };
 

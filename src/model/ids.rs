@@ -265,6 +265,8 @@ text!(
 const MEMBERS: &str = ".consilience-members-";
 /// Name prefix of a tombstone space, followed by a digest.
 const REMOVED: &str = ".consilience-removed-";
+/// Name prefix of the space with the records of a feed, followed by `SPACE/ENGINE`.
+const FEED: &str = ".feed/";
 
 fn is_digest(text: Option<&str>) -> bool {
     text.is_some_and(|text| text.parse::<Digest>().is_ok())
@@ -304,6 +306,14 @@ impl SpaceName {
     /// Returns whether the name starts with a dot, which marks local-only and internal spaces.
     pub fn is_local(&self) -> bool {
         self.0.starts_with('.')
+    }
+
+    /// If this space holds the local records of a feed, returns the name of the space that the feed
+    /// reports to.
+    #[doc(hidden)]
+    pub fn feed_target(&self) -> Option<&str> {
+        // The name of an engine contains no slash, but the name of a space may.
+        Some(self.0.strip_prefix(FEED)?.rsplit_once('/')?.0)
     }
 
     pub(crate) fn is_membership_space(&self) -> bool {

@@ -3,17 +3,20 @@
 //! The rules of planning are not repeated here. The indexes select the part of the pattern that a
 //! change can affect, and the change is planned against that part alone.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
-use itertools::Itertools;
+use itertools::{EitherOrBoth, Itertools};
 
 use super::change::Change;
+use super::description::Content;
 use super::entries::{ENTRY_BYTES, Entries, episode_bytes};
 use super::event::{Entry, Event, Parts};
-use super::ids::{Actor, Digest, Dot, EpisodeId, ReplicaId};
+use super::ids::{Actor, Digest, Dot, EpisodeId, PatternId, ReplicaId};
 use super::invalid::{EPISODES_MAX, Invalid};
 use super::observation::ContentDigests;
 use super::opinion::Author;
+use super::pattern::Pattern;
 use super::planned::{Cited, Planned};
 
 /// Estimated bytes of memory per element of [`Citations::pairs`].
@@ -81,6 +84,19 @@ impl IndexedEntries {
             .iter()
             .filter_map(|dot| self.entries.get(dot));
         described.flat_map(Entry::contents).collect()
+    }
+
+    /// Like [`Pattern::read`], but neither copies the entries nor sorts their episodes.
+    /// `earlier` can be any set. The more it resembles the episodes, the less is copied.
+    pub(crate) fn read<E>(
+        &self,
+        id: PatternId,
+        earlier: BTreeSet<EpisodeId>,
+        content: impl FnMut(&Digest) -> Result<Option<Content>, E>,
+    ) -> Result<Pattern, E> {
+        let mut pattern = Pattern::read_without_episodes(id, &self.entries, content)?;
+        pattern.episodes = self.citations.episodes(earlier);
+        Ok(pattern)
     }
 
     /// Like [`Entries::apply`].
@@ -229,6 +245,40 @@ impl Citations {
             bytes: episodes.map(episode_bytes).sum(),
             pairs,
         }
+    }
+
+    /// Returns all episodes, by correcting an earlier set of them.
+    fn episodes(&self, mut earlier: BTreeSet<EpisodeId>) -> BTreeSet<EpisodeId> {
+        let current = self.pairs.iter().map(|(episode, _)| episode);
+        // Copies of an id share its text. Reading each text would be a cache miss, so a set whose
+        // ids were decoded separately is replaced.
+        let is_copy = |old: &EpisodeId, new: &EpisodeId| std::ptr::eq(old.as_str(), new.as_str());
+        match earlier.first().zip(self.pairs.first()) {
+            Some((old, (new, _))) if is_copy(old, new) => {}
+            _ => return current.cloned().collect(),
+        }
+
+        let compare = |old: &&EpisodeId, new: &&EpisodeId| {
+            if is_copy(old, new) {
+                Ordering::Equal
+            } else {
+                old.cmp(new)
+            }
+        };
+        let (mut removed, mut added) = (Vec::new(), Vec::new());
+        for pair in earlier.iter().merge_join_by(current, compare) {
+            match pair {
+                EitherOrBoth::Left(old) => removed.push(old.clone()),
+                EitherOrBoth::Right(new) => added.push(new.clone()),
+                EitherOrBoth::Both(..) => {}
+            }
+        }
+
+        for episode in &removed {
+            earlier.remove(episode);
+        }
+        earlier.extend(added);
+        earlier
     }
 
     /// The pairs from those of `episode` on.

@@ -16,6 +16,7 @@ use super::ids::{Digest, EpisodeId, Label, PatternId, ReplicaId, Text};
 use super::metadata::Metadata;
 use super::observation::Observation;
 use super::opinion::{Opinion, Summary, newest_opinions, summaries};
+use super::part::Part;
 
 /// An immutable map of all patterns in a space by id, returned by
 /// [`Space::snapshot`](crate::Space::snapshot).
@@ -89,6 +90,17 @@ impl Pattern {
     pub(crate) fn read<E>(
         id: PatternId,
         entries: Entries,
+        content: impl FnMut(&Digest) -> Result<Option<Content>, E>,
+    ) -> Result<Self, E> {
+        let mut pattern = Self::read_without_episodes(id, &entries, content)?;
+        pattern.episodes = entries.into_episodes();
+        Ok(pattern)
+    }
+
+    /// Like [`Pattern::read`], for a caller that has a faster way to list the episodes.
+    pub(super) fn read_without_episodes<E>(
+        id: PatternId,
+        entries: &Entries,
         mut content: impl FnMut(&Digest) -> Result<Option<Content>, E>,
     ) -> Result<Self, E> {
         let mut contents = BTreeMap::new();
@@ -174,7 +186,7 @@ impl Pattern {
                 first_embedding,
                 manual_episodes,
             }),
-            episodes: entries.into_episodes(),
+            episodes: BTreeSet::new(),
         })
     }
 
@@ -226,12 +238,16 @@ impl Pattern {
         combined.sources.opinions = newest_opinions(opinions).into_values().collect();
         (combined.confidence, combined.strength) = summaries(&combined.sources.opinions);
 
+        // Collecting merges the sorted sets, which is faster than inserting each episode.
+        let episodes = patterns.clone().flat_map(|pattern| &pattern.episodes);
+        combined.episodes = episodes.cloned().collect();
+
         for pattern in patterns.skip(1) {
-            combined.episodes.extend(pattern.episodes.iter().cloned());
             combined.is_conflict |= pattern.is_conflict;
             combined.sources.has_manual_writes |= pattern.sources.has_manual_writes;
             combined.observed_at = combined.observed_at.max(pattern.observed_at);
-            if pattern.label_score() > combined.label_score() {
+            let is_continuation = Part::of_continuation(&pattern.id).is_some();
+            if !is_continuation && pattern.label_score() > combined.label_score() {
                 combined.label.clone_from(&pattern.label);
             }
             let text_score =

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::continuations::continuations;
 use super::local::Local;
 use super::network::NetworkCall;
 use super::reply::Reply;
@@ -117,6 +118,10 @@ pub enum Call {
     AwaitsTombstones(SpaceName),
     /// Returns the ids of the patterns that may be selected, unless those are many.
     Candidates(SpaceName, Selection),
+    /// Returns the continuations of some patterns, including removed ones.
+    Continuations(SpaceName, Vec<PatternId>),
+    /// Returns whether a space has neither patterns nor tombstones.
+    IsVacant(SpaceName),
 
     // Older forms of `SearchWhere` and `SimilarWhere`, which select everything or the patterns with
     // some metadata. Only `remote/older.rs` creates them, and `dispatch` converts them back.
@@ -246,10 +251,8 @@ pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply>
             Reply::from(writer.write(&space, changes)?)
         }
         Call::Forget(space, ids, by) => {
-            let removals: Vec<_> = ids
-                .iter()
-                .map(|id| (Change::Remove(id.clone()), 0))
-                .collect();
+            let removal = |id: &PatternId| (Change::Remove(id.clone()), 0);
+            let removals: Vec<_> = ids.iter().map(removal).collect();
             record_survivors(writer, search, &local.recent_tombstones, &space, &removals)?;
             Reply::from(writer.forget(space, ids, by)?)
         }
@@ -284,6 +287,8 @@ pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply>
         Call::IndexingProgress(space) => Reply::from(search.progress(&space)?),
         Call::Format => Reply::from(writer.format()),
         Call::Candidates(space, selection) => Reply::from(search.candidates(&space, &selection)?),
+        Call::Continuations(space, ids) => Reply::from(continuations(writer, &space, &ids)?),
+        Call::IsVacant(space) => Reply::from(erasure::is_vacant(&mut &*writer, &space)?),
         Call::Matching(space, metadata) => Reply::from(search.matching(&space, &metadata)?),
         Call::SearchWhere(space, words, count, selection) => {
             Reply::from(search.full_text(&space, &words, count, &selection)?)

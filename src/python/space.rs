@@ -168,6 +168,24 @@ impl Space {
         self.wait(move |space| erase_everywhere(space, &patterns, timeout))
     }
 
+    /// Erases everything that the space has held from the disks of all nodes, for example to delete
+    /// a user. That includes what was removed or forgotten earlier.
+    ///
+    /// Waits up to `timeout` seconds for connected nodes, and returns whether all nodes have
+    /// finished. A node cannot finish while it is away, runs an earlier version, has paused the
+    /// space or writes to it, so repeat the call until it returns `True`. Machines that sync only
+    /// through a remote do not count: they erase the space when they sync.
+    ///
+    /// Raises `NotFoundError` if the space has never held anything on this machine.
+    #[pyo3(signature = (timeout=60.0))]
+    fn erase_all(&self, timeout: f64) -> PyResult<bool> {
+        let timeout = seconds(timeout)?;
+        let store = self.store.get().get()?;
+        let nodes =
+            self.wait(move |space| store.maintenance().erase_space(space.name(), timeout))?;
+        Ok(nodes.iter().all(|node| node.is_done))
+    }
+
     /// Removes patterns in a way that `bring_back` can undo for 90 days. `by` records who removed
     /// them. Returns how many existed.
     fn forget(&self, patterns: &Bound<PyAny>, by: String) -> PyResult<usize> {

@@ -15,6 +15,7 @@
 //!    holds anything removed from the patterns, and purges its derived files: see `review.rs`.
 //!
 //! Concurrent and later writes are not covered. They survive, along with the ids that they name.
+//! `whole.rs` extends a request to everything that a space has held.
 //!
 //! `list.rs` replicates requests through the member list, `replica/exchange.rs` through a shared
 //! folder, and `stored.rs` encodes them as patterns. All I/O goes through [`ErasureIo`].
@@ -24,6 +25,7 @@ mod request;
 mod review;
 mod stored;
 mod traces;
+mod whole;
 
 pub use list::{acknowledgements, share};
 #[cfg(feature = "internals")]
@@ -31,3 +33,4 @@ pub use request::RETENTION_SECS;
 pub use request::{ALL_PATTERNS, EVENTS_MAX, Erasure, ErasureIo, KEYS_MAX, PATTERNS_MAX};
 pub use review::{Cleanup, Progress, Review};
 pub use stored::{add, current, parse_dot, space};
+pub use whole::{REMOVAL_BATCH, is_vacant};

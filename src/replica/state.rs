@@ -16,7 +16,8 @@ use super::storage::{
 use crate::model::codec::key;
 use crate::model::merkle::{Prefix, Tree};
 use crate::model::{
-    Actor, Author, Digest, Dot, Entries, Event, Hash4, Key, Pattern, PatternId, ReplicaId, Versions,
+    Actor, Author, Digest, Dot, Entries, EpisodeId, Event, Hash4, Key, Pattern, PatternId,
+    ReplicaId, Versions,
 };
 
 /// The most bytes of the log that are scanned to find the changed rows of the version vector, plus
@@ -137,10 +138,30 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// Reads a pattern, or returns `None` if it does not exist. Fails if the pattern is lost or
     /// cannot be read from the storage.
     pub fn get(&self, pattern: &PatternId) -> Result<Option<Pattern>> {
-        if self.lost.contains_key(&self.key(pattern)) {
+        self.get_again(pattern, BTreeSet::new())
+    }
+
+    /// Like [`Replica::get`], but faster for a cached pattern if `earlier` holds the episodes of an
+    /// earlier read.
+    pub fn get_again(
+        &self,
+        pattern: &PatternId,
+        earlier: BTreeSet<EpisodeId>,
+    ) -> Result<Option<Pattern>> {
+        let key = self.key(pattern);
+        if self.lost.contains_key(&key) {
             return Err(Error::Lost(pattern.clone()));
         }
-        let Some(stored) = self.stored(&self.key(pattern))? else {
+        if let Some(cached) = self.cache.get(&key)
+            && !cached.entries.entries().is_empty()
+        {
+            let mut contents = self.contents(pattern, &cached.contents)?;
+            let read = cached.entries.read(pattern.clone(), earlier, |digest| {
+                Ok(contents.remove(digest))
+            });
+            return read.map(Some);
+        }
+        let Some(stored) = self.stored(&key)? else {
             return Ok(None);
         };
 

@@ -42,10 +42,10 @@ impl Space {
     /// As with [`Space::snapshot`], the first call reads every pattern, and all callers share the
     /// result. The same `Arc` is returned until a pattern, a tombstone or the threshold changes.
     pub fn current_beliefs(&self) -> Result<Arc<Beliefs>> {
-        self.with_beliefs(|_, cache| cache.beliefs.clone())
+        self.with_beliefs(|patterns, cache| cache.beliefs(patterns))
     }
 
-    /// Brings the beliefs up to date, and calls `read` with the stored patterns and the cache while
+    /// Brings the groups up to date, and calls `read` with the stored patterns and the cache while
     /// holding the lock of the view.
     pub(crate) fn with_beliefs<T>(
         &self,
@@ -56,7 +56,7 @@ impl Space {
             let tombstones = self.tombstone_snapshot()?;
             let threshold = Threshold::of_space(tombstones.as_ref());
             let cache = &mut view.belief_cache;
-            cache.take_if(|cache| cache.beliefs.threshold != threshold);
+            cache.take_if(|cache| cache.threshold() != threshold);
 
             let cache = cache.get_or_insert_with(|| BeliefCache::new(&view.patterns, threshold));
             cache.update(&view.patterns, tombstones);
@@ -124,11 +124,11 @@ impl Inspector<'_> {
     /// Counts the ways in which the patterns of this space overlap.
     pub fn overlaps(&self) -> Result<Overlaps> {
         self.space.with_beliefs(|patterns, cache| {
+            let beliefs = cache.beliefs(patterns);
             let visible = |id: &PatternId| cache.filter.get(patterns, id);
             let mut overlaps = Overlaps::default();
             let mut by_episodes = BTreeMap::<&BTreeSet<EpisodeId>, usize>::new();
-            for belief in cache
-                .beliefs
+            for belief in beliefs
                 .iter()
                 .filter(|belief| !belief.pattern.episodes.is_empty())
             {

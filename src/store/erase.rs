@@ -8,18 +8,22 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use super::handle::Store;
-use super::space::Space;
-use super::space::parse_ids;
+use super::space::{Space, parse_ids, timestamped};
 use super::transport::Versions;
 use crate::model::codec::key;
-use crate::model::{Dot, PatternId};
+use crate::model::{Change, Digest, Dot, PatternId, SpaceName};
 use crate::process::ErasedNode;
 use crate::process::{Call, NetworkCall};
-use crate::replica::erasure::{ALL_PATTERNS, EVENTS_MAX, Erasure, KEYS_MAX, PATTERNS_MAX};
+use crate::replica::erasure::{
+    ALL_PATTERNS, EVENTS_MAX, Erasure, KEYS_MAX, PATTERNS_MAX, REMOVAL_BATCH,
+};
+use crate::tombstone::is_sentinel;
 use crate::writer::{Error, ErrorKind, Result, random};
 
 /// How often [`Space::erase`] polls for nodes that have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How often [`Space::erase_all`] starts, if writes keep arriving.
+const ATTEMPTS_MAX: usize = 3;
 
 /// The scope of an erasure.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -79,7 +83,7 @@ impl Space {
         patterns: impl IntoIterator<Item = P>,
         timeout: Duration,
     ) -> Result<Vec<ErasedNode>> {
-        let ids: BTreeSet<PatternId> = parse_ids(patterns)?;
+        let ids = self.with_continuations(parse_ids(patterns)?)?;
         if ids.is_empty() {
             return Ok(Vec::new());
         }
@@ -94,7 +98,84 @@ impl Space {
         patterns: impl IntoIterator<Item = P>,
         timeout: Duration,
     ) -> Result<Vec<ErasedNode>> {
-        self.erase_extent(&parse_ids(patterns)?, Extent::WholeHistory, timeout)
+        let ids = self.with_continuations(parse_ids(patterns)?)?;
+        self.erase_extent(&ids, Extent::WholeHistory, timeout)
+    }
+
+    /// See [`Maintenance::erase_space`](crate::Maintenance::erase_space).
+    pub(super) fn erase_all(&self, timeout: Duration) -> Result<Vec<ErasedNode>> {
+        let is_vacant = || self.call::<bool>(Call::IsVacant);
+        // An earlier version rejects the first call. It would report nodes as done that are not.
+        if is_vacant()? && self.replication().versions()? == Versions::default() {
+            let message = format!(
+                "space \"{}\" has never held anything on this node",
+                self.name
+            );
+            return Err(Error::new(ErrorKind::NotFound, message));
+        }
+
+        let mut nodes = Vec::new();
+        let mut remaining = timeout;
+        for _ in 0..ATTEMPTS_MAX {
+            self.remove_everything()?;
+            let versions = self.versions_with_tombstones()?;
+            let keys =
+                Erasure::keys_for_whole(&self.name, versions.iter().map(|(_, each)| &each.0));
+            let mut erasure = Erasure::new(keys)?;
+            for (space, versions) in &versions {
+                erasure
+                    .events
+                    .extend(events_between(space, &Versions::default(), versions));
+            }
+            let requests = self.submit(erasure)?;
+
+            let start = Instant::now();
+            let was_vacant = is_vacant()?;
+            let is_outdated = || Ok(!was_vacant || self.versions_with_tombstones()? != versions);
+            nodes = self.wait_for_nodes(&requests, remaining, is_outdated)?;
+            if !is_outdated()? {
+                return Ok(nodes);
+            }
+            remaining = remaining.saturating_sub(start.elapsed());
+        }
+
+        // Any node may have received what is left here.
+        for node in &mut nodes {
+            node.is_done = false;
+        }
+        Ok(nodes)
+    }
+
+    /// Removes all patterns and tombstones.
+    fn remove_everything(&self) -> Result<()> {
+        let tombstones = self.replication().tombstones()?;
+        let mut ids = BTreeSet::from_iter(self.inspect().ids()?);
+        if let Some(tombstones) = &tombstones {
+            ids.extend(
+                tombstones
+                    .inspect()
+                    .ids()?
+                    .into_iter()
+                    .filter(|id| !is_sentinel(id)),
+            );
+        }
+        self.record_erased_episodes(&ids)?;
+
+        let ids = Vec::from_iter(ids);
+        for space in [self].into_iter().chain(&tombstones) {
+            for batch in ids.chunks(REMOVAL_BATCH) {
+                space.change_all(timestamped(batch.iter().cloned().map(Change::Remove)))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn versions_with_tombstones(&self) -> Result<Vec<(SpaceName, Versions)>> {
+        let tombstones = self.replication().tombstones()?;
+        let spaces = [self].into_iter().chain(&tombstones);
+        spaces
+            .map(|space| Ok((space.name.clone(), space.replication().versions()?)))
+            .collect()
     }
 
     fn erase_extent(
@@ -122,9 +203,18 @@ impl Space {
             erasure.keys.truncate(KEYS_MAX);
         }
 
-        let requests = self
-            .submit(erasure)
-            .map_err(|error| error.context("the patterns are removed, but not erased yet"))?;
+        let requests = self.submit(erasure)?;
+        self.wait_for_nodes(&requests, timeout, || self.has_any(ids))
+    }
+
+    /// Waits until the connected nodes have completed the requests, or until `has_reappeared` finds
+    /// that a concurrent write has brought a pattern back.
+    fn wait_for_nodes(
+        &self,
+        requests: &[String],
+        timeout: Duration,
+        has_reappeared: impl Fn() -> Result<bool>,
+    ) -> Result<Vec<ErasedNode>> {
         if requests.is_empty() {
             return Ok(vec![ErasedNode::only()]);
         }
@@ -132,14 +222,14 @@ impl Space {
         let deadline = Instant::now().checked_add(timeout);
         loop {
             let nodes = self
-                .progress(&requests)
+                .progress(requests)
                 .map_err(|error| match error.kind() {
                     ErrorKind::NotConnected => error.context("erased only on this node"),
                     _ => error,
                 })?;
             let is_complete = nodes.iter().all(|node| node.is_done || !node.is_connected);
             let timed_out = deadline.is_some_and(|deadline| Instant::now() >= deadline);
-            if is_complete || timed_out || self.has_any(ids)? {
+            if is_complete || timed_out || has_reappeared()? {
                 return Ok(nodes);
             }
             sleep(POLL_INTERVAL);
@@ -162,8 +252,7 @@ impl Space {
                 }
             }
             if let Some(position) = index.position(id) {
-                let record = &index.all()[position].record;
-                episodes.extend(&record.removed | &record.reported);
+                episodes.extend(index.all()[position].record.episodes_to_erase());
             }
         }
         if episodes.is_empty() {
@@ -201,12 +290,10 @@ impl Space {
             Versions::default()
         };
 
-        let after = self.replication().versions()?.0.dots.into_iter();
-        let advanced = after.filter(|(actor, counter)| *counter > before.0.get(actor));
-        let name = Erasure::space_digest(&self.name);
+        let after = self.replication().versions()?;
         erasure
             .events
-            .extend(advanced.map(|(actor, counter)| (name, Dot { actor, counter })));
+            .extend(events_between(&self.name, &before, &after));
         erasure
             .keys
             .extend(ids.iter().map(|id| key(self.name(), id)));
@@ -215,7 +302,12 @@ impl Space {
 
     /// Carries out a request on this node. Returns the ids under which other nodes receive it,
     /// which is none if the store has never been connected or the space is not replicated.
-    fn submit(&self, mut erasure: Erasure) -> Result<Vec<String>> {
+    fn submit(&self, erasure: Erasure) -> Result<Vec<String>> {
+        self.carry_out(erasure)
+            .map_err(|error| error.context("the patterns are removed, but not erased yet"))
+    }
+
+    fn carry_out(&self, mut erasure: Erasure) -> Result<Vec<String>> {
         let store = &self.store;
         if self.name.is_local() {
             match store.call(&Call::ErasePrivate(erasure)) {
@@ -263,4 +355,14 @@ impl Space {
         }
         Ok(false)
     }
+}
+
+/// Returns the latest event of each actor that has written to a space between two versions.
+fn events_between(space: &SpaceName, before: &Versions, after: &Versions) -> Vec<(Digest, Dot)> {
+    let name = Erasure::space_digest(space);
+    let latest = after.0.dots.iter();
+    let advanced = latest.filter(|(actor, counter)| **counter > before.0.get(actor));
+    advanced
+        .map(|(&actor, &counter)| (name, Dot { actor, counter }))
+        .collect()
 }

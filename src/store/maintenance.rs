@@ -1,15 +1,15 @@
-//! [`Maintenance`]: verifying, repairing and compacting a store, and separating it from a clone.
+//! [`Maintenance`]: verifying, repairing and compacting a store, erasing a space, and separating a store from a clone.
 //!
 //! `replica/clones.rs` divides the existing opinions between the original and the clone.
 
 use std::path::Path;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use super::cluster::peer_id::PeerId;
 use super::format0;
 use super::handle::Store;
 use crate::model::SpaceName;
-use crate::process::{self, Call, Incarnations};
+use crate::process::{self, Call, ErasedNode, Incarnations};
 use crate::replica::erasure::Progress;
 use crate::writer::{Damage, milliseconds, time};
 use crate::writer::{ErrorKind, Result};
@@ -70,6 +70,28 @@ impl Maintenance<'_> {
     pub fn compact(&self) -> Result<()> {
         self.expire_in_earlier_version()?;
         self.store.call(&Call::Compact)
+    }
+
+    /// Erases everything that a space has held from the disks of all nodes: its patterns, their
+    /// history, the trash, the tombstones and the records of its feeds. Use it to delete a user or
+    /// a tenant. Otherwise it works like [`Space::erase`](crate::Space::erase), at any size.
+    ///
+    /// The space stays usable. It keeps its name, its belief threshold, and the salted hashes that
+    /// stop feeds from storing the erased episodes again. Writes during the call may be erased too.
+    ///
+    /// A node [is done](ErasedNode::is_done) once it has confirmed that it holds nothing else. A
+    /// node that is away, has paused the space or runs an earlier version cannot confirm, and may
+    /// keep what this node has never received. Repeat the call until all nodes are done. Machines
+    /// that only share a folder are not listed: they erase the space when they sync.
+    ///
+    /// Fails with [`ErrorKind::NotFound`] if the space has never held anything on this node, which
+    /// suggests a wrong name. Also fails if a process of an earlier version has the store open.
+    pub fn erase_space(
+        &self,
+        space: impl AsRef<str>,
+        timeout: Duration,
+    ) -> Result<Vec<ErasedNode>> {
+        self.store.existing_space(space)?.erase_all(timeout)
     }
 
     /// Keeps the search indexes up to date on a background thread, so that the first search of a

@@ -45,6 +45,8 @@ pub struct Observation {
     pub(crate) strength: Option<f64>,
     pub(crate) weight: Option<u32>,
     pub(crate) at: Option<SystemTime>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) episode_times: Vec<(String, SystemTime)>,
 }
 
 impl Observation {
@@ -61,6 +63,22 @@ impl Observation {
     pub fn episodes<E: AsRef<str>>(mut self, episodes: impl IntoIterator<Item = E>) -> Self {
         self.episodes
             .extend(episodes.into_iter().map(|episode| episode.as_ref().into()));
+        self
+    }
+
+    /// Tells a [`Feed`](crate::Feed) when episodes of this observation happened. An episode from
+    /// before a removal never counts toward the return of the removed pattern.
+    ///
+    /// The other episodes have the [time of the observation](Self::at). This method adds no
+    /// episodes, and the times are not stored.
+    #[must_use]
+    pub fn episode_times<E: AsRef<str>>(
+        mut self,
+        times: impl IntoIterator<Item = (E, SystemTime)>,
+    ) -> Self {
+        let times = times.into_iter();
+        self.episode_times
+            .extend(times.map(|(episode, time)| (episode.as_ref().into(), time)));
         self
     }
 
@@ -153,6 +171,12 @@ impl Observation {
     pub fn at(mut self, time: SystemTime) -> Self {
         self.at = Some(time);
         self
+    }
+
+    /// Removes the times of the episodes, and returns them in milliseconds since the Unix epoch.
+    pub(crate) fn take_episode_times(&mut self) -> impl Iterator<Item = (String, u64)> + use<> {
+        let times = std::mem::take(&mut self.episode_times).into_iter();
+        times.map(|(episode, time)| (episode, milliseconds(time)))
     }
 
     /// Lists the fields that will be dropped because they depend on a field that is not set.

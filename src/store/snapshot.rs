@@ -3,12 +3,15 @@
 //! A view is loaded on first use and then updated incrementally from a change cursor. Updates are
 //! copy-on-write, so a snapshot never changes after it has been returned.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use super::handle::cached::View;
-use super::space::Space;
-use crate::model::Snapshot;
+use super::space::{LARGE_EPISODES, Space};
+use crate::model::{Pattern, Snapshot};
 use crate::writer::{ErrorKind, Result, lock};
+
+/// Reads the current state of a pattern that the view holds.
+type Reread<'a> = &'a dyn Fn(Arc<Pattern>) -> Result<Option<Pattern>>;
 
 impl Space {
     /// Returns an in-memory snapshot of all patterns, shared between callers.
@@ -24,12 +27,41 @@ impl Space {
 
     /// Updates the cached view and calls `read` on it while holding its lock.
     pub(super) fn with_view<T>(&self, read: impl FnOnce(&mut View) -> T) -> Result<T> {
+        self.update_view(&|stale| self.get(&stale.id), read)
+    }
+
+    /// Updates the cached view for a caller that is about to wait for the writer thread anyway.
+    /// That thread has the large patterns that changed decoded already.
+    pub(crate) fn update_view_before_write(&self) -> Result<()> {
+        self.update_view(&|stale| self.reread_on_writer(stale), |_| ())
+    }
+
+    fn reread_on_writer(&self, stale: Arc<Pattern>) -> Result<Option<Pattern>> {
+        let id = stale.id.clone();
+        if stale.episodes.len() < LARGE_EPISODES {
+            return self.get(&id);
+        }
+
+        let earlier = Mutex::new(Arc::into_inner(stale).map(|stale| stale.episodes));
+        let read = self.store.read_locally(|writer| {
+            let id = id.clone();
+            writer.inspect(&self.name, move |replica| {
+                replica.get_again(&id, lock(&earlier).take().unwrap_or_default())
+            })
+        });
+        match read {
+            Some(Ok(pattern)) => Ok(pattern),
+            _ => self.get(&id),
+        }
+    }
+
+    fn update_view<T>(&self, reread: Reread<'_>, read: impl FnOnce(&mut View) -> T) -> Result<T> {
         let view = lock(self.store.views())
             .entry(self.name.clone())
             .or_default()
             .clone();
         let mut view = lock(&view);
-        if let Err(error) = view.update(self) {
+        if let Err(error) = view.update(self, reread) {
             // Only the process that has the store open is notified of a drop.
             if error.is_about_a_drop() {
                 *view = View::default();
@@ -41,7 +73,7 @@ impl Space {
 }
 
 impl View {
-    fn update(&mut self, space: &Space) -> Result<()> {
+    fn update(&mut self, space: &Space, reread: Reread<'_>) -> Result<()> {
         let mut cursor = self.cursor;
         let Some(changed) = space.changed_since(&mut cursor)? else {
             let entries = space.iter().map(|pattern| {
@@ -60,10 +92,14 @@ impl View {
             if let Some(belief_cache) = &mut self.belief_cache {
                 belief_cache.changed.insert(id.clone());
             }
-            match space.get(&id) {
+            let current = match patterns.remove(&id) {
+                Some(stale) => reread(stale),
+                None => space.get(&id),
+            };
+            match current {
                 Ok(Some(pattern)) => drop(patterns.insert(id, Arc::new(pattern))),
                 Err(error) if error.kind() != ErrorKind::Damaged => return Err(error),
-                _ => drop(patterns.remove(&id)),
+                _ => {}
             }
         }
         self.cursor = cursor;

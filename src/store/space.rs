@@ -11,8 +11,11 @@ use super::handle::Store;
 use super::observation::Observation;
 use crate::model::{Change, Digest, EpisodeId, Invalid, Pattern, PatternId, SpaceName};
 use crate::process::{Call, FromReply};
-use crate::tombstone::space_of;
+use crate::tombstone::{BY_MEANING, space_of};
 use crate::writer::{Error, ErrorKind, Reported, Result, Writes, lock, milliseconds};
+
+/// A pattern with this many episodes takes longer to read than a job of the writer thread.
+pub(crate) const LARGE_EPISODES: usize = 256;
 
 /// A named set of patterns, and the unit of replication. Cheap to clone.
 ///
@@ -155,11 +158,21 @@ impl Space {
         episodes: impl IntoIterator<Item = E>,
     ) -> Result<bool> {
         let pattern = PatternId::new(pattern.as_ref())?;
-        self.change(Change::Retract(pattern, parse_ids(episodes)?))
+        let episodes = parse_ids(episodes)?;
+        let mut retractions = Vec::new();
+        for id in self.continuations(vec![pattern.clone()])? {
+            if let Some(continuation) = self.excerpt(&id, episodes.clone())?
+                && !continuation.episodes.is_disjoint(&episodes)
+            {
+                retractions.push(Change::Retract(id, episodes.clone()));
+            }
+        }
+        retractions.push(Change::Retract(pattern, episodes));
+        Ok(self.change_all(timestamped(retractions))? > 0)
     }
 
     /// Like [`Space::retract`], for several patterns in one atomic write. Returns how many of them
-    /// cited any of their episodes.
+    /// cited any of their episodes. Ignores continuations.
     #[doc(hidden)]
     pub fn retract_all<'a>(
         &self,
@@ -191,9 +204,26 @@ impl Space {
         &self,
         patterns: impl IntoIterator<Item = P>,
     ) -> Result<usize> {
-        self.change_all(timestamped(
-            parse_ids(patterns)?.into_iter().map(Change::Remove),
-        ))
+        let ids = self.with_continuations(parse_ids(patterns)?)?;
+        self.change_all(timestamped(ids.into_iter().map(Change::Remove)))
+    }
+
+    /// Adds the continuations of these patterns: see [`Feed::by_meaning`](crate::Feed::by_meaning).
+    pub(super) fn with_continuations(
+        &self,
+        mut ids: BTreeSet<PatternId>,
+    ) -> Result<BTreeSet<PatternId>> {
+        ids.extend(self.continuations(ids.iter().cloned().collect())?);
+        Ok(ids)
+    }
+
+    /// Returns the continuations of these patterns, including removed ones.
+    pub(super) fn continuations(&self, ids: Vec<PatternId>) -> Result<Vec<PatternId>> {
+        match self.tombstone_space().get(BY_MEANING) {
+            Ok(None) => Ok(Vec::new()),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+            _ => self.call(|space| Call::Continuations(space, ids)),
+        }
     }
 
     /// Returns a handle to this space's tombstone space, which may not exist.

@@ -7,6 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
+use itertools::Itertools;
+
 use super::observation::Observation;
 use super::space::{Space, parse_ids, timestamped};
 use crate::model::{
@@ -121,7 +123,8 @@ impl Trash<'_> {
         &self,
         patterns: impl IntoIterator<Item = P>,
     ) -> Result<usize> {
-        let removals = timestamped(parse_ids(patterns)?.into_iter().map(Change::Remove));
+        let ids = self.space.with_continuations(parse_ids(patterns)?)?;
+        let removals = timestamped(ids.into_iter().map(Change::Remove));
         self.space
             .call(|space| Call::RemoveForever(space, removals))
     }
@@ -129,8 +132,9 @@ impl Trash<'_> {
     /// Like [`Trash::put`], but skips the capacity check: a pattern is removed even if it has too
     /// many episodes for its tombstone to keep.
     pub(crate) fn put_unchecked(&self, ids: &BTreeSet<PatternId>, by: &str) -> Result<usize> {
+        let ids = self.space.with_continuations(ids.clone())?;
         self.space
-            .call(|space| Call::Forget(space, ids.iter().cloned().collect(), by.into()))
+            .call(|space| Call::Forget(space, ids.into_iter().collect(), by.into()))
     }
 
     /// Fails if a tombstone would exceed the episode limit. The writer only logs that, after it has
@@ -308,31 +312,35 @@ impl Trash<'_> {
     pub fn suppressed(&self) -> Result<Vec<HeldBack>> {
         let index = self.space.tombstone_index()?;
         let mut statuses = self.statuses(&index)?;
-        let mut suppressed = Vec::new();
-        for tombstone in index.all() {
+        // A pattern is listed together with the continuations that were removed with it.
+        let mut removals = BTreeMap::<_, (HeldBack, bool)>::new();
+        let active = index.all().iter().filter(|entry| entry.record.is_active());
+        for tombstone in active.sorted_by_key(|tombstone| tombstone.part) {
             let (record, pattern) = read_unexpired(Pattern::clone(&tombstone.pattern));
             let (is_reported, reported_label) = match statuses.remove(&pattern.id) {
-                Some(Status::Returned) => (false, None),
+                Some(Status::Returned) => continue,
                 Some(Status::Hidden(label)) => (true, label),
                 None => (record.is_forever || !record.reported.is_empty(), None),
             };
-            if record.is_active() && is_reported {
-                let label = real_label(&pattern).cloned().or(reported_label);
-                let removed = record.removed.len();
-                let episodes = record
-                    .reported
-                    .difference(&record.removed)
-                    .cloned()
-                    .collect();
-                suppressed.push(HeldBack {
-                    pattern: pattern.id,
-                    label,
-                    episodes,
-                    removed,
-                    is_forever: record.is_forever,
-                });
-            }
+            let first = HeldBack {
+                label: real_label(&pattern).cloned().or(reported_label),
+                pattern: pattern.id,
+                episodes: BTreeSet::new(),
+                removed: 0,
+                is_forever: record.is_forever,
+            };
+            let removal = (tombstone.part.series, record.removed_at);
+            let (held_back, is_listed) = removals.entry(removal).or_insert((first, false));
+            *is_listed |= is_reported;
+            held_back.removed += record.removed.len();
+            held_back.episodes.extend(record.reported);
+            held_back
+                .episodes
+                .retain(|episode| !record.removed.contains(episode));
         }
+
+        let listed = removals.into_values().filter(|(_, is_listed)| *is_listed);
+        let mut suppressed: Vec<_> = listed.map(|(held_back, _)| held_back).collect();
         suppressed
             .sort_by(|a, b| (b.episodes.len(), &a.pattern).cmp(&(a.episodes.len(), &b.pattern)));
         Ok(suppressed)
@@ -350,13 +358,34 @@ impl Trash<'_> {
         let Some((record, pattern)) = self.active_tombstone(id.as_str())? else {
             return Ok(false);
         };
+        let removed_at = record.removed_at;
+        let mut removal = vec![(record, pattern)];
+        for continuation in self.space.continuations(vec![id.clone()])? {
+            let tombstone = self.active_tombstone(continuation.as_str())?;
+            removal.extend(tombstone.filter(|(record, _)| record.removed_at == removed_at));
+        }
+
         // A pattern that was removed without `put` can only be restored if an engine has reported
         // it since.
-        let stored = self.space.get(&id)?;
-        let is_listed = record.kept.is_some() || record.is_forever || !record.reported.is_empty();
+        let is_listed = removal.iter().any(|(record, _)| {
+            record.kept.is_some() || record.is_forever || !record.reported.is_empty()
+        });
         if !is_listed && !self.hides_any(&id)? {
             return Ok(false);
         }
+
+        let restored = removal
+            .into_iter()
+            .map(|(record, pattern)| self.restoration(&record, pattern));
+        self.space
+            .observe_all(restored.collect::<Result<Vec<_>>>()?)?;
+        Ok(true)
+    }
+
+    /// Builds the observation that restores the pattern of a tombstone.
+    fn restoration(&self, record: &Tombstone, pattern: Pattern) -> Result<Observation> {
+        let id = pattern.id.clone();
+        let stored = self.space.get(&id)?;
         let is_hidden = stored.is_some() && self.hidden_ids()?.contains(&id);
 
         let mut episodes = &record.removed | &record.reported;
@@ -384,7 +413,7 @@ impl Trash<'_> {
                 restored = restored.metadata(metadata);
             }
         }
-        self.space.observe(restored).map(|()| true)
+        Ok(restored)
     }
 }
 

@@ -7,7 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::content::cite;
-use super::marker::{ERASED_PREFIX, Marker, nonce_text, to_episodes};
+use super::marker::{ERASED_PREFIX, Marker, id_digest, is_marker, nonce_text, to_episodes};
+use super::record::Tombstone;
 use crate::model::codec::{digest, encode};
 use crate::model::{
     Change, Digest, EPISODES_MAX, EpisodeId, Invalid, Pattern, PatternId, Snapshot,
@@ -52,9 +53,14 @@ impl Erased {
 
     /// Whether `episode` was erased.
     pub fn contains(&self, episode: &impl AsRef<str>) -> bool {
-        self.0
-            .iter()
-            .any(|(salt, sentinel)| sentinel.episodes.contains(&salted(salt, episode)))
+        if self.0.is_empty() {
+            return false;
+        }
+        let retraction = retraction_of(episode);
+        self.0.iter().any(|(salt, sentinel)| {
+            sentinel.episodes.contains(&salted(salt, episode))
+                || sentinel.episodes.contains(&salted(salt, &retraction))
+        })
     }
 
     fn is_exempt(&self, pattern: &PatternId) -> bool {
@@ -87,7 +93,11 @@ impl Erased {
 
     /// Whether a pattern that stays must be exempted from the erasure of `episodes`.
     pub fn needs_exemption(&self, pattern: &Pattern, episodes: &BTreeSet<EpisodeId>) -> bool {
-        let mut shared = pattern.episodes.intersection(episodes);
+        let has_retractions = episodes.first().is_some_and(is_marker);
+        let mut shared = pattern.episodes.iter().filter(|episode| {
+            episodes.contains(*episode)
+                || has_retractions && episodes.contains(retraction_of(episode).as_str())
+        });
         shared.any(|episode| !pattern.sources.is_cited_manually(episode)) && !self.affects(pattern)
     }
 
@@ -133,6 +143,22 @@ impl Erased {
         }
         Ok(updates)
     }
+}
+
+impl Tombstone {
+    /// Returns the episodes that are erased with this tombstone. The id of a retracted episode is
+    /// no longer known, so the marker of its retraction stands for it.
+    pub fn episodes_to_erase(&self) -> impl Iterator<Item = EpisodeId> {
+        let retractions = to_episodes(self.retracted.iter().copied().map(Marker::Retracted));
+        self.removed
+            .union(&self.reported)
+            .cloned()
+            .chain(retractions)
+    }
+}
+
+fn retraction_of(episode: &impl AsRef<str>) -> String {
+    Marker::Retracted(id_digest(episode)).to_string()
 }
 
 fn salted(salt: &PatternId, id: &impl AsRef<str>) -> Digest {

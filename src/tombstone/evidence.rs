@@ -12,7 +12,7 @@
 //! Concurrent removals can start the same round, so a node that knows one of them reports against
 //! both. Earlier versions record no rounds, so their reports count as old after a repeated removal.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::content::{add_label, cite};
 use super::coverage::{Related, Suspect};
@@ -33,6 +33,9 @@ const SIZE_MAX_FOR_REPEATS: usize = EPISODES_MAX / 4;
 /// suppressed and can be restored.
 const SAMPLE_SIZE: usize = 8;
 
+/// When reported episodes happened, in milliseconds since the Unix epoch.
+pub type EpisodeTimes = BTreeMap<String, u64>;
+
 /// What a feed stores of a report.
 pub enum Admission {
     /// Everything, because no tombstone counts against the report.
@@ -49,14 +52,16 @@ pub struct Evidence {
     pooled: Tallies,
     /// Only what the tombstones record.
     recorded: Tallies,
+    times: EpisodeTimes,
 }
 
 impl Evidence {
     /// Starts a report. Nothing is judged until it is needed.
-    pub fn new(related: Related) -> Self {
+    pub fn new(related: Related, times: EpisodeTimes) -> Self {
         Self {
             pooled: Tallies::new(related),
             recorded: Tallies::default(),
+            times,
         }
     }
 }
@@ -75,7 +80,11 @@ impl TombstoneIndex {
         label: Option<&Label>,
         has_returned: bool,
     ) -> Admission {
-        let Evidence { pooled, recorded } = evidence;
+        let Evidence {
+            pooled,
+            recorded,
+            times,
+        } = evidence;
         let mut tombstones = tombstones.to_vec();
         tombstones.retain(|index| self.cover(*index, &pooled.related).is_in_force());
         let Some(&first) = tombstones.first() else {
@@ -93,12 +102,10 @@ impl TombstoneIndex {
             return Admission::Nothing;
         }
 
-        let reported = if self.is_backlog(&tombstones, report) {
-            self.add_old_evidence(&tombstones, &report.episodes, label);
-            BTreeSet::new()
-        } else {
-            self.without_unconfirmed(&tombstones, &report.episodes)
-        };
+        let recent = self.without_backlog(&tombstones, report, times);
+        let recent = recent.unwrap_or_default();
+        self.add_old_evidence(&tombstones, &(&report.episodes - &recent), label);
+        let reported = self.without_unconfirmed(&tombstones, &recent);
         let is_first = !pooled.contains(&tombstones);
         let (mut new, returns) = pooled.weigh(self, &tombstones, Candidate::Reported(&reported));
         if is_first {
@@ -114,13 +121,13 @@ impl TombstoneIndex {
         let unrecorded: Vec<_> = new.iter().filter(is_unrecorded).collect();
         if !returns {
             let repeats: Vec<_> = reported.difference(&new).filter(is_unrecorded).collect();
-            self.record(first, unrecorded, SIZE_MAX, label);
+            self.record_new(&tombstones, unrecorded, label);
             self.record(first, repeats, SIZE_MAX_FOR_REPEATS, label);
             return Admission::Nothing;
         }
 
         // Recording continues after the return, because old evidence can still arrive.
-        self.record(first, unrecorded, SIZE_MAX, None);
+        self.record_new(&tombstones, unrecorded, None);
         let (_, returns_alone) = recorded.weigh(self, &[first], Candidate::WithoutEvidence);
         if !returns_alone {
             // The other tombstones may not cover the pattern that returns.
@@ -149,14 +156,16 @@ impl TombstoneIndex {
         tombstones: &[usize],
         related: &Related,
         report: &Observation,
+        times: EpisodeTimes,
     ) -> Admission {
         // The tombstones do not cover a pattern that returns under another id. If they recorded its
         // evidence, the removed pattern would return too.
         if self.active_position(&report.pattern).is_none()
             && !self.is_by_meaning()
-            && !self.is_backlog(tombstones, report)
+            && let Some(recent) = self.without_backlog(tombstones, report, &times)
         {
-            let judgement = self.judge(tombstones, related, Candidate::Reported(&report.episodes));
+            self.add_old_evidence(tombstones, &(&report.episodes - &recent), report.label());
+            let judgement = self.judge(tombstones, related, Candidate::Reported(&recent));
             if judgement.verdict == Verdict::Returned {
                 let new = judgement.new.into_iter().cloned().collect();
                 for index in tombstones {
@@ -167,7 +176,7 @@ impl TombstoneIndex {
                 return Admission::Only(new);
             }
         }
-        let mut evidence = Evidence::new(related.clone());
+        let mut evidence = Evidence::new(related.clone(), times);
         self.admit(tombstones, &mut evidence, report, report.label(), false)
     }
 
@@ -189,18 +198,34 @@ impl TombstoneIndex {
         }
 
         let (_, has_returned) = pooled.weigh(self, tombstones, Candidate::WithoutEvidence);
-        if !has_returned || self.is_backlog(tombstones, report) {
-            return Admission::Nothing;
+        match self.without_backlog(tombstones, report, &evidence.times) {
+            Some(recent) if has_returned => {
+                let (new, _) = pooled.weigh(self, tombstones, Candidate::Reported(&recent));
+                Admission::Only(new)
+            }
+            _ => Admission::Nothing,
         }
-        let (new, _) = pooled.weigh(self, tombstones, Candidate::Reported(&report.episodes));
-        Admission::Only(new)
     }
 
-    /// Whether a report is dated before one of these removals (rule 6).
-    pub fn is_backlog(&self, tombstones: &[usize], report: &Observation) -> bool {
-        tombstones
-            .iter()
-            .any(|index| self.all()[*index].record.is_later_than(report.at))
+    /// Returns the episodes of a report that are not dated before one of these removals (rule 6),
+    /// or `None` if the whole report is.
+    fn without_backlog(
+        &self,
+        tombstones: &[usize],
+        report: &Observation,
+        times: &EpisodeTimes,
+    ) -> Option<BTreeSet<EpisodeId>> {
+        let is_backlog = |time: Option<u64>| {
+            let mut records = tombstones.iter().map(|index| &self.all()[*index].record);
+            records.any(|record| record.is_later_than(time))
+        };
+        let mut recent = report.episodes.clone();
+        recent.retain(|episode| !is_backlog(times.get(episode.as_str()).copied().or(report.at)));
+
+        if recent.is_empty() && is_backlog(report.at) {
+            return None;
+        }
+        Some(recent)
     }
 
     /// Moves the reports that may be backlog to the front. Their episodes must be known as old
@@ -359,6 +384,23 @@ impl TombstoneIndex {
             .filter(|episode| !is_unconfirmed(*episode))
             .cloned()
             .collect()
+    }
+
+    /// Records new evidence in the first of the tombstones. What does not fit goes to the others,
+    /// because it has to outweigh their old evidence too.
+    fn record_new(
+        &mut self,
+        tombstones: &[usize],
+        mut episodes: Vec<&EpisodeId>,
+        mut label: Option<&Label>,
+    ) {
+        for &index in tombstones {
+            if episodes.is_empty() {
+                break;
+            }
+            self.record(index, episodes.iter().copied(), SIZE_MAX, label.take());
+            episodes.retain(|episode| !self.all()[index].record.is_reported_in_time(episode));
+        }
     }
 
     /// Records episodes as reported, until the tombstone has `size_max` episodes and markers.

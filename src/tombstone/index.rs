@@ -3,6 +3,7 @@
 //!
 //! Lookups return indices into [`TombstoneIndex::all`], which stay valid until the next rebuild.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use super::marker::{BY_MEANING, ERASED_PREFIX, id_digest};
 use super::record::Tombstone;
 use super::threshold::Threshold;
 use crate::model::similarity::{Neighbor, cosine_to_dot, quantize, similarity};
-use crate::model::{self, Change, Digest, EpisodeId, Pattern, PatternId, Snapshot};
+use crate::model::{self, Change, Digest, EpisodeId, Part, Pattern, PatternId, Snapshot};
 
 /// An upper bound on the error that quantizing an embedding to bytes adds to a similarity.
 const QUANTIZATION_ERROR: i32 = 1 << 20;
@@ -46,6 +47,8 @@ pub struct Entry {
     pub pattern: Arc<Pattern>,
     /// The decoded episodes and markers.
     pub record: Tombstone,
+    /// The place of the removed pattern in its series.
+    pub part: Part,
     /// The number of episodes and markers, including those in pending updates.
     pub(super) size: usize,
     /// The episodes that were added to the evidence in `record` since it was read, in order.
@@ -129,6 +132,7 @@ impl TombstoneIndex {
             pattern: pattern.clone(),
             threshold: record.threshold(pattern, threshold),
             record,
+            part: Part::of(&pattern.id),
             size: pattern.episodes.len(),
             added: Vec::new(),
             embedding: embedding.unwrap_or_default(),
@@ -295,7 +299,13 @@ impl TombstoneIndex {
         returned_against: impl FnOnce(&PatternId) -> &'a [PatternId],
     ) -> Vec<usize> {
         let mut similar = self.similar(embedding);
-        similar.sort_by(|a, b| b.cmp(a));
+        similar.sort_by_key(|&(similarity, index)| {
+            (
+                Reverse(similarity),
+                self.all[index].part.number,
+                Reverse(index),
+            )
+        });
         let applies = match (nearest, similar.first()) {
             (Some((_, nearest)), _) if self.active_position(nearest).is_some() => true,
             (Some((similarity, nearest)), Some((closest, index))) => {
@@ -381,7 +391,17 @@ impl Entry {
 
     /// Whether the tombstone covers a pattern that is [related](TombstoneIndex::related) to it.
     pub fn covers(&self, pattern: &Pattern) -> bool {
-        self.pattern.id == pattern.id || self.record.covers_similar(pattern)
+        if self.pattern.id == pattern.id {
+            return true;
+        }
+        // A tombstone lists its own pattern among the survivors.
+        if let Some(Part { series, .. }) = Part::of_continuation(&pattern.id)
+            && self.record.survivors.contains(&series)
+            && self.part != (Part { series, number: 0 })
+        {
+            return false;
+        }
+        self.record.covers_similar(pattern)
     }
 
     /// Whether a neighbor of the tombstone's embedding is close enough to have the same meaning.

@@ -32,6 +32,13 @@ pub fn is_blank(len: usize, contains: impl FnOnce(&PatternId) -> bool) -> bool {
     len == 0 || len == 1 && PatternId::new(BY_MEANING).is_ok_and(|id| contains(&id))
 }
 
+/// Whether a pattern of the tombstone space holds a setting or salted digests, and nothing that an
+/// application has stored.
+pub fn is_sentinel(id: &PatternId) -> bool {
+    let id = id.as_str();
+    id == BY_MEANING || id == THRESHOLD_SETTING || id.starts_with(ERASED_PREFIX)
+}
+
 /// The digest by which tombstones refer to an id or a space name.
 pub fn id_digest(id: &impl AsRef<str>) -> Digest {
     digest(id.as_ref().as_bytes())

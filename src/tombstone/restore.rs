@@ -110,7 +110,15 @@ impl TombstoneIndex {
             let tombstones = self.equivalent(index, is_by_meaning);
             let judgement = self.judge_recorded(&tombstones);
             if judgement.verdict == Verdict::Returned {
-                to_restore.push((index, None, judgement.new));
+                // A series returns under the id of its first pattern.
+                let part = |index: &usize| self.all()[*index].part;
+                let is_same_series = |other: &usize| part(other).series == part(&index).series;
+                let first = tombstones
+                    .iter()
+                    .copied()
+                    .filter(is_same_series)
+                    .min_by_key(part);
+                to_restore.push((first.unwrap_or(index), None, judgement.new));
             }
             for other in tombstones {
                 unmatched.remove(&other);

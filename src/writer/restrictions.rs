@@ -9,9 +9,6 @@ use crate::model::SpaceName;
 use crate::replica::VersionRow;
 use crate::tombstone::space_of;
 
-/// Name prefix of the space with the state of a feed, followed by `SPACE/ENGINE`.
-const FEED_PREFIX: &str = ".feed/";
-
 /// The events of a space and of its tombstone space. Sent to peers.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct SpaceVersions {
@@ -53,9 +50,8 @@ impl SpaceSet {
 
     /// The member that is `name`, or that has `name` as a companion.
     pub fn owner_of(&self, name: &SpaceName) -> Option<&SpaceName> {
-        match name.as_str().strip_prefix(FEED_PREFIX) {
-            // The name of an engine contains no slash, but the name of a space may.
-            Some(feed) => self.names.get(feed.rsplit_once('/')?.0),
+        match name.feed_target() {
+            Some(target) => self.names.get(target),
             None => self.names.get(name).or(self.by_tombstone_space.get(name)),
         }
     }

@@ -120,3 +120,17 @@ fn reporting_one_more_episode_by_id_does_not_read_the_pattern() {
         cost
     });
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_report_does_not_read_the_earlier_patterns_of_a_belief() {
+    let _guard = exclusive();
+    assert_growth(1, 2, |parts| {
+        let (_, feed) = feed_by_meaning();
+        let start = parts * 16_384 / 5 + 1;
+        report_rain(&feed, 0..start);
+        report_rain(&feed, start..start + 1);
+        let report = |run| allocated(|| assert_eq!(report_rain(&feed, run..run + 1), 1));
+        (start + 1..start + 6).map(report).min().unwrap()
+    });
+}

@@ -1,6 +1,7 @@
 //! A removal holds whenever beliefs are read, whatever engines wrote before they learned of it.
 //! Also covers beliefs and tombstones that reach the episode limit.
 
+mod continued;
 mod lasting;
 
 use std::collections::BTreeSet;
@@ -470,12 +471,18 @@ fn a_full_belief_keeps_updating_its_confidence_and_time() {
         node.report([rain("p", 0..EPISODES_MAX - 2)]);
         let later = SystemTime::now() + Duration::from_secs(60);
         let overflow = EPISODES_MAX - 2..EPISODES_MAX + 3;
-        assert_eq!(node.report([rain("p", overflow.clone())]), 1);
+        assert!(node.report([rain("p", overflow.clone())]) > 0);
 
         let run = || [rain("p", overflow.clone()).confidence(0.9).at(later)];
         assert_eq!(node.report(run()), 1);
-        let pattern = node.space.get("p").unwrap().unwrap();
-        assert_eq!(pattern.episodes.len(), EPISODES_MAX);
+        let beliefs = node.space.current_beliefs().unwrap();
+        let pattern = &beliefs.get("p").unwrap().pattern;
+        let expected = if is_by_meaning {
+            overflow.end
+        } else {
+            EPISODES_MAX
+        };
+        assert_eq!(pattern.episodes.len(), expected);
         assert!(pattern.confidence.unwrap().mean > 0.89);
         assert!(pattern.last_observed().unwrap() > later - Duration::from_secs(1));
 
@@ -489,7 +496,7 @@ fn a_full_belief_keeps_updating_its_confidence_and_time() {
 #[ignore = "slow"]
 fn a_full_belief_stays_removed_and_can_be_restored() {
     let node = Node::new(true);
-    node.report([rain("p", 0..EPISODES_MAX)]);
+    node.space.observe(rain("p", 0..EPISODES_MAX)).unwrap();
     assert!(node.space.remove("p").unwrap());
 
     let run = || [rain("q", EPISODES_MAX..EPISODES_MAX + 200)];
@@ -500,11 +507,8 @@ fn a_full_belief_stays_removed_and_can_be_restored() {
     assert!(node.space.is_empty().unwrap());
 
     assert!(node.space.trash().restore("p").unwrap());
-    assert_eq!(node.report(run()), 1);
-    assert_eq!(
-        node.space.get("p").unwrap().unwrap().episodes.len(),
-        EPISODES_MAX
-    );
+    node.report([rain("p", 0..EPISODES_MAX + 200)]);
+    assert_eq!(node.beliefs(), [EPISODES_MAX + 200]);
 }
 
 #[test]

@@ -124,3 +124,145 @@ fn a_space_beyond_the_limit_is_reported_and_revocations_still_spread() {
             .is_up_to_date
     );
 }
+
+/// Stores texts that start with `secret` in every place where a space can hold them.
+fn fill_with(secret: &str, space: &Space) {
+    let id = |kind: &str| format!("{secret}-{kind}");
+    let fact = |kind: &str| {
+        Observation::new(id(kind))
+            .episodes([id(kind)])
+            .text(id(kind))
+    };
+    space
+        .observe_all(["current", "removed", "trash", "forever"].map(fact))
+        .unwrap();
+    space.remove(id("removed")).unwrap();
+    space
+        .observe(fact("current").text(id("corrected")))
+        .unwrap();
+    space.trash().put([id("trash")], secret).unwrap();
+    space.trash().remove_forever([id("forever")]).unwrap();
+    assert_eq!(report(secret, space), 1);
+}
+
+fn report(secret: &str, space: &Space) -> usize {
+    let belief = Observation::new(secret).episodes([secret]).text(secret);
+    space
+        .feed("engine")
+        .unwrap()
+        .report([belief])
+        .unwrap()
+        .changed
+}
+
+fn holds(path: &Path, text: &str) -> bool {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().any(|entry| holds(&entry.path(), text)),
+        Err(_) => String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).contains(text),
+    }
+}
+
+fn erase_one_of(users: usize) {
+    let folder = tempfile::tempdir().unwrap();
+    let paths = ["a", "b"].map(|name| folder.path().join(name));
+    let [a, b] = paths.each_ref().map(|path| open(path));
+    let ada = a.space("ada").unwrap();
+    fill_with("zebra", &ada);
+    // The name of this space starts like those of the records of Ada's feeds.
+    let others: Vec<_> = (2..users).map(name).chain(["ada/2".into()]).collect();
+    for other in &others {
+        fill_with("kept", &a.space(other).unwrap());
+    }
+    b.join(&a);
+    b.cluster().wait(LIMIT).unwrap();
+    let copy = b.space("ada").unwrap();
+    report("zebra-of-b", &copy);
+    assert!(!copy.query().text("zebra").run().unwrap().is_empty());
+    b.cluster().wait(LIMIT).unwrap();
+    assert!(paths.iter().all(|path| holds(path, "zebra")));
+
+    let state = |node: &Node| -> Vec<_> {
+        let spaces = others.iter().map(|other| node.space(other).unwrap());
+        let read = |space: Space| {
+            (
+                space.snapshot().unwrap(),
+                space.trash().list().unwrap().len(),
+            )
+        };
+        spaces.map(read).collect()
+    };
+    let before = state(&a);
+    let nodes = a.maintenance().erase_space("ada", LIMIT).unwrap();
+    assert!(
+        nodes.len() == 2 && nodes.iter().all(|node| node.is_done),
+        "{nodes:?}"
+    );
+    assert_eq!(report("zebra", &copy) + report("zebra-of-b", &ada), 0);
+    assert!(!holds(folder.path(), "zebra"));
+    assert!(state(&a) == before && state(&b) == before);
+    assert_eq!(a.space(".feed/ada/2/engine").unwrap().len().unwrap(), 1);
+    assert_eq!(report("later", &ada), 1);
+}
+
+#[test]
+fn erasing_a_user_leaves_none_of_their_text_on_any_node() {
+    erase_one_of(3);
+}
+
+#[test]
+#[ignore = "slow"]
+fn erasing_one_of_a_thousand_users_leaves_the_others_whole() {
+    erase_one_of(1000);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_space_with_more_patterns_than_a_request_can_name_is_erased() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = Store::open(folder.path()).unwrap();
+    let space = store.space("ada").unwrap();
+    let fact = |number| Observation::new(format!("zebra-{number}")).episodes(["zebra"]);
+    space.observe_all((0..25_001).map(fact)).unwrap();
+    assert!(store.maintenance().erase_space("ada", LIMIT).unwrap()[0].is_done);
+    assert!(!holds(folder.path(), "zebra"));
+}
+
+#[test]
+#[ignore = "slow"]
+fn unsent_writes_delay_the_erasure_of_a_space_even_if_they_were_removed() {
+    for is_removed in [false, true] {
+        let folder = tempfile::tempdir().unwrap();
+        let [a, b] = ["a", "b"].map(|name| open(&folder.path().join(name)));
+        b.join(&a);
+        let copy = b.space("ada").unwrap();
+        b.cluster().pause_space("ada").unwrap();
+        a.write("ada", "known");
+        b.write("ada", "zebra");
+        if is_removed {
+            copy.remove("zebra").unwrap();
+        }
+
+        let store = a.0.clone();
+        let erasing =
+            std::thread::spawn(move || store.maintenance().erase_space("ada", LIMIT).unwrap());
+        until("the request arrives", || !b.erasures().unwrap().is_empty());
+        until("one node has erased", || !a.erase_due().unwrap());
+        assert!(!erasing.is_finished());
+        b.cluster().add_space("ada").unwrap();
+        assert!(erasing.join().unwrap().iter().all(|node| node.is_done));
+        assert!(!holds(folder.path(), "zebra"));
+    }
+}
+
+#[test]
+fn a_forced_drop_shows_in_the_placement_at_once() {
+    let node = tenants(10, cite);
+    node.cluster().connect(config()).unwrap();
+    for tenant in 0..10 {
+        node.cluster().force_drop_space(&name(tenant)).unwrap();
+        assert_eq!(
+            node.cluster().placement().unwrap()[tenant].state,
+            PlacementState::Dropped
+        );
+    }
+}

@@ -173,12 +173,6 @@ const RULES: &[Rule] = &[
         when: When::With(&["print"]),
         reason: "--print only prints the entry",
     },
-    Rule {
-        commands: commands![Erase],
-        options: &["yes"],
-        when: When::Without(&["belief"]),
-        reason: "there is nothing to confirm",
-    },
 ];
 
 /// Prints a warning for each typed option that the command is going to ignore.

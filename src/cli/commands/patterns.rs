@@ -1,10 +1,11 @@
 //! The commands that read and change the patterns of a space.
 //!
-//! [`queries`] reads, [`changes`] writes by pattern id, and [`words`] writes by name or text. A
-//! write changes only the selected store, and [`shared_matches`] names the shared memories that
+//! [`queries`] reads, [`changes`] and [`erase`] write by pattern id, and [`words`] by name or text.
+//! A write changes only the selected store, and [`shared_matches`] names the shared memories that
 //! match too.
 
 pub mod changes;
+pub mod erase;
 pub mod filters;
 pub mod ids;
 pub mod queries;

@@ -122,7 +122,7 @@ pub fn explain_erasure(store: &Store, directory: &Path, cli: &Cli) {
         let is_limited = |saved: SavedSpaces| saved.chosen.is_some() || !saved.paused.is_empty();
         let cluster = store.cluster();
         if cluster.saved_spaces().is_ok_and(is_limited)
-            || matches!(cluster.space_filter(), Ok(Some(_)))
+            || store.is_attached() && matches!(cluster.space_filter(), Ok(Some(_)))
         {
             say!(
                 "warning: this machine does not sync all spaces. The erasure of a paused or \

@@ -18,12 +18,16 @@ pub fn warn_about_reach(store: &Store, directory: &Path) -> Result<()> {
 
     if addresses.iter().all(|address| is_local(address)) {
         let why = "this node listens only on local addresses";
-        let hint = "connect the machine to a network, check `serve --listen`, or pass --address";
+        let hint = "connect the machine to a network, check where it listens, or pass --address";
         say!("other machines cannot use this ticket, because {why}: {hint}");
     } else if public_address(store, directory).is_none()
         && addresses.iter().all(is_on_local_network)
     {
-        let hint = "To invite others, run `serve --router` first";
+        let hint = if store.is_attached() {
+            "To invite others, forward the node's port and pass its public address with --address"
+        } else {
+            "To invite others, run `serve --router` first"
+        };
         say!("only machines on the same network can use this ticket. {hint}");
     }
     Ok(())

@@ -199,8 +199,7 @@ fn is_unused(space: &Space) -> bool {
 /// Tells the user which spaces are local and therefore never sync with a peer.
 pub fn report_local_spaces(store: &Store) -> Result<()> {
     let mut local = store.status()?.spaces;
-    // Spaces that start with `.feed` hold the internal state of feeds.
-    local.retain(|space| space.name.is_local() && !space.name.as_str().starts_with(".feed"));
+    local.retain(|space| space.name.is_local() && space.name.feed_target().is_none());
     local.retain(|space| !is_emptied(space));
     if !local.is_empty() {
         let names = local.iter().map(|space| &space.name).join(", ");

@@ -5,10 +5,13 @@
 //! call without such an equivalent fails with
 //! [`ErrorReason::ProcessTooOld`](crate::ErrorReason::ProcessTooOld).
 
+use crate::model::Pattern;
 use crate::process::calls::Call;
+use crate::process::continuations::find_continuations;
 use crate::process::network::NetworkCall;
 use crate::process::reply::{Decoded, FromReply, Reply};
 use crate::search::{SearchHit, Selection, over_fetch};
+use crate::tombstone::space_of;
 use crate::writer::{Erasure, Error, Result};
 
 /// Sends calls to the lock holder.
@@ -43,6 +46,20 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
             Reply::Count(0)
         }
         Call::Candidates(..) => Reply::Candidates(None),
+        Call::Continuations(space, ids) => {
+            let mut found = Vec::new();
+            for space in [space.clone(), space_of(space)] {
+                found.extend(find_continuations(ids, |id| {
+                    let call = Call::Get(space.clone(), id.clone());
+                    holder
+                        .call::<Option<Pattern>>(&call)
+                        .map(|pattern| pattern.is_some())
+                })?);
+            }
+            found.sort();
+            found.dedup();
+            Reply::Ids(found)
+        }
         // Such a lock holder cannot drop spaces.
         Call::Generation(_) => Reply::Number(0),
         // Such a lock holder records nothing to wait for.

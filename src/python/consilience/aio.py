@@ -57,6 +57,7 @@ class Space:
     remove = _awaitable(_native.Space.remove)
     remove_all = _awaitable(_native.Space.remove_all)
     erase = _awaitable(_native.Space.erase)
+    erase_all = _awaitable(_native.Space.erase_all)
     forget = _awaitable(_native.Space.forget)
     forgotten = _awaitable(_native.Space.forgotten)
     bring_back = _awaitable(_native.Space.bring_back)

@@ -392,3 +392,18 @@ def test_all_vectors_are_one_array(space: Space) -> None:
     with pytest.raises(consilience.InvalidError, match="1 or 2"):
         space.vectors()
     assert space.vectors(1)[0] == ["other"]
+
+
+def test_erase_all_includes_what_was_removed_earlier(tmp_path):
+    def is_on_disk():
+        return any(b"zebra" in path.read_bytes() for path in tmp_path.rglob("*") if path.is_file())
+
+    with consilience.open(tmp_path / "users") as store:
+        ada = store["ada"]
+        ada.observe("pet", text="Keeps a zebra")
+        ada.remove("pet")
+        assert is_on_disk()
+        with pytest.raises(consilience.NotFoundError):
+            store["adda"].erase_all()
+        assert ada.erase_all()
+    assert not is_on_disk()

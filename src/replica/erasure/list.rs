@@ -5,7 +5,8 @@
 //! offline. The list holds it in one of two forms:
 //!
 //! - A **notice** is a pattern with the id of the request. Its episodes are the fields of the
-//!   request, `since-TIME`, and `done-PEER` for each node that has completed it.
+//!   request, `since-TIME`, and `done-PEER` for each node that has completed it. A request for a
+//!   whole space counts only `vacated-PEER`.
 //! - An **archive** is a pattern named `erasures-DAY-NUMBER`, for many requests of that day. Its
 //!   episodes have the form `ID/FIELD`.
 //!
@@ -36,6 +37,8 @@ const ARCHIVE_PREFIX: &str = "erasures-";
 const SINCE: &str = "since-";
 /// Episode prefix, followed by the peer id of a node that has completed the request.
 const DONE: &str = "done-";
+/// Like [`DONE`], for a node that confirms a request for a whole space.
+const VACATED: &str = "vacated-";
 /// An archive takes no further request once it would exceed this many episodes. The cost of a write
 /// is linear in the size of the pattern.
 const ARCHIVE_EPISODES: usize = 4096;
@@ -47,7 +50,12 @@ pub fn acknowledgements<S: Storage>(
     request: &PatternId,
 ) -> error::Result<BTreeSet<String>> {
     let episodes = list.entries(request)?.into_episodes();
-    Ok(values(&episodes, DONE).map(Into::into).collect())
+    let prefix = match decode(request, 0, episodes.iter().map(EpisodeId::as_str)) {
+        Some(erasure) if erasure.is_whole() => VACATED,
+        Some(_) => DONE,
+        None => return Ok(BTreeSet::new()),
+    };
+    Ok(values(&episodes, prefix).map(Into::into).collect())
 }
 
 /// Copies requests in both directions between a store and the member list `name`, and acknowledges
@@ -64,7 +72,7 @@ pub fn share<I: ErasureIo>(io: &mut I, name: &SpaceName, node: &str) -> Result<(
         held = read_held(io)?;
     }
 
-    let changes = list.plan(&held, &done, now, I::NOTICES_MAX)?;
+    let changes = list.plan(&held, node, now, I::NOTICES_MAX)?;
     stored::write(io, name, changes)
 }
 
@@ -124,7 +132,7 @@ impl List {
     fn plan(
         mut self,
         held: &BTreeMap<PatternId, Held>,
-        done: &str,
+        node: &str,
         now: u64,
         notices_max: usize,
     ) -> Result<Vec<Change>, Invalid> {
@@ -150,8 +158,14 @@ impl List {
             if listed.is_none_or(|listed| stored::time(listed, SINCE).is_none()) {
                 episodes.push(format!("{SINCE}{}", erasure.at));
             }
-            if request.was_completed() && listed.is_none_or(|listed| !listed.contains(done)) {
-                episodes.push(done.into());
+            for (prefix, applies) in [
+                (DONE, request.was_completed()),
+                (VACATED, request.was_vacated()),
+            ] {
+                let acknowledgement = format!("{prefix}{node}");
+                if applies && listed.is_none_or(|listed| !listed.contains(&*acknowledgement)) {
+                    episodes.push(acknowledgement);
+                }
             }
             if !episodes.is_empty() {
                 changes.push(cite(&erasure.id, episodes)?);

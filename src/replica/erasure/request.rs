@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::codec::digest;
-use crate::model::{Change, Digest, Dot, Invalid, Key, PatternId, SpaceName};
+use crate::model::codec::{digest, encode};
+use crate::model::{Change, Digest, Dot, Invalid, Key, PatternId, SpaceName, Versions};
 use crate::replica::error::Result;
 use crate::replica::state::AnyReplica;
 
@@ -23,6 +23,8 @@ pub const KEYS_MAX: usize = 2 * PATTERNS_MAX;
 /// A key that stands for all patterns of a space, so that a request erases their whole history.
 /// Earlier versions rewrite their log for any request, and forward this key like any other.
 pub const ALL_PATTERNS: Key = Digest([0; 16]);
+/// A key that marks a request for a whole space, whose digest is another key: see `whole.rs`.
+pub(super) const WHOLE_SPACE: Key = Digest([0xff; 16]);
 
 /// Prefix of a request id, followed by a random number.
 pub(super) const ID_PREFIX: &str = "erased-";
@@ -65,10 +67,40 @@ impl Erasure {
         self.events.is_empty() || self.events.iter().any(|(named, _)| *named == space)
     }
 
+    /// The keys of a request that erases everything that a space has held. `versions` are those of
+    /// the emptied space and of its tombstone space.
+    pub fn keys_for_whole<'a>(
+        space: &SpaceName,
+        versions: impl Iterator<Item = &'a Versions>,
+    ) -> Vec<Key> {
+        let mut keys = vec![ALL_PATTERNS, Self::space_digest(space)];
+        keys.extend(versions.map(|versions| digest(&encode(versions))));
+        keys.push(WHOLE_SPACE);
+        keys
+    }
+
+    /// Whether the node that made this request for a whole space had exactly these events.
+    pub(super) fn was_made_at(&self, versions: &Versions) -> bool {
+        self.keys.contains(&digest(&encode(versions)))
+    }
+
+    /// Whether this request is for a whole space. Keys are stored in ascending order.
+    pub(super) fn is_whole(&self) -> bool {
+        self.keys.last() == Some(&WHOLE_SPACE)
+    }
+
+    /// Whether this request is for all of `space`, or of the space whose feed keeps records there.
+    pub(super) fn covers_whole(&self, space: &SpaceName) -> bool {
+        let mut names = [space.as_str()].into_iter().chain(space.feed_target());
+        self.is_whole() && names.any(|name| self.keys.contains(&digest(name.as_bytes())))
+    }
+
     /// Returns the keys of those requests that concern a space.
     pub fn keys_in(requests: &[Self], space: &SpaceName) -> BTreeSet<Key> {
         let name = Self::space_digest(space);
-        let concerned = requests.iter().filter(|erasure| erasure.concerns(name));
+        let concerned = requests
+            .iter()
+            .filter(|erasure| erasure.concerns(name) || erasure.covers_whole(space));
         concerned
             .flat_map(|erasure| &erasure.keys)
             .copied()

@@ -15,8 +15,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::request::{ALL_PATTERNS, Erasure, ErasureIo, RETENTION_SECS};
+use super::request::{ALL_PATTERNS, Erasure, ErasureIo, RETENTION_SECS, WHOLE_SPACE};
 use super::stored::{Episodes, Held, cite, read_held, space, values, write};
+use super::whole;
 use crate::model::codec::{digest, encode, unique_dot};
 use crate::model::{Change, Digest, Dot, Key, PatternId};
 use crate::replica::error;
@@ -28,6 +29,8 @@ use crate::replica::storage::Position;
 const STAMP: &str = "stamp-";
 /// Marks a request for which the log held something.
 const FOUND: &str = "found";
+/// Marks a request for a whole space that was completed while the space was vacant.
+const VACATED: &str = "vacated";
 /// Marks a request that an earlier version has completed.
 const DONE_BY_EARLIER_VERSION: &str = "done-here";
 
@@ -70,6 +73,11 @@ impl Held {
     /// Whether the store has completed the request at some time.
     pub(super) fn was_completed(&self) -> bool {
         values(&self.marks, STAMP).next().is_some()
+    }
+
+    /// Whether the store has completed a request for a whole space, and had nothing left of it.
+    pub(super) fn was_vacated(&self) -> bool {
+        self.marks.contains(VACATED)
     }
 }
 
@@ -157,6 +165,14 @@ impl Review {
         clean_up: impl FnOnce(&mut I, Cleanup) -> Result<(), I::Error>,
     ) -> Result<(), I::Error> {
         let due = self.requests.iter().filter(|request| request.is_due());
+        let mut vacated = BTreeSet::new();
+        for Reviewed { held, .. } in due.clone() {
+            if held.erasure.is_whole() && !held.was_vacated() && whole::prepare(io, &held.erasure)?
+            {
+                vacated.insert(&held.erasure.id);
+            }
+        }
+
         let due: Vec<Erasure> = due.map(|request| request.held.erasure.clone()).collect();
         let mut found = BTreeSet::new();
         if !due.is_empty() {
@@ -188,6 +204,9 @@ impl Review {
                 {
                     marks.push(FOUND.into());
                 }
+                if vacated.contains(&erasure.id) {
+                    marks.push(VACATED.into());
+                }
                 changes.push(cite(&erasure.id, marks)?);
             }
         }
@@ -202,7 +221,15 @@ fn review<I: ErasureIo>(io: &mut I, held: Vec<Held>) -> Result<Vec<Reviewed>, I:
     }
 
     let erasures: Arc<[Erasure]> = held.iter().map(|held| held.erasure.clone()).collect();
-    let mut stamps = vec![Some(Digest::default()); held.len()];
+    // A request for a whole space is due again if an earlier version has completed it.
+    let seed = |erasure: &Erasure| {
+        if erasure.is_whole() {
+            WHOLE_SPACE
+        } else {
+            Digest::default()
+        }
+    };
+    let mut stamps: Vec<_> = erasures.iter().map(seed).map(Some).collect();
     for space in io.spaces() {
         let name = Erasure::space_digest(&space);
         let concerned = (0..erasures.len()).filter(|at| erasures[*at].concerns(name));

@@ -238,3 +238,25 @@ fn a_restore_leaves_no_marker_that_makes_the_next_removal_last_forever() {
         assert!(markers.iter().all(|marker| marker.as_str() != "\0forever"));
     });
 }
+
+#[test]
+fn each_episode_is_judged_by_its_own_time() {
+    with_both_feeds(|node, id| {
+        node.space.remove("p").unwrap();
+        let january = (3..9).map(|episode| (episode.to_string(), SystemTime::UNIX_EPOCH));
+        let mixed = |end| rain(id, 3..end).episode_times(january.clone());
+        node.report([mixed(15)]);
+        assert_eq!(node.suppressed(), [[9, 6]]);
+        node.report([mixed(19)]);
+        assert_eq!(node.beliefs(), [10]);
+    });
+}
+
+#[test]
+fn a_retracted_episode_does_not_rebuild_an_erased_pattern() {
+    with_both_feeds(|node, _| {
+        node.space.retract("p", ["0"]).unwrap();
+        node.space.erase(["p"], Duration::ZERO).unwrap();
+        assert_eq!(node.report([rain("q", 0..3)]), 0);
+    });
+}

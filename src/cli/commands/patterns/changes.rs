@@ -1,21 +1,14 @@
-//! Commands that modify patterns: `observe`, `cite`, `retract`, `remove` and `erase`.
+//! Commands that modify patterns: `observe`, `cite`, `retract` and `remove`.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
-use consilience::{Config, ErasedNode, Metadata, Observation, Space, Store};
-use consilience_memory::ImportLedger;
-use consilience_memory::support::store::{CLUSTER_KEY_FILE, NODE_KEY_FILE};
-use consilience_memory::support::system::host_name;
-use consilience_memory::support::text::{preview, quoted};
-use consilience_memory::{Content, Memory, secret_warning};
-use serde_json::json;
+use consilience::{Metadata, Observation, Space, Store};
+use consilience_memory::support::text::preview;
+use consilience_memory::{Content, secret_warning};
 
 use super::ids::{self, WholeBelief};
 use super::shared_matches::{self, with_operands};
 use crate::failure::{Code, Result, ensure, require};
-use crate::node::remotes;
-use crate::node::scope::narrowed_spaces;
 use crate::options::{Cli, ratio};
 use crate::stores::selected::command;
 use crate::stores::source::{open, open_or_create, space, space_to_write};
@@ -25,8 +18,6 @@ use crate::ui::terminal::{Streams, confirm_if_interactive, say};
 
 /// Number of patterns removed per batch.
 const REMOVE_BATCH_SIZE: usize = 1_000;
-/// Precedes the question before an erasure.
-pub const DROPS_HISTORY: &str = "Erasing rewrites the log, which drops the history of everything.";
 
 #[derive(clap::Args)]
 pub struct Observe {
@@ -251,129 +242,9 @@ fn remove_in(store: &Store, options: &Remove, cli: &Cli) -> Result<()> {
     )
 }
 
-#[derive(clap::Args)]
-pub struct Erase {
-    /// The ids of the patterns, which may already have been removed
-    #[arg(required = true, value_name = "PATTERN")]
-    patterns: Vec<String>,
-    /// How long to wait for the other connected nodes, in seconds
-    #[arg(long, default_value_t = 60)]
-    timeout: u64,
-    /// Accept ids that are unknown to this node, even if the store is not in a cluster or the id is
-    /// an entity name
-    #[arg(long)]
-    force: bool,
-    #[command(flatten)]
-    belief: WholeBelief,
-    /// Do not ask for confirmation with --belief
-    #[arg(long)]
-    yes: bool,
-}
-
-pub fn erase(options: &Erase, cli: &Cli) -> Result<()> {
-    let store = open(cli)?;
-    let result = erase_in(&store, options, cli);
-    shared_matches::report(&store, cli, |memory| {
-        let find = |id: &String| ids::find_to_erase(memory.space(), id).ok();
-        let ids: Vec<String> = options.patterns.iter().filter_map(find).collect();
-        Ok(with_operands("erase", &ids))
-    });
-    result
-}
-
-fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
-    let space = space(cli, store)?;
-
-    let mut named = Vec::new();
-    let mut unknown = Vec::new();
-    for id in &options.patterns {
-        match ids::find_to_erase(&space, id) {
-            Ok(id) => named.push(id),
-            Err(failure) if failure.code != Code::Negative => return Err(failure),
-            Err(_) if options.force => {
-                named.push(id.clone());
-                unknown.push(id);
-            }
-            Err(failure) => {
-                // A damaged pattern has the same exit code as an unknown one.
-                space.get(id)?;
-                refuse_entity_name(&space, id, cli)?;
-                if !may_have_copies(&space, cli)? {
-                    return Err(failure);
-                }
-                named.push(id.clone());
-                unknown.push(id);
-            }
-        }
-    }
-
-    let selected = options.belief.all(&space, named.clone())?;
-    if has_meaning(&space, &selected)? {
-        let forever = cli.hint_for_space("remove --belief ID --forever");
-        say!(
-            "engines never store the erased episodes again, but other episodes can rebuild the \
-             meaning, even if it was removed forever. If it returns, `{forever}` keeps the \
-             embedding and suppresses the meaning"
-        );
-    }
-    if show_wider_selection(&space, &named, &selected)? && !options.yes {
-        ask_in_terminal(&format!("{DROPS_HISTORY} Erase"), selected.len())?;
-    }
-    for id in unknown.iter().filter(|_| !options.force) {
-        say!(
-            "warning: this node has no trace of \"{id}\" in space \"{}\", so check the spelling. \
-             Forwarding the request to the other nodes",
-            space.name()
-        );
-    }
-    let found = if unknown.len() == options.patterns.len() {
-        Found::Nothing
-    } else {
-        Found::Something
-    };
-
-    prepare_to_erase(store, &space, &selected, cli)?;
-    let nodes = space.erase(&selected, Duration::from_secs(options.timeout))?;
-    report_erasure(store, &space, &selected, &nodes, found, cli)
-}
-
-/// Whether an engine may report to the space, and one of these patterns has or had an embedding.
-fn has_meaning(space: &Space, ids: &[String]) -> Result<bool> {
-    let Some(tombstones) = space.replication().tombstones()? else {
-        return Ok(false);
-    };
-    let patterns = ids
-        .iter()
-        .flat_map(|id| [space.get(id), tombstones.get(id)]);
-    Ok(patterns
-        .flatten()
-        .flatten()
-        .any(|pattern| pattern.embedding.is_some()))
-}
-
-/// Whether other nodes may have a copy of the space, through the network or a shared folder.
-fn may_have_copies(space: &Space, cli: &Cli) -> Result<bool> {
-    let directory = cli.store()?;
-    let has_key = [NODE_KEY_FILE, CLUSTER_KEY_FILE]
-        .iter()
-        .any(|key| directory.join(key).exists());
-    Ok(has_key && !space.name().starts_with('.'))
-}
-
-/// Fails if `id` is the name of an entity, current or deleted. Erasing it as a pattern id would
-/// report success and leave the facts in place.
-fn refuse_entity_name(space: &Space, id: &str, cli: &Cli) -> Result<()> {
-    let is_name = Memory::new(space.clone()).is_entity_name(id)?;
-    let remove = cli.hint_for_space(&format!("remove --about {} --erase", quoted(id)));
-    ensure(
-        !is_name,
-        format!("\"{id}\" is the name of an entity, not a pattern id: use `{remove}`"),
-    )
-}
-
 /// Prints the selection if it includes patterns that the user did not name, and returns whether it
 /// does. It goes to stderr, so that programs find only the result of the command on stdout.
-fn show_wider_selection(space: &Space, named: &[String], selected: &[String]) -> Result<bool> {
+pub fn show_wider_selection(space: &Space, named: &[String], selected: &[String]) -> Result<bool> {
     let named: BTreeSet<&String> = named.iter().collect();
     if selected.iter().all(|id| named.contains(id)) {
         return Ok(false);
@@ -381,100 +252,29 @@ fn show_wider_selection(space: &Space, named: &[String], selected: &[String]) ->
 
     say!("--belief selects {} patterns:", selected.len());
     for id in selected {
-        let mut line = id.clone();
-        if let Some(pattern) = space.get(id)? {
-            let label = pattern.label.map(|label| label.to_string());
-            let text = pattern.text.map(|text| preview(text.as_ref()));
-            for part in [label, text].into_iter().flatten() {
-                line.push_str(": ");
-                line.push_str(&part);
-            }
-        }
-        say!("  {line}");
+        say!("  {}", describe(space, id)?);
     }
     Ok(true)
 }
 
+/// Returns the id of a pattern, with its label and the start of its text.
+pub fn describe(space: &Space, id: &str) -> Result<String> {
+    let mut parts = vec![id.to_owned()];
+    if let Some(pattern) = space.get(id)? {
+        parts.extend(pattern.label.map(|label| label.to_string()));
+        parts.extend(pattern.text.map(|text| preview(text.as_ref())));
+    }
+    Ok(parts.join(": "))
+}
+
 /// Fails if the user declines. Does not prompt without a terminal, so scripts keep working.
-fn ask_in_terminal(verb: &str, count: usize) -> Result<()> {
-    let question = format!("{verb} these {count} patterns on all nodes?");
+pub fn ask_in_terminal(verb: &str, count: usize) -> Result<()> {
+    let question = match count {
+        1 => format!("{verb} this pattern on all nodes?"),
+        _ => format!("{verb} these {count} patterns on all nodes?"),
+    };
     ensure(
         confirm_if_interactive(&question, Streams::StdinAndStderr)?,
         "nothing was removed",
     )
-}
-
-/// Lets an erasure reach the other nodes, if no other process is connected to them. Also names the
-/// files that the patterns were imported from, which the erasure makes the store forget.
-pub fn prepare_to_erase(store: &Store, space: &Space, ids: &[String], cli: &Cli) -> Result<()> {
-    for warning in ImportLedger::open(store, cli.store()?)?.erasure_warnings(space, ids) {
-        say!("{warning}");
-    }
-    if !store.is_attached() {
-        // A node that shares only the named space must not upload the others while it erases.
-        let spaces = narrowed_spaces(store, cli)?;
-        store.cluster().connect_when_needed(Config {
-            name: host_name(),
-            spaces,
-            ..Config::default()
-        })?;
-    }
-    Ok(())
-}
-
-/// Whether this node had anything to erase.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Found {
-    Something,
-    Nothing,
-}
-
-/// Prints the progress of each node, and fails unless the erasure is complete.
-pub fn report_erasure(
-    store: &Store,
-    space: &Space,
-    ids: &[String],
-    nodes: &[ErasedNode],
-    found: Found,
-    cli: &Cli,
-) -> Result<()> {
-    let row = |node: &ErasedNode| {
-        let id_suffix = &node.id[node.id.len().saturating_sub(8)..];
-        let name = match (id_suffix, cli.json) {
-            ("", _) => host_name(),
-            (_, true) => node.name.clone(),
-            (_, false) => format!("{} ({id_suffix})", node.name),
-        };
-        let state = match (node.is_done, node.is_connected) {
-            // The other nodes do not report whether they had anything.
-            (true, _) if found == Found::Nothing => "checked",
-            (true, _) => "erased",
-            (false, true) => "not yet",
-            (false, false) => "away; when it returns",
-        };
-        let is_erased = node.is_done && found == Found::Something;
-        json!({ "node": name, "peer_id": node.id, "erased": is_erased, "state": state })
-    };
-    cli.rows("node state", nodes.iter().map(row))?;
-    if found == Found::Something {
-        say!("backups are not affected and may still contain the data");
-        remotes::explain_erasure(store, cli.store()?, cli);
-        if space.inspect().is_shared().unwrap_or_default() {
-            say!("members who were removed keep what they have received");
-        }
-    }
-
-    let is_done = nodes.iter().all(|node| node.is_done);
-    let mut is_complete = is_done;
-    for id in ids {
-        if space.get(id)?.is_some() {
-            is_complete = false;
-            let hint = "review it and erase it again";
-            say!("\"{id}\" still exists because of a concurrent write: {hint}");
-        }
-    }
-    if !store.is_attached() && !is_done {
-        say!("run `consilience serve` now, so that the other nodes erase it too");
-    }
-    ensure(is_complete, "")
 }

@@ -13,7 +13,8 @@ use consilience_memory::{
 use itertools::Itertools;
 use serde_json::{Value, json};
 
-use super::changes::{DROPS_HISTORY, Found, Remove, prepare_to_erase, report_erasure};
+use super::changes::Remove;
+use super::erase::{DROPS_HISTORY, Found, prepare_to_erase, report_erasure};
 use super::shared_matches::{self, is_match, with_operands};
 use crate::failure::{Code, Failure, Result, ensure};
 use crate::options::Cli;

@@ -60,8 +60,8 @@ pub enum Action {
         /// How long to wait for another node, in seconds per space
         #[arg(long, default_value_t = 60)]
         timeout: u64,
-        /// Do not wait for another node. This deletes what may be the last copy. To delete a space
-        /// for good, run it on every node
+        /// Do not wait for another node. This deletes what may be the last copy. To erase a space
+        /// on all nodes, use `erase --all`
         #[arg(long, conflicts_with = "timeout")]
         force: bool,
         /// Do not ask for confirmation
@@ -142,6 +142,12 @@ fn force_drop(store: &Store, spaces: &[SpaceName], is_confirmed: bool, cli: &Cli
              shared folders and remotes keep their files. This node also forgets what was removed \
              or erased, so an engine can store that again",
             scope::list(&stored)
+        );
+        say!(
+            "the content stays in this node's files until `{}`. To erase it on all nodes, run `{}` \
+             before the drop",
+            cli.hint("compact"),
+            cli.hint("erase --all --space SPACE")
         );
         ensure(
             is_confirmed || confirm("Delete this?")?,
@@ -407,11 +413,9 @@ fn explain_missing_node(error: Error, store: &Store, cli: &Cli) -> Failure {
 
     let serve = cli.hint("serve");
     let message = if store.is_attached() {
-        format!(
-            "the process that has the store open is not connected to a cluster: stop it and run \
-             `{serve}`, or connect it with `invite` or `join` if it is an assistant or an engine. \
-             `drop --force` needs no cluster"
-        )
+        "the process that has the store open is not connected to a cluster: connect it with \
+         `invite` or `join`. `drop --force` needs no cluster"
+            .into()
     } else {
         format!(
             "no node is serving the store: run `{serve}`. With --no-spaces, the node replicates \

@@ -84,7 +84,10 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
         say!("the last write failed: {failure}");
     }
 
-    status.spaces.retain(|space| !is_emptied(space));
+    let is_internal = |space: &SpaceStatus| space.name.feed_target().is_some() && space.lost == 0;
+    status
+        .spaces
+        .retain(|space| !is_emptied(space) && !is_internal(space));
     // Scripts may select columns by position, so the optional one comes last.
     let fields = if placements.is_empty() {
         "space patterns lost root"

@@ -316,3 +316,19 @@ fn erasing_a_removed_belief_covers_all_its_patterns() {
         "sun"
     );
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn erasing_asks_before_it_ends_a_removal_forever() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = directory.path();
+    ok(store, &["observe", "rain", "ep-1", "--embedding", "1,0"]);
+    ok(store, &["remove", "rain", "--forever"]);
+
+    let (code, screen) = in_terminal(store, "erase rain", "n\n");
+    assert!(
+        code == Some(1) && screen.contains("which erasing it ends"),
+        "{screen}"
+    );
+    assert!(ok(store, &["removed"]).contains("forever"));
+}

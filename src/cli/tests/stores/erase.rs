@@ -195,3 +195,35 @@ fn erasing_in_a_named_space_uploads_no_other_space() {
     let dump = ok(&host, &["dump", "--all"]);
     assert!(!dump.contains("draft") && !dump.contains("diary"), "{dump}");
 }
+
+#[test]
+fn erasing_a_space_needs_its_name_and_a_confirmation() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path();
+    observe(store);
+    ok(store, &["--space", "other", "cite", "kept", "ep-1"]);
+    assert!(fails(store, 2, &["erase", "--all", "--yes"]).contains("--space"));
+    assert!(fails(store, 2, &["erase", "--all", "--space", "default"]).contains(TEXT));
+
+    ok(store, &["remove", "door"]);
+    assert!(contains(store, TEXT));
+    ok(store, &["erase", "--all", "--space", "default", "--yes"]);
+    assert!(!contains(store, TEXT));
+    ok(store, &["--space", "other", "get", "kept"]);
+}
+
+#[test]
+fn an_engine_is_not_told_to_serve_and_its_records_are_not_listed() {
+    let folder = tempfile::tempdir().unwrap();
+    let engine = consilience::Store::open(folder.path()).unwrap();
+    engine.space("acme").unwrap().feed("engine").unwrap();
+
+    assert!(!ok(folder.path(), &["status"]).contains(".feed"));
+    for command in [&["placement"][..], &["wait", "--timeout", "1"]] {
+        let message = String::from_utf8(run(folder.path(), command).stderr).unwrap();
+        assert!(
+            message.contains("not connected") && !message.contains("serve"),
+            "{message}"
+        );
+    }
+}

@@ -1,0 +1,283 @@
+//! `consilience erase`, and the steps that `remove --about --erase` shares with it.
+
+use std::time::Duration;
+
+use consilience::{Config, ErasedNode, Space, Store};
+use consilience_memory::support::store::{CLUSTER_KEY_FILE, NODE_KEY_FILE};
+use consilience_memory::support::system::host_name;
+use consilience_memory::support::text::quoted;
+use consilience_memory::{ImportLedger, Memory};
+use serde_json::json;
+
+use super::changes::{ask_in_terminal, describe, show_wider_selection};
+use super::ids::{self, WholeBelief};
+use super::shared_matches::{self, with_operands};
+use crate::failure::{Code, Result, ensure, require};
+use crate::node::remotes;
+use crate::node::scope::narrowed_spaces;
+use crate::options::Cli;
+use crate::stores::source::{is_dropped, open, space};
+use crate::ui::terminal::{confirm, say};
+
+/// Precedes the question before an erasure.
+pub const DROPS_HISTORY: &str = "Erasing rewrites the log, which drops the history of everything.";
+/// The number of patterns that `--all` shows before it asks.
+const PREVIEW_PATTERNS: usize = 10;
+
+#[derive(clap::Args)]
+pub struct Erase {
+    /// The ids of the patterns, which may already have been removed
+    #[arg(required_unless_present = "all", value_name = "PATTERN")]
+    patterns: Vec<String>,
+    /// Erase everything that the space given by --space has held, for example to delete a user.
+    /// Shows what it holds and asks for confirmation
+    #[arg(long, conflicts_with_all = ["patterns", "force", "belief"])]
+    all: bool,
+    /// How long to wait for the other connected nodes, in seconds
+    #[arg(long, default_value_t = 60)]
+    timeout: u64,
+    /// Accept ids that are unknown to this node, even if the store is not in a cluster or the id is
+    /// an entity name
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    belief: WholeBelief,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+pub fn erase(options: &Erase, cli: &Cli) -> Result<()> {
+    if options.all {
+        return erase_all(options, cli);
+    }
+
+    let store = open(cli)?;
+    let result = erase_in(&store, options, cli);
+    shared_matches::report(&store, cli, |memory| {
+        let find = |id: &String| ids::find_to_erase(memory.space(), id).ok();
+        let ids: Vec<String> = options.patterns.iter().filter_map(find).collect();
+        Ok(with_operands("erase", &ids))
+    });
+    result
+}
+
+fn erase_all(options: &Erase, cli: &Cli) -> Result<()> {
+    require(cli.space.is_some(), Code::Usage, "--all requires --space")?;
+    let store = open(cli)?;
+    if let Some(name) = &cli.space
+        && is_dropped(&store, name.as_ref())
+    {
+        say!(
+            "erase a dropped space on a node that has it. If none does, run `compact` on every node"
+        );
+    }
+    let space = space(cli, &store)?;
+
+    let mut ids = ids::all(&space)?;
+    let trash = space.trash().list()?;
+    say!(
+        "this erases all that space \"{}\" has held, on all nodes: its patterns ({} here), its \
+         trash ({}), and everything that was removed earlier, even with --forever",
+        space.name(),
+        ids.len(),
+        trash.len()
+    );
+    for id in ids.iter().take(PREVIEW_PATTERNS) {
+        say!("  {}", describe(&space, id)?);
+    }
+    if ids.len() > PREVIEW_PATTERNS {
+        say!("  and {} more", ids.len() - PREVIEW_PATTERNS);
+    }
+    ensure(
+        options.yes || confirm(&format!("{DROPS_HISTORY} Erase this space?"))?,
+        "nothing was erased",
+    )?;
+
+    ids.extend(trash.iter().map(|deleted| deleted.pattern.id.to_string()));
+    prepare_to_erase(&store, &space, &ids, cli)?;
+    let timeout = Duration::from_secs(options.timeout);
+    let nodes = store.maintenance().erase_space(space.name(), timeout)?;
+    let result = report_erasure(&store, &space, &[], &nodes, Found::Something, cli);
+    if nodes.iter().any(|node| !node.is_done) {
+        say!(
+            "a node cannot finish while it is away, runs an earlier version, has paused the space \
+             or writes to it: repeat the command until all nodes have finished"
+        );
+    }
+    result
+}
+
+fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
+    let space = space(cli, store)?;
+
+    let mut named = Vec::new();
+    let mut unknown = Vec::new();
+    for id in &options.patterns {
+        match ids::find_to_erase(&space, id) {
+            Ok(id) => named.push(id),
+            Err(failure) if failure.code != Code::Negative => return Err(failure),
+            Err(_) if options.force => {
+                named.push(id.clone());
+                unknown.push(id);
+            }
+            Err(failure) => {
+                // A damaged pattern has the same exit code as an unknown one.
+                space.get(id)?;
+                refuse_entity_name(&space, id, cli)?;
+                if !may_have_copies(&space, cli)? {
+                    return Err(failure);
+                }
+                named.push(id.clone());
+                unknown.push(id);
+            }
+        }
+    }
+
+    let selected = options.belief.all(&space, named.clone())?;
+    let mut ends_forever = false;
+    for removed in space.trash().suppressed()? {
+        if removed.is_forever && selected.iter().any(|id| id == removed.pattern.as_str()) {
+            say!(
+                "\"{}\" was removed with --forever, which erasing it ends",
+                removed.pattern
+            );
+            ends_forever = true;
+        }
+    }
+    if has_meaning(&space, &selected)? {
+        let forever = cli.hint_for_space("remove --belief ID --forever");
+        say!(
+            "engines never store the erased episodes again, but other episodes can rebuild the \
+             meaning. If it returns, `{forever}` keeps the embedding and suppresses the meaning"
+        );
+    }
+    if (show_wider_selection(&space, &named, &selected)? || ends_forever) && !options.yes {
+        ask_in_terminal(&format!("{DROPS_HISTORY} Erase"), selected.len())?;
+    }
+    for id in unknown.iter().filter(|_| !options.force) {
+        say!(
+            "warning: this node has no trace of \"{id}\" in space \"{}\", so check the spelling. \
+             Forwarding the request to the other nodes",
+            space.name()
+        );
+    }
+    let found = if unknown.len() == options.patterns.len() {
+        Found::Nothing
+    } else {
+        Found::Something
+    };
+
+    prepare_to_erase(store, &space, &selected, cli)?;
+    let nodes = space.erase(&selected, Duration::from_secs(options.timeout))?;
+    report_erasure(store, &space, &selected, &nodes, found, cli)
+}
+
+/// Whether an engine may report to the space, and one of these patterns has or had an embedding.
+fn has_meaning(space: &Space, ids: &[String]) -> Result<bool> {
+    let Some(tombstones) = space.replication().tombstones()? else {
+        return Ok(false);
+    };
+    let patterns = ids
+        .iter()
+        .flat_map(|id| [space.get(id), tombstones.get(id)]);
+    Ok(patterns
+        .flatten()
+        .flatten()
+        .any(|pattern| pattern.embedding.is_some()))
+}
+
+/// Whether other nodes may have a copy of the space, through the network or a shared folder.
+fn may_have_copies(space: &Space, cli: &Cli) -> Result<bool> {
+    let directory = cli.store()?;
+    let has_key = [NODE_KEY_FILE, CLUSTER_KEY_FILE]
+        .iter()
+        .any(|key| directory.join(key).exists());
+    Ok(has_key && !space.name().starts_with('.'))
+}
+
+/// Fails if `id` is the name of an entity, current or deleted. Erasing it as a pattern id would
+/// report success and leave the facts in place.
+fn refuse_entity_name(space: &Space, id: &str, cli: &Cli) -> Result<()> {
+    let is_name = Memory::new(space.clone()).is_entity_name(id)?;
+    let remove = cli.hint_for_space(&format!("remove --about {} --erase", quoted(id)));
+    ensure(
+        !is_name,
+        format!("\"{id}\" is the name of an entity, not a pattern id: use `{remove}`"),
+    )
+}
+
+/// Lets an erasure reach the other nodes, if no other process is connected to them. Also names the
+/// files that the patterns were imported from, which the erasure makes the store forget.
+pub fn prepare_to_erase(store: &Store, space: &Space, ids: &[String], cli: &Cli) -> Result<()> {
+    for warning in ImportLedger::open(store, cli.store()?)?.erasure_warnings(space, ids) {
+        say!("{warning}");
+    }
+    if !store.is_attached() {
+        // A node that shares only the named space must not upload the others while it erases.
+        let spaces = narrowed_spaces(store, cli)?;
+        store.cluster().connect_when_needed(Config {
+            name: host_name(),
+            spaces,
+            ..Config::default()
+        })?;
+    }
+    Ok(())
+}
+
+/// Whether this node had anything to erase.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Found {
+    Something,
+    Nothing,
+}
+
+/// Prints the progress of each node, and fails unless the erasure is complete.
+pub fn report_erasure(
+    store: &Store,
+    space: &Space,
+    ids: &[String],
+    nodes: &[ErasedNode],
+    found: Found,
+    cli: &Cli,
+) -> Result<()> {
+    let row = |node: &ErasedNode| {
+        let id_suffix = &node.id[node.id.len().saturating_sub(8)..];
+        let name = match (id_suffix, cli.json) {
+            ("", _) => host_name(),
+            (_, true) => node.name.clone(),
+            (_, false) => format!("{} ({id_suffix})", node.name),
+        };
+        let state = match (node.is_done, node.is_connected) {
+            // The other nodes do not report whether they had anything.
+            (true, _) if found == Found::Nothing => "checked",
+            (true, _) => "erased",
+            (false, true) => "not yet",
+            (false, false) => "away; when it returns",
+        };
+        let is_erased = node.is_done && found == Found::Something;
+        json!({ "node": name, "peer_id": node.id, "erased": is_erased, "state": state })
+    };
+    cli.rows("node state", nodes.iter().map(row))?;
+    if found == Found::Something {
+        say!("backups are not affected and may still contain the data");
+        remotes::explain_erasure(store, cli.store()?, cli);
+        if space.inspect().is_shared().unwrap_or_default() {
+            say!("members who were removed keep what they have received");
+        }
+    }
+
+    let is_done = nodes.iter().all(|node| node.is_done);
+    let mut is_complete = is_done;
+    for id in ids {
+        if space.get(id)?.is_some() {
+            is_complete = false;
+            let hint = "review it and erase it again";
+            say!("\"{id}\" still exists because of a concurrent write: {hint}");
+        }
+    }
+    if !store.is_attached() && !is_done {
+        say!("run `consilience serve` now, so that the other nodes erase it too");
+    }
+    ensure(is_complete, "")
+}

@@ -64,7 +64,10 @@ impl Oracle {
 
         for (pattern, (dot, removed)) in removes {
             let id = (dot.clone(), removed.hash);
-            for id in [renamed(&id), id] {
+            // Two processes can write the same event, one before and one after learning of a fork.
+            // The oracle keeps either, so the removal may name an entry by its other dot.
+            let original = self.0.get(&id).map(|event| (event.dot.clone(), id.1));
+            for id in [renamed(&id), id].into_iter().chain(original) {
                 if let Some(entry) = shown
                     .get_mut(pattern)
                     .and_then(|entries| entries.get_mut(&id))

@@ -158,3 +158,10 @@ fn changes_spread_in_logarithmic_time() {
         );
     }
 }
+
+#[test]
+fn a_removal_that_is_written_before_and_after_a_fork_is_one_event() {
+    if let Err(failure) = run(&Plan::random(2320)) {
+        panic!("{failure}");
+    }
+}

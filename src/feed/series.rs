@@ -80,8 +80,8 @@ impl<'a> Series<'a> {
             return vec![new];
         };
         let last = self.parts().next_back();
-        let room = PART_EPISODES.saturating_sub(last.map_or(0, |last| last.episodes.len()));
-        if self.continuations.is_empty() && new.episodes.len() <= room {
+        let capacity = PART_EPISODES.saturating_sub(last.map_or(0, |last| last.episodes.len()));
+        if self.continuations.is_empty() && new.episodes.len() <= capacity {
             return vec![new];
         }
 
@@ -97,7 +97,7 @@ impl<'a> Series<'a> {
         };
 
         let mut divided = Vec::new();
-        let fitting = episodes.by_ref().take(room).collect();
+        let fitting = episodes.by_ref().take(capacity).collect();
         match self.continuations.last() {
             Some(last) => divided.push(observation(last.id.clone(), fitting, None)),
             None => new.episodes = fitting,

@@ -47,7 +47,7 @@ fn encode_cluster_key(key: &ClusterKey) -> String {
     format!("{}\n", blake3::Hash::from(key.0).to_hex())
 }
 
-/// What a node may do with [`ConnectionSettings::key_file`](crate::ConnectionSettings::key_file).
+/// A node's access to [`ConnectionSettings::key_file`](crate::ConnectionSettings::key_file).
 #[derive(Clone, Copy, PartialEq)]
 pub enum KeyFileAccess {
     /// The node copies the key into the store, where commands find it while the server is stopped.

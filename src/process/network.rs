@@ -136,7 +136,7 @@ pub struct PeerStatus {
     /// The peer's zone: see [`Cluster::set_zone`](crate::Cluster::set_zone).
     #[serde(default)]
     pub zone: String,
-    /// What has arrived from the peer since the store was connected.
+    /// The events and patterns received from the peer since the store was connected.
     #[serde(default)]
     pub arrivals: Arrivals,
 }

@@ -94,7 +94,9 @@ fn each_event_counts_once_for_the_mechanism_that_delivered_it() {
     let folder = tempfile::tempdir().unwrap();
     let [a, b] = ["a", "b"].map(|name| Node::start(folder.path(), name));
     let mut written = 3;
-    (0..written).for_each(|number| a.write(number));
+    for number in 0..written {
+        a.write(number);
+    }
     b.sync_with(&a);
     assert_eq!(b.counters(), [0, 3, 0, 0]);
 
@@ -122,7 +124,9 @@ fn each_event_counts_once_for_the_mechanism_that_delivered_it() {
 fn a_merkle_repair_and_the_compaction_that_forced_it_are_visible() {
     let folder = tempfile::tempdir().unwrap();
     let [a, b] = ["a", "b"].map(|name| Node::start(folder.path(), name));
-    (0..5).for_each(|number| a.write(number));
+    for number in 0..5 {
+        a.write(number);
+    }
     a.store.maintenance().compact().unwrap();
     // The trees also differ in this pattern, which does not arrive from anywhere.
     b.write(5);

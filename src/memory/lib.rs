@@ -46,10 +46,10 @@
 
 mod catalog;
 mod error;
+mod facts;
 mod graph;
 mod import;
 pub mod mcp;
-mod memory;
 mod pins;
 mod platform;
 mod recall;
@@ -66,6 +66,11 @@ pub mod web;
 mod workspace;
 
 pub use error::{Error, ErrorKind, Result};
+pub use facts::copy::{Copied, CopyMode, FactCopy};
+pub use facts::remember::{NewFact, Remembered};
+pub use facts::restore::Selection;
+pub use facts::select::{About, AboutOptions, FoundFact};
+pub use facts::{Memory, check_text};
 pub use graph::deleter::COMMAND_LINE;
 pub use graph::provenance::date;
 #[doc(hidden)] // for the command line
@@ -75,11 +80,6 @@ pub use graph::view::{Entity, Kind, Relation, entity_name, is_statement, stateme
 pub use import::follow::{Follower, Following};
 pub use import::parse::{Import, Opener};
 pub use import::transfer::{ImportLedger, Imported, Outcome, Retraction};
-pub use memory::copy::{Copied, CopyMode, FactCopy};
-pub use memory::remember::{NewFact, Remembered};
-pub use memory::restore::Selection;
-pub use memory::select::{About, AboutOptions, FoundFact};
-pub use memory::{Memory, check_text};
 pub use pins::Pins;
 pub use recall::{Hook, recall};
 pub use retrieval::fusion::merge_results;

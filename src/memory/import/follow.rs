@@ -22,10 +22,10 @@ use super::parse::walk::{Listing, list_notes};
 use super::parse::{Import, auto_memory};
 use super::transfer::ImportLedger;
 use crate::error::{Context, Result, ensure};
+use crate::facts::{Memory, observation_id};
 use crate::graph::import_episodes::import_episodes;
 use crate::graph::secrets::{find_secret, labelled};
 use crate::graph::view::text;
-use crate::memory::{Memory, observation_id};
 use crate::platform::directory_from_env;
 use crate::support::state_files::{DirectoryLock, read_json, write_json};
 

@@ -26,10 +26,10 @@ use self::auto_memory::Owner;
 use self::official::Record;
 use self::project::Naming;
 use crate::error::{Context, Error, ErrorKind, Result, ensure};
+use crate::facts::{check_entity, check_relation, check_text};
 use crate::graph::import_episodes::is_note;
 use crate::graph::record;
 use crate::graph::view::{Entity, Relation};
-use crate::memory::{check_entity, check_relation, check_text};
 use crate::support::files::display_name;
 use crate::support::text::{bytes, unknown_fields_warning};
 

@@ -26,10 +26,10 @@ use self::retraction::Changes;
 pub use self::retraction::{Outcome, Retraction};
 use super::parse::Import;
 use crate::error::{Context, Result};
+use crate::facts::Memory;
 use crate::graph::import_episodes::IMPORT_PREFIX;
 use crate::graph::refusal::{refuse_entity_secrets, refuse_relation_secrets};
 use crate::graph::view::{Entity, Graph, Relation};
-use crate::memory::Memory;
 use crate::support::files::replace;
 
 #[derive(Serialize)]

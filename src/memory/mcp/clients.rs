@@ -156,7 +156,7 @@ mod tests {
     use consilience::Store;
 
     use super::*;
-    use crate::memory::Memory;
+    use crate::facts::Memory;
 
     fn clients(store: Store) -> Clients {
         Clients::many(Opener::new(move || {

@@ -10,9 +10,9 @@ use super::arguments::{check_item_memories, memory_name};
 use super::output::ToolOutput;
 use super::routing::{ClientMemories, Source};
 use crate::error::Result;
+use crate::facts::Addition;
 use crate::graph::privacy::Privacy;
 use crate::graph::view::{Entity, Relation};
-use crate::memory::Addition;
 use crate::sharing::PERSONAL;
 
 /// The most entities that the notice of a result names.

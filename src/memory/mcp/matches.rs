@@ -9,9 +9,9 @@ use itertools::Itertools;
 use super::routing::Source;
 use crate::catalog::{EntityOutline, Entry, Outline, content_key};
 use crate::error::Result;
+use crate::facts::Memory;
 use crate::graph::matcher::{Phrase, search_key};
 use crate::graph::view::{EntityView, GraphView, entity_name, text};
-use crate::memory::Memory;
 use crate::retrieval::fusion::rescore;
 use crate::retrieval::search::{SearchResult, keyword_overlap};
 

@@ -12,8 +12,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use consilience::{Pattern, PatternId};
 
 use crate::error::{Context, ErrorKind, Result, ensure};
+use crate::facts::Memory;
 use crate::graph::view::GraphView;
-use crate::memory::Memory;
 use crate::sharing::{Membership, PERSONAL, SharedMemories, SharedMemory, is_same_name};
 use crate::support::sync::lock;
 

@@ -12,10 +12,10 @@ use super::destination::{Destinations, Part};
 use super::output::{ToolOutput, deleted_fact};
 use super::routing::{ClientMemories, Source};
 use crate::error::{Context, Error, ErrorKind, Result, ensure};
+use crate::facts::copy::{CopyMode, FactCopy};
+use crate::facts::{Addition, Batch, Deletion};
 use crate::graph::matcher::resolve;
 use crate::graph::view::{Entity, GraphView, Relation, text};
-use crate::memory::copy::{CopyMode, FactCopy};
-use crate::memory::{Addition, Batch, Deletion};
 
 /// The facts of one entity that `share_memories` is asked to copy.
 #[derive(Deserialize)]

@@ -11,7 +11,7 @@ use super::attachment::{Attachment, Identity};
 use super::members::{self, Member, Membership};
 use super::names::sanitize;
 use crate::error::Result;
-use crate::memory::Memory;
+use crate::facts::Memory;
 use crate::support::store::DEFAULT_SPACE;
 
 /// How long to wait for the initial sync, and for the node's own attempts to connect.

@@ -17,10 +17,10 @@ use serde_json::{Value, json};
 
 use super::scope::{Scope, Scopes, Stores};
 use crate::error::Result;
+use crate::facts::Memory;
 use crate::graph::view::{
     Kind, Relation, is_memory, label, parse_episode_id, relation, statement, text,
 };
-use crate::memory::Memory;
 use crate::pins::Pins;
 use crate::support::store::{DEFAULT_SPACE, all_changes, default_if_offline};
 

@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 use super::api::Memories;
 use super::scope::Scope;
 use crate::error::Result;
+use crate::facts::belongs_to;
 use crate::graph::matcher::search_key;
 use crate::graph::view::{Kind, is_memory, label, statement};
-use crate::memory::belongs_to;
 
 /// The personal facts that the user is removing.
 pub struct Removal<'a> {

@@ -12,10 +12,10 @@ use super::copies::Removal;
 use super::erase::ids_about;
 use super::scope::Scope;
 use crate::error::{Result, ensure};
+use crate::facts::Memory;
+use crate::facts::copy::CopyMode;
+use crate::facts::remember::NewFact;
 use crate::graph::secrets::correction_warning;
-use crate::memory::Memory;
-use crate::memory::copy::CopyMode;
-use crate::memory::remember::NewFact;
 use crate::pins::Pins;
 use crate::support::store::DEFAULT_SPACE;
 

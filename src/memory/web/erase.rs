@@ -16,8 +16,8 @@ use super::api::{Memories, limited, revision};
 use super::copies::Removal;
 use super::scope::Scope;
 use crate::error::{Result, ensure};
+use crate::facts::{Memory, belongs_to, entity_pattern_ids};
 use crate::graph::view::{is_memory, label, statement};
-use crate::memory::{Memory, belongs_to, entity_pattern_ids};
 use crate::support::store::{default_if_offline, default_if_too_old};
 use crate::support::text::shorten;
 

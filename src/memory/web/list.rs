@@ -17,9 +17,9 @@ use super::api::{
 use super::filter::{Filter, first_recorded_at, has_versions, source_names};
 use super::scope::{Scope, Scopes};
 use crate::error::{Result, ensure};
+use crate::facts::entity_id;
 use crate::graph::provenance::current_episodes;
 use crate::graph::view::{Kind, is_memory, label, statement, text};
-use crate::memory::entity_id;
 use crate::retrieval::fusion::rescore;
 use crate::retrieval::search::{CATCH_UP_TIME, SearchResult, Searcher};
 

@@ -18,10 +18,10 @@ use super::claims::{Claims, EntityClaim, is_edited};
 use super::retraction::Changes;
 use super::trash::Deletions;
 use crate::error::Result;
+use crate::facts::{Memory, missing_relations, relation_id};
 use crate::graph::import_episodes::{import_episodes, is_only_imported, tracked_episode};
 use crate::graph::view::{Entity, EntityView, GraphView, entity_name, is_memory, text};
 use crate::import::parse::project::{NOTE, PREFERENCES};
-use crate::memory::{Memory, missing_relations, relation_id};
 
 /// About this many facts are written at once. A write takes a few kilobytes for each.
 const BATCH_SIZE: usize = 1024;

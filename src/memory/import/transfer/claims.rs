@@ -9,9 +9,9 @@ use std::path::Path;
 use consilience::Pattern;
 use itertools::Itertools;
 
+use crate::facts::{entity_id, observation_id};
 use crate::graph::view::{GraphView, Kind, entity_name, text};
 use crate::import::parse::{Import, SourceFile};
-use crate::memory::{entity_id, observation_id};
 
 /// The facts in the files of an import, with their pattern ids.
 pub struct Claims<'a> {

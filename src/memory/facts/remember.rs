@@ -3,10 +3,10 @@
 use consilience::PatternId;
 
 use crate::error::{ErrorKind, Result, require};
+use crate::facts::{Memory, check_entity, check_text};
 use crate::graph::privacy::{Privacy, is_about_user};
 use crate::graph::refusal::refuse_entity_secrets;
 use crate::graph::view::Entity;
-use crate::memory::{Memory, check_entity, check_text};
 use crate::sharing::SharedMemory;
 
 /// The entity that a fact is about unless the user names another one.

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use consilience::{Forgotten, HeldBack, Pattern};
 
 use crate::error::{ErrorKind, Result, require};
+use crate::facts::{Memory, belongs_to, mentions};
 use crate::graph::deleter::Deleter;
 use crate::graph::matcher::{Phrase, Query, contains_fragments, resolve};
 use crate::graph::view::{GraphView, Kind, entity_name, searchable_text, statement};
-use crate::memory::{Memory, belongs_to, mentions};
 
 /// The deleted facts to restore.
 pub struct Selection {

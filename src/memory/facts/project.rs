@@ -5,8 +5,8 @@ use std::path::Path;
 use consilience::Pattern;
 
 use crate::error::{Result, ensure};
+use crate::facts::Memory;
 use crate::graph::record::{Place, Record};
-use crate::memory::Memory;
 use crate::support::sync::lock;
 use crate::workspace::Workspace;
 

@@ -11,10 +11,10 @@ use consilience::{Pattern, PatternId};
 use itertools::Itertools;
 
 use crate::error::{Context, Result, ensure};
+use crate::facts::{Memory, check_entity, check_text};
 use crate::graph::record::{Place, Record, current_records, places_or_unknown};
 use crate::graph::refusal::refuse_entity_secrets;
 use crate::graph::view::{Entity, EntityView, Kind, entity_name, text};
-use crate::memory::{Memory, check_entity, check_text};
 
 /// Everything that [`Memory::copy_to`] writes for one fact, so that it can be shown first.
 #[derive(Clone, Debug)]

@@ -8,11 +8,11 @@ use serde_json::Value;
 
 use super::restore::all_entity_names;
 use crate::error::{Result, ensure};
+use crate::facts::{Memory, belongs_to, entity_pattern_ids, mentions};
 use crate::graph::matcher::{
     MAX_SUGGESTIONS, Phrase, Query, Unresolved, resolve, resolve_leniently, suggestions,
 };
 use crate::graph::view::{GraphView, entity_name, is_memory, searchable_text, text};
-use crate::memory::{Memory, belongs_to, entity_pattern_ids, mentions};
 use crate::support::store::default_if_too_old;
 use crate::support::text::preview;
 

@@ -1,9 +1,9 @@
 //! Checks whether a request would match anything in a memory, without selecting what it matches.
 
 use crate::error::Result;
+use crate::facts::Memory;
 use crate::graph::matcher::Query;
 use crate::graph::view::searchable_text;
-use crate::memory::Memory;
 
 impl Memory {
     /// Returns whether `words` match at least one fact by the rules of [`Memory::find_fact`].

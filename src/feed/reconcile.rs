@@ -33,6 +33,7 @@ impl Run<'_> {
             for index in related.keys() {
                 tombstones.start_reconciling(*index);
             }
+            tombstones.spare_growing(&related);
 
             let now = milliseconds(SystemTime::now());
             let suspects = tombstones.suspects(&related);

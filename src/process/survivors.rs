@@ -161,7 +161,13 @@ impl Lookup<'_> {
                 self.add_covering(pattern, &mut related)?;
             }
             let tombstones = self.tombstones;
-            updates.extend(tombstones.record_survivors(change, similar, &related, random()?));
+            updates.extend(tombstones.record_survivors(
+                change,
+                &pattern,
+                similar,
+                &related,
+                random()?,
+            ));
         }
         Ok(updates)
     }

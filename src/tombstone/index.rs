@@ -394,14 +394,16 @@ impl Entry {
         if self.pattern.id == pattern.id {
             return true;
         }
-        // A tombstone lists its own pattern among the survivors.
-        if let Some(Part { series, .. }) = Part::of_continuation(&pattern.id)
-            && self.record.survivors.contains(&series)
-            && self.part != (Part { series, number: 0 })
-        {
+        !self.continues_survivor(&pattern.id) && self.record.covers_similar(pattern)
+    }
+
+    /// Whether `id` is that of a continuation whose first pattern survived the removal.
+    pub(super) fn continues_survivor(&self, id: &PatternId) -> bool {
+        let Some(Part { series, .. }) = Part::of_continuation(id) else {
             return false;
-        }
-        self.record.covers_similar(pattern)
+        };
+        // A tombstone lists its own pattern among the survivors.
+        self.record.survivors.contains(&series) && self.part != (Part { series, number: 0 })
     }
 
     /// Whether a neighbor of the tombstone's embedding is close enough to have the same meaning.

@@ -1,14 +1,27 @@
 //! What a removal or retraction records about similar patterns, in a space whose reports are
 //! matched by meaning: the survivors, and the rounds that it starts in other tombstones.
+//!
+//! Earlier versions do not know that the continuations of a survivor are survivors too, and their
+//! feeds would undo them. A tombstone therefore lists them by id. It does so before they exist,
+//! because a pattern can reach another node sooner than a tombstone update.
 
 use std::sync::Arc;
 
+use super::content::cite;
 use super::coverage::Related;
+use super::evidence::SIZE_MAX;
 use super::index::TombstoneIndex;
-use super::marker::Marker;
+use super::marker::{Marker, id_digest, to_episodes};
 use super::threshold::Threshold;
 use super::updates::{markers, start_round};
-use crate::model::{Change, Pattern};
+use crate::model::{Change, EPISODES_MAX, Part, Pattern, PatternId};
+
+/// How many continuations of a survivor are listed in advance. One of them alone could be skipped
+/// because its id is taken.
+const CONTINUATIONS_AHEAD: usize = 2;
+/// Feeds list the continuations of a survivor from this many episodes on, which is a sixteenth of
+/// the way to the first. Most patterns stay smaller, and cause no write.
+const GROWING_EPISODES: usize = 1024;
 
 impl TombstoneIndex {
     /// Returns the active tombstones that cover a stored pattern.
@@ -34,13 +47,15 @@ impl TombstoneIndex {
         updates
     }
 
-    /// Returns the updates that record the survivors of `change`, a removal or a retraction.
+    /// Returns the updates that record the survivors of `change`, a removal of `changed` or a
+    /// retraction from it.
     ///
     /// `similar` holds all similar patterns that remain, and `related` the patterns of each
     /// tombstone that covers one of them. `nonce` is a random number.
     pub fn record_survivors(
         &self,
         change: &Change,
+        changed: &Pattern,
         mut similar: Vec<Arc<Pattern>>,
         related: &Related,
         nonce: u64,
@@ -70,7 +85,58 @@ impl TombstoneIndex {
 
         // The pattern's own id tells "no survivors" from "not recorded".
         let ids = similar.iter().map(|pattern| &pattern.id).chain([id]);
-        updates.push(Change::Cite(id.clone(), markers(kind, ids)));
+        let mut survivors = markers(kind, ids);
+        if matches!(change, Change::Remove(_)) {
+            let size = changed.episodes.len() + tombstone.map_or(0, |old| old.episodes.len());
+            let ahead = similar.iter().flat_map(|pattern| next_ids(&pattern.id));
+            let ahead: Vec<_> = ahead.take(SIZE_MAX.saturating_sub(size)).collect();
+            survivors.extend(markers(kind, &ahead));
+        }
+        updates.push(Change::Cite(id.clone(), survivors));
         updates
     }
+
+    /// Queues the updates that list the next continuations of the large survivors in `related`.
+    pub fn spare_growing(&mut self, related: &Related) {
+        for (index, patterns) in related {
+            for pattern in patterns {
+                if pattern.episodes.len() >= GROWING_EPISODES
+                    || Part::of_continuation(&pattern.id).is_some()
+                {
+                    self.spare(*index, &pattern.id);
+                }
+            }
+        }
+    }
+
+    /// Like [`TombstoneIndex::spare_growing`], for a continuation that is about to be created.
+    pub fn spare_continuation(&mut self, id: &PatternId) {
+        for index in 0..self.all().len() {
+            self.spare(index, id);
+        }
+    }
+
+    /// If the pattern `id` is a survivor of a tombstone, lists it and its next continuations there.
+    fn spare(&mut self, index: usize, id: &PatternId) {
+        let tombstone = self.entry_mut(index);
+        let is_listed = tombstone.record.survivors.contains(&id_digest(id));
+        if tombstone.pattern.id == *id || !is_listed && !tombstone.continues_survivor(id) {
+            return;
+        }
+
+        let mut added = Vec::new();
+        for id in [id.clone()].into_iter().chain(next_ids(id)) {
+            let id = id_digest(&id);
+            if tombstone.size < EPISODES_MAX && tombstone.record.survivors.insert(id) {
+                tombstone.size += 1;
+                added.push(Marker::Survivor(id));
+            }
+        }
+        let updates = cite(&tombstone.pattern.id, to_episodes(added));
+        self.pending_updates.extend(updates);
+    }
+}
+
+fn next_ids(id: &PatternId) -> impl Iterator<Item = PatternId> {
+    Part::of(id).later_ids().take(CONTINUATIONS_AHEAD)
 }

@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use consilience::Observation;
+use consilience::model::Part;
+use consilience::model::codec::digest;
+use consilience::tombstone::Tombstone;
 
 use super::{NONE, Node, rain};
 use crate::support::pull;
@@ -101,18 +104,59 @@ fn a_removal_hides_a_continuation_that_was_started_offline() {
     assert_eq!(a.beliefs(), NONE);
 }
 
-#[test]
-#[ignore = "slow"]
-fn a_pattern_that_survived_a_removal_can_be_continued() {
-    let node = Node::new(true);
-    node.report([rain("p", 10..PART + 10)]);
+fn remove_similar(node: &Node) {
     let similar = Observation::new("similar")
         .episodes(["a", "b", "c"])
         .vector(&[1.0, 0.7]);
     node.space.observe(similar).unwrap();
     node.space.remove("similar").unwrap();
+}
+
+/// Counts the continuations of `p` that are safe from a version that takes them for unrelated ids.
+fn spared_by_id(node: &Node) -> usize {
+    let tombstone = Tombstone::read(&node.tombstones.get("similar").unwrap().unwrap());
+    let mut pattern = node.space.get("p").unwrap().unwrap();
+    let is_covered = Part::of(&pattern.id).later_ids().map(|id| {
+        pattern.id = id;
+        tombstone.covers_similar(&pattern)
+    });
+    is_covered.take_while(|is_covered| !is_covered).count()
+}
+
+#[test]
+fn a_removal_lists_the_continuations_of_a_survivor_before_they_exist() {
+    let node = Node::new(true);
+    node.report([rain("p", 0..2)]);
+    remove_similar(&node);
+    assert_eq!(spared_by_id(&node), 2);
+}
+
+#[test]
+fn a_feed_lists_the_continuations_that_an_earlier_version_has_left_out() {
+    let node = Node::new(true);
+    node.report([rain("p", 0..1024)]);
+    remove_similar(&node);
+    let ids = Part::of(&"p".try_into().unwrap()).later_ids().take(2);
+    let markers = ids.map(|id| format!("\0left-{}", digest(id.as_str().as_bytes())));
+    node.tombstones.retract("similar", markers).unwrap();
+    assert_eq!(spared_by_id(&node), 0);
+
+    node.report([]);
+    assert_eq!(spared_by_id(&node), 2);
+    let versions = node.versions();
+    node.report([]);
+    assert_eq!(node.versions(), versions);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_pattern_that_survived_a_removal_can_be_continued() {
+    let node = Node::new(true);
+    node.report([rain("p", 10..PART + 10)]);
+    remove_similar(&node);
 
     node.report([rain("q", 0..2)]);
+    assert_eq!(spared_by_id(&node), 3);
     node.report([]);
     assert_eq!(node.beliefs(), [PART + 2]);
 }

@@ -224,8 +224,8 @@ pub use search::{Filter, Keywords, excerpt};
 pub use platform::make_durable;
 pub use store::{
     Change, Cluster, FeedCounters, Forgotten, HeldBack, Hit, Inspector, Maintenance, Observation,
-    OpenOptions, Overlaps, Patterns, PeerId, QueryBuilder, Replication, Space, Store, Ticket,
-    Trash, Versions, Watch,
+    OpenOptions, Overlaps, Patterns, PeerId, QueryBuilder, Replication, Retired, Space, Store,
+    Ticket, Trash, Versions, Watch,
 };
 pub use transfer::Loaded;
 pub use writer::{Cursor, Damage, EmbeddingMatrix, Error, ErrorKind, ErrorReason, PastChange};

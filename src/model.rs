@@ -29,9 +29,7 @@ pub mod similarity;
 
 pub use additions::{drop_excess_episodes, without_opinion};
 pub use change::Change;
-#[cfg(feature = "internals")]
-pub use description::DescriptionParts;
-pub use description::{Content, Description, NewDescription, Stamp};
+pub use description::{Content, Description, DescriptionParts, NewDescription, Stamp};
 pub use embedding::Embedding;
 pub use entries::Entries;
 pub use event::{Entry, Event, Parts, Removed};

@@ -69,6 +69,7 @@ mod index;
 mod marker;
 mod record;
 mod restore;
+mod retired;
 mod survivors;
 mod tally;
 #[cfg(test)]
@@ -77,12 +78,16 @@ mod threshold;
 mod updates;
 mod verdict;
 
-pub use self::content::{expire, keep_content, real_embedding, real_label, without_text};
+pub use self::content::{
+    expire, has_lost_text, keep_content, keeps_content, keeps_text, real_embedding, real_label,
+};
 pub use self::coverage::{Overrides, Related, Suspect};
+pub use self::erased::Erased;
 pub use self::evidence::{Admission, EpisodeTimes, Evidence};
 pub use self::index::TombstoneIndex;
 pub use self::marker::{BY_MEANING, THRESHOLD_SETTING, is_blank, is_sentinel, space_of};
 pub use self::record::Tombstone;
+pub use self::retired::RetiredHeader;
 pub use self::threshold::Threshold;
 pub use self::updates::{Source, forever, retracted, updates_for, written_again};
 pub use self::verdict::Verdict;

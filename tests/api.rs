@@ -198,6 +198,33 @@ fn the_trash_lists_and_restores_what_was_put_into_it() {
 }
 
 #[test]
+fn expiry_through_an_earlier_lock_holder_only_removes() {
+    let directory = tempfile::tempdir().unwrap();
+    let stores = [Store::open(directory.path()), Store::in_memory()].map(Result::unwrap);
+    stores[0].space("s").unwrap();
+    let name = consilience::tombstone::space_of(&"s".try_into().unwrap());
+    let [here, there] = stores.each_ref().map(|store| store.space(&name).unwrap());
+    let expired = |id| {
+        Observation::new(id)
+            .text("secret")
+            .vector(&[1.0])
+            .episodes(["e", "\0kept-1 ada"])
+    };
+    here.observe_all(["erased", "kept"].map(expired)).unwrap();
+    crate::support::pull(&there, &here);
+    there.remove("erased").unwrap();
+
+    // The compaction itself is rejected, because it would expire the text too.
+    let unknown: &[&str] = &["ErasureProgress", "Compact"];
+    let earlier = EarlierVersion::start(directory.path(), unknown);
+    earlier.attach().maintenance().compact().unwrap_err();
+    crate::support::pull(&there, &here);
+    assert_eq!(there.get("erased").unwrap(), None);
+    let kept = there.get("kept").unwrap().unwrap();
+    assert_eq!((kept.text, kept.embedding), (None, Some(vec![1.0])));
+}
+
+#[test]
 fn the_trash_removes_nothing_if_the_lock_holder_has_no_trash() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open(directory.path()).unwrap();

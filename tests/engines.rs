@@ -8,5 +8,7 @@ mod engram;
 mod expiry;
 mod feed;
 mod removed_beliefs;
+mod retired;
 mod semantic_feed;
 mod tombstones;
+mod trash;

@@ -192,6 +192,7 @@ impl DescriptionParts {
     /// The bits for label, embedding, text and metadata, in that order.
     const EACH: [Self; 4] = [Self(1), Self(2), Self(4), Self(8)];
     pub const ALL: Self = Self(15);
+    pub const EMBEDDING: Self = Self(2);
     pub const NONE: Self = Self(0);
 
     /// Returns the complement of this set.

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::description::{Content, DescriptionParts};
+use super::codec::content_digest;
+use super::description::{Content, Description, DescriptionParts, Stamp};
 use super::entries::Entries;
 use super::event::{Entry, Parts};
-use super::ids::{Dot, EpisodeId};
+use super::ids::{Dot, EpisodeId, PatternId, Text};
 use super::opinion::Opinion;
 
 /// The writes and removals needed to carry out a [`Change`](super::Change).
@@ -23,6 +24,39 @@ impl Planned {
             removes,
             ..Self::default()
         }
+    }
+
+    /// Plans an event that removes `episodes`, all opinions, and these `parts` of all descriptions.
+    pub fn strip(
+        entries: &Entries,
+        episodes: &BTreeSet<EpisodeId>,
+        parts: DescriptionParts,
+    ) -> Self {
+        Self::removing(parts_of(entries, episodes, |_, _| true, parts))
+    }
+
+    /// Plans one event for each of `texts`. They replace nothing, so readers see a conflict. They
+    /// rank in the given order, after a text that was written manually with the stamp `shown`.
+    pub fn other_texts(pattern: &PatternId, texts: &[Text], shown: Stamp) -> Vec<Self> {
+        let plan = |(text, rank): (&Text, u64)| {
+            let content = Content::Text(text.clone());
+            let at = shown.at.saturating_sub(rank);
+            let description = Description {
+                weight: 1,
+                stamp: Some(Stamp { at, ..shown }),
+                text: Some(content_digest(pattern, &content)),
+                ..Description::default()
+            };
+            Self {
+                writes: Entry {
+                    description: Some(Box::new(description)),
+                    ..Entry::default()
+                },
+                removes: BTreeMap::new(),
+                contents: vec![content],
+            }
+        };
+        texts.iter().zip(1..).map(plan).collect()
     }
 
     /// Plans an event that writes `opinion` and removes the opinions matching `is_replaced`.

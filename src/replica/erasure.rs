@@ -30,7 +30,7 @@ mod whole;
 pub use list::{acknowledgements, share};
 #[cfg(feature = "internals")]
 pub use request::RETENTION_SECS;
-pub use request::{ALL_PATTERNS, EVENTS_MAX, Erasure, ErasureIo, KEYS_MAX, PATTERNS_MAX};
+pub use request::{ALL_PATTERNS, EVENTS_MAX, Erasure, ErasureIo, PATTERNS_MAX};
 pub use review::{Cleanup, Progress, Review};
 pub use stored::{add, current, parse_dot, space};
 pub use whole::{REMOVAL_BATCH, is_vacant};

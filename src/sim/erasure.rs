@@ -247,10 +247,8 @@ impl History {
 
         let eraser = &mut self.nodes[node];
         let replica = &eraser.replicas[space];
-        let mut request = Erasure::numbered(self.random.number(), self.now, vec![key])?;
-        request
-            .keys
-            .extend(is_whole_history.then_some(ALL_PATTERNS));
+        let keys = vec![if is_whole_history { ALL_PATTERNS } else { key }];
+        let mut request = Erasure::numbered(self.random.number(), self.now, keys)?;
         let mut events = Vec::new();
         for (&actor, &counter) in &replica.versions().dots {
             if counter > before.get(&actor) {

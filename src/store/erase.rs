@@ -14,9 +14,7 @@ use crate::model::codec::key;
 use crate::model::{Change, Digest, Dot, PatternId, SpaceName};
 use crate::process::ErasedNode;
 use crate::process::{Call, NetworkCall};
-use crate::replica::erasure::{
-    ALL_PATTERNS, EVENTS_MAX, Erasure, KEYS_MAX, PATTERNS_MAX, REMOVAL_BATCH,
-};
+use crate::replica::erasure::{ALL_PATTERNS, EVENTS_MAX, Erasure, PATTERNS_MAX, REMOVAL_BATCH};
 use crate::tombstone::is_sentinel;
 use crate::writer::{Error, ErrorKind, Result, random};
 
@@ -91,7 +89,11 @@ impl Space {
     }
 
     /// Like [`Space::erase`], but also erases everything that was removed from the other patterns
-    /// of the space, such as the old text of a corrected one. `patterns` may be empty.
+    /// of the space, such as the old text of a corrected one. `patterns` may be empty, and their
+    /// number is not limited.
+    ///
+    /// The request does not name the patterns, because their keys are unsalted hashes of their ids.
+    /// Every node that has the space therefore drops its history.
     #[doc(hidden)]
     pub fn erase_with_history<P: AsRef<str>>(
         &self,
@@ -184,7 +186,7 @@ impl Space {
         extent: Extent,
         timeout: Duration,
     ) -> Result<Vec<ErasedNode>> {
-        if ids.len() > PATTERNS_MAX {
+        if extent == Extent::Patterns && ids.len() > PATTERNS_MAX {
             let message = format!(
                 "cannot erase {} patterns at once (at most {PATTERNS_MAX} allowed)",
                 ids.len()
@@ -199,8 +201,7 @@ impl Space {
             tombstones.remove_to_erase(ids, extent, &mut erasure)?;
         }
         if extent == Extent::WholeHistory {
-            erasure.keys.insert(0, ALL_PATTERNS);
-            erasure.keys.truncate(KEYS_MAX);
+            erasure.keys = vec![ALL_PATTERNS];
         }
 
         let requests = self.submit(erasure)?;
@@ -281,9 +282,14 @@ impl Space {
         erasure: &mut Erasure,
     ) -> Result<()> {
         let before = self.replication().versions()?;
+        let mut removed = 0;
+        for batch in Vec::from_iter(ids).chunks(PATTERNS_MAX) {
+            removed += self.remove_all(batch)?;
+        }
+
         // The events of earlier removals are unknown, so a request that covers any depends on this
         // node's whole version vector.
-        let removed_all_here = self.remove_all(ids)? == ids.len() && extent == Extent::Patterns;
+        let removed_all_here = removed == ids.len() && extent == Extent::Patterns;
         let before = if removed_all_here {
             before
         } else {
@@ -309,7 +315,8 @@ impl Space {
 
     fn carry_out(&self, mut erasure: Erasure) -> Result<Vec<String>> {
         let store = &self.store;
-        if self.name.is_local() {
+        // The settings are replicated, under a name like that of a tombstone space.
+        if self.name.is_local() && !self.name.is_of_removed() {
             match store.call(&Call::ErasePrivate(erasure)) {
                 // A process of an older version has the store open. The fallback is here because a
                 // compaction first expires the trash, which takes several calls.

@@ -4,6 +4,7 @@ pub mod cached;
 mod drops;
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
 use std::thread;
 use std::time::Duration;
@@ -134,6 +135,12 @@ impl Store {
     /// process has taken over. Fails if it runs an earlier version.
     pub fn allows_takeover(&self) -> Result<bool> {
         self.call(&Call::AllowsTakeover)
+    }
+
+    /// Returns the directory of the store, or `None` if the store is in memory or closed.
+    #[doc(hidden)]
+    pub fn directory(&self) -> Option<PathBuf> {
+        self.0.access.folder()
     }
 
     /// Returns the cached views of the spaces.

@@ -10,7 +10,7 @@ use super::space::Space;
 use crate::model::codec::key;
 use crate::model::{DIMENSIONS_MAX, Key, Pattern, PatternId};
 use crate::process::Call;
-use crate::replica::erasure::Progress;
+use crate::replica::erasure::{ALL_PATTERNS, Erasure, Progress};
 use crate::search::cache_directory;
 use crate::writer::{EmbeddingMatrix, PastChange, Result};
 
@@ -68,15 +68,21 @@ impl Inspector<'_> {
             }
         }
 
-        Ok(self.was_erased(&id) || !self.logged_history(&id)?.is_empty())
+        Ok(self.was_erased(&id)? || !self.logged_history(&id)?.is_empty())
     }
 
     /// Whether a request of the last 90 days names the pattern, and found something to erase here.
-    fn was_erased(&self, id: &PatternId) -> bool {
+    /// A request for the whole history names no pattern, and stands for the retired ids.
+    fn was_erased(&self, id: &PatternId) -> Result<bool> {
         let key = key(self.space.name(), id);
+        let space = Erasure::space_digest(&self.space.name);
+        let is_retired = self.space.trash().retired()?.contains(id.as_str())?;
         // The calls fail if a process of an older version has the store open.
         let mut requests = self.space.store.erasures().unwrap_or_default();
-        requests.retain(|request| request.keys.contains(&key));
+        requests.retain(|request| {
+            request.keys.contains(&key)
+                || is_retired && request.keys.contains(&ALL_PATTERNS) && request.concerns(space)
+        });
 
         let has_found = |progress: &Progress| {
             progress.has_found && requests.iter().any(|request| request.id == progress.id)
@@ -86,7 +92,7 @@ impl Inspector<'_> {
                 .store
                 .call::<Vec<Progress>>(&Call::ErasureProgress)
         };
-        !requests.is_empty() && progress().map_or(true, |all| all.iter().any(has_found))
+        Ok(!requests.is_empty() && progress().map_or(true, |all| all.iter().any(has_found)))
     }
 
     /// Calls `visit` with every label, text and metadata object that the log holds for this space

@@ -84,6 +84,12 @@ impl Space {
         self.name.as_str()
     }
 
+    /// Returns the store that the space belongs to.
+    #[doc(hidden)]
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
     /// Writes an observation, creating the pattern if necessary.
     ///
     /// The write is durable when this returns. Nothing is written if the observation adds nothing
@@ -231,6 +237,14 @@ impl Space {
         Self {
             name: space_of(&self.name),
             ..self.clone()
+        }
+    }
+
+    /// Reads a tombstone or a sentinel, without leaving the fast open path.
+    pub(super) fn tombstone(&self, id: &str) -> Result<Option<Pattern>> {
+        match self.tombstone_space().get(id) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            tombstone => tombstone,
         }
     }
 

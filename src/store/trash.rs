@@ -11,12 +11,18 @@ use itertools::Itertools;
 
 use super::observation::Observation;
 use super::space::{Space, parse_ids, timestamped};
+use crate::model::codec::{encode, event_hash};
 use crate::model::{
-    Change, EPISODES_MAX, EpisodeId, Label, Pattern, PatternId, drop_excess_episodes,
+    Actor, Change, Dot, EPISODES_MAX, Entries, Entry, EpisodeId, Event, Hash4, Key, Label, Pattern,
+    PatternId, Planned, Removed, Stamp, Text, drop_excess_episodes,
 };
 use crate::process::Call;
-use crate::tombstone::{Tombstone, TombstoneIndex, real_embedding, real_label, without_text};
-use crate::writer::{Error, ErrorKind, Result, milliseconds, time};
+use crate::replica::State;
+use crate::tombstone::{
+    Erased, Tombstone, TombstoneIndex, expire, has_lost_text, keeps_content, real_embedding,
+    real_label,
+};
+use crate::writer::{Error, ErrorKind, Result, milliseconds, random, time};
 
 /// The most episodes that a pattern in the trash can have. The rest of the limit is reserved for
 /// the tombstone's marker episodes: a few for the removal, and one for each of up to 100 similar
@@ -43,7 +49,7 @@ const KEPT_EPISODES_MAX: usize = EPISODES_MAX - 128;
 /// ```
 #[derive(Clone)]
 pub struct Trash<'a> {
-    space: &'a Space,
+    pub(super) space: &'a Space,
 }
 
 /// A removed pattern that engines still report, or that was removed forever. Returned by
@@ -69,7 +75,8 @@ pub struct HeldBack {
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Forgotten {
-    /// The id, episodes, label and text of the removed pattern.
+    /// The id, episodes, label and text of the removed pattern. Its `other_texts` are those that
+    /// were in conflict with the text, or that other nodes removed concurrently.
     pub pattern: Pattern,
     /// The time of the removal.
     pub at: SystemTime,
@@ -140,14 +147,11 @@ impl Trash<'_> {
     /// Fails if a tombstone would exceed the episode limit. The writer only logs that, after it has
     /// removed the pattern.
     fn check_capacity(&self, ids: &BTreeSet<PatternId>) -> Result<()> {
-        let tombstones = self.space.replication().tombstones()?;
         for id in ids {
             let Some(Pattern { mut episodes, .. }) = self.space.get(id)? else {
                 continue;
             };
-            if let Some(tombstones) = &tombstones
-                && let Some(earlier) = tombstones.get(id)?
-            {
+            if let Some(earlier) = self.space.tombstone(id.as_str())? {
                 episodes.extend(earlier.episodes);
             }
 
@@ -164,72 +168,148 @@ impl Trash<'_> {
     }
 
     /// Lists the patterns removed by [`Trash::put`] on any node in the last 90 days, most recent
-    /// first. A pattern that has been written again under the same id is not included. One whose
-    /// meaning has returned under another id is, because its content is still kept.
+    /// first. A pattern that has been written again under the same id is not included, unless the
+    /// write was concurrent with the removal and has left the pattern without its text. One whose
+    /// meaning has returned under another id is included, because its content is still kept.
     pub fn list(&self) -> Result<Vec<Forgotten>> {
-        let Some(tombstones) = self.space.replication().tombstones()? else {
-            return Ok(Vec::new());
-        };
-
         let mut hidden = None;
         let mut forgotten = Vec::new();
-        for tombstone in tombstones.snapshot()?.values() {
-            let record = Tombstone::read(tombstone);
-            let Some((at, by)) = record.kept.clone().map(|(at, by)| (time(at), by)) else {
-                continue;
-            };
-            // Older versions leave the text in the tombstone when they restore a pattern.
-            if !record.is_active() || record.is_expired(milliseconds(SystemTime::now())) {
-                continue;
-            }
-            let stored = match self.space.get(&tombstone.id) {
-                Err(error) if error.kind() == ErrorKind::Damaged => None,
-                stored => stored?,
-            };
-            if let Some(stored) = stored {
-                if stored.sources.has_manual_writes {
-                    continue;
-                }
-                let hidden = match &mut hidden {
-                    Some(hidden) => hidden,
-                    None => hidden.insert(self.hidden_ids()?),
-                };
-                if !hidden.contains(&stored.id) {
-                    continue;
-                }
-            }
-
-            let episodes = record.removed.iter();
-            let episodes = episodes.filter(|episode| record.is_restorable(episode));
-            let pattern = Pattern {
-                label: real_label(tombstone).cloned(),
-                episodes: episodes.cloned().collect(),
-                embedding: real_embedding(tombstone).cloned(),
-                ..Pattern::clone(tombstone)
-            };
-            forgotten.push(Forgotten { pattern, at, by });
+        for tombstone in self
+            .space
+            .tombstone_snapshot()?
+            .unwrap_or_default()
+            .values()
+        {
+            forgotten.extend(self.entry(tombstone, &mut hidden)?);
         }
-
         forgotten.sort_by(|a, b| (b.at, &a.pattern.id).cmp(&(a.at, &b.pattern.id)));
         Ok(forgotten)
     }
 
+    /// Returns the entry of [`Trash::list`] with this id, if there is one. Reads only that pattern
+    /// and its tombstone, unless an engine has written the pattern again.
+    pub fn get(&self, pattern: impl AsRef<str>) -> Result<Option<Forgotten>> {
+        match self.space.tombstone(pattern.as_ref()) {
+            Ok(Some(tombstone)) => self.entry(&tombstone, &mut None),
+            Err(error) if error.kind() != ErrorKind::Damaged => Err(error),
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns what a tombstone holds in the trash. `hidden` caches [`Trash::hidden_ids`].
+    ///
+    /// The tombstone need not be active. A node can receive a restored pattern and remove it again
+    /// before the marker of the restore arrives.
+    fn entry(
+        &self,
+        tombstone: &Pattern,
+        hidden: &mut Option<BTreeSet<PatternId>>,
+    ) -> Result<Option<Forgotten>> {
+        if !keeps_content(tombstone) {
+            return Ok(None);
+        }
+        let now = milliseconds(SystemTime::now());
+        let record = Tombstone::read(tombstone);
+        let Some((at, by)) = record.kept.clone().filter(|_| !record.is_expired(now)) else {
+            return Ok(None);
+        };
+
+        let stored = match self.space.get(&tombstone.id) {
+            Err(error) if error.kind() == ErrorKind::Damaged => None,
+            stored => stored?,
+        };
+        if let Some(stored) = stored
+            && !has_lost_text(&stored, tombstone, now)
+        {
+            if stored.sources.has_manual_writes || !record.is_active() {
+                return Ok(None);
+            }
+            let hidden = match hidden {
+                Some(hidden) => hidden,
+                None => hidden.insert(self.hidden_ids()?),
+            };
+            if !hidden.contains(&stored.id) {
+                return Ok(None);
+            }
+        }
+
+        let episodes = record.removed.iter();
+        let episodes = episodes.filter(|episode| record.is_restorable(episode));
+        let pattern = Pattern {
+            label: real_label(tombstone).cloned(),
+            episodes: episodes.cloned().collect(),
+            embedding: real_embedding(tombstone).cloned(),
+            ..tombstone.clone()
+        };
+        Ok(Some(Forgotten {
+            pattern,
+            at: time(at),
+            by,
+        }))
+    }
+
+    /// Returns those episodes of a stored pattern that its tombstone or any erasure in the space
+    /// has recorded. They were removed and have been written again. May load all tombstones.
+    pub fn recorded_episodes(&self, pattern: &Pattern) -> Result<BTreeSet<EpisodeId>> {
+        let mut recorded = BTreeSet::new();
+        if let Some(tombstone) = self.space.tombstone(pattern.id.as_str())? {
+            recorded = &Tombstone::read(&tombstone).removed & &pattern.episodes;
+        }
+        if recorded.len() < pattern.episodes.len()
+            && let Some(tombstones) = self.space.tombstone_snapshot()?
+        {
+            let erased = Erased::read(&tombstones);
+            let episodes = pattern.episodes.iter();
+            recorded.extend(episodes.filter(|episode| erased.contains(episode)).cloned());
+        }
+        Ok(recorded)
+    }
+
     /// Deletes expired text through a process of an earlier version, which may not do so itself.
-    /// Unlike the writer's sweep, this recreates a tombstone that was erased concurrently.
+    /// No change that such a process knows removes only a text, so it receives finished events.
     pub(super) fn expire_in_earlier_version(&self) -> Result<()> {
         let Some(tombstones) = self.space.replication().tombstones()? else {
             return Ok(());
         };
 
         let now = milliseconds(SystemTime::now());
-        let snapshot = tombstones.snapshot()?;
-        let expired = snapshot
-            .values()
-            .filter(|tombstone| Tombstone::read(tombstone).is_expired(now));
-        let changes = timestamped(expired.flat_map(|tombstone| without_text(tombstone)));
-        if let Err(error) = tombstones.change_all(changes) {
-            // The space may be in the middle of a handoff, for example.
-            tracing::debug!(%error, "cannot delete expired text from tombstones");
+        let mut dot = Dot {
+            actor: Actor::new(random()?),
+            counter: 0,
+        };
+        let mut previous = Hash4::default();
+        let mut next = Some(Key::default());
+        while let Some(from) = next {
+            let states: Vec<State>;
+            (states, next) = tombstones.call(|space| Call::States(space, from))?;
+            let mut events = Vec::new();
+            for state in states {
+                let Some(Planned { removes, .. }) = expire(&state.entries, now) else {
+                    continue;
+                };
+                let dots = removes.keys().cloned().collect();
+                let hashes: Vec<Hash4> = tombstones.call(|space| Call::Hashes(space, dots))?;
+                let with_hash = |((dot, parts), hash)| (dot, Removed { hash, parts });
+                dot.counter += 1;
+                let event = Event {
+                    dot: dot.clone(),
+                    previous,
+                    pattern: state.pattern,
+                    writes: Entry::default(),
+                    removes: removes.into_iter().zip(hashes).map(with_hash).collect(),
+                    contents: Vec::new(),
+                };
+                previous = event_hash(&event);
+                events.extend(encode(&event));
+            }
+
+            if !events.is_empty()
+                && let Err(error) = tombstones.replication().apply(&events)
+            {
+                // The space may be in the middle of a handoff, for example.
+                tracing::debug!(%error, "cannot delete expired text from tombstones");
+                break;
+            }
         }
         Ok(())
     }
@@ -254,10 +334,7 @@ impl Trash<'_> {
 
     /// Returns the tombstone of a pattern, unless the pattern has been restored.
     fn active_tombstone(&self, id: &str) -> Result<Option<(Tombstone, Pattern)>> {
-        let Some(tombstones) = self.space.replication().tombstones()? else {
-            return Ok(None);
-        };
-        let record = tombstones.get(id)?.map(read_unexpired);
+        let record = self.space.tombstone(id)?.map(read_unexpired);
         Ok(record.filter(|(record, _)| record.is_active()))
     }
 
@@ -352,16 +429,16 @@ impl Trash<'_> {
     /// The pattern counts as observed now by this node, and engines can add to it again. Text that
     /// was deleted more than 90 days ago is never restored.
     ///
-    /// If nodes had written conflicting texts, only the one that was shown is restored.
+    /// If nodes had written conflicting texts, all of them are restored, and are in conflict again.
     pub fn restore(&self, pattern: impl AsRef<str>) -> Result<bool> {
         let id = PatternId::new(pattern.as_ref())?;
-        let Some((record, pattern)) = self.active_tombstone(id.as_str())? else {
+        let Some((record, pattern)) = self.restorable_tombstone(&id)? else {
             return Ok(false);
         };
         let removed_at = record.removed_at;
         let mut removal = vec![(record, pattern)];
         for continuation in self.space.continuations(vec![id.clone()])? {
-            let tombstone = self.active_tombstone(continuation.as_str())?;
+            let tombstone = self.restorable_tombstone(&continuation)?;
             removal.extend(tombstone.filter(|(record, _)| record.removed_at == removed_at));
         }
 
@@ -374,46 +451,126 @@ impl Trash<'_> {
             return Ok(false);
         }
 
-        let restored = removal
-            .into_iter()
-            .map(|(record, pattern)| self.restoration(&record, pattern));
-        self.space
-            .observe_all(restored.collect::<Result<Vec<_>>>()?)?;
+        let mut observations = Vec::new();
+        let mut conflicts = Vec::new();
+        for (record, tombstone) in removal {
+            let restored = self.restoration(&record, &tombstone)?;
+            if restored.text.is_none() || tombstone.other_texts.is_empty() {
+                observations.push(restored);
+            } else {
+                conflicts.push((restored, tombstone.other_texts));
+            }
+        }
+        // Only the first pattern of a series has texts. It comes last, so that a crash in between
+        // leaves it in the trash.
+        if !observations.is_empty() {
+            self.space.observe_all(observations)?;
+        }
+        for (restored, other_texts) in conflicts {
+            self.restore_conflict(restored, &other_texts)?;
+        }
         Ok(true)
     }
 
-    /// Builds the observation that restores the pattern of a tombstone.
-    fn restoration(&self, record: &Tombstone, pattern: Pattern) -> Result<Observation> {
-        let id = pattern.id.clone();
-        let stored = self.space.get(&id)?;
-        let is_hidden = stored.is_some() && self.hidden_ids()?.contains(&id);
+    /// Returns the tombstone of a pattern if it is active, or if the pattern is in the trash.
+    fn restorable_tombstone(&self, id: &PatternId) -> Result<Option<(Tombstone, Pattern)>> {
+        let Some((record, tombstone)) = self.space.tombstone(id.as_str())?.map(read_unexpired)
+        else {
+            return Ok(None);
+        };
+        let is_restorable = record.is_active() || self.entry(&tombstone, &mut None)?.is_some();
+        Ok(is_restorable.then_some((record, tombstone)))
+    }
 
+    /// Builds the observation that restores the pattern of a tombstone.
+    fn restoration(&self, record: &Tombstone, tombstone: &Pattern) -> Result<Observation> {
+        let id = &tombstone.id;
+        let stored = self.space.get(id)?;
         let mut episodes = &record.removed | &record.reported;
         episodes.retain(|episode| record.is_restorable(episode));
         drop_excess_episodes(&mut episodes, stored.as_ref());
-        let mut restored = Observation::new(&id).episodes(episodes);
+        let mut restored = Observation::new(id).episodes(episodes);
+
+        let mut label = real_label(tombstone);
+        let mut embedding = real_embedding(tombstone);
+        let mut metadata = tombstone.metadata.as_ref();
+        let mut opinion = (tombstone.confidence, tombstone.strength);
         // If a concurrent write has recreated the pattern, its content is newer, so keep it. That
         // does not apply to what engines wrote without knowing of the removal.
-        let is_replaceable =
-            |stored: Pattern| is_hidden && (record.kept.is_some() || stored.embedding.is_none());
-        if stored.is_none_or(is_replaceable) {
-            // If the pattern was removed without `put`, the tombstone only has a quantized
-            // embedding. Disk format 1 cannot store an embedding without a label.
-            restored.is_int8 = record.kept.is_none();
-            let fallback_label =
-                (restored.is_int8 && pattern.embedding.is_some()).then(|| id.as_str().into());
-            restored.label = real_label(&pattern)
-                .map(|label| label.as_str().into())
-                .or(fallback_label);
-            restored.embedding = real_embedding(&pattern).cloned();
-            restored.text = pattern.text.map(|text| text.as_str().into());
-            restored.confidence = pattern.confidence.map(|summary| summary.mean);
-            restored.strength = pattern.strength.map(|summary| summary.mean);
-            if let Some(metadata) = &pattern.metadata {
-                restored = restored.metadata(metadata);
+        if let Some(stored) = &stored {
+            let is_hidden = !stored.sources.has_manual_writes && self.hidden_ids()?.contains(id);
+            if !is_hidden || record.kept.is_none() && stored.embedding.is_some() {
+                if !has_lost_text(stored, tombstone, milliseconds(SystemTime::now())) {
+                    return Ok(restored);
+                }
+                label = stored.label.as_ref().or(label);
+                embedding = embedding.filter(|_| stored.embedding.is_none());
+                metadata = metadata.filter(|_| stored.metadata.is_none());
+                if stored.strength.is_some() {
+                    opinion = (None, None);
+                }
             }
         }
+
+        // If the pattern was removed without `put`, the tombstone only has a quantized embedding.
+        // Disk format 1 cannot store an embedding without a label.
+        restored.is_int8 = record.kept.is_none();
+        let fallback_label =
+            (restored.is_int8 && tombstone.embedding.is_some()).then(|| id.as_str().into());
+        restored.label = label.map(|label| label.as_str().into()).or(fallback_label);
+        restored.embedding = embedding.cloned();
+        restored.text = tombstone.text.as_ref().map(|text| text.as_str().into());
+        restored.confidence = opinion.0.map(|summary| summary.mean);
+        restored.strength = opinion.1.map(|summary| summary.mean);
+        if let Some(metadata) = metadata {
+            restored = restored.metadata(metadata);
+        }
         Ok(restored)
+    }
+
+    /// Writes `restored` and the texts that conflict with it atomically. An observation replaces
+    /// all texts, so they are restored like a backup, which adds the parts that a pattern is
+    /// missing.
+    fn restore_conflict(&self, restored: Observation, other_texts: &[Text]) -> Result<()> {
+        let mut restored = restored.validate()?;
+        let id = restored.pattern.clone();
+        if let Some(hidden) = self.space.get(&id)?
+            && !hidden.sources.has_manual_writes
+        {
+            // The description that engines have written would keep the kept one out.
+            restored.episodes.extend(hidden.episodes);
+            self.space
+                .change(Change::Undo(id.clone(), BTreeSet::new()))?;
+        }
+
+        let at = milliseconds(SystemTime::now());
+        let by = self.space.store.incarnations()?.replica;
+        let change = Change::Observe(restored);
+        let shown = change.plan(
+            change.digests(),
+            &Entries::default(),
+            by.into(),
+            |_| false,
+            at,
+        )?;
+        let others = Planned::other_texts(&id, other_texts, Stamp { at, by });
+
+        // The dots only keep the entries apart. Each entry is written as a new event.
+        let actor = Actor::new(0);
+        let mut entries = Vec::new();
+        let mut contents = Vec::new();
+        for (plan, counter) in shown.into_iter().chain(others).zip(1..) {
+            entries.push((Dot { actor, counter }, plan.writes));
+            contents.extend(plan.contents);
+        }
+        let state = State {
+            pattern: id,
+            entries: entries.into_iter().collect(),
+            contents,
+        };
+        self.space
+            .call::<usize>(|space| Call::Restore(space, vec![state].into()))?;
+        Ok(())
     }
 }
 

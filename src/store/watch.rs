@@ -93,7 +93,8 @@ impl Space {
 
     /// Advances `cursor` to the latest change and returns the ids of the patterns changed in
     /// between, or `None` if any pattern may have changed.
-    pub(crate) fn changed_since(
+    #[doc(hidden)]
+    pub fn changed_since(
         &self,
         cursor: &mut Option<Cursor>,
     ) -> Result<Option<BTreeSet<PatternId>>> {

@@ -1,15 +1,20 @@
 //! The content that a tombstone holds: the embedding of the removed pattern and, after
-//! [`Trash::put`](crate::Trash::put), its label, text and metadata.
+//! [`Trash::put`](crate::Trash::put), its label, texts and metadata.
 //!
 //! The kept content lasts until the pattern is written again, or until it expires after 90 days.
+//!
+//! A write that is concurrent with the removal survives it. If that write has no text, the pattern
+//! [has lost its text](has_lost_text), and the tombstone holds the only copy. Such a pattern stays
+//! in the trash, and only a new text replaces the kept one.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use super::marker::{Family, KEPT_PREFIX, Marker};
+use super::record::Tombstone;
 use crate::model::{
-    Change, Embedding, Entries, EpisodeId, Invalid, Label, NewDescription, Observation, Pattern,
-    PatternId, Ratio, Summary,
+    Change, DescriptionParts, Embedding, Entries, EpisodeId, Invalid, Label, NewDescription,
+    Observation, Pattern, PatternId, Planned, Ratio, Summary,
 };
 
 /// The most episodes per tombstone update. Even the longest ids then fit into one event. The number
@@ -35,9 +40,47 @@ pub fn real_embedding(tombstone: &Pattern) -> Option<&Vec<f32>> {
     tombstone.embedding.as_ref().filter(|_| !is_from_earlier)
 }
 
-/// Returns the tombstone update that keeps the content of a pattern, along with when and by whom it
-/// was removed.
-pub fn keep_content(pattern: &Pattern, at: u64, by: &str) -> Result<Change, Invalid> {
+/// Whether a tombstone keeps the text of its pattern, which may have expired.
+pub fn keeps_text(tombstone: &Pattern) -> bool {
+    tombstone.text.is_some() && keeps_content(tombstone)
+}
+
+/// Whether a manual write has kept `stored` alive without the text that its tombstone still keeps
+/// at `now`, in milliseconds since the Unix epoch.
+pub fn has_lost_text(stored: &Pattern, tombstone: &Pattern, now: u64) -> bool {
+    let is_manual = stored.sources.has_manual_writes || stored.sources.manual_episodes.is_some();
+    is_manual
+        && stored.text.is_none()
+        && keeps_text(tombstone)
+        && !Tombstone::read(tombstone).is_expired(now)
+}
+
+/// Returns the tombstone updates that keep the content of a pattern, along with when and by whom it
+/// was removed. `tombstone` is read before the removal. The caller adds the conflicting texts with
+/// [`Planned::other_texts`].
+pub fn keep_content(
+    mut pattern: Pattern,
+    tombstone: Option<&Pattern>,
+    at: u64,
+    by: &str,
+) -> Result<Vec<Change>, Invalid> {
+    let mut updates = Vec::new();
+    if let Some(tombstone) = tombstone
+        && has_lost_text(&pattern, tombstone, at)
+    {
+        // The kept content stays, so the absence of these two parts must not be recorded.
+        pattern.label = pattern.label.or_else(|| real_label(tombstone).cloned());
+        pattern.embedding = pattern
+            .embedding
+            .or_else(|| real_embedding(tombstone).cloned());
+        let outdated = Marker::KeptWithoutEmbedding.to_episode()?;
+        updates.push(Change::Retract(pattern.id.clone(), [outdated].into()));
+    }
+    updates.push(observe_content(&pattern, at, by)?);
+    Ok(updates)
+}
+
+fn observe_content(pattern: &Pattern, at: u64, by: &str) -> Result<Change, Invalid> {
     let mut markers = BTreeSet::from([Marker::Kept { at, by }.to_episode()?]);
     if pattern.embedding.is_none() {
         markers.insert(Marker::KeptWithoutEmbedding.to_episode()?);
@@ -47,6 +90,8 @@ pub fn keep_content(pattern: &Pattern, at: u64, by: &str) -> Result<Change, Inva
     }
 
     let mut observation = tombstone_observation(pattern, markers, pattern.label.clone());
+    // Outrank the placeholder label and quantized embedding that other nodes write concurrently.
+    observation.weight = Some(u32::MAX);
     if pattern.label.is_some() || pattern.text.is_some() || pattern.metadata.is_some() {
         let description = observation.description.get_or_insert_default();
         description.label = pattern.label.clone().or(Label::new(PLACEHOLDER_LABEL).ok());
@@ -123,30 +168,19 @@ pub fn cite(id: &PatternId, episodes: impl IntoIterator<Item = EpisodeId>) -> Ve
     episodes.chunks(UPDATE_SIZE).map(update).collect()
 }
 
-/// Returns the changes that delete the kept content from the tombstone `id`, which has these
-/// `entries`. `tombstone` is `None` if it cannot be read.
+/// Plans the event that deletes the kept content from a tombstone with these `entries`. Returns
+/// `None` unless the content has expired at `now`, in milliseconds since the Unix epoch.
 ///
-/// Only the entries that hold the content are undone. Rewriting the whole tombstone would recreate
-/// it if another node has concurrently erased it.
-pub fn expire(id: &PatternId, entries: &Entries, tombstone: Option<&Pattern>) -> [Change; 2] {
-    let is_kept = |episode: &EpisodeId| Family::Kept.contains(episode);
-    let mut dots = BTreeSet::new();
-    let mut episodes = BTreeSet::new();
-    for (dot, entry) in entries.iter() {
-        let has_content = entry.description.is_some() || entry.opinion.is_some();
-        if has_content || entry.episodes.iter().any(is_kept) {
-            dots.insert(dot.clone());
-            episodes.extend(entry.episodes.iter().filter(|id| !is_kept(id)).cloned());
-        }
+/// The event only removes, because whatever it wrote would survive a concurrent erasure. The
+/// episodes and the embedding stay in their entries, since feeds need them to suppress the pattern.
+pub fn expire(entries: &Entries, now: u64) -> Option<Planned> {
+    let mut episodes = entries.episodes();
+    episodes.retain(|episode| Family::Kept.contains(episode));
+    if !Tombstone::from_episodes(&episodes).is_expired(now) {
+        return None;
     }
-
-    // The undo also drops the episodes and the embedding in those entries. Write them back, because
-    // feeds need them to suppress the pattern.
-    let rewrite = match tombstone {
-        Some(tombstone) => Change::Observe(tombstone_observation(tombstone, episodes, None)),
-        None => Change::Cite(id.clone(), episodes),
-    };
-    [Change::Undo(id.clone(), dots), rewrite]
+    let parts = DescriptionParts::EMBEDDING.complement();
+    Some(Planned::strip(entries, &episodes, parts))
 }
 
 /// Returns the update that gives a tombstone the label that an engine has reported, or `None` if

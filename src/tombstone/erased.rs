@@ -5,11 +5,11 @@
 //! is full, because each sentinel costs one hash for every reported episode.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use super::content::cite;
-use super::marker::{ERASED_PREFIX, Marker, id_digest, is_marker, nonce_text, to_episodes};
+use super::marker::{ERASED_PREFIX, Marker, id_digest, is_marker, nonce_text, salted, to_episodes};
 use super::record::Tombstone;
-use crate::model::codec::{digest, encode};
 use crate::model::{
     Change, Digest, EPISODES_MAX, EpisodeId, Invalid, Pattern, PatternId, Snapshot,
 };
@@ -36,8 +36,9 @@ impl Erased {
     pub fn read(tombstones: &Snapshot) -> Self {
         let mut erased = Self::default();
         for pattern in tombstones
-            .values()
-            .filter(|pattern| pattern.id.as_str().starts_with(ERASED_PREFIX))
+            .range::<str, _>((Bound::Included(ERASED_PREFIX), Bound::Unbounded))
+            .map(|(_, pattern)| pattern)
+            .take_while(|pattern| pattern.id.as_str().starts_with(ERASED_PREFIX))
         {
             let sentinel = erased.0.entry(pattern.id.clone()).or_default();
             for marker in pattern.episodes.iter().filter_map(Marker::parse) {
@@ -159,8 +160,4 @@ impl Tombstone {
 
 fn retraction_of(episode: &impl AsRef<str>) -> String {
     Marker::Retracted(id_digest(episode)).to_string()
-}
-
-fn salted(salt: &PatternId, id: &impl AsRef<str>) -> Digest {
-    digest(&encode(&(salt, id.as_ref())))
 }

@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use crate::model::codec::digest;
+use crate::model::codec::{digest, encode};
 use crate::model::{Digest, EpisodeId, Invalid, PatternId, SpaceName};
 
 /// The id of a sentinel pattern in the tombstone space. It exists if a feed for the main space
@@ -17,6 +17,9 @@ pub const THRESHOLD_SETTING: &str = "\0belief-threshold";
 
 /// The start of the id of a sentinel pattern that holds digests of erased episodes.
 pub const ERASED_PREFIX: &str = "\0erased-";
+
+/// The start of the id of a sentinel pattern that belongs to the set of retired ids.
+pub const RETIRED_PREFIX: &str = "\0retired-";
 
 /// The start of every marker of [`Family::Kept`].
 pub const KEPT_PREFIX: &str = "\0kept-";
@@ -36,12 +39,20 @@ pub fn is_blank(len: usize, contains: impl FnOnce(&PatternId) -> bool) -> bool {
 /// application has stored.
 pub fn is_sentinel(id: &PatternId) -> bool {
     let id = id.as_str();
-    id == BY_MEANING || id == THRESHOLD_SETTING || id.starts_with(ERASED_PREFIX)
+    id == BY_MEANING
+        || id == THRESHOLD_SETTING
+        || id.starts_with(ERASED_PREFIX)
+        || id.starts_with(RETIRED_PREFIX)
 }
 
 /// The digest by which tombstones refer to an id or a space name.
 pub fn id_digest(id: &impl AsRef<str>) -> Digest {
     digest(id.as_ref().as_bytes())
+}
+
+/// A digest of an id that cannot be looked up without knowing `salt`.
+pub fn salted(salt: &impl AsRef<str>, id: &impl AsRef<str>) -> Digest {
+    digest(&encode(&(salt.as_ref(), id.as_ref())))
 }
 
 /// An episode of a tombstone that is no evidence, but records something about the removal. Its id
@@ -85,6 +96,12 @@ pub enum Marker<'a> {
     Erased(Digest),
     /// The salted digest of a pattern that already cited an episode when that was erased.
     Exempt(Digest),
+    /// The salted digest of a retired id.
+    Retired(Digest),
+    /// A salt of the retired ids.
+    Salt(&'a str),
+    /// A random text that is replaced whenever ids are retired.
+    Revision(&'a str),
     /// This episode was retracted.
     Retracted(Digest),
     /// This similar pattern remained when the tombstone's pattern was removed.
@@ -151,6 +168,9 @@ impl<'a> Marker<'a> {
             ("time", _) => Self::RemovedAt(value.parse().ok()?),
             ("erased", _) => Self::Erased(value.parse().ok()?),
             ("exempt", _) => Self::Exempt(value.parse().ok()?),
+            ("retired", _) => Self::Retired(value.parse().ok()?),
+            ("salt", _) => Self::Salt(value),
+            ("revision", _) => Self::Revision(value),
             ("earlier", _) => Self::Earlier(value.parse().ok()?),
             ("restored", _) => Self::Restored(value),
             ("held", _) => Self::Reported(value),
@@ -219,6 +239,9 @@ impl fmt::Display for Marker<'_> {
             Self::InTime(episode) => write!(f, "in-time-{episode}"),
             Self::Erased(episode) => write!(f, "erased-{episode}"),
             Self::Exempt(pattern) => write!(f, "exempt-{pattern}"),
+            Self::Retired(id) => write!(f, "retired-{id}"),
+            Self::Salt(salt) => write!(f, "salt-{salt}"),
+            Self::Revision(nonce) => write!(f, "revision-{nonce}"),
             Self::Renamed => write!(f, "renamed"),
             Self::Earlier(episode) => write!(f, "earlier-{episode}"),
             Self::Restored(nonce) => write!(f, "restored-{nonce}"),
@@ -286,6 +309,9 @@ mod tests {
             (Marker::InTime(id), "in-time-ID"),
             (Marker::Erased(id), "erased-ID"),
             (Marker::Exempt(id), "exempt-ID"),
+            (Marker::Retired(id), "retired-ID"),
+            (Marker::Salt("0f"), "salt-0f"),
+            (Marker::Revision("0f"), "revision-0f"),
             (Marker::Renamed, "renamed"),
             (Marker::Earlier(id), "earlier-ID"),
             (Marker::Restored("0f"), "restored-0f"),

@@ -114,6 +114,9 @@ impl Tombstone {
                 | Marker::KeptLabel
                 | Marker::Erased(_)
                 | Marker::Exempt(_)
+                | Marker::Retired(_)
+                | Marker::Salt(_)
+                | Marker::Revision(_)
                 | Marker::Threshold { .. }
                 | Marker::Unknown(_) => {}
             }

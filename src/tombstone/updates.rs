@@ -5,10 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use super::content::{cite, keeps_content, observe, tombstone_observation, without_text};
+use super::content::{
+    cite, has_lost_text, keeps_content, keeps_text, observe, tombstone_observation, without_text,
+};
 use super::marker::{Family, KEPT_PREFIX, Marker, id_digest, is_marker, nonce_text, to_episodes};
 use super::record::Tombstone;
-use crate::model::{Change, Digest, EPISODES_MAX, EpisodeId, Observation, Pattern, PatternId};
+use crate::model::{Change, Digest, EPISODES_MAX, EpisodeId, Pattern, PatternId, Text};
 
 /// The number of markers for which a removal reserves capacity in the tombstone.
 const RESERVED_MARKERS: usize = 24;
@@ -43,23 +45,35 @@ pub fn updates_for(change: &Change, at: u64, source: &mut impl Source, nonce: u6
                 let episodes = &pattern.episodes & episodes;
                 if let Some(tombstone) = source.tombstone(Some(&episodes)) {
                     updates.extend(free_capacity(&tombstone, episodes.len()));
+                    if keeps_content(&tombstone) && tombstone.embedding.is_some() {
+                        // Writing the embedding again would replace the kept one and its label.
+                        updates.extend(cite(&pattern.id, markers(Marker::Retracted, &episodes)));
+                        return updates;
+                    }
                 }
                 updates.extend(retracted(&pattern, &episodes));
             }
         }
-        Change::Observe(Observation { episodes, .. }) | Change::Cite(_, episodes) => {
-            if let Some(tombstone) = read_for_write(source, episodes) {
-                updates = written_again(&tombstone, episodes, nonce);
-            }
+        Change::Observe(new) => {
+            let text = new.description.as_ref().and_then(|new| new.text.as_ref());
+            updates = write_updates(source, &new.episodes, text, nonce).unwrap_or_default();
+        }
+        Change::Cite(_, episodes) => {
+            updates = write_updates(source, episodes, None, nonce).unwrap_or_default();
         }
         Change::Withdraw(_) | Change::Undo(..) => {}
     }
     updates
 }
 
-/// Reads as much of a tombstone as [`written_again`] needs. Only the first write after a removal
-/// needs all of it.
-fn read_for_write(source: &mut impl Source, episodes: &BTreeSet<EpisodeId>) -> Option<Pattern> {
+/// Returns the tombstone updates for a manual write of `episodes` and `text`, or `None` if there is
+/// no tombstone. Only the first write after a removal reads all of the tombstone.
+fn write_updates(
+    source: &mut impl Source,
+    episodes: &BTreeSet<EpisodeId>,
+    text: Option<&Text>,
+    nonce: u64,
+) -> Option<Vec<Change>> {
     if !source.may_have_tombstone() {
         return None;
     }
@@ -69,11 +83,22 @@ fn read_for_write(source: &mut impl Source, episodes: &BTreeSet<EpisodeId>) -> O
     sought.extend(to_episodes([Marker::Removed, Marker::Restored("")]));
     sought.extend([KEPT_PREFIX, "\u{1}"].into_iter().flat_map(EpisodeId::new));
 
-    let excerpt = source.tombstone(Some(&sought))?;
-    if keeps_content(&excerpt) || Tombstone::read(&excerpt).is_active() {
-        return source.tombstone(None);
+    let mut tombstone = source.tombstone(Some(&sought))?;
+    if keeps_text(&tombstone)
+        && let Some(stored) = source.pattern(Some(episodes))
+    {
+        // The removal has taken the stored text, or may still arrive and take it. A write that
+        // repeats what is stored has no event, so its text would not survive either.
+        let is_repeat = text == stored.text.as_ref() && episodes.is_subset(&stored.episodes);
+        if text.is_none() || is_repeat {
+            return Some(Vec::from_iter(cited_again(&tombstone, episodes)));
+        }
     }
-    Some(excerpt)
+
+    if keeps_content(&tombstone) || Tombstone::read(&tombstone).is_active() {
+        tombstone = source.tombstone(None)?;
+    }
+    Some(written_again(&tombstone, episodes, nonce))
 }
 
 /// Returns the tombstone updates for a manual write that cites `episodes`.
@@ -84,11 +109,14 @@ pub fn written_again(
 ) -> Vec<Change> {
     let mut updates = without_text(tombstone);
     updates.extend(deactivate(tombstone, nonce));
-    let cited_again = &tombstone.episodes & &markers(Marker::Retracted, episodes);
-    if !cited_again.is_empty() {
-        updates.push(Change::Retract(tombstone.id.clone(), cited_again));
-    }
+    updates.extend(cited_again(tombstone, episodes));
     updates
+}
+
+/// Returns the update that ends the retraction of `episodes`, or `None` if none was retracted.
+fn cited_again(tombstone: &Pattern, episodes: &BTreeSet<EpisodeId>) -> Option<Change> {
+    let ended = &tombstone.episodes & &markers(Marker::Retracted, episodes);
+    (!ended.is_empty()).then(|| Change::Retract(tombstone.id.clone(), ended))
 }
 
 /// Returns the tombstone updates for removing `pattern`, given its tombstone from earlier changes.
@@ -98,10 +126,15 @@ fn removal_updates(pattern: &Pattern, tombstone: Option<&Pattern>, at: u64) -> V
     let mut flags = vec![Marker::Removed, Marker::Tracked, Marker::RemovedAt(at)];
     let mut earlier = BTreeSet::new();
     let mut reported = BTreeSet::new();
+    // Removing what an earlier removal has left completes that removal, which stays restorable.
+    let kept = tombstone.filter(|tombstone| has_lost_text(pattern, tombstone, at));
     if let Some(tombstone) = tombstone {
         let record = Tombstone::read(tombstone);
         let evidence = &record.removed | &record.reported;
-        earlier = markers(Marker::Earlier, evidence.difference(&pattern.episodes));
+        if kept.is_none() {
+            earlier = markers(Marker::Earlier, evidence.difference(&pattern.episodes));
+            updates = without_text(tombstone);
+        }
         if record.is_removed {
             flags.push(Marker::Round {
                 number: record.round.saturating_add(1),
@@ -137,7 +170,6 @@ fn removal_updates(pattern: &Pattern, tombstone: Option<&Pattern>, at: u64) -> V
             obsolete.insert(episode);
         }
 
-        updates = without_text(tombstone);
         updates.push(Change::Retract(pattern.id.clone(), obsolete));
     }
 
@@ -149,7 +181,15 @@ fn removal_updates(pattern: &Pattern, tombstone: Option<&Pattern>, at: u64) -> V
     let missing = evidence.chain(&earlier).chain(&reported);
     let missing = missing.filter(|episode| !remaining.contains(*episode));
     let episodes = to_episodes(flags).chain(missing.take(available).cloned());
-    updates.extend(observe(pattern, episodes));
+    if let Some(kept) = kept {
+        updates.extend(cite(&pattern.id, episodes));
+        if kept.embedding.is_none() {
+            let embedding = tombstone_observation(pattern, BTreeSet::new(), kept.label.clone());
+            updates.push(Change::Observe(embedding));
+        }
+    } else {
+        updates.extend(observe(pattern, episodes));
+    }
     updates
 }
 

@@ -4,9 +4,9 @@
 //! The writer thread of a long-running process sweeps all tombstones periodically, in small steps
 //! between other jobs. Log compaction sweeps them first, so that it never copies expired text.
 //!
-//! A sweep writes ordinary events, which replicate to nodes of any version. It does not compact the
-//! log, because that drops the history of every pattern. Readers check
-//! [`Tombstone::is_expired`] themselves, so what they return does not depend on when a sweep ran.
+//! A sweep writes ordinary events that only remove. It does not compact the log, because that drops
+//! the history of every pattern. Readers check for expiry themselves, so what they return does not
+//! depend on when a sweep ran.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -16,10 +16,9 @@ use super::system::milliseconds;
 use super::thread::WriterThread;
 use super::thread::index_source::IndexSource;
 use super::thread::job::OWN_COMMIT;
-use crate::model::{Change, Key, SpaceName};
+use crate::model::{Key, SpaceName};
 use crate::replica::Storage;
-use crate::storage::SpaceReplica;
-use crate::tombstone::{Tombstone, expire};
+use crate::tombstone::expire;
 
 /// Delay before the first sweep. Most commands exit sooner, and so do not pay for one.
 const FIRST_SWEEP: Duration = Duration::from_secs(2);
@@ -115,40 +114,26 @@ impl WriterThread {
     }
 
     fn expire(&mut self, batch: &Batch) -> Result<()> {
-        let now = SystemTime::now();
+        let now = milliseconds(SystemTime::now());
         for (space, key) in batch {
             if self.failure.is_none() && !self.accepts_writes(space) {
                 continue;
             }
-            for change in expiry_changes(self.replica(space)?, key, now)? {
-                match self.write(space, &[(change, milliseconds(now))]) {
-                    Ok(_) => {}
+            let tombstones = self.replica(space)?;
+            // The index row is enough. Texts and embeddings would be read from the log.
+            if !tombstones.lost().contains_key(key)
+                && let Some(stored) = tombstones.storage().pattern(key)?
+                && let Some(plan) = expire(&stored.entries, now)
+            {
+                match self.write_plan(space, &stored.pattern, plan) {
                     // One bad tombstone must not block the others, or log compaction.
                     Err(error) if error.is_about_one_pattern() => {
                         tracing::warn!(%error, "cannot update an expired tombstone");
                     }
-                    Err(error) => return Err(error),
+                    result => result?,
                 }
             }
         }
         Ok(())
     }
-}
-
-/// The changes that remove expired text from one tombstone. Empty if there is none.
-fn expiry_changes(tombstones: &SpaceReplica, key: &Key, now: SystemTime) -> Result<Vec<Change>> {
-    if tombstones.lost().contains_key(key) {
-        return Ok(Vec::new());
-    }
-    // The index row is enough for this check. Texts and embeddings would be read from the log.
-    let Some(stored) = tombstones.storage().pattern(key)? else {
-        return Ok(Vec::new());
-    };
-    if !Tombstone::from_episodes(&stored.entries.episodes()).is_expired(milliseconds(now)) {
-        return Ok(Vec::new());
-    }
-
-    // If the tombstone cannot be read, it loses its embedding, so that the text still expires.
-    let tombstone = tombstones.get(&stored.pattern).ok().flatten();
-    Ok(expire(&stored.pattern, &stored.entries, tombstone.as_ref()).into())
 }

@@ -14,7 +14,8 @@ use super::system::{milliseconds, random};
 use super::thread::job::{GROUP_COMMIT, JobKind, OWN_COMMIT};
 use super::thread::{NOTHING_WRITTEN, WriterThread};
 use crate::model::{
-    Change, ContentDigests, Dot, EpisodeId, Event, Pattern, PatternId, ReplicaId, SpaceName,
+    Change, ContentDigests, Dot, EpisodeId, Event, Pattern, PatternId, Planned, ReplicaId,
+    SpaceName, Stamp,
 };
 use crate::replica::{self, BatchOutcome, Client, Next, Response, State, VersionRow};
 use crate::storage::{SpaceReplica, lock};
@@ -143,14 +144,34 @@ impl Writer {
         self.wait(OWN_COMMIT, move |writer| {
             writer.check_not_fenced(&space)?;
             writer.create_space(&tombstone_space)?;
-            let replica = writer.replica(&space)?;
-            let patterns = ids.iter().filter_map(|id| readable(replica, id));
-            let updates =
-                patterns.map(|pattern| Ok((tombstone::keep_content(&pattern, at, &by)?, at)));
-            let updates = updates.collect::<Result<_>>()?;
+
+            let stamp = Stamp {
+                at,
+                by: writer.author.id,
+            };
+            let mut updates = Vec::new();
+            let mut other_texts = Vec::new();
+            for id in &ids {
+                let Some(pattern) = readable(writer.replica(&space)?, id) else {
+                    continue;
+                };
+                let plans = Planned::other_texts(id, &pattern.other_texts, stamp);
+                other_texts.extend(plans.into_iter().map(|plan| (id.clone(), plan)));
+                let earlier = readable(writer.replica(&tombstone_space)?, id);
+                let kept = tombstone::keep_content(pattern, earlier.as_ref(), at, &by)?;
+                updates.extend(kept.into_iter().map(|update| (update, at)));
+            }
+
             let removals: Vec<_> = ids.into_iter().map(|id| (Change::Remove(id), at)).collect();
             let count = writer.write(&space, &removals)?;
             writer.update_tombstones(&tombstone_space, updates);
+            for (id, plan) in other_texts {
+                // If the tombstone has rejected the content, nothing would make this text expire.
+                let kept = readable(writer.replica(&tombstone_space)?, &id);
+                if kept.as_ref().is_some_and(tombstone::keeps_text) {
+                    writer.write_plan(&tombstone_space, &id, plan)?;
+                }
+            }
             Ok(count)
         })
     }
@@ -214,9 +235,13 @@ impl Writer {
             if let Some(replica) = writer.replicas.get(&tombstone_space) {
                 let nonce = random()?;
                 let updates = states.iter().flat_map(|state| {
-                    readable(replica, &state.pattern).map_or_else(Vec::new, |tombstone| {
-                        tombstone::written_again(&tombstone, &state.entries.episodes(), nonce)
-                    })
+                    let has_text = state.entries.descriptions().any(|each| each.text.is_some());
+                    match readable(replica, &state.pattern) {
+                        Some(tombstone) if has_text || !tombstone::keeps_text(&tombstone) => {
+                            tombstone::written_again(&tombstone, &state.entries.episodes(), nonce)
+                        }
+                        _ => Vec::new(),
+                    }
                 });
                 let updates = updates.map(|update| (update, 0)).collect();
                 writer.update_tombstones(&tombstone_space, updates);
@@ -365,6 +390,18 @@ impl WriterThread {
                 tracing::warn!(%error, "cannot update a tombstone; engines may restore a removed pattern or suppress a new one");
             }
         }
+    }
+
+    /// Applies a tombstone update that no [`Change`] can express.
+    pub(super) fn write_plan(
+        &mut self,
+        tombstone_space: &SpaceName,
+        id: &PatternId,
+        plan: Planned,
+    ) -> Result<()> {
+        let write = |replica: &mut SpaceReplica, plan| replica.write_plan(id, plan, false);
+        self.write_each(tombstone_space, [plan].into_iter(), write)
+            .map(drop)
     }
 
     /// Calls `write` for each item of `changes`, and returns how many produced events. If one

@@ -63,7 +63,7 @@ fn relay(
     loop {
         // A call with arguments is a map with one entry, whose key is the name of the call.
         let call = receive(&mut client)?;
-        let is_unknown = |name| call[1..].starts_with(&encode(name));
+        let is_unknown = |name| call == encode(name) || call[1..].starts_with(&encode(name));
         let reply = if unknown_calls.iter().any(is_unknown) {
             rejected.fetch_add(1, Ordering::Relaxed);
             encode(&Err::<(), _>((ErrorKind::Locked, UNKNOWN_CALL)))

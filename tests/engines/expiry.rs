@@ -165,7 +165,7 @@ fn a_feed_still_suppresses_a_pattern_whose_text_has_expired() {
 fn two_stores_with_expired_text() -> [Store; 2] {
     let here = Store::in_memory().unwrap();
     let there = Store::in_memory().unwrap();
-    forget_days_ago(&here, "s", "old", 91, None);
+    forget_days_ago(&here, "s", "old", 91, Some(&EMBEDDING));
     super::tombstones::sync(&here, &there);
     [here, there]
 }
@@ -218,4 +218,34 @@ fn expiry_does_not_recreate_a_concurrently_erased_tombstone() {
         .unwrap();
     expire_and_sync(&here, &there);
     assert_eq!(tombstones(&there, "s").get("old").unwrap(), None);
+}
+
+#[test]
+fn expiry_and_erasure_cover_conflicting_texts() {
+    let directory = tempfile::tempdir().unwrap();
+    let here = Store::open(directory.path()).unwrap();
+    let there = Store::in_memory().unwrap();
+    for (store, name) in [(&here, "here"), (&there, "there")] {
+        let fact = |id| Observation::new(id).text(format!("secret-of-{id} {name}"));
+        store
+            .space("s")
+            .unwrap()
+            .observe_all(["old", "erased"].map(fact))
+            .unwrap();
+    }
+    super::tombstones::sync(&here, &there);
+    let space = here.space("s").unwrap();
+    space.trash().put(["old", "erased"], "Ben").unwrap();
+
+    let tombstones = tombstones(&here, "s");
+    let mut old = tombstones.get("old").unwrap().unwrap();
+    assert_eq!(old.other_texts.len(), 1);
+    old.episodes
+        .retain(|marker| marker.as_str().ends_with("Ben"));
+    tombstones.retract("old", old.episodes).unwrap();
+    tombstones.cite("old", ["\0kept-1 Ben"]).unwrap();
+
+    space.erase(["erased"], Duration::ZERO).unwrap();
+    assert!(!has_secret_on_disk(directory.path(), "erased"));
+    assert!(!has_secret_on_disk(directory.path(), "old"));
 }

@@ -6,7 +6,8 @@
 //!
 //! - the store gets a replica that it did not have, for example because the space is placed on it;
 //! - the replica learns of a fork, which changes the dots of events;
-//! - one of the patterns is damaged, or restored by a peer.
+//! - one of the patterns is damaged, or restored by a peer. For [`ALL_PATTERNS`], any pattern
+//!   counts.
 //!
 //! Writes do not change the stamp, so they never cause another rewrite.
 
@@ -286,6 +287,10 @@ struct Standing {
     /// The number of applied events that have, or had before a fork, a dot of the request.
     events: usize,
     is_damaged: bool,
+    /// The damaged patterns, if the request is for all. Omitting an empty list keeps the stamps of
+    /// earlier versions valid.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    lost: Vec<Key>,
 }
 
 impl AnyReplica<'_> {
@@ -305,11 +310,16 @@ impl AnyReplica<'_> {
             }
         }
 
+        let mut lost = Vec::new();
+        if erasure.keys.contains(&ALL_PATTERNS) {
+            lost.extend(self.lost.keys());
+        }
         Ok(Some(Standing {
             generation: self.storage.generation(),
             forks: self.forks.len(),
             events,
             is_damaged: erasure.keys.iter().any(|key| self.may_have_lost(key)),
+            lost,
         }))
     }
 

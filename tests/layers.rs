@@ -1,12 +1,12 @@
 //! Enforces the layering of the library by scanning its source code.
 //!
 //! Each top-level module depends only on earlier ones, and the pure modules do not depend on time,
-//! randomness, threads or hash table order. Files do not import each other in a cycle, and no
-//! directory is crowded.
+//! randomness, threads or hash table order. Files do not import each other in a cycle, no
+//! directory is crowded, and one file writes all facts.
 
 mod imports;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -202,6 +202,68 @@ fn model_and_protocol_modules_are_pure() {
             .then(|| format!("{word} is not allowed in a pure module"))
     });
     assert!(violations.is_empty(), "{violations}");
+}
+
+/// The methods of the library that change patterns. `remove` and `retract` are too common as
+/// names, so they are only sought on a space.
+const WRITES: [&str; 22] = [
+    ".observe(",
+    ".observe_all(",
+    ".observe_reproducibly(",
+    ".queue(",
+    ".feed(",
+    "space.cite(",
+    "space.retract(",
+    ".retract_all(",
+    ".withdraw(",
+    "space.remove(",
+    ".remove_all(",
+    ".remove_forever(",
+    "space.erase(",
+    ".erase_with_history(",
+    ".erase_space(",
+    "space.forget(",
+    "space.bring_back(",
+    "trash.put(",
+    "trash.restore(",
+    "trash.retire(",
+    "settings.cite(",
+    "settings.remove(",
+];
+/// The files outside the library that may call [`WRITES`].
+const WRITERS: [&str; 10] = [
+    "memory/facts/commit",
+    // These write records of members and remotes, in other spaces than the facts.
+    "memory/remotes/offers",
+    "memory/sharing/authors",
+    "memory/sharing/list",
+    "memory/sharing/members",
+    // These give users the library's own operations on patterns.
+    "cli/commands/demo",
+    "cli/commands/demo/conflicts",
+    "cli/commands/patterns/changes",
+    "cli/commands/patterns/erase",
+    "python/space",
+];
+
+#[test]
+fn facts_are_written_in_one_place() {
+    let mut writers = BTreeSet::new();
+    for file in all_files() {
+        if !PACKAGES.contains(&file.layer()) || file.module.contains(&"tests".into()) {
+            continue;
+        }
+        // A call can span lines, and its receiver can be a method.
+        let code = file
+            .lines
+            .concat()
+            .replace([' ', '?'], "")
+            .replace("()", "");
+        if WRITES.iter().any(|call| code.contains(call)) {
+            writers.insert(file.module.join("/"));
+        }
+    }
+    assert_eq!(writers, WRITERS.map(String::from).into());
 }
 
 /// Returns the imports among the files of a directory in `src`. Tests and binaries are left out.

@@ -166,10 +166,11 @@ pub enum Verb {
         #[arg(required_unless_present = "project")]
         new: Option<String>,
         /// Instead of changing the text, move the fact to the project with this name. "" makes it
-        /// general
+        /// general. "." moves the facts of a former git remote to this repository: OLD is then the
+        /// `remote:ID` that a hook has printed
         #[arg(long, value_name = "NAME", conflicts_with = "new")]
         project: Option<String>,
-        /// Do not ask for confirmation if OLD is only part of the text
+        /// Do not ask for confirmation if OLD is only part of the text, or a remote
         #[arg(long)]
         yes: bool,
     },

@@ -34,7 +34,7 @@ use tracing_subscriber::EnvFilter;
 
 use arguments::{Arguments, Verb, ignored_options};
 use commands::assistants::{copy, mcp, model, open, pin, recall, remember, setup};
-use commands::patterns::{changes, erase, queries, threshold, words};
+use commands::patterns::{changes, erase, projects, queries, threshold, words};
 use commands::replication::{cluster, join, placement, remote, serve, service, status, sync};
 use commands::{demo, maintenance, team};
 use failure::{Code, Failure, Result};
@@ -162,6 +162,9 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
             yes,
             ..
         } => words::correct(&old, &new, yes, cli),
+        Verb::Correct {
+            old, project, yes, ..
+        } if project.as_deref() == Some(".") => projects::move_here(&old, yes, cli),
         Verb::Correct { old, project, .. } => words::set_project(&old, project.as_deref(), cli),
         Verb::Pin(options) => pin::pin(&options, cli),
         Verb::Removed {

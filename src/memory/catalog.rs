@@ -18,7 +18,9 @@ use std::time::{Duration, Instant};
 use consilience::{Change, Space};
 
 pub use self::outline::{EntityOutline, Outline};
-pub use self::table::{ContentKey, Entry, Table, content_key};
+pub use self::table::{
+    ContentKey, Entry, Table, content_key, group_by_key, group_entries, read_fact, statement_key,
+};
 use crate::error::Result;
 use crate::support::sync::lock;
 

@@ -25,7 +25,7 @@
 //!
 //! | to | use |
 //! |---|---|
-//! | add, correct, delete and restore facts | [`Memory`] |
+//! | add, correct, delete, restore and erase facts | [`Memory`] |
 //! | show a pattern as a fact | [`entity_name`], [`statement`], [`Kind`] |
 //! | search by words, meaning and time | [`Searcher`], [`semantic`] |
 //! | install a model for semantic search | [`semantic::ModelDirectory::install`] |
@@ -67,20 +67,26 @@ mod workspace;
 
 pub use error::{Error, ErrorKind, Result};
 pub use facts::copy::{Copied, CopyMode, FactCopy};
+pub use facts::erase::Erased;
 pub use facts::remember::{NewFact, Remembered};
 pub use facts::restore::Selection;
 pub use facts::select::{About, AboutOptions, FoundFact};
 pub use facts::{Memory, check_text};
 pub use graph::deleter::COMMAND_LINE;
+#[doc(hidden)] // for the command line and Python
+pub use graph::group::fact_key;
+pub use graph::pattern::{Kind, Relation, entity_name, is_statement, statement, text};
 pub use graph::provenance::date;
 #[doc(hidden)] // for the command line
 pub use graph::refusal::{Content, refused_secret};
 pub use graph::secrets::{correction_warning, find_secret, secret_warning};
-pub use graph::view::{Entity, Kind, Relation, entity_name, is_statement, statement, text};
+pub use graph::view::Entity;
 pub use import::follow::{Follower, Following};
 pub use import::parse::{Import, Opener};
 pub use import::transfer::{ImportLedger, Imported, Outcome, Retraction};
 pub use pins::Pins;
 pub use recall::{Hook, recall};
 pub use retrieval::fusion::merge_results;
+#[doc(hidden)] // for the command line
+pub use retrieval::reader::{Reader, Source};
 pub use retrieval::search::{SearchResult, Searcher};

@@ -10,9 +10,9 @@ use consilience::{Pattern, PatternId, Space, Store};
 use serde_json::json;
 
 use crate::error::{Result, ensure};
+use crate::graph::pattern::text;
 use crate::graph::record::{Record, current_places};
 use crate::graph::secrets::has_secret;
-use crate::graph::view::text;
 
 const PREFIX: &str = "pin-";
 /// A pinned fact is shown whole, so it can have at most this many characters.
@@ -47,40 +47,6 @@ impl Pins {
         Ok(pins)
     }
 
-    /// Pins or unpins a fact of `space`, on all machines that have the `personal` store. The pin of
-    /// a shared fact makes its current text an instruction, so only a person may ask for it.
-    ///
-    /// Fails to pin a fact that has over 1,000 characters, a secret or conflicting versions.
-    pub fn set(personal: &Store, space: &Space, fact: &Pattern, is_pinned: bool) -> Result<()> {
-        ensure(
-            personal.cluster().shared_key()?.is_none(),
-            "pins need the personal memory",
-        )?;
-        let id = Self::default().of(space)?.id(fact.id.as_str());
-        if is_pinned {
-            ensure(
-                !has_secret(fact),
-                "the fact appears to contain a secret, which hooks never show",
-            )?;
-            ensure(
-                fact.other_texts.is_empty(),
-                "the fact has conflicting versions: correct it first",
-            )?;
-            let is_short = text(fact).chars().count() <= TEXT_CHARS_MAX;
-            ensure(
-                is_short,
-                format!("a pinned fact can have at most {TEXT_CHARS_MAX} characters"),
-            )?;
-        }
-
-        let settings = personal.cluster().settings()?;
-        settings.remove(&id)?;
-        if is_pinned {
-            settings.cite(&id, [revision(fact)])?;
-        }
-        Ok(())
-    }
-
     /// Returns whether a fact of `space` is pinned with its current text.
     pub fn contains(&self, space: &Space, fact: &Pattern) -> Result<bool> {
         Ok(self.of(space)?.contains(fact))
@@ -105,7 +71,7 @@ impl Pins {
 }
 
 impl SpacePins<'_> {
-    fn id(&self, fact: &str) -> String {
+    pub fn id(&self, fact: &str) -> String {
         [
             PREFIX,
             &blake3::keyed_hash(&self.key, fact.as_bytes()).to_hex(),
@@ -123,8 +89,30 @@ impl SpacePins<'_> {
     }
 }
 
+/// Returns the id of the pin for the pattern `fact` of `space`.
+pub fn pin_id(space: &Space, fact: &str) -> Result<String> {
+    Ok(Pins::default().of(space)?.id(fact))
+}
+
+/// Fails if a hook could not show a fact whole.
+pub fn check_pinnable(fact: &Pattern) -> Result<()> {
+    ensure(
+        !has_secret(fact),
+        "the fact appears to contain a secret, which hooks never show",
+    )?;
+    ensure(
+        fact.other_texts.is_empty(),
+        "the fact has conflicting versions: correct it first",
+    )?;
+    let is_short = text(fact).chars().count() <= TEXT_CHARS_MAX;
+    ensure(
+        is_short,
+        format!("a pinned fact can have at most {TEXT_CHARS_MAX} characters"),
+    )
+}
+
 /// Hashes what the user accepts: a text, and the projects in which it is an instruction.
-fn revision(fact: &Pattern) -> String {
+pub fn revision(fact: &Pattern) -> String {
     let places = current_places(fact).into_iter();
     let places: Vec<_> = places.map(|place| Record::of(place).to_string()).collect();
     let content = json!([fact.label, fact.text, fact.other_texts, places]);

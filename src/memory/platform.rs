@@ -3,7 +3,10 @@
 pub mod assistants;
 pub mod child;
 
-pub use system::{claude_desktop_directory, data_directory, program_name, settings_directory};
+pub use system::{
+    claude_desktop_directory, data_directory, file_number, native_path, program_name,
+    settings_directory,
+};
 
 #[cfg(unix)]
 mod system {
@@ -29,6 +32,16 @@ mod system {
     /// The directory in which Claude Desktop looks for its configuration.
     pub fn claude_desktop_directory(home: &Path) -> PathBuf {
         settings_directory(home).join("Claude")
+    }
+
+    /// A number that tells apart files that were created at the same time.
+    pub fn file_number(metadata: &std::fs::Metadata) -> u64 {
+        std::os::unix::fs::MetadataExt::ino(metadata)
+    }
+
+    /// The path that an assistant means by `path`.
+    pub fn native_path(path: &str) -> PathBuf {
+        path.into()
     }
 
     /// The name of the program at `path`.
@@ -75,6 +88,25 @@ mod system {
     /// The directory in which desktop applications keep their settings.
     pub fn settings_directory(home: &Path) -> PathBuf {
         directory_from_env("APPDATA").unwrap_or_else(|| home.join(r"AppData\Roaming"))
+    }
+
+    /// The standard library has no stable access to the index of a file.
+    pub fn file_number(_: &fs::Metadata) -> u64 {
+        0
+    }
+
+    /// The path that an assistant means by `path`. Cursor sends that of a URL, as in `/c:/Users`.
+    pub fn native_path(path: &str) -> PathBuf {
+        match path.as_bytes() {
+            [b'/', drive, b':', ..] if drive.is_ascii_alphabetic() => path[1..].into(),
+            _ => path.into(),
+        }
+    }
+
+    #[test]
+    fn a_slash_before_a_drive_is_dropped() {
+        assert_eq!(native_path("/c:/Users/ada"), Path::new(r"C:\Users\ada"));
+        assert_eq!(native_path("//host/share"), Path::new("//host/share"));
     }
 
     /// The name of the program at `path`, without an extension that marks it as executable.

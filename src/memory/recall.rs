@@ -16,6 +16,7 @@ mod render;
 mod selection;
 mod session;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
@@ -27,16 +28,18 @@ use self::background::Background;
 use self::input::{Client, Input};
 use self::projects::{Origin, Projects};
 use self::relevance::relevant;
-use self::render::{MODEL_WARNING, Output, Reader};
+use self::render::{MODEL_WARNING, Output, Reader, move_command};
 use self::selection::{Selection, SharedSelection, is_showable};
 use self::session::Session;
 use crate::catalog::Outline;
 use crate::error::{ErrorKind, Result, require};
 use crate::pins::Pins;
 use crate::remotes::{Overdue, Remotes};
+use crate::retrieval::copies::Copies;
 use crate::retrieval::search::Searcher;
 use crate::semantic::load_installed_model;
 use crate::sharing::{SharedMemories, SharedMemory};
+use crate::support::store::DEFAULT_SPACE;
 use crate::workspace::Workspace;
 
 /// Markers of a session whose client has discarded the output at its start.
@@ -61,6 +64,8 @@ pub struct Hook {
     pins: Pins,
     overdue: Vec<Overdue>,
     reader: Reader,
+    /// The project ids of the remotes that the workspace no longer has.
+    former_remotes: BTreeSet<u64>,
 }
 
 /// Returns the text that a hook adds to an assistant's context. This is a shorthand for
@@ -87,11 +92,11 @@ impl Hook {
         hook
     }
 
-    /// The hook of a new session in any project with this name.
-    pub(crate) fn preview(project: &str, prompt: &str) -> Self {
+    /// The hook of a new session in `workspace`.
+    pub(crate) fn preview(workspace: Workspace, prompt: &str) -> Self {
         let mut hook = Self::for_prompt(prompt);
         hook.reader = Reader::Assistant;
-        hook.input.workspace = Some(Workspace::named(project));
+        hook.input.workspace = Some(workspace);
         hook
     }
 
@@ -160,6 +165,16 @@ impl Hook {
         self.input.workspace.as_ref()?.space(store)
     }
 
+    /// Returns the spaces to read unless the user has named one: the project's own and the general
+    /// one, as far as they exist. Returns none if the input names no directory.
+    pub fn spaces(&self, store: &Store) -> Vec<Space> {
+        let mut spaces = Vec::from_iter(self.project_space(store));
+        if self.has_workspace() {
+            spaces.extend(store.existing_space(DEFAULT_SPACE));
+        }
+        spaces
+    }
+
     /// Returns the facts of `spaces` that the assistant should see, in at most 2,000 characters
     /// besides pinned facts. The text is empty if there are none.
     ///
@@ -171,7 +186,7 @@ impl Hook {
     ///
     /// Fails if a space cannot be read, or belongs to a shared memory: see [`Hook::recall_shared`].
     pub fn recall(&self, spaces: &[Space], store_directory: Option<&Path>) -> Result<String> {
-        let personal = self.select_personal(spaces)?;
+        let personal = self.tracking(store_directory).select_personal(spaces)?;
         Ok(self.render(&personal, Vec::new(), store_directory))
     }
 
@@ -182,8 +197,9 @@ impl Hook {
     /// has not answered after 2 seconds, is left out. Its thread can then still hold a handle to
     /// `store`, so call [`Store::close`] before the process exits.
     pub fn recall_all(&self, spaces: &[Space], store: &Store, directory: &Path) -> Result<String> {
-        let shared = self.select_attached(store, directory);
-        let personal = self.select_personal(spaces);
+        let hook = self.tracking(Some(directory));
+        let shared = hook.select_attached(store, directory);
+        let personal = hook.select_personal(spaces);
         let shared = shared.finish();
         Ok(self.render(&personal?, shared, Some(directory)))
     }
@@ -197,8 +213,21 @@ impl Hook {
         store_directory: Option<&Path>,
     ) -> Result<String> {
         let bound = attached.and_then(|attached| self.bound_id(attached));
-        let shared = self.select_shared(memory, bound.as_deref())?;
+        let shared = self
+            .tracking(store_directory.filter(|_| attached.is_some()))
+            .select_shared(memory, bound.as_deref())?;
         Ok(self.render(&[], vec![shared], store_directory))
+    }
+
+    /// At the start of a session, records the remote of the workspace and looks up its former ones.
+    fn tracking(&self, store_directory: Option<&Path>) -> Self {
+        let mut hook = self.clone();
+        if let (Some(workspace), Some(directory)) = (&self.input.workspace, store_directory)
+            && self.input.prompt.is_empty()
+        {
+            hook.former_remotes = workspace.track_remote(directory);
+        }
+        hook
     }
 
     /// Formats the facts that the session has not seen and that fit, and records them.
@@ -215,6 +244,11 @@ impl Hook {
         for overdue in self.overdue.iter().take(MAX_WARNINGS) {
             output.push_warning(overdue);
         }
+        let selections = personal
+            .iter()
+            .chain(shared.iter().map(|memory| &memory.selection));
+        let moves = selections.flat_map(|selection| &selection.moves);
+        output.push_former_remotes(moves.take(MAX_WARNINGS));
         if !self.input.prompt.is_empty()
             && load_installed_model().is_err()
             && session
@@ -253,7 +287,10 @@ impl Hook {
             let is_shared = space.inspect().is_shared() == Ok(true);
             let message = "the space belongs to a shared memory: use `Hook::recall_shared`";
             require(!is_shared, ErrorKind::Usage, message)?;
-            self.select(space, Origin::Personal(space.name()))
+            self.select(
+                &Searcher::new(space.clone()),
+                Origin::Personal(space.name()),
+            )
         };
         spaces.iter().map(select).collect()
     }
@@ -303,7 +340,8 @@ impl Hook {
     ) -> Result<SharedSelection> {
         let name = memory.name();
         let is_bound = bound_id == Some(memory.id());
-        let selection = self.select(memory.space(), Origin::Shared { name, is_bound })?;
+        let searcher = memory.memory().searcher();
+        let selection = self.select(searcher, Origin::Shared { name, is_bound })?;
 
         // Without a membership, the authors are "unknown".
         let has_facts = selection.facts.len() + selection.pinned.len() > 0;
@@ -316,11 +354,12 @@ impl Hook {
             name: name.into(),
             is_bound,
             membership,
+            copies: Copies::of(&*searcher.table()?),
             selection,
         })
     }
 
-    fn select(&self, space: &Space, origin: Origin) -> Result<Selection> {
+    fn select(&self, searcher: &Searcher, origin: Origin) -> Result<Selection> {
         let mut selection = Selection::default();
         if self.input.is_injected() {
             return Ok(selection);
@@ -332,16 +371,15 @@ impl Hook {
             session_id,
             ..
         } = &self.input;
-        let searcher = Searcher::new(space.clone());
         let table = searcher.table()?;
         let outline = Outline::of(&table);
         let projects = Projects::new(&outline, workspace.as_ref(), origin, prompt);
-        selection.add_pinned(&self.pins, space, &table, &projects)?;
+        selection.add_pinned(&self.pins, searcher.space(), &table, &projects)?;
 
         if !prompt.is_empty() {
             searcher.catch_up(EMBEDDING_TIME);
             let results = searcher
-                .search(prompt, MAX_SEARCH_RESULTS, None)?
+                .search_patterns(prompt, MAX_SEARCH_RESULTS, None)?
                 .into_iter();
             selection.facts = relevant(
                 prompt,
@@ -352,6 +390,8 @@ impl Hook {
             selection.add_newest(table.statements().collect(), &outline, origin)?;
         } else {
             selection.add_for_project(&outline, &projects, origin)?;
+            let remotes = projects.left_behind(&self.former_remotes).into_iter();
+            selection.moves = remotes.map(|id| move_command(id, origin)).collect();
         }
         Ok(selection)
     }

@@ -2,6 +2,7 @@
 
 pub mod files;
 pub(crate) mod json;
+pub(crate) mod lead_in;
 pub(crate) mod state_files;
 pub mod store;
 pub mod sync;

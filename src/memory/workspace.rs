@@ -1,7 +1,11 @@
 //! [`Workspace`]: the directory that an assistant works in, with its project and its space.
 
+mod former;
 pub mod git;
+mod remote;
+mod ssh;
 
+use std::collections::BTreeSet;
 use std::env;
 use std::path::{Path, PathBuf};
 
@@ -9,7 +13,8 @@ use consilience::{Space, SpaceName, Store};
 use serde_json::Value;
 
 use self::git::Repository;
-use crate::graph::record::{Project, hash};
+use self::remote::Remote;
+use crate::graph::record::{Place, Project, Record, hash};
 use crate::support::files::read_small_file;
 use crate::support::store::{DEFAULT_SPACE, shared_spaces};
 
@@ -33,8 +38,7 @@ pub struct Workspace {
     directories: Vec<PathBuf>,
     /// The name of the repository, which differs from that of the directory in a linked worktree.
     pub repository: Option<Key>,
-    /// The normalized URL of the repository.
-    remote: Option<String>,
+    remote: Option<Remote>,
 }
 
 impl Workspace {
@@ -75,18 +79,45 @@ impl Workspace {
 
     /// Returns the project that statements record here. `None` outside of a repository.
     pub fn project(&self) -> Option<Project> {
-        let name = self.repository.as_ref().or(self.remote.as_ref())?;
+        let remote = self.remote.as_ref();
+        let written = remote.map(|remote| &remote.written);
+        let name = self.repository.as_ref().or(written)?;
         Some(Project {
-            id: hash(self.remote.as_ref().unwrap_or(name)),
+            id: hash(written.unwrap_or(name)),
             name: hash(name),
+            canonical: hash(remote.map_or(name, |remote| &remote.canonical)),
         })
+    }
+
+    /// Records the remote of this clone in a personal store. Returns the project ids of the other
+    /// remotes that the clone has had.
+    pub fn track_remote(&self, store_directory: &Path) -> BTreeSet<u64> {
+        let (Some(remote), Some(root)) = (&self.remote, self.directories.last()) else {
+            return BTreeSet::new();
+        };
+        &former::track(&Repository::at(root), remote, store_directory) - &remote.ids
+    }
+
+    /// Returns the projects in the `records` of a fact, or none if this project is among them.
+    pub fn other_projects(&self, records: &[Record]) -> Vec<Project> {
+        let mut others = Vec::new();
+        for record in records {
+            match record.place {
+                Place::In(project) if self.is_project(project) => return Vec::new(),
+                Place::In(project) => others.push(project),
+                Place::Unknown | Place::Everywhere => {}
+            }
+        }
+        others
     }
 
     /// Returns whether a recorded project is this one. Names count unless both have a remote, so a
     /// repository keeps its facts when it gets its first remote.
     pub fn is_project(&self, project: Project) -> bool {
         match &self.remote {
-            Some(remote) if project.id != project.name => project.id == hash(remote),
+            Some(remote) if project.id != project.name => {
+                remote.ids.contains(&project.id) || remote.ids.contains(&project.canonical)
+            }
             _ if self.repository.is_some() => self
                 .repository_names()
                 .any(|name| hash(&name) == project.name),
@@ -98,7 +129,7 @@ impl Workspace {
         let in_remote = self
             .remote
             .iter()
-            .filter_map(|remote| remote.rsplit('/').next());
+            .filter_map(|remote| remote.written.rsplit('/').next());
         in_remote.map(key).chain(self.repository.clone())
     }
 
@@ -168,6 +199,12 @@ pub fn key(name: &str) -> Key {
     let mut words = words(name);
     words.retain(|word| !FILLER_WORDS.contains(&word.as_str()));
     words.concat()
+}
+
+/// Like [`key`], without the subheadings in the name of an imported note, as in `bakery: Commands`.
+pub fn entity_key(name: &str) -> Key {
+    let mut parts = name.split(": ").map(key);
+    parts.find(|part| !part.is_empty()).unwrap_or_default()
 }
 
 fn directory_key(directory: &Path) -> Option<Key> {

@@ -7,12 +7,10 @@ use std::cmp::Reverse;
 use std::slice;
 use std::sync::{Arc, OnceLock};
 
-use consilience::{ErrorKind, Pattern};
+use consilience::{ErrorKind, Pattern, PatternId};
 use consilience_memory::sharing::SharedMemory;
 use consilience_memory::support::store::DEFAULT_SPACE;
-use consilience_memory::{
-    Hook, ImportLedger, Kind, NewFact, correction_warning, entity_name, is_statement,
-};
+use consilience_memory::{Hook, NewFact, entity_name, is_statement};
 use pyo3::prelude::*;
 
 pub use self::fact::Fact;
@@ -21,7 +19,6 @@ pub use self::model::Model;
 use crate::calls::{detached, seconds, wait, write};
 use crate::errors::{Failure, invalid, not_found, raise, warn};
 use crate::process::PerProcess;
-use crate::space::erase_everywhere;
 use crate::store::Store;
 
 /// Facts that can be searched by words, meaning and time. Assistants and the `consilience` command
@@ -50,6 +47,29 @@ enum Scope {
 struct Handle {
     memory: Arc<consilience_memory::Memory>,
     shared: Option<Arc<SharedMemory>>,
+}
+
+#[derive(Clone, Copy)]
+enum State {
+    Live,
+    Deleted,
+}
+
+impl State {
+    fn get(
+        self,
+        memory: &consilience_memory::Memory,
+        id: &PatternId,
+    ) -> consilience_memory::Result<Option<Pattern>> {
+        Ok(match self {
+            Self::Live => memory.get(id.as_str())?.map(Arc::unwrap_or_clone),
+            Self::Deleted => memory
+                .space()
+                .trash()
+                .get(id)?
+                .map(|deletion| deletion.pattern),
+        })
+    }
 }
 
 impl Scope {
@@ -170,42 +190,41 @@ impl Memory {
 
     /// Replaces the text of a fact on all machines, and returns the corrected fact.
     #[allow(clippy::needless_pass_by_value)] // PyO3 passes values.
-    fn correct(&self, py: Python, fact: FactName, text: &str) -> PyResult<Fact> {
-        let old = fact.select(self.current()?.iter().map(Arc::as_ref))?;
-        if Kind::of(&old) == Some(Kind::Relation) {
-            return Err(invalid("a relation cannot be corrected: forget it instead"));
-        }
+    fn correct(&self, fact: FactName, text: &str) -> PyResult<Fact> {
+        let old = self.select(&fact, &[State::Live])?;
         let text = text.trim();
         let memory = self.get()?.memory;
-        detached(|| memory.correct(&old, text))?;
-        if let Some(warning) = py.detach(|| correction_warning(memory.space(), &old, text)) {
+        for warning in detached(|| memory.correct_with_warnings(&old, text))? {
             warn(&warning)?;
         }
 
         // If the entity already had the new text, that fact has taken the place of the old one.
-        let current = self.current()?;
-        let corrected = current.iter().find(|fact| {
-            entity_name(fact) == entity_name(&old) && consilience_memory::text(fact) == text
-        });
-        self.read(corrected.map_or(&old.id, |fact| &fact.id).as_str())
+        let corrected = detached(|| memory.get_by_text(entity_name(&old), text))?;
+        self.read(corrected.unwrap_or(old).id.as_str())
     }
 
     /// Deletes facts on all machines. `restore` can undo this for 90 days.
     #[pyo3(signature = (*facts))]
     fn forget(&self, facts: Vec<FactName>) -> PyResult<()> {
-        let ids = select_ids(facts, &self.current()?)?;
+        let ids = self.select_ids(facts, &[State::Live])?;
         self.wait(move |memory| memory.forget(ids).map(drop))
     }
 
     /// Returns the facts that `restore` can bring back, most recently deleted first.
     fn forgotten(&self) -> PyResult<Vec<Fact>> {
-        self.to_facts(self.deleted()?.iter().map(|pattern| (&**pattern, 0.0)))
+        let deleted = self.wait(|memory| memory.forgotten(""))?;
+        let patterns = deleted.iter().map(|deletion| &deletion.pattern);
+        self.to_facts(
+            patterns
+                .filter(|pattern| is_statement(pattern))
+                .map(|pattern| (pattern, 0.0)),
+        )
     }
 
     /// Restores forgotten facts on all machines.
     #[pyo3(signature = (*facts))]
     fn restore(&self, facts: Vec<FactName>) -> PyResult<()> {
-        let ids = select_ids(facts, &self.deleted()?)?;
+        let ids = self.select_ids(facts, &[State::Deleted])?;
         self.wait(move |memory| memory.bring_back(ids))
     }
 
@@ -213,25 +232,23 @@ impl Memory {
     /// drops the history of the other facts. The names that the facts were about stay.
     ///
     /// Waits up to `timeout` seconds for connected peers, and returns whether all peers have
-    /// finished. The others, and the remotes, follow at their next sync. Also returns `False` if a
-    /// concurrent write has restored one of the facts. Warns about each file that a fact was
-    /// imported from.
+    /// finished. The others, and the remotes, follow at their next sync. Also returns `False`, with
+    /// a warning, if a concurrent write has kept one of the texts. Warns about each file that a
+    /// fact was imported from.
     #[pyo3(signature = (*facts, timeout=60.0))]
     fn erase(&self, facts: Vec<FactName>, timeout: f64) -> PyResult<bool> {
         let timeout = seconds(timeout)?;
-        let ids = select_ids(facts, &[self.current()?, self.deleted()?].concat())?;
-
-        let ledger = self.ledger()?;
-        let (is_complete, warnings) = self.wait(move |memory| {
-            let space = memory.space();
-            let warnings = ledger.map(|ledger| ledger.erasure_warnings(space, &ids));
-            erase_everywhere(space, &ids, timeout).map(|is_complete| (is_complete, warnings))
-        })?;
-        // A warning can raise an exception, which must not prevent the erasure.
-        for warning in warnings.unwrap_or_default() {
-            warn(&warning)?;
+        let ids = self.select_ids(facts, &[State::Live, State::Deleted])?;
+        if ids.is_empty() {
+            return Ok(true);
         }
-        Ok(is_complete)
+
+        let personal = self.store.get().get()?;
+        let erased = self.wait(move |memory| memory.erase(ids, &personal, timeout))?;
+        for message in &erased.messages {
+            warn(message)?;
+        }
+        Ok(erased.is_complete())
     }
 
     fn __repr__(&self) -> String {
@@ -243,16 +260,34 @@ impl Memory {
 }
 
 impl Memory {
-    /// Opens the record of imported files, which an in-memory store does not have.
-    fn ledger(&self) -> PyResult<Option<ImportLedger>> {
-        let personal = self.store.get();
-        let shared = self.get()?.shared;
-        let (store, directory) = match (&shared, personal.directory()) {
-            (Some(shared), _) => (shared.store().clone(), shared.directory()),
-            (None, Some(directory)) => (personal.get()?, directory),
-            (None, None) => return Ok(None),
-        };
-        detached(|| ImportLedger::open(&store, directory)).map(Some)
+    /// Finds the fact that `name` stands for among those in one of `states`.
+    fn select(&self, name: &FactName, states: &[State]) -> PyResult<Pattern> {
+        if let Ok(id) = PatternId::new(name.as_str())
+            && let Some(Handle { memory, .. }) = self.existing()?
+        {
+            for state in states {
+                if let Some(fact) = detached(|| state.get(&memory, &id))?.filter(is_statement) {
+                    return Ok(fact);
+                }
+            }
+        }
+
+        let mut candidates = Vec::new();
+        for state in states {
+            candidates.extend(match state {
+                State::Live => self.current()?,
+                State::Deleted => self.deleted()?,
+            });
+        }
+        name.select_by_text(candidates.iter().map(Arc::as_ref))
+    }
+
+    /// Resolves all names before anything is changed.
+    fn select_ids(&self, names: Vec<FactName>, states: &[State]) -> PyResult<Vec<PatternId>> {
+        names
+            .into_iter()
+            .map(|name| Ok(self.select(&name, states)?.id))
+            .collect()
     }
 
     /// Returns the handle, creating the space if necessary.
@@ -307,12 +342,7 @@ impl Memory {
     }
 
     fn current(&self) -> PyResult<Vec<Arc<Pattern>>> {
-        let patterns = self.wait(move |memory| memory.space().snapshot())?;
-        Ok(patterns
-            .values()
-            .filter(|pattern| is_statement(pattern))
-            .cloned()
-            .collect())
+        self.wait(consilience_memory::Memory::statements)
     }
 
     fn deleted(&self) -> PyResult<Vec<Arc<Pattern>>> {
@@ -331,13 +361,4 @@ impl Memory {
             .map(|(pattern, score)| Fact::new(pattern, score, members.as_ref()))
             .collect())
     }
-}
-
-/// Resolves all names before anything is changed.
-fn select_ids(
-    names: Vec<FactName>,
-    patterns: &[Arc<Pattern>],
-) -> PyResult<Vec<consilience::PatternId>> {
-    let select = |name: FactName| Ok(name.select(patterns.iter().map(Arc::as_ref))?.id);
-    names.into_iter().map(select).collect()
 }

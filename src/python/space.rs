@@ -593,7 +593,7 @@ impl Report {
 }
 
 /// Erases patterns, and returns whether they are now gone from all nodes.
-pub fn erase_everywhere(
+fn erase_everywhere(
     space: &consilience::Space,
     ids: impl IntoIterator<Item: AsRef<str>> + Copy,
     timeout: Duration,

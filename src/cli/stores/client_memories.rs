@@ -23,6 +23,15 @@ pub fn command_line_memory(space: Space) -> Memory {
     memory
 }
 
+/// Opens the store that holds the user's pins. `store` is the selected one, which `--memory` can
+/// make a shared store.
+pub fn personal_store(cli: &Cli, store: &Store) -> Result<Store> {
+    Ok(match &cli.personal_store {
+        Some(path) => Store::options().shared().create(false).open(path)?,
+        None => store.clone(),
+    })
+}
+
 /// Opens the memories of one MCP client. `store` is the one in `cli.store`. `directory` is the
 /// client's working directory, if it is known.
 pub fn client_memories(

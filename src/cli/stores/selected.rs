@@ -1,24 +1,21 @@
 //! The shared memories that a command runs on: the one that is selected, or those it also reads.
 
-use std::sync::Arc;
-
 use consilience::{ErrorKind, Store};
+use consilience_memory::Reader;
 use consilience_memory::sharing::SharedMemory;
 
-use super::shared::open_covered;
+use super::shared::covered;
 use crate::failure::Result;
 use crate::options::Cli;
 
-/// Like [`open_covered`], for commands that only read. If no shared memory has files on this
-/// machine, there is nothing to read, and the list is skipped.
-pub fn open_to_read(store: &Store, cli: &Cli) -> Result<Vec<Arc<SharedMemory>>> {
+/// Opens the [`covered`] memories, for commands that only read. If no shared memory has files on
+/// this machine, there is nothing to read, and the list is skipped.
+pub fn open_to_read(store: &Store, cli: &Cli) -> Result<Reader> {
     let entries = cli.store()?.join("shared").read_dir();
     let mut entries = entries.into_iter().flatten().flatten();
-    if entries.any(|entry| entry.path().is_dir()) {
-        open_covered(store, cli)
-    } else {
-        Ok(Vec::new())
-    }
+    let has_files = entries.any(|entry| entry.path().is_dir());
+    let memories = covered(store, cli)?.filter(|_| has_files);
+    Ok(Reader::new(memories.as_ref()))
 }
 
 /// Returns `store`, the one in `cli.store`, as a shared memory if it is one. The user may have

@@ -1,10 +1,9 @@
 //! Access to the shared memories for commands that cover them, and the `--memory` option.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use consilience::Store;
-use consilience_memory::sharing::{SharedMemories, SharedMemory};
+use consilience_memory::sharing::SharedMemories;
 use consilience_memory::support::store::CLUSTER_KEY_FILE;
 
 use super::source::open;
@@ -100,14 +99,4 @@ pub fn covered(store: &Store, cli: &Cli) -> Result<Option<SharedMemories>> {
         .memory
         .is_none()
         .then(|| SharedMemories::new(store, directory)))
-}
-
-/// Opens the memories from [`covered`], and prints a warning for each one that fails.
-pub fn open_covered(store: &Store, cli: &Cli) -> Result<Vec<Arc<SharedMemory>>> {
-    let opened = covered(store, cli)?.map(|memories| memories.open_all());
-    let opened = opened.unwrap_or_default();
-    for problem in &opened.problems {
-        say!("warning: {problem}");
-    }
-    Ok(opened.memories)
 }

@@ -2,6 +2,7 @@
 //! and write them beside a personal memory.
 
 mod commands;
+mod edits;
 mod membership;
 pub mod team;
 mod tools;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use foldhash::HashMap;
 
 use super::table::{Entry, Table};
-use crate::graph::view::{Kind, is_person_type, names_preferences};
+use crate::graph::pattern::{Kind, is_person_type, names_preferences};
 
 /// The shape of the graph, without its patterns.
 pub struct Outline<'a> {

@@ -2,22 +2,24 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::hash::Hash;
 use std::sync::Arc;
 
 use bytemuck::{Pod, Zeroable};
 use consilience::{Cursor, ErrorKind, Pattern, PatternId, Space};
-use foldhash::HashSet;
+use foldhash::{HashMap, HashSet};
 use itertools::Itertools;
 use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::TimeZone;
 
 use crate::error::Result;
+use crate::graph::group::{fact_key, merge};
 use crate::graph::import_episodes::note_date;
-use crate::graph::record::{Record, current_records};
-use crate::graph::view::{
+use crate::graph::pattern::{
     Kind, Relation, SortKey, entity_name, first_recorded, is_memory, relation, statement, text,
 };
+use crate::graph::record::{Record, current_records};
 use crate::support::time::timestamp;
 
 /// Longer texts are read from the store when they are needed, so that the table loads quickly.
@@ -88,13 +90,56 @@ pub struct Entry<'a> {
 
 pub fn content_key(pattern: &Pattern) -> ContentKey {
     let name = pattern.label.as_ref().map_or("", |_| entity_name(pattern));
+    statement_key(name, &statement(pattern))
+}
+
+pub fn statement_key(name: &str, statement: &str) -> ContentKey {
     let mut hasher = blake3::Hasher::new();
     hasher
         .update(name.as_bytes())
         .update(&[0xff])
-        .update(statement(pattern).as_bytes());
+        .update(statement.as_bytes());
     let hash = hasher.finalize();
     u64::from_le_bytes(std::array::from_fn(|index| hash.as_bytes()[index]))
+}
+
+/// Groups the entries that are one fact, at the position of the first.
+pub fn group_entries<'a>(entries: impl IntoIterator<Item = Entry<'a>>) -> Vec<Vec<Entry<'a>>> {
+    group_by_key(entries, |entry| {
+        (entry.kind() == Some(Kind::Observation)).then_some(entry.key())
+    })
+}
+
+/// Reads a group of [`group_entries`], and merges the patterns that are `wanted`.
+pub fn read_fact(
+    group: &[Entry],
+    wanted: impl Fn(&Pattern) -> bool,
+) -> Result<Option<Arc<Pattern>>> {
+    let patterns = group.iter().map(|entry| entry.read()).flatten_ok();
+    let patterns: Vec<_> = patterns
+        .filter_ok(|pattern| wanted(pattern))
+        .try_collect()?;
+    // One of them can have been corrected since the table was read.
+    let is_same = |other: &&Arc<Pattern>| fact_key(other) == fact_key(&patterns[0]);
+    Ok(merge(patterns.iter().filter(is_same)))
+}
+
+/// Groups the items with equal keys, at the position of the first. One without a key stays alone.
+pub fn group_by_key<T, K: Hash + Eq>(
+    items: impl IntoIterator<Item = T>,
+    key: impl Fn(&T) -> Option<K>,
+) -> Vec<Vec<T>> {
+    let mut groups = Vec::<Vec<T>>::new();
+    let mut positions = HashMap::default();
+    for item in items {
+        let end = groups.len();
+        let position = key(&item).map_or(end, |key| *positions.entry(key).or_insert(end));
+        match groups.get_mut(position) {
+            Some(group) => group.push(item),
+            None => groups.push(vec![item]),
+        }
+    }
+    groups
 }
 
 impl Table {
@@ -107,12 +152,16 @@ impl Table {
         }
     }
 
-    /// Returns the patterns that have a text or a label, oldest first.
+    /// Returns the patterns that are [part of the memory](is_memory), oldest first.
     pub fn entries(&self) -> impl DoubleEndedIterator<Item = Entry<'_>> {
         let rows = self
             .rows
             .iter()
-            .filter(|row| (row.role as usize) < ROLES.len());
+            .filter(|row| match ROLES.get(row.role as usize) {
+                // Earlier versions save the same file, and give this role to textless patterns.
+                Some(Some(Kind::Observation)) => row.text_len > 0,
+                role => role.is_some(),
+            });
         rows.map(|row| Entry { table: self, row })
     }
 

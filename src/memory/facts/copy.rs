@@ -10,20 +10,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use consilience::{Pattern, PatternId};
 use itertools::Itertools;
 
+use super::edit::{Edit, Inherited};
+use super::requests::create_entity;
+use super::resolve::Resolver;
 use crate::error::{Context, Result, ensure};
 use crate::facts::{Memory, check_entity, check_text};
-use crate::graph::record::{Place, Record, current_records, places_or_unknown};
+use crate::graph::pattern::{Kind, entity_name, text};
 use crate::graph::refusal::refuse_entity_secrets;
-use crate::graph::view::{Entity, EntityView, Kind, entity_name, text};
+use crate::graph::view::{Entity, EntityView};
 
 /// Everything that [`Memory::copy_to`] writes for one fact, so that it can be shown first.
 #[derive(Clone, Debug)]
 pub struct FactCopy {
     original: PatternId,
-    /// Never empty.
-    places: Vec<Place>,
-    /// Tell which of the places the user has assigned.
-    records: Vec<Record>,
     /// Has exactly one observation.
     entity: Entity,
 }
@@ -76,10 +75,12 @@ impl FactCopy {
         refuse_entity_secrets(destination.space(), &self.entity)
     }
 
-    /// Returns the original in `source`, unless it has been deleted or has another text by now.
-    fn unchanged_original(&self, source: &Memory) -> Result<Option<Pattern>> {
-        let current = source.space().get(&self.original)?;
-        Ok(current.filter(|fact| entity_name(fact) == self.name() && text(fact) == self.text()))
+    /// Returns the patterns of the original. Empty if it has been deleted or has another text by
+    /// now.
+    fn unchanged_original(&self, source: &Resolver) -> Result<Vec<Pattern>> {
+        let mut patterns = source.patterns_of(self.original.as_str())?;
+        patterns.retain(|fact| entity_name(fact) == self.name() && text(fact) == self.text());
+        Ok(patterns)
     }
 }
 
@@ -99,14 +100,13 @@ impl Memory {
         check_text(text(fact))?;
         Ok(FactCopy {
             original: fact.id.clone(),
-            places: places_or_unknown(fact),
-            records: current_records(fact),
             entity,
         })
     }
 
     /// Stores copies of facts of this memory in `destination`, under the destination's session. A
-    /// fact that the destination has already corrected is not stored, and its original is kept.
+    /// fact that the destination has already corrected is not stored, and its original is kept. A
+    /// moved fact keeps its pin after [`Memory::act_for_user`].
     ///
     /// Fails without writing if an original has changed since [`Memory::prepare_copy`], if a shared
     /// destination refuses a secret, or if a move would discard conflicting versions.
@@ -116,97 +116,96 @@ impl Memory {
         copies: &[FactCopy],
         mode: CopyMode,
     ) -> Result<Copied> {
+        let source = Resolver::new(self.space(), self.view()?)?;
+        let mut batch = destination.batch()?;
+        let mut successors = BTreeMap::new();
         for copy in copies {
-            let original = copy.unchanged_original(self)?;
-            let original = original.ok_or_else(|| {
-                "a fact was changed concurrently, and nothing was copied: try again".to_owned()
-            })?;
+            if successors.contains_key(&copy.original) {
+                continue;
+            }
+            let patterns = copy.unchanged_original(&source)?;
             ensure(
-                mode == CopyMode::Copy || original.other_texts.is_empty(),
+                !patterns.is_empty(),
+                "a fact was changed concurrently, and nothing was copied: try again",
+            )?;
+            ensure(
+                mode == CopyMode::Copy || !has_conflict(&patterns),
                 "a fact has conflicting versions, and nothing was moved: correct it first",
             )?;
-        }
+            copy.check_for(destination)?;
+            let mut inherited = match mode {
+                CopyMode::Copy => Inherited::places_of(&patterns),
+                CopyMode::Move => self.session.inheritance(self.space(), &patterns)?,
+            };
+            if self.session.user.get().is_none() && inherited.pinned_in.take().is_some() {
+                batch.warn(Some(format!(
+                    "\"{}\" was pinned, and only the user can pin it in its new memory",
+                    copy.text()
+                )));
+            }
 
-        copies
-            .iter()
-            .try_for_each(|copy| copy.check_for(destination))?;
-        let existing = destination.find_copies(copies)?;
-        let writer = destination.citing(BTreeMap::new());
-        let mut messages = Vec::new();
-        for place in copies.iter().flat_map(|copy| &copy.places).sorted().dedup() {
-            writer.set_place(*place);
-            let group = copies.iter().filter(|copy| copy.places.contains(place));
-            let entities = group.map(|copy| copy.entity.clone()).collect();
-            messages.extend(writer.create_entities(entities)?.1);
-        }
-
-        let stored = destination.find_copies(copies)?;
-        for copy in copies {
-            // An assignment would replace the projects of a fact that the destination already had.
-            if let Some(fact) = stored.get(&copy.original)
-                && !existing.contains_key(&copy.original)
-            {
-                let episodes = writer.assignment(fact, &copy.records);
-                if !episodes.is_empty() {
-                    writer.space().cite(&fact.id, episodes)?;
-                }
+            let mut name = copy.name().to_owned();
+            batch
+                .resolver()
+                .view()
+                .canonicalize_names([&mut name].into_iter());
+            create_entity(&mut batch, &name, copy.kind())?;
+            let edit = Edit::Succeed {
+                entity: &name,
+                text: copy.text(),
+                inherited,
+            };
+            if let Some(id) = batch.apply(edit)?.id() {
+                successors.insert(&copy.original, (copy, id.to_owned()));
             }
         }
 
         let mut report = Copied {
-            stored: stored.into_keys().collect(),
+            stored: successors.keys().copied().cloned().collect(),
             deleted: BTreeSet::new(),
-            messages,
+            messages: batch.commit()?.warnings,
         };
         if mode == CopyMode::Move {
-            self.delete_originals(destination, copies, &mut report)
+            let successors = successors.into_values().collect_vec();
+            self.delete_originals(destination, &successors, &mut report)
                 .context("copied, but cannot delete the original")?;
         }
         Ok(report)
     }
 
+    /// Finishes a move. `successors` has each stored copy with its id in `destination`.
     fn delete_originals(
         &self,
         destination: &Memory,
-        copies: &[FactCopy],
+        successors: &[(&FactCopy, String)],
         report: &mut Copied,
     ) -> Result<()> {
-        for copy in copies {
-            if !report.stored.contains(&copy.original) {
-                continue;
-            }
-            let original = copy.unchanged_original(self)?;
-            if original.is_some_and(|original| original.other_texts.is_empty()) {
-                report.deleted.insert(copy.original.clone());
-            } else {
+        let mut batch = self.batch()?;
+        for (copy, _) in successors {
+            let patterns = copy.unchanged_original(batch.resolver())?;
+            if patterns.is_empty() || has_conflict(&patterns) {
                 let message = "an original was changed concurrently, and was not deleted";
                 report.messages.push(message.into());
+            } else {
+                batch.apply(Edit::Delete(copy.original.as_str()))?;
+                report.deleted.insert(copy.original.clone());
             }
         }
-        self.forget(&report.deleted)?;
+        batch.commit()?;
 
         // If both handles are for the same space, the deletion has removed the copies too.
-        let stored = destination.find_copies(copies)?;
-        if !report.deleted.iter().all(|id| stored.contains_key(id)) {
-            self.bring_back(&report.deleted)?;
-            return Err("the destination no longer has the copy".to_owned().into());
+        for (_, id) in successors {
+            if destination.space().get(id)?.is_none() {
+                self.bring_back(&report.deleted)?;
+                return Err("the destination no longer has the copy".to_owned().into());
+            }
         }
         Ok(())
     }
+}
 
-    /// Returns the copies that are in this memory, by the ids of their originals.
-    fn find_copies(&self, copies: &[FactCopy]) -> Result<BTreeMap<PatternId, Pattern>> {
-        let view = self.view()?;
-        let mut names: Vec<String> = copies.iter().map(|copy| copy.name().into()).collect();
-        view.canonicalize_names(names.iter_mut());
-
-        let mut present = BTreeMap::new();
-        for (copy, name) in copies.iter().zip(&names) {
-            let entity = view.entities.get(name);
-            if let Some(fact) = entity.and_then(|entity| entity.find(copy.text())) {
-                present.insert(copy.original.clone(), Pattern::clone(fact));
-            }
-        }
-        Ok(present)
-    }
+fn has_conflict(patterns: &[Pattern]) -> bool {
+    patterns
+        .iter()
+        .any(|pattern| !pattern.other_texts.is_empty())
 }

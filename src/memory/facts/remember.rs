@@ -2,6 +2,9 @@
 
 use consilience::PatternId;
 
+use super::apply::Applied;
+use super::edit::{Edit, Source};
+use super::requests::create_entity;
 use crate::error::{ErrorKind, Result, require};
 use crate::facts::{Memory, check_entity, check_text};
 use crate::graph::privacy::{Privacy, is_about_user};
@@ -103,28 +106,33 @@ impl NewFact {
 }
 
 impl Memory {
-    /// Stores a fact with [`Memory::create_entities`], and reports whether it was added, confirmed
-    /// or rejected. Fails if the store cannot be read or written.
+    /// Stores a fact and, if it is missing, its entity. Reports whether the fact was added,
+    /// confirmed or rejected. Fails if the store cannot be read or written.
     pub fn remember(&self, fact: &NewFact) -> Result<Remembered> {
-        let before = self.view()?;
+        let mut batch = self.batch()?;
         let mut entity = fact.entity.clone();
-        before.canonicalize_names([&mut entity.name].into_iter());
-        if !fact.may_look_secret {
+        batch
+            .resolver()
+            .view()
+            .canonicalize_names([&mut entity.name].into_iter());
+        if fact.may_look_secret {
+            batch.allow_secrets();
+        } else {
             refuse_entity_secrets(self.space(), &entity)
                 .map_err(|error| error.with_hint(OVERRIDE))?;
         }
-        let about = entity.name.clone();
-        let (added, messages) = self.create_entities_in(&before, vec![entity])?;
-        drop(before);
 
-        let view = self.view()?;
-        let entity = view.entities.get(&about);
-        let stored = entity.and_then(|entity| entity.find(&fact.text));
+        create_entity(&mut batch, &entity.name, &entity.kind)?;
+        let applied = batch.apply(Edit::State {
+            entity: &entity.name,
+            text: &fact.text,
+            source: Source::Session,
+        })?;
         Ok(Remembered {
-            pattern: stored.map(|pattern| pattern.id.clone()),
-            is_new: added.iter().any(|entity| !entity.observations.is_empty()),
-            about,
-            messages,
+            about: entity.name,
+            pattern: applied.id().and_then(|id| PatternId::new(id).ok()),
+            is_new: matches!(applied, Applied::Created(_)),
+            messages: batch.commit()?.warnings,
         })
     }
 }

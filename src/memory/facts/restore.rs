@@ -9,9 +9,11 @@ use consilience::{Forgotten, HeldBack, Pattern};
 
 use crate::error::{ErrorKind, Result, require};
 use crate::facts::{Memory, belongs_to, mentions};
-use crate::graph::deleter::Deleter;
+use crate::graph::deleter::{Deleter, is_same_deletion};
+use crate::graph::group::fact_key;
 use crate::graph::matcher::{Phrase, Query, contains_fragments, resolve};
-use crate::graph::view::{GraphView, Kind, entity_name, searchable_text, statement};
+use crate::graph::pattern::{Kind, entity_name, searchable_text, statement};
+use crate::graph::view::GraphView;
 
 /// The deleted facts to restore.
 pub struct Selection {
@@ -34,6 +36,33 @@ impl Selection {
 }
 
 impl Memory {
+    /// Searches the facts deleted in the last 90 days, latest first. Parts of words match too,
+    /// so use [`Memory::select_deleted`] to decide what to restore.
+    ///
+    /// A fact is listed once, and not at all if it has been stated again.
+    pub fn forgotten(&self, words: &str) -> Result<Vec<Forgotten>> {
+        let mut deleted = self.space().trash().list()?;
+        deleted.retain(|deletion| contains_fragments(&searchable_text(&deletion.pattern), words));
+        if deleted
+            .iter()
+            .all(|deletion| fact_key(&deletion.pattern).is_none())
+        {
+            return Ok(deleted);
+        }
+
+        let view = self.view()?;
+        let mut listed = BTreeSet::new();
+        deleted.retain(|Forgotten { pattern, .. }| {
+            let Some((entity, text)) = fact_key(pattern) else {
+                return true;
+            };
+            let is_first = listed.insert((entity.to_owned(), text.to_owned()));
+            let is_live = view.patterns_with(entity, text).next().is_some();
+            is_first && !is_live || !pattern.other_texts.is_empty()
+        });
+        Ok(deleted)
+    }
+
     /// Selects what `words` should restore, without changing anything. `words` can be a pattern id,
     /// an entity name, the text of a fact, or whole words from it.
     ///
@@ -42,7 +71,18 @@ impl Memory {
         let message = "the query is empty: pass an entity name or words from the fact to restore";
         require(!words.trim().is_empty(), ErrorKind::Usage, message)?;
 
-        let deleted = self.space().trash().list()?;
+        // An id can also name an earlier deletion of a fact.
+        if let Ok(Some(deletion)) = self.space().trash().get(words)
+            && fact_key(&deletion.pattern).is_some()
+        {
+            return Ok(Selection {
+                memories: vec![deletion],
+                is_exact: true,
+                skipped: 0,
+            });
+        }
+
+        let deleted = self.forgotten("")?;
         let view = self.view()?;
         let names = all_entity_names(&view, &deleted);
         let query = Query::new(words, &names);
@@ -193,10 +233,6 @@ fn filter(deleted: &[Forgotten], is_match: impl Fn(&Pattern) -> bool) -> Vec<&Fo
         .iter()
         .filter(|memory| is_match(&memory.pattern))
         .collect()
-}
-
-fn is_same_deletion(left: &Forgotten, right: &Forgotten) -> bool {
-    left.at == right.at && left.by == right.by
 }
 
 fn is_entity(pattern: &Pattern) -> bool {

@@ -12,7 +12,8 @@ use crate::facts::{Memory, belongs_to, entity_pattern_ids, mentions};
 use crate::graph::matcher::{
     MAX_SUGGESTIONS, Phrase, Query, Unresolved, resolve, resolve_leniently, suggestions,
 };
-use crate::graph::view::{GraphView, entity_name, is_memory, searchable_text, text};
+use crate::graph::pattern::{entity_name, is_memory, searchable_text, text};
+use crate::graph::view::GraphView;
 use crate::support::store::default_if_too_old;
 use crate::support::text::preview;
 
@@ -94,10 +95,11 @@ impl Memory {
 
         let own = entity_pattern_ids(&view, &name);
         let patterns = self.space().snapshot()?;
-        let mut selected: Vec<&Pattern> = own
+        let merged = own
             .iter()
-            .filter_map(|id| Some(&**patterns.get(id)?))
-            .collect();
+            .filter_map(|id| view.merged(id.as_str()))
+            .collect_vec();
+        let mut selected: Vec<&Pattern> = merged.iter().map(AsRef::as_ref).collect();
         let mut unrelated = Vec::new();
         let mut old_texts = BTreeSet::new();
         if options.is_erasure {

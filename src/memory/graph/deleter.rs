@@ -48,6 +48,11 @@ impl<'a> Deleter<'a> {
     }
 }
 
+/// Returns whether one command or tool call deleted both patterns.
+pub fn is_same_deletion(left: &Forgotten, right: &Forgotten) -> bool {
+    left.at == right.at && left.by == right.by
+}
+
 /// Returns the name that the trash stores for the deletions of a session: `claude@laptop-1a2b`
 /// becomes "claude on laptop".
 pub fn deleter_name(session: &str) -> String {

@@ -4,17 +4,26 @@
 //! |---|---|
 //! | `import of FILE-TAG/TIME` | a tracked import. `TAG` has 16 hex digits |
 //! | `import of NAME-xxxx/TIME` | other imports and earlier versions. `NAME` can be a directory |
-//! | `restored from FILE/TIME` | a retraction. Visible only if a user restores the fact |
+//! | `restored from FILE/TIME` | a retraction or an undo. Visible once the fact is restored |
 //!
 //! `FILE` is a file name without its directory. `TAG` is random, and only the machine that imported
 //! the file knows which path it stands for.
+//!
+//! The id of a fact usually tells which entity and text it was imported with. Where it does not,
+//! as after a revision, the episode's record has the field `line=CHECKSUM`, which earlier versions
+//! ignore. The checksum is salted with the episode's time, and is erased with the fact. If the text
+//! starts with lines that govern it, the field is `line=CHECKSUM+LENGTH`, with their size in bytes.
 
 use std::path::Path;
 
 use consilience::{EpisodeId, Pattern};
+use itertools::Itertools;
 use jiff::civil::Date;
+use serde_json::json;
 
-use super::record::Record;
+use super::ids::{line_id, nth_observation_id, observation_id};
+use super::pattern::{Kind, entity_name, text};
+use super::record::{CORRECTION, Place, Record};
 
 /// The start of the session name of every import.
 pub const IMPORT_PREFIX: &str = "import of ";
@@ -30,9 +39,22 @@ const FILE_NAME_TAIL: usize = 9;
 /// File extensions of notes. All other files are parsed as JSON.
 const NOTE_EXTENSIONS: [&str; 3] = ["md", "markdown", "txt"];
 
+const LINE_FIELD: &str = " line=";
+/// The number of hex digits in a checksum, which only has to tell apart the lines of one file.
+const CHECKSUM_LEN: usize = 12;
+/// The start of a record without a place, which every version reads as [`Place::Unknown`].
+const UNKNOWN_RECORD: &str = "[project=unknown";
+/// The number of a text's ids that [`is_edited`] tries. An import that cites a fact with a later id
+/// records a checksum, so its decisions do not depend on this limit.
+const IDS_TRIED: u64 = 16;
+/// The scope of the [`line_id`] of a line in any note that an assistant keeps.
+pub const ASSISTANT_NOTES: &str = "";
+
 /// The parts of an episode id that an import wrote.
 #[derive(Clone, Copy)]
 pub struct ImportEpisode<'a> {
+    pub record: Record,
+    line: Option<&'a str>,
     pub session: &'a str,
     /// The name of the imported file or directory, possibly truncated.
     pub name: &'a str,
@@ -44,7 +66,8 @@ pub struct ImportEpisode<'a> {
 impl<'a> ImportEpisode<'a> {
     /// Returns `None` unless an import wrote `episode`.
     pub fn parse(episode: &'a EpisodeId) -> Option<Self> {
-        let (session, time) = Record::split(episode.as_str()).1.rsplit_once('/')?;
+        let (record, rest) = Record::split(episode.as_str());
+        let (session, time) = rest.rsplit_once('/')?;
         let (name, suffix) = session.strip_prefix(IMPORT_PREFIX)?.rsplit_once('-')?;
         let tag = match suffix.len() {
             TAG_LEN => Some(suffix),
@@ -52,11 +75,19 @@ impl<'a> ImportEpisode<'a> {
             _ => return None,
         };
         Some(Self {
+            record,
+            line: line_field(episode),
             session,
             name,
             tag,
             time,
         })
+    }
+
+    /// Builds the episode that stands for this one on a restored fact. No import retracts it.
+    pub fn restored(&self) -> String {
+        let start = episode_start(Some(self.record), self.line, RESTORED_PREFIX, self.name);
+        format!("{start}/{}", self.time)
     }
 }
 
@@ -70,28 +101,158 @@ pub fn is_only_imported(pattern: &Pattern) -> bool {
     import_episodes(pattern).count() == pattern.episodes.len()
 }
 
-/// Builds the episode by which a tracked import cites `file`.
-pub fn tracked_episode(record: Option<Record>, file: &Path, tag: &str, time: &str) -> String {
-    format!(
-        "{}-{tag}/{time}",
-        episode_start(record, IMPORT_PREFIX, file)
-    )
+/// Returns whether a fact has content that no import wrote. Some commands edit a pattern without
+/// citing an episode, so its sources alone do not tell.
+pub fn is_edited(pattern: &Pattern) -> bool {
+    if pattern.is_conflict || pattern.metadata.is_some() || pattern.embedding.is_some() {
+        return true;
+    }
+    if Kind::of(pattern) == Some(Kind::Entity) {
+        return false;
+    }
+
+    let mut sessions = pattern
+        .episodes
+        .iter()
+        .filter_map(|episode| episode.as_str().rsplit_once('/'));
+    if sessions.any(|(session, _)| session.ends_with(CORRECTION)) {
+        return true;
+    }
+    let (name, text) = (entity_name(pattern), text(pattern));
+    !was_imported_as(pattern, text)
+        && (1..IDS_TRIED).all(|n| pattern.id.as_str() != nth_observation_id(name, text, n))
 }
 
-/// Builds the episode that a fact retracted from `file` takes to the trash.
-pub fn restored_episode(record: Option<Record>, file: &Path, time: &str) -> String {
-    format!("{}/{time}", episode_start(record, RESTORED_PREFIX, file))
+/// Returns whether a fact had `text` under its present entity when it was created or imported.
+pub fn was_imported_as(fact: &Pattern, text: &str) -> bool {
+    fact.id.as_str() == observation_id(entity_name(fact), text)
+        || recorded_lead_in(fact, text).is_some()
 }
 
-/// Joins a record, a prefix, and as much of the file's name as fits into an episode id.
-fn episode_start(record: Option<Record>, prefix: &str, file: &Path) -> String {
-    let record = record.map(|record| record.to_string()).unwrap_or_default();
-    let mut name = short_name(file);
-    name.truncate(name.floor_char_boundary(FILE_NAME_MAX * size_of::<char>() - record.len()));
-    format!("{record}{prefix}{name}")
+/// Returns the text of a fact without the governing lines that an import has put before it.
+pub fn item_text(fact: &Pattern) -> &str {
+    let text = text(fact);
+    text.get(recorded_lead_in(fact, text).unwrap_or(0)..)
+        .unwrap_or(text)
 }
 
-/// Returns whether [`restored_episode`] built `episode`.
+/// Returns the length of the lead-in of `text`, if an episode of `fact` has its checksum.
+fn recorded_lead_in(fact: &Pattern, text: &str) -> Option<usize> {
+    let lengths = fact.episodes.iter().filter_map(|episode| {
+        let (_, time) = episode.as_str().rsplit_once('/')?;
+        let length = line_field(episode)?.strip_prefix(&checksum(time, entity_name(fact), text))?;
+        Some(length.parse().unwrap_or(0))
+    });
+    lengths.max()
+}
+
+/// Returns the ids to retire with the text of an imported fact, so that its line stays away under
+/// any heading or lead-in. Their scopes are the tags of its files, [`ASSISTANT_NOTES`] if it came
+/// from those, and its own id, in case another machine revises it concurrently.
+pub fn line_ids(fact: &Pattern) -> Vec<String> {
+    let mut scopes = Vec::new();
+    for episode in &fact.episodes {
+        let tag = ImportEpisode::parse(episode).and_then(|parts| parts.tag);
+        if tag.is_none() && !is_restored_episode(episode) {
+            continue;
+        }
+        scopes.extend(tag);
+        scopes.push(fact.id.as_str());
+        // No other imported file has a place.
+        if Record::split(episode.as_str()).0.place != Place::Unknown {
+            scopes.push(ASSISTANT_NOTES);
+        }
+    }
+    scopes
+        .into_iter()
+        .sorted()
+        .dedup()
+        .cartesian_product([text(fact), item_text(fact)])
+        .map(|(scope, text)| line_id(scope, text))
+        .dedup()
+        .collect()
+}
+
+/// Returns the ids that only an erasure retires, so that the text of a fact does not return as the
+/// lead-in of others. Their scopes are its entity and the tags of its files.
+pub fn lead_in_ids(fact: &Pattern) -> Vec<String> {
+    if Kind::of(fact) != Some(Kind::Observation) {
+        return Vec::new();
+    }
+    let tags = import_episodes(fact).filter_map(|episode| episode.tag);
+    tags.chain([entity_name(fact)])
+        .map(|scope| lead_in_id(scope, item_text(fact)))
+        .collect()
+}
+
+/// Returns one of the [`lead_in_ids`] of a fact with this text.
+pub fn lead_in_id(scope: &str, text: &str) -> String {
+    line_id(&format!("lead-in {scope}"), text)
+}
+
+/// Returns the episodes that keep imports from retracting a fact that the user restores. Empty if
+/// it has another source than imports.
+pub fn restored_sources(fact: &Pattern) -> Vec<String> {
+    if !is_only_imported(fact) {
+        return Vec::new();
+    }
+    import_episodes(fact)
+        .map(|episode| episode.restored())
+        .collect()
+}
+
+/// A tracked file as the source of a pattern.
+pub struct Citation<'a> {
+    pub record: Option<Record>,
+    pub file: &'a Path,
+    pub tag: &'a str,
+    pub time: &'a str,
+}
+
+impl Citation<'_> {
+    /// Builds the episode for the pattern `id`, which the file states with this entity and text.
+    /// `item` is the line without its lead-in.
+    pub fn episode(&self, id: &str, name: &str, text: &str, item: &str) -> String {
+        let line = match text.strip_suffix(item).map_or(0, str::len) {
+            _ if Kind::of_id(id) != Some(Kind::Observation) => None,
+            0 if id == observation_id(name, text) => None,
+            0 => Some(checksum(self.time, name, text)),
+            length => Some(format!("{}+{length}", checksum(self.time, name, text))),
+        };
+        let start = episode_start(
+            self.record,
+            line.as_deref(),
+            IMPORT_PREFIX,
+            &short_name(self.file),
+        );
+        format!("{start}-{}/{}", self.tag, self.time)
+    }
+}
+
+/// Joins a record, a prefix, and as much of a file's name as fits into an episode id.
+fn episode_start(record: Option<Record>, line: Option<&str>, prefix: &str, name: &str) -> String {
+    let mut record = record.map(|record| record.to_string()).unwrap_or_default();
+    if let Some(line) = line {
+        let fields = record.strip_suffix("] ").unwrap_or(UNKNOWN_RECORD);
+        record = format!("{fields}{LINE_FIELD}{line}] ");
+    }
+    let end =
+        name.floor_char_boundary((FILE_NAME_MAX * size_of::<char>()).saturating_sub(record.len()));
+    format!("{record}{prefix}{}", &name[..end])
+}
+
+fn checksum(salt: &str, name: &str, text: &str) -> String {
+    let content = json!([salt, name, text]).to_string();
+    blake3::hash(content.as_bytes()).to_hex()[..CHECKSUM_LEN].into()
+}
+
+fn line_field(episode: &EpisodeId) -> Option<&str> {
+    let episode = episode.as_str();
+    let record = episode.strip_suffix(Record::split(episode).1)?;
+    record.split_once(LINE_FIELD)?.1.split([' ', ']']).next()
+}
+
+/// Returns whether [`ImportEpisode::restored`] built `episode`.
 pub fn is_restored_episode(episode: &EpisodeId) -> bool {
     Record::split(episode.as_str())
         .1
@@ -176,7 +337,14 @@ mod tests {
             ("2026-02-30.md", None),
             ("日記日記日記.md", None),
         ] {
-            let episode = tracked_episode(None, Path::new(file), TAG, TIME);
+            let citation = Citation {
+                record: None,
+                file: Path::new(file),
+                tag: TAG,
+                time: TIME,
+            };
+            let episode =
+                citation.episode(&observation_id("Old", "text"), "New", "Do: text", "text");
             assert_eq!(date_of(&[episode]).as_deref(), expected, "{file}");
         }
     }
@@ -185,7 +353,7 @@ mod tests {
     fn the_latest_daily_note_dates_a_fact() {
         let episodes = [
             format!("import of 2026-03-17.md-1a2b/{TIME}"),
-            restored_episode(None, Path::new("2026-03-18.md"), TIME),
+            format!("restored from 2026-03-18.md/{TIME}"),
             format!("2026-03-19.md-1a2b/{TIME}"),
         ];
         assert_eq!(date_of(&episodes[..1]).unwrap(), "2026-03-17");

@@ -4,10 +4,13 @@
 //! personal side. They look only at the names and types of entities, and their word lists are
 //! English.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
-use super::matcher::search_key;
-use super::view::{GraphView, is_instructions_type, is_person_type, names_preferences};
+use itertools::Itertools;
+
+use super::matcher::{resolve, resolve_leniently, search_key};
+use super::pattern::{is_instructions_type, is_person_type, names_preferences};
+use super::view::GraphView;
 
 /// The names that assistants give to the user's entity, as [search keys](search_key).
 const USER_NAMES: [&str; 8] = [
@@ -81,41 +84,32 @@ pub fn is_about_user(name: &str) -> bool {
 
 /// The rule for a write that names no memory, in a directory that is bound to a shared one.
 pub struct Privacy<'a> {
+    personal: &'a GraphView,
     shared: &'a GraphView,
     /// The user's name in the shared memory.
     member: Option<&'a str>,
-    /// The search keys of the entities that have the type of a person outside the shared memory.
-    people: BTreeSet<String>,
-    /// The search keys of the entities whose type says that they list preferences.
-    preferences: BTreeSet<String>,
+    /// The types of the entities that the request creates, by search key.
+    declared: BTreeMap<String, Vec<&'a str>>,
 }
 
 impl<'a> Privacy<'a> {
     /// Creates the rule for one request. `declared` has the names and types of the entities that
     /// the request creates.
-    pub fn new<'b>(
-        personal: &'b GraphView,
+    pub fn new(
+        personal: &'a GraphView,
         shared: &'a GraphView,
         member: Option<&'a str>,
-        declared: impl IntoIterator<Item = (&'b str, &'b str)>,
+        declared: impl IntoIterator<Item = (&'a str, &'a str)>,
     ) -> Self {
-        let mut people = BTreeSet::new();
-        let mut preferences = BTreeSet::new();
-        let stored = personal.entities.iter();
-        let stored = stored.map(|(name, entity)| (name.as_str(), entity.kind()));
-        for (name, kind) in stored.chain(declared) {
-            if describes_person(kind) {
-                people.insert(search_key(name));
-            }
-            if is_instructions_type(kind) {
-                preferences.insert(search_key(name));
-            }
+        let mut by_key = BTreeMap::<_, Vec<_>>::new();
+        for (name, kind) in declared {
+            by_key.entry(search_key(name)).or_default().push(kind);
         }
         Self {
+            personal,
             shared,
             member,
-            people,
-            preferences,
+            declared: by_key,
         }
     }
 
@@ -123,18 +117,24 @@ impl<'a> Privacy<'a> {
     /// the user, or it is a person whom the shared memory does not have.
     pub fn keeps_personal(&self, name: &str) -> bool {
         let key = search_key(name);
-        if self.preferences.contains(&key) {
+        let stored = self.personal.with_search_key(&key);
+        let mut kinds = stored.map(|(_, entity)| entity.kind()).collect_vec();
+        kinds.extend(self.declared.get(&key).into_iter().flatten());
+        if kinds.iter().copied().any(is_instructions_type) {
             return true;
         }
 
-        let is_person = self.people.contains(&key);
+        let is_person = kinds.into_iter().any(describes_person);
+        let shared = self.shared.with_search_key(&key);
+        let shared = shared.map(|(name, entity)| (name, entity.kind()));
         // A write creates the entity unless this strict lookup finds it.
-        let shared_kind = self.shared.resolve(name).map(|(_, entity)| entity.kind());
+        let shared_kind = resolve(name, shared.clone()).map(|kinds| kinds[0]);
         if is_person && !shared_kind.is_ok_and(|kind| kind.is_empty() || describes_person(kind)) {
             return true;
         }
 
-        let is_person = is_person || self.is_shared_person(name);
+        let is_person = is_person
+            || resolve_leniently(name, shared).is_ok_and(|kinds| describes_person(kinds[0]));
         self.belongs_to_user(&key, is_person) || self.belongs_to_user(&words(name), is_person)
     }
 
@@ -153,12 +153,6 @@ impl<'a> Privacy<'a> {
                     || is_user(rest, self.member)
                     || is_person)
         })
-    }
-
-    /// Returns whether the shared memory has a person with this name.
-    fn is_shared_person(&self, name: &str) -> bool {
-        let entity = self.shared.resolve_leniently(name);
-        entity.is_ok_and(|(_, entity)| describes_person(entity.kind()))
     }
 }
 

@@ -8,8 +8,8 @@ use jiff::civil::Date;
 use jiff::tz::TimeZone;
 
 use super::import_episodes::note_date;
+use super::pattern::parse_episode_id;
 use super::record::CORRECTION;
-use super::view::parse_episode_id;
 use crate::support::time::timestamp;
 
 /// Returns the local date of a fact: that of its daily note, or else of its last confirmation.

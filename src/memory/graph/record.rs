@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! [project=ID.NAME date=2026-03-18] SESSION/TIME
+//! [project=ID.NAME url=CANONICAL] SESSION/TIME
 //! [project=none assigned] SESSION/TIME
 //! ```
 //!
@@ -16,14 +17,18 @@ use jiff::civil::Date;
 
 /// Follows the session name in the id of an episode that corrected a fact.
 pub const CORRECTION: &str = " (correction)";
+/// Precedes the id of a project in the command that moves its facts.
+pub const REMOTE_SELECTOR: &str = "remote:";
 const START: &str = "[project=";
 
 /// A project, by hashes of 48 bits, so that a shared memory reveals neither its URL nor its name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Project {
-    /// The hash of its git remote, or else of its name.
+    /// The hash of its git remote as the clone spells it, or else of its name.
     pub id: u64,
     pub name: u64,
+    /// Like `id`, with the aliases in the remote resolved. Only written if it differs.
+    pub canonical: u64,
 }
 
 /// Where a statement holds.
@@ -76,6 +81,11 @@ impl Record {
         );
         for field in fields {
             record.is_assigned |= field == "assigned";
+            if let (Place::In(project), Some(digits)) =
+                (&mut record.place, field.strip_prefix("url="))
+            {
+                project.canonical = u64::from_str_radix(digits, 16).unwrap_or(project.id);
+            }
             record.date = record
                 .date
                 .or_else(|| field.strip_prefix("date=")?.parse().ok());
@@ -94,6 +104,7 @@ impl Place {
         Some(Self::In(Project {
             id: id?,
             name: name?,
+            canonical: id?,
         }))
     }
 }
@@ -104,7 +115,16 @@ impl fmt::Display for Record {
         match self.place {
             Place::Unknown => return Ok(()),
             Place::Everywhere => write!(f, "{START}none")?,
-            Place::In(Project { id, name }) => write!(f, "{START}{id:012x}.{name:012x}")?,
+            Place::In(Project {
+                id,
+                name,
+                canonical,
+            }) => {
+                write!(f, "{START}{id:012x}.{name:012x}")?;
+                if canonical != id {
+                    write!(f, " url={canonical:012x}")?;
+                }
+            }
         }
         if self.is_assigned {
             f.write_str(" assigned")?;
@@ -116,18 +136,25 @@ impl fmt::Display for Record {
     }
 }
 
-/// Returns the distinct places of [`current_records`], sorted.
+/// Returns the distinct places of [`current_records`], sorted, as all versions read them: without
+/// [`Project::canonical`].
 pub fn current_places(pattern: &Pattern) -> Vec<Place> {
-    current_records(pattern)
-        .iter()
-        .map(|record| record.place)
-        .dedup()
-        .collect()
+    let places = current_records(pattern)
+        .into_iter()
+        .map(|record| match record.place {
+            Place::In(project) => Place::In(Project {
+                canonical: project.id,
+                ..project
+            }),
+            place => place,
+        });
+    places.dedup().collect()
 }
 
-/// Like [`current_places`], but never empty.
+/// Returns the distinct places of [`current_records`], sorted, and never none.
 pub fn places_or_unknown(pattern: &Pattern) -> Vec<Place> {
-    let mut places = current_places(pattern);
+    let records = current_records(pattern).into_iter();
+    let mut places = records.map(|record| record.place).dedup().collect_vec();
     if places.is_empty() {
         places.push(Place::Unknown);
     }

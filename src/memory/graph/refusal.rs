@@ -6,8 +6,9 @@
 use consilience::Space;
 use serde_json::Value;
 
+use super::pattern::Relation;
 use super::secrets::{find_secret, labelled};
-use super::view::{Entity, Relation};
+use super::view::Entity;
 use crate::error::Result;
 
 /// Something that is about to be written to a space.

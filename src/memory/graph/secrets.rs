@@ -13,7 +13,7 @@ use data_encoding::BASE64;
 use itertools::Itertools;
 
 use self::labels::{is_placeholder, labelled_secret, looks_random};
-use super::view::{entity_name, statement};
+use super::pattern::{entity_name, statement};
 use crate::support::text::quoted;
 
 /// The prefix of each known token format, the minimum number of characters after it, and its name.

@@ -1,30 +1,23 @@
-//! The read model of an assistant's memory: an in-memory graph of entities, facts and relations,
-//! updated incrementally from snapshots of a space.
+//! The read model of an assistant's memory: an in-memory graph of entities, facts and relations.
 //!
-//! Patterns written by other programs also appear as facts. Their label, or else their id, serves
-//! as the entity name.
+//! Updating one pattern, and finding a fact by its entity and text, take logarithmic time.
 
-use std::borrow::Cow;
-use std::collections::BTreeMap;
-use std::fmt;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::BuildHasher;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-use consilience::{EpisodeId, Pattern, PatternId, Snapshot};
+use consilience::{Pattern, PatternId, Snapshot};
+use foldhash::fast::FixedState;
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
+use super::group::{fact_key, merge};
+use super::ids::relation_id;
 use super::matcher::{Phrase, Unresolved, resolve, resolve_leniently, search_key, suggestions};
-use super::record::{CORRECTION, Record};
-use crate::support::time::timestamp;
-
-/// The length of an episode timestamp such as `2026-12-20T08:00:00.000000Z`.
-const TIMESTAMP_LEN: usize = 27;
-/// The number of hex digits of the hash in a pattern id. Among a million facts, the probability
-/// of a collision is 1 in 10^17.
-pub const ID_HASH_LEN: usize = 24;
-/// The type of an entity whose facts are standing instructions within one project.
-pub const PROJECT_FEEDBACK: &str = "project feedback";
+use super::pattern::{
+    Kind, Relation, SortKey, entity_name, is_memory, is_person_type, relation, sort_key, text,
+};
 
 /// A person, thing or project with its observations, as the MCP tools exchange it.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
@@ -60,24 +53,6 @@ impl Entity {
     }
 }
 
-/// A directed, typed edge between two entities.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
-pub struct Relation {
-    /// The name of the source entity.
-    pub from: String,
-    /// The name of the target entity.
-    pub to: String,
-    /// The type, such as "works at".
-    #[serde(rename = "relationType")]
-    pub kind: String,
-}
-
-impl fmt::Display for Relation {
-    fn fmt(&self, f: &mut fmt::Formatter) -> fmt::Result {
-        write!(f, "{} {} {}", self.from, self.kind, self.to)
-    }
-}
-
 /// Entities and relations, oldest first.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 pub struct Graph {
@@ -88,17 +63,20 @@ pub struct Graph {
     pub omitted: Option<NonZeroUsize>,
 }
 
-/// The sort key of a pattern: the time it was first written, then its id. This yields the same
-/// creation order on all nodes.
-pub type SortKey = (String, PatternId);
-
 /// A view of the patterns in a space as entities and relations.
 #[derive(Clone, Default)]
 pub struct GraphView {
     /// Entities by name.
     pub entities: BTreeMap<String, EntityView>,
     pub relations: BTreeMap<SortKey, Relation>,
+    patterns: BTreeMap<PatternId, Arc<Pattern>>,
+    /// The [`search_key`] and the name of each entity.
+    names: BTreeSet<(String, String)>,
 }
+
+/// The hash of a pattern's text, whether another program wrote it, and its id. A key without an id
+/// is the start of a range.
+type TextKey = (u64, bool, Option<PatternId>);
 
 /// An entity with its patterns.
 #[derive(Clone, Default)]
@@ -106,81 +84,114 @@ pub struct EntityView {
     /// The entity's own pattern. `None` if another node deleted the entity concurrently and only
     /// observations remain.
     pub entity: Option<(SortKey, Arc<Pattern>)>,
+    /// The [merged](merge) facts.
     observations: BTreeMap<SortKey, Arc<Pattern>>,
+    /// The stored patterns of those facts.
+    patterns: BTreeMap<TextKey, Arc<Pattern>>,
     /// In the view of a search result, the number of further facts that were not read.
     pub unread: usize,
-}
-
-/// The role of a pattern in the graph, as encoded in its id.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Kind {
-    /// A person, thing or project.
-    Entity,
-    /// A fact about an entity.
-    Observation,
-    /// An edge between two entities.
-    Relation,
 }
 
 impl GraphView {
     /// Builds the graph of a snapshot.
     pub fn of(patterns: &Snapshot) -> Self {
         let mut view = Self::default();
-        view.update(&Snapshot::default(), patterns);
+        for pattern in patterns.values() {
+            view.insert(pattern);
+        }
         view
     }
 
-    /// Applies the difference between two snapshots. Unchanged patterns are skipped.
-    pub fn update(&mut self, old: &Snapshot, new: &Snapshot) {
-        for pair in old
-            .values()
-            .merge_join_by(new.values(), |old, new| old.id.cmp(&new.id))
-        {
-            let (before, after) = pair.left_and_right();
-            let is_unchanged = before
-                .zip(after)
-                .is_some_and(|(before, after)| Arc::ptr_eq(before, after));
-            if is_unchanged {
-                continue;
-            }
-
-            if let Some(pattern) = before {
-                self.apply(pattern, false);
-            }
-            if let Some(pattern) = after {
-                self.apply(pattern, true);
-            }
-        }
-    }
-
-    /// Adds a pattern to the graph if `is_insert` is set, and removes it otherwise.
-    pub fn apply(&mut self, pattern: &Arc<Pattern>, is_insert: bool) {
+    /// Adds a pattern, or replaces its earlier state.
+    pub fn insert(&mut self, pattern: &Arc<Pattern>) {
+        self.remove(&pattern.id);
         if !is_memory(pattern) {
             return;
         }
 
-        let kind = Kind::of(pattern).unwrap_or(Kind::Observation);
+        self.patterns.insert(pattern.id.clone(), pattern.clone());
         let name = entity_name(pattern);
-        let key = (creation_time(pattern), pattern.id.clone());
-        if let Kind::Relation = kind {
-            match relation(pattern).filter(|_| is_insert) {
-                Some(relation) => drop(self.relations.insert(key, relation)),
-                None => drop(self.relations.remove(&key)),
+        match Kind::of(pattern) {
+            Some(Kind::Relation) => {
+                let entry = relation(pattern).map(|relation| (sort_key(pattern), relation));
+                self.relations.extend(entry);
             }
+            Some(Kind::Entity) => {
+                self.add_name(name).entity = Some((sort_key(pattern), pattern.clone()));
+            }
+            Some(Kind::Observation) | None => self.add_name(name).update(pattern, |patterns| {
+                patterns.insert(text_key(pattern), pattern.clone());
+            }),
+        }
+    }
+
+    /// Removes a pattern, if the graph has it.
+    pub fn remove(&mut self, id: &PatternId) {
+        let Some(pattern) = self.patterns.remove(id) else {
+            return;
+        };
+        if Kind::of(&pattern) == Some(Kind::Relation) {
+            self.relations.remove(&sort_key(&pattern));
             return;
         }
 
-        let entity = self.entities.entry(name.into()).or_default();
-        match (kind, is_insert) {
-            (Kind::Entity, true) => entity.entity = Some((key, pattern.clone())),
-            (Kind::Entity, false) => entity.entity = None,
-            (_, true) => drop(entity.observations.insert(key, pattern.clone())),
-            (_, false) => drop(entity.observations.remove(&key)),
+        let name = entity_name(&pattern);
+        let entity = self.add_name(name);
+        if Kind::of(&pattern) == Some(Kind::Entity) {
+            entity.entity = None;
+        } else {
+            entity.update(&pattern, |patterns| {
+                patterns.remove(&text_key(&pattern));
+            });
         }
-
         if entity.entity.is_none() && entity.observations.is_empty() {
             self.entities.remove(name);
+            self.names.remove(&(search_key(name), name.into()));
         }
+    }
+
+    /// Returns the entity with exactly this name, after adding an empty one if it is missing.
+    pub fn add_name(&mut self, name: &str) -> &mut EntityView {
+        self.entities.entry(name.into()).or_insert_with(|| {
+            self.names.insert((search_key(name), name.into()));
+            EntityView::default()
+        })
+    }
+
+    /// Returns a pattern as it is stored.
+    pub fn get(&self, id: &str) -> Option<&Arc<Pattern>> {
+        self.patterns.get(id)
+    }
+
+    /// Like [`GraphView::get`], but merges a fact's pattern with its other ones.
+    pub fn merged(&self, id: &str) -> Option<Arc<Pattern>> {
+        let pattern = self.get(id)?;
+        match fact_key(pattern) {
+            Some((name, _)) => self.entities.get(name)?.fact_of(pattern),
+            None => Some(pattern.clone()),
+        }
+    }
+
+    /// Returns the merged facts and the relations.
+    pub fn statements(&self) -> impl Iterator<Item = &Arc<Pattern>> {
+        let entities = self.entities.values();
+        let relations = self
+            .relations
+            .keys()
+            .filter_map(|(_, id)| self.patterns.get(id));
+        entities
+            .flat_map(|entity| entity.observations.values())
+            .chain(relations)
+    }
+
+    /// Returns the stored patterns with exactly this entity and text.
+    pub fn patterns_with<'a>(
+        &'a self,
+        name: &str,
+        text: &'a str,
+    ) -> impl Iterator<Item = &'a Arc<Pattern>> + use<'a> {
+        let entity = self.entities.get(name).into_iter();
+        entity.flat_map(move |entity| entity.patterns_with(text))
     }
 
     /// Looks up an entity in order to delete or overwrite something: see [`resolve`].
@@ -215,25 +226,39 @@ impl GraphView {
     }
 
     /// Replaces each name with the spelling of the existing entity that it [resolves](resolve) to,
-    /// if there is one. Takes one pass over the existing names.
+    /// if there is one.
     pub fn canonicalize_names<'a>(&self, names: impl Iterator<Item = &'a mut String>) {
-        let mut by_key = BTreeMap::<String, Vec<&str>>::new();
-        for name in self.entities.keys() {
-            by_key.entry(search_key(name)).or_default().push(name);
-        }
         for name in names.filter(|name| !self.entities.contains_key(*name)) {
-            let Some(similar) = by_key.get(&search_key(name)) else {
-                continue;
-            };
-            if let Ok(existing) = resolve(name, similar.iter().map(|&name| (name, name))) {
+            let similar = self.with_search_key(&search_key(name));
+            if let Ok(existing) = resolve(name, similar.map(|(name, _)| (name, name))) {
                 existing[0].clone_into(name);
             }
         }
     }
 
+    /// Returns the entities whose names have this [`search_key`].
+    pub fn with_search_key(
+        &self,
+        key: &str,
+    ) -> impl Iterator<Item = (&str, &EntityView)> + Clone + use<'_> {
+        let [start, end] = [key.into(), format!("{key}\0")].map(|key| (key, String::new()));
+        let names = self.names.range(start..end);
+        names.filter_map(|(_, name)| Some((name.as_str(), self.entities.get(name)?)))
+    }
+
+    /// Returns the pattern of exactly this relation.
+    pub fn find_relation(&self, wanted: &Relation) -> Option<&Arc<Pattern>> {
+        self.get(&relation_id(wanted))
+            .filter(|stored| relation(stored).as_ref() == Some(wanted))
+    }
+
     /// Returns the ids of a relation. Its source, type and target are matched separately, by the
     /// rules of [`resolve`].
     pub fn relation_ids(&self, wanted: &Relation) -> Result<Vec<PatternId>, Unresolved> {
+        if let Some(exact) = self.find_relation(wanted) {
+            return Ok(vec![exact.id.clone()]);
+        }
+
         let ids = |wanted: &Relation| -> Vec<PatternId> {
             let equal = self
                 .relations
@@ -332,15 +357,69 @@ impl EntityView {
         self.observations.values().map(Arc::as_ref)
     }
 
-    /// The observation with exactly this text.
-    pub fn find(&self, observation: &str) -> Option<&Pattern> {
-        self.observations()
-            .find(|pattern| text(pattern) == observation)
+    /// Returns the stored patterns of the entity's facts, in no particular order.
+    pub fn patterns(&self) -> impl Iterator<Item = &Arc<Pattern>> {
+        self.patterns.values()
+    }
+
+    /// Returns the stored patterns with exactly this text. Those of other programs come last.
+    pub fn patterns_with(&self, wanted: &str) -> impl Iterator<Item = &Arc<Pattern>> {
+        let hash = text_hash(wanted);
+        self.patterns
+            .range((hash, false, None)..)
+            .take_while(move |((other, ..), _)| *other == hash)
+            .map(|(_, pattern)| pattern)
+            .filter(move |pattern| text(pattern) == wanted)
+    }
+
+    /// Returns the facts with exactly this text. Only other programs can make them more than one.
+    fn facts_with(&self, wanted: &str) -> impl Iterator<Item = &Pattern> {
+        let facts = self
+            .patterns_with(wanted)
+            .filter_map(|pattern| self.fact_of(pattern));
+        let keys = facts.map(|fact| sort_key(&fact)).dedup();
+        keys.filter_map(|key| Some(&**self.observations.get(&key)?))
+    }
+
+    /// Returns the fact with exactly this text.
+    pub fn find(&self, wanted: &str) -> Option<&Pattern> {
+        self.facts_with(wanted).next()
+    }
+
+    /// Merges the stored patterns of the fact that `pattern` holds.
+    fn fact_of(&self, pattern: &Pattern) -> Option<Arc<Pattern>> {
+        let Some((_, text)) = fact_key(pattern) else {
+            return self.patterns.get(&text_key(pattern)).cloned();
+        };
+        merge(
+            self.patterns_with(text)
+                .take_while(|other| fact_key(other).is_some()),
+        )
+    }
+
+    /// Lets `change` insert or remove `pattern`, and merges its fact again.
+    fn update(
+        &mut self,
+        pattern: &Pattern,
+        change: impl FnOnce(&mut BTreeMap<TextKey, Arc<Pattern>>),
+    ) {
+        if let Some(old) = self.fact_of(pattern) {
+            self.observations.remove(&sort_key(&old));
+        }
+        change(&mut self.patterns);
+        if let Some(new) = self.fact_of(pattern) {
+            self.observations.insert(sort_key(&new), new);
+        }
     }
 
     /// Looks up observations by their full text, or else by a conflicting version of it: see
     /// [`resolve`].
     pub fn with_text(&self, observation: &str) -> Result<Vec<&Pattern>, Unresolved> {
+        let exact = self.facts_with(observation).collect_vec();
+        if !exact.is_empty() {
+            return Ok(exact);
+        }
+
         let texts = self.observations().map(|pattern| (text(pattern), pattern));
         resolve(observation, texts).or_else(|error| {
             let other_versions = self.observations().flat_map(|pattern| {
@@ -361,133 +440,15 @@ impl EntityView {
     }
 }
 
-impl Kind {
-    /// Returns the kind of a pattern, or `None` if another program wrote it.
-    pub fn of(pattern: &Pattern) -> Option<Self> {
-        Self::of_id(pattern.id.as_str())
-    }
-
-    /// Like [`Kind::of`], for a pattern id.
-    pub fn of_id(id: &str) -> Option<Self> {
-        let (kind, hash) = id.split_once('-')?;
-        let is_hash =
-            hash.len() == ID_HASH_LEN && hash.bytes().all(|byte| byte.is_ascii_hexdigit());
-        match kind {
-            _ if !is_hash => None,
-            "entity" => Some(Self::Entity),
-            "observation" => Some(Self::Observation),
-            "relation" => Some(Self::Relation),
-            _ => None,
-        }
-    }
+/// Returns the [`TextKey`] of a pattern that holds a fact.
+fn text_key(pattern: &Pattern) -> TextKey {
+    (
+        text_hash(text(pattern)),
+        Kind::of(pattern).is_none(),
+        Some(pattern.id.clone()),
+    )
 }
 
-/// Returns whether the type of an entity says that it is a person.
-pub fn is_person_type(kind: &str) -> bool {
-    let kind = kind.to_lowercase();
-    kind.contains("person") || kind == "user"
-}
-
-/// Returns whether the name or type of an entity says that it lists the user's preferences.
-pub fn names_preferences(name_or_type: &str) -> bool {
-    name_or_type.to_lowercase().contains("preference")
-}
-
-/// Returns whether the facts of an entity with this type are the user's standing instructions.
-pub fn is_instructions_type(kind: &str) -> bool {
-    names_preferences(kind) || kind == PROJECT_FEEDBACK
-}
-
-/// Returns whether a pattern counts as a fact, which requires a text or a label.
-pub fn is_memory(pattern: &Pattern) -> bool {
-    pattern.text.is_some() || pattern.label.is_some()
-}
-
-/// Returns whether a pattern is a fact or a relation, and not an entity or a pattern without text.
-pub fn is_statement(pattern: &Pattern) -> bool {
-    is_memory(pattern) && Kind::of(pattern) != Some(Kind::Entity)
-}
-
-/// Returns the name of the entity that a pattern belongs to: its label, or else its id.
-pub fn entity_name(pattern: &Pattern) -> &str {
-    let is_named = pattern.text.is_some() || Kind::of(pattern).is_some();
-    if is_named && pattern.label.is_some() {
-        label(pattern)
-    } else {
-        pattern.id.as_str()
-    }
-}
-
-/// The label of a pattern. Empty if it has none.
-pub fn label(pattern: &Pattern) -> &str {
-    pattern.label.as_ref().map_or("", |label| label.as_str())
-}
-
-/// Returns the text of a pattern. For patterns of other programs, falls back to the label.
-pub fn text(pattern: &Pattern) -> &str {
-    match &pattern.text {
-        Some(text) => text.as_ref(),
-        // An entity without a type has no text. Do not fall back to the label, which is its name.
-        None if Kind::of(pattern).is_some() => "",
-        None => label(pattern),
-    }
-}
-
-/// Renders a pattern as one readable statement, such as "Anna works at the library".
-pub fn statement(pattern: &Pattern) -> Cow<'_, str> {
-    let text = text(pattern);
-    match Kind::of(pattern) {
-        Some(Kind::Relation) => {
-            relation(pattern).map_or(text.into(), |relation| relation.to_string().into())
-        }
-        Some(Kind::Entity) if text.is_empty() => entity_name(pattern).into(),
-        Some(Kind::Entity) => format!("{} ({text})", entity_name(pattern)).into(),
-        _ => text.into(),
-    }
-}
-
-/// Returns the entity name and statement of a pattern as one string, for word matching.
-pub fn searchable_text(pattern: &Pattern) -> String {
-    format!("{} {}", entity_name(pattern), statement(pattern))
-}
-
-/// Splits an episode id into its session and timestamp. Episode ids from other programs have no
-/// timestamp and are returned whole.
-pub fn parse_episode_id(episode: &EpisodeId) -> (&str, Option<&str>) {
-    let parts = Record::split(episode.as_str()).1.rsplit_once('/');
-    match parts.filter(|(_, time)| time.len() == TIMESTAMP_LEN && time.ends_with('Z')) {
-        Some((session, time)) => (session.trim_end_matches(CORRECTION), Some(time)),
-        None => (episode.as_str(), None),
-    }
-}
-
-/// Returns the earliest episode timestamp of a pattern as a string that sorts chronologically.
-/// Empty if another program wrote the pattern.
-pub fn first_recorded(pattern: &Pattern) -> &str {
-    pattern
-        .episodes
-        .iter()
-        .filter_map(|episode| parse_episode_id(episode).1)
-        .min()
-        .unwrap_or_default()
-}
-
-/// Returns the time part of a pattern's [`SortKey`]: its earliest episode timestamp, or the time it
-/// was last observed if another program wrote it.
-fn creation_time(pattern: &Pattern) -> String {
-    let last = || pattern.last_observed().and_then(timestamp);
-    match first_recorded(pattern) {
-        "" => last().map_or(String::new(), |at| format!("{at:.6}")),
-        first => first.into(),
-    }
-}
-
-/// Parses the pattern of a relation. Returns `None` if another program has overwritten its text.
-pub fn relation(pattern: &Pattern) -> Option<Relation> {
-    let [kind, to]: [String; 2] = serde_json::from_str(text(pattern)).ok()?;
-    Some(Relation {
-        from: entity_name(pattern).into(),
-        to,
-        kind,
-    })
+fn text_hash(text: &str) -> u64 {
+    FixedState::default().hash_one(text)
 }

@@ -1,32 +1,33 @@
 //! Follows the notes that Claude Code keeps, with a tracked import whenever they change.
 //!
 //! `following/state.json` in the store records the user's consent, and salted hashes of the lines
-//! that were imported. A line is imported once: if its fact is missing later, the user has deleted
-//! or erased it. The notes themselves are only read.
+//! that were imported and are still in the notes. If the fact of such a line is missing, a node of
+//! an earlier version may have erased it, which leaves no other trace. The notes are only read.
 //!
 //! The notes of Codex are not followed, because they name their project only in free text that a
 //! model has written.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
-use std::{env, fs, io};
 
-use consilience::Store;
+use consilience::{Space, Store};
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 
 use super::parse::walk::{Listing, list_notes};
-use super::parse::{Import, auto_memory};
-use super::transfer::ImportLedger;
+use super::parse::{Import, auto_memory, memory_directories};
+use super::transfer::{ImportLedger, Outcome};
 use crate::error::{Context, Result, ensure};
-use crate::facts::{Memory, observation_id};
+use crate::facts::Memory;
+use crate::graph::deleter::Deleter;
+use crate::graph::ids::observation_id;
 use crate::graph::import_episodes::import_episodes;
+use crate::graph::pattern::{Kind, text};
 use crate::graph::secrets::{find_secret, labelled};
-use crate::graph::view::text;
-use crate::platform::directory_from_env;
 use crate::support::state_files::{DirectoryLock, read_json, write_json};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -56,12 +57,71 @@ struct State {
 /// The state of the import from one memory directory.
 #[derive(Default, Serialize, Deserialize)]
 struct Progress {
-    /// A hash of the names, sizes and modification times of its notes.
+    /// A hash of the names, sizes and modification times of its notes. Earlier versions import the
+    /// directory when this differs.
     stamp: u64,
-    /// Hashes of the lines that it had.
+    /// A hash of everything that the last import depended on: see [`inputs`]. Earlier versions drop
+    /// it, so whatever they have imported is imported once more.
+    inputs: Option<u64>,
+    /// Whether an import has ever left a fact to its other sources.
+    #[serde(default)]
+    shares_facts: bool,
+    /// Hashes of those of its lines that have been imported.
     seen: BTreeSet<u64>,
-    /// Hashes of the lines whose facts have disappeared.
+    /// Hashes of the lines whose facts had disappeared when an earlier version looked.
     gone: BTreeSet<u64>,
+}
+
+impl State {
+    fn line_hash(&self, line: &str) -> u64 {
+        hash(&format!("{} {line}", self.salt))
+    }
+
+    /// Returns the hashes of the live facts that this machine has imported.
+    fn imported_lines(&self, memory: &Memory, ledger: &ImportLedger) -> Result<BTreeSet<u64>> {
+        let files = ledger.files(memory.space())?;
+        let view = memory.view()?;
+        let own = view.observations().filter(|fact| {
+            import_episodes(fact)
+                .filter_map(|episode| episode.tag)
+                .any(|tag| files.contains_key(tag))
+        });
+        Ok(own.map(|fact| self.line_hash(text(fact))).collect())
+    }
+
+    /// Returns the hashes of each line of `parsed`: that of its text, then those of former texts.
+    fn line_hashes(&self, parsed: &Import) -> Vec<Vec<u64>> {
+        let mut hashes = Vec::new();
+        for (index, entity) in parsed.entities.iter().enumerate() {
+            for (position, line) in entity.observations.iter().enumerate() {
+                let former = parsed.former_texts.get(&(index, position));
+                let texts = [line].into_iter().chain(former.into_iter().flatten());
+                hashes.push(texts.map(|text| self.line_hash(text)).collect());
+            }
+        }
+        hashes
+    }
+
+    /// Returns the hashes of the lines whose facts are missing although no import retracted them.
+    /// They apply to all directories, because notes get another one when their project moves.
+    fn vanished_lines(&self, memory: &Memory, ledger: &ImportLedger) -> Result<BTreeSet<u64>> {
+        let directories = self.directories.values();
+        let seen: BTreeSet<u64> = directories
+            .clone()
+            .flat_map(|progress| &progress.seen)
+            .copied()
+            .collect();
+        let mut vanished = &seen - &self.imported_lines(memory, ledger)?;
+        if !vanished.is_empty() {
+            for deletion in memory.space().trash().list()? {
+                if Deleter::of(&deletion) == Deleter::Import {
+                    vanished.remove(&self.line_hash(text(&deletion.pattern)));
+                }
+            }
+        }
+        vanished.extend(directories.flat_map(|progress| &progress.gone));
+        Ok(vanished)
+    }
 }
 
 impl Following {
@@ -74,19 +134,12 @@ impl Following {
 
     /// Returns the directory under which Claude Code keeps its notes. It need not exist.
     pub fn source() -> Option<PathBuf> {
-        let base = directory_from_env("CLAUDE_CONFIG_DIR")
-            .or_else(|| Some(env::home_dir()?.join(".claude")));
-        Some(base?.join("projects"))
+        memory_directories::source()
     }
 
     /// Returns the memory directories under [`Following::source`], one for each project.
     pub fn directories(source: &Path) -> Vec<PathBuf> {
-        let entries = fs::read_dir(source).into_iter().flatten().flatten();
-        let paths = entries.map(|entry| entry.path().join(auto_memory::DIRECTORY));
-        paths
-            .filter(|path| path.is_dir() && path.to_str().is_some())
-            .sorted()
-            .collect()
+        memory_directories::list(source)
     }
 
     /// Returns whether the user has agreed.
@@ -134,16 +187,24 @@ impl Following {
             .keys()
             .filter(|path| path.starts_with(source) && path.parent().is_some_and(Path::is_dir));
         let directories: BTreeSet<_> = known.cloned().chain(Self::directories(source)).collect();
-        let import = |path: &PathBuf| {
-            self.import_directory(store, &mut state, path)
-                .context(path.display())
-        };
-        directories
+        if directories.is_empty() {
+            return Ok(0);
+        }
+        ensure(
+            store.cluster().shared_key()?.is_none(),
+            "the store is a shared memory",
+        )?;
+        let memory = Memory::new(store.space(&state.space)?);
+
+        // A directory that has moved takes its facts along before its old place retracts them.
+        let ordered = directories
             .iter()
-            .map(import)
-            .collect_vec()
-            .into_iter()
-            .sum()
+            .sorted_by_cached_key(|path| !path.exists());
+        let results = ordered.map(|path| {
+            self.import_directory(&memory, &mut state, path)
+                .context(path.display())
+        });
+        results.collect_vec().into_iter().sum()
     }
 
     /// Imports every few seconds on a thread, which passes each new problem to `report`.
@@ -173,7 +234,7 @@ impl Following {
         })
     }
 
-    fn import_directory(&self, store: &Store, state: &mut State, path: &Path) -> Result<usize> {
+    fn import_directory(&self, memory: &Memory, state: &mut State, path: &Path) -> Result<usize> {
         let listing = match path.parent() {
             Some(parent) if !path.try_exists()? => Listing {
                 root: parent.canonicalize()?.join(auto_memory::DIRECTORY),
@@ -183,66 +244,77 @@ impl Following {
         };
         let stamp = stamp(&listing);
         let progress = state.directories.entry(path.into()).or_default();
-        if progress.stamp == stamp {
+        let inputs = inputs(memory.space(), &listing.root, stamp, progress.shares_facts)?;
+        if progress.inputs == Some(inputs) {
             return Ok(0);
         }
 
-        ensure(
-            store.cluster().shared_key()?.is_none(),
-            "the store is a shared memory",
-        )?;
-        let memory = Memory::new(store.space(&state.space)?);
-        let ledger = ImportLedger::open(store, &self.store_directory)?;
+        let ledger = ImportLedger::open(memory.space().store(), &self.store_directory)?;
         let mut parsed = if listing.notes.is_empty() {
             Import::default()
         } else {
             Import::read(path)?
         };
         parsed.directory = Some(listing.root.clone());
+        drop_secrets(&mut parsed);
 
-        let mut files = ledger.files(memory.space())?;
-        files.retain(|_, file| file.starts_with(&listing.root));
+        let vanished = state.vanished_lines(memory, &ledger)?;
         let view = memory.view()?;
-        let own = view.observations().filter(|fact| {
-            import_episodes(fact)
-                .any(|episode| episode.tag.is_some_and(|tag| files.contains_key(tag)))
-        });
-        let line_hash = |line: &str| hash(&format!("{} {line}", state.salt));
-        let (ids, present): (BTreeSet<_>, BTreeSet<_>) = own
-            .map(|fact| (fact.id.as_str(), line_hash(text(fact))))
-            .unzip();
+        // A fact that still holds the id of its line was revised or corrected.
+        let has_vanished = |name: &str, line: &str| {
+            vanished.contains(&state.line_hash(line))
+                && view.get(&observation_id(name, line)).is_none()
+        };
+        let imported = memory.import_except(path, &parsed, &ledger, &has_vanished)?;
+        drop(view);
 
-        let gone = &(&progress.gone | &progress.seen) - &present;
-        // The notes get another directory when their project moves.
-        let anywhere: BTreeSet<_> = view
-            .observations()
-            .map(|fact| line_hash(text(fact)))
-            .collect();
-        let known = state
-            .directories
-            .values()
-            .flat_map(|progress| progress.seen.union(&progress.gone));
-        let skipped: BTreeSet<_> = known
-            .filter(|line| !anywhere.contains(line))
-            .chain(&gone)
-            .collect();
+        let live = state.imported_lines(memory, &ledger)?;
+        let lines = state.line_hashes(&parsed);
+        let introductions = parsed.introductions.values().flatten();
+        let introductions = introductions
+            .map(|line| state.line_hash(line))
+            .collect_vec();
+        let erased = imported
+            .erased_lead_ins
+            .iter()
+            .map(|line| state.line_hash(line))
+            .collect_vec();
 
-        let mut seen = BTreeSet::new();
-        for entity in &mut parsed.entities {
-            entity.observations.retain(|line| {
-                // A corrected fact has another text. Leaving out its line would retract it.
-                let is_gone = skipped.contains(&line_hash(line))
-                    && !ids.contains(observation_id(&entity.name, line).as_str());
-                !is_gone && find_secret(&labelled(&entity.name, line)).is_none()
-            });
-            seen.extend(entity.observations.iter().map(|line| line_hash(line)));
+        let progress = state.directories.entry(path.into()).or_default();
+        let may_be_unmounted = listing.notes.is_empty() && path.symlink_metadata().is_ok();
+        if parsed.is_complete() && !may_be_unmounted {
+            progress.seen.clear();
+        }
+        // An introduction is no longer a fact, so only its erasure still matters.
+        progress
+            .gone
+            .retain(|hash| erased.contains(hash) || !introductions.contains(hash));
+        progress
+            .seen
+            .extend(erased.iter().filter(|hash| vanished.contains(hash)));
+        for hashes in lines {
+            if live.contains(&hashes[0]) {
+                progress.seen.insert(hashes[0]);
+                // Earlier versions take a text for gone when another machine revises it.
+                progress.gone.retain(|hash| !hashes.contains(hash));
+            } else {
+                progress
+                    .seen
+                    .extend(hashes.iter().filter(|hash| vanished.contains(hash)));
+            }
         }
 
-        let imported = memory.import_tracked(path, &parsed, &ledger)?;
-        state
-            .directories
-            .insert(path.into(), Progress { stamp, seen, gone });
+        progress.stamp = stamp;
+        progress.inputs = Some(inputs);
+        progress.shares_facts |= imported
+            .retracted
+            .iter()
+            .any(|each| each.outcome == Outcome::Kept);
+        if path.symlink_metadata().is_err() && progress.gone.is_empty() && !progress.shares_facts {
+            state.directories.remove(path);
+        }
         write_json(&self.file(), state)?;
+
         ensure(parsed.is_complete(), parsed.warnings().join("; "))?;
         Ok(imported.observations)
     }
@@ -269,6 +341,45 @@ impl Drop for Follower {
         let _ = self.stop.send(());
         let _ = self.thread.take().map(JoinHandle::join);
     }
+}
+
+/// Leaves out the lines that appear to contain a secret.
+fn drop_secrets(parsed: &mut Import) {
+    let mut former_texts = std::mem::take(&mut parsed.former_texts);
+    for (index, entity) in parsed.entities.iter_mut().enumerate() {
+        for (position, line) in std::mem::take(&mut entity.observations)
+            .into_iter()
+            .enumerate()
+        {
+            let former = former_texts.remove(&(index, position));
+            let has_secret = |text: &String| find_secret(&labelled(&entity.name, text)).is_some();
+            if !has_secret(&line) && !former.iter().flatten().any(has_secret) {
+                let position = (index, entity.observations.len());
+                parsed
+                    .former_texts
+                    .extend(former.map(|former| (position, former)));
+                entity.observations.push(line);
+            }
+        }
+    }
+}
+
+/// Hashes what an import of `directory` depends on: its notes, the retired ids, and the facts that
+/// two machines have concurrently left to each other, which have no source until the next import.
+fn inputs(space: &Space, directory: &Path, stamp: u64, shares_facts: bool) -> Result<u64> {
+    let mut orphans = Vec::new();
+    if shares_facts {
+        for pattern in space.snapshot()?.values() {
+            if pattern.episodes.is_empty() && Kind::of(pattern).is_some() {
+                orphans.push(pattern.id.clone());
+            }
+        }
+    }
+    let retired = space.trash().retired()?.version()?;
+    Ok(hash(&format!(
+        "{stamp} {} {retired} {orphans:?}",
+        directory.exists()
+    )))
 }
 
 fn stamp(listing: &Listing) -> u64 {

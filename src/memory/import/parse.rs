@@ -5,6 +5,8 @@
 
 pub mod auto_memory;
 mod embeds;
+pub mod introductions;
+pub mod memory_directories;
 mod notes;
 mod official;
 pub mod project;
@@ -18,18 +20,21 @@ use std::iter::from_fn;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use consilience::Text;
 use itertools::Itertools;
 use serde::Deserialize;
 use serde_json::{Deserializer, Map, Value};
 
-use self::auto_memory::Owner;
+use self::introductions::NamedFacts;
+use self::memory_directories::{Authorship, MemoryDirectories};
 use self::official::Record;
 use self::project::Naming;
 use crate::error::{Context, Error, ErrorKind, Result, ensure};
 use crate::facts::{check_entity, check_relation, check_text};
 use crate::graph::import_episodes::is_note;
+use crate::graph::pattern::Relation;
 use crate::graph::record;
-use crate::graph::view::{Entity, Relation};
+use crate::graph::view::Entity;
 use crate::support::files::display_name;
 use crate::support::text::{bytes, unknown_fields_warning};
 
@@ -56,6 +61,12 @@ pub struct Import {
     pub(crate) directory: Option<PathBuf>,
     /// The names that earlier versions gave to project notes, by index into `entities`.
     pub(crate) former_names: BTreeMap<usize, String>,
+    /// The texts that earlier versions made of a fact's lines, where they differ, by the index into
+    /// `entities` and that of the fact.
+    pub(crate) former_texts: BTreeMap<(usize, usize), Vec<String>>,
+    /// The lines that were facts in earlier versions and now only introduce others, by index into
+    /// `entities`.
+    pub(crate) introductions: BTreeMap<usize, Vec<String>>,
     /// The number of entities that have unknown fields instead of a type and facts.
     bare_names: usize,
     has_conversations: bool,
@@ -67,8 +78,11 @@ pub struct Import {
     ignored: BTreeSet<String>,
     /// How many bytes were read.
     size: u64,
-    /// Caches [`Owner::of`] by directory.
-    owners: BTreeMap<PathBuf, Option<Owner>>,
+    /// How many bytes the lead-ins have added. [`MAX_IMPORT_BYTES`] applies to them separately.
+    lead_in_size: u64,
+    /// The number of notes that were left out because colleagues write them.
+    team_notes: usize,
+    memory_directories: MemoryDirectories,
 }
 
 /// A file that was read for an [`Import`].
@@ -128,7 +142,11 @@ impl Import {
     /// Returns messages about skipped items, altered items and unknown fields.
     pub fn warnings(&self) -> Vec<String> {
         let messages = self.problems.iter().chain(&self.warnings).cloned();
+        let count = self.team_notes;
+        let team =
+            format!("skipped the team notes of Claude Code, which colleagues write: {count}");
         messages
+            .chain((count > 0).then_some(team))
             .chain(unknown_fields_warning(&self.ignored))
             .collect()
     }
@@ -171,7 +189,17 @@ impl Import {
     /// Parses a file. `location` becomes its [`SourceFile::path`].
     fn add_file(&mut self, path: &Path, location: Option<PathBuf>, open: Opener) -> Result<()> {
         let name = display_name(path);
-        let content = self.read_file(path, open)?;
+        let authorship = match location.as_deref().and_then(Path::parent) {
+            Some(directory) if is_note(path) => self.memory_directories.authorship(path, directory),
+            _ => Authorship::Plain,
+        };
+        // A team note counts as empty, which retracts what earlier versions have imported from it.
+        let content = if let Authorship::Team = authorship {
+            self.team_notes += 1;
+            Vec::new()
+        } else {
+            self.read_file(path, open)?
+        };
         let first_entity = self.entities.len();
         let earlier_messages = self.problems.len() + self.warnings.len();
 
@@ -187,12 +215,12 @@ impl Import {
         let text = text.trim_start_matches('\u{feff}');
         let mut top_headings = Vec::new();
         let mut record = None;
-        if is_note && let Some(owner) = location.as_deref().and_then(|path| self.owner_of(path)) {
+        if is_note && let Authorship::Assistant(owner) = authorship {
             let (recorded, sections) = owner.read(path, text);
             record = Some(recorded);
-            for (entity, plain_name) in sections {
-                top_headings.push(entity.name.clone());
-                self.add_section(entity, plain_name, &name);
+            for section in sections {
+                top_headings.push(section.name.clone());
+                self.add_section(section, &name);
             }
         } else if is_note {
             top_headings = self.add_note(text, location.as_deref().unwrap_or(path), &name);
@@ -223,9 +251,14 @@ impl Import {
         for section in note.sections {
             let plain_name = section.headings.join(": ");
             let (entity_name, kind) = naming.name_and_type(&section.headings);
+            let content = introductions::facts(&section.prohibitions, section.blocks);
             self.add_section(
-                Entity::new(entity_name, kind.into(), section.facts),
-                plain_name,
+                NamedFacts {
+                    name: entity_name,
+                    kind,
+                    plain_name,
+                    content,
+                },
                 name,
             );
         }
@@ -236,22 +269,56 @@ impl Import {
             .collect()
     }
 
-    /// `plain_name` is what the headings alone would name the entity.
-    fn add_section(&mut self, entity: Entity, plain_name: String, file: &str) {
-        let item = format!("{file}: \"{}\"", entity.name);
-        let is_renamed = entity.name != plain_name;
-        let index = self.entities.len();
-        self.add_entity(entity, &item);
-        if is_renamed && self.entities.len() > index {
-            self.former_names.insert(index, plain_name);
+    fn add_section(&mut self, section: NamedFacts, file: &str) {
+        let item = format!("{file}: \"{}\"", section.name);
+        let mut entity = Entity::new(section.name, section.kind.into(), Vec::new());
+        if let Err(error) = check_entity(&entity) {
+            return self.skip(&item, &error.to_string());
         }
-    }
+        let facts = section.content.facts;
+        let added: u64 = facts.iter().map(|fact| fact.lead_in.len() as u64).sum();
+        if self.lead_in_size + added > MAX_IMPORT_BYTES {
+            return self.skip(&item, "too large with the lines that introduce its items");
+        }
+        self.lead_in_size += added;
 
-    fn owner_of(&mut self, note: &Path) -> Option<Owner> {
-        let owner = self.owners.entry(note.parent()?.into());
-        owner
-            .or_insert_with_key(|directory| Owner::of(directory))
-            .clone()
+        let index = self.entities.len();
+        for mut fact in facts {
+            let mut former = fact.block.former.take();
+            let own = fact.block.text.as_str();
+            // A block that only its lead-in makes too long becomes two facts.
+            let is_split = own.len() <= Text::MAX && fact.introduce(own).len() > Text::MAX;
+            let end = if is_split {
+                own.floor_char_boundary(own.len() / 2)
+            } else {
+                own.len()
+            };
+
+            for part in [&own[..end], &own[end..]]
+                .into_iter()
+                .filter(|part| !part.is_empty())
+            {
+                let text = fact.introduce(part);
+                if let Err(error) = check_text(&text) {
+                    self.skip(&format!("{item}: fact"), &error.to_string());
+                    continue;
+                }
+                if let Some(former) = former.take().filter(|former| *former != text) {
+                    self.former_texts
+                        .insert((index, entity.observations.len()), vec![former]);
+                }
+                entity.observations.push(text);
+            }
+        }
+
+        if !section.content.introductions.is_empty() {
+            self.introductions
+                .insert(index, section.content.introductions);
+        }
+        if entity.name != section.plain_name {
+            self.former_names.insert(index, section.plain_name);
+        }
+        self.entities.push(entity);
     }
 
     /// Fails if the input consists of another program's objects, of which only the names were read.

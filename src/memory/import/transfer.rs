@@ -4,15 +4,23 @@
 //! A tracked import cites one episode per file on every fact that the file states, and retracts
 //! that episode when the file no longer does. A fact moves to the trash with its last episode.
 //! An import never restores facts that a user or an assistant deleted.
+//!
+//! All changes are edits for [`facts`](crate::facts): first revisions, then additions, and then
+//! retractions, so that a moved line is never missing.
 
 mod additions;
 mod claims;
+mod lead_ins;
 mod ledger;
 mod legacy;
+mod moves;
+mod presence;
 mod retraction;
+mod revisions;
 mod sources;
-mod trash;
+mod successors;
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use itertools::Itertools;
@@ -21,15 +29,18 @@ use serde_json::json;
 
 use self::additions::Additions;
 use self::claims::Claims;
+use self::lead_ins::{ErasedLeadIns, HasVanished};
 pub use self::ledger::ImportLedger;
 use self::retraction::Changes;
 pub use self::retraction::{Outcome, Retraction};
 use super::parse::Import;
 use crate::error::{Context, Result};
 use crate::facts::Memory;
+use crate::facts::resolve::Resolver;
 use crate::graph::import_episodes::IMPORT_PREFIX;
+use crate::graph::pattern::Relation;
 use crate::graph::refusal::{refuse_entity_secrets, refuse_relation_secrets};
-use crate::graph::view::{Entity, Graph, Relation};
+use crate::graph::view::{Entity, Graph};
 use crate::support::files::replace;
 
 #[derive(Serialize)]
@@ -53,6 +64,29 @@ pub struct Imported {
     pub skipped: Vec<String>,
     /// The facts that their files no longer state.
     pub retracted: Vec<Retraction>,
+    /// The number of facts that have taken the new heading or text of their line in place.
+    pub revised: usize,
+    /// The lines that introduce others, and were erased.
+    pub(super) erased_lead_ins: BTreeSet<String>,
+}
+
+impl Imported {
+    fn new(additions: Additions, changes: Changes) -> Self {
+        let messages = [
+            additions.messages,
+            changes.sources.messages,
+            changes.unattributed,
+        ];
+        Self {
+            entities: additions.entities.len(),
+            observations: additions.facts,
+            relations: additions.relations,
+            skipped: messages.into_iter().flatten().collect(),
+            retracted: changes.retractions,
+            revised: changes.revisions.continued.len(),
+            erased_lead_ins: changes.lead_ins.texts,
+        }
+    }
 }
 
 impl Memory {
@@ -65,9 +99,13 @@ impl Memory {
     pub fn import(&self, path: &Path, parsed: Import) -> Result<Imported> {
         self.refuse_imported_secrets(&parsed)?;
         self.start_import(path);
-        let view = self.view()?;
-        let claims = Claims::new(&view, &parsed);
-        self.add_claims(&claims, &Changes::default())
+        let resolver = Resolver::new(self.space(), self.view()?)?;
+        let claims = Claims::new(resolver.view(), &parsed);
+        let mut changes = Changes::default();
+        changes.lead_ins =
+            ErasedLeadIns::find(&resolver, &claims, &changes.sources, &|_, _| false)?;
+        let additions = Additions::write(self, &claims, &changes, &|_, _| false)?;
+        Ok(Imported::new(additions, changes))
     }
 
     /// Like [`Memory::import`], but records each file as the source of its facts, and retracts
@@ -84,21 +122,34 @@ impl Memory {
         parsed: &Import,
         ledger: &ImportLedger,
     ) -> Result<Imported> {
+        self.import_except(path, parsed, ledger, &|_, _| false)
+    }
+
+    /// Like [`Memory::import_tracked`], but creates no fact that the caller has seen vanish.
+    pub(super) fn import_except(
+        &self,
+        path: &Path,
+        parsed: &Import,
+        ledger: &ImportLedger,
+        has_vanished: HasVanished,
+    ) -> Result<Imported> {
         self.refuse_imported_secrets(parsed)?;
         self.start_import(path);
-        let view = self.view()?;
-        let claims = Claims::new(&view, parsed);
-        let changes = Changes::plan(self.space(), &claims, ledger)?;
+        let resolver = Resolver::new(self.space(), self.view()?)?;
+        let claims = Claims::new(resolver.view(), parsed);
+        let changes = Changes::plan(&resolver, &claims, ledger, has_vanished)?;
+        let sources = &changes.sources;
 
-        // Add before retracting, so that a moved line is never missing.
-        ledger.record(&changes.sources.ledger_update)?;
-        let mut imported = self.add_claims(&claims, &changes)?;
-        changes.retract(self.space())?;
-
-        imported.skipped.extend(changes.sources.messages);
-        imported.skipped.extend(changes.unattributed);
-        imported.retracted = changes.retractions;
-        Ok(imported)
+        ledger.record(&sources.current, |tag| {
+            !sources.earlier.pruned.contains_key(tag)
+        })?;
+        let additions = Additions::write(self, &claims, &changes, has_vanished)?;
+        // A path that an erasure has pruned, even during this import, returns once it is cited.
+        ledger.record(&sources.current, |tag| {
+            additions.tags.contains(tag) || claims.is_cited(tag)
+        })?;
+        changes.retract(self)?;
+        Ok(Imported::new(additions, changes))
     }
 
     /// Returns what [`Memory::import_tracked`] would retract, without changing anything.
@@ -107,9 +158,9 @@ impl Memory {
         parsed: &Import,
         ledger: &ImportLedger,
     ) -> Result<Vec<Retraction>> {
-        let view = self.view()?;
-        let claims = Claims::new(&view, parsed);
-        Ok(Changes::plan(self.space(), &claims, ledger)?.retractions)
+        let resolver = Resolver::new(self.space(), self.view()?)?;
+        let claims = Claims::new(resolver.view(), parsed);
+        Ok(Changes::plan(&resolver, &claims, ledger, &|_, _| false)?.retractions)
     }
 
     /// Checks the whole input first, because an import takes several writes.
@@ -132,17 +183,6 @@ impl Memory {
     fn start_import(&self, path: &Path) {
         let name = path.file_name().unwrap_or_default();
         self.start_session(&format!("{IMPORT_PREFIX}{}", name.display()));
-    }
-
-    fn add_claims(&self, claims: &Claims, changes: &Changes) -> Result<Imported> {
-        let additions = Additions::write(self, claims, changes)?;
-        Ok(Imported {
-            entities: additions.entities.len(),
-            observations: additions.facts,
-            relations: additions.relations,
-            skipped: additions.messages,
-            retracted: Vec::new(),
-        })
     }
 
     /// Writes all facts to `path` in the format of the official memory server. The file is

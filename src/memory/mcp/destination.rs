@@ -10,9 +10,10 @@ use super::arguments::{check_item_memories, memory_name};
 use super::output::ToolOutput;
 use super::routing::{ClientMemories, Source};
 use crate::error::Result;
-use crate::facts::Addition;
+use crate::facts::requests::Addition;
+use crate::graph::pattern::Relation;
 use crate::graph::privacy::Privacy;
-use crate::graph::view::{Entity, Relation};
+use crate::graph::view::Entity;
 use crate::sharing::PERSONAL;
 
 /// The most entities that the notice of a result names.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 
-use consilience::{Pattern, PatternId, excerpt};
+use consilience::{Pattern, PatternId};
 use itertools::Itertools;
 use serde::Serialize;
 use serde_json::json;
@@ -12,8 +12,10 @@ use serde_json::json;
 use super::matches::{EntityMatch, FACTS_PER_ENTITY, asks_for_all};
 use super::output::{EXCERPT_CHARS, ToolOutput, as_text, item_size, reserve_bytes};
 use super::routing::Source;
+use crate::graph::pattern::{Relation, SortKey, text};
 use crate::graph::provenance::date;
-use crate::graph::view::{Entity, EntityView, Relation, SortKey, text};
+use crate::graph::view::{Entity, EntityView};
+use crate::support::lead_in::excerpt;
 
 /// Entities and relations, each labelled with its memory if the user has shared memories.
 #[derive(Serialize)]
@@ -208,7 +210,8 @@ impl<'a> ShownEntity<'a> {
         shown
     }
 
-    /// Returns a warning for each shown fact that machines have corrected concurrently.
+    /// Returns a warning for each shown fact that machines have corrected concurrently, or whose
+    /// shared copy was corrected.
     fn conflicts(&self) -> Vec<String> {
         let shown = &self.entity;
         let place = self.memory.map(|name| format!(" in the memory \"{name}\""));
@@ -221,6 +224,14 @@ impl<'a> ShownEntity<'a> {
                 shown.omitted.is_none()
                     || shown.observations.iter().any(|shown| shown == text(fact))
             };
+            if is_shown() && self.source.has_corrected_copy(fact) {
+                warnings.push(format!(
+                    "a fact about \"{}\"{place} may be outdated, because its shared copy was \
+                     corrected: {}. Change it only if the user agrees",
+                    shown.name,
+                    as_text(&excerpt(text(fact), "", EXCERPT_CHARS))
+                ));
+            }
             if !fact.other_texts.is_empty() && is_shown() {
                 let others = fact.other_texts.iter().map(AsRef::as_ref);
                 let versions = [text(fact)].into_iter().chain(others);

@@ -1,18 +1,19 @@
 //! Groups search results by entity for `search_nodes`, merges those of several memories, and finds
 //! the existing facts that resemble a new one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use consilience::{Pattern, PatternId};
 use itertools::Itertools;
 
 use super::routing::Source;
-use crate::catalog::{EntityOutline, Entry, Outline, content_key};
+use crate::catalog::{EntityOutline, Outline, content_key, group_entries};
 use crate::error::Result;
 use crate::facts::Memory;
 use crate::graph::matcher::{Phrase, search_key};
-use crate::graph::view::{EntityView, GraphView, entity_name, text};
-use crate::retrieval::fusion::rescore;
+use crate::graph::pattern::{entity_name, text};
+use crate::graph::view::{EntityView, GraphView};
+use crate::retrieval::fusion::{interleave, rescore};
 use crate::retrieval::search::{SearchResult, keyword_overlap};
 
 /// A search returns an entity whole if it has at most this many facts. Of a larger one, it returns
@@ -29,6 +30,9 @@ const MIN_RELATIVE_SCORE: f32 = 0.5;
 const SUBSTRING_FALLBACK_BELOW: usize = 10;
 /// The most existing facts that are named for a new one.
 const MAX_SIMILAR_FACTS: usize = 2;
+/// A new fact is compared with this many of its entity's newest facts. Older ones are found through
+/// the full-text index, so that a write does not read them all.
+const MAX_RECENT_FACTS: usize = 200;
 /// The minimum evidence from a model, or else the keyword overlap, of a similar fact.
 const MIN_FACT_SIMILARITY: f32 = 0.25;
 
@@ -87,19 +91,16 @@ impl Matches {
         let mut entities = Vec::new();
         for (name, ids) in matching_entities(&outline, &hits, query) {
             let entity = &outline.entities[name];
+            view.add_name(name);
             if entities.len() < limit {
                 let budget = if asks_for_all(query, name, &entity.kind()) {
                     bytes
                 } else {
                     0
                 };
-                read_entity(entity, &ids, budget, &mut view)?;
+                let unread = read_entity(entity, &ids, budget, &mut view)?;
+                view.add_name(name).unread = unread;
             }
-            let read = view.entities.entry(name.into()).or_default();
-            read.unread = entity
-                .facts
-                .len()
-                .saturating_sub(read.observations().count());
             entities.push((name.into(), ids));
         }
         Ok((Self { entities, hits }, view))
@@ -113,25 +114,28 @@ pub fn asks_for_all(query: &str, name: &str, kind: &str) -> bool {
 }
 
 /// Adds an entity and its relations to `view`, with the `matching` facts and then the newest ones,
-/// until there are more than [`FACTS_PER_ENTITY`] and they fill `bytes`.
+/// until there are more than [`FACTS_PER_ENTITY`] and they fill `bytes`. Returns how many are left.
 fn read_entity(
     entity: &EntityOutline,
     matching: &[PatternId],
     mut bytes: usize,
     view: &mut GraphView,
-) -> Result<()> {
+) -> Result<usize> {
     let ranks: foldhash::HashMap<&str, usize> =
         matching.iter().map(PatternId::as_str).zip(0..).collect();
     let mut facts = entity.facts.iter().rev().copied().collect_vec();
     facts.sort_by_cached_key(|fact| ranks.get(fact.id()).copied().unwrap_or(usize::MAX));
 
-    let wanted = facts.into_iter().enumerate().map_while(|(index, fact)| {
-        let is_wanted = index <= FACTS_PER_ENTITY || bytes > 0;
-        bytes = bytes.saturating_sub(fact.text_len().min(EXCERPT_BYTES_MIN));
-        is_wanted.then_some(fact)
-    });
-    for pattern in wanted.chain(entity.own).map(Entry::read).flatten_ok() {
-        view.apply(&pattern?, true);
+    let facts = group_entries(facts);
+    let mut count = 0;
+    while count < facts.len() && (count <= FACTS_PER_ENTITY || bytes > 0) {
+        bytes = bytes.saturating_sub(facts[count][0].text_len().min(EXCERPT_BYTES_MIN));
+        count += 1;
+    }
+    for entry in facts[..count].iter().flatten().chain(&entity.own) {
+        if let Some(pattern) = entry.read()? {
+            view.insert(&pattern);
+        }
     }
     view.relations.extend(
         entity
@@ -139,7 +143,7 @@ fn read_entity(
             .iter()
             .filter_map(|entry| entry.sort_key().zip(entry.relation())),
     );
-    Ok(())
+    Ok(facts.len() - count)
 }
 
 /// Returns the entities that match a query, best first, each with its matching patterns. If the
@@ -173,48 +177,31 @@ fn matching_entities<'a>(
     results
 }
 
-/// Merges the results of several memories into one ranking, which keeps the order within each.
-/// Each source must have the view that [`Matches::find`] has returned.
-pub fn merge_rankings<'a>(
+/// Ranks the entities of several memories by their best facts. Each source must have the view that
+/// [`Matches::find`] has returned.
+pub fn rank_entities<'a>(
     sources: &'a [Source],
-    results: Vec<Matches>,
+    mut results: Vec<Matches>,
     query: &str,
 ) -> Vec<EntityMatch<'a>> {
-    let (entities, mut hits): (Vec<_>, Vec<_>) = results
-        .into_iter()
-        .map(|matches| (matches.entities, matches.hits))
-        .unzip();
-    rescore(query, &mut hits);
+    rescore(query, results.iter_mut().map(|matches| &mut matches.hits));
 
-    let mut ranked = Vec::new();
-    for (source, entities, hits) in itertools::izip!(sources, entities, &hits) {
-        let hits: BTreeMap<_, _> = hits.iter().map(|hit| (&hit.pattern.id, hit)).collect();
-        // An entity scores at least as much as those that its own memory ranks below it.
-        let mut score = 0.0;
-        for (rank, (name, ids)) in entities.into_iter().enumerate().rev() {
+    let lists = sources.iter().zip(results).map(|(source, matches)| {
+        let hits = matches.hits.iter().map(|hit| (&hit.pattern.id, hit));
+        let hits: BTreeMap<_, _> = hits.collect();
+        let scored = matches.entities.into_iter().filter_map(|(name, ids)| {
+            let (name, entity) = source.view.entities.get_key_value(&name)?;
             let own = ids.iter().filter_map(|id| hits.get(id));
-            score = own.clone().map(|hit| hit.score).fold(score, f32::max);
-            let passages = own
-                .filter_map(|hit| Some((hit.pattern.id.clone(), hit.passage()?)))
-                .collect();
-            if let Some((name, entity)) = source.view.entities.get_key_value(&name) {
-                ranked.push((
-                    score,
-                    rank,
-                    EntityMatch {
-                        source,
-                        name,
-                        entity,
-                        ids,
-                        passages,
-                    },
-                ));
-            }
-        }
-    }
-    // Memories take turns among equal scores.
-    ranked.sort_by(|(a, a_rank, _), (b, b_rank, _)| b.total_cmp(a).then(a_rank.cmp(b_rank)));
-    ranked.into_iter().map(|(_, _, entity)| entity).collect()
+            let score = own.clone().map(|hit| hit.score).fold(0.0, f32::max);
+            let passages = own.filter_map(|hit| Some((hit.pattern.id.clone(), hit.passage()?)));
+            let mut found = EntityMatch::whole(source, name, entity);
+            found.passages = passages.collect();
+            found.ids = ids;
+            Some((score, found))
+        });
+        scored.collect()
+    });
+    interleave(lists).map(|(_, found)| found).collect()
 }
 
 fn add_substring_matches<'a>(outline: &Outline<'a>, query: &str, results: &mut Vec<NamedIds<'a>>) {
@@ -277,9 +264,19 @@ pub fn similar_facts<'a>(memory: &Memory, entity: &'a EntityView, new: &str) -> 
         _ => keyword_overlap(new, text(fact)),
     };
 
-    entity
-        .observations()
-        .rev()
+    let mut facts = entity.observations().rev();
+    let mut candidates = facts.by_ref().take(MAX_RECENT_FACTS).collect_vec();
+    if let Some(older) = facts.next() {
+        let words = format!("{} {new}", entity_name(older));
+        let query = memory.space().query().text(words).limit(MAX_SEARCH_RESULTS);
+        let hits = query.run().unwrap_or_default().into_iter();
+        candidates.extend(hits.filter_map(|hit| entity.find(text(&hit.pattern))));
+    }
+
+    let mut seen = BTreeSet::new();
+    candidates
+        .into_iter()
+        .filter(|fact| seen.insert(text(fact)))
         .map(|fact| (similarity(fact), text(fact)))
         .filter(|(similarity, text)| *similarity >= MIN_FACT_SIMILARITY && *text != new)
         .sorted_by(|(a, _), (b, _)| b.total_cmp(a))

@@ -6,16 +6,17 @@
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
-use consilience::{Forgotten, Pattern, excerpt};
+use consilience::{Forgotten, Pattern};
 use itertools::Itertools;
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::matches::similar_facts;
 use super::routing::{SHARED_TEXT_NOTICE, Source};
+use crate::graph::pattern::{entity_name, first_recorded, parse_episode_id, statement, text};
 use crate::graph::provenance::current_episodes;
-use crate::graph::view::{entity_name, first_recorded, parse_episode_id, statement, text};
 use crate::sharing::PERSONAL;
+use crate::support::lead_in::excerpt;
 use crate::support::time;
 
 /// Size budget for a result including its warnings, in bytes of JSON. Gemini CLI truncates results
@@ -272,6 +273,9 @@ pub fn fact(source: &Source, pattern: &Pattern) -> Value {
         let others = pattern.other_texts.iter();
         let others = others.map(|text| excerpt(text.as_ref(), "", EXCERPT_CHARS));
         fact["conflictingVersions"] = others.collect();
+    }
+    if source.has_corrected_copy(pattern) {
+        fact["hasCorrectedCopy"] = true.into();
     }
     if let Some(name) = source.label() {
         fact["memory"] = name.into();

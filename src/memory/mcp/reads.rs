@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 
 use super::arguments::{field, memory_name};
 use super::graph::ShownGraph;
-use super::matches::{EntityMatch, Matches, merge_rankings};
+use super::matches::{EntityMatch, Matches, rank_entities};
 use super::output::{DATA_BYTES, ToolOutput, as_text, deleted_fact, fact};
-use super::routing::{ClientMemories, Source, Sources};
+use super::routing::{ClientMemories, Source};
 use crate::error::Result;
 use crate::retrieval::search::CATCH_UP_TIME;
 use crate::support::time;
@@ -39,9 +39,9 @@ fn with_sources(
     arguments: &Value,
     read: impl FnOnce(&[Source]) -> Result<ToolOutput>,
 ) -> Result<ToolOutput> {
-    let Sources { sources, problems } = memories.to_read(memory_name(arguments)?)?;
-    let mut output = read(&sources)?;
-    output.warnings.splice(0..0, problems);
+    let reader = memories.to_read(memory_name(arguments)?)?;
+    let mut output = read(reader.sources())?;
+    output.warnings.splice(0..0, reader.problems());
     Ok(output)
 }
 
@@ -81,32 +81,22 @@ pub fn search(memories: &ClientMemories, arguments: &Value) -> Result<ToolOutput
         .max(DEFAULT_SEARCH_LIMIT)
         .saturating_mul(BYTES_PER_ENTITY);
 
-    let Sources {
-        sources,
-        mut problems,
-    } = memories.to_search(memory_name(arguments)?)?;
-    let count = sources.len();
-    let time_per_source = CATCH_UP_TIME / u32::try_from(count).unwrap_or(u32::MAX);
-    let mut searched = Vec::new();
-    let mut results = Vec::new();
+    let reader = memories.to_search(memory_name(arguments)?)?;
+    let count = u32::try_from(reader.sources().len()).unwrap_or(u32::MAX);
     let mut warnings = Vec::new();
-    for mut source in sources {
-        warnings.extend(source.memory.searcher().catch_up(time_per_source));
-        match source.in_context(Matches::find(&source.memory, &query, limit, bytes)) {
-            Ok((matches, view)) => {
-                results.push(matches);
-                source.view = view.into();
-                searched.push(source);
-            }
-            Err(error) if source.is_shared() && count > 1 => problems.push(error.to_string()),
-            Err(error) => return Err(error),
-        }
-    }
+    let found = reader.read(|source| {
+        warnings.extend(source.memory.searcher().catch_up(CATCH_UP_TIME / count));
+        Matches::find(&source.memory, &query, limit, bytes)
+    })?;
+    let (searched, results): (Vec<_>, _) = found
+        .into_iter()
+        .map(|(source, (matches, view))| (source.with_view(view.into()), matches))
+        .unzip();
 
-    let matches = merge_rankings(&searched, results, &query);
+    let matches = rank_entities(&searched, results, &query);
     let graph = ShownGraph::within_budget(&searched, &matches, limit, bytes, Some(&query));
     let mut output = graph.to_output(&searched, "The best matches are listed first");
-    output.warnings.splice(0..0, problems);
+    output.warnings.splice(0..0, reader.problems());
     output.warnings.extend(warnings.into_iter().dedup());
     Ok(output)
 }
@@ -190,8 +180,12 @@ pub fn list_memories(memories: &ClientMemories, arguments: &Value) -> Result<Too
 
 fn describe(source: &Source) -> Value {
     let mut description = json!({ "name": source.name, "isShared": source.is_shared() });
-    if let Some(membership) = source.membership() {
-        let members = membership.list().iter().filter(|member| !member.is_removed);
+    if let Some(shared) = &source.shared {
+        let members = shared
+            .membership
+            .list()
+            .iter()
+            .filter(|member| !member.is_removed);
         let names = members.map(|member| member.name.as_str());
         description["members"] = names.take(MAX_LISTED_MEMBERS).collect();
     }

@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, OnceLock};
 
-use consilience::{Pattern, PatternId};
+use consilience::PatternId;
 
 use crate::error::{Context, ErrorKind, Result, ensure};
 use crate::facts::Memory;
-use crate::graph::view::GraphView;
-use crate::sharing::{Membership, PERSONAL, SharedMemories, SharedMemory, is_same_name};
+use crate::retrieval::reader::Reader;
+pub use crate::retrieval::reader::Source;
+use crate::sharing::{PERSONAL, SharedMemories, SharedMemory, is_same_name};
 use crate::support::sync::lock;
 
 /// Accompanies each result that quotes a shared memory.
@@ -43,7 +44,7 @@ enum Scope {
     /// The primary memory is a shared one, and there is no other.
     OnlyShared {
         name: String,
-        shared: Box<SharedMemory>,
+        shared: Arc<SharedMemory>,
     },
 }
 
@@ -51,33 +52,6 @@ struct Handle {
     /// The open memory that `memory` was made from.
     origin: Arc<SharedMemory>,
     memory: Arc<Memory>,
-}
-
-/// One memory, as it was at the start of a call.
-#[derive(Clone)]
-pub struct Source {
-    pub name: String,
-    pub memory: Arc<Memory>,
-    pub view: Arc<GraphView>,
-    /// Whether results name their memory, which they do once there is a shared one.
-    is_labelled: bool,
-    /// `None` for the personal memory.
-    authors: Option<Arc<Authors>>,
-}
-
-struct Authors {
-    membership: Membership,
-    /// The user's own name among them.
-    user: Option<String>,
-}
-
-/// The memories that a call covers.
-#[derive(Default)]
-pub struct Sources {
-    /// The personal memory is first.
-    pub sources: Vec<Source>,
-    /// A message for each shared memory that is missing because it failed.
-    pub problems: Vec<String>,
 }
 
 impl ClientMemories {
@@ -94,7 +68,7 @@ impl ClientMemories {
     /// Serves only `memory`, which is in the store of `shared`, under `name`. Calls that ask for
     /// the personal memory fail.
     pub fn only_shared(memory: Memory, name: String, shared: SharedMemory) -> Self {
-        let shared = Box::new(shared);
+        let shared = Arc::new(shared);
         Self::with_scope(memory, Scope::OnlyShared { name, shared })
     }
 
@@ -135,25 +109,18 @@ impl ClientMemories {
     }
 
     /// Returns the named memory, or else all of them.
-    pub(super) fn to_read(&self, name: Option<&str>) -> Result<Sources> {
-        let mut all = self.to_search(name)?;
-        all.sources[0].read_graph()?;
-        Ok(all.with_graphs())
+    pub(super) fn to_read(&self, name: Option<&str>) -> Result<Reader> {
+        self.to_search(name)?.with_graphs()
     }
 
     /// Like [`Self::to_read`], but reads no patterns, so the views are empty.
-    pub(super) fn to_search(&self, name: Option<&str>) -> Result<Sources> {
-        if name.is_some() {
-            return Ok(Sources {
-                sources: vec![self.open_named(name)?],
-                problems: Vec::new(),
-            });
-        }
-
-        let mut all = self.open_attached();
-        let is_labelled = !all.sources.is_empty() || !all.problems.is_empty();
-        all.sources.insert(0, self.primary_source(is_labelled)?);
-        Ok(all)
+    pub(super) fn to_search(&self, name: Option<&str>) -> Result<Reader> {
+        let (mut reader, source) = match name {
+            Some(_) => (Reader::default(), self.open_named(name)?),
+            None => (self.open_attached(), self.primary_source()?),
+        };
+        reader.add(source);
+        Ok(reader)
     }
 
     /// Returns the named memory, or else the default one for new facts.
@@ -212,7 +179,7 @@ impl ClientMemories {
     /// names that exist.
     pub(super) fn named(&self, name: Option<&str>) -> Result<Source> {
         let mut source = self.open_named(name)?;
-        source.read_graph()?;
+        source.view = source.in_context(source.memory.view())?;
         Ok(source)
     }
 
@@ -225,8 +192,16 @@ impl ClientMemories {
             name.filter(|name| !is_same_name(name, primary_name)),
             self.shared(),
         ) {
-            (None, _) => self.primary_source(self.has_attached()),
-            (Some(name), Some(shared)) => self.shared_source(&shared.open(name)?),
+            (None, _) => {
+                let mut source = self.primary_source()?;
+                source.is_labelled |= self.has_attached();
+                Ok(source)
+            }
+            (Some(name), Some(shared)) => {
+                let shared = shared.open(name)?;
+                let source = Source::shared(shared.name(), self.handle(&shared), shared.clone());
+                source.context(format!("shared memory \"{}\"", shared.name()))
+            }
             (Some(name), None) => {
                 Err(format!("no memory named \"{name}\" (there are: {primary_name})").into())
             }
@@ -234,28 +209,14 @@ impl ClientMemories {
     }
 
     /// Returns the shared memories besides the primary one.
-    pub(super) fn attached(&self) -> Sources {
-        self.open_attached().with_graphs()
-    }
-
-    fn open_attached(&self) -> Sources {
-        let Some(shared) = self.shared() else {
-            return Sources::default();
-        };
-        let opened = shared.open_all();
-        lock(&self.handles).retain(|id, _| opened.memories.iter().any(|memory| memory.id() == id));
-
-        let mut attached = Sources {
-            sources: Vec::new(),
-            problems: opened.problems,
-        };
-        for memory in &opened.memories {
-            match self.shared_source(memory) {
-                Ok(source) => attached.sources.push(source),
-                Err(error) => attached.problems.push(error.to_string()),
-            }
+    fn open_attached(&self) -> Reader {
+        let mut reader = Reader::new(self.shared().map(Arc::as_ref));
+        let attached = &reader.attached;
+        lock(&self.handles).retain(|id, _| attached.iter().any(|shared| shared.memory.id() == id));
+        for (source, shared) in reader.sources.iter_mut().zip(attached) {
+            source.memory = self.handle(&shared.memory);
         }
-        attached
+        reader
     }
 
     /// Returns a warning for each attached memory that has matches or cannot be checked, for a call
@@ -269,17 +230,15 @@ impl ClientMemories {
             return Vec::new();
         }
 
-        let attached = self.attached();
-        let mut warnings = attached.problems;
-        for source in &attached.sources {
-            let name = &source.name;
-            match source.in_context(has_matches(source)) {
-                Ok(true) => warnings.push(format!(
+        let reader = self.open_attached();
+        let matches = reader.read(|source| has_matches(&source.with_view(source.memory.view()?)));
+        let mut warnings = reader.problems();
+        for (Source { name, .. }, has_matches) in matches.unwrap_or_default() {
+            if has_matches {
+                warnings.push(format!(
                     "the shared memory \"{name}\" has matches, which this call left out. If the \
                      user means those, repeat it with \"memory\": \"{name}\""
-                )),
-                Ok(false) => {}
-                Err(error) => warnings.push(error.to_string()),
+                ));
             }
         }
         warnings
@@ -290,122 +249,55 @@ impl ClientMemories {
         listed.iter().flatten().any(|memory| memory.is_attached)
     }
 
-    fn primary_source(&self, is_labelled: bool) -> Result<Source> {
+    fn primary_source(&self) -> Result<Source> {
         let memory = self.primary.clone();
         match &self.scope {
-            Scope::OnlyShared { name, shared } => Source::shared(name, memory, shared),
-            Scope::Personal { .. } => Ok(Source {
-                name: PERSONAL.into(),
-                view: Arc::default(),
-                memory,
-                is_labelled,
-                authors: None,
-            }),
+            Scope::OnlyShared { name, shared } => Source::shared(name, memory, shared.clone()),
+            Scope::Personal { .. } => Ok(Source::personal(memory)),
         }
-    }
-
-    fn shared_source(&self, shared: &Arc<SharedMemory>) -> Result<Source> {
-        let memory = self.handle(shared);
-        memory.set_place(self.primary.place());
-        if let Some(session) = self.session.get() {
-            memory.start_session(session);
-        }
-        let name = shared.name();
-        Source::shared(name, memory, shared).context(format!("shared memory \"{name}\""))
     }
 
     /// Returns the client's own handle to a shared memory. It is replaced when the memory has been
     /// reopened.
     fn handle(&self, shared: &Arc<SharedMemory>) -> Arc<Memory> {
+        let open = || Handle {
+            origin: shared.clone(),
+            memory: Arc::new(Memory::new(shared.space().clone())),
+        };
         let mut handles = lock(&self.handles);
-        if let Some(handle) = handles.get(shared.id())
-            && Arc::ptr_eq(&handle.origin, shared)
-        {
-            return handle.memory.clone();
+        let handle = handles.entry(shared.id().into()).or_insert_with(open);
+        if !Arc::ptr_eq(&handle.origin, shared) {
+            *handle = open();
         }
 
-        let memory = Arc::new(Memory::new(shared.space().clone()));
-        let handle = Handle {
-            origin: shared.clone(),
-            memory: memory.clone(),
-        };
-        handles.insert(shared.id().into(), handle);
-        memory
-    }
-}
-
-impl Sources {
-    /// Reads the graph of each memory. One that fails becomes a problem.
-    fn with_graphs(mut self) -> Self {
-        self.sources.retain_mut(|source| {
-            source
-                .read_graph()
-                .map_err(|error| self.problems.push(error.to_string()))
-                .is_ok()
-        });
-        self
+        handle.memory.set_place(self.primary.place());
+        if let Some(session) = self.session.get() {
+            handle.memory.start_session(session);
+        }
+        handle.memory.clone()
     }
 }
 
 impl Source {
-    fn read_graph(&mut self) -> Result<()> {
-        self.view = self.in_context(self.memory.view())?;
-        Ok(())
-    }
-
-    fn shared(name: &str, memory: Arc<Memory>, shared: &SharedMemory) -> Result<Self> {
-        Ok(Self {
-            name: name.into(),
-            view: Arc::default(),
-            is_labelled: true,
-            authors: Some(Arc::new(Authors {
-                membership: shared.membership()?,
-                user: shared.member_name().map(Into::into),
-            })),
-            memory,
-        })
-    }
-
-    pub fn is_shared(&self) -> bool {
-        self.authors.is_some()
-    }
-
     /// Returns whether `name` selects this memory.
-    pub fn is_named(&self, name: &str) -> bool {
+    pub(super) fn is_named(&self, name: &str) -> bool {
         is_same_name(name, &self.name)
     }
 
-    /// Returns the name that results carry, or `None` if the user has no shared memory.
-    pub fn label(&self) -> Option<&str> {
-        self.is_labelled.then_some(&self.name)
-    }
-
-    /// Returns the members of a shared memory.
-    pub fn membership(&self) -> Option<&Membership> {
-        Some(&self.authors.as_ref()?.membership)
-    }
-
     /// Returns the user's name in a shared memory.
-    pub fn member_name(&self) -> Option<&str> {
-        self.authors.as_ref()?.user.as_deref()
-    }
-
-    /// Returns who wrote a pattern, or `None` in the personal memory.
-    pub fn author(&self, pattern: &Pattern) -> Option<String> {
-        Some(self.membership()?.author(pattern))
+    pub(super) fn member_name(&self) -> Option<&str> {
+        self.shared.as_ref()?.memory.member_name()
     }
 
     /// Like [`Source::author`], for a pattern id.
-    pub fn author_of(&self, id: &PatternId) -> Option<String> {
-        Some(
-            self.membership()?
-                .author(&self.memory.space().get(id).ok()??),
-        )
+    pub(super) fn author_of(&self, id: &PatternId) -> Option<String> {
+        let membership = &self.shared.as_ref()?.membership;
+        Some(membership.author(&self.memory.space().get(id).ok()??))
     }
 
     /// Prefixes the error of an operation on a shared memory with the memory's name. A rejection
     /// can suggest stored names and texts, so it also gets the notice about them.
-    pub fn in_context<T>(&self, result: Result<T>) -> Result<T> {
+    pub(super) fn in_context<T>(&self, result: Result<T>) -> Result<T> {
         if !self.is_shared() {
             return result;
         }

@@ -12,10 +12,12 @@ use super::destination::{Destinations, Part};
 use super::output::{ToolOutput, deleted_fact};
 use super::routing::{ClientMemories, Source};
 use crate::error::{Context, Error, ErrorKind, Result, ensure};
+use crate::facts::apply::Batch;
 use crate::facts::copy::{CopyMode, FactCopy};
-use crate::facts::{Addition, Batch, Deletion};
+use crate::facts::requests::{Addition, Deletion};
 use crate::graph::matcher::resolve;
-use crate::graph::view::{Entity, GraphView, Relation, text};
+use crate::graph::pattern::{Relation, text};
+use crate::graph::view::{Entity, GraphView};
 
 /// The facts of one entity that `share_memories` is asked to copy.
 #[derive(Deserialize)]
@@ -127,11 +129,11 @@ fn write<T, R>(
     let mut results = Vec::new();
     let mut warnings = Vec::new();
     for (Part { target, .. }, (result, batch)) in destinations.parts.iter().zip(prepared) {
-        let mut committed = target.in_context(target.memory.commit(batch));
+        let mut committed = target.in_context(batch.commit());
         if !results.is_empty() {
             committed = committed.context("only the personal part of this call was saved");
         }
-        warnings.extend(committed?);
+        warnings.extend(committed?.warnings);
         results.push(result);
     }
     Ok((results, warnings))

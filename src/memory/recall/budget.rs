@@ -43,7 +43,13 @@ pub fn fill(
         });
         if !output.push(section, fact, label) {
             left_out += 1;
-        } else if let Some(session) = &mut session {
+            return;
+        }
+        let has_corrected = |other: &SharedSelection| other.copies.has_corrected(&fact.pattern);
+        if memory.is_none() && shared.iter().any(has_corrected) {
+            output.mark_corrected_copy(section);
+        }
+        if let Some(session) = &mut session {
             session.insert(id, &fact.pattern);
         }
     };

@@ -1,9 +1,8 @@
 //! Reads the input of a hook, which differs between assistants.
 
-use std::path::Path;
-
 use serde_json::Value;
 
+use crate::platform::native_path;
 use crate::support::json::well_formed;
 use crate::workspace::Workspace;
 
@@ -69,7 +68,7 @@ impl Input {
             field(&["/cwd", "/workspace_roots/0"]).or((client == Client::Cursor).then_some(""));
         Self {
             prompt: without_hook_context(field(&["/prompt"]).unwrap_or_default()).into(),
-            workspace: directory.map(|directory| Workspace::new(Path::new(directory))),
+            workspace: directory.map(|directory| Workspace::new(&native_path(directory))),
             session_id: session_id.map(Into::into),
             event: field(&["/hook_event_name", "/hookEventName"]).map(Into::into),
             client,

@@ -14,9 +14,9 @@ use consilience::{Keywords, Pattern};
 
 use crate::catalog::{EntityOutline, Entry, Outline};
 use crate::graph::matcher::Phrase;
+use crate::graph::pattern::{entity_name, statement};
 use crate::graph::record::{Place, Project, Record, current_records, hash};
-use crate::graph::view::{entity_name, statement};
-use crate::workspace::{Key, Workspace, key, words};
+use crate::workspace::{Key, Workspace, entity_key, key, words};
 
 /// An entity is a project if its type contains one of these words.
 const PROJECT_TYPES: [&str; 5] = ["codebase", "monorepo", "project", "repo", "repository"];
@@ -170,6 +170,25 @@ impl<'a> Projects<'a> {
             }
         }
         candidates
+    }
+
+    /// Returns the canonical ids of the `former` remotes of the workspace under which facts remain
+    /// that it does not get.
+    pub fn left_behind(&self, former: &BTreeSet<u64>) -> BTreeSet<u64> {
+        let Some(workspace) = self.workspace.filter(|_| !former.is_empty()) else {
+            return BTreeSet::new();
+        };
+        let facts = self
+            .outline
+            .entities
+            .values()
+            .flat_map(|entity| &entity.facts);
+        facts
+            .filter(|fact| fact.has_records() && self.scope(**fact) == Scope::OtherProject)
+            .flat_map(|fact| workspace.other_projects(&fact.records()))
+            .filter(|project| former.contains(&project.id) || former.contains(&project.canonical))
+            .map(|project| project.canonical)
+            .collect()
     }
 
     pub fn scope(&self, entry: Entry) -> Scope {
@@ -383,10 +402,4 @@ pub fn project_names<'a>(outline: &Outline<'a>) -> impl Iterator<Item = &'a str>
 fn has_type(entity: &EntityOutline, types: &[&str]) -> bool {
     let words = words(&entity.kind());
     words.iter().any(|word| types.contains(&word.as_str()))
-}
-
-/// Ignores the subheadings in the name of an imported note, such as `bakery: Commands`.
-fn entity_key(name: &str) -> Key {
-    let mut parts = name.split(": ").map(key);
-    parts.find(|part| !part.is_empty()).unwrap_or_default()
 }

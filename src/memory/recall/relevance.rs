@@ -8,9 +8,9 @@ use consilience::Keywords;
 
 use super::projects::Projects;
 use crate::catalog::{EntityOutline, Entry, Outline};
+use crate::graph::pattern::{Kind, is_instructions_type, names_preferences, searchable_text};
 use crate::graph::privacy::{describes_person, is_about_user, is_user};
-use crate::graph::view::{Kind, is_instructions_type, names_preferences, searchable_text};
-use crate::retrieval::search::SearchResult;
+use crate::retrieval::search::{SearchResult, into_facts};
 
 /// The most facts that one prompt gets from one space.
 const MAX_MEMORIES: usize = 3;
@@ -83,10 +83,10 @@ pub fn relevant(
             None => has_words,
         }
     };
-    let mut relevant = results
+    let relevant = results
         .filter(is_relevant)
-        .filter(|result| !projects.is_foreign(&result.pattern, prompt))
-        .peekable();
+        .filter(|result| !projects.is_foreign(&result.pattern, prompt));
+    let mut relevant = into_facts(relevant).into_iter().peekable();
 
     let min_score = relevant
         .peek()

@@ -8,11 +8,12 @@ use jiff::tz::TimeZone;
 
 use super::projects::{Origin, Projects, Scope};
 use super::relevance::{is_somebodys_preference, preferences};
-use crate::catalog::{Entry, Outline, Table};
+use crate::catalog::{Entry, Outline, Table, content_key, group_entries, read_fact};
 use crate::error::Result;
+use crate::graph::pattern::{entity_name, is_statement};
 use crate::graph::secrets::has_secret;
-use crate::graph::view::{Kind, is_memory};
 use crate::pins::Pins;
+use crate::retrieval::copies::Copies;
 use crate::retrieval::search::SearchResult;
 
 /// More facts than this never fit into the output.
@@ -26,6 +27,8 @@ pub struct Selection {
     pub facts: Vec<SearchResult>,
     /// The number of further facts that apply, but were not read.
     pub unread: usize,
+    /// The commands that move the facts of the workspace's former remotes.
+    pub moves: Vec<String>,
 }
 
 /// The selection from one shared memory.
@@ -34,6 +37,7 @@ pub struct SharedSelection {
     pub name: String,
     pub is_bound: bool,
     pub membership: crate::sharing::Membership,
+    pub copies: Copies,
     pub selection: Selection,
 }
 
@@ -50,13 +54,13 @@ impl Selection {
             return Ok(());
         }
         let pins = pins.of(space)?;
-        for entry in table.statements() {
-            if pins.has_id(entry.id()) && projects.scope(entry) != Scope::OtherProject {
-                let fact = entry
-                    .read()?
-                    .filter(|fact| pins.contains(fact) && is_showable(fact));
-                self.pinned.extend(fact.map(SearchResult::unranked));
-            }
+        let pinned = table.statements().filter(|entry| {
+            pins.has_id(entry.id()) && projects.scope(*entry) != Scope::OtherProject
+        });
+        // Unpinned duplicates stay out, or a colleague could add a version to an accepted text.
+        for group in group_entries(pinned) {
+            let fact = read_fact(&group, |fact| pins.contains(fact) && is_showable(fact))?;
+            self.pinned.extend(fact.map(SearchResult::unranked));
         }
         Ok(())
     }
@@ -99,7 +103,11 @@ impl Selection {
     /// Reads the newest of the entries that are not pinned. The facts of each entity must be in
     /// their order, so that the start of every imported note goes before the details of any.
     fn read_newest(&mut self, mut entries: Vec<Entry>) -> Result<Vec<SearchResult>> {
-        entries.retain(|entry| self.pinned.iter().all(|fact| fact.pattern.id != entry.id()));
+        let pinned = self.pinned.iter().map(|fact| &fact.pattern);
+        let pinned: HashSet<_> = pinned
+            .map(|fact| (entity_name(fact), content_key(fact)))
+            .collect();
+        entries.retain(|entry| !pinned.contains(&(entry.name(), entry.key())));
         let zone = TimeZone::system();
         let mut lengths = HashMap::<_, usize>::default();
         let mut position_in_note = |entry: &Entry| {
@@ -122,17 +130,12 @@ impl Selection {
             a.cmp(b).then_with(|| first.id().cmp(second.id()))
         });
 
-        let mut ranked = ranked.into_iter();
+        let mut ranked = group_entries(ranked.into_iter().map(|(_, entry)| *entry)).into_iter();
         let mut facts = Vec::new();
         while facts.len() < MAX_FACTS
-            && let Some((_, entry)) = ranked.next()
+            && let Some(group) = ranked.next()
         {
-            facts.extend(
-                entry
-                    .read()?
-                    .filter(|fact| is_showable(fact))
-                    .map(SearchResult::unranked),
-            );
+            facts.extend(read_fact(&group, is_showable)?.map(SearchResult::unranked));
         }
         self.unread += ranked.len();
         Ok(facts)
@@ -140,5 +143,5 @@ impl Selection {
 }
 
 pub fn is_showable(pattern: &Pattern) -> bool {
-    is_memory(pattern) && Kind::of(pattern) != Some(Kind::Entity) && !has_secret(pattern)
+    is_statement(pattern) && !has_secret(pattern)
 }

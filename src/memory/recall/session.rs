@@ -13,6 +13,9 @@ use std::time::Duration;
 use consilience::Pattern;
 use serde_json::json;
 
+use crate::graph::group::fact_key;
+use crate::graph::ids::observation_id;
+
 const DIRECTORY: &str = "sessions";
 /// A session's file is deleted when nothing has been added to it for this long.
 const RETENTION: Duration = Duration::from_hours(720);
@@ -91,7 +94,12 @@ impl Session {
     }
 
     fn hash(&self, shared_id: Option<&str>, pattern: &Pattern) -> Hash {
-        let content = json!([pattern.id, pattern.text, pattern.other_texts]).to_string();
+        // Which of its duplicates represents a fact depends on the prompt.
+        let id = match fact_key(pattern) {
+            Some((name, text)) => observation_id(name, text),
+            None => pattern.id.to_string(),
+        };
+        let content = json!([id, pattern.text, pattern.other_texts]).to_string();
         self.hash_text(shared_id, &content)
     }
 

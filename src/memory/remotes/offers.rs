@@ -7,7 +7,7 @@ use consilience::{Observation, Store};
 
 use super::location::Location;
 use crate::error::Result;
-use crate::graph::view::text;
+use crate::graph::pattern::text;
 
 const PREFIX: &str = "remote/";
 /// The most offers that are shown. A hostile member can write any number.

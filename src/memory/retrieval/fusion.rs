@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use consilience::Keywords;
 
 use super::search::{ESTIMATED_SIMILARITY, SearchResult, boost_period};
-use crate::graph::view::{Kind, searchable_text};
+use crate::graph::pattern::{Kind, searchable_text};
 
 /// What containing all keywords adds to the score for meaning. Without a model, the score is then
 /// just the share of keywords.
@@ -26,26 +26,33 @@ pub fn merge_results(
     count: usize,
 ) -> Vec<(usize, SearchResult)> {
     rescore(question, &mut lists);
+    let scored = |list: Vec<SearchResult>| list.into_iter().map(|hit| (hit.score, hit)).collect();
+    interleave(lists.into_iter().map(scored))
+        .take(count)
+        .collect()
+}
 
+/// Merges rankings with comparable scores, and returns each item with the index of its list. An
+/// item scores at least as much as its successors, and the lists take turns among equal scores.
+pub fn interleave<T>(
+    lists: impl IntoIterator<Item = Vec<(f32, T)>>,
+) -> impl Iterator<Item = (usize, T)> {
     let mut merged = Vec::new();
     for (index, list) in lists.into_iter().enumerate() {
-        let ranked = list.into_iter().enumerate();
-        merged.extend(ranked.map(|(rank, result)| (rank, index, result)));
+        let mut floor = 0.0;
+        for (rank, (score, item)) in list.into_iter().enumerate().rev() {
+            floor = score.max(floor);
+            merged.push((floor, rank, index, item));
+        }
     }
-    let is_one_list = merged.iter().all(|(_, index, _)| *index == merged[0].1);
-    if !is_one_list {
-        merged.sort_by(|(a_rank, _, a), (b_rank, _, b)| {
-            b.score.total_cmp(&a.score).then(a_rank.cmp(b_rank))
-        });
-    }
-    let best = merged.into_iter().take(count);
-    best.map(|(_, index, result)| (index, result)).collect()
+    merged.sort_by(|(a, a_rank, ..), (b, b_rank, ..)| b.total_cmp(a).then(a_rank.cmp(b_rank)));
+    merged.into_iter().map(|(_, _, index, item)| (index, item))
 }
 
 /// Replaces the scores of several searches with comparable ones, if more than one has results.
 pub fn rescore<'a>(question: &str, lists: impl IntoIterator<Item = &'a mut Vec<SearchResult>>) {
     let mut lists: Vec<_> = lists.into_iter().filter(|list| !list.is_empty()).collect();
-    if lists.len() < 2 {
+    if lists.len() < 2 || question.is_empty() {
         return;
     }
 

@@ -11,19 +11,23 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use consilience::{Filter, Keywords, Pattern, PatternId, Space, excerpt};
+use consilience::{Filter, Keywords, Pattern, PatternId, Space};
 use foldhash::{HashMap, HashSet};
 use itertools::Itertools;
 use jiff::Zoned;
 use jiff::tz::TimeZone;
 
 use super::period::Period;
-use crate::catalog::{Catalog, ContentKey, Entry, Table, content_key};
+use crate::catalog::{Catalog, ContentKey, Entry, Table, content_key, group_by_key};
 use crate::error::Result;
+use crate::graph::group::{fact_key, merge};
 use crate::graph::matcher::Phrase;
+use crate::graph::pattern::{
+    Kind, entity_name, is_memory, is_statement, searchable_text, statement, text,
+};
 use crate::graph::provenance::date;
-use crate::graph::view::{Kind, entity_name, is_statement, searchable_text, statement, text};
 use crate::semantic::{Caller, Comparison, Embeddings, Meaning, ModelDirectory};
+use crate::support::lead_in::{excerpt, restore};
 
 /// How long a search that a user or an assistant has asked for may embed new facts first.
 pub const CATCH_UP_TIME: Duration = Duration::from_secs(2);
@@ -99,11 +103,9 @@ impl SearchResult {
         let passage = whole
             .get(range)
             .filter(|passage| passage.len() < whole.len())?;
-        Some(excerpt(
-            &[before, passage.trim(), after].concat(),
-            "",
-            PASSAGE_CHARS,
-        ))
+        let part =
+            consilience::excerpt(&[before, passage.trim(), after].concat(), "", PASSAGE_CHARS);
+        Some(restore(&whole, &part, PASSAGE_CHARS))
     }
 
     /// Returns the statement if it has at most `length` characters, and else the part that matches.
@@ -112,6 +114,22 @@ impl SearchResult {
         let passage = self.passage().filter(|_| whole.chars().count() > length);
         passage.unwrap_or_else(|| excerpt(&whole, question, length))
     }
+}
+
+/// Turns patterns into facts: merges duplicates at the position of the first, and drops facts that
+/// have lost their text. Conditions on sources, projects and times must be applied before.
+pub(crate) fn into_facts(results: impl IntoIterator<Item = SearchResult>) -> Vec<SearchResult> {
+    let results = results.into_iter().filter(|result| {
+        Kind::of(&result.pattern) != Some(Kind::Observation) || is_memory(&result.pattern)
+    });
+    let groups = group_by_key(results, |result| {
+        fact_key(&result.pattern).map(|(name, text)| [name, text].map(String::from))
+    });
+    let merged = groups.into_iter().filter_map(|mut group| {
+        group[0].pattern = merge(group.iter().map(|result| &result.pattern))?;
+        group.into_iter().next()
+    });
+    merged.collect()
 }
 
 /// The results of one search, before they are sorted.
@@ -132,17 +150,44 @@ impl Searcher {
 
     /// Like [`Searcher::search`], but leaves out the entities, which are only a name and a type.
     pub fn search_statements(&self, question: &str, count: usize) -> Result<Vec<SearchResult>> {
+        self.search_facts(question, count, None, is_statement)
+    }
+
+    /// Returns the best `count` patterns for `question` among those that match `filter`. Patterns
+    /// that state the same fact are one result, with the oldest id and all their episodes.
+    ///
+    /// Fails if the space cannot be read or the filter is invalid.
+    pub fn search(
+        &self,
+        question: &str,
+        count: usize,
+        filter: Option<&Filter>,
+    ) -> Result<Vec<SearchResult>> {
+        self.search_facts(question, count, filter, |_| true)
+    }
+
+    fn search_facts(
+        &self,
+        question: &str,
+        count: usize,
+        filter: Option<&Filter>,
+        is_wanted: fn(&Pattern) -> bool,
+    ) -> Result<Vec<SearchResult>> {
         let mut limit = count.max(CANDIDATES);
         loop {
-            let mut results = self.search(question, limit, None)?;
-            let is_complete = results.len() < limit;
-            results.retain(|result| is_statement(&result.pattern));
+            let patterns = self.search_patterns(question, limit, filter)?.into_iter();
+            let is_complete = patterns.len() < limit;
+            let mut results = into_facts(patterns.filter(|result| is_wanted(&result.pattern)));
             if is_complete || results.len() >= count {
                 results.truncate(count);
                 return Ok(results);
             }
             limit = limit.saturating_mul(2);
         }
+    }
+
+    pub(crate) fn space(&self) -> &Space {
+        self.catalog.space()
     }
 
     /// Returns the current catalog of the space.
@@ -177,10 +222,8 @@ impl Searcher {
         }
     }
 
-    /// Returns the best `count` patterns for `question` among those that match `filter`.
-    ///
-    /// Fails if the space cannot be read or the filter is invalid.
-    pub fn search(
+    /// Like [`Searcher::search`], for callers that filter the patterns before [`into_facts`].
+    pub(crate) fn search_patterns(
         &self,
         question: &str,
         count: usize,

@@ -19,7 +19,7 @@ use super::model::{InstalledModel, ModelDirectory};
 use super::settings::{Cores, Role};
 use crate::catalog::{Catalog, Entry, Table, content_key};
 use crate::error::Result;
-use crate::graph::view::{entity_name, is_memory, statement, text};
+use crate::graph::pattern::{entity_name, is_memory, statement, text};
 use crate::support::sync::lock;
 
 /// Starts the name of the cache file. Change it when tokenization, passages or pooling change.

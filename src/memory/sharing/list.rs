@@ -22,7 +22,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::{Context, Result};
-use crate::graph::view::text;
+use crate::graph::pattern::text;
 use crate::support::store::CLUSTER_KEY_FILE;
 
 const NONCE_LEN: usize = 24;

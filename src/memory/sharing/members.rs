@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 use super::attachment::Identity;
 use super::names::{self, disambiguate, sanitize};
 use crate::error::Result;
+use crate::graph::pattern::{parse_episode_id, text};
 use crate::graph::provenance::current_episodes;
-use crate::graph::view::{parse_episode_id, text};
 use crate::support::system::host_name;
 
 const MACHINE: &str = "machine/";

@@ -15,13 +15,15 @@ use itertools::Itertools;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::scope::{Scope, Scopes, Stores};
+use super::scope::{Scope, Stores, labelled};
 use crate::error::Result;
 use crate::facts::Memory;
-use crate::graph::view::{
+use crate::graph::group::{fact_key, merge};
+use crate::graph::pattern::{
     Kind, Relation, is_memory, label, parse_episode_id, relation, statement, text,
 };
 use crate::pins::Pins;
+use crate::retrieval::reader::{Reader, Shared, Source};
 use crate::support::store::{DEFAULT_SPACE, all_changes, default_if_offline};
 
 /// Maximum number of deleted facts in a response.
@@ -46,7 +48,7 @@ pub struct Memories {
     /// The name of this node.
     pub node: String,
     /// The space to propose for new facts, if the user has named one.
-    preferred_space: Option<String>,
+    pub preferred_space: Option<String>,
 }
 
 impl Memories {
@@ -73,42 +75,41 @@ impl Memories {
 
         let relations = relations(&patterns, label(pattern)).map(|(relation, _)| relation);
         let pins = Pins::read(&self.stores.open_served()?.store)?;
+        let pins = pins.of(&space)?;
+        let key = fact_key(pattern);
+        let mut group = patterns
+            .values()
+            .filter(|other| other.id == id || key.is_some() && fact_key(other) == key);
+        let fact = merge(group.clone()).unwrap_or_else(|| pattern.clone());
         let body = json!({
             "text": statement(pattern),
-            "other_texts": limited(&pattern.other_texts, MAX_OTHER_TEXTS),
-            "revision": revision(&scope, [&**pattern]),
+            "other_texts": limited(&fact.other_texts, MAX_OTHER_TEXTS),
+            "revision": revision(&scope, [&*fact]),
             "relations": limited(relations, MAX_RELATIONS),
-            "is_pinned": pins.contains(&space, pattern)?,
+            "is_pinned": group.any(|pattern| pins.contains(pattern)),
             "history": self.history(&scope, &space, id)?,
         });
-        Ok(Some(match scope.shared {
-            Some(_) => scope.label(body, Some(pattern)),
-            None => body,
-        }))
+        let memory = Memory::new(space).into();
+        let source = Source::new(scope.name(), memory, scope.shared.clone());
+        Ok(Some(labelled(&source, body, Some(&fact))))
     }
 
     /// Returns the facts deleted in the last 90 days that contain all of `words`, latest first.
     /// `memory` restricts the list to the personal memory or to a shared one.
     pub fn deleted(&self, memory: Option<&str>, words: &str) -> Result<Value> {
-        let scopes = self.stores.open_all()?;
-        let mut deletions = scopes.read(&scopes.select(memory), |scope| {
-            let mut deletions = Vec::new();
-            for space in scope.spaces()? {
-                let name = space.name().to_owned();
-                for deletion in Memory::new(space).forgotten(words)? {
-                    deletions.push((scope, name.clone(), deletion));
-                }
-            }
-            Ok(deletions)
-        })?;
+        let reader = self.stores.reader(memory)?;
+        let mut deletions = Vec::new();
+        for (source, found) in reader.read(|source| source.memory.forgotten(words))? {
+            deletions.extend(found.into_iter().map(|deletion| (source, deletion)));
+        }
 
-        deletions.sort_by_key(|(_, _, deletion)| Reverse(deletion.at));
-        let rows = deletions.iter().map(|(scope, space, deletion)| {
+        deletions.sort_by_key(|(_, deletion)| Reverse(deletion.at));
+        let rows = deletions.iter().map(|(source, deletion)| {
             let Forgotten {
                 pattern, at, by, ..
             } = deletion;
             let row = json!({
-                "space": space,
+                "space": source.memory.space().name(),
                 "pattern": pattern.id,
                 "about": label(pattern),
                 "text": excerpt(&statement(pattern), "", EXCERPT_CHARS),
@@ -116,10 +117,11 @@ impl Memories {
                 "by": by,
             });
             // The trash does not record which machines wrote a fact, so there is no author.
-            scopes.label(scope, row, None)
+            labelled(source, row, None)
         });
         let body = json!({ "node": self.node, "deleted": limited(rows, MAX_DELETED) });
-        Ok(with_shared_memories(body, &scopes))
+        let served = self.stores.open_served()?;
+        Ok(with_shared_memories(body, &served, &reader))
     }
 
     /// Returns the name of the space to propose for new facts, given all replicated spaces.
@@ -162,24 +164,26 @@ impl Memories {
 }
 
 /// Adds the shared memories and the notices to a response, if the user has a shared memory.
-pub fn with_shared_memories(mut body: Value, scopes: &Scopes) -> Value {
-    if scopes.has_shared() {
-        body["shared"] = scopes.iter().filter_map(describe).collect();
-        body["notices"] = scopes.notices().into();
+pub fn with_shared_memories(mut body: Value, served: &Scope, reader: &Reader) -> Value {
+    if served.shared.is_some() || reader.has_shared() {
+        let served = served.shared.iter().map(|shared| describe(shared, true));
+        let attached = reader.attached.iter().map(|shared| describe(shared, false));
+        body["shared"] = served.chain(attached).collect();
+        body["notices"] = reader.problems().into();
     }
     body
 }
 
-/// Describes a shared memory and its current members. Returns `None` for the personal memory.
-fn describe(scope: &Scope) -> Option<Value> {
-    let members = scope.shared.as_ref()?.membership.list().iter();
+/// Describes a shared memory and its current members.
+fn describe(shared: &Shared, is_served: bool) -> Value {
+    let members = shared.membership.list().iter();
     let members = members.filter(|member| !member.is_removed);
-    Some(json!({
-        "id": scope.id(),
-        "name": scope.name(),
-        "is_served": scope.is_served,
+    json!({
+        "id": shared.memory.id(),
+        "name": shared.memory.name(),
+        "is_served": is_served,
         "members": limited(members.map(|member| &member.name), MAX_MEMBERS),
-    }))
+    })
 }
 
 /// Returns a hash of the ids, labels and texts of patterns. The page sends it back with an edit, so

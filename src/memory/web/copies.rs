@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use consilience::Pattern;
+use consilience::{Pattern, Space};
 use serde_json::{Value, json};
 
 use super::api::Memories;
-use super::scope::Scope;
+use super::scope::{Scope, labelled};
 use crate::error::Result;
 use crate::facts::belongs_to;
 use crate::graph::matcher::search_key;
-use crate::graph::view::{Kind, is_memory, label, statement};
+use crate::graph::pattern::{Kind, is_memory, label, statement};
 
 /// The personal facts that the user is removing.
 pub struct Removal<'a> {
@@ -28,27 +28,24 @@ impl Memories {
         if scope.shared.is_some() {
             return Ok(());
         }
-        let scopes = self.stores.open_all()?;
-        if !scopes.has_shared() {
-            return Ok(());
+        let reader = self.stores.attached();
+        if reader.has_shared() {
+            let counts = reader.read(|source| removal.count_matches(source.memory.space()))?;
+            body["shared_matches"] = counts
+                .into_iter()
+                .filter(|(_, count)| *count > 0)
+                .map(|(source, count)| labelled(source, json!({ "count": count }), None))
+                .collect();
+            body["notices"] = reader.problems().into();
         }
-
-        let attached: Vec<&Scope> = scopes.iter().filter(|scope| !scope.is_served).collect();
-        let matches = scopes.read(&attached, |scope| {
-            let count = removal.count_matches(scope)?;
-            let row = scope.label(json!({ "count": count }), None);
-            Ok(Vec::from_iter((count > 0).then_some(row)))
-        })?;
-        body["shared_matches"] = matches.into();
-        body["notices"] = scopes.notices().into();
         Ok(())
     }
 }
 
 impl Removal<'_> {
-    /// Counts the facts in `scope` that have, or once had, the text of a removed fact, or that
+    /// Counts the facts in `space` that have, or once had, the text of a removed fact, or that
     /// are about the removed topic.
-    fn count_matches(&self, scope: &Scope) -> Result<usize> {
+    fn count_matches(&self, space: &Space) -> Result<usize> {
         let removed = || self.patterns.iter().copied();
         let texts: BTreeSet<String> = removed().flat_map(text_keys).collect();
         // The id of an assistant's fact is a hash of its first text. Other ids mean nothing.
@@ -63,19 +60,11 @@ impl Removal<'_> {
                     || text_keys(pattern).any(|key| texts.contains(&key)))
         };
 
-        let mut count = 0;
-        for space in scope.spaces()? {
-            let patterns = space.snapshot()?;
-            count += patterns
-                .values()
-                .filter(|pattern| is_match(pattern))
-                .count();
-            if self.is_erasure {
-                let deletions = space.trash().list()?.into_iter();
-                count += deletions
-                    .filter(|deletion| is_match(&deletion.pattern))
-                    .count();
-            }
+        let patterns = space.snapshot()?;
+        let mut count = patterns.values().filter(|fact| is_match(fact)).count();
+        if self.is_erasure {
+            let deletions = space.trash().list()?.into_iter();
+            count += deletions.filter(|fact| is_match(&fact.pattern)).count();
         }
         Ok(count)
     }

@@ -15,8 +15,6 @@ use crate::error::{Result, ensure};
 use crate::facts::Memory;
 use crate::facts::copy::CopyMode;
 use crate::facts::remember::NewFact;
-use crate::graph::secrets::correction_warning;
-use crate::pins::Pins;
 use crate::support::store::DEFAULT_SPACE;
 
 /// An edit, and the memory that it applies to.
@@ -104,7 +102,9 @@ impl Memories {
             None => return Ok(None),
         };
 
+        let personal = self.stores.open_served()?.store;
         let memory = self.writer(space);
+        memory.act_for_user(&personal);
         let body = match change {
             Change::Add { about, text, .. } => add(&memory, about.as_deref(), &text)?,
             Change::Correct {
@@ -127,12 +127,7 @@ impl Memories {
                 let Some(fact) = read_unchanged(&scope, &memory, &pattern, Some(revision))? else {
                     return Ok(None);
                 };
-                Pins::set(
-                    &self.stores.open_served()?.store,
-                    memory.space(),
-                    &fact,
-                    is_pinned,
-                )?;
+                memory.set_pinned(&personal, &fact, is_pinned)?;
                 json!({ "patterns": [pattern] })
             }
             Change::Share {
@@ -163,7 +158,7 @@ impl Memories {
             }
             Change::Erase {
                 patterns, revision, ..
-            } => self.erase(&scope, memory.space(), patterns, &revision)?,
+            } => self.erase(&scope, &memory, &personal, patterns, &revision)?,
         };
         Ok(Some(body))
     }
@@ -213,7 +208,10 @@ fn read_unchanged(
     id: &str,
     seen: Option<String>,
 ) -> Result<Option<Pattern>> {
-    let pattern = memory.space().get(id)?;
+    let pattern = match memory.get(id)? {
+        Some(fact) => Some(Pattern::clone(&fact)),
+        None => memory.space().get(id)?,
+    };
     ensure(
         seen.zip(pattern.as_ref())
             .is_none_or(|(seen, pattern)| seen == revision(scope, [pattern])),
@@ -222,13 +220,12 @@ fn read_unchanged(
     Ok(pattern)
 }
 
-/// Replaces the text of a fact. The response has `messages` if either text has a secret.
+/// Replaces the text of a fact. The response has `messages` if there are warnings.
 fn correct(memory: &Memory, old: &Pattern, text: &str) -> Result<Value> {
-    memory.correct(old, text)?;
-
+    let warnings = memory.correct_with_warnings(old, text)?;
     let mut body = json!({ "patterns": [old.id] });
-    if let Some(warning) = correction_warning(memory.space(), old, text) {
-        body["messages"] = json!([warning]);
+    if !warnings.is_empty() {
+        body["messages"] = json!(warnings);
     }
     Ok(body)
 }

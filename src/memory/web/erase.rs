@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use consilience::{Pattern, Space};
+use consilience::{Pattern, Space, Store};
 use itertools::Itertools;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -15,9 +15,11 @@ use serde_json::{Value, json};
 use super::api::{Memories, limited, revision};
 use super::copies::Removal;
 use super::scope::Scope;
-use crate::error::{Result, ensure};
+use crate::error::{ErrorKind, Result, ensure};
+use crate::facts::erase::Erased;
+use crate::facts::select::AboutOptions;
 use crate::facts::{Memory, belongs_to, entity_pattern_ids};
-use crate::graph::view::{is_memory, label, statement};
+use crate::graph::pattern::{label, statement};
 use crate::support::store::{default_if_offline, default_if_too_old};
 use crate::support::text::shorten;
 
@@ -39,7 +41,7 @@ pub struct Selection {
     space: String,
     #[serde(default)]
     patterns: Vec<String>,
-    /// Also selects all facts about this exact name.
+    /// Also selects all facts that are about this exact name or mention it.
     about: Option<String>,
 }
 
@@ -61,17 +63,19 @@ impl Memories {
             return Ok(None);
         };
         let deleted = deleted_memories(&space)?;
+        let memory = Memory::new(space);
         let mut ids = BTreeSet::from_iter(selection.patterns);
         if let Some(about) = &selection.about {
-            ids.extend(ids_about(&Memory::new(space.clone()), about)?);
+            ids.extend(ids_about(&memory, about)?);
             for (id, pattern) in &deleted {
                 if label(pattern) == about || belongs_to(pattern, |name| name == about) {
                     ids.insert(id.clone());
                 }
             }
+            ids.extend(ids_mentioning(&memory, about)?);
         }
 
-        let targets = targets(&scope, &space, &ids, deleted)?;
+        let targets = targets(&scope, &memory, &ids, deleted)?;
         if targets.is_empty() {
             return Ok(None);
         }
@@ -113,25 +117,29 @@ impl Memories {
         Ok(Some(body))
     }
 
-    /// Erases the facts of a preview, and returns the progress of each node. `remaining` lists
-    /// the facts that a concurrent write has recreated.
+    /// Erases the facts of a preview, and returns the fields of [`Erased`].
     pub fn erase(
         &self,
         scope: &Scope,
-        space: &Space,
+        memory: &Memory,
+        personal: &Store,
         ids: Vec<String>,
         seen: &str,
     ) -> Result<Value> {
         let ids = BTreeSet::from_iter(ids);
-        let targets = targets(scope, space, &ids, deleted_memories(space)?)?;
+        let targets = targets(scope, memory, &ids, deleted_memories(memory.space())?)?;
         let current = revision(scope, targets.iter().map(|target| &target.pattern));
         ensure(
             targets.len() == ids.len() && current == seen,
             "nothing was erased, because the facts have changed since they were shown",
         )?;
 
-        let messages = self.stores.ledger(scope)?.erasure_warnings(space, &ids);
-        let mut nodes = space.erase(&ids, NODE_TIMEOUT)?;
+        let Erased {
+            mut nodes,
+            remaining,
+            messages,
+            ..
+        } = memory.erase(&ids, personal, NODE_TIMEOUT)?;
         // If the list is cut, it must still show the nodes that have not finished.
         nodes.sort_by_key(|node| node.is_done);
         let nodes = nodes.iter().map(|node| {
@@ -142,10 +150,6 @@ impl Memories {
             json!({ "name": name, "is_done": node.is_done, "is_connected": node.is_connected })
         });
 
-        let mut remaining = Vec::new();
-        for id in &ids {
-            remaining.extend(space.get(id)?.map(|pattern| pattern.id));
-        }
         let nodes = limited(nodes, MAX_NODES);
         Ok(json!({ "patterns": ids, "nodes": nodes, "remaining": remaining, "messages": messages }))
     }
@@ -163,6 +167,23 @@ pub fn ids_about(memory: &Memory, name: &str) -> Result<BTreeSet<String>> {
     Ok(ids.map(|id| id.to_string()).collect())
 }
 
+/// Returns the ids that `remove --about NAME --erase` selects, unless it takes `name` for another.
+fn ids_mentioning(memory: &Memory, name: &str) -> Result<Vec<String>> {
+    let options = AboutOptions {
+        is_erasure: true,
+        is_unattended: true,
+    };
+    match memory.select_about(name, options) {
+        Ok(about) if about.name == name => Ok(about
+            .memories
+            .iter()
+            .map(|fact| fact.id.to_string())
+            .collect()),
+        Err(error) if error.kind() != ErrorKind::Rejected => Err(error),
+        _ => Ok(Vec::new()),
+    }
+}
+
 /// Returns the facts in the trash, by id.
 fn deleted_memories(space: &Space) -> Result<BTreeMap<String, Pattern>> {
     let deletions = default_if_too_old(space.trash().list())?.into_iter();
@@ -174,7 +195,7 @@ fn deleted_memories(space: &Space) -> Result<BTreeMap<String, Pattern>> {
 /// Looks up current or deleted facts, and skips unknown ids. Fails if there are too many ids.
 fn targets(
     scope: &Scope,
-    space: &Space,
+    memory: &Memory,
     ids: &BTreeSet<String>,
     mut deleted: BTreeMap<String, Pattern>,
 ) -> Result<Vec<Target>> {
@@ -193,7 +214,7 @@ fn targets(
 
     let mut targets = Vec::new();
     for id in ids {
-        let current = space.get(id)?.filter(is_memory);
+        let current = memory.get(id)?.map(|fact| Pattern::clone(&fact));
         let is_deleted = current.is_none();
         let pattern = current.or_else(|| deleted.remove(id));
         targets.extend(pattern.map(|pattern| Target {

@@ -7,8 +7,8 @@ use jiff::Timestamp;
 
 use super::api::is_fact;
 use crate::error::{Context, Result};
+use crate::graph::pattern::{first_recorded, parse_episode_id};
 use crate::graph::provenance::current_episodes;
-use crate::graph::view::{first_recorded, parse_episode_id};
 use crate::support::time;
 
 /// The number of hex digits that distinguish the sessions of one client.

@@ -2,7 +2,6 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::{Instant, SystemTime};
 
 use consilience::{Pattern, Snapshot, Space, excerpt};
@@ -15,13 +14,14 @@ use super::api::{
     sources, with_shared_memories,
 };
 use super::filter::{Filter, first_recorded_at, has_versions, source_names};
-use super::scope::{Scope, Scopes};
+use super::scope::labelled;
 use crate::error::{Result, ensure};
-use crate::facts::entity_id;
+use crate::graph::group::fact_key;
+use crate::graph::ids::entity_id;
+use crate::graph::pattern::{Kind, is_memory, label, statement, text};
 use crate::graph::provenance::current_episodes;
-use crate::graph::view::{Kind, is_memory, label, statement, text};
-use crate::retrieval::fusion::rescore;
-use crate::retrieval::search::{CATCH_UP_TIME, SearchResult, Searcher};
+use crate::retrieval::reader::Source;
+use crate::retrieval::search::{CATCH_UP_TIME, SearchResult, Searcher, into_facts};
 
 /// Maximum query length, in characters. The web UI enforces the same limit.
 const QUERY_MAX: usize = 200;
@@ -75,23 +75,8 @@ impl ListRequest {
     }
 }
 
-/// One space that a request covers.
-struct Listing<'a> {
-    scope: &'a Scope,
-    space: Space,
-    patterns: Snapshot,
-    /// The facts that match the request, with their scores.
-    matches: Vec<SearchResult>,
-    /// Why some facts were only matched by their words.
-    warning: Option<String>,
-}
-
-/// A search result of [`Memories::find`].
-struct Hit<'a> {
-    listing: &'a Listing<'a>,
-    pattern: &'a Arc<Pattern>,
-    result: &'a SearchResult,
-}
+/// One space that a request covers, with its patterns.
+type Listing<'a> = (&'a Source, Snapshot);
 
 /// A label that groups facts in one space.
 #[derive(Default, Serialize)]
@@ -113,47 +98,48 @@ impl Memories {
         let about = request.about.as_deref();
         let count = request.count;
 
-        let scopes = self.stores.open_all()?;
-        let spaces = scopes.served.spaces()?;
-        let mut listings = listings(&scopes, request)?;
-        if !query.is_empty() {
-            rescore(
-                query,
-                listings.iter_mut().map(|listing| &mut listing.matches),
-            );
+        let served = self.stores.open_served()?;
+        let spaces = served.spaces()?;
+        let default_memory = request.space.as_ref().map(|_| served.id());
+        let mut reader = self
+            .stores
+            .reader(request.memory.as_deref().or(default_memory))?;
+        if let Some(name) = &request.space {
+            let sources = &mut reader.sources;
+            sources.retain(|source| name == source.memory.space().name());
         }
 
-        let mut results = Vec::new();
-        for listing in &listings {
-            results.extend(listing.matches.iter().map(|result| Hit {
-                listing,
-                pattern: &result.pattern,
-                result,
-            }));
+        // All spaces share the time for embedding, so that the request does not time out.
+        let deadline = Instant::now() + CATCH_UP_TIME;
+        let mut listings = Vec::new();
+        let mut warnings = Vec::new();
+        let mut results = reader.search(query, |source| {
+            let searcher = source.memory.searcher();
+            if !query.is_empty() {
+                let time_left = deadline.saturating_duration_since(Instant::now());
+                warnings.extend(searcher.catch_up(time_left));
+            }
+            let patterns = source.memory.space().snapshot()?;
+            let matches = matches(searcher, &patterns, request)?;
+            listings.push((source, patterns));
+            Ok(matches)
+        })?;
+        if query.is_empty() {
+            results.sort_by_key(|(_, result)| Reverse(result.pattern.last_observed()));
         }
-        results.sort_by(|a, b| {
-            let by_time = || b.pattern.last_observed().cmp(&a.pattern.last_observed());
-            let by_space = || a.listing.space.name().cmp(b.listing.space.name());
-            b.result
-                .score
-                .total_cmp(&a.result.score)
-                .then_with(by_time)
-                .then_with(by_space)
-                .then_with(|| a.pattern.id.cmp(&b.pattern.id))
-        });
 
         let memories = results
             .iter()
             .take(count)
-            .map(|hit| scopes.label(hit.listing.scope, list_entry(hit, query), Some(hit.pattern)));
-        let relations = about.map(|name| list_relations(&scopes, &listings, name));
+            .map(|(source, result)| list_entry(source, result, query));
+        let relations = about.map(|name| list_relations(&listings, name));
         let is_start_page = query.is_empty() && about.is_none() && !request.filter.is_set();
-        let topics = is_start_page.then(|| list_topics(&scopes, &listings));
+        let topics = is_start_page.then(|| list_topics(&listings));
 
-        let conflicts = listings
-            .iter()
-            .flat_map(|listing| listing.patterns.values())
-            .filter(|pattern| has_versions(pattern));
+        let conflicts = listings.iter().flat_map(|(_, patterns)| {
+            let conflicts = patterns.values().filter(|pattern| has_versions(pattern));
+            into_facts(conflicts.cloned().map(SearchResult::unranked))
+        });
 
         let body = json!({
             "node": self.node,
@@ -167,22 +153,17 @@ impl Memories {
             // Always false. Earlier versions could end a search early.
             "is_late": false,
             "relations": relations,
-            "warnings": listings.iter().flat_map(|listing| &listing.warning).dedup().collect_vec(),
+            "warnings": warnings.iter().dedup().collect_vec(),
             "overdue": self.stores.overdue(),
         });
-        Ok(with_shared_memories(body, &scopes))
+        Ok(with_shared_memories(body, &served, &reader))
     }
 
     /// Returns the names that the source filter accepts, those with the most facts first.
     pub fn sources(&self) -> Result<Value> {
-        let scopes = self.stores.open_all()?;
-        let snapshots = scopes.read(&scopes.select(None), |scope| {
-            let spaces = scope.spaces()?;
-            spaces.iter().map(|space| Ok(space.snapshot()?)).collect()
-        })?;
-
+        let reader = self.stores.reader(None)?;
         let mut counts = BTreeMap::<String, usize>::new();
-        for patterns in &snapshots {
+        for (_, patterns) in reader.read(|source| Ok(source.memory.space().snapshot()?))? {
             for pattern in patterns.values().filter(|pattern| is_memory(pattern)) {
                 for name in source_names(pattern).sorted().dedup() {
                     *counts.entry(name.into()).or_default() += 1;
@@ -198,42 +179,6 @@ impl Memories {
     }
 }
 
-/// Reads and searches the spaces that a request covers.
-fn listings<'a>(scopes: &'a Scopes, request: &ListRequest) -> Result<Vec<Listing<'a>>> {
-    let selected = match (request.memory.as_deref(), &request.space) {
-        (None, Some(_)) => vec![&scopes.served],
-        (memory, _) => scopes.select(memory),
-    };
-    // All spaces share the time for embedding, so that the request does not time out.
-    let deadline = Instant::now() + CATCH_UP_TIME;
-
-    scopes.read(&selected, |scope| {
-        let mut listings = Vec::new();
-        for space in scope.spaces()? {
-            if request
-                .space
-                .as_ref()
-                .is_none_or(|name| name == space.name())
-            {
-                let patterns = space.snapshot()?;
-                let searcher = Searcher::new(space.clone());
-                let time_left = deadline.saturating_duration_since(Instant::now());
-                let warning = (!request.query.is_empty())
-                    .then(|| searcher.catch_up(time_left))
-                    .flatten();
-                listings.push(Listing {
-                    scope,
-                    matches: matches(&searcher, &patterns, request)?,
-                    warning,
-                    space,
-                    patterns,
-                });
-            }
-        }
-        Ok(listings)
-    })
-}
-
 /// Searches one space for [`Memories::find`].
 fn matches(
     searcher: &Searcher,
@@ -247,7 +192,9 @@ fn matches(
         ..
     } = request;
     let is_detail = |pattern: &Pattern| Kind::of(pattern).is_some_and(|kind| kind != Kind::Entity);
-    let details = patterns.values().filter(|pattern| is_detail(pattern));
+    let details = patterns
+        .values()
+        .filter(|pattern| is_memory(pattern) && is_detail(pattern));
     let described: BTreeSet<&str> = details.map(|pattern| label(pattern)).collect();
     let is_wanted = |pattern: &Pattern| match about {
         // The entity's relations are listed separately.
@@ -270,38 +217,40 @@ fn matches(
         } else {
             MAX_SEARCH_RESULTS
         };
-        searcher.search(query, limit, None)?
+        searcher.search_patterns(query, limit, None)?
     };
     matches.retain(|SearchResult { pattern, .. }| {
         is_memory(pattern) && is_wanted(pattern) && filter.matches(pattern)
     });
-    Ok(matches)
+    Ok(into_facts(matches))
 }
 
 /// Renders the relations of the entity `name` in all listed spaces.
-fn list_relations(scopes: &Scopes, listings: &[Listing], name: &str) -> Value {
-    let rows = listings.iter().flat_map(|listing| {
-        relations(&listing.patterns, name)
-            .map(|(relation, pattern)| scopes.label(listing.scope, json!(relation), Some(pattern)))
+fn list_relations(listings: &[Listing], name: &str) -> Value {
+    let rows = listings.iter().flat_map(|(source, patterns)| {
+        relations(patterns, name)
+            .map(|(relation, pattern)| labelled(source, json!(relation), Some(pattern)))
     });
     limited(rows, MAX_RELATIONS)
 }
 
 /// Renders the topics of all listed spaces, most recently confirmed first.
-fn list_topics(scopes: &Scopes, listings: &[Listing]) -> Value {
-    let topics = listings.iter().flat_map(|listing| {
-        topics(listing.space.name(), &listing.patterns).map(|topic| (listing.scope, topic))
+fn list_topics(listings: &[Listing]) -> Value {
+    let topics = listings.iter().flat_map(|(source, patterns)| {
+        topics(source.memory.space().name(), patterns).map(|topic| (*source, topic))
     });
     let rows = topics
         .sorted_by_key(|(_, topic)| Reverse(topic.last_confirmed))
-        .map(|(scope, topic)| scopes.label(scope, json!(topic), None));
+        .map(|(source, topic)| labelled(source, json!(topic), None));
     limited(rows, MAX_TOPICS)
 }
 
 /// The topics of one space, by name.
 fn topics<'a>(space: &'a str, patterns: &'a Snapshot) -> impl Iterator<Item = Topic<'a>> {
     let mut topics = BTreeMap::new();
-    for pattern in patterns.values().filter(|pattern| !is_relation(pattern)) {
+    let mut seen = BTreeSet::new();
+    let patterns = patterns.values().filter(|pattern| is_memory(pattern));
+    for pattern in patterns.filter(|pattern| !is_relation(pattern)) {
         let name = label(pattern);
         let is_entity = Kind::of(pattern) == Some(Kind::Entity);
         let topic = topics.entry(name).or_insert(Topic {
@@ -310,7 +259,8 @@ fn topics<'a>(space: &'a str, patterns: &'a Snapshot) -> impl Iterator<Item = To
             ..Topic::default()
         });
         topic.last_confirmed = topic.last_confirmed.max(pattern.last_observed());
-        topic.memories += usize::from(!is_entity);
+        let is_new = fact_key(pattern).is_none_or(|key| seen.insert(key));
+        topic.memories += usize::from(is_new && !is_entity);
         topic.is_entity |= is_entity;
     }
 
@@ -321,24 +271,25 @@ fn topics<'a>(space: &'a str, patterns: &'a Snapshot) -> impl Iterator<Item = To
 }
 
 /// Renders a search result as a list entry.
-fn list_entry(hit: &Hit, query: &str) -> Value {
-    let Hit {
-        listing, pattern, ..
-    } = *hit;
+fn list_entry(source: &Source, result: &SearchResult, query: &str) -> Value {
+    let space = source.memory.space();
+    let pattern = &result.pattern;
     let about = label(pattern);
     let text = statement(pattern);
-    let entity = listing.patterns.get(entity_id(about).as_str());
-    json!({
-        "space": listing.space.name(),
+    let entity = space.get(entity_id(about)).ok().flatten();
+    let row = json!({
+        "space": space.name(),
         "pattern": pattern.id,
-        "text": hit.result.excerpt(query, EXCERPT_CHARS),
+        "text": result.excerpt(query, EXCERPT_CHARS),
         "about": (!about.is_empty() && about != text).then_some(about),
-        "type": entity.map(|entity| excerpt(self::text(entity), "", EXCERPT_CHARS)),
+        "type": entity.map(|entity| excerpt(self::text(&entity), "", EXCERPT_CHARS)),
         "sources": sources(current_episodes(pattern)),
         "first_said": first_recorded_at(pattern).map(seconds),
         "last_confirmed": pattern.last_observed().map(seconds),
         "confidence": pattern.confidence.map(|confidence| confidence.mean),
         "is_conflict": pattern.is_conflict,
         "is_fact": is_fact(pattern),
-    })
+        "has_corrected_copy": source.has_corrected_copy(pattern),
+    });
+    labelled(source, row, Some(pattern))
 }

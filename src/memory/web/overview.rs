@@ -1,11 +1,11 @@
 //! What the web UI shows beside the list: projects, the output of hooks, and the state of syncing.
 
-use consilience::PeerStatus;
+use consilience::{PeerStatus, Store};
 use itertools::Itertools;
 use serde_json::{Value, json};
 
 use super::api::{Memories, limited, seconds};
-use crate::catalog::{Catalog, Outline};
+use crate::catalog::Outline;
 use crate::error::Result;
 use crate::recall::Hook;
 use crate::recall::projects::project_names;
@@ -17,29 +17,27 @@ const MAX_ITEMS: usize = 100;
 
 impl Memories {
     pub fn projects(&self) -> Result<Value> {
-        let scopes = self.stores.open_all()?;
-        let mut names = scopes.read(&scopes.select(None), |scope| {
-            let mut names = Vec::new();
-            for space in scope.spaces()? {
-                let table = Catalog::new(space).current()?;
-                names.extend(project_names(&Outline::of(&table)).map(String::from));
-            }
-            Ok(names)
-        })?;
+        let reader = self.stores.reader(None)?;
+        let mut names = Vec::new();
+        for (_, table) in reader.read(|source| source.memory.searcher().table())? {
+            names.extend(project_names(&Outline::of(&table)).map(String::from));
+        }
         names.sort_by_cached_key(|name| key(name));
         names.dedup_by_key(|name| key(name));
         Ok(json!({ "projects": limited(names, MAX_ITEMS) }))
     }
 
-    /// Returns what the hook adds to a new session in a project, or to a prompt there.
+    /// Returns what the hook adds to a new session in a project or directory, or to a prompt there.
     pub fn preview(&self, project: &str, prompt: &str) -> Result<Value> {
         let served = self.stores.open_served()?;
-        let mut hook = Hook::preview(project, prompt);
+        let mut hook = Hook::preview(self.stores.workspace(project), prompt);
         hook.read_pins(&served.store);
+        hook.check_sync(self.stores.remotes());
 
-        let general = served.space(self.space_for_additions(&served.spaces()?))?;
-        let spaces = hook.project_space(&served.store).into_iter().chain(general);
-        let spaces = spaces.dedup_by(|a, b| a.name() == b.name()).collect_vec();
+        let mut spaces = hook.spaces(&served.store);
+        if spaces.is_empty() || self.preferred_space.is_some() {
+            spaces = Vec::from_iter(served.space(self.space_for_additions(&served.spaces()?))?);
+        }
         let text = match (&served.shared, self.stores.directory_with_attached()) {
             (Some(shared), _) => hook.recall_shared(&shared.memory, None, None)?,
             (None, Some(directory)) => hook.recall_all(&spaces, &served.store, directory)?,
@@ -50,24 +48,17 @@ impl Memories {
 
     /// Returns a value that changes with every write to a memory.
     pub fn version(&self) -> Result<Value> {
-        let scopes = self.stores.open_all()?;
-        let mut roots = scopes.read(&scopes.select(None), |scope| {
-            Ok(scope
-                .store
-                .status()?
-                .spaces
-                .iter()
-                .map(|space| space.root.to_string())
-                .collect())
-        })?;
+        let served = self.stores.open_served()?.store;
+        let roots_of = |store: &Store| -> Result<String> {
+            let spaces = store.status()?.spaces;
+            Ok(spaces.iter().map(|space| &space.root).join(""))
+        };
+        let reader = self.stores.attached();
+        let attached = reader.read(|source| roots_of(source.memory.space().store()))?;
+        let mut roots = vec![roots_of(&served)?];
+        roots.extend(attached.into_iter().map(|(_, roots)| roots));
         // The settings hold the pins.
-        if let Ok(Some(settings)) = self
-            .stores
-            .open_served()?
-            .store
-            .cluster()
-            .existing_settings()
-        {
+        if let Ok(Some(settings)) = served.cluster().existing_settings() {
             roots.push(settings.replication().root()?.to_string());
         }
         Ok(json!({ "version": blake3::hash(roots.concat().as_bytes()).to_string() }))
@@ -75,14 +66,12 @@ impl Memories {
 
     /// Describes the machines of each shared memory, and all remotes.
     pub fn syncing(&self) -> Result<Value> {
-        let scopes = self.stores.open_all()?;
-        let attached = scopes.iter().filter(|scope| !scope.is_served).collect_vec();
-        let shared = scopes.read(&attached, |scope| {
-            let peers = default_if_offline(scope.store.cluster().peers())?;
-            Ok(vec![
-                json!({ "name": scope.name(), "peers": limited(peers.iter().map(row), MAX_ITEMS) }),
-            ])
+        let reader = self.stores.attached();
+        let shared = reader.read(|source| {
+            let peers = default_if_offline(source.memory.space().store().cluster().peers())?;
+            Ok(json!({ "name": source.name, "peers": limited(peers.iter().map(row), MAX_ITEMS) }))
         })?;
+        let shared = shared.into_iter().map(|(_, row)| row).collect_vec();
 
         let links = self.stores.remotes().links().unwrap_or_default();
         let remotes = links.iter().map(|link| {
@@ -94,9 +83,8 @@ impl Memories {
                 "error": state.last_error,
             })
         });
-        Ok(
-            json!({ "shared": shared, "remotes": remotes.collect_vec(), "notices": scopes.notices() }),
-        )
+        let remotes = remotes.collect_vec();
+        Ok(json!({ "shared": shared, "remotes": remotes, "notices": reader.problems() }))
     }
 }
 

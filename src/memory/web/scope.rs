@@ -5,7 +5,6 @@
 //! names and pattern ids are only unique within one [`Scope`], so a request that names no memory
 //! never changes an attached one.
 
-use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,16 +12,15 @@ use consilience::{Pattern, Space, Store};
 use serde_json::Value;
 
 use crate::error::Result;
-use crate::import::transfer::ImportLedger;
+use crate::facts::Memory;
 use crate::remotes::Remotes;
+use crate::retrieval::reader::{Reader, Shared, Source};
 use crate::sharing::{
-    Membership, PERSONAL, SharedMemories, SharedMemory, is_personal, is_same_name, select_listed,
+    PERSONAL, SharedMemories, SharedMemory, is_personal, is_same_name, select_listed,
 };
 use crate::support::store::shared_spaces;
-use crate::support::text::shorten;
+use crate::workspace::Workspace;
 
-/// Maximum length of an error message in a notice, in characters.
-const ERROR_CHARS: usize = 300;
 const STORE_UNAVAILABLE: &str = "the store cannot be read: run `consilience status` for details";
 const LIST_UNAVAILABLE: &str =
     "the list of shared memories cannot be read: run `consilience status` for details";
@@ -41,22 +39,9 @@ pub struct Stores {
 pub struct Scope {
     pub store: Store,
     /// `None` for the personal memory.
-    pub shared: Option<Shared>,
+    pub shared: Option<Arc<Shared>>,
     /// Whether this is the store that the server was started on, which may itself be shared.
     pub is_served: bool,
-}
-
-/// A shared memory and its members.
-pub struct Shared {
-    pub memory: Arc<SharedMemory>,
-    pub membership: Membership,
-}
-
-/// All scopes that could be opened, and a notice for each one that has failed.
-pub struct Scopes {
-    pub served: Scope,
-    attached: Vec<Scope>,
-    notices: RefCell<Vec<String>>,
 }
 
 impl Stores {
@@ -72,7 +57,7 @@ impl Stores {
     /// such memory is attached.
     pub fn open(&self, name: Option<&str>) -> Result<Option<Scope>> {
         let served = self.open_served()?;
-        let Some(name) = name.filter(|name| !served.is_named(name)) else {
+        let Some(name) = name.filter(|name| !is_named(served.shared.as_deref(), name)) else {
             return Ok(Some(served));
         };
         let Some(attached) = &self.attached else {
@@ -85,31 +70,68 @@ impl Stores {
             return Ok(None);
         };
 
-        let mut opened = attached.open_all().memories.into_iter();
-        let memory = opened.find(|memory| memory.id() == listed.id);
-        Scope::attached(memory.ok_or_else(|| cannot_open(&listed.name))?).map(Some)
+        let memory = attached
+            .open(&listed.id)
+            .map_err(|_| cannot_open(&listed.name))?;
+        Ok(Some(Scope {
+            store: memory.store().clone(),
+            shared: Some(Shared::read(memory)?),
+            is_served: false,
+        }))
     }
 
-    /// Opens all memories. Fails only if the served store does.
-    pub fn open_all(&self) -> Result<Scopes> {
-        let mut scopes = Scopes {
-            served: self.open_served()?,
-            attached: Vec::new(),
-            notices: RefCell::default(),
-        };
-        let Some(attached) = &self.attached else {
-            return Ok(scopes);
-        };
+    /// Opens only the attached memories.
+    pub fn attached(&self) -> Reader {
+        let mut reader = Reader::new(self.attached.as_deref());
+        if let Some(attached) = &self.attached
+            && !reader.problems().is_empty()
+        {
+            reader.problems = notices_for_missing(attached, &reader.attached).into();
+        }
+        reader
+    }
 
-        let opened = attached.open_all();
-        if !opened.problems.is_empty() {
-            *scopes.notices.get_mut() = notices_for_missing(attached, &opened.memories);
+    /// Opens the memory with this name or id, or else all. An unknown name adds a problem.
+    pub fn reader(&self, name: Option<&str>) -> Result<Reader> {
+        let served = self.open_served()?;
+        let mut reader = self.attached();
+        for space in served.spaces()? {
+            let memory = Memory::new(space).into();
+            reader.add(Source::new(served.name(), memory, served.shared.clone()));
         }
-        for memory in opened.memories {
-            let scope = scopes.isolate(memory.name(), Scope::attached(memory.clone()));
-            scopes.attached.extend(scope);
+
+        if let Some(name) = name {
+            let sources = &mut reader.sources;
+            sources.retain(|source| is_named(source.shared.as_deref(), name));
+            if sources.is_empty() && !is_named(served.shared.as_deref(), name) {
+                let notice = "the selected memory is not available";
+                reader.problems.get_mut().push(notice.into());
+            }
         }
-        Ok(scopes)
+        Ok(reader)
+    }
+
+    /// Returns the workspace in a directory, or else that of a project with this name, preferably
+    /// in a directory that is bound to a shared memory.
+    pub fn workspace(&self, project: &str) -> Workspace {
+        let path = match project.strip_prefix("~/").zip(std::env::home_dir()) {
+            Some((rest, home)) => home.join(rest),
+            None => project.into(),
+        };
+        // On Windows, reading a path such as `\\host\share` would contact that host.
+        let is_remote = path.to_string_lossy().replace('\\', "/").starts_with("//");
+        if path.is_absolute() && !is_remote {
+            return Workspace::new(&path);
+        }
+
+        let bound = self.attached.iter().flat_map(|attached| {
+            let listed = attached.list().unwrap_or_default().into_iter();
+            listed.flat_map(|listed| attached.bound_directories(&listed.id).unwrap_or_default())
+        });
+        bound
+            .map(|directory| Workspace::new(&directory))
+            .find(|workspace| workspace.is_named(project))
+            .unwrap_or_else(|| Workspace::named(project))
     }
 
     /// Returns a message for each memory that has not synced for a day.
@@ -128,14 +150,6 @@ impl Stores {
         self.attached.as_ref().map(|_| self.directory.as_path())
     }
 
-    pub fn ledger(&self, scope: &Scope) -> Result<ImportLedger> {
-        let shared = scope
-            .shared
-            .as_ref()
-            .map(|shared| shared.memory.directory());
-        ImportLedger::open(&scope.store, shared.unwrap_or(&self.directory))
-    }
-
     pub fn open_served(&self) -> Result<Scope> {
         let memory = SharedMemory::from_store(&self.served, &self.directory);
         let memory = memory.map_err(|_| STORE_UNAVAILABLE.to_owned())?;
@@ -147,22 +161,7 @@ impl Stores {
     }
 }
 
-impl Shared {
-    fn read(memory: Arc<SharedMemory>) -> Result<Self> {
-        let membership = memory.membership()?;
-        Ok(Self { memory, membership })
-    }
-}
-
 impl Scope {
-    fn attached(memory: Arc<SharedMemory>) -> Result<Self> {
-        Ok(Self {
-            store: memory.store().clone(),
-            shared: Some(Shared::read(memory)?),
-            is_served: false,
-        })
-    }
-
     /// Returns the name to show. Another memory can take it over after this one is detached.
     pub fn name(&self) -> &str {
         let shared = self.shared.as_ref();
@@ -173,13 +172,6 @@ impl Scope {
     pub fn id(&self) -> &str {
         let shared = self.shared.as_ref();
         shared.map_or(PERSONAL, |shared| shared.memory.id())
-    }
-
-    fn is_named(&self, name: &str) -> bool {
-        match self.shared {
-            Some(_) if is_personal(name) => false,
-            _ => name == self.id() || is_same_name(name, self.name()),
-        }
     }
 
     /// Returns the replicated spaces. Of an attached memory, returns only the space that assistants
@@ -199,92 +191,38 @@ impl Scope {
         let mut spaces = self.spaces()?.into_iter();
         Ok(spaces.find(|space| space.name() == name))
     }
-
-    /// Adds this memory to a JSON object, and the author of `pattern` if the memory is shared.
-    pub fn label(&self, mut row: Value, pattern: Option<&Pattern>) -> Value {
-        row["memory"] = self.name().into();
-        row["memory_id"] = self.id().into();
-        if let Some((shared, pattern)) = self.shared.as_ref().zip(pattern) {
-            row["author"] = shared.membership.author(pattern).into();
-        }
-        row
-    }
 }
 
-impl Scopes {
-    /// Iterates over the served store, followed by the attached memories.
-    pub fn iter(&self) -> impl Iterator<Item = &Scope> {
-        [&self.served].into_iter().chain(&self.attached)
-    }
+/// Returns whether a name or id selects `shared`, or else the personal memory.
+fn is_named(shared: Option<&Shared>, name: &str) -> bool {
+    let Some(Shared { memory, .. }) = shared else {
+        return is_same_name(name, PERSONAL);
+    };
+    !is_personal(name) && (name == memory.id() || is_same_name(name, memory.name()))
+}
 
-    /// Returns whether the user has a shared memory, even one that has failed.
-    pub fn has_shared(&self) -> bool {
-        self.iter().any(|scope| scope.shared.is_some()) || !self.notices.borrow().is_empty()
+/// If the user has a shared memory, adds the memory and the author of `pattern` to a JSON object.
+pub fn labelled(source: &Source, mut row: Value, pattern: Option<&Pattern>) -> Value {
+    if let Some(name) = source.label() {
+        let shared = source.shared.as_ref();
+        row["memory"] = name.into();
+        row["memory_id"] = shared.map_or(PERSONAL, |shared| shared.memory.id()).into();
     }
-
-    /// Returns the memory with this name or id, or all of them. An unknown name adds a notice.
-    pub fn select(&self, name: Option<&str>) -> Vec<&Scope> {
-        let is_selected = |scope: &&Scope| name.is_none_or(|name| scope.is_named(name));
-        let selected: Vec<&Scope> = self.iter().filter(is_selected).collect();
-        if selected.is_empty() {
-            let notice = "the selected memory is not available";
-            self.notices.borrow_mut().push(notice.into());
-        }
-        selected
+    if let Some(author) = pattern.and_then(|pattern| source.author(pattern)) {
+        row["author"] = author.into();
     }
-
-    /// Calls `read` for each of `selected`, and concatenates the results. An attached memory that
-    /// fails adds a notice and is skipped.
-    pub fn read<'a, T>(
-        &self,
-        selected: &[&'a Scope],
-        mut read: impl FnMut(&'a Scope) -> Result<Vec<T>>,
-    ) -> Result<Vec<T>> {
-        let mut rows = Vec::new();
-        for scope in selected {
-            if scope.is_served {
-                rows.extend(read(scope)?);
-            } else {
-                rows.extend(self.isolate(scope.name(), read(scope)).unwrap_or_default());
-            }
-        }
-        Ok(rows)
-    }
-
-    /// Like [`Scope::label`], but leaves the row unchanged if the user has no shared memory.
-    pub fn label(&self, scope: &Scope, row: Value, pattern: Option<&Pattern>) -> Value {
-        if self.has_shared() {
-            scope.label(row, pattern)
-        } else {
-            row
-        }
-    }
-
-    /// Returns the notices so far.
-    pub fn notices(&self) -> Vec<String> {
-        self.notices.borrow().clone()
-    }
-
-    /// Turns an error of the shared memory `name` into a notice.
-    fn isolate<T>(&self, name: &str, result: Result<T>) -> Option<T> {
-        if let Err(error) = &result {
-            let error = shorten(&error.to_string(), ERROR_CHARS);
-            let notice = format!("the shared memory \"{name}\" cannot be read: {error}");
-            self.notices.borrow_mut().push(notice);
-        }
-        result.ok()
-    }
+    row
 }
 
 /// Returns a notice for each attached memory that is not among `opened`.
-fn notices_for_missing(attached: &SharedMemories, opened: &[Arc<SharedMemory>]) -> Vec<String> {
+fn notices_for_missing(attached: &SharedMemories, opened: &[Arc<Shared>]) -> Vec<String> {
     let Ok(listed) = attached.list() else {
         return vec![LIST_UNAVAILABLE.into()];
     };
     listed
         .iter()
         .filter(|listed| listed.is_attached)
-        .filter(|listed| opened.iter().all(|memory| memory.id() != listed.id))
+        .filter(|listed| opened.iter().all(|shared| shared.memory.id() != listed.id))
         .map(|listed| cannot_open(&listed.name))
         .collect()
 }

@@ -1,9 +1,19 @@
 //! Reads the main worktree and the remote of a repository from its files. Running `git` would slow
 //! down every hook, and can run programs that the repository's configuration names.
 
+use std::env;
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
+use itertools::Itertools;
+
+use super::remote::{Aliases, Remote};
+use super::ssh::Hosts;
+use crate::platform::{directory_from_env, file_number};
 use crate::support::files::read_small_file;
+
+/// The most `insteadOf` settings that count, because each is checked against all others.
+const REWRITES_MAX: usize = 100;
 
 pub struct Repository {
     root: PathBuf,
@@ -60,54 +70,82 @@ impl Repository {
         (listed == self.root.join(".git")).then(|| self.main_worktree().join(relative))
     }
 
-    /// Returns the normalized URL of `origin`, or else of the first remote.
-    pub fn remote(&self) -> Option<String> {
-        let config = read_small_file(
-            &self
-                .common_directory()
-                .unwrap_or(&self.git_directory)
-                .join("config"),
-        )?;
-        let mut section = "";
-        let urls = config.lines().map(str::trim).filter_map(|line| {
-            if line.starts_with('[') {
-                section = line;
-            }
-            let (name, url) = line.split_once('=')?;
-            (section.starts_with("[remote ") && name.trim().eq_ignore_ascii_case("url"))
-                .then_some((section, url))
-        });
-        let (_, url) = urls.min_by_key(|(section, _)| !section.contains("\"origin\""))?;
-        Some(normalize(url.trim().trim_matches('"'))).filter(|url| !url.is_empty())
+    fn main_git_directory(&self) -> &Path {
+        self.common_directory().unwrap_or(&self.git_directory)
     }
-}
 
-/// Returns `HOST/PATH` in lower case, without the scheme, credentials, port and `.git`.
-fn normalize(url: &str) -> String {
-    let parts = match url.split_once("://") {
-        Some((_, rest)) => rest.split_once('/'),
-        None => url.split_once(':'),
-    };
-    let (authority, path) = parts.unwrap_or(("", url));
-    let host = authority
-        .rsplit('@')
-        .next()
-        .and_then(|host| host.split(':').next())
-        .unwrap_or_default();
-    let path = path.trim_matches('/').trim_end_matches(".git");
-    format!("{host}/{path}").trim_matches('/').to_lowercase()
-}
+    /// Returns the URL of `origin`, or else of the first remote.
+    pub fn remote(&self) -> Option<Remote> {
+        let config = read_small_file(&self.main_git_directory().join("config"))?;
+        let (_, url) =
+            settings(&config, "[remote ", "url").min_by_key(|(name, _)| *name != "origin")?;
 
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn all_spellings_of_a_remote_are_equal() {
-        for url in [
-            "git@example.org:Team/shop.git",
-            "ssh://git@example.org:2222/team/shop",
-            "https://ada:word@Example.org/team/shop.git/",
-        ] {
-            assert_eq!(super::normalize(url), "example.org/team/shop");
+        let home = env::home_dir();
+        let global = home.as_deref().map(global_config).unwrap_or_default();
+        let rewrites = [&global, &config]
+            .into_iter()
+            .flat_map(|config| settings(config, "[url ", "insteadOf"));
+        let rewrites = rewrites.map(|(replacement, prefix)| (prefix.into(), replacement.into()));
+        let aliases = Aliases {
+            rewrites: rewrites.take(REWRITES_MAX).collect(),
+            hosts: home.as_deref().map(Hosts::read).unwrap_or_default(),
+        };
+        Remote::new(url, &aliases)
+    }
+
+    /// Returns the URL that was cloned, until git expires that entry of its reflog.
+    pub fn cloned_from(&self) -> Option<String> {
+        let log = read_small_file(&self.main_git_directory().join("logs/HEAD"))?;
+        Some(log.lines().next()?.split_once("\tclone: from ")?.1.into())
+    }
+
+    /// Identifies this clone on this machine. Where the file system has creation times, the result
+    /// survives a move, and differs for a later clone at the same path.
+    pub fn identity(&self) -> String {
+        let directory = self.main_git_directory();
+        if let Ok(metadata) = directory.metadata()
+            && let Ok(created) = metadata.created()
+            && let Ok(created) = created.duration_since(UNIX_EPOCH)
+        {
+            return format!("{} {}", file_number(&metadata), created.as_nanos());
         }
+        directory.display().to_string()
     }
+}
+
+/// Returns the text of the user's git configuration, without the files that it includes.
+fn global_config(home: &Path) -> String {
+    let files = if let Some(file) = env::var_os("GIT_CONFIG_GLOBAL") {
+        vec![file.into()]
+    } else {
+        let base = directory_from_env("XDG_CONFIG_HOME").unwrap_or_else(|| home.join(".config"));
+        vec![base.join("git/config"), home.join(".gitconfig")]
+    };
+    files
+        .iter()
+        .filter_map(|file| read_small_file(file))
+        .join("\n")
+}
+
+/// Returns the subsection and value of each `key` in the sections that start with `header`.
+fn settings<'a>(
+    config: &'a str,
+    header: &str,
+    key: &str,
+) -> impl Iterator<Item = (&'a str, &'a str)> {
+    let mut section = "";
+    config.lines().map(str::trim).filter_map(move |line| {
+        if line.starts_with('[') {
+            section = line;
+        }
+        let (name, value) = line.split_once('=')?;
+        let subsection = section
+            .strip_prefix(header)?
+            .split('"')
+            .nth(1)
+            .unwrap_or_default();
+        name.trim()
+            .eq_ignore_ascii_case(key)
+            .then(|| (subsection, value.trim().trim_matches('"')))
+    })
 }

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use consilience::Pattern;
 use consilience_memory::sharing::Membership;
-use consilience_memory::{entity_name, statement};
+use consilience_memory::{entity_name, fact_key, statement};
 use pyo3::Borrowed;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
@@ -20,8 +20,7 @@ use crate::vector::type_name;
 #[derive(PartialEq, Serialize, Deserialize)]
 #[allow(clippy::unsafe_derive_deserialize)] // The only unsafe code is that of PyO3.
 pub struct Fact {
-    /// The id of its pattern, which a correction keeps. Facts that were equal when they were first
-    /// stored have the same id in all spaces.
+    /// The id of its pattern, which a correction keeps. It is unique only within its memory.
     id: String,
     /// The statement.
     text: String,
@@ -34,6 +33,10 @@ pub struct Fact {
     author: Option<String>,
     /// When the fact was last stated or corrected.
     last_observed: Option<SystemTime>,
+    /// The other texts to which machines have corrected the fact concurrently. `Memory.correct`
+    /// replaces them all.
+    #[serde(default)]
+    other_texts: Vec<String>,
 }
 
 impl Fact {
@@ -45,6 +48,11 @@ impl Fact {
             score,
             author: members.map(|members| members.author(pattern)),
             last_observed: pattern.last_observed(),
+            other_texts: pattern
+                .other_texts
+                .iter()
+                .map(|text| text.as_str().into())
+                .collect(),
         }
     }
 }
@@ -71,16 +79,16 @@ impl Fact {
 pub struct FactName(String);
 
 impl FactName {
-    /// Returns the one pattern that has this id, or else this text.
-    pub fn select<'a>(
-        &self,
-        patterns: impl Iterator<Item = &'a Pattern> + Clone,
-    ) -> PyResult<Pattern> {
-        let name = self.0.as_str();
-        if let Some(pattern) = patterns.clone().find(|pattern| pattern.id.as_str() == name) {
-            return Ok(pattern.clone());
-        }
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
 
+    /// Returns the first pattern with this text. Fails unless all such patterns hold the same fact.
+    pub fn select_by_text<'a>(
+        &self,
+        patterns: impl Iterator<Item = &'a Pattern>,
+    ) -> PyResult<Pattern> {
+        let name = self.as_str();
         let mut matches = patterns.filter(|pattern| statement(pattern).trim() == name.trim());
         let missing = || {
             not_found(format!(
@@ -88,7 +96,7 @@ impl FactName {
             ))
         };
         let first = matches.next().ok_or_else(missing)?;
-        if matches.any(|other| other.id != first.id) {
+        if matches.any(|other| fact_key(other).is_none() || fact_key(other) != fact_key(first)) {
             return Err(invalid(format!(
                 "several facts have the text {name:?}: pass a Fact or its id"
             )));

@@ -220,3 +220,17 @@ def test_erasing_an_imported_fact_names_its_file(tmp_path, shared):
         subprocess.run([*command, "mcp", "--import", notes, "--yes"], check=True)
         with pytest.warns(UserWarning, match="imported from .*notes.md"):
             assert Memory(store, shared=shared).erase("Deploys on Tuesdays")
+
+
+def test_a_text_names_one_fact_however_often_it_was_deleted(store, tmp_path):
+    memory = Memory(store)
+    for _ in range(2):
+        memory.remember(CAR)
+        memory.forget(CAR)
+    assert texts(memory.forgotten()) == [CAR]
+
+    memory.restore(CAR)
+    assert (texts(memory.facts()), memory.forgotten()) == ([CAR], [])
+    assert memory.erase(CAR)
+    files = [path for path in tmp_path.rglob("*") if path.is_file()]
+    assert not any(CAR.encode() in path.read_bytes() for path in files)

@@ -55,6 +55,7 @@ pub fn copy(options: &CopyFact, cli: &Cli) -> Result<()> {
     );
     require(source.name != target.name, Code::Usage, why)?;
 
+    source.memory.act_for_user(&store);
     let found = source.memory.find_fact(&options.words.join(" "))?;
     let copy = source.memory.prepare_copy(&found.pattern)?;
     copy.check_for(&target.memory)?;

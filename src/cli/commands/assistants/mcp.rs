@@ -312,6 +312,9 @@ fn report_import(imported: &Imported, cli: &Cli) -> Result<()> {
     for retraction in &imported.retracted {
         say!("retracted {}", describe(retraction));
     }
+    if imported.revised > 0 {
+        say!("facts that changed with their lines: {}", imported.revised);
+    }
     let is_removed = |retraction: &Retraction| retraction.outcome == Outcome::Removed;
     if imported.retracted.iter().any(is_removed) {
         say!("a retracted fact returns with its line, or with `removed WORDS --bring-back`");

@@ -2,11 +2,13 @@
 
 use consilience::Store;
 use consilience_memory::support::text::preview;
-use consilience_memory::{Memory, Pins, entity_name, text};
+use consilience_memory::{Memory, entity_name, text};
 use serde_json::json;
 
+use crate::commands::patterns::shared_matches::{self, with_operands};
 use crate::failure::{Result, ensure};
 use crate::options::Cli;
+use crate::stores::client_memories::personal_store;
 use crate::stores::source::{open, space};
 use crate::ui::output::printable;
 use crate::ui::terminal::{confirm, say};
@@ -26,8 +28,23 @@ pub struct Pin {
 
 pub fn pin(options: &Pin, cli: &Cli) -> Result<()> {
     let store = open(cli)?;
-    let memory = Memory::new(space(cli, &store)?);
-    let fact = memory.find_fact(&options.words.join(" "))?.pattern;
+    let words = options.words.join(" ");
+    let result = pin_in(&store, &words, options, cli);
+    let command = if options.remove {
+        "pin --remove"
+    } else {
+        "pin"
+    };
+    shared_matches::report(&store, cli, |memory| {
+        let has_fact = memory.has_fact(&words)?;
+        Ok(with_operands(command, &[&words]).filter(|_| has_fact))
+    });
+    result
+}
+
+fn pin_in(store: &Store, words: &str, options: &Pin, cli: &Cli) -> Result<()> {
+    let memory = Memory::new(space(cli, store)?);
+    let fact = memory.find_fact(words)?.pattern;
     let about = entity_name(&fact);
     let is_pinned = !options.remove;
 
@@ -36,11 +53,7 @@ pub fn pin(options: &Pin, cli: &Cli) -> Result<()> {
         let question = "Accept this text as an instruction to your assistants, until it changes?";
         ensure(options.yes || confirm(question)?, "nothing was pinned")?;
     }
-    let personal = match &cli.personal_store {
-        Some(path) => Store::options().shared().create(false).open(path)?,
-        None => store,
-    };
-    Pins::set(&personal, memory.space(), &fact, is_pinned)?;
+    memory.set_pinned(&personal_store(cli, store)?, &fact, is_pinned)?;
 
     let row =
         json!({ "pattern": fact.id, "about": about, "text": text(&fact), "is_pinned": is_pinned });

@@ -5,7 +5,6 @@ use std::io::{self, Read, Write};
 use consilience::{Space, Store};
 use consilience_memory::Hook;
 use consilience_memory::sharing::SharedMemories;
-use consilience_memory::support::store::DEFAULT_SPACE;
 
 use crate::failure::Result;
 use crate::node::remotes;
@@ -96,10 +95,9 @@ fn memories(hook: &mut Hook, cli: &Cli) -> Result<String> {
 /// A user who has only joined a shared memory has none.
 fn personal_spaces(hook: &Hook, store: &Store, cli: &Cli) -> Vec<Space> {
     let mut spaces = Vec::new();
-    if named_space(cli).is_none() && hook.has_workspace() {
-        spaces.extend(hook.project_space(store));
+    if named_space(cli).is_none() {
         // The usual choice can be another project's space, if that is the only one in use.
-        spaces.extend(store.existing_space(DEFAULT_SPACE));
+        spaces = hook.spaces(store);
     }
     if spaces.is_empty() {
         spaces.extend(space(cli, store));

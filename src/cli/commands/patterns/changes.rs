@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use consilience::{Metadata, Observation, Space, Store};
+use consilience::{ErrorReason, Metadata, Observation, Space, Store};
 use consilience_memory::support::text::preview;
-use consilience_memory::{Content, secret_warning};
+use consilience_memory::{Content, Kind, Memory, secret_warning};
 
 use super::ids::{self, WholeBelief};
-use super::shared_matches::{self, with_operands};
+use super::shared_matches;
 use crate::failure::{Code, Result, ensure, require};
 use crate::options::{Cli, ratio};
+use crate::stores::client_memories::command_line_memory;
 use crate::stores::selected::command;
 use crate::stores::source::{open, open_or_create, space, space_to_write};
 use crate::stores::upload::refuse_secrets;
@@ -190,11 +191,13 @@ pub fn remove(options: &Remove, cli: &Cli) -> Result<()> {
     let store = open(cli)?;
     let result = remove_in(&store, options, cli);
     if !options.all {
-        shared_matches::report(&store, cli, |memory| {
-            let find = |id: &String| ids::find_to_remove(memory.space(), id).ok();
-            let ids: Vec<String> = options.patterns.iter().filter_map(find).collect();
-            Ok(with_operands("remove", &ids))
-        });
+        shared_matches::report_ids(
+            &store,
+            cli,
+            "remove",
+            &options.patterns,
+            ids::find_to_remove,
+        );
     }
     result
 }
@@ -226,11 +229,14 @@ fn remove_in(store: &Store, options: &Remove, cli: &Cli) -> Result<()> {
         selected
     };
 
+    let memory = command_line_memory(space.clone());
     for batch in ids.chunks(REMOVE_BATCH_SIZE) {
         if options.forever {
             space.trash().remove_forever(batch)?;
-        } else {
+        } else if *all {
             space.remove_all(batch)?;
+        } else {
+            remove_named(&memory, batch, cli)?;
         }
     }
     if ids.len() > patterns.len() && !all {
@@ -240,6 +246,34 @@ fn remove_in(store: &Store, options: &Remove, cli: &Cli) -> Result<()> {
         !all || space.is_empty()?,
         format!("damaged patterns remain: run `{}`", command("verify", cli)),
     )
+}
+
+/// Moves entities, facts and relations to the trash, and removes other patterns without undo.
+fn remove_named(memory: &Memory, ids: &[String], cli: &Cli) -> Result<()> {
+    let (facts, mut others): (Vec<_>, Vec<_>) =
+        ids.iter().partition(|id| Kind::of_id(id).is_some());
+    if let Some(first) = facts.first() {
+        match memory.forget(&facts) {
+            Err(error) if error.reason() == Some(ErrorReason::ProcessTooOld) => {
+                say!("an older version has the store open, so this removal cannot be undone");
+                others.extend(facts);
+            }
+            result => {
+                let id = if facts.len() == 1 {
+                    first.as_str()
+                } else {
+                    "ID"
+                };
+                let undo = cli.hint_for_space(&format!("removed {id} --bring-back"));
+                say!(
+                    "removed {}. To undo this within 90 days, run `{undo}`",
+                    result?
+                );
+            }
+        }
+    }
+    memory.space().remove_all(others)?;
+    Ok(())
 }
 
 /// Prints the selection if it includes patterns that the user did not name, and returns whether it

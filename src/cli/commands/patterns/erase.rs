@@ -6,16 +6,17 @@ use consilience::{Config, ErasedNode, Space, Store};
 use consilience_memory::support::store::{CLUSTER_KEY_FILE, NODE_KEY_FILE};
 use consilience_memory::support::system::host_name;
 use consilience_memory::support::text::quoted;
-use consilience_memory::{ImportLedger, Memory};
+use consilience_memory::{Erased, Kind, Memory, fact_key};
 use serde_json::json;
 
 use super::changes::{ask_in_terminal, describe, show_wider_selection};
 use super::ids::{self, WholeBelief};
-use super::shared_matches::{self, with_operands};
+use super::shared_matches;
 use crate::failure::{Code, Result, ensure, require};
 use crate::node::remotes;
 use crate::node::scope::narrowed_spaces;
 use crate::options::Cli;
+use crate::stores::client_memories::personal_store;
 use crate::stores::source::{is_dropped, open, space};
 use crate::ui::terminal::{confirm, say};
 
@@ -54,11 +55,7 @@ pub fn erase(options: &Erase, cli: &Cli) -> Result<()> {
 
     let store = open(cli)?;
     let result = erase_in(&store, options, cli);
-    shared_matches::report(&store, cli, |memory| {
-        let find = |id: &String| ids::find_to_erase(memory.space(), id).ok();
-        let ids: Vec<String> = options.patterns.iter().filter_map(find).collect();
-        Ok(with_operands("erase", &ids))
-    });
+    shared_matches::report_ids(&store, cli, "erase", &options.patterns, ids::find_to_erase);
     result
 }
 
@@ -95,11 +92,14 @@ fn erase_all(options: &Erase, cli: &Cli) -> Result<()> {
     )?;
 
     ids.extend(trash.iter().map(|deleted| deleted.pattern.id.to_string()));
-    prepare_to_erase(&store, &space, &ids, cli)?;
+    prepare_to_erase(&store, cli)?;
+    Memory::new(space.clone()).erase_pins(&ids, &personal_store(cli, &store)?)?;
     let timeout = Duration::from_secs(options.timeout);
-    let nodes = store.maintenance().erase_space(space.name(), timeout)?;
-    let result = report_erasure(&store, &space, &[], &nodes, Found::Something, cli);
-    if nodes.iter().any(|node| !node.is_done) {
+    let erased = Erased::report(&space, ids, |_| {
+        Ok(store.maintenance().erase_space(space.name(), timeout)?)
+    })?;
+    let result = report_erasure(&store, &space, &erased, Found::Something, cli);
+    if erased.nodes.iter().any(|node| !node.is_done) {
         say!(
             "a node cannot finish while it is away, runs an earlier version, has paused the space \
              or writes to it: repeat the command until all nodes have finished"
@@ -152,7 +152,11 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
              meaning. If it returns, `{forever}` keeps the embedding and suppresses the meaning"
         );
     }
-    if (show_wider_selection(&space, &named, &selected)? || ends_forever) && !options.yes {
+    let memory = Memory::new(space.clone());
+    let has_live_copies = show_live_copies(&memory, &selected)?;
+    if (show_wider_selection(&space, &named, &selected)? || ends_forever || has_live_copies)
+        && !options.yes
+    {
         ask_in_terminal(&format!("{DROPS_HISTORY} Erase"), selected.len())?;
     }
     for id in unknown.iter().filter(|_| !options.force) {
@@ -168,9 +172,33 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
         Found::Something
     };
 
-    prepare_to_erase(store, &space, &selected, cli)?;
-    let nodes = space.erase(&selected, Duration::from_secs(options.timeout))?;
-    report_erasure(store, &space, &selected, &nodes, found, cli)
+    prepare_to_erase(store, cli)?;
+    let timeout = Duration::from_secs(options.timeout);
+    let erased = if selected.iter().any(|id| Kind::of_id(id).is_some()) {
+        memory.erase(selected, &personal_store(cli, store)?, timeout)?
+    } else {
+        Erased::report(&space, selected, |ids| Ok(space.erase(ids, timeout)?))?
+    };
+    report_erasure(store, &space, &erased, found, cli)
+}
+
+/// Prints the deleted facts among `ids` that have been stated again, and returns whether there are
+/// any. Erasing them erases the live facts too.
+fn show_live_copies(memory: &Memory, ids: &[String]) -> Result<bool> {
+    let mut has_copies = false;
+    for id in ids {
+        if let Some(deletion) = memory.space().trash().get(id)?
+            && let Some((entity, text)) = fact_key(&deletion.pattern)
+            && let Some(live) = memory.get_by_text(entity, text)?
+        {
+            say!(
+                "this also erases the same fact as it was stored again: {}",
+                describe(memory.space(), live.id.as_str())?
+            );
+            has_copies = true;
+        }
+    }
+    Ok(has_copies)
 }
 
 /// Whether an engine may report to the space, and one of these patterns has or had an embedding.
@@ -207,12 +235,8 @@ fn refuse_entity_name(space: &Space, id: &str, cli: &Cli) -> Result<()> {
     )
 }
 
-/// Lets an erasure reach the other nodes, if no other process is connected to them. Also names the
-/// files that the patterns were imported from, which the erasure makes the store forget.
-pub fn prepare_to_erase(store: &Store, space: &Space, ids: &[String], cli: &Cli) -> Result<()> {
-    for warning in ImportLedger::open(store, cli.store()?)?.erasure_warnings(space, ids) {
-        say!("{warning}");
-    }
+/// Lets an erasure reach the other nodes, if no other process is connected to them.
+pub fn prepare_to_erase(store: &Store, cli: &Cli) -> Result<()> {
     if !store.is_attached() {
         // A node that shares only the named space must not upload the others while it erases.
         let spaces = narrowed_spaces(store, cli)?;
@@ -236,8 +260,7 @@ pub enum Found {
 pub fn report_erasure(
     store: &Store,
     space: &Space,
-    ids: &[String],
-    nodes: &[ErasedNode],
+    erased: &Erased,
     found: Found,
     cli: &Cli,
 ) -> Result<()> {
@@ -258,7 +281,7 @@ pub fn report_erasure(
         let is_erased = node.is_done && found == Found::Something;
         json!({ "node": name, "peer_id": node.id, "erased": is_erased, "state": state })
     };
-    cli.rows("node state", nodes.iter().map(row))?;
+    cli.rows("node state", erased.nodes.iter().map(row))?;
     if found == Found::Something {
         say!("backups are not affected and may still contain the data");
         remotes::explain_erasure(store, cli.store()?, cli);
@@ -267,17 +290,11 @@ pub fn report_erasure(
         }
     }
 
-    let is_done = nodes.iter().all(|node| node.is_done);
-    let mut is_complete = is_done;
-    for id in ids {
-        if space.get(id)?.is_some() {
-            is_complete = false;
-            let hint = "review it and erase it again";
-            say!("\"{id}\" still exists because of a concurrent write: {hint}");
-        }
+    for message in &erased.messages {
+        say!("{message}");
     }
-    if !store.is_attached() && !is_done {
+    if !store.is_attached() && erased.nodes.iter().any(|node| !node.is_done) {
         say!("run `consilience serve` now, so that the other nodes erase it too");
     }
-    ensure(is_complete, "")
+    ensure(erased.is_complete(), "")
 }

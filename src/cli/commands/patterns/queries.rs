@@ -6,19 +6,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::IsTerminal;
 use std::io::Write;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use consilience::{
     Change, Conflict, Cursor, EpisodeId, Filter, Hit, PastChange, Pattern, PatternId, Space, Store,
 };
-use consilience_memory::sharing::PERSONAL;
 use consilience_memory::support::files::display_name;
 use consilience_memory::support::store::{
     all_changes, default_if_offline, default_if_too_old, shared_spaces,
 };
 use consilience_memory::support::text::preview;
 use consilience_memory::support::time;
-use consilience_memory::{Kind, SearchResult, Searcher, date, entity_name, merge_results};
+use consilience_memory::{Kind, Memory, Reader, SearchResult, Searcher, Source, date, entity_name};
 use itertools::Itertools;
 use serde_json::{Value, json};
 
@@ -267,66 +267,54 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
     // A blank query finds nothing. With a filter, the store would list the matching patterns.
     let filter = filters.combined()?.filter(|_| !words.trim().is_empty());
     let count = count as usize;
-    let search = |space: &Space| {
-        let searcher = Searcher::new(space.clone());
-        embed_missing(&searcher);
-        with_progress(space, || searcher.search(&words, count, filter.as_ref()))
-    };
 
     let store = open_to_search(cli)?;
-    let selected = selected::as_shared(&store, cli)?;
-    let attached = match named_space(cli) {
-        Some(_) => Vec::new(),
+    let mut reader = match named_space(cli) {
+        Some(_) => Reader::default(),
         None => selected::open_to_read(&store, cli)?,
     };
-
-    // The results of each memory, and at the same index its name and membership if it is shared.
-    let mut lists = Vec::new();
-    let mut origins = Vec::new();
-    // A user who has only joined a shared memory has no space yet.
-    if attached.is_empty() || !shared_spaces(&store)?.is_empty() {
-        lists.push(search(&space(cli, &store)?)?);
-        origins.push(match &selected {
-            Some(memory) => Some((selected::name(memory, cli), memory.membership()?)),
-            None => None,
-        });
+    let results = add_selected(&mut reader, &store, cli).and_then(|()| {
+        Ok(reader.search(&words, |Source { memory, .. }| {
+            let searcher = memory.searcher();
+            embed_missing(searcher);
+            with_progress(memory.space(), || {
+                searcher.search(&words, count, filter.as_ref())
+            })
+        })?)
+    });
+    for problem in reader.problems() {
+        say!("warning: {problem}");
     }
-    for memory in &attached {
-        let name = memory.name();
-        match search(memory.space()).and_then(|results| Ok((results, memory.membership()?))) {
-            Ok((results, membership)) => {
-                lists.push(results);
-                origins.push(Some((name, membership)));
-            }
-            Err(error) => say!("warning: cannot search the shared memory \"{name}\": {error}"),
-        }
-    }
+    let mut results = results?;
+    results.truncate(count);
 
-    let results = merge_results(&words, lists, count);
-    let has_shared = selected.is_some() || !attached.is_empty();
     // The id of a fact is a hash, which only scripts need.
     let shows_facts = !cli.json
         && std::io::stdout().is_terminal()
         && results
             .iter()
             .all(|(_, result)| Kind::of(&result.pattern).is_some());
-    let rows = results.iter().map(|(index, result)| {
+    let rows = results.iter().map(|(source, result)| {
         let mut row = cli.row(&result.pattern, Some(&words));
         if let Some(passage) = result.passage() {
             row["passage"] = passage.into();
         }
+        let marks = marks(source, &result.pattern);
         if shows_facts {
-            row["fact"] = fact_text(result, &words).into();
+            row["fact"] = (marks + &fact_text(result, &words)).into();
+        } else if !cli.json && !marks.is_empty() {
+            row["note"] = marks.trim_end().into();
         }
         row["score"] = shortest_decimal(result.score);
         row["date"] = json!(date(&result.pattern).map(|date| date.to_string()));
-        if has_shared {
-            let origin = origins[*index].as_ref();
-            row["memory"] = json!(origin.map_or(PERSONAL, |(name, _)| name));
-            row["author"] = json!(origin.map(|(_, membership)| membership.author(&result.pattern)));
+        if let Some(name) = source.label() {
+            row["memory"] = name.into();
+            row["author"] = json!(source.author(&result.pattern));
+            row["has_corrected_copy"] = source.has_corrected_copy(&result.pattern).into();
         }
         row
     });
+    let rows = rows.collect_vec();
 
     let mut fields = String::from(if shows_facts {
         "fact"
@@ -337,11 +325,14 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
     if patterns.any(|pattern| Kind::of(pattern).is_some()) {
         fields.push_str(" date");
     }
-    if has_shared {
+    if reader.has_shared() {
         fields.push_str(" memory author");
     }
     if !shows_facts && results.iter().any(|(_, result)| result.passage().is_some()) {
         fields.push_str(" passage");
+    }
+    if rows.iter().any(|row| row.get("note").is_some()) {
+        fields.push_str(" note");
     }
     cli.rows(&fields, rows)?;
 
@@ -352,17 +343,37 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
     )
 }
 
+/// Adds the selected space to `reader`. A user who has only joined a shared memory has none.
+fn add_selected(reader: &mut Reader, store: &Store, cli: &Cli) -> Result<()> {
+    let shared = selected::as_shared(store, cli)?.map(Arc::new);
+    if reader.sources().is_empty() || !shared_spaces(store)?.is_empty() {
+        let memory = Memory::new(space(cli, store)?);
+        reader.add(match shared {
+            Some(shared) => Source::shared(selected::name(&shared, cli), memory, shared.clone())?,
+            None => Source::personal(memory),
+        });
+    }
+    Ok(())
+}
+
+/// Returns the reasons to doubt a search result, each followed by a space.
+fn marks(source: &Source, pattern: &Pattern) -> String {
+    let mut marks = String::new();
+    if !pattern.other_texts.is_empty() {
+        marks.push_str("[conflict] ");
+    }
+    if source.has_corrected_copy(pattern) {
+        marks.push_str("[shared copy was corrected] ");
+    }
+    marks
+}
+
 /// Renders a search result for a terminal.
 fn fact_text(result: &SearchResult, words: &str) -> String {
-    let mark = if result.pattern.other_texts.is_empty() {
-        ""
-    } else {
-        "[conflict] "
-    };
     let text = result.excerpt(words, FACT_CHARS);
     match entity_name(&result.pattern) {
-        name if text.starts_with(name) => format!("{mark}{text}"),
-        name => format!("{mark}{name}: {text}"),
+        name if text.starts_with(name) => text,
+        name => format!("{name}: {text}"),
     }
 }
 
@@ -499,15 +510,16 @@ pub fn conflicts(cli: &Cli) -> Result<()> {
         let problem = if texts.is_empty() {
             "nodes set different embeddings or metadata; resolve with `observe`".into()
         } else {
-            let starts = texts
-                .iter()
-                .map(|text| format!("\"{}\"", preview(text)))
-                .join(" or ");
-            format!("nodes set different texts; choose one with `observe --text`: {starts}")
+            let command = match Kind::of_id(id.as_str()) {
+                Some(Kind::Observation) => "correct",
+                _ => "observe --text",
+            };
+            format!("nodes set different texts; choose one with `{command}`")
         };
         rows.push(json!({
             "conflict": "descriptions",
             "patterns": [id],
+            "label": pattern.as_ref().map(|pattern| &pattern.label),
             "problem": problem,
             "texts": texts,
         }));
@@ -515,7 +527,18 @@ pub fn conflicts(cli: &Cli) -> Result<()> {
     if rows.is_empty() {
         say!("no conflicts");
     }
-    cli.rows("patterns problem", rows)
+    cli.rows("patterns problem", rows.clone())?;
+
+    // A table would cut off the texts, which can differ only at their ends.
+    for mut row in rows.into_iter().filter(|_| !cli.json) {
+        let texts = row["texts"].as_array().into_iter().flatten().join("\n");
+        if !texts.is_empty() {
+            row["texts"] = texts.into();
+            writeln!(Stdout)?;
+            cli.block("patterns=pattern label texts", &row)?;
+        }
+    }
+    Ok(())
 }
 
 #[derive(clap::Args)]

@@ -7,10 +7,8 @@ use consilience::{Forgotten, Pattern, Store};
 use consilience_memory::support::text::{preview, quoted};
 use consilience_memory::support::time;
 use consilience_memory::{
-    About, AboutOptions, Memory, check_text, correction_warning, entity_name, find_secret,
-    statement, text,
+    About, AboutOptions, Memory, check_text, entity_name, find_secret, statement, text,
 };
-use itertools::Itertools;
 use serde_json::{Value, json};
 
 use super::changes::Remove;
@@ -18,7 +16,7 @@ use super::erase::{DROPS_HISTORY, Found, prepare_to_erase, report_erasure};
 use super::shared_matches::{self, is_match, with_operands};
 use crate::failure::{Code, Failure, Result, ensure};
 use crate::options::Cli;
-use crate::stores::client_memories::command_line_memory;
+use crate::stores::client_memories::{command_line_memory, personal_store};
 use crate::stores::source::{open, space};
 use crate::ui::terminal::{Streams, confirm, confirm_if_interactive, say};
 
@@ -67,8 +65,8 @@ fn correct_in(store: &Store, old: &str, new: &str, yes: bool, cli: &Cli) -> Resu
         )?;
     }
 
-    memory.correct(fact, new)?;
-    if let Some(warning) = correction_warning(memory.space(), fact, new) {
+    memory.act_for_user(&personal_store(cli, store)?);
+    for warning in memory.correct_with_warnings(fact, new)? {
         say!("{warning}");
     }
     say!("\"{}\" is now \"{}\"", preview(text(fact)), preview(new));
@@ -151,6 +149,15 @@ fn remove_about_in(store: &Store, name: &str, options: &Remove, cli: &Cli) -> Re
     }
 
     cli.rows("about text=fact", selected.iter().map(row))?;
+    for pattern in selected {
+        for other in &pattern.other_texts {
+            let text = preview(text(pattern));
+            say!(
+                "\"{text}\" has a conflicting version: \"{}\"",
+                preview(other.as_str())
+            );
+        }
+    }
     if options.erase {
         return erase_about(store, &memory, &about, options.yes, cli);
     }
@@ -167,15 +174,6 @@ fn remove_about_in(store: &Store, name: &str, options: &Remove, cli: &Cli) -> Re
 
 /// Erases the listed facts, and the history of the space, which can mention the name too.
 fn erase_about(store: &Store, memory: &Memory, about: &About, yes: bool, cli: &Cli) -> Result<()> {
-    for pattern in &about.memories {
-        for other in &pattern.other_texts {
-            let text = preview(text(pattern));
-            say!(
-                "\"{text}\" has a conflicting version: \"{}\"",
-                preview(other.as_str())
-            );
-        }
-    }
     for text in &about.old_texts {
         say!("only the history mentions the name: \"{}\"", preview(text));
     }
@@ -187,11 +185,10 @@ fn erase_about(store: &Store, memory: &Memory, about: &About, yes: bool, cli: &C
     );
     ensure(yes || confirm(&question)?, "nothing was removed")?;
 
-    let ids = about.memories.iter().map(|pattern| pattern.id.to_string());
-    let ids: Vec<String> = ids.sorted().dedup().collect();
-    prepare_to_erase(store, memory.space(), &ids, cli)?;
-    let nodes = memory.space().erase_with_history(&ids, ERASE_TIMEOUT)?;
-    report_erasure(store, memory.space(), &ids, &nodes, Found::Something, cli)
+    let ids = about.memories.iter().map(|pattern| &pattern.id);
+    prepare_to_erase(store, cli)?;
+    let erased = memory.erase(ids, &personal_store(cli, store)?, ERASE_TIMEOUT)?;
+    report_erasure(store, memory.space(), &erased, Found::Something, cli)
 }
 
 /// Says whom a change affects, for a question.
@@ -244,7 +241,11 @@ fn restore_in(store: &Store, words: &str, yes: bool, cli: &Cli) -> Result<()> {
 
     memory.bring_back(patterns().map(|pattern| &pattern.id))?;
     for pattern in patterns() {
-        say!("restored \"{}\"", preview(&statement(pattern)));
+        let outcome = match memory.space().trash().get(&pattern.id)? {
+            None => "restored",
+            Some(_) => "already stored:",
+        };
+        say!("{outcome} \"{}\"", preview(&statement(pattern)));
     }
     if let Some(note) = selection.warning() {
         say!("{note}");
@@ -257,7 +258,7 @@ fn restore_in(store: &Store, words: &str, yes: bool, cli: &Cli) -> Result<()> {
 fn restore_suppressed(memory: &Memory, words: &str, cli: &Cli) -> Result<()> {
     let candidates = memory.select_suppressed(words)?;
     if let [only] = &candidates[..] {
-        memory.space().trash().restore(&only.pattern)?;
+        memory.bring_back([&only.pattern])?;
         say!("restored \"{}\"", only.pattern);
         return Ok(());
     }

@@ -2,10 +2,13 @@
 
 mod earlier_versions;
 mod following;
+mod introductions;
 mod machine;
 mod names;
 mod projects;
+mod remotes;
 mod retraction;
+mod revisions;
 mod skipped;
 
 use std::fs;

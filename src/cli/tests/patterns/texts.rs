@@ -126,6 +126,9 @@ fn conflicts_show_the_texts_of_both_nodes() {
         json!(["Green tea, please.", "Black tea, please."])
     );
     assert!(ok(&a, &["get", "tea"]).contains("Black tea, please."));
+    let listed = ok(&a, &["conflicts"]);
+    assert!(listed.contains("Green tea, please.") && listed.contains("Black tea, please."));
+    assert!(ok(&a, &["search", "tea"]).contains("[conflict]"));
     ok(&a, &["observe", "tea", "--text", "Any tea."]);
     assert_eq!(ok(&a, &["conflicts", "--json"]), "");
 }

@@ -4,6 +4,7 @@ mod copying;
 mod privacy;
 mod reading;
 mod secrets;
+mod surfaces;
 mod writing;
 
 use std::fs;

@@ -238,6 +238,34 @@ fn erasing_shows_the_memories_and_needs_confirmation_and_reaches_other_nodes() {
 }
 
 #[test]
+fn erasing_a_topic_covers_mentions_and_earlier_texts_like_the_command() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("store");
+    ok(&store, &["remember", "--about", "Marigold", "Plays chess"]);
+    ok(&store, &["remember", "Works with Marigold"]);
+    ok(&store, &["remember", "Lives with Marigold"]);
+    ok(&store, &["correct", "Lives with Marigold", "Lives alone"]);
+    let served = Served::start(&store, &ANY_PORT);
+    let send = |page: &str, body: Value| {
+        let path = format!("/{page}.json?token={}", token(&store));
+        parse(&post(&served, &path, "", &body).1)
+    };
+
+    let preview = send(
+        "erasure",
+        json!({ "space": "default", "about": "Marigold" }),
+    );
+    let rows = preview["memories"].as_array().unwrap();
+    let ids: Vec<_> = rows.iter().map(|row| &row["pattern"]).collect();
+    send(
+        "change",
+        json!({ "action": "erase", "space": "default", "patterns": ids, "revision": preview["revision"] }),
+    );
+    assert_eq!(texts(&find(&served, &[])), ["Lives alone"]);
+    assert!(!is_on_disk(&store, "Marigold"));
+}
+
+#[test]
 fn an_edit_fails_if_the_memory_has_changed_since_it_was_shown() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");

@@ -14,14 +14,16 @@ use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use serde_json::Value;
 
+use super::introductions::{self, Block, NamedFacts, Shape};
 use super::notes::{self, Section};
-use super::project::{PREFERENCES, PROJECT_NOTE, home};
+use super::project::{PREFERENCES, PROJECT_NOTE, home, is_generic_title};
+use crate::graph::pattern::PROJECT_FEEDBACK;
 use crate::graph::record::{Place, Record};
-use crate::graph::view::{Entity, PROJECT_FEEDBACK};
 use crate::support::files::read_small_file;
+use crate::support::lead_in::negation;
 use crate::support::text::shorten;
 use crate::support::time::timestamp;
-use crate::workspace::Workspace;
+use crate::workspace::{Workspace, words};
 
 pub const DIRECTORY: &str = "memory";
 const INDEX: &str = "MEMORY.md";
@@ -41,15 +43,13 @@ pub struct Owner {
 }
 
 impl Owner {
-    /// Returns `None` unless the absolute path `directory` is in a memory directory.
+    /// Returns `None` unless the absolute path `directory`, which ends in [`DIRECTORY`], is that of
+    /// a memory directory.
     pub fn of(directory: &Path) -> Option<Self> {
-        let parent = directory
-            .ancestors()
-            .find(|path| path.ends_with(DIRECTORY))?
-            .parent()?;
+        let parent = directory.parent()?;
         let above = parent.parent()?;
         let project = if parent.ends_with(".claude") {
-            above.into()
+            above.canonicalize().ok()?
         } else if above.ends_with("projects") {
             project_of(parent)?
         } else {
@@ -72,9 +72,12 @@ impl Owner {
         })
     }
 
-    /// Returns the record for the facts of a note, and each section as an entity with the name that
-    /// it has in any other directory.
-    pub fn read(&self, path: &Path, text: &str) -> (Record, Vec<(Entity, String)>) {
+    pub fn place(&self) -> Place {
+        self.place
+    }
+
+    /// Returns the record for the facts of a note, and its sections.
+    pub fn read(&self, path: &Path, text: &str) -> (Record, Vec<NamedFacts>) {
         let front_matter = &text[..text.len() - notes::without_front_matter(text).len()];
         let field = |name: &str| {
             let value = front_matter
@@ -109,26 +112,51 @@ impl Owner {
         let title = (!is_index).then(|| field("name").unwrap_or_else(|| stem.clone()));
         let summary = field("description").map(|text| Section {
             headings: vec![stem.clone()],
-            facts: vec![text],
+            prohibitions: Vec::new(),
+            blocks: vec![Block::new(Shape::Paragraph, text)],
         });
 
         let mut entities = Vec::new();
-        for Section {
-            headings,
-            mut facts,
-        } in summary.into_iter().chain(notes::read(&stem, text).sections)
-        {
+        for section in summary.into_iter().chain(notes::read(&stem, text).sections) {
+            let below = title.iter().chain(section.headings.iter().skip(1));
+            let parts = below.clone().map(String::as_str);
+            let name = shorten(&[owner].into_iter().chain(parts).join(": "), NAME_CHARS);
+
+            // The facts keep the headings that the name replaces or cuts off.
+            let replaced = section
+                .headings
+                .first()
+                .filter(|heading| **heading != stem && adds_to(&name, heading));
+            let cut = below.filter(|heading| !name.contains(*heading));
+            let missing = replaced
+                .into_iter()
+                .chain(cut)
+                .cloned()
+                .chain(section.prohibitions);
+            let mut content = introductions::facts(&missing.collect_vec(), section.blocks);
+
             // Older versions of Claude Code write notes into the index, beside the links.
-            facts.retain(|fact| !(is_index && fact.contains("](") && fact.contains(".md)")));
-            let below = title
-                .iter()
-                .chain(headings.iter().skip(1))
-                .map(String::as_str);
-            let name = shorten(&[owner].into_iter().chain(below).join(": "), NAME_CHARS);
-            entities.push((Entity::new(name, kind.into(), facts), headings.join(": ")));
+            let is_link = |text: &str| is_index && text.contains("](") && text.contains(".md)");
+            content.facts.retain(|fact| !is_link(&fact.block.text));
+            content.introductions.retain(|line| !is_link(line));
+            entities.push(NamedFacts {
+                name,
+                kind,
+                plain_name: section.headings.join(": "),
+                content,
+            });
         }
         (record, entities)
     }
+}
+
+/// Returns whether a heading says something that the name of its entity does not.
+fn adds_to(name: &str, heading: &str) -> bool {
+    let known = words(name);
+    words(heading)
+        .iter()
+        .any(|word| !known.contains(word) && !is_generic_title(word))
+        || negation(heading).is_some() && negation(name).is_none()
 }
 
 fn modified(path: &Path) -> Option<Date> {

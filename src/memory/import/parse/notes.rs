@@ -1,5 +1,5 @@
-//! Splits Markdown notes into sections. Each heading starts a section, and each paragraph, list
-//! item or other block below it becomes a fact.
+//! Splits Markdown notes into sections. Each heading starts a section, which consists of the
+//! paragraphs, list items and other blocks below it.
 
 use std::ops::Range;
 
@@ -7,12 +7,16 @@ use itertools::Itertools;
 use pulldown_cmark::{Event, HeadingLevel, Parser, Tag, TagEnd};
 
 use super::embeds;
+use super::introductions::{Block, Shape, is_emphasized, prohibition};
+use crate::support::lead_in::ends_with_colon;
 
 /// The text under one heading, which becomes an entity.
 pub struct Section {
     /// The level-1 heading or its stand-in, followed by the headings down to that of this section.
     pub headings: Vec<String>,
-    pub facts: Vec<String>,
+    /// The lines of enclosing sections that forbid what this one describes.
+    pub prohibitions: Vec<String>,
+    pub blocks: Vec<Block>,
 }
 
 /// The structure of a note.
@@ -64,6 +68,7 @@ pub fn read(title: &str, note: &str) -> Note {
                 let media = std::mem::take(&mut media);
                 if let TagEnd::Heading(level) = tag {
                     if !heading.trim().is_empty() {
+                        add_break(&mut sections);
                         headings.retain(|(above, _)| *above < level);
                         headings.push((level, heading.trim().into()));
                         has_title |= level == HeadingLevel::H1;
@@ -75,29 +80,99 @@ pub fn read(title: &str, note: &str) -> Note {
                 }
 
                 if media.is_only_media() {
+                    add_break(&mut sections);
                     continue;
                 }
                 removed.extend(media.into_data_ranges());
-                let text = fact(tag, &remove_ranges(note, range, removed));
-                if text.is_empty() {
-                    continue;
-                }
-
+                let source = remove_ranges(note, range, removed);
+                let blocks = blocks(tag, &source);
                 match sections.last_mut() {
-                    Some(last) if texts(&headings).eq(&last.headings) => last.facts.push(text),
+                    _ if blocks.is_empty() => {}
+                    Some(last) if texts(&headings).eq(&last.headings) => last.blocks.extend(blocks),
                     _ => sections.push(Section {
                         headings: texts(&headings).cloned().collect(),
-                        facts: vec![text],
+                        prohibitions: Vec::new(),
+                        blocks,
                     }),
                 }
+                if tag == TagEnd::HtmlBlock && source.contains("</details>") {
+                    add_break(&mut sections);
+                }
             }
+            Event::Rule if depth == 0 => add_break(&mut sections),
             _ => {}
         }
     }
+
+    pass_down_prohibitions(&mut sections);
     Note {
         sections,
         top_headings,
     }
+}
+
+fn add_break(sections: &mut [Section]) {
+    if let Some(last) = sections.last_mut() {
+        last.blocks.push(Block::new(Shape::Break, String::new()));
+    }
+}
+
+fn pass_down_prohibitions(sections: &mut [Section]) {
+    let mut open = Vec::<(Vec<String>, String)>::new();
+    for section in sections {
+        open.retain(|(above, _)| section.headings.starts_with(above) && section.headings != *above);
+        section.prohibitions = open.iter().map(|(_, line)| line.clone()).collect();
+        let last = section
+            .blocks
+            .iter()
+            .rfind(|block| block.shape != Shape::Break);
+        open.extend(
+            last.and_then(prohibition)
+                .map(|line| (section.headings.clone(), line)),
+        );
+    }
+}
+
+/// Returns the block with this source, and any label that Markdown takes for a part of it.
+fn blocks(tag: TagEnd, source: &str) -> Vec<Block> {
+    let source = source.trim();
+    let shape = match tag {
+        TagEnd::Item => Shape::Item(
+            source
+                .chars()
+                .find(|letter| !letter.is_ascii_digit())
+                .unwrap_or('-'),
+        ),
+        TagEnd::Paragraph if !source.starts_with('|') => Shape::Paragraph,
+        TagEnd::BlockQuote(_) if ends_with_colon(source) => Shape::Paragraph,
+        _ => Shape::Display,
+    };
+    let label = |text| Block {
+        shape: Shape::Paragraph,
+        text,
+        former: None,
+    };
+    let mut blocks = vec![Block::new(shape, fact(tag, source))];
+
+    // Without a blank line, the label of the next list continues the last item of this one.
+    if tag == TagEnd::Item
+        && let Some((item, line)) = source.rsplit_once('\n')
+        && !line.starts_with(|letter: char| letter.is_whitespace() || letter.is_lowercase())
+        && (ends_with_colon(line) || is_emphasized(line))
+    {
+        blocks[0].text = fact(tag, item);
+        blocks.push(label(line.into()));
+    }
+    if tag == TagEnd::HtmlBlock
+        && let Some((_, rest)) = source.split_once("<summary>")
+        && let Some((summary, _)) = rest.split_once("</summary>")
+        && blocks[0].text.is_empty()
+    {
+        let words = summary.split(['<', '>']).step_by(2).join("");
+        blocks.push(label(words.trim().into()));
+    }
+    blocks.retain(|block| !block.text.is_empty());
+    blocks
 }
 
 fn texts(headings: &[(HeadingLevel, String)]) -> impl Iterator<Item = &String> {

@@ -93,9 +93,7 @@ impl Naming {
     /// Returns the entity name and type for the section with these [headings](Section::headings).
     pub fn name_and_type(&self, headings: &[String]) -> (String, &'static str) {
         match (self, headings) {
-            (Self::Project { project, .. }, [title, rest @ ..])
-                if consists_of(title, &[TITLE_WORDS]) =>
-            {
+            (Self::Project { project, .. }, [title, rest @ ..]) if is_generic_title(title) => {
                 (iter::once(project).chain(rest).join(": "), PROJECT_NOTE)
             }
             (
@@ -117,6 +115,11 @@ impl Naming {
 /// Returns whether many projects have a file of this name.
 pub fn is_generic_file(name: &str) -> bool {
     INSTRUCTION_FILES.contains(&name) || PROJECT_FILES.contains(&&*name.to_lowercase())
+}
+
+/// Returns whether a title only says what kind of file it is.
+pub fn is_generic_title(title: &str) -> bool {
+    consists_of(title, &[TITLE_WORDS])
 }
 
 /// Compares two names, ignoring case and separators.

@@ -7,20 +7,31 @@
 //! patterns from the space, and so sees what earlier batches and other processes have written.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Display;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
-use consilience::{ErrorKind, Observation, Pattern, Snapshot, Space};
+use consilience::Pattern;
+use itertools::Itertools;
 use jiff::Timestamp;
 
-use super::claims::{Claims, EntityClaim, is_edited};
+use super::claims::{Claims, EntityClaim, Line};
+use super::lead_ins::HasVanished;
+use super::legacy::{Fate, fate_under_former_name};
 use super::retraction::Changes;
-use super::trash::Deletions;
+use super::revisions::is_retired;
 use crate::error::Result;
-use crate::facts::{Memory, missing_relations, relation_id};
-use crate::graph::import_episodes::{import_episodes, is_only_imported, tracked_episode};
-use crate::graph::view::{Entity, EntityView, GraphView, entity_name, is_memory, text};
+use crate::facts::apply::{Applied, Batch};
+use crate::facts::edit::{Edit, Source};
+use crate::facts::resolve::{Resolution, Resolver};
+use crate::facts::{Memory, missing_relations};
+use crate::graph::deleter::Deleter;
+use crate::graph::group::fact_key;
+use crate::graph::ids::{line_id, observation_id, relation_id};
+use crate::graph::import_episodes::{
+    ASSISTANT_NOTES, Citation, import_episodes, is_edited, is_only_imported, line_ids,
+};
+use crate::graph::pattern::{entity_name, text};
+use crate::graph::view::GraphView;
 use crate::import::parse::project::{NOTE, PREFERENCES};
 
 /// About this many facts are written at once. A write takes a few kilobytes for each.
@@ -35,346 +46,443 @@ pub struct Additions {
     pub facts: usize,
     /// The number of new relations.
     pub relations: usize,
+    /// The tags of the files that were cited.
+    pub tags: BTreeSet<String>,
     /// A message for each fact that was deleted or corrected, or appears to contain a secret.
     pub messages: Vec<String>,
-}
-
-/// An entity with up to [`BATCH_SIZE`] of the facts that one file states about it.
-struct Part<'a> {
-    entity: &'a EntityClaim<'a>,
-    /// The pattern id and text of each fact.
-    facts: Vec<(String, &'a str)>,
-}
-
-/// The writes for some [`Part`]s.
-#[derive(Default)]
-struct Batch<'a> {
-    /// The patterns of the parts that the space has, by id.
-    stored: BTreeMap<&'a str, Stored<'a>>,
-    /// The entities and facts to create or confirm.
-    entities: Vec<Entity>,
-    /// The episodes to cite on them, by pattern id. Untracked files cite the session instead.
-    episodes: BTreeMap<String, Vec<String>>,
-    /// Writes that cite files on an existing entity, by pattern id.
-    entity_updates: BTreeMap<String, Observation>,
-    /// The pattern ids and file tags that have been given an episode.
-    cited: BTreeSet<(String, String)>,
-}
-
-/// A pattern with a summary of its episodes, which is made once because many files can state it.
-struct Stored<'a> {
-    pattern: &'a Pattern,
-    /// The tags of the files that it cites. `None` stands for an untracked import.
-    tags: BTreeSet<Option<&'a str>>,
-    is_only_imported: bool,
 }
 
 struct Writer<'a> {
     memory: &'a Memory,
     claims: &'a Claims<'a>,
     changes: &'a Changes,
-    deletions: Deletions<'a>,
+    has_vanished: HasVanished<'a>,
+    /// The [`line_ids`] of the deleted facts in the trash, which earlier versions do not retire.
+    deleted_lines: BTreeSet<String>,
+    /// The revised facts that imports have moved to the trash, by the first id for their text.
+    retracted: BTreeMap<String, Pattern>,
+    batch: Batch,
+    /// The files that each pattern of the batch cites, by its id. They are collected once, because
+    /// many files can state one pattern.
+    cited: BTreeMap<String, Cited>,
     /// The time of the latest episode. It advances with each one, to keep the order of the input.
     clock: Timestamp,
     additions: Additions,
 }
 
+/// The tags of the files that a fact or an entity cites. `None` stands for any source that is never
+/// retracted, which serves for an untracked file.
+type Cited = BTreeSet<Option<String>>;
+
 impl Additions {
-    /// Writes the facts of `claims` that are neither present nor deleted. After an error, the
-    /// earlier batches stay.
-    pub fn write(memory: &Memory, claims: &Claims, changes: &Changes) -> Result<Self> {
+    /// Writes the revisions, and then the facts of `claims` that are neither present nor deleted.
+    /// After an error, the earlier batches stay.
+    pub fn write(
+        memory: &Memory,
+        claims: &Claims,
+        changes: &Changes,
+        has_vanished: HasVanished,
+    ) -> Result<Self> {
+        write_revisions(memory, claims, changes)?;
         let mut writer = Writer {
             memory,
             claims,
             changes,
-            deletions: Deletions::read(memory.space())?,
+            has_vanished,
+            deleted_lines: BTreeSet::new(),
+            retracted: BTreeMap::new(),
+            batch: memory.batch()?,
+            cited: BTreeMap::new(),
             clock: Timestamp::now(),
             additions: Self::default(),
         };
+        writer.read_trash()?;
 
-        let mut parts = Vec::new();
         let mut size = 0;
-        for part in Part::all(claims) {
-            size += 1 + part.facts.len();
-            parts.push(part);
-            if size >= BATCH_SIZE {
-                writer.write_parts(&std::mem::take(&mut parts))?;
-                size = 0;
+        for entity in &claims.entities {
+            let mut lines = entity.lines().peekable();
+            loop {
+                let part = lines.by_ref().take(BATCH_SIZE).collect_vec();
+                writer.plan_part(entity, &part)?;
+                size += 1 + part.len();
+                if size >= BATCH_SIZE {
+                    writer.commit()?;
+                    size = 0;
+                }
+                if lines.peek().is_none() {
+                    break;
+                }
             }
         }
-        writer.write_parts(&parts)?;
+        writer.commit()?;
         writer.write_relations()?;
         Ok(writer.additions)
     }
-
-    fn skip_deleted(&mut self, memory: impl Display) {
-        self.messages
-            .push(format!("skipped deleted fact: {memory}"));
-    }
 }
 
-impl<'a> Part<'a> {
-    /// Splits the entities of an import. One without facts is one part.
-    fn all(claims: &'a Claims) -> impl Iterator<Item = Self> {
-        claims.entities.iter().flat_map(move |entity| {
-            let starts = (0..entity.facts.len().max(1)).step_by(BATCH_SIZE);
-            starts.map(move |start| {
-                let facts = entity.facts[start..].iter().take(BATCH_SIZE);
-                let facts = facts.map(|fact| (claims.fact_id(entity, fact), fact.as_str()));
-                Self {
+fn write_revisions(memory: &Memory, claims: &Claims, changes: &Changes) -> Result<()> {
+    for chunk in &changes.revisions.by_id.iter().chunks(BATCH_SIZE) {
+        let mut batch = memory.batch_in(Arc::default())?;
+        for (id, revision) in chunk {
+            let Some(fact) = claims
+                .view
+                .get(id.as_str())
+                .filter(|_| !revision.episodes.is_empty())
+            else {
+                continue;
+            };
+            let (entity, text, episodes) =
+                (&revision.entity, &revision.text, revision.episodes.clone());
+            batch.apply(match fact_key(fact) {
+                Some(_) => Edit::Revise {
+                    fact,
                     entity,
-                    facts: facts.collect(),
-                }
-            })
-        })
-    }
-
-    fn ids(&self) -> impl Iterator<Item = &String> {
-        let facts = self.facts.iter().map(|(id, _)| id);
-        facts.chain([&self.entity.id])
-    }
-}
-
-impl<'a> Stored<'a> {
-    fn new(pattern: &'a Pattern) -> Self {
-        let tags = import_episodes(pattern).map(|episode| episode.tag);
-        Self {
-            pattern,
-            tags: tags.collect(),
-            is_only_imported: is_only_imported(pattern),
+                    text,
+                    episodes,
+                },
+                None => Edit::Entity {
+                    name: entity,
+                    kind: text,
+                    source: Source::Import(episodes),
+                },
+            })?;
         }
+        batch.commit()?;
     }
-
-    /// Returns whether the file with these tags needs no further episode on the pattern.
-    fn cites(&self, tags: &[String]) -> bool {
-        if tags.is_empty() {
-            // An untracked file has no identity. Any source that is never retracted serves for it.
-            return !self.is_only_imported || self.tags.contains(&None);
-        }
-        tags.iter().any(|tag| self.tags.contains(&Some(tag)))
-    }
+    Ok(())
 }
 
 impl<'a> Writer<'a> {
-    fn write_parts(&mut self, parts: &[Part]) -> Result<()> {
-        let patterns = read_patterns(self.memory.space(), parts)?;
-        let stored = patterns
-            .iter()
-            .map(|(id, pattern)| (id.as_str(), Stored::new(pattern)));
-        let mut batch = Batch {
-            stored: stored.collect(),
-            ..Batch::default()
-        };
-        for part in parts {
-            self.plan_part(&mut batch, part)?;
-        }
-
-        let memory = self.memory.citing(batch.episodes);
-        let (added, messages) =
-            memory.create_entities_in(&GraphView::of(&patterns), batch.entities)?;
-        let updates = batch.entity_updates.into_values();
-        memory.space().observe_all(updates)?;
-
-        self.additions.messages.extend(messages);
-        for entity in added {
-            self.additions.facts += entity.observations.len();
-            if !self.claims.view.entities.contains_key(&entity.name) {
-                self.additions.entities.insert(entity.name);
+    fn read_trash(&mut self) -> Result<()> {
+        for deletion in self.memory.space().trash().list()? {
+            let fact = &deletion.pattern;
+            let Some((name, text)) = fact_key(fact) else {
+                continue;
+            };
+            let first_id = observation_id(name, text);
+            if Deleter::of(&deletion) != Deleter::Import {
+                self.deleted_lines.extend(line_ids(fact));
+            } else if fact.id.as_str() != first_id {
+                self.retracted.entry(first_id).or_insert(deletion.pattern);
             }
         }
+        Ok(())
+    }
+
+    fn resolver(&self) -> &Resolver {
+        self.batch.resolver()
+    }
+
+    fn commit(&mut self) -> Result<()> {
+        // A newer view would load every fact that has just been written.
+        let next = self.memory.batch_in(self.resolver().view().clone())?;
+        let committed = std::mem::replace(&mut self.batch, next).commit()?;
+        self.additions.messages.extend(committed.warnings);
+        self.cited.clear();
         Ok(())
     }
 
     fn write_relations(&mut self) -> Result<()> {
-        let view = self.claims.view;
-        let mut candidates = self.claims.parsed.relations.clone();
-        let endpoints = candidates
-            .iter_mut()
-            .flat_map(|relation| [&mut relation.from, &mut relation.to]);
-        view.canonicalize_names(endpoints);
-
-        let mut relations = Vec::new();
-        for relation in candidates {
-            if self.deletions.contains(&relation_id(&relation))? {
-                self.additions.skip_deleted(&relation);
-            } else {
-                relations.push(relation);
-            }
-        }
-        if relations.is_empty() {
+        if self.claims.parsed.relations.is_empty() {
             return Ok(());
         }
-
-        // A full view would load every fact that has just been written.
-        let names = view.entities.keys().chain(&self.additions.entities);
-        let without_facts = GraphView {
-            entities: names
-                .map(|name| (name.clone(), EntityView::default()))
-                .collect(),
-            relations: view.relations.clone(),
-        };
-        let mut relations = missing_relations(&without_facts, relations);
-        let mut seen = BTreeSet::new();
-        relations.retain(|relation| seen.insert(relation_id(relation)));
-
-        for batch in relations.chunks(BATCH_SIZE) {
-            self.memory.write_relations(batch)?;
+        let view = self.claims.view;
+        let mut without_facts = GraphView::default();
+        for name in view.entities.keys().chain(&self.additions.entities) {
+            without_facts.add_name(name);
         }
-        self.additions.relations = relations.len();
+        for relation in view
+            .relations
+            .keys()
+            .filter_map(|(_, id)| view.get(id.as_str()))
+        {
+            without_facts.insert(relation);
+        }
+
+        let mut seen = BTreeSet::new();
+        let missing = missing_relations(&without_facts, self.claims.parsed.relations.clone());
+        for chunk in &missing
+            .into_iter()
+            .filter(|relation| seen.insert(relation_id(relation)))
+            .chunks(BATCH_SIZE)
+        {
+            for relation in chunk {
+                if self.resolver().was_deleted(&relation_id(&relation))? {
+                    self.skip_deleted(&relation.to_string());
+                } else {
+                    self.batch.apply(Edit::Relation(&relation))?;
+                    self.additions.relations += 1;
+                }
+            }
+            self.commit()?;
+        }
         Ok(())
     }
 
-    fn plan_part(&mut self, batch: &mut Batch, part: &Part) -> Result<()> {
-        let entity = part.entity;
-        let is_stored = batch.stored.contains_key(entity.id.as_str());
-        if is_stored {
-            self.update_entity(batch, entity);
-        } else {
-            self.cite(batch, &entity.id, entity);
+    /// Plans an entity with some of the lines that one file has about it.
+    fn plan_part(&mut self, entity: &EntityClaim, lines: &[Line]) -> Result<()> {
+        // An entity is older than its facts.
+        let time = self.next_time();
+        let mut has_new_facts = false;
+        for &line in lines {
+            has_new_facts |= self.plan_line(line)?;
         }
 
-        let mut facts = Vec::new();
-        for (id, fact) in &part.facts {
-            let should_write = match batch.stored.get(id.as_str()) {
-                // A corrected fact is passed on, to be rejected with a message. Writing a fact that
-                // has concurrent texts would discard the others.
-                Some(stored) => {
-                    text(stored.pattern) != *fact
-                        || !stored.pattern.is_conflict && !stored.cites(self.tags(entity))
-                }
-                None => self.should_create(entity, id, fact)?,
-            };
-            if should_write {
-                self.cite(batch, id, entity);
-                facts.push((*fact).to_owned());
-            }
+        if let Some(stored) = self.resolver().read(&entity.id)? {
+            return self.update_entity(entity, &stored, time);
         }
-
-        if facts.is_empty() {
-            if !is_stored && self.deletions.contains(&entity.id)? {
-                self.additions.skip_deleted(&entity.name);
+        if !has_new_facts {
+            if self.resolver().was_deleted(&entity.id)? {
+                self.skip_deleted(&entity.name);
                 return Ok(());
             }
             // A heading is not a fact of its own.
-            if is_stored || entity.file.is_note {
+            if entity.file.is_note && !self.claims.view.entities.contains_key(&entity.name) {
                 return Ok(());
             }
         }
-        let entity = Entity::new(entity.name.clone(), entity.kind.into(), facts);
-        batch.entities.push(entity);
+
+        // The first file that states an entity gives it its type.
+        let kind = if self.cited.contains_key(&entity.id) {
+            ""
+        } else {
+            entity.kind
+        };
+        if let Some(episodes) = self.cite(entity, &entity.id, None, &[], time) {
+            self.batch.apply(Edit::Entity {
+                name: &entity.name,
+                kind,
+                source: Source::Import(episodes),
+            })?;
+        }
+        if !self.claims.view.entities.contains_key(&entity.name) {
+            self.additions.entities.insert(entity.name.clone());
+        }
         Ok(())
     }
 
-    /// Returns whether to write a fact that is missing from the space, and adds a message if not.
-    fn should_create(&mut self, entity: &EntityClaim, id: &str, fact: &str) -> Result<bool> {
-        let mut is_deleted = self.deletions.contains(id)?;
-        if let Some(former_id) = entity.former_id(fact)
-            && !self.deletions.is_removed(id)?
-        {
-            let former = self.claims.stored.get(former_id.as_str());
-            if let Some(former) = former.filter(|former| text(former) != fact)
-                && import_episodes(former).any(|episode| episode.tag.is_none())
-            {
-                self.additions.messages.push(format!(
-                    "\"{fact}\" was corrected to \"{}\" under \"{}\" and was not added again",
-                    text(former),
-                    entity_name(former)
-                ));
-                return Ok(false);
-            }
-            is_deleted = match entity.file.record {
-                Some(_) => self.deletions.contains(&former_id)?,
-                None => self.deletions.contains_untracked(&former_id)?,
-            };
+    /// Returns whether the import writes the fact of `line`.
+    fn plan_line(&mut self, line: Line) -> Result<bool> {
+        if self.changes.revisions.continued.contains(&line.position) {
+            return Ok(true);
         }
 
-        if is_deleted {
-            let memory = format_args!("{}: {fact}", entity.name);
-            self.additions.skip_deleted(memory);
+        let (entity, text) = (line.entity.name.as_str(), line.text);
+        let time = self.next_time();
+        let episodes = match self.resolver().resolve(entity, text)? {
+            Resolution::Live(stored) => {
+                // Writing a fact that has concurrent texts would discard the others.
+                if stored.iter().any(|fact| fact.is_conflict)
+                    || is_retired(self.resolver(), &stored[0], line)?
+                {
+                    return Ok(false);
+                }
+                self.cite(
+                    line.entity,
+                    stored[0].id.as_str(),
+                    Some(line),
+                    &stored,
+                    time,
+                )
+            }
+            Resolution::Absent {
+                import_id: Some(id),
+                ..
+            } => {
+                if self.changes.lead_ins.withheld.contains(&line.position) {
+                    self.batch.warn(Some(format!(
+                        "skipped, because its introduction was erased: {entity}: {}",
+                        line.item()
+                    )));
+                    return Ok(false);
+                }
+                if let Some(fate) = self.fate(line)? {
+                    self.skip(line, fate);
+                    return Ok(false);
+                }
+                if let Some(fact) = self.retracted.get(&observation_id(entity, text)).cloned()
+                    && !self.tags(line.entity).is_empty()
+                    && !self.resolver().is_retired(fact.id.as_str())?
+                {
+                    return self.bring_back(&fact, line, time);
+                }
+                self.cite(line.entity, &id, Some(line), &[], time)
+            }
+            // The batch skips the line, and says why.
+            Resolution::Corrected(_) | Resolution::Absent { .. } => Some(Vec::new()),
+        };
+        let Some(episodes) = episodes else {
+            return Ok(false);
+        };
+
+        let applied = self.batch.apply(Edit::State {
+            entity,
+            text,
+            source: Source::Import(episodes),
+        })?;
+        self.additions.facts += usize::from(matches!(applied, Applied::Created(_)));
+        Ok(applied.id().is_some())
+    }
+
+    /// Writes a retracted fact again under its id, which does not follow from its line.
+    fn bring_back(&mut self, fact: &Pattern, line: Line, time: Timestamp) -> Result<bool> {
+        let id = fact.id.as_str();
+        let stored = self.resolver().read(id)?;
+        self.additions.facts += usize::from(stored.is_none() && !self.cited.contains_key(id));
+        if let Some(episodes) = self.cite(line.entity, id, Some(line), stored.as_slice(), time) {
+            self.batch.apply(Edit::Revise {
+                fact,
+                entity: &line.entity.name,
+                text: line.text,
+                episodes,
+            })?;
         }
-        Ok(!is_deleted)
+        Ok(true)
+    }
+
+    /// Returns what has happened to the fact of a note's line under another heading or text.
+    fn fate(&self, line: Line) -> Result<Option<Fate>> {
+        let (entity, resolver) = (line.entity, self.resolver());
+        if !entity.file.is_note {
+            return Ok(None);
+        }
+        if let Some(fact) = self.changes.revisions.corrected.get(&line.position) {
+            return Ok(Some(Fate::Corrected(fact.clone().into())));
+        }
+        for former in line.former_texts {
+            match resolver.resolve(&entity.name, former)? {
+                Resolution::Corrected(fact) => return Ok(Some(Fate::Corrected(fact))),
+                Resolution::Absent {
+                    import_id: None, ..
+                } => return Ok(Some(Fate::Deleted)),
+                Resolution::Absent { .. } | Resolution::Live(_) => {}
+            }
+        }
+
+        let tags = self.tags(entity).iter().map(String::as_str);
+        let scopes = tags.chain(entity.file.record.map(|_| ASSISTANT_NOTES));
+        for (text, scope) in line.texts().cartesian_product(scopes) {
+            let id = line_id(scope, text);
+            if resolver.is_retired(&id)?
+                || self.deleted_lines.contains(&id)
+                || (self.has_vanished)(&entity.name, text)
+            {
+                return Ok(Some(Fate::Deleted));
+            }
+        }
+        fate_under_former_name(resolver, line)
+    }
+
+    fn skip(&mut self, line: Line, fate: Fate) {
+        match fate {
+            Fate::Deleted => self.skip_deleted(&format!("{}: {}", line.entity.name, line.text)),
+            Fate::Corrected(fact) => self.batch.warn(Some(format!(
+                "\"{}\" was corrected to \"{}\" under \"{}\" and was not added again",
+                line.text,
+                text(&fact),
+                entity_name(&fact)
+            ))),
+        }
+    }
+
+    fn skip_deleted(&mut self, fact: &str) {
+        self.batch
+            .warn(Some(format!("skipped deleted fact: {fact}")));
     }
 
     /// Cites a tracked file on a stored entity that only imports have written.
-    fn update_entity(&mut self, batch: &mut Batch, entity: &EntityClaim) {
-        let id = entity.id.as_str();
-        let stored = &batch.stored[id];
-        let pattern = stored.pattern;
-        if !stored.is_only_imported || is_edited(pattern) {
-            return;
+    fn update_entity(
+        &mut self,
+        entity: &EntityClaim,
+        stored: &Pattern,
+        time: Timestamp,
+    ) -> Result<()> {
+        if !is_only_imported(stored) || is_edited(stored) {
+            return Ok(());
         }
 
         // Earlier versions gave preferences the type `note`, and merged project rules into them.
-        let is_from_elsewhere =
-            |fact: &Pattern| !self.claims.contains(fact.id.as_str()) && is_only_imported(fact);
-        let is_retyped = entity.kind == PREFERENCES
-            && text(pattern) == NOTE
-            && self
-                .claims
-                .view
-                .entities
-                .get(&entity.name)
-                .is_some_and(|existing| !existing.observations().any(is_from_elsewhere));
-        let episode = if stored.cites(self.tags(entity)) {
-            None
-        } else {
-            self.new_episode(batch, id, entity)
+        let is_from_elsewhere = |fact: &Arc<Pattern>| {
+            is_only_imported(fact)
+                && !self.claims.contains(fact.id.as_str())
+                && !self.changes.revisions.by_id.contains_key(&fact.id)
         };
-        if episode.is_none() && !is_retyped {
-            return;
-        }
+        let existing = self.claims.view.entities.get(&entity.name);
+        let is_retyped = entity.kind == PREFERENCES
+            && text(stored) == NOTE
+            && existing.is_some_and(|existing| !existing.patterns().any(is_from_elsewhere));
+        let kind = if is_retyped {
+            PREFERENCES
+        } else {
+            text(stored)
+        };
 
-        // All fields are written, so that the entity survives a concurrent retraction elsewhere.
-        let mut update = batch.entity_updates.remove(id).unwrap_or_else(|| {
-            let update = Observation::new(id).label(&entity.name).confidence(1.0);
-            match text(pattern) {
-                "" => update,
-                kind => update.text(kind),
-            }
+        let mut episodes = self
+            .cite(entity, &entity.id, None, std::slice::from_ref(stored), time)
+            .unwrap_or_default();
+        if episodes.is_empty() && is_retyped {
+            episodes.extend(stored.episodes.first().map(ToString::to_string));
+        }
+        if !episodes.is_empty() {
+            self.batch.apply(Edit::Entity {
+                name: &entity.name,
+                kind,
+                source: Source::Import(episodes),
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Returns the episodes that cite the file of `entity` on the pattern `id`: none if the file is
+    /// not tracked. Returns `None` if this batch or one of the `stored` patterns already cites it.
+    fn cite(
+        &mut self,
+        entity: &EntityClaim,
+        id: &str,
+        line: Option<Line>,
+        stored: &[Pattern],
+        time: Timestamp,
+    ) -> Option<Vec<String>> {
+        let tags = self.tags(entity);
+        let cited = self.cited.entry(id.into()).or_insert_with(|| {
+            let imports = stored
+                .iter()
+                .flat_map(import_episodes)
+                .map(|episode| episode.tag.map(Into::into));
+            imports
+                .chain((!stored.iter().all(is_only_imported)).then_some(None))
+                .collect()
         });
-        if is_retyped {
-            update = update.text(PREFERENCES);
-        }
-        let update = update.episodes(episode).at(SystemTime::now());
-        batch.entity_updates.insert(id.into(), update);
-    }
-
-    fn cite(&mut self, batch: &mut Batch, id: &str, entity: &EntityClaim) {
-        if let Some(episode) = self.new_episode(batch, id, entity) {
-            batch.episodes.entry(id.into()).or_default().push(episode);
-        }
-    }
-
-    /// Builds the episode that cites the file of `entity` on the pattern `id`. Returns `None` if
-    /// the file is not tracked, or if this batch has already cited it there.
-    fn new_episode(&mut self, batch: &mut Batch, id: &str, entity: &EntityClaim) -> Option<String> {
-        let path = entity.file.path.as_deref()?;
-        let tag = self.tags(entity).first()?;
-        if !batch.cited.insert((id.into(), tag.clone())) {
+        if tags.iter().any(|tag| cited.contains(&Some(tag.clone())))
+            || !cited.insert(tags.first().cloned())
+        {
             return None;
         }
+        let (Some(file), Some(tag)) = (&entity.file.path, tags.first()) else {
+            return Some(Vec::new());
+        };
 
-        self.clock += Duration::from_micros(1);
-        let now = format!("{:.6}", self.clock);
+        self.additions.tags.insert(tag.clone());
+        let now = format!("{time:.6}");
         let time = self.changes.first_imported.get(id).unwrap_or(&now);
-        Some(tracked_episode(entity.file.record, path, tag, time))
+        let citation = Citation {
+            record: entity.file.record,
+            file,
+            tag,
+            time,
+        };
+        let (text, item) = line
+            .map(|line| (line.text, line.item()))
+            .unwrap_or_default();
+        Some(vec![citation.episode(id, &entity.name, text, item)])
+    }
+
+    fn next_time(&mut self) -> Timestamp {
+        self.clock += Duration::from_micros(1);
+        self.clock
     }
 
     fn tags(&self, entity: &EntityClaim) -> &'a [String] {
         self.changes.sources.tags(entity.file.path.as_deref())
     }
-}
-
-/// Reads the entities and facts of `parts`. As in a snapshot, damaged patterns are left out.
-fn read_patterns(space: &Space, parts: &[Part]) -> Result<Snapshot> {
-    let ids: BTreeSet<&String> = parts.iter().flat_map(Part::ids).collect();
-    let mut patterns = BTreeMap::new();
-    for id in ids {
-        let pattern = match space.get(id) {
-            Err(error) if error.kind() == ErrorKind::Damaged => None,
-            pattern => pattern?.filter(is_memory),
-        };
-        patterns.extend(pattern.map(|pattern| (pattern.id.clone(), Arc::new(pattern))));
-    }
-    Ok(Arc::new(patterns))
 }

@@ -2,7 +2,11 @@
 //!
 //! Episodes identify a file by a random tag, so that other nodes never learn its path. The ledger
 //! maps tags to paths. It is the directory `imports` in the store, and is neither replicated nor
-//! dumped. Each import that sees new files adds one JSON file, so concurrent imports need no lock.
+//! dumped. Each import that sees new files adds one JSON file. Only a move of those files, or an
+//! erasure, rewrites it.
+//!
+//! An erasure replaces each path that nothing cites with a salted hash. The file thus keeps its
+//! tag, under which its erased lines are retired.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -10,10 +14,13 @@ use std::{fs, io};
 
 use consilience::{Space, Store};
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use crate::error::{Context, Error, Result};
 use crate::graph::import_episodes::{TAG_LEN, import_episodes};
 use crate::support::files::replace;
+use crate::support::state_files::DirectoryLock;
+use crate::support::store::default_if_too_old;
 
 /// The files that this machine has imported, for
 /// [`Memory::import_tracked`](crate::Memory::import_tracked).
@@ -23,15 +30,21 @@ pub struct ImportLedger {
     pub(super) replica: String,
 }
 
-/// The changes that one import makes to the ledger.
-#[derive(Default, Serialize, Deserialize)]
-pub struct Update {
+/// Some of the files that were imported into one space.
+#[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct Records {
     replica: String,
     space: String,
-    /// The paths of new files, by tag.
+    /// The paths of the files, by tag.
     pub files: BTreeMap<String, PathBuf>,
     /// The tags of files that an unrelated file has replaced. Their facts are never retracted.
     pub released: BTreeSet<String>,
+    /// The mount point of each file that is not on the root file system, by tag.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub mounts: BTreeMap<String, PathBuf>,
+    /// The [digests](Records::digest) of the paths that an erasure has pruned, by tag.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub pruned: BTreeMap<String, String>,
 }
 
 impl ImportLedger {
@@ -54,7 +67,7 @@ impl ImportLedger {
             .flatten();
         let damaged = entries.map(|entry| entry.path()).filter_map(|path| {
             path.extension().filter(|extension| *extension == "json")?;
-            let error = match read_update(&path) {
+            let error = match read_records(&path) {
                 Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return None,
                 result => result
                     .context(format_args!("{} is damaged", path.display()))
@@ -67,29 +80,85 @@ impl ImportLedger {
 
     /// Returns the paths of the files that were imported into `space`, by tag.
     pub(crate) fn files(&self, space: &Space) -> Result<BTreeMap<String, PathBuf>> {
+        Ok(self.read(space)?.files)
+    }
+
+    /// Returns all records of imports into `space`, without the released files.
+    pub(super) fn read(&self, space: &Space) -> Result<Records> {
+        let mut all = self.empty(space);
+        for (_, records) in self.stored(space.name())? {
+            if records.replica == self.replica {
+                all.files.extend(records.files);
+                all.released.extend(records.released);
+                all.mounts.extend(records.mounts);
+                all.pruned.extend(records.pruned);
+            }
+        }
+        let is_tracked = |tag: &String| tag.len() == TAG_LEN && !all.released.contains(tag);
+        all.files.retain(|tag, _| is_tracked(tag));
+        all.pruned.retain(|tag, _| is_tracked(tag));
+        Ok(all)
+    }
+
+    /// Reads the JSON files that any replica has written about a space.
+    fn stored(&self, space: &str) -> Result<Vec<(PathBuf, Records)>> {
         let entries = match fs::read_dir(&self.directory) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(BTreeMap::new()),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
             entries => entries.context(self.directory.display())?,
         };
 
-        let mut files = BTreeMap::new();
-        let mut released = BTreeSet::new();
+        let mut stored = Vec::new();
         for entry in entries {
             let path = entry.context(self.directory.display())?.path();
             if path.extension().is_none_or(|extension| extension != "json") {
                 continue;
             }
-            let update = read_update(&path).context(format_args!(
+            let records = read_records(&path).context(format_args!(
                 "cannot read the record of earlier imports in {}",
                 path.display()
             ))?;
-            if update.replica == self.replica && update.space == space.name() {
-                files.extend(update.files);
-                released.extend(update.released);
+            if records.space == space {
+                stored.push((path, records));
             }
         }
-        files.retain(|tag, _| tag.len() == TAG_LEN && !released.contains(tag));
-        Ok(files)
+        Ok(stored)
+    }
+
+    /// Forgets the paths of the files that nothing in `space` or its trash cites. Call it after an
+    /// erasure. Reads all patterns if any file was imported into the space.
+    pub fn prune(&self, space: &Space) -> Result<()> {
+        if !self.directory.exists() {
+            return Ok(());
+        }
+        let _lock = DirectoryLock::acquire(&self.directory)?;
+        let stored = self.stored(space.name())?;
+        if stored.iter().all(|(_, records)| records.files.is_empty()) {
+            return Ok(());
+        }
+
+        let live = space.snapshot()?;
+        let trash = default_if_too_old(space.trash().list())?;
+        let deleted = trash.iter().map(|deletion| &deletion.pattern);
+        let episodes = live
+            .values()
+            .map(AsRef::as_ref)
+            .chain(deleted)
+            .flat_map(import_episodes);
+        let cited: BTreeSet<&str> = episodes.filter_map(|episode| episode.tag).collect();
+
+        for (path, before) in stored {
+            let mut records = before.clone();
+            for (tag, file) in &before.files {
+                if !cited.contains(tag.as_str()) {
+                    records.remove(tag);
+                    records.pruned.insert(tag.clone(), before.digest(file));
+                }
+            }
+            if records != before {
+                records.write(&path)?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns a message for each file on this machine that one of these facts was imported from.
@@ -125,37 +194,74 @@ impl ImportLedger {
             .collect()
     }
 
-    /// Returns an empty update for an import into `space`.
-    pub(super) fn new_update(&self, space: &Space) -> Update {
-        Update {
+    /// Returns the records of no files, for an import into `space`.
+    pub(super) fn empty(&self, space: &Space) -> Records {
+        Records {
             replica: self.replica.clone(),
             space: space.name().into(),
-            ..Update::default()
+            ..Records::default()
         }
     }
 
-    /// Writes an update durably, unless it has no new files.
-    pub(super) fn record(&self, update: &Update) -> Result<()> {
-        let Some(unique_name) = update.files.keys().next() else {
+    /// Durably records the files of `current` whose tags are wanted. Writes only what has changed.
+    pub(super) fn record(&self, current: &Records, is_wanted: impl Fn(&str) -> bool) -> Result<()> {
+        let mut new = current.clone();
+        new.files.retain(|tag, _| is_wanted(tag));
+        new.mounts.retain(|tag, _| is_wanted(tag));
+        if new.files.is_empty() {
             return Ok(());
-        };
-        let path = self.directory.join(format!("{unique_name}.json"));
-        let content = serde_json::to_string(update).map_err(io::Error::from)?;
-        replace(&path, &content).context(path.display())
+        }
+
+        fs::create_dir_all(&self.directory).context(self.directory.display())?;
+        let _lock = DirectoryLock::acquire(&self.directory)?;
+        // Each tag stays in its JSON file, because those are read in no particular order.
+        for (path, before) in self.stored(&current.space)? {
+            let mut records = before.clone();
+            for tag in before.files.keys().chain(before.pruned.keys()) {
+                if let Some(file) = new.files.remove_entry(tag) {
+                    records.remove(tag);
+                    records.files.extend([file]);
+                    records.mounts.extend(new.mounts.remove_entry(tag));
+                }
+            }
+            if records != before {
+                records.write(&path)?;
+            }
+        }
+
+        match new.files.keys().next() {
+            Some(unique_name) => new.write(&self.directory.join(format!("{unique_name}.json"))),
+            None => Ok(()),
+        }
     }
 }
 
-impl Update {
-    /// Adds a file, and returns its new tag.
-    pub fn add(&mut self, path: &Path) -> Result<String> {
-        let random = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
-        let tag = format!("{random:0TAG_LEN$x}");
-        self.files.insert(tag.clone(), path.into());
-        Ok(tag)
+impl Records {
+    /// Hashes a path, salted with the random id of the replica.
+    pub fn digest(&self, path: &Path) -> String {
+        let content = json!([self.replica, path.to_str()]).to_string();
+        blake3::hash(content.as_bytes()).to_string()
+    }
+
+    fn remove(&mut self, tag: &str) {
+        self.files.remove(tag);
+        self.mounts.remove(tag);
+        self.pruned.remove(tag);
+    }
+
+    fn write(&self, path: &Path) -> Result<()> {
+        let content = serde_json::to_string(self).map_err(io::Error::from)?;
+        replace(path, &content).context(path.display())
     }
 }
 
-fn read_update(path: &Path) -> io::Result<Update> {
+/// Returns the tag for a file that is imported for the first time.
+pub fn new_tag() -> Result<String> {
+    let random = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
+    Ok(format!("{random:0TAG_LEN$x}"))
+}
+
+fn read_records(path: &Path) -> io::Result<Records> {
     let file = io::BufReader::new(fs::File::open(path)?);
     Ok(serde_json::from_reader(file)?)
 }

@@ -11,11 +11,14 @@ use std::path::Path;
 
 use consilience::{EpisodeId, Pattern, Space};
 
-use super::claims::{Claims, is_edited};
+use super::claims::{Claims, Line};
 use super::sources::Sources;
 use crate::error::Result;
-use crate::graph::import_episodes::{IMPORT_PREFIX, ImportEpisode};
-use crate::graph::view::{entity_name, text};
+use crate::facts::resolve::Resolver;
+use crate::graph::ids::observation_id;
+use crate::graph::import_episodes::{IMPORT_PREFIX, ImportEpisode, import_episodes, is_edited};
+use crate::graph::pattern::{entity_name, text};
+use crate::graph::view::EntityView;
 use crate::import::parse::project::is_generic_file;
 use crate::support::store::all_changes;
 
@@ -129,6 +132,44 @@ impl<'a> Legacy<'a> {
     }
 }
 
+/// What a user or an assistant has done to the fact of a line.
+pub enum Fate {
+    Deleted,
+    Corrected(Box<Pattern>),
+}
+
+/// Looks up a line under the name that earlier versions gave to its entity. Other notes can still
+/// have that name, so a tracked import only counts for the notes of an assistant.
+pub fn fate_under_former_name(resolver: &Resolver, line: Line) -> Result<Option<Fate>> {
+    let Some(name) = &line.entity.former_name else {
+        return Ok(None);
+    };
+    let is_untracked =
+        |pattern: &Pattern| import_episodes(pattern).any(|episode| episode.tag.is_none());
+    for imported in line.texts() {
+        if resolver
+            .tombstone(&observation_id(&line.entity.name, imported))?
+            .is_some()
+        {
+            // The fact has existed under its present name since.
+            return Ok(None);
+        }
+
+        let id = observation_id(name, imported);
+        if let Some(holder) = resolver.read(&id)? {
+            if text(&holder) != imported && is_untracked(&holder) {
+                return Ok(Some(Fate::Corrected(holder.into())));
+            }
+        } else if resolver.was_deleted(&id)?
+            && (line.entity.file.record.is_some()
+                || resolver.tombstone(&id)?.as_ref().is_some_and(is_untracked))
+        {
+            return Ok(Some(Fate::Deleted));
+        }
+    }
+    Ok(None)
+}
+
 /// Returns the tracked files that state each stored fact, with the fact's current id. A fact is
 /// listed under both its current and its former id.
 fn statements<'a>(
@@ -141,13 +182,17 @@ fn statements<'a>(
         let Some(path) = path.filter(|_| !sources.tags(path).is_empty()) else {
             continue;
         };
-        for fact in entity.facts {
-            let current_id = claims.fact_id(entity, fact);
-            let former_id = entity.former_id(fact);
-            let ids = former_id.iter().chain([&current_id]);
-            for id in ids.filter_map(|id| claims.stored_id(id)) {
-                let statement = (path, current_id.clone());
-                statements.entry(id).or_default().push(statement);
+        let lines = entity
+            .lines()
+            .flat_map(|line| line.texts().map(move |text| (text, line.text)));
+        for (text, current_text) in lines.chain(entity.introductions().map(|text| (text, text))) {
+            let names = entity.former_name.iter().chain([&entity.name]);
+            for stored in names.filter_map(|name| claims.view.get(&observation_id(name, text))) {
+                let statement = (path, observation_id(&entity.name, current_text));
+                statements
+                    .entry(stored.id.as_str())
+                    .or_default()
+                    .push(statement);
             }
         }
     }
@@ -156,7 +201,7 @@ fn statements<'a>(
 
 fn sessions<'a>(claims: &'a Claims) -> BTreeMap<&'a str, Session<'a>> {
     let mut sessions = BTreeMap::<_, Session>::new();
-    for pattern in claims.view.observations() {
+    for pattern in claims.view.entities.values().flat_map(EntityView::patterns) {
         for episode in &pattern.episodes {
             if let Some(parts) = ImportEpisode::parse(episode).filter(|parts| parts.tag.is_none()) {
                 let session = sessions.entry(parts.session).or_default();

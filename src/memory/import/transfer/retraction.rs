@@ -3,24 +3,33 @@
 //! An import only retracts episodes of the files that it follows. A fact is removed only if that
 //! leaves it without episodes and it was never edited. Relations are never retracted, because
 //! stating an existing relation again leaves no episode.
+//!
+//! A machine can import a line before it hears that its fact was deleted elsewhere. It then
+//! retracts its episode although the line is still there, unless a user has restored the fact or
+//! stated it again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use consilience::{EpisodeId, Pattern, PatternId, Space};
 use itertools::Itertools;
 
-use super::claims::{Claims, is_edited};
+use super::claims::Claims;
+use super::lead_ins::{ErasedLeadIns, HasVanished};
 use super::ledger::ImportLedger;
 use super::legacy::Legacy;
+use super::revisions::Revisions;
 use super::sources::Sources;
-use super::trash::{AUTHOR, remove_sourceless};
-use crate::error::{Context, Result};
-use crate::graph::import_episodes::{ImportEpisode, restored_episode};
-use crate::graph::record::Record;
-use crate::graph::view::{EntityView, Kind, entity_name, statement, text};
+use crate::error::Result;
+use crate::facts::Memory;
+use crate::facts::edit::Edit;
+use crate::facts::resolve::Resolver;
+use crate::graph::import_episodes::{ImportEpisode, is_edited, is_only_imported};
+use crate::graph::pattern::{Kind, entity_name, sort_key, statement, text};
+use crate::graph::record::{Place, Record};
+use crate::graph::view::EntityView;
 use crate::import::parse::project::NOTE;
-use crate::support::store::default_if_too_old;
 
 /// The number of patterns that are retracted before those without a source are removed. An
 /// interruption leaves at most this many for the next import to look up in the log.
@@ -54,6 +63,8 @@ pub enum Outcome {
 #[derive(Default)]
 pub struct Changes {
     pub sources: Sources,
+    pub revisions: Revisions,
+    pub lead_ins: ErasedLeadIns,
     pub retractions: Vec<Retraction>,
     /// See [`Legacy::unattributed`].
     pub unattributed: Vec<String>,
@@ -80,13 +91,24 @@ struct Planner<'a> {
     claims: &'a Claims<'a>,
     sources: &'a Sources,
     legacy: &'a Legacy<'a>,
+    revisions: &'a Revisions,
+    /// The ids of [`Revisions::corrected`].
+    corrected: BTreeSet<&'a PatternId>,
     changes: Changes,
 }
 
 impl Changes {
     /// Compares the files of an import with what they stated before. Changes nothing.
-    pub fn plan(space: &Space, claims: &Claims, ledger: &ImportLedger) -> Result<Self> {
-        let sources = Sources::new(space, claims, ledger)?;
+    pub fn plan(
+        resolver: &Resolver,
+        claims: &Claims,
+        ledger: &ImportLedger,
+        has_vanished: HasVanished,
+    ) -> Result<Self> {
+        let space = resolver.space();
+        let sources = Sources::new(resolver, claims, ledger)?;
+        let lead_ins = ErasedLeadIns::find(resolver, claims, &sources, has_vanished)?;
+        let revisions = Revisions::plan(resolver, claims, &sources, &lead_ins.withheld)?;
         let legacy = Legacy::find(space, claims, &sources, &ledger.replica)?;
         let relations = claims.view.relations.values();
         let related: BTreeSet<_> = relations.flat_map(|edge| [&edge.from, &edge.to]).collect();
@@ -96,6 +118,8 @@ impl Changes {
             claims,
             sources: &sources,
             legacy: &legacy,
+            revisions: &revisions,
+            corrected: revisions.corrected.values().map(|fact| &fact.id).collect(),
             changes: Self::default(),
         };
         for (name, entity) in &claims.view.entities {
@@ -106,27 +130,30 @@ impl Changes {
         Ok(Self {
             unattributed: legacy.unattributed,
             sources,
+            revisions,
+            lead_ins,
             ..changes
         })
     }
 
     /// Retracts the planned episodes, and moves the facts without a source to the trash.
-    pub fn retract(&self, space: &Space) -> Result<()> {
-        // An empty deletion makes the store keep tombstones, even for removals without undo. It
-        // fails if the process that has the store open is too old to have a trash.
-        let probe = space.trash().put([""; 0], AUTHOR);
-        if self.steps.iter().any(|step| step.restored.is_some()) {
-            probe.context("cannot retract with undo")?;
-        } else {
-            default_if_too_old(probe)?;
-        }
-
-        for batch in self.steps.chunks(BATCH_SIZE) {
-            space.retract_all(batch.iter().map(|step| (&step.id, &step.episodes)))?;
-            let sourceless = batch
-                .iter()
-                .filter_map(|step| Some((step.id.clone(), step.restored.clone()?)));
-            remove_sourceless(space, &sourceless.collect())?;
+    pub fn retract(&self, memory: &Memory) -> Result<()> {
+        let revisions = self.revisions.by_id.iter();
+        let replaced = revisions.map(|(id, revision)| (id, &revision.outdated, None));
+        let steps = self
+            .steps
+            .iter()
+            .map(|step| (&step.id, &step.episodes, step.restored.as_deref()));
+        for chunk in &replaced.chain(steps).chunks(BATCH_SIZE) {
+            let mut batch = memory.batch_in(Arc::default())?;
+            for (id, episodes, restored) in chunk {
+                batch.apply(Edit::Retract {
+                    id,
+                    episodes,
+                    restored,
+                })?;
+            }
+            batch.commit()?;
         }
         Ok(())
     }
@@ -136,7 +163,10 @@ impl<'a> Planner<'a> {
     fn plan_entity(&mut self, entity: &EntityView, has_relations: bool) -> Result<()> {
         let mut has_content = has_relations;
         let mut emptied_by = None;
-        for fact in entity.observations() {
+        for fact in entity
+            .patterns()
+            .sorted_by_cached_key(|fact| sort_key(fact))
+        {
             let removed_by = self.plan_fact(fact)?;
             has_content |= removed_by.is_none();
             emptied_by = removed_by.or(emptied_by);
@@ -145,7 +175,7 @@ impl<'a> Planner<'a> {
             return Ok(());
         };
 
-        let mut stale = self.stale_episodes(pattern)?;
+        let mut stale = self.stale_episodes(pattern, &BTreeSet::new());
         let is_claimed = self.claims.contains(pattern.id.as_str());
         let is_needed = has_content || is_claimed || is_edited(pattern);
         if let Some(file) = emptied_by.filter(|_| !is_needed && text(pattern) == NOTE) {
@@ -172,10 +202,21 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    /// Returns the file whose retraction removes the fact, or `None` if the fact stays.
+    /// Returns the file that takes the fact from its entity, or `None` if the fact stays there.
     fn plan_fact(&mut self, fact: &Pattern) -> Result<Option<&'a Path>> {
         let id = fact.id.as_str();
-        let mut stale = self.stale_episodes(fact)?;
+        if self.corrected.contains(&fact.id) {
+            return Ok(None);
+        }
+        let early = self.early_episodes(fact)?;
+        let mut stale = self.stale_episodes(fact, &early);
+        if let Some(revision) = self.revisions.by_id.get(id)
+            && !self.claims.contains(id)
+        {
+            let file = stale.first().map(|(_, file)| *file);
+            return Ok(file.filter(|_| revision.entity != entity_name(fact)));
+        }
+
         let is_moved = stale.is_empty();
         for adopted in self.legacy.adopted.get(id).into_iter().flatten() {
             self.keep_time(&adopted.successor, adopted.episode);
@@ -186,10 +227,14 @@ impl<'a> Planner<'a> {
         };
 
         let has_source = has_other_source(fact, &stale);
-        if !has_source && is_edited(fact) {
+        // A correction has no project of its own, so the fact keeps the episode that has one.
+        let has_place = stale
+            .iter()
+            .any(|(episode, _)| Record::split(episode.as_str()).0.place != Place::Unknown);
+        if (has_place || !has_source) && is_edited(self.revisions.with_history(fact)) {
             return Ok(None);
         }
-        let is_claimed = self.claims.contains(id);
+        let is_claimed = self.claims.contains(id) && !self.revisions.retired.contains(id);
         let outcome = match (has_source || is_claimed, is_moved) {
             (true, _) => Outcome::Kept,
             (false, true) => Outcome::Moved,
@@ -202,24 +247,31 @@ impl<'a> Planner<'a> {
         Ok((outcome != Outcome::Kept).then_some(file))
     }
 
-    /// Returns the episodes of `pattern` whose files no longer state it.
-    fn stale_episodes(&self, pattern: &Pattern) -> Result<Vec<Stale<'a>>> {
-        let id = pattern.id.as_str();
-        let mut episodes = pattern.episodes.clone();
-        let may_be_orphan = Kind::of(pattern).is_some() && !self.claims.contains(id);
-        if episodes.is_empty() && may_be_orphan && !self.sources.followed.is_empty() {
-            // An import was interrupted, or two machines have concurrently retracted their own
-            // episodes, each relying on the other's. The log tells whether one was ours.
-            let history = self.space.inspect().logged_history(id)?;
-            episodes.extend(history.into_iter().flat_map(|change| change.episodes));
+    /// Returns the episodes that imports have cited on a fact without knowing of its retirement.
+    fn early_episodes(&self, fact: &Pattern) -> Result<BTreeSet<EpisodeId>> {
+        let mut group = self
+            .claims
+            .view
+            .patterns_with(entity_name(fact), text(fact));
+        if !self.revisions.retired.contains(&fact.id) || !group.all(|other| is_only_imported(other))
+        {
+            return Ok(BTreeSet::new());
         }
+        let restored = self.space.trash().recorded_episodes(fact)?;
+        Ok(&self.revisions.with_history(fact).episodes - &restored)
+    }
 
+    /// Returns the episodes of followed files that are `early`, or that no longer state `pattern`.
+    fn stale_episodes(&self, pattern: &Pattern, early: &BTreeSet<EpisodeId>) -> Vec<Stale<'a>> {
         let followed = &self.sources.followed;
-        let stale = episodes.into_iter().filter_map(|episode| {
-            let file = followed.get(ImportEpisode::parse(&episode)?.tag?)?;
-            (!self.claims.is_stated_in(id, file)).then_some((episode, file.as_path()))
+        let episodes = self.revisions.with_history(pattern).episodes.iter();
+        let stale = episodes.filter_map(|episode| {
+            let file = followed.get(ImportEpisode::parse(episode)?.tag?)?;
+            let is_stale =
+                early.contains(episode) || !self.claims.is_stated_in(pattern.id.as_str(), file);
+            is_stale.then(|| (episode.clone(), file.as_path()))
         });
-        Ok(stale.collect())
+        stale.collect()
     }
 
     fn add_step(&mut self, pattern: &Pattern, stale: &[Stale], outcome: Outcome) {
@@ -228,11 +280,13 @@ impl<'a> Planner<'a> {
             self.keep_time(id, episode);
         }
 
-        let time = self.changes.first_imported.get(id);
-        let restored = stale.first().zip(time).filter(|_| outcome != Outcome::Kept);
-        let restored = restored.map(|((episode, file), time)| {
-            restored_episode(Some(Record::split(episode.as_str()).0), file, time)
-        });
+        let episodes = stale
+            .iter()
+            .filter_map(|(episode, _)| ImportEpisode::parse(episode));
+        let first = episodes.min_by_key(|episode| episode.time);
+        let restored = first
+            .filter(|_| outcome != Outcome::Kept)
+            .map(|episode| episode.restored());
         self.changes.steps.push(Step {
             id: pattern.id.clone(),
             episodes: stale.iter().map(|(episode, _)| episode.clone()).collect(),

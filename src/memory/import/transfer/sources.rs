@@ -1,17 +1,19 @@
 //! Gives each file of an import its tag, and decides which files the import may retract from.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::path::{Path, PathBuf};
 
-use consilience::{Pattern, Space};
+use consilience::Pattern;
+use itertools::Itertools;
 
-use super::claims::Claims;
-use super::ledger::{ImportLedger, Update};
+use super::claims::{Claims, EntityClaim};
+use super::ledger::{ImportLedger, Records, new_tag};
+use super::moves::{self, Missing};
+use super::presence::{Presence, mount_point};
 use crate::error::Result;
-use crate::graph::import_episodes::import_episodes;
+use crate::facts::resolve::Resolver;
 use crate::graph::matcher::search_key;
-use crate::graph::view::{Kind, entity_name, text};
+use crate::graph::pattern::{Kind, entity_name, text};
 use crate::import::parse::SourceFile;
 
 /// The files of a tracked import. The default value tracks no files.
@@ -21,56 +23,81 @@ pub struct Sources {
     tags: BTreeMap<PathBuf, Vec<String>>,
     /// The paths, by tag, of the files that were read in full or are gone. Only these can retract.
     pub followed: BTreeMap<String, PathBuf>,
-    pub ledger_update: Update,
-    /// A message for each file that has replaced an unrelated one.
+    /// The ledger before this import.
+    pub earlier: Records,
+    /// The files that were read or have moved.
+    pub current: Records,
+    /// A message for each file or directory whose facts stay although their lines are missing.
     pub messages: Vec<String>,
 }
 
 impl Sources {
-    pub fn new(space: &Space, claims: &Claims, ledger: &ImportLedger) -> Result<Self> {
-        let mut recorded = BTreeMap::<PathBuf, Vec<String>>::new();
-        for (tag, path) in ledger.files(space)? {
-            recorded.entry(path).or_default().push(tag);
-        }
-
+    pub fn new(resolver: &Resolver, claims: &Claims, ledger: &ImportLedger) -> Result<Self> {
         let mut sources = Self {
-            ledger_update: ledger.new_update(space),
+            earlier: ledger.read(resolver.space())?,
+            current: ledger.empty(resolver.space()),
             ..Self::default()
         };
-        for file in &claims.parsed.files {
-            // The ledger is JSON, which cannot hold other paths.
-            let Some(path) = file.path.as_ref().filter(|path| path.to_str().is_some()) else {
-                continue;
-            };
-            // A memory server's file is empty while the server rewrites it.
-            if !file.is_note && file.entities.is_empty() {
-                continue;
-            }
+        let mut unread = tags_by_value(&sources.earlier.files);
+        let mut pruned = tags_by_value(&sources.earlier.pruned);
 
-            let mut tags = recorded.remove(path).unwrap_or_default();
-            if is_replacement(claims, file, path, &tags) {
-                sources.ledger_update.released.extend(tags.drain(..));
+        let mut unknown = Vec::new();
+        let files = claims
+            .parsed
+            .files
+            .iter()
+            .filter_map(|file| Some((tracked_path(file)?, file)));
+        for (path, file) in files.clone() {
+            let mut tags = unread.remove(path).unwrap_or_default();
+            tags.extend(
+                pruned
+                    .remove(&sources.earlier.digest(path))
+                    .unwrap_or_default(),
+            );
+            if tags.is_empty() {
+                unknown.push((path, file));
+            } else if is_replacement(claims, file, path, &tags) {
+                sources.current.released.extend(tags.drain(..));
                 sources.messages.push(format!(
                     "{} has nothing in common with its last import, whose facts stay",
                     path.display()
                 ));
             }
+            sources.tags.insert(path.into(), tags);
+        }
+
+        if !unknown.is_empty() {
+            let missing = unread.iter().filter_map(|(path, tags)| {
+                let presence = sources.presence(path, tags);
+                let may_return = presence != Presence::Gone;
+                (presence != Presence::Present).then_some(Missing {
+                    path,
+                    tags,
+                    may_return,
+                })
+            });
+            for (old, new) in moves::find(resolver, claims, &missing.collect_vec(), &unknown)? {
+                let tags = unread.remove(&old).unwrap_or_default();
+                sources.locate(&new, &tags);
+                match sources.tags.get_mut(&new) {
+                    Some(known) => known.extend(tags),
+                    None => unread.entry(new).or_default().extend(tags),
+                }
+            }
+        }
+
+        for (path, file) in files {
+            let mut tags = sources.tags.remove(path).unwrap_or_default();
             if tags.is_empty() {
-                tags.push(sources.ledger_update.add(path)?);
+                tags.push(new_tag()?);
             }
             if file.is_intact {
                 sources.follow(path, &tags);
             }
-            sources.tags.insert(path.clone(), tags);
+            sources.locate(path, &tags);
+            sources.tags.insert(path.into(), tags);
         }
-
-        if let Some(directory) = &claims.parsed.directory {
-            for (path, tags) in &recorded {
-                if path.starts_with(directory) && sources.is_gone(path) {
-                    sources.follow(path, tags);
-                }
-            }
-        }
+        sources.follow_deleted(claims, &unread);
         Ok(sources)
     }
 
@@ -80,10 +107,20 @@ impl Sources {
             .map_or(&[], Vec::as_slice)
     }
 
-    /// Returns whether the file at `path` is tracked for the first time.
+    /// Returns whether the ledger does not have the file at `path` yet, or has it elsewhere.
     pub fn is_new(&self, path: &Path) -> bool {
-        let mut tags = self.tags(Some(path)).iter();
-        tags.any(|tag| self.ledger_update.files.contains_key(tag))
+        let tags = self.tags(Some(path)).iter();
+        tags.filter_map(|tag| self.earlier.files.get(tag))
+            .all(|earlier| earlier != path)
+    }
+
+    fn locate(&mut self, path: &Path, tags: &[String]) {
+        for tag in tags {
+            self.current.files.insert(tag.clone(), path.into());
+            self.current
+                .mounts
+                .extend(mount_point(path).map(|mount| (tag.clone(), mount.into())));
+        }
     }
 
     fn follow(&mut self, path: &Path, tags: &[String]) {
@@ -91,22 +128,60 @@ impl Sources {
         self.followed.extend(entries);
     }
 
-    /// Returns whether a file no longer exists, as opposed to being unreadable, hidden or ignored.
-    fn is_gone(&self, path: &Path) -> bool {
-        match path.symlink_metadata() {
-            // On a file system that ignores case, the old spelling of a renamed file still opens.
-            Ok(metadata) => {
-                let current = path.canonicalize().unwrap_or_else(|_| path.into());
-                !metadata.is_symlink() && current != path && self.tags.contains_key(&current)
+    /// Follows those of the `unread` files that no longer belong to the imported directory, as
+    /// opposed to being unreadable, hidden, ignored or on a disk that is not mounted.
+    fn follow_deleted(&mut self, claims: &Claims, unread: &BTreeMap<PathBuf, Vec<String>>) {
+        let Some(directory) = &claims.parsed.directory else {
+            return;
+        };
+        for (path, tags) in unread
+            .iter()
+            .filter(|(path, _)| path.starts_with(directory))
+        {
+            match self.presence(path, tags) {
+                Presence::Present | Presence::Unmounted => {}
+                Presence::InEmpty(empty) if empty.starts_with(directory) => {
+                    if tags.iter().any(|tag| claims.is_cited(tag)) {
+                        self.messages.push(format!(
+                            "{} is empty and may not be mounted: delete it to retract its facts",
+                            empty.display()
+                        ));
+                    }
+                }
+                Presence::InEmpty(_) | Presence::Gone => self.follow(path, tags),
             }
-            // Behind a broken link, the file may be on a disk that is not mounted.
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let mut ancestors = path.ancestors();
-                !ancestors.any(|ancestor| ancestor.is_symlink() && !ancestor.exists())
-            }
-            Err(error) => error.kind() == io::ErrorKind::NotADirectory,
         }
+        self.messages.dedup();
     }
+
+    fn presence<'a>(&self, path: &'a Path, tags: &[String]) -> Presence<'a> {
+        // On a file system that ignores case, the old spelling of a renamed file still opens.
+        if let Ok(current) = path.canonicalize()
+            && !path.is_symlink()
+            && self.tags.contains_key(&current)
+        {
+            return Presence::Gone;
+        }
+        let mount = tags.iter().find_map(|tag| self.earlier.mounts.get(tag));
+        Presence::of(path, mount.map(PathBuf::as_path))
+    }
+}
+
+fn tags_by_value<T: Ord + Clone>(by_tag: &BTreeMap<String, T>) -> BTreeMap<T, Vec<String>> {
+    let mut tags = BTreeMap::<_, Vec<_>>::new();
+    for (tag, value) in by_tag {
+        tags.entry(value.clone()).or_default().push(tag.clone());
+    }
+    tags
+}
+
+fn tracked_path(file: &SourceFile) -> Option<&Path> {
+    // A memory server's file is empty while the server rewrites it.
+    if !file.is_note && file.entities.is_empty() {
+        return None;
+    }
+    // The ledger is JSON, which cannot hold other paths.
+    file.path.as_deref().filter(|path| path.to_str().is_some())
 }
 
 /// Returns whether a file has nothing in common with what was imported from its path under `tags`.
@@ -118,14 +193,11 @@ impl Sources {
 fn is_replacement(claims: &Claims, file: &SourceFile, path: &Path, tags: &[String]) -> bool {
     // An import mirrors a directory of notes, and emptying a note is the way to retract it.
     let is_edit = file.is_note && (claims.parsed.directory.is_some() || file.is_blank);
-    if is_edit || tags.is_empty() {
+    if is_edit {
         return false;
     }
 
-    let tags: BTreeSet<&str> = tags.iter().map(String::as_str).collect();
-    let imported = claims.stored.values().copied().filter(|pattern| {
-        import_episodes(pattern).any(|episode| episode.tag.is_some_and(|tag| tags.contains(tag)))
-    });
+    let imported = claims.citing(tags).into_iter();
     // Unrelated memories have entities such as "User" in common, so facts decide if there are any.
     let (entities, facts): (Vec<_>, Vec<_>) =
         imported.partition(|pattern| Kind::of(pattern) == Some(Kind::Entity));
@@ -151,7 +223,6 @@ fn shares_heading_or_text(claims: &Claims, note: &SourceFile, earlier: &[&Patter
     });
 
     let texts: BTreeSet<&str> = earlier.iter().map(|pattern| text(pattern)).collect();
-    let sections = claims.parsed.entities[note.entities.clone()].iter();
-    let mut facts = sections.flat_map(|section| &section.observations);
-    has_heading || facts.any(|fact| texts.contains(fact.as_str()))
+    let mut lines = claims.entities_of(note).iter().flat_map(EntityClaim::texts);
+    has_heading || lines.any(|line| texts.contains(line))
 }

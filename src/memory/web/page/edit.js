@@ -187,11 +187,11 @@ function confirmErasure(place, preview) {
 
 function showErased({ patterns, nodes, remaining }) {
   const state = node => node.is_done ? 'erased' : node.is_connected ? 'not erased yet' : 'offline, erases when it reconnects';
-  add($('done'), 'p', `Erased ${count(patterns.length - remaining.length, 'fact', 'facts')}`);
+  add($('done'), 'p', `Erased ${count(patterns.filter((id) => !remaining.includes(id)).length, 'fact', 'facts')}`);
   for (const node of nodes.shown) join(add($('done'), 'p'), [node.name, state(node)], ': ');
   if (nodes.omitted) add($('done'), 'p', `and ${count(nodes.omitted, 'other machine')}`);
   if (remaining.length) {
-    const message = `A concurrent write has recreated ${count(remaining.length, 'fact', 'facts')}: review and erase again.`;
+    const message = `Erased content remains in ${count(remaining.length, 'fact', 'facts')}: review and erase again.`;
     add($('done'), 'p', message, { className: 'bad' });
   }
 }

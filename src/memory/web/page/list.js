@@ -203,6 +203,7 @@ function show(response) {
       memory.sources.shown.length ? formatSession(memory.sources.shown.at(-1)) : '',
       formatConfidence(memory.confidence),
       memory.is_conflict ? 'has conflicting versions' : '',
+      memory.has_corrected_copy ? 'shared copy was corrected' : '',
       spaces > 1 && !isAttached(memory) ? `in ${memory.space}` : '',
     ]);
     row.firstElementChild.addEventListener('toggle', ({ target }) => target.open && showDetails(row, memory));

@@ -131,3 +131,38 @@ fn a_retracted_fact_is_restored_to_its_own_project() {
     let is_shown = |project| machine.start_in(project).contains("auditors");
     assert_eq!(["a/api", "b/api"].map(is_shown), [true, false]);
 }
+
+#[test]
+fn an_unchanged_note_is_retracted_when_a_deletion_arrives() {
+    let [laptop, desktop] = [(); 2].map(|()| Machine::new());
+    for machine in [&laptop, &desktop] {
+        note(machine, "shop", "user", "Private");
+        machine.run(&["setup", "--yes", "--follow"]);
+    }
+    laptop.run(&["remove", "--about", "Private", "--yes"]);
+    laptop.sync(&desktop);
+    desktop.run(&["mcp"]);
+    assert!(desktop.facts().is_empty());
+}
+
+#[test]
+fn an_unmounted_directory_neither_deletes_facts_nor_undoes_an_unrecorded_erasure() {
+    let machine = Machine::new();
+    let file = note(&machine, "shop", "project", "- Private\n- Kept");
+    machine.run(&["setup", "--yes", "--follow"]);
+    // Like earlier versions, the library retires nothing.
+    let id = machine.id("Private");
+    machine
+        .memory()
+        .space()
+        .erase([id], std::time::Duration::ZERO)
+        .unwrap();
+
+    machine.delete(&file);
+    machine.delete(&file.replace("project.md", "MEMORY.md"));
+    for _ in 0..2 {
+        machine.run(&["mcp"]);
+        assert_eq!(machine.facts(), ["shop: project: Kept"]);
+        note(&machine, "shop", "project", "- Private\n- Kept");
+    }
+}

@@ -29,6 +29,13 @@ fn drop_bike(machine: &Machine) -> String {
     machine.import("notes")
 }
 
+fn ledger(machine: &Machine) -> String {
+    let entries = fs::read_dir(machine.path("store/imports")).unwrap();
+    entries
+        .map(|entry| fs::read_to_string(entry.unwrap().path()).unwrap())
+        .collect()
+}
+
 #[test]
 fn a_fact_goes_and_returns_with_its_line() {
     let machine = with_anna();
@@ -82,10 +89,7 @@ fn a_dry_run_lists_retractions_and_writes_nothing() {
     assert!(!printed.contains("retract"), "{printed}");
 
     assert_eq!(machine.run(&["root"]), root);
-    assert_eq!(
-        fs::read_dir(machine.path("store/imports")).unwrap().count(),
-        1
-    );
+    assert!(!ledger(&machine).contains("Ben.md"));
     let printed = machine.run(&["mcp", "--import", "notes", "--json"]);
     assert!(printed.contains(r#""retracted":1"#), "{printed}");
 }
@@ -166,14 +170,72 @@ fn a_deleted_fact_does_not_return_with_its_line() {
 }
 
 #[test]
-fn an_undone_deletion_does_not_keep_a_fact_from_returning() {
+fn a_fact_whose_deletion_was_undone_stays_with_or_without_its_line() {
     let machine = with_anna();
     machine.run(&["remove", "--about", "bike", "--yes"]);
     machine.run(&["removed", "Owns a bike", "--bring-back"]);
-    drop_bike(&machine);
-    assert_eq!(machine.facts(), ONLY_TEA);
+    for edit in [add_bike, drop_bike, add_bike] {
+        edit(&machine);
+        assert_eq!(machine.facts(), BOTH);
+    }
+}
+
+#[test]
+fn an_import_that_missed_a_deletion_is_retracted() {
+    let [laptop, desktop] = [with_anna(), with_anna()];
+    laptop.run(&["remove", "--about", "bike", "--yes"]);
+    laptop.sync(&desktop);
+    add_bike(&laptop);
+    assert_eq!(laptop.episodes("bike").len(), 1);
+    add_bike(&desktop);
+    assert_eq!(desktop.facts(), ONLY_TEA);
+}
+
+#[test]
+fn an_erasure_drops_the_path_of_a_file_whose_lines_still_stay_away() {
+    let machine = with_anna();
+    machine.write("notes/lawyer.md", "# Anna\nWants a divorce");
+    machine.import("notes");
+    machine.run(&["remove", "--about", "Anna", "--erase", "--yes"]);
+    assert!(!ledger(&machine).contains("lawyer"));
+
+    machine.write("notes/lawyer.md", "# Wife\nWants a divorce");
+    machine.import("notes");
+    assert!(machine.facts().is_empty() && !ledger(&machine).contains("lawyer"));
+    machine.write("notes/lawyer.md", "Is expensive");
+    machine.import("notes");
+    assert!(ledger(&machine).contains("lawyer"));
+}
+
+#[test]
+fn an_empty_directory_retracts_nothing_until_it_is_deleted() {
+    let machine = Machine::new();
+    machine.write("notes/disk/work/Ben.md", "Is tall");
     add_bike(&machine);
+    fs::remove_dir_all(machine.path("notes/disk/work")).unwrap();
+    assert!(machine.import("notes").contains("may not be mounted"));
+    assert_eq!(machine.facts().len(), 3);
+    fs::remove_dir(machine.path("notes/disk")).unwrap();
+    machine.import("notes");
     assert_eq!(machine.facts(), BOTH);
+}
+
+#[test]
+fn a_moved_directory_takes_its_facts_along_and_leaves_those_of_others() {
+    let machine = with_anna();
+    machine.write("other/Ben.md", "Is tall\n\nSwims");
+    machine.import("other");
+    fs::remove_dir_all(machine.path("other")).unwrap();
+    machine.write("notes/Ben.md", "Is tall");
+    machine.import("notes");
+
+    fs::rename(machine.path("notes"), machine.path("vault")).unwrap();
+    machine.write("vault/Anna.md", "Sings");
+    machine.import("vault");
+    assert_eq!(
+        machine.facts(),
+        ["Anna: Sings", "Ben: Is tall", "Ben: Swims"]
+    );
 }
 
 #[test]

@@ -1,0 +1,301 @@
+//! Carries out the writes that edits have planned. No other code writes facts or pins.
+//!
+//! A commit can take several writes, in up to two stores, and has no journal. Its order makes a
+//! crash harmless: a successor and its pin are written before the original is removed, and ids are
+//! retired before their text disappears. Retiring hides nothing, so after any prefix each fact is
+//! live or restorable, and repeating the request finishes it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, SystemTime};
+
+use consilience::{
+    EpisodeId, ErasedNode, ErrorKind, ErrorReason, Observation, Pattern, PatternId, Space, Store,
+};
+use itertools::Itertools;
+
+use crate::error::{Context, Result};
+use crate::graph::deleter::Deleter;
+use crate::graph::pattern::text;
+use crate::pins::{check_pinnable, pin_id, revision};
+use crate::support::store::{default_if, default_if_too_old};
+
+/// The writes of a batch, in the order in which they are made.
+#[derive(Default)]
+pub struct Plan {
+    /// Whether the store has to start keeping tombstones, so that an id counts as used even after
+    /// another program has removed its pattern.
+    pub needs_tombstones: bool,
+    /// The ids to retire for corrections and erasures.
+    pub retired: BTreeSet<String>,
+    /// The patterns to take out of the trash.
+    pub restored: BTreeSet<String>,
+    /// Committed atomically, by pattern id.
+    pub writes: BTreeMap<String, Write>,
+    /// Each with the personal store.
+    pub pins: Vec<(Store, PinChange)>,
+    pub retractions: Vec<Retraction>,
+    /// The patterns to move to the trash, each with the ids to retire first.
+    pub deleted: BTreeMap<String, Vec<String>>,
+    /// The personal store, and the ids of the pins to erase from it.
+    pub erased_pins: Option<(Store, Vec<String>)>,
+    pub erasure: Option<Erasure>,
+    pub warnings: Vec<String>,
+}
+
+/// The fields to write to one pattern. The others stay as they are.
+#[derive(Default)]
+pub struct Write {
+    pub label: Option<String>,
+    pub text: Option<String>,
+    pub episodes: Vec<String>,
+}
+
+pub enum PinChange {
+    /// Pins a pattern in this state.
+    Set(Box<Pattern>),
+    /// Pins a successor once it is written, provided that it has this text.
+    Inherit {
+        id: String,
+        text: String,
+    },
+    Remove(PatternId),
+}
+
+/// See [`Edit::Retract`](super::edit::Edit::Retract).
+pub struct Retraction {
+    pub id: PatternId,
+    pub episodes: BTreeSet<EpisodeId>,
+    pub restored: Option<String>,
+    /// Whether the pattern's tombstone may record a deletion that is still in effect.
+    pub is_retired: bool,
+}
+
+pub struct Erasure {
+    pub ids: BTreeSet<String>,
+    /// Live patterns whose tombstones keep an earlier text, which is part of the history.
+    pub shadowed: BTreeSet<PatternId>,
+    pub timeout: Duration,
+}
+
+/// The result of a commit.
+#[derive(Default)]
+pub struct Committed {
+    /// A message for each fact that was skipped, has lost its pin or appears to contain a secret.
+    pub warnings: Vec<String>,
+    /// The number of patterns that deletions have moved to the trash.
+    pub deleted: usize,
+    /// The progress of an erasure.
+    pub nodes: Vec<ErasedNode>,
+}
+
+impl Plan {
+    /// Makes the writes. The trash records `deleter` as the author of deletions.
+    pub fn commit(mut self, space: &Space, deleter: &str) -> Result<Committed> {
+        // One item of a request can state the text that another one replaces.
+        self.deleted.retain(|id, _| !self.writes.contains_key(id));
+        if !self.deleted.is_empty() {
+            require_trash(space)?;
+        } else if self.needs_tombstones {
+            default_if_too_old(create_trash(space))?;
+        }
+        let mut committed = Committed {
+            warnings: self.warnings,
+            ..Committed::default()
+        };
+
+        retire(space, self.retired.iter().collect())?;
+        for id in &self.restored {
+            step("restore");
+            space.trash().restore(id)?;
+        }
+        if !self.writes.is_empty() {
+            step("write");
+            space.observe_all(
+                self.writes
+                    .into_iter()
+                    .map(|(id, write)| write.to_observation(&id)),
+            )?;
+        }
+        for (personal, change) in self.pins {
+            committed.warnings.extend(change.commit(&personal, space)?);
+        }
+        retract(space, &self.retractions)?;
+
+        retire(space, self.deleted.values().flatten().collect())?;
+        if !self.deleted.is_empty() {
+            step("delete");
+            committed.deleted = space.trash().put(self.deleted.keys(), deleter)?;
+        }
+        if let Some((personal, pins)) = self.erased_pins {
+            erase_pins(space, &personal, &pins)?;
+        }
+        if let Some(erasure) = self.erasure {
+            committed.nodes = erasure.commit(space)?;
+        }
+        Ok(committed)
+    }
+}
+
+impl Write {
+    fn to_observation(&self, id: &str) -> Observation {
+        let mut observation = Observation::new(id).episodes(&self.episodes);
+        if let Some(label) = &self.label {
+            observation = observation.label(label);
+        }
+        if let Some(text) = &self.text {
+            observation = observation.text(text);
+        }
+        if self.label.is_some() || self.text.is_some() {
+            // A newer time makes the store write all these fields again, so that they survive a
+            // concurrent deletion on another node.
+            observation = observation.confidence(1.0).at(SystemTime::now());
+        }
+        observation
+    }
+}
+
+impl PinChange {
+    /// Returns a warning if a successor cannot be pinned.
+    fn commit(self, personal: &Store, space: &Space) -> Result<Option<String>> {
+        step("pin");
+        let settings = personal.cluster().settings()?;
+        let fact = match self {
+            Self::Remove(id) => {
+                settings.remove(pin_id(space, id.as_str())?)?;
+                return Ok(None);
+            }
+            Self::Set(fact) => *fact,
+            Self::Inherit { id, text: accepted } => {
+                let Some(fact) = space.get(id)?.filter(|fact| text(fact) == accepted) else {
+                    return Ok(Some(
+                        "the fact was changed concurrently, and is not pinned".into(),
+                    ));
+                };
+                if space.inspect().is_shared()?
+                    && let Err(error) = check_pinnable(&fact)
+                {
+                    return Ok(Some(format!("the pin was not kept: {error}")));
+                }
+                fact
+            }
+        };
+
+        let id = pin_id(space, fact.id.as_str())?;
+        let revision = revision(&fact);
+        let mut earlier = settings
+            .get(&id)?
+            .map(|pin| pin.episodes)
+            .unwrap_or_default();
+        earlier.remove(revision.as_str());
+        settings.cite(&id, [revision])?;
+        if !earlier.is_empty() {
+            settings.retract(&id, earlier)?;
+        }
+        Ok(None)
+    }
+}
+
+impl Erasure {
+    fn commit(self, space: &Space) -> Result<Vec<ErasedNode>> {
+        if !self.shadowed.is_empty()
+            && let Some(tombstones) = space.replication().tombstones()?
+        {
+            step("remove tombstones");
+            tombstones.remove_all(&self.shadowed)?;
+        }
+        step("erase");
+        Ok(space.erase_with_history(&self.ids, self.timeout)?)
+    }
+}
+
+/// A pin consists of unsalted hashes of its fact. That of a shared fact is only removed, because
+/// the user has not agreed to drop the history of the personal store.
+fn erase_pins(space: &Space, personal: &Store, pins: &[String]) -> Result<()> {
+    step("erase pins");
+    let settings = personal.cluster().settings()?;
+    if space.inspect().is_shared()? {
+        settings.remove_all(pins)?;
+    } else {
+        default_if(
+            ErrorKind::NotConnected,
+            settings.erase_with_history(pins, Duration::ZERO),
+        )?;
+    }
+    Ok(())
+}
+
+fn retire(space: &Space, ids: Vec<&String>) -> Result<()> {
+    if !ids.is_empty() {
+        step("retire");
+        default_if_too_old(space.trash().retire(ids))?;
+    }
+    Ok(())
+}
+
+/// Retracts episodes, and moves the patterns that are left without any to the trash.
+fn retract(space: &Space, retractions: &[Retraction]) -> Result<()> {
+    if retractions.is_empty() {
+        return Ok(());
+    }
+    if retractions.iter().any(|each| each.restored.is_some()) {
+        require_trash(space)?;
+    }
+    step("retract");
+    space.retract_all(retractions.iter().map(|each| (&each.id, &each.episodes)))?;
+
+    let mut sourceless = Vec::new();
+    for retraction in retractions {
+        if let Some(episode) = &retraction.restored
+            && let Some(pattern) = space.get(&retraction.id)?
+            && pattern.episodes.is_empty()
+        {
+            sourceless.push((retraction, episode));
+        }
+    }
+    if sourceless.is_empty() {
+        return Ok(());
+    }
+
+    // The tombstone of a retraction has no other episode than `restored`, so drop what is left of
+    // deletions that were undone.
+    step("trash retracted facts");
+    if let Some(tombstones) = space.replication().tombstones()? {
+        let undone = sourceless.iter().filter(|(each, _)| !each.is_retired);
+        tombstones.remove_all(undone.map(|(each, _)| &each.id))?;
+    }
+    let citations = sourceless
+        .iter()
+        .map(|(each, episode)| Observation::new(&each.id).episodes([episode]));
+    space.observe_all(citations)?;
+    let ids = sourceless.iter().map(|(each, _)| &each.id).collect_vec();
+    space.trash().put(&ids, Deleter::Import.name())?;
+
+    // Another process may have stated a fact since its episodes were checked.
+    for id in ids {
+        if let Some(deletion) = space.trash().get(id)?
+            && deletion.pattern.episodes.len() > 1
+        {
+            space.trash().restore(id)?;
+        }
+    }
+    Ok(())
+}
+
+fn create_trash(space: &Space) -> Result<(), consilience::Error> {
+    space.trash().put([""; 0], "").map(drop)
+}
+
+/// Fails if the process that has the store open is too old to have a trash.
+fn require_trash(space: &Space) -> Result<()> {
+    match create_trash(space) {
+        Err(error) if error.reason() == Some(ErrorReason::ProcessTooOld) => {
+            Err(error).context("cannot delete with undo")
+        }
+        result => Ok(result?),
+    }
+}
+
+/// Traces the start of a write. The model test interrupts commits at these events.
+fn step(name: &'static str) {
+    tracing::trace!(step = name, "committing edits");
+}

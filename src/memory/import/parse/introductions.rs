@@ -1,0 +1,374 @@
+//! Turns the blocks under one heading into facts that keep their meaning when they are read alone.
+//!
+//! A line such as "Never:" introduces the list or code after it, and becomes the
+//! [lead-in](crate::support::lead_in) of each of those facts. It is left out as a fact of its own
+//! only if a lead-in has all of its text. An introduction that reaches too far is as wrong as a
+//! missing one, so it ends at the next paragraph, rule or introduction of its kind.
+
+use std::rc::Rc;
+
+use itertools::Itertools;
+
+use crate::graph::secrets::find_secret;
+use crate::support::lead_in::{
+    CHARS_MAX, COLONS, EMPHASIS, abridge, ends_with_colon, find_word, negation, one_line,
+};
+
+/// The most introductions that govern one fact, besides its headings.
+const DEPTH_MAX: usize = 3;
+/// A line without punctuation is a label if it has at most this many characters.
+const LABEL_CHARS_MAX: usize = 40;
+/// A paragraph of up to this many characters introduces as a whole, and a longer one with its end.
+const WHOLE_CHARS_MAX: usize = 80;
+const SENTENCE_ENDS: [char; 6] = ['.', '!', '?', '。', '！', '？'];
+/// Words by which a sentence without a colon refers to what follows.
+const POINTERS: &str = "below following follows these folgende folgenden folgendes seguintes \
+    siguiente siguientes suivantes suivants следующее";
+const POINTER_SIGNS: [&str; 4] = ["以下", "如下", "下列", "다음"];
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum Shape {
+    Paragraph,
+    /// A top-level item with all that is nested in it, and the character that marks its list.
+    Item(char),
+    /// Code, a table, a quotation or HTML.
+    Display,
+    /// A rule, a heading or an image, which is no fact and ends all introductions.
+    Break,
+}
+
+pub struct Block {
+    pub shape: Shape,
+    pub text: String,
+    /// The fact that earlier versions made of this block, if any.
+    pub former: Option<String>,
+}
+
+pub struct Fact {
+    /// Shared, so that the size of a note's facts can be checked before they are built.
+    pub lead_in: Rc<str>,
+    pub block: Block,
+}
+
+#[derive(Default)]
+pub struct Facts {
+    pub facts: Vec<Fact>,
+    /// The facts of earlier versions that are now only lead-ins.
+    pub introductions: Vec<String>,
+}
+
+/// A section of a note, as an entity.
+pub struct NamedFacts {
+    pub name: String,
+    pub kind: &'static str,
+    /// What the headings alone would name the entity.
+    pub plain_name: String,
+    pub content: Facts,
+}
+
+/// Introductions of the same style are siblings.
+#[derive(Clone, Copy, PartialEq)]
+enum Style {
+    /// An emphasized line without a colon.
+    Heading,
+    Emphasized,
+    Plain,
+    Item(char),
+}
+
+struct Introduction {
+    style: Style,
+    /// The index of its block, and the byte in that block's text at which it starts.
+    block: usize,
+    start: usize,
+    line: String,
+    /// The shape of the first fact that it governs.
+    governs: Option<Shape>,
+}
+
+impl Block {
+    pub fn new(shape: Shape, text: String) -> Self {
+        Self {
+            shape,
+            former: Some(text.clone()),
+            text,
+        }
+    }
+}
+
+impl Fact {
+    /// Returns all or part of the block's text behind the lead-in.
+    pub fn introduce(&self, text: &str) -> String {
+        match (&*self.lead_in, self.block.shape) {
+            ("", _) => text.into(),
+            (lead_in, Shape::Display) => format!("{lead_in}\n{text}"),
+            (lead_in, _) => format!("{lead_in} {text}"),
+        }
+    }
+}
+
+/// `headings` govern all `blocks`, and are missing from the name of their entity.
+pub fn facts(headings: &[String], blocks: Vec<Block>) -> Facts {
+    let headings = headings.iter().map(|heading| with_colon(heading)).join(" ");
+    let headings = abridge(&headings, CHARS_MAX);
+    let mut open = Vec::<Introduction>::new();
+    let mut lead_ins = Vec::<Rc<str>>::new();
+    // The length of each block's text without the end that a lead-in has taken over.
+    let mut lengths = blocks.iter().map(|block| block.text.len()).collect_vec();
+    let mut cached: Option<(Vec<usize>, Rc<str>)> = None;
+
+    for (index, block) in blocks.iter().enumerate() {
+        let introduction = introduction(&blocks, index, &open);
+        let previous = index.checked_sub(1).map(|index| blocks[index].shape);
+        close(&mut open, previous, block.shape, introduction.as_ref());
+
+        let key = open.iter().map(|above| above.block).collect_vec();
+        cached.take_if(|(known, _)| *known != key);
+        let (_, lead_in) = cached.get_or_insert_with(|| (key, lead_in(&headings, &open).into()));
+        lead_ins.push(lead_in.clone());
+
+        if let Some(introduction) = introduction {
+            if open.len() == DEPTH_MAX {
+                let harmless = open
+                    .iter()
+                    .position(|above| negation(&above.line).is_none());
+                open.remove(harmless.unwrap_or(0));
+            }
+            open.push(introduction);
+            continue;
+        }
+        for above in open.iter_mut().filter(|above| above.governs.is_none()) {
+            above.governs = Some(block.shape);
+            if lead_in.contains(&with_colon(&blocks[above.block].text[above.start..])) {
+                lengths[above.block] = above.start;
+            }
+        }
+    }
+
+    let mut result = Facts::default();
+    for ((mut block, lead_in), length) in blocks.into_iter().zip(lead_ins).zip(lengths) {
+        block.text.truncate(block.text[..length].trim_end().len());
+        if !block.text.is_empty() {
+            result.facts.push(Fact { lead_in, block });
+        } else if block.shape != Shape::Break {
+            result.introductions.extend(block.former);
+        }
+    }
+    result
+}
+
+/// Removes the introductions that do not govern the next block, which may be a `new` introduction.
+fn close(
+    open: &mut Vec<Introduction>,
+    previous: Option<Shape>,
+    shape: Shape,
+    new: Option<&Introduction>,
+) {
+    if shape == Shape::Break {
+        open.clear();
+    }
+    if let Some(new) = new {
+        let is_sibling = |above: &Introduction| above.style == new.style && above.governs.is_some();
+        if let Some(sibling) = open.iter().rposition(is_sibling) {
+            return open.truncate(sibling);
+        }
+    }
+
+    let mut is_innermost = true;
+    while let Some(last) = open.last() {
+        let continues = match (last.style, last.governs, shape) {
+            (_, None, _) | (_, _, Shape::Display) | (Style::Heading, _, Shape::Item(_)) => true,
+            (Style::Item(_), Some(governed), _) => governed == shape,
+            (_, Some(governed), Shape::Item(_)) => governed != Shape::Display || !is_innermost,
+            (Style::Heading | Style::Emphasized, ..) => {
+                previous == Some(Shape::Paragraph)
+                    && new.is_none_or(|new| new.style == Style::Plain)
+            }
+            _ => {
+                previous == Some(Shape::Paragraph) && new.is_none() && is_bare_negation(&last.line)
+            }
+        };
+        if continues {
+            return;
+        }
+        open.pop();
+        is_innermost = false;
+    }
+}
+
+/// Returns how the block at `index` introduces the next one, if it does.
+fn introduction(blocks: &[Block], index: usize, open: &[Introduction]) -> Option<Introduction> {
+    let Block { shape, text, .. } = &blocks[index];
+    let next = blocks
+        .get(index + 1)
+        .filter(|next| next.shape != Shape::Break)?
+        .shape;
+    let has_colon = ends_with_colon(text);
+    let is_emphasized = is_emphasized(text);
+    let is_before_prose = next == Shape::Paragraph;
+
+    let style = match *shape {
+        Shape::Item(marker) if (has_colon || is_emphasized) && !is_before_prose => {
+            // Before a sibling, "Phone:" is more often an empty field than an introduction.
+            let is_in_series = open
+                .iter()
+                .any(|above| above.style == Style::Item(marker) && above.governs == Some(next));
+            let heads_siblings = !text.contains('\n')
+                && (is_in_series
+                    || negation(text).is_some() && (has_colon || is_bare_negation(text)));
+            (next != *shape || heads_siblings).then_some(Style::Item(marker))?
+        }
+        Shape::Paragraph if is_emphasized && has_colon => Style::Emphasized,
+        Shape::Paragraph if is_emphasized => Style::Heading,
+        Shape::Paragraph if has_colon || !is_before_prose && announces(text) => Style::Plain,
+        _ => return None,
+    };
+
+    let start = start_of_introduction(text);
+    let line = abridge(&with_colon(&text[start..]), CHARS_MAX);
+    // A secret would spread to every item, and hide them from hooks. Advice to do what is forbidden
+    // would be worse.
+    let is_usable = find_secret(text).is_none() || negation(&line).is_some();
+    is_usable.then_some(Introduction {
+        style,
+        block: index,
+        start,
+        line,
+        governs: None,
+    })
+}
+
+/// Returns whether a text is one line in bold or italics, and no sentence. Signs and a remark in
+/// parentheses can be outside of the emphasis.
+pub fn is_emphasized(text: &str) -> bool {
+    let line = match text.rsplit_once(" (") {
+        Some((before, remark)) if remark.trim_end_matches(COLONS).ends_with(')') => before,
+        _ => text,
+    };
+    let line =
+        line.trim_matches(|letter: char| !letter.is_alphanumeric() && !"*_`.".contains(letter));
+    let inner = line.trim_matches(EMPHASIS);
+    line.starts_with(EMPHASIS)
+        && line.ends_with(EMPHASIS)
+        && !text.contains('\n')
+        && !inner.contains("**")
+        && !inner.ends_with(SENTENCE_ENDS)
+}
+
+/// Returns whether a paragraph without a colon is about the list or code after it.
+fn announces(text: &str) -> bool {
+    let last = &text[sentence_starts(text).last().copied().unwrap_or(0)..];
+    let is_sentence = last.trim_end_matches(EMPHASIS).ends_with(SENTENCE_ENDS);
+    let is_label =
+        !is_sentence && !last.contains(COLONS) && last.chars().count() <= LABEL_CHARS_MAX;
+    let ending = last.split_whitespace().rev().take(2).join(" ");
+    let is_unfinished = !is_sentence && negation(&ending).is_some();
+    let warns = negation(last).is_some() && find_word(&ending, "this").is_some();
+    is_label
+        || is_unfinished
+        || warns
+        || is_emphasized(last)
+        || is_bare_negation(last)
+        || points_ahead(last)
+        || points_ahead(text) && negation(text).is_some()
+}
+
+/// Returns whether a line forbids something that it does not name, as "Do not!" does.
+fn is_bare_negation(line: &str) -> bool {
+    let mut words = line
+        .split_whitespace()
+        .filter(|word| word.contains(char::is_alphabetic));
+    line.chars().count() <= LABEL_CHARS_MAX
+        && words.all(|word| negation(word).or(find_word(word, "do must you")).is_some())
+        && negation(line).is_some()
+}
+
+fn points_ahead(text: &str) -> bool {
+    find_word(text, POINTERS).is_some() || POINTER_SIGNS.iter().any(|sign| text.contains(sign))
+}
+
+/// Returns the introduction at the end of a section, if it forbids what the subsections describe.
+pub fn prohibition(last: &Block) -> Option<String> {
+    let line = &last.text[start_of_introduction(&last.text)..];
+    let introduces =
+        last.shape == Shape::Paragraph && (ends_with_colon(line) || points_ahead(line));
+    (introduces && negation(line).is_some()).then(|| abridge(&with_colon(line), CHARS_MAX))
+}
+
+/// Returns the start of a paragraph's last sentence, or of an earlier prohibition.
+fn start_of_introduction(text: &str) -> usize {
+    if text.chars().count() <= WHOLE_CHARS_MAX {
+        return 0;
+    }
+    let starts = sentence_starts(text);
+    let last = starts.last().copied().unwrap_or(0);
+    let mut earlier = starts.into_iter().tuple_windows();
+    let forbidding = earlier.find(|&(start, end)| {
+        let sentence = &text[start..end];
+        negation(sentence).is_some() && (end == last || points_ahead(sentence))
+    });
+    forbidding.map_or(last, |(start, _)| start)
+}
+
+/// Returns the byte offsets at which sentences start, outside of code and bold text.
+fn sentence_starts(text: &str) -> Vec<usize> {
+    let mut starts = vec![0];
+    let (mut offset, mut backticks, mut bold_marks) = (0, 0, 0);
+    for word in text.split_inclusive([' ', '\n', '。']) {
+        offset += word.len();
+        backticks += word.matches('`').count();
+        bold_marks += word.matches("**").count();
+
+        let rest = &text[offset..];
+        let stem = word
+            .trim_end()
+            .trim_end_matches(EMPHASIS)
+            .strip_suffix(SENTENCE_ENDS);
+        // A short word before a full stop is a number or an abbreviation, such as "e.g.".
+        let is_end = stem.is_some_and(|stem| stem.replace('.', "").len() > 2)
+            || word.ends_with('\n') && rest.lines().next().is_some_and(is_emphasized);
+        let is_start = rest.starts_with(|letter: char| !letter.is_lowercase());
+        if is_end && is_start && backticks % 2 == 0 && bold_marks % 2 == 0 {
+            starts.push(offset);
+        }
+    }
+    starts
+}
+
+/// Returns the start of what a lead-in has of a block that introduces others.
+pub fn quotation(block: &str) -> String {
+    let line = with_colon(&block[start_of_introduction(block)..]);
+    let line = abridge(&line, CHARS_MAX);
+    line.chars().take(LABEL_CHARS_MAX).collect()
+}
+
+fn with_colon(text: &str) -> String {
+    let line = one_line(text);
+    if ends_with_colon(&line) {
+        return line;
+    }
+    format!("{}:", line.trim_end_matches(['.', '。']))
+}
+
+/// Joins the lines within [`CHARS_MAX`]. Short lines stay whole, and long ones share the rest.
+fn lead_in(headings: &str, open: &[Introduction]) -> String {
+    let lines = [headings]
+        .into_iter()
+        .chain(open.iter().map(|above| above.line.as_str()));
+    let mut lines = lines
+        .filter(|line| !line.is_empty())
+        .map(String::from)
+        .collect_vec();
+
+    let count = lines.len();
+    let mut remaining = CHARS_MAX + 1 - count;
+    for (done, line) in lines
+        .iter_mut()
+        .sorted_by_key(|line| line.chars().count())
+        .enumerate()
+    {
+        *line = abridge(line, remaining / (count - done));
+        remaining -= line.chars().count();
+    }
+    lines.join(" ")
+}

@@ -1,0 +1,166 @@
+//! Recognizes the files that were renamed or moved since their last import, by their lines.
+//!
+//! Such a file keeps its tags, and with them its facts and its retired lines. Within the imported
+//! directory, it must still have most of its facts. A file from elsewhere could belong to another
+//! project, so it must also have kept its name, and either its entities or all its facts.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::path::{Path, PathBuf};
+
+use consilience::Pattern;
+use itertools::Itertools;
+
+use super::claims::{Claims, EntityClaim};
+use crate::error::Result;
+use crate::facts::resolve::Resolver;
+use crate::graph::group::fact_key;
+use crate::graph::ids::line_id;
+use crate::graph::import_episodes::is_edited;
+use crate::graph::pattern::{entity_name, text};
+use crate::import::parse::SourceFile;
+
+/// A file that was imported earlier, and is no longer at its path.
+pub struct Missing<'a> {
+    pub path: &'a Path,
+    pub tags: &'a [String],
+    /// Whether it may be on a disk that is not mounted. Only a file with all its facts succeeds it.
+    pub may_return: bool,
+}
+
+/// A file of the import that has no tag yet.
+pub type Unknown<'a> = (&'a Path, &'a SourceFile);
+
+/// Returns the new path of each moved file, by its old one.
+pub fn find(
+    resolver: &Resolver,
+    claims: &Claims,
+    missing: &[Missing],
+    unknown: &[Unknown],
+) -> Result<BTreeMap<PathBuf, PathBuf>> {
+    let cited = missing
+        .iter()
+        .filter(|file| file.tags.iter().any(|tag| claims.is_cited(tag)))
+        .collect_vec();
+    if cited.is_empty() || unknown.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+
+    // For the text of each fact of a missing file, the unknown files and entities that have it.
+    let facts = cited.iter().flat_map(|file| unedited_facts(claims, file));
+    let mut places: HashMap<&str, BTreeSet<(&Path, &str)>> =
+        facts.map(|fact| (text(fact), BTreeSet::new())).collect();
+    for (path, file) in unknown {
+        for entity in claims.entities_of(file) {
+            for line in entity.texts() {
+                if let Some(places) = places.get_mut(line) {
+                    places.insert((path, &entity.name));
+                }
+            }
+        }
+    }
+
+    let directory = claims.parsed.directory.as_deref();
+    let mut pairs = Vec::new();
+    for old in &cited {
+        let is_inside = directory.is_some_and(|directory| old.path.starts_with(directory));
+        let is_eligible = |new: &Path| is_inside || new.file_name() == old.path.file_name();
+        let facts = unedited_facts(claims, old);
+        if facts.is_empty() {
+            for (path, file) in unknown.iter().filter(|(path, _)| is_eligible(path)) {
+                if has_retired_line(resolver, claims.entities_of(file), old.tags)? {
+                    pairs.push((old.path, *path));
+                }
+            }
+        }
+
+        let mut by_text = Vec::new();
+        let mut by_entity = Vec::new();
+        for fact in &facts {
+            let found = places[text(fact)]
+                .iter()
+                .filter(|(path, _)| is_eligible(path));
+            by_text.extend(found.clone().map(|(path, _)| *path).dedup());
+            by_entity.extend(
+                found
+                    .filter(|(_, name)| is_inside || *name == entity_name(fact))
+                    .map(|(path, _)| *path)
+                    .dedup(),
+            );
+        }
+        let by_entity = tally(by_entity);
+        for (path, count) in tally(by_text) {
+            let has_most = 2 * by_entity.get(path).unwrap_or(&0) > facts.len();
+            if count == facts.len() || has_most && !old.may_return {
+                pairs.push((old.path, path));
+            }
+        }
+    }
+
+    let counts = tally(pairs.iter().flat_map(|(old, new)| [*old, *new]));
+    pairs.retain(|(old, new)| counts[old] == 1 && counts[new] == 1);
+    let mut moves: BTreeMap<PathBuf, PathBuf> = pairs
+        .iter()
+        .map(|(old, new)| (old.into(), new.into()))
+        .collect();
+
+    // If half of a missing directory has moved here, so have its rewritten and deleted files.
+    if let Some(directory) = directory {
+        let origins = pairs
+            .iter()
+            .filter_map(|(old, new)| origin(old, new, directory));
+        for (origin, count) in tally(origins) {
+            let total = cited
+                .iter()
+                .filter(|file| file.path.starts_with(origin))
+                .count();
+            if 2 * count < total || origin.exists() {
+                continue;
+            }
+            for file in missing.iter().filter(|file| !file.may_return) {
+                if let Ok(relative) = file.path.strip_prefix(origin) {
+                    moves
+                        .entry(file.path.into())
+                        .or_insert_with(|| directory.join(relative));
+                }
+            }
+        }
+    }
+    Ok(moves)
+}
+
+fn tally<'a>(paths: impl IntoIterator<Item = &'a Path>) -> BTreeMap<&'a Path, usize> {
+    let counted = paths.into_iter().sorted().dedup_with_count();
+    counted.map(|(count, path)| (path, count)).collect()
+}
+
+fn unedited_facts<'a>(claims: &Claims<'a>, file: &Missing) -> Vec<&'a Pattern> {
+    let mut facts = claims.citing(file.tags);
+    facts.retain(|pattern| fact_key(pattern).is_some() && !is_edited(pattern));
+    facts
+}
+
+/// Returns whether one of the lines of `entities` was retired in the file with these tags.
+fn has_retired_line(
+    resolver: &Resolver,
+    entities: &[EntityClaim],
+    tags: &[String],
+) -> Result<bool> {
+    for (line, tag) in entities
+        .iter()
+        .flat_map(EntityClaim::texts)
+        .cartesian_product(tags)
+    {
+        if resolver.is_retired(&line_id(tag, line))? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the directory in which `old` had the relative path that `new` has in `directory`.
+fn origin<'a>(old: &'a Path, new: &Path, directory: &Path) -> Option<&'a Path> {
+    let relative = new.strip_prefix(directory).ok()?;
+    old.ancestors()
+        .nth(relative.iter().count())
+        .filter(|_| old.ends_with(relative))
+}

@@ -147,9 +147,22 @@ fn recorded_lead_in(fact: &Pattern, text: &str) -> Option<usize> {
 }
 
 /// Returns the ids to retire with the text of an imported fact, so that its line stays away under
-/// any heading or lead-in. Their scopes are the tags of its files, [`ASSISTANT_NOTES`] if it came
-/// from those, and its own id, in case another machine revises it concurrently.
+/// any heading. Under another lead-in, the item says something else, so it is retired only for the
+/// fact's own id, in case another machine revises the fact concurrently.
 pub fn line_ids(fact: &Pattern) -> Vec<String> {
+    let mut ids = Vec::new();
+    for scope in line_scopes(fact) {
+        ids.push(line_id(scope, text(fact)));
+        if scope == fact.id.as_str() {
+            ids.push(line_id(scope, item_text(fact)));
+        }
+    }
+    ids.dedup();
+    ids
+}
+
+/// Returns an imported fact's id, the tags of its files, and [`ASSISTANT_NOTES`] if it is in those.
+fn line_scopes(fact: &Pattern) -> Vec<&str> {
     let mut scopes = Vec::new();
     for episode in &fact.episodes {
         let tag = ImportEpisode::parse(episode).and_then(|parts| parts.tag);
@@ -163,24 +176,18 @@ pub fn line_ids(fact: &Pattern) -> Vec<String> {
             scopes.push(ASSISTANT_NOTES);
         }
     }
-    scopes
-        .into_iter()
-        .sorted()
-        .dedup()
-        .cartesian_product([text(fact), item_text(fact)])
-        .map(|(scope, text)| line_id(scope, text))
-        .dedup()
-        .collect()
+    scopes.into_iter().sorted().dedup().collect()
 }
 
 /// Returns the ids that only an erasure retires, so that the text of a fact does not return as the
-/// lead-in of others. Their scopes are its entity and the tags of its files.
+/// lead-in of others, or under another lead-in. Their scopes are its entity and [`line_scopes`].
 pub fn lead_in_ids(fact: &Pattern) -> Vec<String> {
     if Kind::of(fact) != Some(Kind::Observation) {
         return Vec::new();
     }
-    let tags = import_episodes(fact).filter_map(|episode| episode.tag);
-    tags.chain([entity_name(fact)])
+    line_scopes(fact)
+        .into_iter()
+        .chain([entity_name(fact)])
         .map(|scope| lead_in_id(scope, item_text(fact)))
         .collect()
 }

@@ -13,7 +13,7 @@ pub mod project;
 pub mod walk;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
 use std::iter::from_fn;
@@ -67,6 +67,8 @@ pub struct Import {
     /// The lines that were facts in earlier versions and now only introduce others, by index into
     /// `entities`.
     pub(crate) introductions: BTreeMap<usize, Vec<String>>,
+    /// The lead-ins that have all or part of a block, by the hash of its full text.
+    pub(crate) quotations: HashMap<blake3::Hash, BTreeSet<String>>,
     /// The number of entities that have unknown fields instead of a type and facts.
     bare_names: usize,
     has_conversations: bool,
@@ -275,12 +277,18 @@ impl Import {
         if let Err(error) = check_entity(&entity) {
             return self.skip(&item, &error.to_string());
         }
-        let facts = section.content.facts;
+        let facts = section.content.items;
         let added: u64 = facts.iter().map(|fact| fact.lead_in.len() as u64).sum();
         if self.lead_in_size + added > MAX_IMPORT_BYTES {
             return self.skip(&item, "too large with the lines that introduce its items");
         }
         self.lead_in_size += added;
+        for (source, lead_in) in section.content.quotations {
+            self.quotations
+                .entry(source)
+                .or_default()
+                .insert(lead_in.to_string());
+        }
 
         let index = self.entities.len();
         for mut fact in facts {

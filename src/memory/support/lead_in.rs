@@ -148,9 +148,21 @@ pub fn negation(line: &str) -> Option<usize> {
     signs.chain(find_word(line, NEGATIONS)).min()
 }
 
+/// Returns the word or sign that [`negation`] finds.
+pub fn negating_word(line: &str) -> Option<&str> {
+    let rest = &line[negation(line)?..];
+    let sign = NEGATION_SIGNS
+        .into_iter()
+        .find(|sign| rest.starts_with(sign));
+    sign.or_else(|| rest.split(is_separator).next())
+}
+
+fn is_separator(letter: char) -> bool {
+    !letter.is_alphanumeric() && !"'’".contains(letter)
+}
+
 /// Returns the byte offset of the first of `words`, a lower-case list with spaces.
 pub fn find_word(line: &str, words: &str) -> Option<usize> {
-    let is_separator = |letter: char| !letter.is_alphanumeric() && !"'’".contains(letter);
     let mut offset = 0;
     for part in line.split_inclusive(is_separator) {
         let word = part

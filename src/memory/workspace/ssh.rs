@@ -10,6 +10,13 @@ use crate::support::files::read_small_file;
 
 /// The most files that are read, which ends a cycle of `Include` lines.
 const FILES_MAX: usize = 32;
+/// With another value for one of these settings, a host name and path can mean another repository.
+const PLAIN_SETTINGS: [(&str, &str); 4] = [
+    ("port", "22"),
+    ("user", "git"),
+    ("proxyjump", "none"),
+    ("proxycommand", "none"),
+];
 
 /// The `Host` sections of a configuration, in lower case. `Match` sections never apply.
 #[derive(Default)]
@@ -20,14 +27,14 @@ pub struct Hosts {
 
 struct Section {
     patterns: Vec<String>,
-    host_name: Option<String>,
-    has_proxy: bool,
+    keyword: String,
+    value: String,
 }
 
 /// The host that an alias stands for.
 pub struct Target {
     pub host: String,
-    /// Whether the host is behind a tunnel or proxy, where the same name can mean another machine.
+    /// Whether the alias also selects a tunnel, proxy, port or account.
     pub is_indirect: bool,
 }
 
@@ -52,43 +59,39 @@ impl Hosts {
             match words.next().unwrap_or_default().to_lowercase().as_str() {
                 "host" => patterns = words.map(str::to_lowercase).collect(),
                 "match" => patterns.clear(),
-                "hostname" => self.sections.push(Section {
-                    patterns: patterns.clone(),
-                    host_name: words.next().map(str::to_lowercase),
-                    has_proxy: false,
-                }),
-                "proxyjump" | "proxycommand" => self.sections.push(Section {
-                    patterns: patterns.clone(),
-                    host_name: None,
-                    has_proxy: words.next() != Some("none"),
-                }),
                 "include" if patterns == ["*"] => {
                     for file in words.flat_map(|pattern| included(home, pattern)) {
                         self.add_file(home, &file, patterns.clone());
                     }
                 }
-                _ => {}
+                keyword => self.sections.push(Section {
+                    patterns: patterns.clone(),
+                    keyword: keyword.into(),
+                    value: words.next().unwrap_or_default().to_lowercase(),
+                }),
             }
         }
     }
 
     /// Returns the first `HostName` that applies to `alias`.
     pub fn resolve(&self, alias: &str) -> Option<Target> {
-        let mut sections = self
-            .sections
+        let setting = |keyword: &str| {
+            let mut sections = self.sections.iter();
+            let first =
+                sections.find(|section| section.keyword == keyword && section.applies_to(alias))?;
+            Some(first.value.as_str()).filter(|value| !value.is_empty())
+        };
+        let host = setting("hostname")?.replace("%h", alias);
+        let is_plain = PLAIN_SETTINGS
             .iter()
-            .filter(|section| section.applies_to(alias));
-        let host = sections
-            .clone()
-            .find_map(|section| section.host_name.as_ref())?
-            .replace("%h", alias);
+            .all(|(keyword, plain)| setting(keyword).is_none_or(|value| value == *plain));
         let is_local = host == "localhost"
             || host
                 .parse()
                 .is_ok_and(|address: IpAddr| address.is_loopback());
         Some(Target {
             host,
-            is_indirect: is_local || sections.any(|section| section.has_proxy),
+            is_indirect: is_local || !is_plain,
         })
     }
 
@@ -97,7 +100,7 @@ impl Hosts {
         let sections = self
             .sections
             .iter()
-            .filter(move |section| section.host_name.as_deref() == Some(host));
+            .filter(move |section| section.keyword == "hostname" && section.value == host);
         sections.flat_map(|section| &section.patterns)
     }
 }

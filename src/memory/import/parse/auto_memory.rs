@@ -14,7 +14,7 @@ use jiff::civil::Date;
 use jiff::tz::TimeZone;
 use serde_json::Value;
 
-use super::introductions::{self, Block, NamedFacts, Shape};
+use super::introductions::{self, Block, NamedFacts, Quotation, Shape};
 use super::notes::{self, Section};
 use super::project::{PREFERENCES, PROJECT_NOTE, home, is_generic_title};
 use crate::graph::pattern::PROJECT_FEEDBACK;
@@ -131,13 +131,13 @@ impl Owner {
             let missing = replaced
                 .into_iter()
                 .chain(cut)
-                .cloned()
+                .filter_map(|heading| Quotation::new(heading, 0))
                 .chain(section.prohibitions);
             let mut content = introductions::facts(&missing.collect_vec(), section.blocks);
 
             // Older versions of Claude Code write notes into the index, beside the links.
             let is_link = |text: &str| is_index && text.contains("](") && text.contains(".md)");
-            content.facts.retain(|fact| !is_link(&fact.block.text));
+            content.items.retain(|fact| !is_link(&fact.block.text));
             content.introductions.retain(|line| !is_link(line));
             entities.push(NamedFacts {
                 name,

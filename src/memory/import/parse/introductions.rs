@@ -3,7 +3,7 @@
 //! A line such as "Never:" introduces the list or code after it, and becomes the
 //! [lead-in](crate::support::lead_in) of each of those facts. It is left out as a fact of its own
 //! only if a lead-in has all of its text. An introduction that reaches too far is as wrong as a
-//! missing one, so it ends at the next paragraph, rule or introduction of its kind.
+//! missing one, so it ends with its list, or at a paragraph, rule or introduction of its kind.
 
 use std::rc::Rc;
 
@@ -11,7 +11,8 @@ use itertools::Itertools;
 
 use crate::graph::secrets::find_secret;
 use crate::support::lead_in::{
-    CHARS_MAX, COLONS, EMPHASIS, abridge, ends_with_colon, find_word, negation, one_line,
+    CHARS_MAX, COLONS, EMPHASIS, abridge, ends_with_colon, find_word, negating_word, negation,
+    one_line,
 };
 
 /// The most introductions that govern one fact, besides its headings.
@@ -24,6 +25,17 @@ const SENTENCE_ENDS: [char; 6] = ['.', '!', '?', '。', '！', '？'];
 /// Words by which a sentence without a colon refers to what follows.
 const POINTERS: &str = "below following follows these folgende folgenden folgendes seguintes \
     siguiente siguientes suivantes suivants следующее";
+/// Words that join two blocks under one introduction.
+const CONJUNCTIONS: &str = "and nor or";
+/// Labels that end a list of prohibitions.
+const APPROVALS: &str = "allowed always do good instead prefer";
+/// Words that leave a prohibition open, as in "Never push to" and "Avoid in production".
+const OPEN_WORDS: &str = "any at do during ever for from in into of on to when with";
+/// The first and second words of a caption such as "Things you must never do."
+const CAPTION_WORDS: [&str; 2] = [
+    "actions commands mistakes operations patterns practices things what",
+    "i never not that to we which you",
+];
 const POINTER_SIGNS: [&str; 4] = ["以下", "如下", "下列", "다음"];
 
 #[derive(Clone, Copy, PartialEq)]
@@ -33,7 +45,7 @@ pub enum Shape {
     Item(char),
     /// Code, a table, a quotation or HTML.
     Display,
-    /// A rule, a heading or an image, which is no fact and ends all introductions.
+    /// A rule, a heading or an image outside a list, which is no fact and ends all introductions.
     Break,
 }
 
@@ -52,9 +64,41 @@ pub struct Fact {
 
 #[derive(Default)]
 pub struct Facts {
-    pub facts: Vec<Fact>,
+    pub items: Vec<Fact>,
     /// The facts of earlier versions that are now only lead-ins.
     pub introductions: Vec<String>,
+    /// Each lead-in, with the hash of each block that it quotes.
+    pub quotations: Vec<(blake3::Hash, Rc<str>)>,
+}
+
+/// What a lead-in has of a block or heading.
+#[derive(Clone)]
+pub struct Quotation {
+    line: String,
+    /// The hash of the full text, unless only its negation is quoted.
+    source: Option<blake3::Hash>,
+}
+
+impl Quotation {
+    /// Quotes `text` from the byte `start`. A secret would spread to every item, so a text with one
+    /// gives only its negation, without which the items would read as advice.
+    pub fn new(text: &str, start: usize) -> Option<Self> {
+        if find_secret(text).is_none() {
+            return Some(Self {
+                line: abridge(&with_colon(&text[start..]), CHARS_MAX),
+                source: Some(blake3::hash(text.as_bytes())),
+            });
+        }
+        let governing = if points_ahead(text) {
+            &text[start..]
+        } else {
+            last_sentence(text)
+        };
+        Some(Self {
+            line: format!("{} …:", negating_word(governing)?),
+            source: None,
+        })
+    }
 }
 
 /// A section of a note, as an entity.
@@ -81,7 +125,7 @@ struct Introduction {
     /// The index of its block, and the byte in that block's text at which it starts.
     block: usize,
     start: usize,
-    line: String,
+    quotation: Quotation,
     /// The shape of the first fact that it governs.
     governs: Option<Shape>,
 }
@@ -108,8 +152,10 @@ impl Fact {
 }
 
 /// `headings` govern all `blocks`, and are missing from the name of their entity.
-pub fn facts(headings: &[String], blocks: Vec<Block>) -> Facts {
-    let headings = headings.iter().map(|heading| with_colon(heading)).join(" ");
+pub fn facts(headings: &[Quotation], blocks: Vec<Block>) -> Facts {
+    let mut result = Facts::default();
+    let inherited = headings.iter().filter_map(|heading| heading.source);
+    let headings = headings.iter().map(|heading| &heading.line).join(" ");
     let headings = abridge(&headings, CHARS_MAX);
     let mut open = Vec::<Introduction>::new();
     let mut lead_ins = Vec::<Rc<str>>::new();
@@ -118,20 +164,31 @@ pub fn facts(headings: &[String], blocks: Vec<Block>) -> Facts {
     let mut cached: Option<(Vec<usize>, Rc<str>)> = None;
 
     for (index, block) in blocks.iter().enumerate() {
+        if !open.is_empty() && is_conjunction(&blocks, index) {
+            lengths[index] = 0;
+            lead_ins.push(Rc::default());
+            continue;
+        }
         let introduction = introduction(&blocks, index, &open);
-        let previous = index.checked_sub(1).map(|index| blocks[index].shape);
-        close(&mut open, previous, block.shape, introduction.as_ref());
+        close(&mut open, &blocks, index, introduction.as_ref());
 
         let key = open.iter().map(|above| above.block).collect_vec();
         cached.take_if(|(known, _)| *known != key);
-        let (_, lead_in) = cached.get_or_insert_with(|| (key, lead_in(&headings, &open).into()));
+        let (_, lead_in) = cached.get_or_insert_with(|| {
+            let lead_in = Rc::<str>::from(lead_in(&headings, &open));
+            let sources = open.iter().filter_map(|above| above.quotation.source);
+            for source in sources.chain(inherited.clone()) {
+                result.quotations.push((source, lead_in.clone()));
+            }
+            (key, lead_in)
+        });
         lead_ins.push(lead_in.clone());
 
         if let Some(introduction) = introduction {
             if open.len() == DEPTH_MAX {
                 let harmless = open
                     .iter()
-                    .position(|above| negation(&above.line).is_none());
+                    .position(|above| negation(&above.quotation.line).is_none());
                 open.remove(harmless.unwrap_or(0));
             }
             open.push(introduction);
@@ -145,11 +202,10 @@ pub fn facts(headings: &[String], blocks: Vec<Block>) -> Facts {
         }
     }
 
-    let mut result = Facts::default();
     for ((mut block, lead_in), length) in blocks.into_iter().zip(lead_ins).zip(lengths) {
         block.text.truncate(block.text[..length].trim_end().len());
         if !block.text.is_empty() {
-            result.facts.push(Fact { lead_in, block });
+            result.items.push(Fact { lead_in, block });
         } else if block.shape != Shape::Break {
             result.introductions.extend(block.former);
         }
@@ -157,13 +213,28 @@ pub fn facts(headings: &[String], blocks: Vec<Block>) -> Facts {
     result
 }
 
-/// Removes the introductions that do not govern the next block, which may be a `new` introduction.
-fn close(
-    open: &mut Vec<Introduction>,
-    previous: Option<Shape>,
-    shape: Shape,
-    new: Option<&Introduction>,
-) {
+/// Returns whether the block at `index` is a word such as "or" between two lists or displays.
+fn is_conjunction(blocks: &[Block], index: usize) -> bool {
+    let [before, block, after, ..] = &blocks[index.saturating_sub(1)..] else {
+        return false;
+    };
+    block.shape == Shape::Paragraph
+        && before.shape == after.shape
+        && after.shape != Shape::Paragraph
+        && is_one_of(&block.text, CONJUNCTIONS)
+}
+
+fn is_one_of(text: &str, words: &str) -> bool {
+    let word = text.trim_matches(|letter: char| !letter.is_alphanumeric());
+    words
+        .split(' ')
+        .any(|known| known.eq_ignore_ascii_case(word))
+}
+
+/// Removes the introductions that do not govern the block at `index`, which may be a `new` one.
+fn close(open: &mut Vec<Introduction>, blocks: &[Block], index: usize, new: Option<&Introduction>) {
+    let previous = index.checked_sub(1).map(|index| blocks[index].shape);
+    let shape = blocks[index].shape;
     if shape == Shape::Break {
         open.clear();
     }
@@ -177,7 +248,13 @@ fn close(
     let mut is_innermost = true;
     while let Some(last) = open.last() {
         let continues = match (last.style, last.governs, shape) {
-            (_, None, _) | (_, _, Shape::Display) | (Style::Heading, _, Shape::Item(_)) => true,
+            (_, None, _) | (Style::Heading, _, Shape::Item(_)) => true,
+            // After an item, a display belongs to the list only if the list goes on.
+            (_, _, Shape::Display) => {
+                let mut shapes = blocks[index..].iter().map(|block| block.shape);
+                !matches!(previous, Some(Shape::Item(_)))
+                    || shapes.find(|shape| *shape != Shape::Display) == previous
+            }
             (Style::Item(_), Some(governed), _) => governed == shape,
             (_, Some(governed), Shape::Item(_)) => governed != Shape::Display || !is_innermost,
             (Style::Heading | Style::Emphasized, ..) => {
@@ -185,7 +262,9 @@ fn close(
                     && new.is_none_or(|new| new.style == Style::Plain)
             }
             _ => {
-                previous == Some(Shape::Paragraph) && new.is_none() && is_bare_negation(&last.line)
+                previous == Some(Shape::Paragraph)
+                    && new.is_none()
+                    && is_bare_negation(&last.quotation.line)
             }
         };
         if continues {
@@ -225,17 +304,30 @@ fn introduction(blocks: &[Block], index: usize, open: &[Introduction]) -> Option
     };
 
     let start = start_of_introduction(text);
-    let line = abridge(&with_colon(&text[start..]), CHARS_MAX);
-    // A secret would spread to every item, and hide them from hooks. Advice to do what is forbidden
-    // would be worse.
-    let is_usable = find_secret(text).is_none() || negation(&line).is_some();
-    is_usable.then_some(Introduction {
+    Some(Introduction {
         style,
         block: index,
         start,
-        line,
+        quotation: Quotation::new(text, start)?,
         governs: None,
     })
+}
+
+/// Returns whether the last line of an item is the label of the next list, and no wrapped text.
+pub fn is_trailing_label(line: &str) -> bool {
+    let label = line.trim_start();
+    let is_marked = ends_with_colon(label) || is_emphasized(label);
+    if is_marked && label == line && !(label.starts_with(char::is_lowercase) && label.contains(' '))
+    {
+        return true;
+    }
+
+    let words = label.trim_start_matches(EMPHASIS);
+    let stands_out = words.starts_with(char::is_uppercase)
+        || is_marked && words.starts_with(char::is_alphabetic);
+    stands_out
+        && !label.ends_with(SENTENCE_ENDS)
+        && (is_one_of(label, APPROVALS) || is_bare_negation(label))
 }
 
 /// Returns whether a text is one line in bold or italics, and no sentence. Signs and a remark in
@@ -257,20 +349,44 @@ pub fn is_emphasized(text: &str) -> bool {
 
 /// Returns whether a paragraph without a colon is about the list or code after it.
 fn announces(text: &str) -> bool {
-    let last = &text[sentence_starts(text).last().copied().unwrap_or(0)..];
+    let last = last_sentence(text);
     let is_sentence = last.trim_end_matches(EMPHASIS).ends_with(SENTENCE_ENDS);
     let is_label =
         !is_sentence && !last.contains(COLONS) && last.chars().count() <= LABEL_CHARS_MAX;
     let ending = last.split_whitespace().rev().take(2).join(" ");
     let is_unfinished = !is_sentence && negation(&ending).is_some();
     let warns = negation(last).is_some() && find_word(&ending, "this").is_some();
-    is_label
-        || is_unfinished
+    let opening = last.split_whitespace().zip(CAPTION_WORDS);
+    let is_caption = opening
+        .filter(|(word, known)| is_one_of(word, known))
+        .count()
+        == CAPTION_WORDS.len();
+    (is_label || is_unfinished) && !is_complete_prohibition(last)
+        || is_caption && negation(last).is_some()
         || warns
         || is_emphasized(last)
         || is_bare_negation(last)
         || points_ahead(last)
         || points_ahead(text) && negation(text).is_some()
+}
+
+fn last_sentence(text: &str) -> &str {
+    &text[sentence_starts(text).last().copied().unwrap_or(0)..]
+}
+
+/// Returns whether a line names what it forbids, as "Do not use tabs" does.
+fn is_complete_prohibition(line: &str) -> bool {
+    let line = line.to_lowercase().replace('’', "'");
+    let words = line.split_whitespace().collect_vec();
+    let (["do", "not", verb, object @ ..]
+    | ["don't" | "never", verb, object @ ..]
+    | [verb @ ("avoid" | "no"), object @ ..]) = &words[..]
+    else {
+        return false;
+    };
+    [Some(verb), object.first(), object.last()]
+        .iter()
+        .all(|word| word.is_some_and(|word| !is_one_of(word, OPEN_WORDS)))
 }
 
 /// Returns whether a line forbids something that it does not name, as "Do not!" does.
@@ -288,11 +404,12 @@ fn points_ahead(text: &str) -> bool {
 }
 
 /// Returns the introduction at the end of a section, if it forbids what the subsections describe.
-pub fn prohibition(last: &Block) -> Option<String> {
-    let line = &last.text[start_of_introduction(&last.text)..];
+pub fn prohibition(last: &Block) -> Option<Quotation> {
+    let start = start_of_introduction(&last.text);
+    let line = &last.text[start..];
     let introduces =
         last.shape == Shape::Paragraph && (ends_with_colon(line) || points_ahead(line));
-    (introduces && negation(line).is_some()).then(|| abridge(&with_colon(line), CHARS_MAX))
+    (introduces && negation(line).is_some()).then(|| Quotation::new(&last.text, start))?
 }
 
 /// Returns the start of a paragraph's last sentence, or of an earlier prohibition.
@@ -335,13 +452,6 @@ fn sentence_starts(text: &str) -> Vec<usize> {
     starts
 }
 
-/// Returns the start of what a lead-in has of a block that introduces others.
-pub fn quotation(block: &str) -> String {
-    let line = with_colon(&block[start_of_introduction(block)..]);
-    let line = abridge(&line, CHARS_MAX);
-    line.chars().take(LABEL_CHARS_MAX).collect()
-}
-
 fn with_colon(text: &str) -> String {
     let line = one_line(text);
     if ends_with_colon(&line) {
@@ -354,7 +464,7 @@ fn with_colon(text: &str) -> String {
 fn lead_in(headings: &str, open: &[Introduction]) -> String {
     let lines = [headings]
         .into_iter()
-        .chain(open.iter().map(|above| above.line.as_str()));
+        .chain(open.iter().map(|above| above.quotation.line.as_str()));
     let mut lines = lines
         .filter(|line| !line.is_empty())
         .map(String::from)

@@ -7,7 +7,7 @@ use itertools::Itertools;
 use pulldown_cmark::{Event, HeadingLevel, Parser, Tag, TagEnd};
 
 use super::embeds;
-use super::introductions::{Block, Shape, is_emphasized, prohibition};
+use super::introductions::{Block, Quotation, Shape, is_trailing_label, prohibition};
 use crate::support::lead_in::ends_with_colon;
 
 /// The text under one heading, which becomes an entity.
@@ -15,7 +15,7 @@ pub struct Section {
     /// The level-1 heading or its stand-in, followed by the headings down to that of this section.
     pub headings: Vec<String>,
     /// The lines of enclosing sections that forbid what this one describes.
-    pub prohibitions: Vec<String>,
+    pub prohibitions: Vec<Quotation>,
     pub blocks: Vec<Block>,
 }
 
@@ -80,7 +80,11 @@ pub fn read(title: &str, note: &str) -> Note {
                 }
 
                 if media.is_only_media() {
-                    add_break(&mut sections);
+                    // An image can be what a line introduces, but it does not end a list.
+                    let last = sections.last().and_then(|section| section.blocks.last());
+                    if !last.is_some_and(|block| matches!(block.shape, Shape::Item(_))) {
+                        add_break(&mut sections);
+                    }
                     continue;
                 }
                 removed.extend(media.into_data_ranges());
@@ -118,7 +122,7 @@ fn add_break(sections: &mut [Section]) {
 }
 
 fn pass_down_prohibitions(sections: &mut [Section]) {
-    let mut open = Vec::<(Vec<String>, String)>::new();
+    let mut open = Vec::<(Vec<String>, Quotation)>::new();
     for section in sections {
         open.retain(|(above, _)| section.headings.starts_with(above) && section.headings != *above);
         section.prohibitions = open.iter().map(|(_, line)| line.clone()).collect();
@@ -157,11 +161,10 @@ fn blocks(tag: TagEnd, source: &str) -> Vec<Block> {
     // Without a blank line, the label of the next list continues the last item of this one.
     if tag == TagEnd::Item
         && let Some((item, line)) = source.rsplit_once('\n')
-        && !line.starts_with(|letter: char| letter.is_whitespace() || letter.is_lowercase())
-        && (ends_with_colon(line) || is_emphasized(line))
+        && is_trailing_label(line)
     {
         blocks[0].text = fact(tag, item);
-        blocks.push(label(line.into()));
+        blocks.push(label(line.trim().into()));
     }
     if tag == TagEnd::HtmlBlock
         && let Some((_, rest)) = source.split_once("<summary>")

@@ -164,6 +164,27 @@ fn is_user_level(directory: &Path, file_name: &str) -> bool {
         })
 }
 
+/// Returns whether a note at `new` can be in the same project as one that was at `old`. Of a
+/// repository that is gone, only the name in that path is known.
+pub fn may_be_same(old: &Path, new: &Path) -> bool {
+    let home = home();
+    let repositories = [old, new].map(|path| {
+        let mut below_home = path
+            .ancestors()
+            .skip(1)
+            .take_while(|above| Some(*above) != home.as_deref());
+        below_home.find(|above| is_repository(above))
+    });
+    match repositories {
+        [Some(before), after] => after == Some(before),
+        [None, Some(after)] => old.iter().any(|part| after.file_name() == Some(part)),
+        [None, None] => {
+            !is_generic_file(&name_of(new).unwrap_or_default())
+                || old.parent().and_then(project_name) == new.parent().and_then(project_name)
+        }
+    }
+}
+
 /// Returns the name of the repository that contains `directory`, or else that of the directory. A
 /// subdirectory of a repository is named `REPOSITORY: PATH`, because it can have rules of its own.
 fn project_name(directory: &Path) -> Option<String> {

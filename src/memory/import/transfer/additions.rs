@@ -28,7 +28,7 @@ use crate::graph::deleter::Deleter;
 use crate::graph::group::fact_key;
 use crate::graph::ids::{line_id, observation_id, relation_id};
 use crate::graph::import_episodes::{
-    ASSISTANT_NOTES, Citation, import_episodes, is_edited, is_only_imported, line_ids,
+    ASSISTANT_NOTES, Citation, import_episodes, is_edited, is_only_imported, lead_in_id, line_ids,
 };
 use crate::graph::pattern::{entity_name, text};
 use crate::graph::view::GraphView;
@@ -362,15 +362,23 @@ impl<'a> Writer<'a> {
         let tags = self.tags(entity).iter().map(String::as_str);
         let scopes = tags.chain(entity.file.record.map(|_| ASSISTANT_NOTES));
         for (text, scope) in line.texts().cartesian_product(scopes) {
-            let id = line_id(scope, text);
-            if resolver.is_retired(&id)?
-                || self.deleted_lines.contains(&id)
+            // What another note said without this lead-in is another statement, unless it was
+            // erased. An erasure by an earlier version makes a line vanish without a record.
+            let is_whole = text == line.text;
+            if resolver.is_retired(&lead_in_id(scope, text))?
+                || (is_whole || scope != ASSISTANT_NOTES) && self.is_removed(scope, text)?
                 || (self.has_vanished)(&entity.name, text)
+                    && (is_whole || !self.is_removed(ASSISTANT_NOTES, text)?)
             {
                 return Ok(Some(Fate::Deleted));
             }
         }
         fate_under_former_name(resolver, line)
+    }
+
+    fn is_removed(&self, scope: &str, text: &str) -> Result<bool> {
+        let id = line_id(scope, text);
+        Ok(self.deleted_lines.contains(&id) || self.resolver().is_retired(&id)?)
     }
 
     fn skip(&mut self, line: Line, fate: Fate) {

@@ -12,7 +12,6 @@ use crate::facts::resolve::Resolver;
 use crate::graph::ids::observation_id;
 use crate::graph::import_episodes::lead_in_id;
 use crate::graph::pattern::text;
-use crate::import::parse::introductions::quotation;
 
 /// Returns whether the caller has seen the fact with this entity and text disappear.
 pub type HasVanished<'a> = &'a dyn Fn(&str, &str) -> bool;
@@ -48,7 +47,7 @@ impl ErasedLeadIns {
                     if !is_recorded && !has_vanished(&entity.name, block) {
                         continue;
                     }
-                    let quoting = quoting(&governed, block);
+                    let quoting = quoting(claims, &governed, block);
                     if !quoting.is_empty()
                         && (is_recorded || !has_trace(resolver, &entity.name, block)?)
                     {
@@ -63,11 +62,18 @@ impl ErasedLeadIns {
 }
 
 /// Returns the lines that have `block` in their lead-in.
-fn quoting(lines: &[Line], block: &str) -> Vec<Position> {
-    let quotation = quotation(block);
+fn quoting(claims: &Claims, lines: &[Line], block: &str) -> Vec<Position> {
+    let Some(lead_ins) = claims
+        .parsed
+        .quotations
+        .get(&blake3::hash(block.as_bytes()))
+    else {
+        return Vec::new();
+    };
     let quoting = lines.iter().filter(|line| {
-        let lead_in = line.text.strip_suffix(line.item()).unwrap_or(line.text);
-        lead_in.contains(&quotation)
+        lead_ins
+            .iter()
+            .any(|lead_in| line.text.starts_with(lead_in))
     });
     quoting.map(|line| line.position).collect()
 }

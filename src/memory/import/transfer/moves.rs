@@ -1,8 +1,9 @@
 //! Recognizes the files that were renamed or moved since their last import, by their lines.
 //!
-//! Such a file keeps its tags, and with them its facts and its retired lines. Within the imported
-//! directory, it must still have most of its facts. A file from elsewhere could belong to another
-//! project, so it must also have kept its name, and either its entities or all its facts.
+//! Such a file keeps its tags, and with them its facts and its retired lines. It must be in the
+//! same project, and still have most of its facts. In another directory, those must also be most of
+//! its lines. A file from outside the imported directory must have kept its name too, and either
+//! its entities or all its facts.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
@@ -15,9 +16,10 @@ use crate::error::Result;
 use crate::facts::resolve::Resolver;
 use crate::graph::group::fact_key;
 use crate::graph::ids::line_id;
-use crate::graph::import_episodes::is_edited;
+use crate::graph::import_episodes::{import_episodes, is_edited, lead_in_id, was_imported_as};
 use crate::graph::pattern::{entity_name, text};
-use crate::import::parse::SourceFile;
+use crate::graph::record::Place;
+use crate::import::parse::{SourceFile, auto_memory, project};
 
 /// A file that was imported earlier, and is no longer at its path.
 pub struct Missing<'a> {
@@ -60,6 +62,7 @@ pub fn find(
     }
 
     let directory = claims.parsed.directory.as_deref();
+    let files: BTreeMap<_, _> = unknown.iter().copied().collect();
     let mut pairs = Vec::new();
     for old in &cited {
         let is_inside = directory.is_some_and(|directory| old.path.starts_with(directory));
@@ -67,7 +70,9 @@ pub fn find(
         let facts = unedited_facts(claims, old);
         if facts.is_empty() {
             for (path, file) in unknown.iter().filter(|(path, _)| is_eligible(path)) {
-                if has_retired_line(resolver, claims.entities_of(file), old.tags)? {
+                if has_retired_line(resolver, claims.entities_of(file), old.tags)?
+                    && may_succeed(resolver, claims, old, (path, file))?
+                {
                     pairs.push((old.path, *path));
                 }
             }
@@ -90,7 +95,9 @@ pub fn find(
         let by_entity = tally(by_entity);
         for (path, count) in tally(by_text) {
             let has_most = 2 * by_entity.get(path).unwrap_or(&0) > facts.len();
-            if count == facts.len() || has_most && !old.may_return {
+            if (count == facts.len() || has_most && !old.may_return)
+                && may_succeed(resolver, claims, old, (path, files[path]))?
+            {
                 pairs.push((old.path, path));
             }
         }
@@ -128,6 +135,74 @@ pub fn find(
     Ok(moves)
 }
 
+/// Returns whether a file with the facts of `old` is no other file that merely has those lines too.
+fn may_succeed(
+    resolver: &Resolver,
+    claims: &Claims,
+    old: &Missing,
+    (path, file): Unknown,
+) -> Result<bool> {
+    if old.path.parent() == path.parent() {
+        return Ok(true);
+    }
+    if !is_same_project(claims, old, (path, file)) {
+        return Ok(false);
+    }
+
+    let facts = claims.citing(old.tags);
+    let texts: BTreeSet<_> = facts.iter().map(|fact| text(fact)).collect();
+    let edited = facts.iter().filter(|fact| is_edited(fact)).collect_vec();
+    let (mut known, mut total) = (0, 0);
+    for line in claims.entities_of(file).iter().flat_map(EntityClaim::lines) {
+        total += 1;
+        for text in line.texts() {
+            if texts.contains(text)
+                || is_retired_in(resolver, old.tags, text)?
+                || edited.iter().any(|fact| was_imported_as(fact, text))
+            {
+                known += 1;
+                break;
+            }
+        }
+    }
+    Ok(2 * known > total)
+}
+
+/// Compares the recorded projects if there are any, and otherwise the paths.
+fn is_same_project(claims: &Claims, old: &Missing, (path, file): Unknown) -> bool {
+    let [before, after] = [old.path, path].map(|path| {
+        path.ancestors()
+            .find(|above| above.ends_with(auto_memory::DIRECTORY))
+    });
+    if file.record.is_some() && before.is_some() && before == after {
+        return true;
+    }
+
+    let mut episodes = claims
+        .citing(old.tags)
+        .into_iter()
+        .flat_map(import_episodes);
+    let own = episodes.find(|episode| old.tags.iter().any(|tag| episode.tag == Some(tag)));
+    let records = [own.map(|episode| episode.record), file.record];
+    match records.map(|record| record.map_or(Place::Unknown, |record| record.place)) {
+        [Place::Unknown, Place::Unknown] => project::may_be_same(old.path, path),
+        [Place::In(old), Place::In(new)] => old.id == new.id || old.canonical == new.canonical,
+        [old, new] => old == new,
+    }
+}
+
+/// Returns whether a line was deleted, corrected or erased in the file with these tags.
+pub fn is_retired_in(resolver: &Resolver, tags: &[String], line: &str) -> Result<bool> {
+    for tag in tags {
+        if resolver.is_retired(&line_id(tag, line))?
+            || resolver.is_retired(&lead_in_id(tag, line))?
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 fn tally<'a>(paths: impl IntoIterator<Item = &'a Path>) -> BTreeMap<&'a Path, usize> {
     let counted = paths.into_iter().sorted().dedup_with_count();
     counted.map(|(count, path)| (path, count)).collect()
@@ -145,12 +220,8 @@ fn has_retired_line(
     entities: &[EntityClaim],
     tags: &[String],
 ) -> Result<bool> {
-    for (line, tag) in entities
-        .iter()
-        .flat_map(EntityClaim::texts)
-        .cartesian_product(tags)
-    {
-        if resolver.is_retired(&line_id(tag, line))? {
+    for line in entities.iter().flat_map(EntityClaim::texts) {
+        if is_retired_in(resolver, tags, line)? {
             return Ok(true);
         }
     }

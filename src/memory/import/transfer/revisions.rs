@@ -15,6 +15,7 @@ use consilience::{EpisodeId, Pattern, PatternId};
 use itertools::Itertools;
 
 use super::claims::{Claims, EntityClaim, Line, Position, stored_patterns};
+use super::moves::is_retired_in;
 use super::sources::Sources;
 use super::successors;
 use crate::error::Result;
@@ -61,7 +62,6 @@ struct File<'a> {
     path: &'a Path,
     tags: &'a [String],
     record: Option<Record>,
-    has_moved: bool,
     withheld: &'a BTreeSet<Position>,
 }
 
@@ -92,7 +92,6 @@ impl Revisions {
                 path,
                 tags: sources.tags(Some(path)),
                 record: source.record,
-                has_moved: sources.is_new(path),
                 withheld,
             };
             let mut cited = claims.citing(file.tags);
@@ -197,9 +196,15 @@ impl Revisions {
         let mut outdated = BTreeSet::new();
         let mut is_written = false;
         for (episode, parts, tag) in file.episodes(pattern) {
-            // A fact stays in its project when only the repository's remote changes.
-            let is_placed_anew =
-                is_renamed || file.has_moved || parts.record.place == Place::Unknown;
+            // A fact stays in its project, whatever the repository's remote is now. Only a new
+            // `type` of its note, which renames the entity, makes it global or local.
+            let is_placed_anew = match (parts.record.place, file.record.map(|record| record.place))
+            {
+                (Place::Unknown, _) => true,
+                (Place::In(_), Some(Place::Everywhere))
+                | (Place::Everywhere, Some(Place::In(_))) => is_renamed,
+                _ => false,
+            };
             let record = if is_placed_anew {
                 file.record
             } else {
@@ -281,10 +286,8 @@ impl<'a> File<'a> {
             return Ok(false);
         }
 
-        for tag in self.tags {
-            if line.text != text(fact) && self.resolver.is_retired(&line_id(tag, line.text))? {
-                return Ok(false);
-            }
+        if line.text != text(fact) && (is_retired_in(self.resolver, self.tags, line.text)? || self.record.is_some() && self.resolver.is_retired(&line_id(crate::graph::import_episodes::ASSISTANT_NOTES, line.text))?) {
+            return Ok(false);
         }
         Ok(match self.resolver.resolve(name, line.text)? {
             Resolution::Live(_) => true,

@@ -26,7 +26,12 @@ fn only_equivalent_urls_are_one_project() {
         "Include *.conf\nHost one two\n  HostName localhost\n",
     );
     machine.write(".ssh/a.conf", "Host work\n  HostName ssh.github.com\n");
-    let projects: [&[&str]; 6] = [
+    machine.write(
+        ".ssh/b.conf",
+        "Host port work\nPort 443\nHost user\nUser ada\nHost plain port user\nHostName h.example\n\
+         User git\nPort 22\n",
+    );
+    let projects: [&[&str]; 9] = [
         &[
             "git@ssh.dev.azure.com:v3/acme/web/shop",
             "https://acme@dev.azure.com/acme/web/_git/shop",
@@ -41,6 +46,9 @@ fn only_equivalent_urls_are_one_project() {
         &["https://work/acme/bank"],
         &["one:shop"],
         &["two:shop"],
+        &["port:shop"],
+        &["user:shop"],
+        &["plain:shop", "git@h.example:shop"],
     ];
     for (project, urls) in projects.iter().enumerate() {
         for (index, url) in urls.iter().enumerate() {
@@ -127,4 +135,19 @@ fn linked_notes_keep_their_project_and_team_notes_are_left_out() {
             assert_eq!(machine.facts(), ["shop: git: Commit often"]);
         }
     }
+}
+
+#[test]
+fn a_renamed_note_stays_with_the_former_remote() {
+    let machine = Machine::new();
+    let notes = "shop/.claude/memory";
+    machine.clone_as("shop", "shop");
+    machine.write(&format!("{notes}/a.md"), "Pays late");
+    machine.import(notes);
+    machine.clone_as("shop", "market");
+    machine.delete(&format!("{notes}/a.md"));
+    machine.write(&format!("{notes}/b.md"), "Pays late");
+    machine.import(notes);
+    assert_eq!(machine.facts(), ["shop: b: Pays late"]);
+    assert!(!machine.start_in("shop").contains("Pays late"));
 }

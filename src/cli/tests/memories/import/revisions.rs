@@ -136,3 +136,60 @@ fn a_concurrent_rename_does_not_outlast_a_deletion() {
     assert!(laptop.facts().is_empty());
     assert_settled(&laptop);
 }
+
+#[test]
+fn only_an_erasure_keeps_an_item_from_another_lead_in() {
+    let machine = Machine::new();
+    let import = |project: &str, note: &str| {
+        machine.write(&format!("{project}/.claude/memory/a.md"), note);
+        machine.import(&format!("{project}/.claude/memory"));
+    };
+    import("pa", "- Use npm\n- Push\n- Private\n\nAlways:\n- Lint");
+    machine.run(&["correct", "Use npm", "Use yarn"]);
+    machine.run(&["remove", "--about", "Push", "--yes"]);
+    machine.run(&["remove", "--about", "Lint", "--yes"]);
+    machine.run(&["erase", &machine.id("Private")]);
+    import("pa", "Never:\n- Lint\n- Push");
+    import("pb", "Never:\n- Use npm\n- Push\n- Private");
+    assert_eq!(
+        machine.facts(),
+        [
+            "pa: a: Never: Lint",
+            "pa: a: Use yarn",
+            "pb: a: Never: Push",
+            "pb: a: Never: Use npm"
+        ]
+    );
+}
+
+#[test]
+fn a_file_of_another_project_or_with_mostly_other_lines_is_no_move() {
+    for (file, note) in [
+        ("CLAUDE.md", "Test"),
+        (".claude/memory/a.md", "Test"),
+        ("a.md", "# B\n- Test\n- Lint\n- Push"),
+    ] {
+        let machine = Machine::new();
+        machine.write(&format!("pa/{file}"), "Test");
+        machine.import(&format!("pa/{file}"));
+        let fact = machine.facts().remove(0);
+        std::fs::remove_dir_all(machine.path("pa")).unwrap();
+        machine.write(&format!("pb/{file}"), note);
+        machine.import(&format!("pb/{file}"));
+        assert!(machine.facts().contains(&fact), "{file}");
+    }
+}
+
+#[test]
+fn an_erased_introduction_does_not_return_abridged() {
+    let machine = Machine::new();
+    let filler = "very ".repeat(11);
+    let line = format!("If {filler}sad, never mention the divorce to {filler}{filler}old:");
+    import(&machine, &format!("Kept\n\n{line}"));
+    machine.run(&["erase", &machine.id("divorce")]);
+    import(
+        &machine,
+        &format!("Kept\n\n**A {filler}long title**\n\n{line}\n- Friends"),
+    );
+    assert_eq!(machine.facts(), ["a: Kept"]);
+}

@@ -81,6 +81,8 @@ impl Resolver {
                 if has_text(&holder, entity, text) {
                     return Ok(Resolution::Live(vec![holder]));
                 }
+                // An import may have given it another entity while it was being corrected.
+                is_deleted |= is_edited(&holder);
                 if entity_name(&holder) == entity && is_edited(&holder) {
                     corrected = Some(holder);
                 }

@@ -62,7 +62,9 @@ impl Session {
         let name = self.name();
         let mut episodes = existing.into_iter().flat_map(current_episodes);
         let own = episodes.find(|episode| {
-            parse_episode_id(episode).0 == name && Record::split(episode.as_str()).0.place == place
+            // The episode of a correction has a longer name, and records no place.
+            let (record, rest) = Record::split(episode.as_str());
+            record.place == place && rest.split('/').next() == Some(name)
         });
         match own {
             Some(episode) => episode.to_string(),

@@ -23,7 +23,7 @@ use crate::facts::resolve::{Resolution, Resolver};
 use crate::graph::group::fact_key;
 use crate::graph::ids::{line_id, observation_id};
 use crate::graph::import_episodes::{
-    Citation, ImportEpisode, is_edited, item_text, was_imported_as,
+    ASSISTANT_NOTES, Citation, ImportEpisode, is_edited, item_text, was_imported_as,
 };
 use crate::graph::pattern::{Kind, entity_name, text};
 use crate::graph::record::{Place, Record};
@@ -286,7 +286,12 @@ impl<'a> File<'a> {
             return Ok(false);
         }
 
-        if line.text != text(fact) && (is_retired_in(self.resolver, self.tags, line.text)? || self.record.is_some() && self.resolver.is_retired(&line_id(crate::graph::import_episodes::ASSISTANT_NOTES, line.text))?) {
+        let is_removed = is_retired_in(self.resolver, self.tags, line.text)?
+            || self.record.is_some()
+                && self
+                    .resolver
+                    .is_retired(&line_id(ASSISTANT_NOTES, line.text))?;
+        if is_removed && line.text != text(fact) {
             return Ok(false);
         }
         Ok(match self.resolver.resolve(name, line.text)? {

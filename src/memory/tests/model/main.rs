@@ -1,0 +1,85 @@
+//! Runs random histories of edits on the real stores of two or three machines, and checks what
+//! their user expects. `docs/design/facts.md` has the rules that make this hold.
+//!
+//! `history` generates steps, and `world` passes each to a `replica`. `expect` compares the `view`s
+//! before and after a step, and `traces` searches the files after an erasure. A seed determines the
+//! steps, but the stores choose their own ids, which can decide a conflict.
+
+#![allow(clippy::unwrap_used)]
+
+mod expect;
+mod fault;
+mod history;
+mod interrupt;
+mod knowledge;
+mod notes;
+mod replica;
+mod traces;
+mod view;
+mod world;
+
+use itertools::Itertools;
+
+use self::fault::Fault;
+use self::history::Step;
+
+fn variable(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |value| value.parse().unwrap())
+}
+
+/// Drops steps and interruptions for as long as the history has the same kind of fault.
+fn shrink(mut steps: Vec<Step>, mut fault: Fault) -> (Vec<Step>, Fault) {
+    let mut attempt = |steps: &mut Vec<Step>, simpler: Vec<Step>| {
+        if simpler != *steps
+            && let Err(found) = world::run(&simpler)
+            && found.kind == fault.kind
+        {
+            (*steps, fault) = (simpler, found);
+        }
+    };
+
+    for size in [16, 8, 4, 2, 1, 1] {
+        for start in (0..steps.len()).step_by(size).rev() {
+            let mut shorter = steps.clone();
+            shorter.drain(start..steps.len().min(start + size));
+            attempt(&mut steps, shorter);
+        }
+    }
+    for index in 0..steps.len() {
+        let mut simpler = steps.clone();
+        simpler[index].crash = None;
+        attempt(&mut steps, simpler);
+    }
+    (steps, fault)
+}
+
+#[test]
+fn random_edits_do_what_the_user_expects() {
+    let is_full_size = variable("CONSILIENCE_FULL_SIZE", 0) == 1;
+    let count = variable(
+        "CONSILIENCE_FACT_HISTORIES",
+        if is_full_size { 25 } else { 6 },
+    );
+    let first = variable("CONSILIENCE_SEED", 1);
+
+    for seed in first..first + count {
+        let steps = history::generate(seed);
+        if let Err(fault) = world::run(&steps) {
+            let (steps, fault) = shrink(steps, fault);
+            panic!(
+                "CONSILIENCE_SEED={seed}: {fault}\nhistory:\n  {}",
+                steps.iter().format("\n  ")
+            );
+        }
+    }
+}
+
+#[test]
+fn a_commit_can_be_interrupted() {
+    let store = consilience::Store::in_memory().unwrap();
+    let memory = consilience_memory::Memory::new(store.space("default").unwrap());
+    let fact = consilience_memory::NewFact::new(None, "Drinks tea").unwrap();
+
+    assert!(interrupt::after(Some(0), || memory.remember(&fact)).is_none());
+    assert!(memory.space().is_empty().unwrap());
+}

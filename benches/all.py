@@ -31,7 +31,7 @@ def benchmarks(locomo: list[str], old: list[str]) -> dict[str, list[str] | None]
         return ["env", f"CONSILIENCE_MODEL_DIR={ROOT / 'target/no-model'}", *command]
 
     questions = python("questions", *locomo)
-    has_server = "CONSILIENCE_MEMORY_SERVER" in os.environ
+    server = os.environ.get("CONSILIENCE_MEMORY_SERVER")
     peers = ["cargo", "run", "--quiet", "--release", "--manifest-path", "benches/peers/Cargo.toml"]
     peers += ["--target-dir", "target/peers"]
     return {
@@ -47,7 +47,8 @@ def benchmarks(locomo: list[str], old: list[str]) -> dict[str, list[str] | None]
         "Beliefs": cargo("beliefs"),
         "Engram": cargo("engram"),
         "A year of one tenant": cargo("year"),
-        "MCP memory server": without_model(cargo("assistants")) if has_server else None,
+        "MCP memory server": without_model(cargo("assistants")) if server else None,
+        "Edits of facts": python("edits", BINARY, server) if server else None,
         "Relevance of facts": python("relevance", BINARY),
         "Relevance of facts, without a model": without_model(python("relevance", BINARY)),
         "Relevance of facts, cost of the hook": python("hook", BINARY),

@@ -14,7 +14,7 @@ use super::edit::Inherited;
 use crate::error::Result;
 use crate::graph::pattern::parse_episode_id;
 use crate::graph::provenance::current_episodes;
-use crate::graph::record::{CORRECTION, Place, Record, current_records};
+use crate::graph::record::{CORRECTION, Place, Record, current_places, current_records};
 use crate::pins::Pins;
 use crate::support::sync::lock;
 
@@ -60,7 +60,9 @@ impl Session {
     /// `existing` is reused, so that a session counts only once.
     pub fn statement(&self, existing: Option<&Pattern>, place: Place) -> String {
         let name = self.name();
-        let mut episodes = existing.into_iter().flat_map(current_episodes);
+        // An assignment to another place has overruled the earlier episodes.
+        let holding = existing.filter(|fact| current_places(fact).contains(&place));
+        let mut episodes = holding.into_iter().flat_map(current_episodes);
         let own = episodes.find(|episode| {
             // The episode of a correction has a longer name, and records no place.
             let (record, rest) = Record::split(episode.as_str());

@@ -12,6 +12,7 @@
 
 mod folder;
 mod key;
+mod markers;
 mod outcome;
 mod sealed;
 mod shared;
@@ -27,16 +28,17 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle, sleep};
 use std::time::{Duration, Instant, SystemTime};
 
-use self::folder::{Folder, Listing, Name, Scan, SharedFile};
+use self::folder::{Folder, Name, Scan, SharedFile};
 use self::key::KeyFile;
-pub use self::key::adopt_key;
+pub use self::key::{adopt_key, has_outdated_key};
+use self::markers::Standing;
 pub use self::outcome::Exchanged;
 use self::space::SharedSpace;
 use crate::model::codec::{digest, encode};
-use crate::model::{Digest, SpaceName};
+use crate::model::{Channel, Digest, SavedSpaces, SpaceName};
 use crate::process::Call;
 use crate::replica::erasure::{self, Erasure, Progress};
-use crate::replica::exchange::Erasures;
+use crate::replica::exchange::{Erasures, provided};
 use crate::store::{self, Space, Store};
 use crate::tombstone::is_blank;
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
@@ -74,12 +76,10 @@ pub type SpaceFilter = Box<dyn Fn(&SpaceName) -> bool + Send + Sync + UnwindSafe
 pub struct Exchanger {
     store: Store,
     folder: Folder,
-    space: Option<String>,
+    /// The one space to exchange. The list is empty if its name is invalid.
+    space: Option<Vec<SpaceName>>,
     filter: Option<SpaceFilter>,
-    /// Whether the store is a shared one, which has a subdirectory of its own.
-    is_shared: bool,
-    /// The spaces that the store has chosen to replicate, or `None` for all.
-    chosen: Option<BTreeSet<SpaceName>>,
+    saved: SavedSpaces,
     /// When an exchange was last allowed to replace the files of other nodes.
     last_replacement: Option<Instant>,
 }
@@ -112,10 +112,9 @@ impl Exchanger {
         Ok(Self {
             store: store.clone(),
             folder: Folder::new(path, key_file),
-            space,
+            space: space.map(|name| Vec::from_iter(SpaceName::new(&name))),
             filter: None,
-            is_shared: shared_key.is_some(),
-            chosen: None,
+            saved: SavedSpaces::default(),
             last_replacement: None,
         })
     }
@@ -148,14 +147,42 @@ impl Exchanger {
             roots.extend(unless_dropping(root)?.map(|root| (name, root)));
         }
 
-        let erasures = match self
-            .store
-            .call::<(Digest, usize)>(&Call::View(erasure::space()))
-        {
+        let erasures = match self.store.call(&Call::view(erasure::space())) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             result => Some(result?.0),
         };
         Ok(digest(&encode(&(self.folder.key_id(), roots, erasures))))
+    }
+
+    /// Returns a digest of the store and of the folder's listing. While it is unchanged, there is
+    /// nothing to exchange.
+    pub fn digest(&mut self) -> Result<Digest> {
+        self.prepare()?;
+        let listing = self.folder.list().map_err(|error| self.with_path(error))?;
+        // Unlike serde, `Debug` accepts file times before 1970.
+        Ok(digest(&encode(&(
+            format!("{listing:?}"),
+            self.store_digest()?,
+        ))))
+    }
+
+    /// Returns the public id of the key that was last read. [Versions](Exchanged::versions) hold
+    /// only for the key under which they were exchanged.
+    pub fn key_id(&self) -> [u8; 8] {
+        self.folder.key_id()
+    }
+
+    /// Counts the changes that an exchange would send to a folder that has `sent`, which are the
+    /// [versions](Exchanged::versions) of an earlier exchange. Does not access the folder.
+    pub fn unsent(&mut self, sent: &BTreeMap<SpaceName, store::Versions>) -> Result<u64> {
+        self.reload_settings()?;
+        let nothing = store::Versions::default();
+        let mut count = 0;
+        for (_, space) in self.spaces()? {
+            let own = unless_dropping(space.replication().versions())?.unwrap_or_default();
+            count += own.missing_in(sent.get(&space.name).unwrap_or(&nothing));
+        }
+        Ok(count)
     }
 
     /// Runs exchanges on a background thread until the returned handle is dropped. Each new problem
@@ -171,8 +198,8 @@ impl Exchanger {
             while !is_stopping {
                 // Dropping the handle triggers a final exchange, which flushes recent writes.
                 is_stopping = woken.recv_timeout(delay) != Err(RecvTimeoutError::Timeout);
-                let state = self.state();
-                let is_unchanged = |(old, at): &(State, Instant)| {
+                let state = self.digest();
+                let is_unchanged = |(old, at): &(Digest, Instant)| {
                     state.as_ref().is_ok_and(|new| new == old) && at.elapsed() < IDLE_INTERVAL
                 };
                 if last_success.as_ref().is_some_and(is_unchanged) {
@@ -246,6 +273,7 @@ impl Exchanger {
             let (second, _) = self.run_once(may_replace_others)?;
             outcome.received += second.received;
             outcome.written += second.written;
+            outcome.versions.extend(second.versions);
             outcome.files = second.files;
             outcome.bytes = second.bytes;
             outcome.has_purged |= second.has_purged;
@@ -258,30 +286,18 @@ impl Exchanger {
         self.prepare()?;
         self.folder.set_identity(self.store.incarnations()?);
         let scan = self.folder.read().map_err(|error| self.with_path(error))?;
-        // In the subdirectory of a shared store, other keys are earlier or later rotations.
-        if scan.is_of_another_cluster() && !self.is_shared {
-            let message = "the files were encrypted with another cluster key. If you share this \
-                folder with other people, sync only a shared memory with it, using --memory NAME, \
-                and never exchange keys: a store's key opens all of its owner's memories. If only \
-                your own machines use the folder, pass the cluster.key of one of them with \
-                --cluster-key. If another machine has replaced the key, let it sync first. To \
-                start a new cluster, use an empty directory";
-            let error = Error::new(ErrorKind::Invalid, message).with_reason(ErrorReason::OtherKey);
-            return Err(self.with_path(error));
-        }
 
         let mut outcome = Exchanged::default();
-        if let Some(key) = self.store.cluster().shared_key()? {
-            let warning = shared::compare_keys(&self.folder.path, &key);
-            outcome.has_outdated_key = warning.is_some();
-            outcome.problems.extend(warning);
-        } else if self.folder.is_atomic {
-            outcome.has_outdated_key = self.folder.mark_former_keys(&scan)?;
-        }
-        // New writes would reach whoever the rotation has excluded, and erased data could return.
-        if outcome.has_outdated_key {
-            return Ok((outcome, Vec::new()));
-        }
+        let standing = markers::announce(&self.folder, &scan);
+        let replaced = match standing.map_err(|error| self.with_path(error))? {
+            Standing::Newest(replaced) => replaced,
+            Standing::Outdated(advice) => {
+                outcome.has_outdated_key = true;
+                outcome.problems = vec![format!("{}: {advice}", self.folder.path.display())];
+                return Ok((outcome, Vec::new()));
+            }
+            Standing::Foreign => return Err(self.with_path(other_cluster())),
+        };
         if let Some(cloned_at) = self.detect_clone(&scan)? {
             self.store.maintenance().separate_from(Some(cloned_at))?;
             self.folder.set_identity(self.store.incarnations()?);
@@ -324,6 +340,7 @@ impl Exchanger {
                     name,
                     may_replace_others,
                     problems: Vec::new(),
+                    compared: store::Versions::default(),
                 };
                 shared_space.run(&erasures, &mut outcome)
             });
@@ -335,10 +352,16 @@ impl Exchanger {
             failure = failure.or(result.err());
         }
 
+        outcome.skipped = skipped_versions(&scan, &outcome);
         if failure.is_none() {
-            let all_spaces = self.space.is_none() && self.chosen.is_none() && self.filter.is_none();
+            let all_spaces = self
+                .saved
+                .allows_all(Channel::Exchange, self.space.as_deref())
+                && self.filter.is_none();
             let has_erased = progress.iter().any(|request| request.is_complete);
-            outcome.has_purged |= self.folder.delete_former(&scan, all_spaces, has_erased);
+            outcome.has_purged |= self
+                .folder
+                .delete_former(&scan, &replaced, all_spaces, has_erased);
         }
 
         if let Some(first) = scan.damaged.first() {
@@ -357,7 +380,7 @@ impl Exchanger {
     /// Creates the subdirectory of a shared store, and reloads the settings.
     fn prepare(&mut self) -> Result<()> {
         // The shared folder itself is never created, because it may be a drive that is not mounted.
-        if self.is_shared
+        if self.folder.key_file.is_shared()
             && let Err(error) = fs::create_dir(&self.folder.path)
             && !self.folder.path.is_dir()
         {
@@ -370,10 +393,7 @@ impl Exchanger {
     fn reload_settings(&mut self) -> Result<()> {
         #[cfg(feature = "net")]
         {
-            let saved = self.store.cluster().saved_spaces()?;
-            self.chosen = saved
-                .chosen
-                .map(|chosen| chosen.into_iter().chain(saved.added).collect());
+            self.saved = self.store.cluster().saved_spaces()?;
         }
         self.folder.reload_key()
     }
@@ -397,7 +417,7 @@ impl Exchanger {
         if requests.is_empty() {
             return Ok(Vec::new());
         }
-        match self.store.call(&Call::ErasureProgress) {
+        match self.store.call(&Call::erasure_progress()) {
             // A process of an older version has the store open, and only erases when it is told to.
             Err(error) if error.is_unsupported() => {
                 let is_complete = !self.store.erase_due()?;
@@ -452,7 +472,7 @@ impl Exchanger {
     fn spaces(&self) -> Result<Spaces> {
         let mut spaces = Vec::new();
         for name in self.store.spaces()? {
-            if name.is_local() || !self.is_selected(&name) {
+            if !self.is_selected(&name) {
                 continue;
             }
             let Some(space) = unless_dropping(self.store.space(&name))? else {
@@ -522,20 +542,9 @@ impl Exchanger {
     }
 
     fn is_selected(&self, space: &SpaceName) -> bool {
-        let is_wanted = match &self.space {
-            Some(only) => *space == **only,
-            None => self
-                .chosen
-                .as_ref()
-                .is_none_or(|chosen| chosen.contains(space)),
-        };
-        is_wanted && self.filter.as_ref().is_none_or(|filter| filter(space))
-    }
-
-    fn state(&mut self) -> Result<State> {
-        self.prepare()?;
-        let listing = self.folder.list().map_err(|error| self.with_path(error))?;
-        Ok((listing, self.store_digest()?))
+        self.saved
+            .allows(space, Channel::Exchange, self.space.as_deref())
+            && self.filter.as_ref().is_none_or(|filter| filter(space))
     }
 
     /// Adds the shared folder's path to an error.
@@ -544,6 +553,26 @@ impl Exchanger {
             .into()
             .context(&self.folder.path.display().to_string())
     }
+}
+
+fn skipped_versions(scan: &Scan, outcome: &Exchanged) -> BTreeMap<SpaceName, store::Versions> {
+    let mut skipped = BTreeMap::new();
+    for (name, files) in &scan.by_space {
+        let space = name.removed.as_ref().unwrap_or(&name.space);
+        if !outcome.versions.contains_key(space) {
+            skipped.insert(space.clone(), store::Versions(provided(files)));
+        }
+    }
+    skipped
+}
+
+fn other_cluster() -> Error {
+    let message = "the files were encrypted with another cluster key. If you share this folder \
+        with other people, sync only a shared memory with it, using --memory NAME, and never \
+        exchange keys: a store's key opens all of its owner's memories. If only your own machines \
+        use the folder, pass the cluster.key of one of them with --cluster-key. To start a new \
+        cluster, use an empty directory";
+    Error::new(ErrorKind::Invalid, message).with_reason(ErrorReason::OtherKey)
 }
 
 /// Returns the tombstones of a space, unless a feed has merely opened the space. A file with them
@@ -571,10 +600,6 @@ fn unless_dropping<T>(result: Result<T>) -> Result<Option<T>> {
 
 /// Open spaces, paired with the names that file headers use for them.
 type Spaces = Vec<(Name, Space)>;
-
-/// The directory listing and the [`Exchanger::store_digest`]. While these are unchanged, there is
-/// nothing to exchange.
-type State = (Listing, Digest);
 
 /// A handle to the thread started by [`Exchanger::start`]. Dropping it runs a final exchange and
 /// waits up to 5 seconds for it to finish.

@@ -208,12 +208,14 @@ pub use beliefs::{Beliefs, CurrentBelief};
 pub use compat::{Belief, Query};
 pub use compat::{Conflict, PatternGroup};
 pub use feed::{CachedFeed, Feed, FeedSnapshot, Report};
+#[cfg(feature = "net")]
+pub use model::{Channel, SavedSpaces};
 pub use model::{
     Digest, EpisodeId, Label, Metadata, Pattern, PatternId, Snapshot, SpaceName, Summary, Text,
 };
 pub use monitor::Monitor;
 #[cfg(feature = "net")]
-pub use net::{Config, ConnectionSettings, SavedSpaces};
+pub use net::{Config, ConnectionSettings};
 pub use process::{
     Admission, Arrivals, Decision, ErasedNode, Joined, PeerState, PeerStatus, PlacementState,
     SharedKey, SpacePlacement, SpaceStatus, Status, Synced, Traffic,

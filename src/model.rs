@@ -25,6 +25,7 @@ mod opinion;
 mod part;
 mod pattern;
 mod planned;
+mod policy;
 pub mod similarity;
 
 pub use additions::{drop_excess_episodes, without_opinion};
@@ -45,3 +46,5 @@ pub use opinion::{Author, Opinion, Ratio, Summary, TIME_MAX};
 pub use part::Part;
 pub use pattern::{Pattern, Snapshot};
 pub use planned::Planned;
+#[cfg(any(feature = "net", feature = "exchange"))]
+pub use policy::{Channel, SavedSpaces};

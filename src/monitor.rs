@@ -136,7 +136,7 @@ impl Reader {
         };
         peers.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         let placements = self.read_placements()?;
-        let settings_problem = match self.store.network(&NetworkCall::SettingsProblem) {
+        let settings_problem = match self.store.network(&NetworkCall::settings_problem()) {
             Err(error) if error.is_unsupported() => None,
             problem => problem?,
         };
@@ -186,7 +186,7 @@ impl Reader {
             space: name.clone(),
             counters,
             beliefs: beliefs.len(),
-            awaits_tombstones: space.call(Call::AwaitsTombstones)?,
+            awaits_tombstones: space.call(Call::awaits_tombstones)?,
             overlaps: *overlaps,
         }))
     }

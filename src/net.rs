@@ -31,4 +31,3 @@ pub use libp2p::PeerId;
 
 pub use self::api::Config;
 pub use self::connection_settings::ConnectionSettings;
-pub use self::proto::SavedSpaces;

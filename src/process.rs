@@ -11,11 +11,12 @@ mod continuations;
 mod control;
 mod eraser;
 mod former_keys;
+mod key_family;
 mod local;
 mod lock_holder;
 mod network;
 mod remote;
-mod reply;
+mod request;
 mod response;
 mod shared_key;
 mod status;
@@ -23,15 +24,18 @@ mod store_dir;
 mod survivors;
 
 pub use self::access::Access;
-pub use self::calls::Call;
+pub use self::calls::{Call, Request};
 pub use self::conflicted::warn_about_conflicted_copies;
-pub use self::former_keys::{FolderKey, FormerKeys, KeyChange};
+pub use self::former_keys::{FolderKey, FormerKey, FormerKeys};
+pub use self::key_family::{FamilyKey, KeyId, file_names};
 pub use self::local::{Local, PreparedNetwork};
 pub use self::network::{
     Admission, Arrivals, Decision, ErasedNode, Joined, NETWORK_KEY, Network, NetworkCall,
-    PeerState, PeerStatus, PlacementState, SpacePlacement, Synced, Traffic, no_network,
+    NetworkRequest, PeerState, PeerStatus, PlacementState, SpacePlacement, Synced, Traffic,
+    no_network,
 };
-pub use self::reply::{Decoded, FromReply, decode};
+pub use self::remote::older::Capability;
+pub use self::request::{Effect, decode};
 pub use self::shared_key::{CLUSTER_KEY, SharedKey};
 pub use self::status::{Incarnations, SpaceStatus, Status};
 pub use self::store_dir::{Incarnation, StoreDir, lock, repair, replace_file};

@@ -225,6 +225,27 @@ fn expiry_through_an_earlier_lock_holder_only_removes() {
 }
 
 #[test]
+fn the_capabilities_of_a_lock_holder_are_found_without_writing_and_cached() {
+    let directory = tempfile::tempdir().unwrap();
+    let space = Store::open(directory.path()).unwrap().space("s").unwrap();
+    let has_trash = || space.replication().tombstones().unwrap().is_some();
+
+    let earlier = EarlierVersion::start(directory.path(), &["Format", "AllowsTakeover"]);
+    let store = earlier.attach();
+    assert_eq!(store.cluster().can_choose_spaces(), Ok(false));
+    let created = store.space("s").unwrap().trash().create();
+    assert_eq!(kind(created), Some(ErrorKind::Locked));
+    assert!(!has_trash());
+
+    // The first answer implies the second, so none of these calls is sent.
+    let current = EarlierVersion::start(directory.path(), &["Format", "Forget", "Network"]);
+    let store = current.attach();
+    assert_eq!(store.cluster().can_choose_spaces(), Ok(true));
+    store.space("s").unwrap().trash().create().unwrap();
+    assert!(has_trash());
+}
+
+#[test]
 fn the_trash_removes_nothing_if_the_lock_holder_has_no_trash() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open(directory.path()).unwrap();

@@ -173,6 +173,53 @@ fn many_threads_write_and_read_concurrently() {
 }
 
 #[test]
+#[cfg(unix)]
+fn a_deleted_or_replaced_store_acknowledges_no_writes() {
+    const LOG: &str = "log/00000000000000000000.log";
+    let accidents: [fn(&std::path::Path, &std::path::Path); 5] = [
+        |store, _| fs::remove_dir_all(store.join("log")).unwrap(),
+        |store, aside| {
+            fs::hard_link(store.join(LOG), aside).unwrap();
+            fs::remove_file(store.join(LOG)).unwrap();
+        },
+        |store, aside| {
+            fs::copy(store.join(LOG), aside).unwrap();
+            fs::rename(aside, store.join(LOG)).unwrap();
+        },
+        |store, aside| {
+            fs::rename(store, aside).unwrap();
+            fs::remove_dir_all(aside.join("log")).unwrap();
+        },
+        |store, aside| {
+            fs::rename(store, aside).unwrap();
+            Store::open(store).unwrap();
+        },
+    ];
+    for accident in accidents {
+        let folder = tempfile::tempdir().unwrap();
+        let [path, aside] = ["store", "aside"].map(|name| folder.path().join(name));
+        let store = Store::open(&path).unwrap();
+        let space = store.space("s").unwrap();
+        fs::rename(&path, &aside).unwrap();
+        space.cite("while moved", ["e"]).unwrap();
+        fs::rename(&aside, &path).unwrap();
+
+        accident(&path, &aside);
+        for result in [
+            space.cite("new", ["e"]).map(drop),
+            space.cite("while moved", ["e"]).map(drop),
+            space.queue(rain(1)).and_then(|()| space.flush()),
+            store.maintenance().compact(),
+        ] {
+            let error = result.unwrap_err();
+            assert_eq!(error.kind(), ErrorKind::Storage);
+            assert!(error.to_string().contains("deleted or replaced"), "{error}");
+        }
+        assert_eq!(ids(&space), ["while moved"]);
+    }
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_moved_store_does_not_write_to_its_old_path() {
     let folder = tempfile::tempdir().unwrap();
@@ -180,8 +227,6 @@ fn a_moved_store_does_not_write_to_its_old_path() {
     let store = Store::open(&old).unwrap();
     let moved = store.space("moved").unwrap();
     fs::rename(&old, &new).unwrap();
-    let other = Store::open(&old).unwrap().space("other").unwrap();
-    other.observe(rain(1)).unwrap();
 
     let large = |number: u16| {
         let embedding = vec![f32::from(number); 4_096];
@@ -196,6 +241,11 @@ fn a_moved_store_does_not_write_to_its_old_path() {
             .unwrap();
     }
 
+    assert!(!old.exists());
+
+    let other = Store::open(&old).unwrap().space("other").unwrap();
+    other.observe(rain(1)).unwrap();
+    moved.observe(large(2_000)).unwrap_err();
     drop((store, moved));
     assert_eq!(fs::read_dir(old.join("log")).unwrap().count(), 1);
     drop(other);

@@ -18,7 +18,7 @@ use crate::commands::assistants::{copy, mcp, model, open, pin, recall, remember,
 use crate::commands::patterns::filters::Filters;
 use crate::commands::patterns::ids::Exact;
 use crate::commands::patterns::{changes, erase, queries, threshold};
-use crate::commands::replication::{cluster, join, placement, remote, serve, service};
+use crate::commands::replication::{exchange, join, placement, remote, serve, service};
 use crate::commands::{maintenance, team};
 use crate::node::scope::Selection;
 use crate::options::{Cli, ClusterKey, Since, ratio};
@@ -291,7 +291,7 @@ pub enum Verb {
     /// Sync through a shared folder
     ///
     /// Use this for machines that are never online at the same time.
-    Exchange(cluster::Exchange),
+    Exchange(exchange::Exchange),
     /// List the running node's peers
     Peers,
     /// List or change the spaces that the running node replicates

@@ -35,11 +35,11 @@ use tracing_subscriber::EnvFilter;
 use arguments::{Arguments, Verb, ignored_options};
 use commands::assistants::{copy, mcp, model, open, pin, recall, remember, setup};
 use commands::patterns::{changes, erase, projects, queries, threshold, words};
-use commands::replication::{cluster, join, placement, remote, serve, service, status, sync};
+use commands::replication::{
+    cluster, exchange, join, placement, remote, serve, service, status, sync,
+};
 use commands::{demo, maintenance, team};
 use failure::{Code, Failure, Result};
-#[doc(hidden)] // for the Python package
-pub use node::background::Syncing;
 use options::Cli;
 use stores::shared;
 use ui::output::Stdout;
@@ -199,7 +199,7 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
             key,
         } => sync::sync(address, timeout, key, cli),
         Verb::Remote { action } => remote::remote(action, cli),
-        Verb::Exchange(options) => cluster::exchange(&options, cli),
+        Verb::Exchange(options) => exchange::exchange(&options, cli),
         Verb::Peers => status::peers(cli),
         Verb::Placement { action } => placement::placement(action, cli),
         Verb::Admit { peers, admission } => cluster::admit(peers, admission, cli),

@@ -101,10 +101,7 @@ impl Store {
     #[cfg(not(feature = "net"))]
     #[deprecated(note = "use `cluster().join(..)`, with the `net` feature")]
     pub fn join(&self, ticket: impl Into<String>) -> Result<Joined> {
-        self.network(&NetworkCall::Join {
-            ticket: ticket.into(),
-            replace: false,
-        })
+        self.network(&NetworkCall::join(ticket.into(), false))
     }
 
     #[cfg(feature = "net")]
@@ -116,10 +113,7 @@ impl Store {
     #[cfg(not(feature = "net"))]
     #[deprecated(note = "use `cluster().leave_and_join(..)`, with the `net` feature")]
     pub fn leave_and_join(&self, ticket: impl Into<String>) -> Result<Joined> {
-        self.network(&NetworkCall::Join {
-            ticket: ticket.into(),
-            replace: true,
-        })
+        self.network(&NetworkCall::join(ticket.into(), true))
     }
 
     #[deprecated(note = "use `cluster().peer_id()`")]
@@ -176,24 +170,24 @@ impl Store {
 
     #[deprecated(note = "use `cluster().decisions()`")]
     pub fn decisions(&self) -> Result<Vec<(String, Decision)>> {
-        self.network(&NetworkCall::Decisions)
+        self.network(&NetworkCall::decisions())
     }
 
     // `admit`, `revoke` and `forget` let the network layer parse the peer id, so an offline store
     // fails with `NotConnected` even if the id is invalid.
     #[deprecated(note = "use `cluster().admit(..)`")]
     pub fn admit(&self, peer: impl Into<String>) -> Result<()> {
-        self.network(&NetworkCall::Decide(peer.into(), Decision::Admitted))
+        self.network(&NetworkCall::decide(peer.into(), Decision::Admitted))
     }
 
     #[deprecated(note = "use `cluster().revoke(..)`")]
     pub fn revoke(&self, peer: impl Into<String>) -> Result<()> {
-        self.network(&NetworkCall::Decide(peer.into(), Decision::Revoked))
+        self.network(&NetworkCall::decide(peer.into(), Decision::Revoked))
     }
 
     #[deprecated(note = "use `cluster().forget(..)`")]
     pub fn forget(&self, peer: impl Into<String>) -> Result<bool> {
-        self.network(&NetworkCall::Forget(peer.into()))
+        self.network(&NetworkCall::forget(peer.into()))
     }
 
     #[deprecated(note = "use `cluster().admission()`")]

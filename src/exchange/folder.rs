@@ -24,7 +24,7 @@ use super::key::KeyFile;
 use super::sealed::{Key, Opener, Sealer, Unreadable};
 use crate::model::{Actor, Digest, Hash4, SpaceName, Versions};
 use crate::platform::{self, Visibility};
-use crate::process::{Incarnation, Incarnations, KeyChange};
+use crate::process::{Incarnation, Incarnations, KeyId};
 use crate::replica::erasure::Erasure;
 use crate::replica::exchange::{Erasures, Header, Kind, Rows, Shared, is_obsolete_after_rotation};
 use crate::transfer::EVENTS_MAX;
@@ -91,6 +91,10 @@ pub struct Writer {
     /// reboot.
     #[serde(default)]
     pub starts: Vec<Incarnation>,
+    /// The store's pseudonym. Earlier versions put it only in the file name, which is not
+    /// authenticated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
 }
 
 impl Writer {
@@ -207,19 +211,17 @@ pub struct Scan {
     pub is_crowded: bool,
     /// Files that are damaged, incomplete, or over the scan limits.
     pub damaged: Vec<OsString>,
-    /// The number of files encrypted with another cluster's key.
-    pub other_keys: usize,
-    /// The files encrypted with a key that the store has replaced.
-    pub former: Vec<FormerFile>,
+    /// The files that are encrypted with other keys.
+    pub other_keys: Vec<OtherFile>,
 }
 
-/// A file that is encrypted with a key that the store has replaced. It is never read, because
-/// whoever the rotation has excluded can write such files.
-pub struct FormerFile {
+/// A file that is encrypted with another key. It is not read even if the store once had that key,
+/// because whoever the rotation has excluded can write such files.
+pub struct OtherFile {
     name: OsString,
-    key_id: [u8; 8],
-    key_change: KeyChange,
-    is_own: bool,
+    pub key_id: KeyId,
+    /// Whether the name has this node's pseudonym under one of its former keys.
+    pub is_own: bool,
     age: Duration,
 }
 
@@ -227,15 +229,6 @@ impl Scan {
     /// The readable files of all spaces.
     pub fn files(&self) -> impl Iterator<Item = &Arc<SharedFile>> {
         self.by_space.values().flatten()
-    }
-
-    /// Returns whether the folder has no files under the current key, and may be in use by a
-    /// cluster that this node does not belong to.
-    pub fn is_of_another_cluster(&self) -> bool {
-        let may_be_in_use =
-            |file: &FormerFile| !file.is_own && file.key_change == KeyChange::Adopted;
-        let has_only_unknown_keys = self.former.is_empty() && self.other_keys > 0;
-        self.by_space.is_empty() && (has_only_unknown_keys || self.former.iter().any(may_be_in_use))
     }
 }
 
@@ -247,7 +240,7 @@ pub struct Folder {
     pub path: PathBuf,
     /// See [`Exchanger::set_atomic`](super::Exchanger::set_atomic).
     pub is_atomic: bool,
-    key_file: KeyFile,
+    pub key_file: KeyFile,
     key: Key,
     /// This node's pseudonym in file names.
     pub node: String,
@@ -266,7 +259,7 @@ impl Folder {
         Self {
             path,
             is_atomic: false,
-            key: Key::new(key_file.key()),
+            key: Key::new(&key_file.key().bytes),
             key_file,
             node: String::new(),
             replica: String::new(),
@@ -279,14 +272,14 @@ impl Folder {
     /// Switches to the new key after a rotation.
     pub fn reload_key(&mut self) -> Result<()> {
         if let Some(key_file) = self.key_file.rotated()? {
-            self.key = Key::new(key_file.key());
+            self.key = Key::new(&key_file.key().bytes);
             self.key_file = key_file;
             self.verified.clear();
         }
         Ok(())
     }
 
-    pub fn key_id(&self) -> [u8; 8] {
+    pub fn key_id(&self) -> KeyId {
         self.key.naming.id
     }
 
@@ -362,20 +355,16 @@ impl Folder {
                     scan.by_space.entry(space).or_default().push(file);
                 }
                 Err(Unreadable::Damaged) => scan.damaged.push(name),
-                Err(Unreadable::OtherKey(id)) => {
-                    let Some((key, change)) = former_keys.iter().find(|(key, _)| key.id == id)
-                    else {
-                        scan.other_keys += 1;
-                        continue;
-                    };
-                    let age = modified.elapsed().unwrap_or_default();
-                    let is_own = node_of(&name) == Some(key.pseudonym(&self.replica));
-                    scan.former.push(FormerFile {
+                Err(Unreadable::OtherKey(key_id)) => {
+                    let is_own = former_keys.iter().any(|former| {
+                        former.naming.id == key_id
+                            && node_of(&name) == Some(former.naming.pseudonym(&self.replica))
+                    });
+                    scan.other_keys.push(OtherFile {
                         name,
-                        key_id: id,
-                        key_change: *change,
+                        key_id,
                         is_own,
-                        age,
+                        age: modified.elapsed().unwrap_or_default(),
                     });
                 }
             }
@@ -407,7 +396,7 @@ impl Folder {
         Ok(Shared {
             header,
             size,
-            node: node_of(name),
+            node: node_of(name).map(|named| file.writer.node.clone().unwrap_or(named)),
             age: Duration::ZERO,
             file,
         })
@@ -467,6 +456,7 @@ impl Folder {
 
         let writer = Writer {
             written: milliseconds(SystemTime::now()),
+            node: Some(self.node.clone()),
             ..self.own.clone()
         };
         {
@@ -504,9 +494,9 @@ impl Folder {
         }))
     }
 
-    /// Returns whether the file's name carries this node's pseudonym.
-    pub fn is_own(&self, file: &SharedFile) -> bool {
-        file.node.as_ref() == Some(&self.node)
+    /// Returns whether the file's authenticated header carries this node's pseudonym.
+    pub fn is_own(&self, shared: &SharedFile) -> bool {
+        shared.file.writer.node.as_ref() == Some(&self.node)
     }
 
     pub fn delete(&self, shared: &SharedFile) {
@@ -514,37 +504,31 @@ impl Folder {
         let _ = fs::remove_file(self.path.join(&shared.file.name));
     }
 
-    /// Deletes the obsolete files under former keys. Call this only after the spaces have been
-    /// published under the current key. Unless that was done for `all_spaces`, the files of other
-    /// nodes stay, because they may belong to a space that this node does not have.
+    /// Deletes this node's files under its former keys, and the obsolete files of other nodes under
+    /// the `replaced` keys. Call this only after the spaces have been published under the current
+    /// key. Unless that was done for `all_spaces`, the files of other nodes stay, because they may
+    /// belong to a space that this node does not have.
     ///
     /// Any of the files may hold erased data, so an atomic folder keeps none if the node
     /// `has_erased` something. Returns whether a file was obsolete.
-    pub fn delete_former(&self, scan: &Scan, all_spaces: bool, has_erased: bool) -> bool {
-        let is_obsolete = |file: &&FormerFile| {
+    pub fn delete_former(
+        &self,
+        scan: &Scan,
+        replaced: &BTreeSet<KeyId>,
+        all_spaces: bool,
+        has_erased: bool,
+    ) -> bool {
+        let is_obsolete = |file: &&OtherFile| {
             let is_due = is_obsolete_after_rotation(file.is_own, file.age);
-            (all_spaces || file.is_own) && (is_due || self.is_atomic && has_erased)
+            let may_delete = file.is_own || all_spaces && replaced.contains(&file.key_id);
+            may_delete && (is_due || self.is_atomic && has_erased)
         };
-        let obsolete: Vec<_> = scan.former.iter().filter(is_obsolete).collect();
+        let obsolete: Vec<_> = scan.other_keys.iter().filter(is_obsolete).collect();
         for file in &obsolete {
             // If this fails, the next exchange tries again.
             let _ = fs::remove_file(self.path.join(&file.name));
         }
         !obsolete.is_empty()
-    }
-
-    /// Leaves an empty file `replaced-ID` for each former key that has files, and returns whether
-    /// there is one for the current key. Markers are not authenticated, so they can only pause an
-    /// exchange.
-    pub fn mark_former_keys(&self, scan: &Scan) -> io::Result<bool> {
-        let marker = |id| {
-            self.path
-                .join(format!("replaced-{:016x}", u64::from_be_bytes(id)))
-        };
-        for file in &scan.former {
-            fs::write(marker(file.key_id), "")?;
-        }
-        marker(self.key_id()).try_exists()
     }
 
     fn guard<T>(&self, inner: T) -> Guarded<T> {
@@ -666,7 +650,11 @@ mod tests {
             number: u64::MAX,
         }];
         header.erasures.requests.push(erasure);
-        let writer = Writer { written: 6, starts };
+        let writer = Writer {
+            written: 6,
+            starts,
+            node: None,
+        };
         let name = Name {
             space: SpaceName::new("s").unwrap(),
             removed: None,

@@ -7,37 +7,55 @@ use std::path::{Path, PathBuf};
 
 use crate::platform::Visibility;
 use crate::process::{
-    CLUSTER_KEY, FolderKey, FormerKeys, KeyChange, NETWORK_KEY, SharedKey, replace_file,
+    CLUSTER_KEY, FamilyKey, FormerKey, FormerKeys, NETWORK_KEY, SharedKey, replace_file,
 };
 use crate::writer::{Error, ErrorKind, Result};
 
 /// Installs the cluster key from `file` in the store directory `store`. Does nothing if the store
-/// has already joined a network. Fails if `file` does not hold a valid key or the key cannot be
-/// written.
+/// has already joined a network. Fails if `file` does not hold a valid key, if the store has
+/// another key of the same cluster that is at least as new, or if the key cannot be written.
 pub fn adopt_key(store: &Path, file: &Path) -> Result<()> {
     let key = read_key(file)?;
     if SharedKey::read(store)?.is_some() {
         return Err(other_key_for_shared_store());
     }
+
+    let path = store.join(CLUSTER_KEY);
+    let old = read_key(&path).ok().filter(|old| *old != key);
+    if let Some(old) = &old {
+        old.check_replacement(&key)?;
+        FormerKeys::of(store).check_not_rotated(old, &key)?;
+    }
     if store.join(NETWORK_KEY).exists() {
         return Ok(());
     }
 
-    let path = store.join(CLUSTER_KEY);
-    if let Ok(old) = read_key(&path)
-        && old != key
-    {
-        FormerKeys::of(store).add(&old, KeyChange::Adopted)?;
+    if let Some(old) = &old {
+        FormerKeys::of(store).add(old, &key)?;
     }
-    write_key(&path, key, false)
+    write_key(&path, key.bytes, false)
+}
+
+/// Returns whether an exchange has shown the store in `directory` that another node has replaced
+/// its key. The store then exchanges nothing with any folder, until it joins with a newer key or
+/// rotates its own. Returns `false` if the store has no readable key.
+pub fn has_outdated_key(directory: &Path) -> Result<bool> {
+    let key = match SharedKey::read(directory) {
+        Ok(Some(shared)) => Ok(shared.family_key()),
+        _ => read_key(&directory.join(CLUSTER_KEY)),
+    };
+    match key {
+        Ok(key) => Ok(key.saved_rival(Some(directory))?.is_some()),
+        Err(_) => Ok(false),
+    }
 }
 
 /// A cluster key, and where to look for a newer one.
 #[derive(Clone)]
 pub struct KeyFile {
     source: Source,
-    key: [u8; 32],
-    former: Option<FormerKeys>,
+    key: FamilyKey,
+    directory: Option<PathBuf>,
 }
 
 #[derive(Clone)]
@@ -52,7 +70,7 @@ impl KeyFile {
     /// Reads the cluster key from `file`, or else from the store directory, generating a key there
     /// if none exists.
     pub fn find(store: Option<&Path>, file: Option<&Path>) -> Result<Self> {
-        let former = store.map(FormerKeys::of);
+        let directory = store.map(Into::into);
         if let Some(store) = store
             && let Some(shared) = SharedKey::read(store)?
         {
@@ -61,8 +79,8 @@ impl KeyFile {
             }
             return Ok(Self {
                 source: Source::SharedStore(store.into()),
-                key: shared.cluster_key(),
-                former,
+                key: shared.family_key(),
+                directory,
             });
         }
 
@@ -81,31 +99,39 @@ impl KeyFile {
         Ok(Self {
             key: read_key(&path)?,
             source: Source::File(path),
-            former,
+            directory,
         })
     }
 
-    pub fn key(&self) -> &[u8; 32] {
+    pub fn key(&self) -> &FamilyKey {
         &self.key
     }
 
+    /// Returns the directory of the store, unless the store is in memory.
+    pub fn store(&self) -> Option<&Path> {
+        self.directory.as_deref()
+    }
+
+    pub fn is_shared(&self) -> bool {
+        matches!(self.source, Source::SharedStore(_))
+    }
+
     /// Returns the keys that the store has replaced.
-    pub fn former_keys(&self) -> io::Result<Vec<(FolderKey, KeyChange)>> {
-        self.former
-            .as_ref()
-            .map_or(Ok(Vec::new()), FormerKeys::read)
+    pub fn former_keys(&self) -> io::Result<Vec<FormerKey>> {
+        self.store()
+            .map_or(Ok(Vec::new()), |store| FormerKeys::of(store).read())
     }
 
     /// Returns the new key if it has been rotated since it was read.
     pub fn rotated(&self) -> Result<Option<Self>> {
         let key = match &self.source {
             // The user may have deleted a file that was only needed to pass the key.
-            Source::File(path) => read_key(path).unwrap_or(self.key),
+            Source::File(path) => read_key(path).unwrap_or_else(|_| self.key.clone()),
             Source::SharedStore(directory) => {
                 let missing = || Error::new(ErrorKind::NotFound, "the store's key is missing");
                 SharedKey::read(directory)?
                     .ok_or_else(missing)?
-                    .cluster_key()
+                    .family_key()
             }
         };
         Ok((key != self.key).then(|| Self {
@@ -154,7 +180,7 @@ fn write_key(path: &Path, key: [u8; 32], is_new: bool) -> Result<()> {
     }
 }
 
-fn read_key(file: &Path) -> Result<[u8; 32], Error> {
+fn read_key(file: &Path) -> Result<FamilyKey> {
     let with_path = |error: Error| error.context(&file.display().to_string());
     let mut text = Vec::new();
     let read = File::open(file).and_then(|file| file.take(1024).read_to_end(&mut text));
@@ -165,6 +191,6 @@ fn read_key(file: &Path) -> Result<[u8; 32], Error> {
         "not a cluster key (expected 64 hexadecimal digits)",
     );
     blake3::Hash::from_hex(text.trim_ascii())
-        .map(Into::into)
+        .map(|key| FamilyKey::ordinary(key.into()))
         .map_err(|_| with_path(invalid))
 }

@@ -28,6 +28,8 @@ pub struct SharedSpace<'a> {
     pub name: Name,
     pub may_replace_others: bool,
     pub problems: Vec<String>,
+    /// The versions that the protocol last saw. It writes whatever the folder lacks of them.
+    pub compared: store::Versions,
 }
 
 impl ExchangeIo for SharedSpace<'_> {
@@ -39,7 +41,11 @@ impl ExchangeIo for SharedSpace<'_> {
     }
 
     fn compare(&mut self, theirs: Vec<VersionRow>) -> Result<Vec<VersionRow>> {
-        self.space.compare(&theirs)
+        let rows = self.space.compare(&theirs)?;
+        // A row without events marks a fork. The events of that actor have rows of their own.
+        let counted = rows.iter().filter(|row| row.events > 0);
+        self.compared.0.dots = counted.map(|row| (row.actor, row.events)).collect();
+        Ok(rows)
     }
 
     fn apply_file(&mut self, file: &SharedFile) -> Result<Option<BatchOutcome>> {
@@ -125,6 +131,9 @@ impl SharedSpace<'_> {
         outcome.has_purged |= from_before_erasure.iter().any(|old| !files.contains(old));
         outcome.received += stats.received;
         outcome.written += stats.written;
+        outcome
+            .versions
+            .insert(self.space.name.clone(), self.compared);
         outcome.files += files.len();
         outcome.bytes += files.iter().map(|file| file.size).sum::<u64>();
 

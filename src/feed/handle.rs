@@ -132,7 +132,7 @@ impl Feed {
 
     /// Whether the space was added again after a drop, and does not know all its removals yet.
     pub(super) fn awaits_tombstones(&self) -> Result<bool> {
-        self.spaces.patterns.call(Call::AwaitsTombstones)
+        self.spaces.patterns.call(Call::awaits_tombstones)
     }
 
     fn report_with(

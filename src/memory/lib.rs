@@ -34,6 +34,7 @@
 //! | keep importing what Claude Code notes | [`Following`] |
 //! | recognize API keys and tokens | [`find_secret`] |
 //! | read Markdown notes and the files of other memory servers | [`Import`] |
+//! | invite, join, leave and sync, as the command line does | [`home::Home`] |
 //! | share facts with other people | [`sharing`] |
 //! | keep shared memories in sync | [`sharing::Supervisor`] |
 //! | sync through git repositories and shared folders | [`remotes`] |
@@ -48,6 +49,7 @@ mod catalog;
 mod error;
 mod facts;
 mod graph;
+pub mod home;
 mod import;
 pub mod mcp;
 mod pins;

@@ -6,7 +6,7 @@
 //! Processes coordinate only through that directory, so any number of them can sync one store.
 //!
 //! [`Remotes`] changes the list and syncs on request. A long-running program starts a
-//! [`BackgroundSync`].
+//! [`BackgroundSync`]. Both also drive an [`UnsavedFolder`].
 //!
 //! ```
 //! use std::sync::Arc;
@@ -29,6 +29,7 @@
 //! ```
 
 mod background;
+mod folder;
 mod git;
 mod handle;
 mod link;
@@ -39,8 +40,9 @@ mod overdue;
 mod state;
 
 pub use self::background::BackgroundSync;
+pub use self::folder::UnsavedFolder;
 pub use self::handle::{Remotes, Report};
-pub use self::link::Link;
+pub use self::link::{Link, LinkStatus, damaged_state_files};
 pub use self::list::{Remote, damaged_file};
 pub use self::location::Location;
 pub use self::overdue::Overdue;

@@ -6,13 +6,13 @@ use super::connection_settings::ConnectionSettings;
 use super::error::invalid;
 use super::launcher::Launcher;
 use super::persist::{Files, KeyFileAccess};
+use super::proto::TicketKind;
 use super::proto::links::address::port;
 use super::proto::wire::{NAME_MAX, check_zone};
-use super::proto::{SavedSpaces, TicketKind};
 use super::settings::{Settings, parse_addresses, parse_peer_address};
 use super::transport::DEFAULT_PORT;
-use crate::model::SpaceName;
-use crate::process::{Joined, NETWORK_KEY, NetworkCall, PreparedNetwork};
+use crate::model::{SavedSpaces, SpaceName};
+use crate::process::{Capability, Joined, NETWORK_KEY, NetworkCall, PreparedNetwork};
 use crate::store::{Cluster, Ticket};
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
@@ -215,7 +215,7 @@ impl Cluster<'_> {
         let is_on_disk = self.store.access().folder().is_some();
         match self
             .store
-            .network(&NetworkCall::ChooseSpaces(chosen.clone()))
+            .network(&NetworkCall::choose_spaces(chosen.clone()))
         {
             Err(error) if error.kind() == ErrorKind::NotConnected && is_on_disk => {
                 let saved = self.saved_spaces()?;
@@ -223,6 +223,12 @@ impl Cluster<'_> {
             }
             result => result,
         }
+    }
+
+    /// Returns `false` if the process that has the store open is too old for
+    /// [`Cluster::choose_spaces`].
+    pub fn can_choose_spaces(&self) -> Result<bool> {
+        self.store.supports(Capability::ChosenSpaces)
     }
 
     /// Reads the effects of [`Cluster::choose_spaces`], [`Cluster::add_space`] and
@@ -235,10 +241,28 @@ impl Cluster<'_> {
     /// connected.
     pub fn has_key_of(&self, ticket: &Ticket) -> Result<bool> {
         match ticket.content().map(|content| content.kind) {
-            Some(TicketKind::Ordinary(ticket)) => self.files().has_cluster_key(&ticket.key),
+            Some(TicketKind::Ordinary(ticket)) => {
+                Ok(self.files().existing_cluster_key()? == Some(ticket.key))
+            }
             Some(TicketKind::Shared(ticket)) => Ok(self.shared_key()? == Some(ticket.key)),
             None => Ok(false),
         }
+    }
+
+    /// Like [`Cluster::has_key_of`], but also accepts a key that differs only by rotations.
+    pub fn has_key_family_of(&self, ticket: &Ticket) -> Result<bool> {
+        let (own, other) = match ticket.content().map(|content| content.kind) {
+            Some(TicketKind::Ordinary(ticket)) => {
+                let own = self.files().existing_cluster_key()?;
+                (own.map(|key| key.family_key()), ticket.key.family_key())
+            }
+            Some(TicketKind::Shared(ticket)) => {
+                let own = self.shared_key()?;
+                (own.map(|key| key.family_key()), ticket.key.family_key())
+            }
+            None => return Ok(false),
+        };
+        Ok(own.is_some_and(|own| own.family == other.family))
     }
 
     fn files(&self) -> Files {
@@ -262,6 +286,9 @@ impl Cluster<'_> {
     }
 
     /// Like [`Cluster::join`], but first leaves the current cluster. The patterns are kept.
+    ///
+    /// Fails with [`ErrorKind::Invalid`] if the ticket has another key of the current cluster that
+    /// is not newer than the store's, because a node that was excluded may hold that key.
     pub fn leave_and_join(&self, ticket: &Ticket) -> Result<Joined> {
         self.join_cluster(ticket, true)
     }
@@ -276,12 +303,12 @@ impl Cluster<'_> {
             return Ok(());
         }
         self.store
-            .network(&NetworkCall::JoinOffline { ticket, replace })
+            .network(&NetworkCall::join_offline(ticket, replace))
     }
 
     fn join_cluster(&self, ticket: &Ticket, replace: bool) -> Result<Joined> {
         let ticket = self.prepare_join(ticket)?;
-        self.store.network(&NetworkCall::Join { ticket, replace })
+        self.store.network(&NetworkCall::join(ticket, replace))
     }
 
     /// Checks the kind of the ticket, merges a shared key, and starts the network. Returns the

@@ -25,7 +25,7 @@ use super::request::{Query, Reply, Request};
 use super::settings::Settings;
 use super::transport::{DEFAULT_PORT, Ports, Separation, Transport, unsupported_address};
 use crate::model::codec::encode_fields;
-use crate::process::{KeyChange, Local};
+use crate::process::Local;
 use crate::writer::{Own, Result, Writer};
 
 /// How long a clone waits after it has failed to take new ids, for example on a full disk.
@@ -236,14 +236,9 @@ impl Driver {
             Output::Network(action) => self.transport.perform(action),
             Output::Store(job) => self.jobs.start(job).map(Input::JobDone),
             Output::Save(call, saved) => Some(Input::Saved(call, self.files.save(&saved))),
-            Output::SaveKey(call, key) => Some(Input::Saved(
-                Some(call),
-                self.files.set_cluster_key(&key, KeyChange::Adopted),
-            )),
-            Output::SaveRotatedKey(call, key) => Some(Input::Saved(
-                Some(call),
-                self.files.set_cluster_key(&key, KeyChange::Rotated),
-            )),
+            Output::SaveKey(call, key) => {
+                Some(Input::Saved(Some(call), self.files.set_cluster_key(&key)))
+            }
             Output::Reply(call, result) => {
                 if let Some(reply) = self.replies.remove(&call) {
                     let _ = reply.send(result.map(|response| encode_response(&response)));
@@ -261,6 +256,10 @@ impl Driver {
                 let _ = reply.send(self.answer(query));
             }
             Request::Command(command) => self.execute(command, reply),
+            Request::RotateKey => match self.files.successor_of(self.state.cluster_key()) {
+                Ok(key) => self.execute(Command::RotateKey(key), reply),
+                Err(error) => drop(reply.send(Err(error))),
+            },
             Request::ReloadKey => match self.files.cluster_key() {
                 Ok(key) if key != *self.state.cluster_key() => {
                     self.execute(Command::RotateKey(key), reply);

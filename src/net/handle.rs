@@ -14,7 +14,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::driver::{self, Resources};
 use super::error::{cannot_start, invalid};
-use super::persist::{Files, generate_cluster_key};
+use super::persist::Files;
 use super::proto::{Command, SharedTicket, Ticket};
 use super::request::{Query, Reply, Request};
 use super::resolver;
@@ -168,7 +168,7 @@ impl Handle {
                 self.set_offline(true)?;
                 self.files.forget_former_keys().map(|()| response)
             }
-            NetworkCall::RotateKey => command(Command::RotateKey(generate_cluster_key()?)),
+            NetworkCall::RotateKey => self.request(Request::RotateKey, CALL_TIMEOUT),
             NetworkCall::Forget(id) => command(Command::Forget(parse_peer(&id)?)),
             NetworkCall::Decide(id, decision) => {
                 command(Command::Decide(parse_peer(&id)?, decision))
@@ -182,25 +182,28 @@ impl Handle {
             }
 
             // `Cluster::join` has checked the ticket, and merged its key.
-            NetworkCall::Join { ticket, .. } if self.files.shared_key()?.is_some() => {
+            NetworkCall::Join(ticket, _) if self.files.shared_key()?.is_some() => {
                 let SharedTicket {
                     peer, addresses, ..
                 } = ticket.parse()?;
                 self.request(Request::Dial(peer, addresses), CONNECT_TIMEOUT)
             }
-            NetworkCall::Join { ticket, replace } => {
+            NetworkCall::Join(ticket, replace) => {
+                let ticket: Ticket = ticket.parse()?;
+                self.files.check_not_rotated(&ticket.key)?;
                 let join = if replace {
-                    Command::LeaveAndJoin(ticket.parse()?)
+                    Command::LeaveAndJoin(ticket)
                 } else {
-                    Command::Join(ticket.parse()?)
+                    Command::Join(ticket)
                 };
                 self.request(Request::Command(join), CONNECT_TIMEOUT)
             }
-            NetworkCall::JoinOffline { ticket, replace } => {
+            NetworkCall::JoinOffline(ticket, replace) => {
                 let Ticket { key, .. } = ticket.parse()?;
+                self.files.check_not_rotated(&key)?;
                 command(Command::JoinOffline { key, replace })
             }
-            NetworkCall::Sync { address, timeout } => {
+            NetworkCall::Sync(address, timeout) => {
                 let sync = Request::Command(Command::SyncWith(parse_address(&address)?, timeout));
                 self.request(sync, timeout.saturating_add(CONNECT_TIMEOUT))
             }
@@ -213,7 +216,7 @@ impl Handle {
             }
             NetworkCall::ChooseSpaces(chosen) => command(Command::ChooseSpaces(chosen)),
             NetworkCall::PauseSpace(space) => command(Command::PauseSpace(space)),
-            NetworkCall::DropSpace { space, timeout } => {
+            NetworkCall::DropSpace(space, timeout) => {
                 let drop = Request::Command(Command::DropSpace(space, timeout));
                 self.request(drop, timeout.saturating_add(STORE_TIMEOUT))
             }

@@ -1,7 +1,8 @@
 //! Records which cluster keys a store has used, and whether it has left its cluster.
 //!
 //! A configuration outlives a rotation and a `leave`, and would undo them at the next start without
-//! this record. Unlike the former keys of shared folders, the record is never cleared.
+//! this record. It cannot be part of `former-keys`, which earlier versions delete when they leave,
+//! and rewrite without the lines that they do not know.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +16,7 @@ use super::proto::ClusterKey;
 pub struct KeyHistory {
     /// Each key once. The last one is the current key.
     used: Vec<String>,
-    /// The keys that an operator's key file has held, and those that rotations made of them.
+    /// The families of the keys that an operator's key file has held.
     configured: BTreeSet<String>,
     /// The key that `leave` has generated, until a ticket passes it on or the store takes another.
     left_with: Option<String>,
@@ -27,11 +28,11 @@ impl KeyHistory {
     }
 
     pub fn is_configured(&self, key: &ClusterKey) -> bool {
-        self.configured.contains(&fingerprint(key))
+        self.configured.contains(&family_fingerprint(key))
     }
 
     pub fn set_configured(&mut self, key: &ClusterKey) {
-        self.configured.insert(fingerprint(key));
+        self.configured.insert(family_fingerprint(key));
     }
 
     pub fn is_current(&self, key: &ClusterKey) -> bool {
@@ -60,6 +61,10 @@ impl KeyHistory {
             self.left_with = None;
         }
     }
+}
+
+fn family_fingerprint(key: &ClusterKey) -> String {
+    blake3::hash(&key.family_key().family).to_string()
 }
 
 fn fingerprint(key: &ClusterKey) -> String {

@@ -21,9 +21,10 @@ use serde::de::DeserializeOwned;
 
 use super::error::{cannot_start, invalid};
 use super::key_history::KeyHistory;
-use super::proto::{ClusterKey, Saved, SavedSpaces};
+use super::proto::{ClusterKey, Saved};
+use crate::model::SavedSpaces;
 use crate::platform::Visibility;
-use crate::process::{CLUSTER_KEY, FormerKeys, KeyChange, NETWORK_KEY, SharedKey, replace_file};
+use crate::process::{CLUSTER_KEY, FamilyKey, FormerKeys, NETWORK_KEY, SharedKey, replace_file};
 use crate::writer::{Error, ErrorKind, ErrorReason, Result, lock};
 
 /// The file that holds [`Saved`].
@@ -36,8 +37,8 @@ const SPACES: &str = "spaces.json";
 /// The file that holds the [`KeyHistory`].
 const KEY_HISTORY: &str = "key-history.json";
 
-/// Generates a random cluster key.
-pub fn generate_cluster_key() -> Result<ClusterKey> {
+/// Generates a random cluster key, which starts a new family.
+fn generate_cluster_key() -> Result<ClusterKey> {
     let mut key = [0; 32];
     getrandom::fill(&mut key).map_err(cannot_start)?;
     Ok(ClusterKey(key))
@@ -170,10 +171,8 @@ impl Files {
         };
 
         let recorded = match access {
-            KeyFileAccess::Read => {
-                self.replace_key(self.stored_key().as_ref(), &key, KeyChange::Adopted)
-            }
-            KeyFileAccess::ReadWrite => self.record_key(None, &key, KeyChange::Adopted),
+            KeyFileAccess::Read => self.replace_key(self.stored_key().as_ref(), &key),
+            KeyFileAccess::ReadWrite => self.record_key(None, &key),
         };
         match recorded {
             Err(error) if error.reason() == Some(ErrorReason::DiskFull) => {
@@ -218,7 +217,8 @@ impl Files {
         };
 
         let key = file.parse_key(&text)?;
-        if self.history()?.is_replaced(&key) {
+        let is_newer = |stored: ClusterKey| stored.family_key().succeeds(&key.family_key());
+        if self.history()?.is_replaced(&key) || self.stored_key().is_some_and(is_newer) {
             return Err(invalid(format!(
                 "the key file {path} holds a key that this node has replaced: put the current key \
                  there"
@@ -321,7 +321,7 @@ impl Files {
             return Ok(());
         };
         self.update_history(|history| history.set_left_with(None))?;
-        self.replace_key(None, &key, KeyChange::Adopted)
+        self.replace_key(None, &key)
     }
 
     fn history(&self) -> Result<KeyHistory> {
@@ -342,10 +342,10 @@ impl Files {
         Ok(())
     }
 
-    /// Returns whether the key file holds this ordinary key. Does not create the file.
-    pub fn has_cluster_key(&self, key: &ClusterKey) -> Result<bool> {
+    /// Returns the ordinary key in the key file, if it is valid. Does not create the file.
+    pub fn existing_cluster_key(&self) -> Result<Option<ClusterKey>> {
         let text = self.cluster_key.read()?;
-        Ok(text.is_some_and(|text| self.cluster_key.parse_key(&text).as_ref() == Ok(key)))
+        Ok(text.and_then(|text| self.cluster_key.parse_key(&text).ok()))
     }
 
     /// Forgets the replaced cluster keys, after the node has left their cluster. The files of that
@@ -355,9 +355,23 @@ impl Files {
         Ok(former.map_or(Ok(()), |former| former.clear())?)
     }
 
+    /// Fails if the store has rotated away from the ordinary `key`, and has not left since.
+    pub fn check_not_rotated(&self, key: &ClusterKey) -> Result<()> {
+        let (Some(store), Some(current)) = (self.directory.as_deref(), self.stored_key()) else {
+            return Ok(());
+        };
+        FormerKeys::of(store).check_not_rotated(&current.family_key(), &key.family_key())
+    }
+
+    /// Generates the key that a rotation makes of the ordinary `key`.
+    pub fn successor_of(&self, key: &ClusterKey) -> Result<ClusterKey> {
+        let store = self.directory.as_deref();
+        Ok(ClusterKey(FamilyKey::rotate_ordinary(key.0, store)?))
+    }
+
     /// Replaces the cluster key. The key of a shared store is only ever changed by a merge, so for
     /// such a store, this fails unless `key` is already in the file.
-    pub fn set_cluster_key(&self, key: &ClusterKey, change: KeyChange) -> Result<()> {
+    pub fn set_cluster_key(&self, key: &ClusterKey) -> Result<()> {
         match self.shared_key()? {
             Some(shared) if shared.cluster_key() == key.0 => return Ok(()),
             Some(_) => return Err(invalid("the key of a shared store cannot be replaced")),
@@ -370,40 +384,27 @@ impl Files {
             (Some((file, _)), _) => self.configured_key(file),
             (None, _) => self.cluster_key(),
         };
-        self.replace_key(old.ok().as_ref(), key, change)
+        self.replace_key(old.ok().as_ref(), key)
     }
 
-    fn record_key(
-        &self,
-        old: Option<&ClusterKey>,
-        new: &ClusterKey,
-        change: KeyChange,
-    ) -> Result<()> {
+    fn record_key(&self, old: Option<&ClusterKey>, new: &ClusterKey) -> Result<()> {
         self.update_history(|history| {
-            let is_same_cluster = change == KeyChange::Rotated && !history.has_left_with(new);
-            if self.is_in_key_file(new)
-                || is_same_cluster && old.is_some_and(|old| history.is_configured(old))
-            {
+            if self.is_in_key_file(new) {
                 history.set_configured(new);
             }
             history.replace(old, new);
         })
     }
 
-    fn replace_key(
-        &self,
-        old: Option<&ClusterKey>,
-        new: &ClusterKey,
-        change: KeyChange,
-    ) -> Result<()> {
+    fn replace_key(&self, old: Option<&ClusterKey>, new: &ClusterKey) -> Result<()> {
         if let (Some(directory), Some(old)) = (&self.directory, old)
             && old != new
         {
-            FormerKeys::of(directory).add(&old.0, change)?;
+            FormerKeys::of(directory).add(&old.family_key(), &new.family_key())?;
         }
 
         let before = self.history()?;
-        self.record_key(old, new, change)?;
+        self.record_key(old, new)?;
 
         // Other nodes may read the operator's file, so leaving does not touch it.
         let text = encode_cluster_key(new);

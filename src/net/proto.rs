@@ -45,9 +45,9 @@ pub use self::membership::members::MEMBERS_MAX;
 pub use self::membership::ticket::{Invitation, SharedTicket, Ticket, TicketKind};
 pub use self::node::Setup;
 pub use self::output::{Action, DialTarget, Job, Output, Response};
+pub use self::saved::Saved;
 #[cfg(feature = "internals")]
 pub use self::saved::SavedPeer;
-pub use self::saved::{Saved, SavedSpaces};
 pub use self::state::{State, TICK};
 pub use self::sync::journal::{Journal, Tracker};
 pub use self::sync::offer::withhold_from_earlier;

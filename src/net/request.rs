@@ -16,6 +16,8 @@ pub enum Request {
     /// Restarts the network with new ids, as a clone that was made at this time, in milliseconds
     /// since the Unix epoch.
     Separate(Option<u64>),
+    /// Switches to a successor of the ordinary key that is current at that moment.
+    RotateKey,
     /// Switches to the key in the store's key file, if that has changed.
     ReloadKey,
     /// Connects to a node of this cluster, with the key that is current at that moment.

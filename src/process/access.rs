@@ -11,13 +11,14 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use super::calls::{Call, dispatch};
+use serde::de::DeserializeOwned;
+
+use super::calls::{Call, Reply, Request, dispatch};
 use super::control::ControlServer;
 use super::local::Local;
 use super::lock_holder;
 use super::remote::Remote;
-use super::remote::older::{self, Caller};
-use super::reply::{FromReply, Reply, decode};
+use super::remote::older::{self, Caller, Capability};
 use super::store_dir::{StoreDir, no_store, with_format_warning};
 use crate::model::SpaceName;
 use crate::platform::Stream;
@@ -134,17 +135,23 @@ impl Access {
         }
     }
 
-    /// Performs a call. Fails unless `T` is the type that [`dispatch`] returns for it.
-    pub fn call<T: FromReply>(&self, call: &Call) -> Result<T> {
-        self.answer(call)?.into_result()
+    /// Performs a call.
+    pub fn call<T: DeserializeOwned>(&self, request: &Request<T>) -> Result<T> {
+        request.result(self.answer(&request.call)?)
+    }
+
+    /// Fails like an unknown call if the lock holder is too old for `capability`. Writes nothing.
+    pub fn require(&self, capability: Capability) -> Result<()> {
+        self.with_retry(|session| match session.backend {
+            Backend::Remote(remote) => remote.require(&mut session.stream, capability),
+            Backend::Local { .. } | Backend::Closed => Ok(()),
+        })
     }
 
     /// The part of [`Access::call`] that is compiled only once, for all result types.
-    fn answer(&self, call: &Call) -> Result<Answer> {
+    fn answer(&self, call: &Call) -> Result<Reply> {
         match self.with_retry(|session| session.call(call)) {
-            Err(error) if error.is_unsupported() => {
-                older::emulate(self, call, error).map(Answer::Local)
-            }
+            Err(error) if error.is_unsupported() => older::emulate(self, call, error),
             result => result,
         }
     }
@@ -158,9 +165,9 @@ impl Access {
         let added = if others.is_empty() {
             Ok(())
         } else {
-            self.call(&Call::AddErasures(others))
+            self.call(&Call::add_erasures(others))
         };
-        match added.and_then(|()| self.call(&Call::EraseNow(erasure.clone()))) {
+        match added.and_then(|()| self.call(&Call::erase_now(erasure.clone()))) {
             Ok(false) => Ok(Vec::new()),
             Ok(true) => Ok(ids),
             Err(error) if error.is_unsupported() => Ok(vec![older::erase(self, erasure)?]),
@@ -171,16 +178,15 @@ impl Access {
     /// See [`Maintenance::index_in_background`](crate::Maintenance::index_in_background).
     pub fn index_in_background(&self) -> Result<()> {
         self.indexes_in_background.store(true, Ordering::Relaxed);
-        self.call(&Call::IndexInBackground)
+        self.call(&Call::index_in_background())
     }
 
     /// Pulls the contents of `peer`, a replica in this process, into `space`.
     pub fn load<S: Storage>(&self, space: &SpaceName, peer: &mut Replica<S>) -> Result<Outcome> {
         self.with_retry(|session| {
             let outcome = pull_with(peer, |last| {
-                session
-                    .call(&Call::Pull(space.clone(), last))?
-                    .into_result()
+                let request = Call::pull(space.clone(), last);
+                request.result(session.call(&request.call)?)
             });
             // Disconnect, or the lock holder would keep the failed pull and refuse to catch up with
             // peers.
@@ -290,8 +296,8 @@ impl Access {
 }
 
 impl Caller for Access {
-    fn call<T: FromReply>(&self, call: &Call) -> Result<T> {
-        Access::call(self, call)
+    fn call<T: DeserializeOwned>(&self, request: &Request<T>) -> Result<T> {
+        Access::call(self, request)
     }
 }
 
@@ -357,33 +363,15 @@ struct Session<'a> {
     stream: Option<Stream>,
 }
 
-/// The result of a call, before it is converted to the caller's type.
-#[allow(clippy::large_enum_variant)] // only returned, never stored
-enum Answer {
-    Local(Reply),
-    Remote(Vec<u8>),
-}
-
-impl Answer {
-    fn into_result<T: FromReply>(self) -> Result<T> {
-        match self {
-            Self::Local(reply) => T::from_reply(reply),
-            Self::Remote(bytes) => decode(&bytes),
-        }
-    }
-}
-
 impl Session<'_> {
-    fn call(&mut self, call: &Call) -> Result<Answer> {
+    fn call(&mut self, call: &Call) -> Result<Reply> {
         match self.backend {
-            Backend::Local { local, .. } => {
-                dispatch(local, &mut self.pull, call.clone()).map(Answer::Local)
-            }
+            Backend::Local { local, .. } => dispatch(local, &mut self.pull, call.clone()),
             Backend::Remote(remote) if call.is_write() => {
                 with_format_warning(remote.folder(), || remote.call(&mut self.stream, call))
-                    .map(Answer::Remote)
+                    .map(Reply::Encoded)
             }
-            Backend::Remote(remote) => remote.call(&mut self.stream, call).map(Answer::Remote),
+            Backend::Remote(remote) => remote.call(&mut self.stream, call).map(Reply::Encoded),
             Backend::Closed => Err(Error::new(ErrorKind::Closed, "the store is closed")),
         }
     }

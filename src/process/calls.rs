@@ -1,324 +1,305 @@
-//! The calls that a store accepts, and their dispatch.
+//! The table of the calls that a store accepts.
 //!
 //! Local and remote callers use the same [`Call`] type and the same [`dispatch`] function. A result
 //! is only serialized when it goes to another process.
+//!
+//! Different versions of the program can share a store, so the name, fields, result and encoder of
+//! a call must never change. Add a new call instead. The encoder `encode_fields` includes field
+//! names, so that later versions can add fields to the result.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use serde::de::DeserializeOwned;
 
 use super::continuations::continuations;
 use super::local::Local;
-use super::network::NetworkCall;
-use super::reply::Reply;
+use super::network::{NetworkCall, NetworkRequest};
+use super::request::Effect::{self, Control, Read, Upkeep, Write};
+use super::request::{LONG, SHORT, call_enum, decode};
+use super::status::{Incarnations, Status};
 use super::survivors::record_survivors;
-use crate::model::{Change, Dot, EpisodeId, Key, Metadata, PatternId, SpaceName, Versions};
-use crate::replica::erasure::{self, Erasure, Review};
-use crate::replica::{BatchOutcome, Client, Position, Response, State, VersionRow};
-use crate::search::Selection;
-use crate::writer::{Cursor, Result, SpaceReplica, Writes};
+use crate::model::codec::{encode, encode_fields};
+use crate::model::{
+    Change, Digest, Dot, EpisodeId, Hash4, Key, Metadata, Pattern, PatternId, SpaceName, Versions,
+};
+use crate::replica::erasure::{self, Erasure, Progress, Review};
+use crate::replica::{BatchOutcome, Client, Next, Position, Response, State, VersionRow};
+use crate::search::{SearchHit, Selection};
+use crate::writer::{
+    Changes, Cursor, Damage, DumpEnd, Page, PastChange, Reported, Result, SpaceReplica, Writes,
+};
 
 /// See [`Call::Version`].
 pub const VERSION: u32 = 6;
-/// How long to wait for a response before the lock holder counts as unresponsive. Blocking calls
-/// add their own timeout.
-pub const TIMEOUT: Duration = Duration::from_secs(30);
-/// The timeout for full scans, and for writes, which can queue behind them.
-const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 
-/// A request to the store.
-///
-/// Different versions of the program can share a store, so the encoding of an existing call and its
-/// response must never change. Add a new variant instead.
-#[derive(Clone, Serialize, Deserialize)]
-pub enum Call {
-    Spaces,
-    CreateSpace(SpaceName),
-    View(SpaceName),
-    Get(SpaceName, PatternId),
-    Ids(SpaceName, Key),
-    Page(SpaceName, Key),
-    Citing(SpaceName, EpisodeId),
-    /// Like `FullHistory`, but omits changes that are not in the log.
-    History(SpaceName, PatternId),
-    FullHistory(SpaceName, PatternId),
-    States(SpaceName, Key),
-    Hashes(SpaceName, Vec<Dot>),
-    End(SpaceName),
-    ChangesSince(SpaceName, Position),
-    Versions(SpaceName),
-    Digests(SpaceName),
-    EventsSince(SpaceName, Versions),
-    Apply(SpaceName, Arc<Vec<u8>>),
-    Write(SpaceName, Writes),
-    /// Like `Write`, for a report from a consolidation engine.
-    Report(SpaceName, Writes),
-    Restore(SpaceName, Arc<Vec<State>>),
-    Dimensions(SpaceName),
-    /// Long-polls for changes. The last field is the timeout in milliseconds.
-    Changes(SpaceName, Option<Cursor>, u64),
-    /// One step of a pull. All steps must use the same connection.
-    Pull(SpaceName, Option<Response>),
-    AcceptLoss(SpaceName),
-    Status,
-    Verify,
-    Repair,
-    Compact,
-    Network(NetworkCall),
-    /// Handshake, which immediately returns [`VERSION`]. Older clients use this number to learn
-    /// which calls the lock holder supports, because a lock holder before version 6 closes the
-    /// connection on an unknown call.
-    Version(u32),
-    /// Like `Apply`, but reports what is missing.
-    Take(SpaceName, Arc<Vec<u8>>),
-    /// Detects forks, and returns this replica's version rows.
-    Compare(SpaceName, Vec<VersionRow>),
-    /// Returns the replica id and the recent incarnations.
-    #[serde(rename = "Life")]
-    Incarnations,
-    /// Gives this clone its own replica id. The field is the time of cloning, if known.
-    Separate(Option<u64>),
-    /// Lists the erasure requests that the store knows.
-    Erasures,
-    AddErasures(Vec<Erasure>),
-    /// Executes the pending erasure requests of other nodes.
-    EraseDue,
-    /// Removes patterns and keeps their content in tombstones. The string names who removed them.
-    Forget(SpaceName, Vec<PatternId>, String),
-    /// Erases patterns that have just been removed. Returns whether the store may have peers.
-    EraseNow(Erasure),
-    Format,
-    Matching(SpaceName, Metadata),
-    /// Counts the patterns for which the index differs from the log.
-    CheckIndex,
-    /// Full-text search within a selection.
-    SearchWhere(SpaceName, String, usize, Selection),
-    /// Vector search within a selection.
-    SimilarWhere(SpaceName, Vec<f32>, usize, Selection),
-    /// Returns a number that changes when the space is dropped and added again.
-    Generation(SpaceName),
-    /// Keeps the search indexes up to date until the lock holder closes the store.
-    IndexInBackground,
-    /// Returns the percentage of the running search index update that is done, if there is one.
-    IndexingProgress(SpaceName),
-    /// Like `EraseNow`, for a local space, about which other nodes must learn nothing.
-    ErasePrivate(Erasure),
-    /// Returns how far the store is with each erasure request.
-    ErasureProgress,
-    /// Returns a page of the texts in the log, including removed ones.
-    LoggedTexts(SpaceName, Position),
-    /// Returns whether the lock holder has opened the store in shared mode.
-    AllowsTakeover,
-    /// Like `Write`, for removals that no evidence undoes.
-    RemoveForever(SpaceName, Writes),
-    /// Drops a space without waiting for another node.
-    ForceDrop(SpaceName),
-    /// Returns whether a space that was added again is still missing its earlier tombstones.
-    AwaitsTombstones(SpaceName),
-    /// Returns the ids of the patterns that may be selected, unless those are many.
-    Candidates(SpaceName, Selection),
-    /// Returns the continuations of some patterns, including removed ones.
-    Continuations(SpaceName, Vec<PatternId>),
-    /// Returns whether a space has neither patterns nor tombstones.
-    IsVacant(SpaceName),
+/// A call whose result has the type `T`.
+pub struct Request<T> {
+    pub call: Call,
+    take: fn(Reply) -> Option<T>,
+}
 
-    // Older forms of `SearchWhere` and `SimilarWhere`, which select everything or the patterns with
-    // some metadata. Only `remote/older.rs` creates them, and `dispatch` converts them back.
-    Search(SpaceName, String, usize),
-    SearchAmong(SpaceName, String, usize, Metadata),
-    Similar(SpaceName, Vec<f32>, usize),
-    SimilarAmong(SpaceName, Vec<f32>, usize, Metadata),
+impl<T: DeserializeOwned> Request<T> {
+    /// Extracts the result from the reply to this request.
+    pub(super) fn result(&self, reply: Reply) -> Result<T> {
+        match reply {
+            Reply::Encoded(bytes) => decode(&bytes),
+            reply => Ok((self.take)(reply).expect("a reply is named after its call")),
+        }
+    }
 }
 
 impl Call {
-    /// Converts an older form of a search to the current one. Leaves other calls unchanged.
-    fn into_current_form(self) -> Self {
-        let select = |fields: Option<Metadata>| Selection::of_fields(fields.as_ref());
-        match self {
-            Self::Search(space, words, count) => {
-                Self::SearchWhere(space, words, count, select(None))
-            }
-            Self::SearchAmong(space, words, count, fields) => {
-                Self::SearchWhere(space, words, count, select(Some(fields)))
-            }
-            Self::Similar(space, query, count) => {
-                Self::SimilarWhere(space, query, count, select(None))
-            }
-            Self::SimilarAmong(space, query, count, fields) => {
-                Self::SimilarWhere(space, query, count, select(Some(fields)))
-            }
-            call => call,
+    pub fn network<T>(request: &NetworkRequest<T>) -> Request<T> {
+        Request {
+            call: Self::Network(request.0.clone()),
+            take: |_| None,
         }
     }
 
-    pub fn timeout(&self) -> Duration {
-        match self {
-            Self::Verify
-            | Self::CheckIndex
-            | Self::History(..)
-            | Self::FullHistory(..)
-            | Self::ErasureProgress
-            | Self::LoggedTexts(..)
-            // These may have to build the search index.
-            | Self::Search(..)
-            | Self::SearchAmong(..)
-            | Self::SearchWhere(..)
-            | Self::Similar(..)
-            | Self::SimilarAmong(..)
-            | Self::SimilarWhere(..)
-            | Self::Citing(..)
-            | Self::Matching(..)
-            | Self::Candidates(..)
-            | Self::Dimensions(_) => LONG_TIMEOUT,
-            _ if self.is_write() => LONG_TIMEOUT,
-            Self::Network(call) => call.timeout().saturating_add(TIMEOUT).min(LONG_TIMEOUT),
-            _ => TIMEOUT,
-        }
-    }
-
-    /// Whether the call fails on a read-only store.
+    /// Whether the call fails on a store that is not writable.
     pub fn is_write(&self) -> bool {
-        matches!(
-            self,
-            Self::Apply(..)
-                | Self::Take(..)
-                | Self::Write(..)
-                | Self::Report(..)
-                | Self::Restore(..)
-                | Self::Pull(..)
-                | Self::AcceptLoss(_)
-                | Self::Repair
-                | Self::Compact
-                | Self::Separate(_)
-                | Self::Erasures
-                | Self::AddErasures(_)
-                | Self::EraseDue
-                | Self::Forget(..)
-                | Self::RemoveForever(..)
-                | Self::ForceDrop(_)
-                | Self::EraseNow(_)
-                | Self::ErasePrivate(_)
-        )
+        matches!(self.effect(), Write | Upkeep)
     }
 }
 
-/// Executes a call. `client` is the state of the pull in progress on this connection.
-pub fn dispatch(local: &Local, client: &mut Client, call: Call) -> Result<Reply> {
-    if call.is_write() {
-        local.check_writable()?;
-    }
+/// Defines [`Call`], [`Reply`] and [`dispatch`] from rows of the form
+/// `constructor = Name(fields) -> Result, effect, timeout, encoder => implementation;`.
+macro_rules! calls {
+    (|$local:ident, $writer:ident, $search:ident, $client:ident| $(
+        $(#[$meta:meta])* $new:ident = $name:ident $(($($field:ident: $type:ty),*))?
+            -> $result:ty, $effect:expr, $timeout:expr, $encode:ident => $run:expr;
+    )*) => {
+        call_enum! {
+            /// A request to the store, as it is sent to another process.
+            Call {
+                $($(#[$meta])* $name $(($($field: $type),*))?, $effect, $timeout;)*
+                Network(call: NetworkCall), call.effect(), call.timeout().min(LONG);
+            }
+        }
 
-    let writer = &local.writer;
-    let search = &local.search;
-    Ok(match call {
-        Call::Spaces => Reply::from(local.spaces()),
-        Call::AllowsTakeover => Reply::from(local.allows_takeover),
-        Call::CreateSpace(name) => Reply::from(local.create_space(&name)?),
-        Call::View(space) => Reply::from(writer.totals(&space)?),
-        Call::Get(space, id) => Reply::from(writer.get(&space, &id)?),
-        Call::Ids(space, from) => Reply::from(writer.ids(&space, from)?),
-        Call::Page(space, from) => Reply::from(writer.page(&space, from)?),
-        Call::Citing(space, episode) => Reply::from(search.citing(&space, &episode)?),
-        Call::History(space, id) => Reply::from(writer.history(&space, &id, false)?),
-        Call::FullHistory(space, id) => Reply::from(writer.history(&space, &id, true)?),
-        Call::States(space, from) => Reply::from(writer.states(&space, from)?),
-        Call::Hashes(space, dots) => Reply::from(writer.hashes(&space, dots)?),
-        Call::End(space) => Reply::from(writer.end(&space)?),
-        Call::ChangesSince(space, since) => Reply::from(writer.changes_since(&space, since)?),
-        Call::Versions(space) => {
-            Reply::from(writer.inspect(&space, |replica| Ok(replica.versions().clone()))?)
+        impl Call {$(
+            pub fn $new($($($field: $type),*)?) -> Request<$result> {
+                Request {
+                    call: Self::$name $(($($field),*))?,
+                    take: |reply| if let Reply::$name(value) = reply { Some(value) } else { None },
+                }
+            }
+        )*}
+
+        /// The result of the call of the same name. The variant itself is never sent.
+        pub enum Reply {
+            $($name($result),)*
+            /// A result from another process, or from the network.
+            Encoded(Vec<u8>),
         }
-        Call::Digests(space) => Reply::from(writer.digests(&space)?),
-        Call::EventsSince(space, versions) => {
-            Reply::from(writer.inspect(&space, move |replica| replica.events_since(&versions))?)
+
+        impl Reply {
+            /// Encodes the value for another process.
+            pub fn into_bytes(self) -> Vec<u8> {
+                match self {
+                    $(Self::$name(value) => $encode(&value),)*
+                    Self::Encoded(bytes) => bytes,
+                }
+            }
         }
-        Call::Apply(space, events) => {
-            Reply::from(writer.apply(&space, events)? == BatchOutcome::All)
+
+        /// Executes a call. `client` is the state of the pull in progress on this connection.
+        pub fn dispatch($local: &Local, $client: &mut Client, call: Call) -> Result<Reply> {
+            if call.is_write() {
+                $local.check_writable()?;
+            }
+            let ($writer, $search) = (&$local.writer, &$local.search);
+            Ok(match call {
+                $(Call::$name $(($($field),*))? => Reply::$name($run),)*
+                Call::Network(call) => Reply::Encoded($local.call_network(call)?),
+            })
         }
-        Call::Take(space, events) => Reply::from(writer.apply(&space, events)?),
-        Call::Compare(space, theirs) => {
-            // A read-only store cannot record forks.
-            let theirs = if local.check_writable().is_ok() {
-                theirs
-            } else {
-                Vec::new()
-            };
-            Reply::from(writer.inspect(&space, move |replica| replica.compare(&theirs))?)
-        }
-        Call::Write(space, changes) => {
+    };
+}
+
+calls! {
+    |local, writer, search, client|
+    spaces = Spaces -> Vec<SpaceName>, Read, SHORT, encode => local.spaces();
+    create_space = CreateSpace(space: SpaceName) -> (), Control, SHORT, encode
+        => local.create_space(&space)?;
+    view = View(space: SpaceName) -> (Digest, usize), Read, SHORT, encode => writer.totals(&space)?;
+    get = Get(space: SpaceName, id: PatternId) -> Option<Pattern>, Read, SHORT, encode_fields
+        => writer.get(&space, &id)?;
+    ids = Ids(space: SpaceName, from: Key) -> Page<PatternId>, Read, SHORT, encode
+        => writer.ids(&space, from)?;
+    page = Page(space: SpaceName, from: Key) -> Page<Pattern>, Read, SHORT, encode_fields
+        => writer.page(&space, from)?;
+    citing = Citing(space: SpaceName, episode: EpisodeId) -> Vec<PatternId>, Read, LONG, encode
+        => search.citing(&space, &episode)?;
+    /// Like `FullHistory`, but omits changes that are not in the log.
+    history = History(space: SpaceName, id: PatternId)
+        -> Vec<PastChange>, Read, LONG, encode_fields
+        => writer.history(&space, &id, false)?;
+    full_history = FullHistory(space: SpaceName, id: PatternId)
+        -> Vec<PastChange>, Read, LONG, encode_fields
+        => writer.history(&space, &id, true)?;
+    states = States(space: SpaceName, from: Key) -> Page<State>, Read, SHORT, encode
+        => writer.states(&space, from)?;
+    hashes = Hashes(space: SpaceName, dots: Vec<Dot>) -> Vec<Hash4>, Read, SHORT, encode
+        => writer.hashes(&space, dots)?;
+    end = End(space: SpaceName) -> Position, Read, SHORT, encode => writer.end(&space)?;
+    changes_since = ChangesSince(space: SpaceName, since: Position) -> DumpEnd, Read, SHORT, encode
+        => writer.changes_since(&space, since)?;
+    versions = Versions(space: SpaceName) -> Versions, Read, SHORT, encode
+        => writer.inspect(&space, |replica| Ok(replica.versions().clone()))?;
+    digests = Digests(space: SpaceName) -> BTreeMap<Key, Digest>, Read, SHORT, encode
+        => writer.digests(&space)?;
+    events_since = EventsSince(space: SpaceName, versions: Versions)
+        -> Option<Vec<u8>>, Read, SHORT, encode
+        => writer.inspect(&space, move |replica| replica.events_since(&versions))?;
+    apply = Apply(space: SpaceName, events: Arc<Vec<u8>>) -> bool, Write, LONG, encode
+        => writer.apply(&space, events)? == BatchOutcome::All;
+    write = Write(space: SpaceName, changes: Writes) -> usize, Write, LONG, encode
+        => {
             record_survivors(writer, search, &local.recent_tombstones, &space, &changes)?;
-            Reply::from(writer.write(&space, changes)?)
-        }
-        Call::Forget(space, ids, by) => {
-            let removal = |id: &PatternId| (Change::Remove(id.clone()), 0);
-            let removals: Vec<_> = ids.iter().map(removal).collect();
+            writer.write(&space, changes)?
+        };
+    /// Like `Write`, for a report from a consolidation engine.
+    report = Report(space: SpaceName, changes: Writes) -> Vec<Reported>, Write, LONG, encode
+        => writer.report(space, changes)?;
+    restore = Restore(space: SpaceName, states: Arc<Vec<State>>) -> usize, Write, LONG, encode
+        => writer.bring_back(space, states)?;
+    dimensions = Dimensions(space: SpaceName) -> BTreeMap<usize, usize>, Read, LONG, encode
+        => search.dimensions(&space)?;
+    /// Long-polls for changes. The last field is the timeout in milliseconds.
+    changes = Changes(space: SpaceName, cursor: Option<Cursor>, wait: u64)
+        -> Changes, Read, SHORT, encode
+        => writer.changes(&space, cursor, Duration::from_millis(wait))?;
+    /// One step of a pull. All steps must use the same connection.
+    pull = Pull(space: SpaceName, response: Option<Response>) -> Next, Write, LONG, encode
+        => writer.load_step(&space, client, response)?;
+    accept_loss = AcceptLoss(space: SpaceName) -> (), Write, LONG, encode
+        => writer.run(&space, SpaceReplica::accept_loss)?;
+    status = Status -> Status, Read, SHORT, encode => local.status()?;
+    verify = Verify -> Damage, Read, LONG, encode => writer.verify()?;
+    repair = Repair -> Damage, Write, LONG, encode => writer.repair()?;
+    compact = Compact -> (), Write, LONG, encode => local.compact()?;
+    /// Handshake, which immediately returns [`VERSION`]. Older clients use this number to learn
+    /// which calls the lock holder supports, because a lock holder before version 6 closes the
+    /// connection on an unknown call.
+    version = Version(_client: u32) -> u32, Read, SHORT, encode => VERSION;
+    /// Like `Apply`, but reports what is missing.
+    take = Take(space: SpaceName, events: Arc<Vec<u8>>) -> BatchOutcome, Write, LONG, encode
+        => writer.apply(&space, events)?;
+    /// Detects forks, and returns this replica's version rows.
+    compare = Compare(space: SpaceName, theirs: Vec<VersionRow>)
+        -> Vec<VersionRow>, if theirs.is_empty() { Read } else { Control }, SHORT, encode
+        => {
+            // A read-only store cannot record forks.
+            let theirs = if local.check_writable().is_ok() { theirs } else { Vec::new() };
+            writer.inspect(&space, move |replica| replica.compare(&theirs))?
+        };
+    /// Returns the replica id and the recent incarnations.
+    #[serde(rename = "Life")]
+    incarnations = Incarnations -> Incarnations, Read, SHORT, encode => local.incarnations();
+    /// Gives this clone its own replica id. The field is the time of cloning, if known.
+    separate = Separate(cloned_at: Option<u64>) -> String, Write, LONG, encode
+        => local.separate_since(cloned_at)?;
+    /// Lists the erasure requests that the store knows.
+    erasures = Erasures -> Vec<Erasure>, Upkeep, LONG, encode => erasure::current(&mut &*writer)?;
+    add_erasures = AddErasures(new: Vec<Erasure>) -> (), Write, LONG, encode
+        => erasure::add(&mut &*writer, &new)?;
+    /// Executes the pending erasure requests of other nodes.
+    erase_due = EraseDue -> bool, Write, LONG, encode => local.eraser.erase_due()?;
+    /// Removes patterns and keeps their content in tombstones. The string names who removed them.
+    forget = Forget(space: SpaceName, ids: Vec<PatternId>, by: String)
+        -> usize, Write, LONG, encode
+        => {
+            let removals: Vec<_> = ids.iter().map(|id| (Change::Remove(id.clone()), 0)).collect();
             record_survivors(writer, search, &local.recent_tombstones, &space, &removals)?;
-            Reply::from(writer.forget(space, ids, by)?)
-        }
-        Call::RemoveForever(space, removals) => {
+            writer.forget(space, ids, by)?
+        };
+    /// Erases patterns that have just been removed. Returns whether the store may have peers.
+    erase_now = EraseNow(request: Erasure) -> bool, Write, LONG, encode => local.erase(request)?;
+    format = Format -> u32, Read, SHORT, encode => writer.format();
+    matching = Matching(space: SpaceName, fields: Metadata) -> Vec<PatternId>, Read, LONG, encode
+        => search.matching(&space, &fields)?;
+    /// Counts the patterns for which the index differs from the log.
+    check_index = CheckIndex -> usize, Read, LONG, encode => writer.check_index()?.mismatches;
+    /// Full-text search within a selection.
+    search_where = SearchWhere(space: SpaceName, words: String, count: usize, among: Selection)
+        -> Vec<SearchHit>, Read, LONG, encode_fields
+        => search.full_text(&space, &words, count, &among)?;
+    /// Vector search within a selection.
+    similar_where = SimilarWhere(space: SpaceName, query: Vec<f32>, count: usize, among: Selection)
+        -> Vec<SearchHit>, Read, LONG, encode_fields
+        => search.similar(&space, &query, count, &among, |_| true)?;
+    /// Returns a number that changes when the space is dropped and added again.
+    generation = Generation(space: SpaceName) -> u32, Read, SHORT, encode
+        => writer.generation(&space)?;
+    /// Keeps the search indexes up to date until the lock holder closes the store.
+    index_in_background = IndexInBackground -> (), Read, SHORT, encode
+        => search.index_in_background()?;
+    /// Returns the percentage of the running search index update that is done, if there is one.
+    indexing_progress = IndexingProgress(space: SpaceName) -> Option<u8>, Read, SHORT, encode
+        => search.progress(&space)?;
+    /// Like `EraseNow`, for a local space, about which other nodes must learn nothing.
+    erase_private = ErasePrivate(request: Erasure) -> (), Write, LONG, encode
+        => local.eraser.erase_private(request)?;
+    /// Returns how far the store is with each erasure request.
+    erasure_progress = ErasureProgress -> Vec<Progress>, Read, LONG, encode_fields
+        => Review::of_stored(&mut &*writer)?.progress();
+    /// Returns a page of the texts in the log, including removed ones.
+    logged_texts = LoggedTexts(space: SpaceName, from: Position)
+        -> (Vec<String>, Option<Position>), Read, LONG, encode
+        => writer.inspect(&space, move |replica| replica.logged_texts(from))?;
+    /// Returns whether the lock holder has opened the store in shared mode.
+    allows_takeover = AllowsTakeover -> bool, Read, SHORT, encode => local.allows_takeover;
+    /// Like `Write`, for removals that no evidence undoes.
+    remove_forever = RemoveForever(space: SpaceName, removals: Writes)
+        -> usize, Write, LONG, encode
+        => {
             record_survivors(writer, search, &local.recent_tombstones, &space, &removals)?;
-            Reply::from(writer.remove_forever(space, removals)?)
-        }
-        Call::ForceDrop(space) => Reply::from(writer.force_drop(space)?),
-        Call::AwaitsTombstones(space) => Reply::from(writer.awaits_tombstones(space)?),
-        Call::Report(space, changes) => Reply::from(writer.report(space, changes)?),
-        Call::Restore(space, states) => Reply::from(writer.bring_back(space, states)?),
-        Call::Dimensions(space) => Reply::from(search.dimensions(&space)?),
-        Call::Changes(space, cursor, wait) => {
-            Reply::from(writer.changes(&space, cursor, Duration::from_millis(wait))?)
-        }
-        Call::Pull(space, response) => Reply::from(writer.load_step(&space, client, response)?),
-        Call::AcceptLoss(space) => Reply::from(writer.run(&space, SpaceReplica::accept_loss)?),
-        Call::Status => Reply::from(local.status()?),
-        Call::Verify => Reply::from(writer.verify()?),
-        Call::CheckIndex => Reply::from(writer.check_index()?.mismatches),
-        Call::Repair => Reply::from(writer.repair()?),
-        Call::Compact => Reply::from(local.compact()?),
-        Call::Network(call) => Reply::Encoded(local.call_network(call)?),
-        Call::Version(_) => Reply::from(VERSION),
-        Call::Incarnations => Reply::from(local.incarnations()),
-        Call::Separate(copied) => Reply::from(local.separate_since(copied)?),
-        Call::Erasures => Reply::from(erasure::current(&mut &*writer)?),
-        Call::AddErasures(new) => Reply::from(erasure::add(&mut &*writer, &new)?),
-        Call::EraseDue => Reply::from(local.eraser.erase_due()?),
-        Call::Generation(space) => Reply::from(writer.generation(&space)?),
-        Call::IndexInBackground => Reply::from(search.index_in_background()?),
-        Call::IndexingProgress(space) => Reply::from(search.progress(&space)?),
-        Call::Format => Reply::from(writer.format()),
-        Call::Candidates(space, selection) => Reply::from(search.candidates(&space, &selection)?),
-        Call::Continuations(space, ids) => Reply::from(continuations(writer, &space, &ids)?),
-        Call::IsVacant(space) => Reply::from(erasure::is_vacant(&mut &*writer, &space)?),
-        Call::Matching(space, metadata) => Reply::from(search.matching(&space, &metadata)?),
-        Call::SearchWhere(space, words, count, selection) => {
-            Reply::from(search.full_text(&space, &words, count, &selection)?)
-        }
-        Call::SimilarWhere(space, query, count, selection) => {
-            Reply::from(search.similar(&space, &query, count, &selection, |_| true)?)
-        }
-        Call::EraseNow(erasure) => Reply::from(local.erase(erasure)?),
-        Call::ErasePrivate(erasure) => Reply::from(local.eraser.erase_private(erasure)?),
-        Call::ErasureProgress => Reply::from(Review::of_stored(&mut &*writer)?.progress()),
-        Call::LoggedTexts(space, from) => {
-            Reply::from(writer.inspect(&space, move |replica| replica.logged_texts(from))?)
-        }
-        Call::Search(..) | Call::SearchAmong(..) | Call::Similar(..) | Call::SimilarAmong(..) => {
-            dispatch(local, client, call.into_current_form())?
-        }
-    })
+            writer.remove_forever(space, removals)?
+        };
+    /// Drops a space without waiting for another node.
+    force_drop = ForceDrop(space: SpaceName) -> (), Write, LONG, encode
+        => writer.force_drop(space)?;
+    /// Returns whether a space that was added again is still missing its earlier tombstones.
+    awaits_tombstones = AwaitsTombstones(space: SpaceName) -> bool, Read, SHORT, encode
+        => writer.awaits_tombstones(space)?;
+    /// Returns the ids of the patterns that may be selected, unless those are many.
+    candidates = Candidates(space: SpaceName, among: Selection)
+        -> Option<Vec<PatternId>>, Read, LONG, encode
+        => search.candidates(&space, &among)?;
+    /// Returns the continuations of some patterns, including removed ones.
+    continuations = Continuations(space: SpaceName, ids: Vec<PatternId>)
+        -> Vec<PatternId>, Read, SHORT, encode
+        => continuations(writer, &space, &ids)?;
+    /// Returns whether a space has neither patterns nor tombstones.
+    is_vacant = IsVacant(space: SpaceName) -> bool, Read, SHORT, encode
+        => erasure::is_vacant(&mut &*writer, &space)?;
+
+    // Older forms of `SearchWhere` and `SimilarWhere`. Only `remote/older.rs` creates them.
+    search = Search(space: SpaceName, words: String, count: usize)
+        -> Vec<SearchHit>, Read, LONG, encode_fields
+        => search.full_text(&space, &words, count, &Selection::of_fields(None))?;
+    search_among = SearchAmong(space: SpaceName, words: String, count: usize, fields: Metadata)
+        -> Vec<SearchHit>, Read, LONG, encode_fields
+        => search.full_text(&space, &words, count, &Selection::of_fields(Some(&fields)))?;
+    similar = Similar(space: SpaceName, query: Vec<f32>, count: usize)
+        -> Vec<SearchHit>, Read, LONG, encode_fields
+        => search.similar(&space, &query, count, &Selection::of_fields(None), |_| true)?;
+    similar_among = SimilarAmong(space: SpaceName, query: Vec<f32>, count: usize, fields: Metadata)
+        -> Vec<SearchHit>, Read, LONG, encode_fields
+        => search.similar(&space, &query, count, &Selection::of_fields(Some(&fields)), |_| true)?;
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Pattern;
-    use crate::model::codec::encode;
-    use crate::process::decode;
 
     #[test]
     fn older_clients_can_decode_patterns() {
         /// The fields of a pattern in the first version.
-        #[derive(Deserialize)]
+        #[derive(serde::Deserialize)]
         struct Old {
             id: PatternId,
             label: Option<String>,
@@ -351,7 +332,11 @@ mod tests {
     fn the_encoding_of_calls_is_stable() {
         let space = || SpaceName::new("s").unwrap();
         let pattern = || PatternId::new("p").unwrap();
-        let calls: [(Call, &[u8]); 8] = [
+        let calls: [(Call, &[u8]); 9] = [
+            (
+                Call::Network(NetworkCall::Join("t".into(), true)),
+                b"\x81\xa7Network\x81\xa4Join\x92\xa1t\xc3",
+            ),
             (Call::Spaces, b"\xa6Spaces"),
             (Call::Get(space(), pattern()), b"\x81\xa3Get\x92\xa1s\xa1p"),
             (

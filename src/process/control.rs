@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::calls::{Call, TIMEOUT, dispatch};
+use super::calls::{Call, Reply, dispatch};
 use super::local::Local;
-use super::reply::{Reply, decode};
+use super::request::{SHORT, decode};
 use super::response::Response;
 use crate::model::codec::encode;
 use crate::platform::{self, FileInfo, Listener, Stream};
@@ -139,7 +139,7 @@ fn accept(
 fn serve(mut stream: Stream, number: u64, store: &Weak<Local>, connections: &Connections) {
     let mut pull = Client::default();
     // A client that does not read its reply is disconnected.
-    let _ = stream.set_write_timeout(TIMEOUT);
+    let _ = stream.set_write_timeout(SHORT);
     loop {
         let mut call = match receive(&mut stream) {
             Err(error) if !is_store_error(&error) => break,

@@ -11,39 +11,30 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use super::key_family::{FamilyKey, KeyId, STALE_KEY, key_id};
 use super::store_dir::replace_file;
 use crate::platform::Visibility;
+use crate::writer::{Error, ErrorKind, Result};
 
 /// The name of the file in the store directory.
 const FORMER_KEYS: &str = "former-keys";
-/// Ends the line of a key after which the store has adopted another one.
+/// Ends the line of a key after which the store has adopted one of another family.
 const ADOPTED: &str = " adopted";
-
-/// How a store got from a former key to its current one.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum KeyChange {
-    /// Only by rotations, so the former key is out of use.
-    Rotated,
-    /// By taking a key from a ticket or a file, which may be that of another cluster.
-    Adopted,
-}
 
 /// The values by which a cluster key shows in a shared folder.
 #[derive(Clone, PartialEq, Eq)]
 pub struct FolderKey {
     /// The key id at the start of each file.
-    pub id: [u8; 8],
+    pub id: KeyId,
     /// The key for hashing replica ids into the pseudonyms in file names.
     pseudonym_secret: [u8; 32],
 }
 
 impl FolderKey {
     pub fn new(cluster_key: &[u8; 32]) -> Self {
-        let derive = |context| blake3::derive_key(context, cluster_key);
-        let id = derive("consilience 1 exchange: which key");
         Self {
-            id: *id.first_chunk().expect("32 bytes have an 8-byte prefix"),
-            pseudonym_secret: derive("consilience 1 exchange: nodes"),
+            id: key_id(cluster_key),
+            pseudonym_secret: blake3::derive_key("consilience 1 exchange: nodes", cluster_key),
         }
     }
 
@@ -52,32 +43,37 @@ impl FolderKey {
     pub fn pseudonym(&self, replica: &str) -> String {
         blake3::keyed_hash(&self.pseudonym_secret, replica.as_bytes()).to_hex()[..8].to_owned()
     }
+}
 
-    fn to_line(&self, change: KeyChange) -> String {
-        let secret = blake3::Hash::from(self.pseudonym_secret);
-        let suffix = match change {
-            KeyChange::Rotated => "",
-            KeyChange::Adopted => ADOPTED,
-        };
-        format!("{:016x} {secret}{suffix}\n", u64::from_be_bytes(self.id))
+/// A cluster key that the store has replaced.
+pub struct FormerKey {
+    pub naming: FolderKey,
+    /// Whether only rotations lead to the current key. Otherwise a cluster may still use this one.
+    pub is_of_family: bool,
+}
+
+impl FormerKey {
+    fn to_line(&self) -> String {
+        let id = u64::from_be_bytes(self.naming.id);
+        let secret = blake3::Hash::from(self.naming.pseudonym_secret);
+        let suffix = if self.is_of_family { "" } else { ADOPTED };
+        format!("{id:016x} {secret}{suffix}\n")
     }
 
-    fn from_line(line: &str) -> Option<(Self, KeyChange)> {
-        let (line, change) = match line.strip_suffix(ADOPTED) {
-            Some(line) => (line, KeyChange::Adopted),
-            None => (line, KeyChange::Rotated),
-        };
-        let (id, secret) = line.split_once(' ')?;
-        let key = Self {
+    fn from_line(line: &str) -> Option<Self> {
+        let (id, secret) = line.trim_end_matches(ADOPTED).split_once(' ')?;
+        let naming = FolderKey {
             id: u64::from_str_radix(id, 16).ok()?.to_be_bytes(),
             pseudonym_secret: blake3::Hash::from_hex(secret).ok()?.into(),
         };
-        Some((key, change))
+        Some(Self {
+            naming,
+            is_of_family: !line.ends_with(ADOPTED),
+        })
     }
 }
 
 /// The file that lists the keys that a store has replaced.
-#[derive(Clone)]
 pub struct FormerKeys(PathBuf);
 
 impl FormerKeys {
@@ -86,27 +82,41 @@ impl FormerKeys {
         Self(directory.join(FORMER_KEYS))
     }
 
-    pub fn read(&self) -> io::Result<Vec<(FolderKey, KeyChange)>> {
+    pub fn read(&self) -> io::Result<Vec<FormerKey>> {
         let bytes = match fs::read(&self.0) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             result => result?,
         };
         let text = String::from_utf8_lossy(&bytes);
-        Ok(text.lines().filter_map(FolderKey::from_line).collect())
+        Ok(text.lines().filter_map(FormerKey::from_line).collect())
     }
 
-    /// Records a cluster key. Call this before the key is replaced.
-    pub fn add(&self, cluster_key: &[u8; 32], change: KeyChange) -> io::Result<()> {
-        let new = FolderKey::new(cluster_key);
-        let mut keys = self.read()?;
-        keys.retain(|(key, _)| *key != new);
-        keys.push((new, change));
+    /// Fails if rotations have led from `new` to `current`. The keys themselves do not show the
+    /// rotations of earlier versions.
+    pub fn check_not_rotated(&self, current: &FamilyKey, new: &FamilyKey) -> Result<()> {
+        let naming = FolderKey::new(&new.bytes);
+        let is_rotated = |key: &FormerKey| key.is_of_family && key.naming == naming;
+        // A rotation that failed has recorded the current key as a former one.
+        if new != current && self.read()?.iter().any(is_rotated) {
+            return Err(Error::new(ErrorKind::Invalid, STALE_KEY));
+        }
+        Ok(())
+    }
 
-        let lines = keys.iter().map(|(key, earlier)| match change {
-            KeyChange::Rotated => key.to_line(*earlier),
-            KeyChange::Adopted => key.to_line(change),
+    /// Records `old`. Call this before `new` replaces it.
+    pub fn add(&self, old: &FamilyKey, new: &FamilyKey) -> io::Result<()> {
+        let naming = FolderKey::new(&old.bytes);
+        let mut keys = self.read()?;
+        keys.retain(|key| key.naming != naming);
+        keys.push(FormerKey {
+            naming,
+            is_of_family: true,
         });
-        let text: String = lines.collect();
+        for key in &mut keys {
+            key.is_of_family &= old.family == new.family;
+        }
+
+        let text: String = keys.iter().map(FormerKey::to_line).collect();
         replace_file(&self.0, false, Visibility::Private, |_| text.into())
     }
 

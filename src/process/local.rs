@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use super::eraser::Eraser;
 use super::network::{NETWORK_KEY, Network, NetworkCall, no_network};
-use super::reply::decode;
+use super::request::decode;
 use super::shared_key::{CLUSTER_KEY, SharedKey};
 use super::status::{Incarnations, SpaceStatus, Status};
 use super::store_dir::{StoreDir, read_only, replace_file};
@@ -47,6 +47,7 @@ pub struct Local {
     pub recent_tombstones: Mutex<Option<RecentTombstones>>,
     pub search: Arc<Search>,
     pub writer: Writer,
+    log: Arc<dyn Files>,
     /// Holds the directory lock. `None` for an in-memory store.
     store_dir: Option<Arc<StoreDir>>,
     /// Dropped last, which signals [`Store::close`](crate::Store::close) that the store is closed.
@@ -95,12 +96,13 @@ impl Local {
         };
 
         let since = store_dir.incarnations().last().map_or(0, |start| start.at);
-        let writer = Writer::open(files, index, store_dir.identity(), since)?;
-        Self::new(writer, Some(store_dir), search)
+        let writer = Writer::open(files.clone(), index, store_dir.identity(), since)?;
+        Self::new(writer, files, Some(store_dir), search)
     }
 
     fn new(
         writer: Writer,
+        log: Arc<dyn Files>,
         store_dir: Option<Arc<StoreDir>>,
         search: Option<PathBuf>,
     ) -> Result<Self> {
@@ -115,6 +117,7 @@ impl Local {
             recent_tombstones: Mutex::default(),
             search,
             writer,
+            log,
             store_dir,
             closing: Mutex::default(),
         })
@@ -127,8 +130,9 @@ impl Local {
     /// Creates a store that uses `files` for its log and keeps everything else in memory.
     pub fn with_log(files: TemporaryFiles) -> Result<Self> {
         let index = IndexSource::Open(Arc::new(MemoryIndex::default()));
-        let writer = Writer::open(Arc::new(files), index, Identity::new()?, 0)?;
-        Self::new(writer, None, None)
+        let files = Arc::new(files);
+        let writer = Writer::open(files.clone(), index, Identity::new()?, 0)?;
+        Self::new(writer, files, None, None)
     }
 
     /// The store's directory, or `None` if the store is in memory.
@@ -235,12 +239,13 @@ impl Local {
         spaces
     }
 
+    /// Fails if the store is read-only, or was deleted or replaced. Commits check the latter too,
+    /// but a repeated write commits nothing, and maintenance changes other files first.
     pub fn check_writable(&self) -> Result<()> {
-        let store_dir = self
-            .store_dir
-            .as_ref()
-            .filter(|store_dir| store_dir.is_read_only());
-        store_dir.map_or(Ok(()), |store_dir| Err(read_only(store_dir.folder())))
+        match &self.store_dir {
+            Some(store_dir) if store_dir.is_read_only() => Err(read_only(store_dir.folder())),
+            _ => Ok(self.log.check_not_replaced()?),
+        }
     }
 
     pub fn status(&self) -> Result<Status> {
@@ -265,8 +270,14 @@ impl Local {
         Ok(Status {
             replica: self.writer.id().to_string(),
             folder: self.folder().map(Into::into),
-            is_read_only: self.check_writable().is_err(),
-            write_failure: self.writer.write_failure(),
+            is_read_only: self
+                .store_dir
+                .as_deref()
+                .is_some_and(StoreDir::is_read_only),
+            write_failure: match self.log.check_not_replaced() {
+                Ok(()) => self.writer.write_failure(),
+                Err(error) => Some(error.to_string()),
+            },
             log_bytes: self.writer.log_size()?,
             spaces,
         })
@@ -350,8 +361,8 @@ impl Local {
                 return Ok(crate::model::codec::encode(&()));
             }
             NetworkCall::RotateKey => {
-                if let Some(key) = self.shared_key()? {
-                    return self.merge_shared_key(&key.rotated("")?);
+                if let (Some(key), Some(directory)) = (self.shared_key()?, self.folder()) {
+                    return self.merge_shared_key(&key.rotated_for_store(directory, "")?);
                 }
             }
             _ => {}

@@ -3,12 +3,16 @@
 //! The `net` module implements [`Network`] if its feature is enabled. These types are also sent
 //! between processes of different versions, so their encoding must stay compatible.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::marker::PhantomData;
 use std::ops::{Add, AddAssign, Sub};
 use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
+use super::request::Effect::{self, Control, Read};
+use super::request::{LONG, SHORT, call_enum};
 use super::shared_key::SharedKey;
 use crate::model::{Key, SpaceName};
 use crate::writer::{Error, ErrorKind, Result};
@@ -26,60 +30,70 @@ pub trait Network: Send + Sync {
     fn call(&self, call: NetworkCall) -> Result<Vec<u8>>;
 }
 
-/// A request from one of the [`Cluster`](crate::Cluster) methods in `store/cluster.rs`.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub enum NetworkCall {
-    PeerId,
-    Addresses,
-    Invite(Vec<String>),
-    RotateKey,
-    Join {
-        ticket: String,
-        replace: bool,
-    },
-    Peers,
-    Decisions,
-    Forget(String),
-    SetZone(String),
-    Admission,
-    Decide(String, Decision),
-    SetAdmission(Admission),
-    Isolate(Vec<String>),
-    FindPeer(String),
-    Separate,
+/// A network call whose result has the type `T`.
+pub struct NetworkRequest<T>(pub(super) NetworkCall, PhantomData<T>);
+
+/// Defines [`NetworkCall`] from rows like those in `calls.rs`. The network implements the calls.
+macro_rules! network_calls {
+    ($(
+        $(#[$meta:meta])* $new:ident = $name:ident $(($($field:ident: $type:ty),*))?
+            -> $result:ty, $effect:expr, $timeout:expr;
+    )*) => {
+        call_enum! {
+            /// A request from one of the [`Cluster`](crate::Cluster) methods.
+            NetworkCall { $($(#[$meta])* $name $(($($field: $type),*))?, $effect, $timeout;)* }
+        }
+
+        #[allow(dead_code, reason = "some calls only come from older processes")]
+        impl NetworkCall {$(
+            pub fn $new($($($field: $type),*)?) -> NetworkRequest<$result> {
+                NetworkRequest(Self::$name $(($($field),*))?, PhantomData)
+            }
+        )*}
+    };
+}
+
+network_calls! {
+    peer_id = PeerId -> String, Read, SHORT;
+    addresses = Addresses -> Vec<String>, Read, SHORT;
+    /// Returns a ticket, which grants write access.
+    invite = Invite(addresses: Vec<String>) -> String, Control, SHORT;
+    rotate_key = RotateKey -> (), Control, SHORT;
+    join = Join(ticket: String, replace: bool) -> Joined, Control, SHORT;
+    peers = Peers -> Vec<PeerStatus>, Read, SHORT;
+    decisions = Decisions -> Vec<(String, Decision)>, Read, SHORT;
+    forget = Forget(peer: String) -> bool, Control, SHORT;
+    set_zone = SetZone(zone: String) -> (), Control, SHORT;
+    admission = Admission -> Admission, Read, SHORT;
+    decide = Decide(peer: String, decision: Decision) -> (), Control, SHORT;
+    set_admission = SetAdmission(admission: Admission) -> (), Control, SHORT;
+    isolate = Isolate(peers: Vec<String>) -> (), Control, SHORT;
+    find_peer = FindPeer(text: String) -> String, Read, SHORT;
+    separate = Separate -> (), Control, SHORT;
     /// Like `Separate`, given the time of cloning in milliseconds since the Unix epoch.
-    SeparateSince(Option<u64>),
-    Leave,
+    separate_since = SeparateSince(cloned_at: Option<u64>) -> (), Control, SHORT;
+    leave = Leave -> (), Control, SHORT;
     /// Asks all nodes to erase these removed patterns. Only older processes send this.
-    Erase(Vec<Key>),
+    erase = Erase(keys: Vec<Key>) -> String, Control, SHORT;
     /// Lists which nodes have completed an erasure.
-    Erased(String),
+    erased = Erased(request: String) -> Vec<ErasedNode>, Read, SHORT;
     /// Sends new erasure requests to the other nodes: see `replica/erasure/list.rs`.
-    Share,
-    Replicas,
-    Sync {
-        address: String,
-        timeout: Duration,
-    },
-    WaitInSync(Duration),
-    SpaceFilter,
-    Placement,
-    AddSpace(SpaceName),
-    PauseSpace(SpaceName),
-    DropSpace {
-        space: SpaceName,
-        timeout: Duration,
-    },
+    share = Share -> (), Control, SHORT;
+    replicas = Replicas -> BTreeMap<String, String>, Read, SHORT;
+    sync = Sync(address: String, wait: Duration) -> Synced, Control, wait.saturating_add(SHORT);
+    wait_in_sync = WaitInSync(wait: Duration) -> (), Read, wait.saturating_add(SHORT);
+    space_filter = SpaceFilter -> Option<Vec<SpaceName>>, Read, SHORT;
+    placement = Placement -> Vec<SpacePlacement>, Read, SHORT;
+    add_space = AddSpace(space: SpaceName) -> (), Control, LONG;
+    pause_space = PauseSpace(space: SpaceName) -> (), Control, SHORT;
+    drop_space = DropSpace(space: SpaceName, wait: Duration) -> (), Control, LONG;
     /// Merges a key into that of a shared store. Also works while the network is not running.
-    MergeSharedKey(SharedKey),
-    ChooseSpaces(Option<Vec<SpaceName>>),
+    merge_shared_key = MergeSharedKey(key: SharedKey) -> (), Control, SHORT;
+    choose_spaces = ChooseSpaces(spaces: Option<Vec<SpaceName>>) -> (), Control, SHORT;
     /// Like `Join`, without connecting to the issuer of the ticket.
-    JoinOffline {
-        ticket: String,
-        replace: bool,
-    },
+    join_offline = JoinOffline(ticket: String, replace: bool) -> (), Control, SHORT;
     /// Asks what is wrong with the connection settings, if anything. Needs no running network.
-    SettingsProblem,
+    settings_problem = SettingsProblem -> Option<String>, Read, SHORT;
 }
 
 impl NetworkCall {
@@ -87,18 +101,8 @@ impl NetworkCall {
     pub fn enters_cluster(&self) -> bool {
         matches!(
             self,
-            Self::Invite(_) | Self::Join { .. } | Self::JoinOffline { .. }
+            Self::Invite(_) | Self::Join(..) | Self::JoinOffline(..)
         )
-    }
-
-    /// The timeout that the call itself specifies, or zero.
-    pub fn timeout(&self) -> Duration {
-        match self {
-            Self::Sync { timeout, .. } | Self::WaitInSync(timeout) => *timeout,
-            // These wait for the writer thread, and must not appear to fail while they continue.
-            Self::AddSpace(_) | Self::DropSpace { .. } => Duration::MAX,
-            _ => Duration::ZERO,
-        }
     }
 }
 

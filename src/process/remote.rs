@@ -14,10 +14,11 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use self::older::Capability;
 use super::calls::{Call, VERSION};
 use super::control::{SOCKET, is_store_error, receive, send};
 use super::lock_holder;
-use super::reply::decode;
+use super::request::decode;
 use super::response::Response;
 use crate::platform::Stream;
 use crate::writer::{Error, ErrorKind, ErrorReason, Result, lock};
@@ -32,6 +33,8 @@ pub struct Remote {
     directory: PathBuf,
     idle: Mutex<Vec<Stream>>,
     is_lost: AtomicBool,
+    /// The latest capability that the lock holder has shown.
+    confirmed: Mutex<Option<Capability>>,
 }
 
 impl Remote {
@@ -53,6 +56,7 @@ impl Remote {
             directory: directory.into(),
             idle: vec![stream].into(),
             is_lost: false.into(),
+            confirmed: Mutex::default(),
         })
     }
 
@@ -62,6 +66,7 @@ impl Remote {
             directory: directory.into(),
             idle: Mutex::default(),
             is_lost: AtomicBool::new(true),
+            confirmed: Mutex::default(),
         }
     }
 
@@ -112,6 +117,16 @@ impl Remote {
         Err(error)
     }
 
+    /// Fails unless the lock holder has `capability`. A refusal is not cached, because it asks the
+    /// user to restart that process.
+    pub fn require(&self, stream: &mut Option<Stream>, capability: Capability) -> Result<()> {
+        if *lock(&self.confirmed) < Some(capability) {
+            self.call(stream, &capability.witness())?;
+            *lock(&self.confirmed) = Some(capability);
+        }
+        Ok(())
+    }
+
     /// Returns a connection to the pool. It must have no outstanding response.
     pub fn release(&self, stream: Stream) {
         lock(&self.idle).push(stream);
@@ -132,7 +147,11 @@ impl Remote {
             Some(Ok(response)) => Ok(response),
             Some(Err(error)) if is_store_error(&error) => Err(error),
             // The lock holder may have evicted the idle connection, so try a new one.
-            _ => exchange(open_connection(&self.directory)?, &self.directory, call),
+            _ => {
+                // Another process may answer it.
+                *lock(&self.confirmed) = None;
+                exchange(open_connection(&self.directory)?, &self.directory, call)
+            }
         }
     }
 }
@@ -142,7 +161,7 @@ fn handshake(directory: &Path) -> io::Result<(Response, Stream)> {
     exchange(
         open_connection(directory)?,
         directory,
-        &Call::Version(VERSION),
+        &Call::version(VERSION).call,
     )
 }
 

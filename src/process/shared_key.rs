@@ -1,8 +1,8 @@
 //! The key of a store that several people share, and the file that holds it.
 //!
-//! An ordinary cluster key is replaced when it is rotated, so a stale ticket or two concurrent
-//! rotations can move a node to a key that a removed member has. A [`SharedKey`] is a grow-only set
-//! of secrets instead. `tests/simulation/member_removal.rs` models both designs.
+//! An ordinary cluster key is replaced when it is rotated, so two concurrent rotations can move a
+//! node to a key that a removed member has. A [`SharedKey`] is a grow-only set of secrets instead.
+//! `tests/simulation/member_removal.rs` models both designs.
 //!
 //! The key is stored in [`CLUSTER_KEY`] as JSON. Earlier versions expect 64 hexadecimal digits
 //! there, so they can neither connect such a store nor create an ordinary ticket for it.
@@ -13,7 +13,8 @@ use std::{fmt, fs, io};
 
 use serde::{Deserialize, Serialize};
 
-use super::former_keys::{FormerKeys, KeyChange};
+use super::former_keys::FormerKeys;
+use super::key_family::FamilyKey;
 use super::store_dir::replace_file;
 use crate::platform::Visibility;
 use crate::writer::{Error, ErrorKind, Result};
@@ -159,6 +160,17 @@ impl SharedKey {
         Self::from_parts(self.name.clone(), self.secret, rotations)
     }
 
+    /// Like [`SharedKey::rotated`], but also overtakes the keys of other members that the store in
+    /// `directory` has seen announced in shared folders. That adds up to 10 secrets without labels.
+    pub fn rotated_for_store(&self, directory: &Path, label: &str) -> Result<Self> {
+        let generation = self.family_key().next_generation(Some(directory))?;
+        let mut key = self.rotated(label)?;
+        while key.family_key().generation < generation {
+            key = key.rotated("")?;
+        }
+        Ok(key)
+    }
+
     /// Returns the label of each rotation. Other members chose them, and they may be empty.
     pub fn rotation_labels(&self) -> impl Iterator<Item = &str> {
         self.rotations.values().map(String::as_str)
@@ -180,6 +192,11 @@ impl SharedKey {
             hasher.update(&rotation.to_le_bytes());
         }
         hasher.finalize().into()
+    }
+
+    pub(crate) fn family_key(&self) -> FamilyKey {
+        let generation = u32::try_from(self.rotations.len()).expect("rotations are limited");
+        FamilyKey::new(self.cluster_key(), &self.secret, generation)
     }
 
     /// Reads the key of the store in `directory`. Returns `None` if it is an ordinary store.
@@ -208,7 +225,7 @@ impl SharedKey {
             Some(stored) if stored.includes(self) => return Ok(()),
             Some(stored) => {
                 let merged = stored.merged(self)?;
-                FormerKeys::of(directory).add(&stored.cluster_key(), KeyChange::Rotated)?;
+                FormerKeys::of(directory).add(&stored.family_key(), &merged.family_key())?;
                 merged
             }
             None if path.exists() => {

@@ -19,7 +19,7 @@ pub use self::model::Model;
 use crate::calls::{detached, seconds, wait, write};
 use crate::errors::{Failure, invalid, not_found, raise, warn};
 use crate::process::PerProcess;
-use crate::store::Store;
+use crate::store::{Store, open_memory};
 
 /// Facts that can be searched by words, meaning and time. Assistants and the `consilience` command
 /// see the same facts.
@@ -91,7 +91,7 @@ impl Scope {
                 (detached(|| store.space(name))?, None)
             }
             Self::Shared(name) => {
-                let shared = store.sharing()?.open(name)?;
+                let shared = open_memory(&*store.home()?, name)?;
                 (shared.space().clone(), Some(shared))
             }
         };

@@ -14,15 +14,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use consilience::{Config, Error, Loaded};
-use consilience_cli::Syncing;
-use consilience_memory::remotes::Location;
+use consilience_memory::Error as MemoryError;
+use consilience_memory::home::{Home, HomeOptions, JoinOptions};
+use consilience_memory::remotes::{Location, Remote};
 use consilience_memory::router::create_ticket;
-use consilience_memory::sharing::{PERSONAL, SharedMemories};
+use consilience_memory::sharing::SupervisorOptions;
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
 
 pub use self::peer::Peer;
-use self::sharing::{Sharing, first_error, read_ticket};
+pub use self::sharing::open_memory;
+use self::sharing::{first_error, memory_id, read_ticket};
 use crate::calls::{detached, seconds, wait, wait_for_drop, write};
 use crate::errors::{exception, invalid, not_found, raise};
 use crate::logs::init_logging;
@@ -51,21 +53,9 @@ pub struct Store {
 /// A store, and its background sync in this process.
 #[derive(Clone)]
 struct Opened {
-    /// Dropped first, because its last sync needs the store.
-    syncing: Arc<Mutex<Option<Syncing>>>,
     /// `None` for an in-memory store.
-    sharing: Option<Sharing>,
+    home: Option<Arc<Home>>,
     store: consilience::Store,
-}
-
-impl From<consilience::Store> for Opened {
-    fn from(store: consilience::Store) -> Self {
-        Self {
-            syncing: Arc::default(),
-            sharing: None,
-            store,
-        }
-    }
 }
 
 /// Opens the store in the directory `folder`, creating it if necessary. The default is the user's
@@ -100,24 +90,19 @@ pub fn opened_folders() -> Vec<PathBuf> {
 #[pyfunction]
 pub fn in_memory() -> PyResult<Store> {
     init_logging();
-    Ok(Store::new(
-        detached(consilience::Store::in_memory)?.into(),
-        None,
-        false,
-    ))
+    let store = detached(consilience::Store::in_memory)?;
+    Ok(Store::new(Opened { home: None, store }, None, false))
 }
 
-fn open_shared(folder: &Path, connect: bool) -> Result<Opened, Error> {
-    let mut opened = Opened::from(consilience::Store::options().shared().open(folder)?);
-    let memories = Arc::new(SharedMemories::new(&opened.store, folder));
-    opened.sharing = Some(Sharing(memories.clone()));
+fn open_shared(folder: &Path, connect: bool) -> Result<Opened, MemoryError> {
+    let store = consilience::Store::options().shared().open(folder)?;
+    let home = Home::new(&store, folder, HomeOptions::default());
     if connect {
-        let syncing = Syncing::start_with(&opened.store, folder, memories, |problem| {
-            tracing::warn!("{problem}");
-        });
-        *lock(&opened.syncing) = Some(syncing.map_err(io::Error::other)?);
+        home.connect_when_opened(None);
+        home.start_sync(SupervisorOptions::default())?;
     }
-    Ok(opened)
+    let home = Some(Arc::new(home));
+    Ok(Opened { home, store })
 }
 
 impl Store {
@@ -140,20 +125,20 @@ impl Store {
         self.folder.as_deref()
     }
 
-    pub fn sharing(&self) -> PyResult<Sharing> {
+    pub fn home(&self) -> PyResult<Arc<Home>> {
         // Shared memories are separate stores, which would be opened again.
         self.check_open()?;
-        let sharing = self.opened()?.sharing;
-        sharing.ok_or_else(|| invalid("an in-memory store has no shared memories or remotes"))
+        let home = self.opened()?.home;
+        home.ok_or_else(|| invalid("an in-memory store has no shared memories or remotes"))
     }
 
-    /// Like [`Store::sharing`], for calls that need the nodes of the shared memories.
-    fn connected_sharing(&self) -> PyResult<Sharing> {
-        let sharing = self.sharing()?;
+    /// Like [`Store::home`], for calls that need the nodes of the shared memories.
+    fn connected_home(&self) -> PyResult<Arc<Home>> {
+        let home = self.home()?;
         let message =
             "shared memories are offline, because the store was opened with `connect=False`";
         self.connect
-            .then_some(sharing)
+            .then_some(home)
             .ok_or_else(|| exception("NotConnectedError", message.into()))
     }
 
@@ -225,9 +210,13 @@ impl Store {
     #[pyo3(signature = (ticket, *, leave=false, accept_remote=false))]
     fn join(&self, ticket: &str, leave: bool, accept_remote: bool) -> PyResult<String> {
         let ticket = read_ticket(ticket, accept_remote)?;
-        let Opened { store, sharing, .. } = self.opened()?;
-        wait(move || match sharing {
-            Some(sharing) => sharing.join(&ticket, leave).map(Option::unwrap_or_default),
+        let Opened { store, home } = self.opened()?;
+        let mut options = JoinOptions::default();
+        options.replace = leave;
+        wait(move || match home {
+            Some(home) => home
+                .join::<MemoryError>(&ticket, &options, || Ok(()))
+                .map(|joined| joined.issuer.map(|issuer| issuer.peer).unwrap_or_default()),
             None if leave => Ok(store.cluster().leave_and_join(&ticket)?.peer),
             None => Ok(store.cluster().join(&ticket)?.peer),
         })
@@ -241,15 +230,10 @@ impl Store {
     #[pyo3(signature = (addresses=None))]
     fn invite(&self, addresses: Option<Vec<String>>) -> PyResult<String> {
         let addresses = addresses.unwrap_or_default();
-        // An in-memory store has no directory, and no router forwards a port to it.
-        let directory = self.directory().unwrap_or(Path::new(""));
-        let mut ticket = self.call(|store| create_ticket(store, directory, &addresses))?;
-        // Remotes use the store's own key, and not one that was passed to `connect`.
-        if let Some(sharing) = self.opened()?.sharing
-            && self.call(|store| store.cluster().has_key_of(&ticket))?
-        {
-            ticket = wait(move || sharing.add_remote_to(&ticket, PERSONAL))?;
-        }
+        let ticket = match self.opened()?.home {
+            Some(home) => wait(move || home.invite(&addresses, false))?,
+            None => self.call(|store| create_ticket(store, Path::new(""), &addresses))?,
+        };
         Ok(ticket.to_string())
     }
 
@@ -265,9 +249,10 @@ impl Store {
         member: Option<String>,
         addresses: Option<Vec<String>>,
     ) -> PyResult<String> {
-        let sharing = self.connected_sharing()?;
+        let home = self.connected_home()?;
         let addresses = addresses.unwrap_or_default();
-        Ok(wait(move || sharing.share(&name, member.as_deref(), &addresses))?.to_string())
+        let share = move || home.share(&name, member.as_deref(), &addresses, |_| Ok(()));
+        Ok(wait::<_, MemoryError>(share)?.ticket.to_string())
     }
 
     /// Attaches the shared memory of a ticket, syncs it, and returns its name for `Memory`. Nothing
@@ -281,15 +266,23 @@ impl Store {
         member: Option<String>,
         accept_remote: bool,
     ) -> PyResult<String> {
-        let sharing = self.connected_sharing()?;
+        let home = self.connected_home()?;
         let ticket = read_ticket(ticket, accept_remote)?;
-        wait(move || sharing.join_shared(&ticket, member.as_deref()))
+        wait(move || {
+            let joined = home.join_shared::<MemoryError>(&ticket, member.as_deref(), |_| Ok(()))?;
+            if joined.is_ticket_behind {
+                tracing::warn!(
+                    "the ticket lacks your newest key: its sender needs a ticket from `share`"
+                );
+            }
+            joined.first_sync.map(|()| joined.memory.name().into())
+        })
     }
 
     /// The names of the attached shared memories.
     fn shared_memories(&self) -> PyResult<Vec<String>> {
-        let sharing = self.sharing()?;
-        let listed = detached(|| sharing.0.list())?.into_iter();
+        let home = self.home()?;
+        let listed = detached(|| home.memories().list())?.into_iter();
         Ok(listed
             .filter(|memory| memory.is_attached)
             .map(|memory| memory.name)
@@ -308,7 +301,16 @@ impl Store {
         shared: Option<&str>,
         branch: bool,
     ) -> PyResult<()> {
-        self.sharing()?.add_remote(location, shared, branch)
+        let home = self.home()?;
+        let mut remote = Remote::new(&memory_id(&home, shared)?, location);
+        remote.carries_shared = shared.is_none();
+        remote.uses_branch = branch;
+        wait(move || {
+            // A program cannot see a typo in the list of remotes, so fail before saving one.
+            remote.location.check(branch)?;
+            home.remotes().check_access(&remote.location)?;
+            first_error(home.add_remote(&remote)?)
+        })
     }
 
     /// Stops syncing with a remote, and keeps its files. Raises `NotFoundError` if there is none.
@@ -319,26 +321,26 @@ impl Store {
         #[pyo3(from_py_with = read_location)] location: Location,
         shared: Option<&str>,
     ) -> PyResult<()> {
-        let sharing = self.sharing()?;
-        let id = sharing.id(shared)?;
-        let remote = detached(|| sharing.remotes().find(&id, &location))?;
+        let home = self.home()?;
+        let id = memory_id(&home, shared)?;
+        let remote = detached(|| home.remotes().find(&id, &location))?;
         let remote = remote.ok_or_else(|| not_found(format!("there is no remote {location}")))?;
-        detached(|| sharing.remotes().remove(&remote))
+        detached(|| home.remotes().remove(&remote))
     }
 
     /// The locations of the remotes of the store, or of the memory named `shared`.
     #[pyo3(signature = (*, shared=None))]
     fn remotes(&self, shared: Option<&str>) -> PyResult<Vec<String>> {
-        let sharing = self.sharing()?;
-        let id = sharing.id(shared)?;
-        let remotes = detached(|| sharing.remotes().of_memory(&id))?;
+        let home = self.home()?;
+        let id = memory_id(&home, shared)?;
+        let remotes = detached(|| home.remotes().of_memory(&id))?;
         Ok(texts(remotes.iter().map(|remote| &remote.location)))
     }
 
     /// Syncs with all remotes now. If any fails, raises its error after trying the others.
     fn sync_remotes(&self) -> PyResult<()> {
-        let remotes = self.sharing()?.remotes();
-        wait(move || first_error(remotes.sync(None)?))
+        let home = self.home()?;
+        wait(move || first_error(home.sync_remotes(None)?))
     }
 
     /// Starts networking with custom settings. The store must have been opened with
@@ -441,10 +443,10 @@ impl Store {
     fn wait_in_sync(&self, timeout: f64, shared: Option<&str>) -> PyResult<()> {
         let timeout = seconds(timeout)?;
         if let Some(name) = shared {
-            let sharing = self.connected_sharing()?;
-            let memory = sharing.open(name)?;
+            let home = self.connected_home()?;
+            let memory = open_memory(&home, name)?;
             return wait(move || -> consilience_memory::Result<()> {
-                sharing.wait_for_node(&memory)?;
+                let memory = home.connect_shared(memory.id())?;
                 Ok(memory.store().cluster().wait(timeout)?)
             });
         }
@@ -531,12 +533,9 @@ impl Store {
         // In the child of a fork, this leaves the parent's store open.
         self.is_closed.store(true, Ordering::Relaxed);
         if let Some(opened) = self.handle.existing() {
-            let close = || {
-                *lock(&opened.syncing) = None;
-                if let Some(sharing) = &opened.sharing {
-                    sharing.0.close();
-                }
-                opened.store.close();
+            let close = || match &opened.home {
+                Some(home) => home.close(),
+                None => opened.store.close(),
             };
             Python::attach(|py| py.detach(close));
         }

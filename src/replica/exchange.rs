@@ -280,6 +280,31 @@ pub fn is_obsolete_after_rotation(is_own: bool, age: Duration) -> bool {
     is_own || age > RETENTION
 }
 
+/// The version vector that the files of a space provide, judging by their headers alone.
+pub fn provided<F>(files: &[Arc<Shared<F>>]) -> Versions {
+    let files = files.iter();
+    reachable(files.map(|file| (&**file, &file.header.since, &file.header.until))).versions()
+}
+
+/// The rows that an empty node would reach, given each file with its rows before and after.
+fn reachable<'a, F: 'a>(files: impl Iterator<Item = (&'a Shared<F>, &'a Rows, &'a Rows)>) -> Rows {
+    let mut covered = Rows::default();
+    let mut rest: Vec<_> = files.collect();
+    rest.retain(|(file, ..)| file.node.is_some() && !file.is_request());
+    loop {
+        let (usable, later): (Vec<_>, Vec<_>) = rest
+            .into_iter()
+            .partition(|(file, since, _)| covered.includes(since) || file.age < DELIVERY_GRACE);
+        if usable.is_empty() {
+            return covered;
+        }
+        for (_, _, until) in usable {
+            covered.merge(until);
+        }
+        rest = later;
+    }
+}
+
 /// The local version vector and forked actors, for comparison with file headers.
 struct LocalState {
     rows: Rows,
@@ -595,21 +620,8 @@ impl<S: ExchangeIo> Folder<'_, S> {
 
     /// The version vector that an empty node would reach by reading all files.
     fn covered(&self) -> Rows {
-        let mut covered = Rows::default();
-        let mut rest: Vec<_> = self.files.iter().collect();
-        rest.retain(|listed| listed.file.node.is_some() && !listed.file.is_request());
-        loop {
-            let (usable, later): (Vec<_>, Vec<_>) = rest.into_iter().partition(|listed| {
-                covered.includes(&listed.since) || listed.file.age < DELIVERY_GRACE
-            });
-            if usable.is_empty() {
-                return covered;
-            }
-            for listed in &usable {
-                covered.merge(&listed.until);
-            }
-            rest = later;
-        }
+        let files = self.files.iter();
+        reachable(files.map(|listed| (&*listed.file, &listed.since, &listed.until)))
     }
 
     /// Whether no other file supersedes this one.

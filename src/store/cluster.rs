@@ -42,7 +42,7 @@ impl Store {
     /// Replaces the set of blocked peers, which lasts until a restart. For tests.
     #[doc(hidden)]
     pub fn isolate(&self, peers: &[&str]) -> Result<()> {
-        self.network(&NetworkCall::Isolate(
+        self.network(&NetworkCall::isolate(
             peers.iter().map(ToString::to_string).collect(),
         ))
     }
@@ -52,13 +52,13 @@ impl Cluster<'_> {
     /// Returns the peer id of this node. It changes when a clone separates; see
     /// [`Maintenance::separate`](crate::Maintenance::separate).
     pub fn peer_id(&self) -> Result<PeerId> {
-        self.store.network::<String>(&NetworkCall::PeerId)?.parse()
+        self.store.network(&NetworkCall::peer_id())?.parse()
     }
 
     /// Returns the names of all known nodes, keyed by replica id. See
     /// [`PastChange::replica`](crate::PastChange::replica).
     pub fn replicas(&self) -> Result<BTreeMap<String, String>> {
-        self.store.network(&NetworkCall::Replicas)
+        self.store.network(&NetworkCall::replicas())
     }
 
     /// Leaves the cluster: generates a new cluster key and forgets all peers. No patterns are
@@ -67,12 +67,12 @@ impl Cluster<'_> {
     /// The node closes its port until it invites or joins. After a restart, `connect_when_needed`
     /// and `connect_with` keep the port closed, and `connect` listens with the new key.
     pub fn leave(&self) -> Result<()> {
-        self.store.network(&NetworkCall::Leave)
+        self.store.network(&NetworkCall::leave())
     }
 
     /// Returns the addresses at which peers can reach this node.
     pub fn addresses(&self) -> Result<Vec<String>> {
-        self.store.network(&NetworkCall::Addresses)
+        self.store.network(&NetworkCall::addresses())
     }
 
     /// The spaces that the node is limited to by `Config::spaces` or `choose_spaces`, and by later
@@ -82,12 +82,12 @@ impl Cluster<'_> {
     /// been called, and with [`ErrorKind::Locked`] if a process of an older version has the store
     /// open.
     pub fn space_filter(&self) -> Result<Option<Vec<SpaceName>>> {
-        self.store.network(&NetworkCall::SpaceFilter)
+        self.store.network(&NetworkCall::space_filter())
     }
 
     /// Lists the spaces of this node with their number of replicas, sorted by name.
     pub fn placement(&self) -> Result<Vec<SpacePlacement>> {
-        self.store.network(&NetworkCall::Placement)
+        self.store.network(&NetworkCall::placement())
     }
 
     /// Starts replicating a space, and creates it if it is missing. Also resumes a paused space,
@@ -100,7 +100,7 @@ impl Cluster<'_> {
     /// Cancels a drop of the space that is still waiting for a peer.
     pub fn add_space(&self, space: &str) -> Result<()> {
         self.store
-            .network(&NetworkCall::AddSpace(SpaceName::new(space)?))
+            .network(&NetworkCall::add_space(SpaceName::new(space)?))
     }
 
     /// Stops replicating a space over the network, until [`Cluster::add_space`] is called. The
@@ -110,7 +110,7 @@ impl Cluster<'_> {
     /// Fails with [`ErrorKind::NotFound`] if the space does not exist.
     pub fn pause_space(&self, space: &str) -> Result<()> {
         self.store
-            .network(&NetworkCall::PauseSpace(SpaceName::new(space)?))
+            .network(&NetworkCall::pause_space(SpaceName::new(space)?))
     }
 
     /// Deletes this node's replica of a space, once another node has all of its data. Nothing is
@@ -136,8 +136,7 @@ impl Cluster<'_> {
     /// ```
     pub fn drop_space(&self, space: &str, timeout: Duration) -> Result<()> {
         let space = SpaceName::new(space)?;
-        self.store
-            .network(&NetworkCall::DropSpace { space, timeout })
+        self.store.network(&NetworkCall::drop_space(space, timeout))
     }
 
     /// Deletes this node's replica of a space at once, **even if it is the last one**. Other nodes,
@@ -147,13 +146,13 @@ impl Cluster<'_> {
     /// called. It then starts empty, and its feeds do not wait for the earlier tombstones. Neither
     /// call needs a connected store.
     pub fn force_drop_space(&self, space: &str) -> Result<()> {
-        self.store.call(&Call::ForceDrop(SpaceName::new(space)?))
+        self.store.call(&Call::force_drop(SpaceName::new(space)?))
     }
 
     /// Sets the zone of this node, such as a data centre or a home network. In a large cluster,
     /// most traffic stays within a zone. The setting is persistent, and empty by default.
     pub fn set_zone(&self, zone: impl Into<String>) -> Result<()> {
-        self.store.network(&NetworkCall::SetZone(zone.into()))
+        self.store.network(&NetworkCall::set_zone(zone.into()))
     }
 
     /// Creates a ticket that lets other nodes join this cluster. Keep it secret, because it
@@ -164,14 +163,14 @@ impl Cluster<'_> {
     pub fn invite(&self, addresses: &[&str]) -> Result<Ticket> {
         let addresses = addresses.iter().map(ToString::to_string).collect();
         self.store
-            .network(&NetworkCall::Invite(addresses))
+            .network(&NetworkCall::invite(addresses))
             .map(Ticket)
     }
 
     /// Replaces the cluster key and disconnects all peers. They need a new ticket. A
     /// [shared store](SharedKey) need not be connected for this.
     pub fn rotate_key(&self) -> Result<()> {
-        self.store.network(&NetworkCall::RotateKey)
+        self.store.network(&NetworkCall::rotate_key())
     }
 
     /// Returns the key of this store if it is a shared one. The store need not be connected.
@@ -187,7 +186,7 @@ impl Cluster<'_> {
     /// Fails if the store is in memory, has an ordinary cluster key, or is another shared store.
     pub fn merge_shared_key(&self, key: &SharedKey) -> Result<()> {
         self.store
-            .network(&NetworkCall::MergeSharedKey(key.clone()))
+            .network(&NetworkCall::merge_shared_key(key.clone()))
     }
 
     /// Returns a hidden space for the application's own settings, and creates it if necessary. The
@@ -215,7 +214,7 @@ impl Cluster<'_> {
 
     /// Returns the status of every known peer.
     pub fn peers(&self) -> Result<Vec<PeerStatus>> {
-        self.store.network(&NetworkCall::Peers)
+        self.store.network(&NetworkCall::peers())
     }
 
     /// Resolves a peer's name, or a prefix or suffix of its id (at least 4 characters), to its id.
@@ -224,13 +223,13 @@ impl Cluster<'_> {
     /// Fails with [`ErrorKind::Invalid`] unless exactly one known peer matches.
     pub fn find_peer(&self, text: impl Into<String>) -> Result<PeerId> {
         self.store
-            .network::<String>(&NetworkCall::FindPeer(text.into()))?
+            .network(&NetworkCall::find_peer(text.into()))?
             .parse()
     }
 
     /// Returns the peers that any node of the cluster has admitted or revoked by id.
     pub fn decisions(&self) -> Result<Vec<(PeerId, Decision)>> {
-        let decisions: Vec<(String, Decision)> = self.store.network(&NetworkCall::Decisions)?;
+        let decisions: Vec<(String, Decision)> = self.store.network(&NetworkCall::decisions())?;
         decisions
             .into_iter()
             .map(|(peer, decision)| Ok((peer.parse()?, decision)))
@@ -240,7 +239,7 @@ impl Cluster<'_> {
     /// Admits a peer by id. The decision applies to all nodes of the cluster.
     pub fn admit(&self, peer: &PeerId) -> Result<()> {
         self.store
-            .network(&NetworkCall::Decide(peer.to_string(), Decision::Admitted))
+            .network(&NetworkCall::decide(peer.to_string(), Decision::Admitted))
     }
 
     /// Disconnects a peer and refuses it until it is admitted again. Other nodes apply the
@@ -250,7 +249,7 @@ impl Cluster<'_> {
     /// excludes it reliably.
     pub fn revoke(&self, peer: &PeerId) -> Result<()> {
         self.store
-            .network(&NetworkCall::Decide(peer.to_string(), Decision::Revoked))
+            .network(&NetworkCall::decide(peer.to_string(), Decision::Revoked))
     }
 
     /// Forgets a peer that no longer exists, so that it is neither dialed nor reported. Returns
@@ -259,26 +258,24 @@ impl Cluster<'_> {
     /// A peer that still exists and is allowed to connect reappears automatically. A revocation
     /// stays in effect, but an admission by id is cancelled on all nodes.
     pub fn forget(&self, peer: &PeerId) -> Result<bool> {
-        self.store.network(&NetworkCall::Forget(peer.to_string()))
+        self.store.network(&NetworkCall::forget(peer.to_string()))
     }
 
     /// Returns the admission policy, which decides whether peers need to be admitted to connect.
     pub fn admission(&self) -> Result<Admission> {
-        self.store.network(&NetworkCall::Admission)
+        self.store.network(&NetworkCall::admission())
     }
 
     /// Sets the admission policy, which decides whether peers need to be admitted to connect to
     /// this node.
     pub fn set_admission(&self, admission: Admission) -> Result<()> {
-        self.store.network(&NetworkCall::SetAdmission(admission))
+        self.store.network(&NetworkCall::set_admission(admission))
     }
 
     /// Connects to the peer at `address` and syncs in both directions.
     pub fn sync_with(&self, address: impl Into<String>, timeout: Duration) -> Result<Synced> {
-        self.store.network(&NetworkCall::Sync {
-            address: address.into(),
-            timeout,
-        })
+        self.store
+            .network(&NetworkCall::sync(address.into(), timeout))
     }
 
     /// Sync barrier: waits until this node and every reachable peer have all changes that existed
@@ -295,7 +292,7 @@ impl Cluster<'_> {
             let remaining = timeout.saturating_sub(start.elapsed());
             match self
                 .store
-                .network(&NetworkCall::WaitInSync(remaining.min(WAIT_MAX)))
+                .network(&NetworkCall::wait_in_sync(remaining.min(WAIT_MAX)))
             {
                 Err(error) if error.kind() == ErrorKind::Timeout && remaining > WAIT_MAX => {}
                 result => return result,

@@ -38,13 +38,13 @@ impl Store {
     /// Returns the erase requests of the last 90 days from any node. Every node should receive
     /// them.
     pub fn erasures(&self) -> Result<Vec<Erasure>> {
-        self.call(&Call::Erasures)
+        self.call(&Call::erasures())
     }
 
     /// Adds erase requests from other nodes. Ignores duplicates, and requests too old to be listed
     /// by [`Store::erasures`].
     pub fn add_erasures(&self, requests: Vec<Erasure>) -> Result<()> {
-        self.call(&Call::AddErasures(requests))
+        self.call(&Call::add_erasures(requests))
     }
 
     /// Carries out the erase requests whose removals this node has applied. Returns `true` if any
@@ -53,7 +53,7 @@ impl Store {
     /// Rewriting the files is expensive, so after a rewrite, calls do nothing for ten times as long
     /// as it took.
     pub fn erase_due(&self) -> Result<bool> {
-        self.call(&Call::EraseDue)
+        self.call(&Call::erase_due())
     }
 }
 
@@ -106,7 +106,7 @@ impl Space {
 
     /// See [`Maintenance::erase_space`](crate::Maintenance::erase_space).
     pub(super) fn erase_all(&self, timeout: Duration) -> Result<Vec<ErasedNode>> {
-        let is_vacant = || self.call::<bool>(Call::IsVacant);
+        let is_vacant = || self.call(Call::is_vacant);
         // An earlier version rejects the first call. It would report nodes as done that are not.
         if is_vacant()? && self.replication().versions()? == Versions::default() {
             let message = format!(
@@ -317,7 +317,7 @@ impl Space {
         let store = &self.store;
         // The settings are replicated, under a name like that of a tombstone space.
         if self.name.is_local() && !self.name.is_of_removed() {
-            match store.call(&Call::ErasePrivate(erasure)) {
+            match store.call(&Call::erase_private(erasure)) {
                 // A process of an older version has the store open. The fallback is here because a
                 // compaction first expires the trash, which takes several calls.
                 Err(error) if error.is_unsupported() => store.maintenance().compact()?,
@@ -344,7 +344,7 @@ impl Space {
         let mut nodes: Vec<ErasedNode> = Vec::new();
         let mut unfinished = BTreeSet::new();
         for request in requests {
-            nodes = self.store.network(&NetworkCall::Erased(request.clone()))?;
+            nodes = self.store.network(&NetworkCall::erased(request.clone()))?;
             let waiting = nodes.iter().filter(|node| !node.is_done);
             unfinished.extend(waiting.map(|node| node.id.clone()));
         }

@@ -13,7 +13,9 @@ use serde::de::DeserializeOwned;
 
 use self::cached::{FeedCounters, Views};
 use crate::model::SpaceName;
-use crate::process::{self, Access, Call, Decoded, Local, NetworkCall, Status, no_network};
+use crate::process::{
+    self, Access, Call, Capability, Effect, Local, NetworkRequest, Request, Status, no_network,
+};
 use crate::writer::{Error, ErrorKind, Result, Writer, lock};
 
 /// Whether a handle may change the store.
@@ -134,7 +136,7 @@ impl Store {
     /// [shared](crate::OpenOptions::shared). If not, that program cannot start again once another
     /// process has taken over. Fails if it runs an earlier version.
     pub fn allows_takeover(&self) -> Result<bool> {
-        self.call(&Call::AllowsTakeover)
+        self.call(&Call::allows_takeover())
     }
 
     /// Returns the directory of the store, or `None` if the store is in memory or closed.
@@ -217,12 +219,12 @@ impl Store {
 
     /// Returns the names of all spaces.
     pub fn spaces(&self) -> Result<Vec<SpaceName>> {
-        self.call(&Call::Spaces)
+        self.call(&Call::spaces())
     }
 
     /// Returns a summary of the store's contents and health.
     pub fn status(&self) -> Result<Status> {
-        let mut status: Status = self.call(&Call::Status)?;
+        let mut status: Status = self.call(&Call::status())?;
         status.is_read_only |= self.0.mode == Mode::ReadOnly;
         Ok(status)
     }
@@ -240,23 +242,30 @@ impl Store {
     }
 
     /// Runs a call in the process that has the store open, which may be this one.
-    pub(crate) fn call<T: process::FromReply>(&self, call: &Call) -> Result<T> {
-        if changes_store(call) {
+    pub(crate) fn call<T: DeserializeOwned>(&self, request: &Request<T>) -> Result<T> {
+        if matches!(request.call.effect(), Effect::Write | Effect::Control) {
             self.check_mode()?;
         }
-        self.0.access.call(call)
+        self.0.access.call(request)
+    }
+
+    /// Returns whether the process that has the store open is recent enough for `capability`.
+    pub(crate) fn supports(&self, capability: Capability) -> Result<bool> {
+        match self.0.access.require(capability) {
+            Err(error) if error.is_unsupported() => Ok(false),
+            result => result.map(|()| true),
+        }
     }
 
     /// Like [`Store::call`], for a call that the network handles.
-    pub(crate) fn network<T: DeserializeOwned + 'static>(&self, call: &NetworkCall) -> Result<T> {
-        match self.call(&Call::Network(call.clone())) {
-            Ok(Decoded(value)) => Ok(value),
+    pub(crate) fn network<T: DeserializeOwned>(&self, request: &NetworkRequest<T>) -> Result<T> {
+        match self.call(&Call::network(request)) {
             Err(error) if self.is_attached() && error == no_network() => Err(Error::new(
                 ErrorKind::NotConnected,
                 "the program that has this store open is not connected to its peers: it must call \
                  `Cluster::connect`, or `connect_with` so that `invite` and `join` can connect it",
             )),
-            Err(error) => Err(error),
+            result => result,
         }
     }
 
@@ -269,30 +278,5 @@ impl Store {
                 "the store was opened as read-only",
             )),
         }
-    }
-}
-
-/// Whether a read-only handle must refuse the call.
-fn changes_store(call: &Call) -> bool {
-    match call {
-        // A ticket grants write access, so `Invite` is refused too.
-        Call::Network(call) => !matches!(
-            call,
-            NetworkCall::Addresses
-                | NetworkCall::Admission
-                | NetworkCall::Decisions
-                | NetworkCall::Erased(_)
-                | NetworkCall::FindPeer(_)
-                | NetworkCall::PeerId
-                | NetworkCall::Peers
-                | NetworkCall::Placement
-                | NetworkCall::SettingsProblem
-                | NetworkCall::Replicas
-                | NetworkCall::SpaceFilter
-                | NetworkCall::WaitInSync(_)
-        ),
-        Call::Compare(_, rows) => !rows.is_empty(),
-        Call::Erasures => false,
-        _ => call.is_write(),
     }
 }

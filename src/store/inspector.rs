@@ -39,14 +39,14 @@ impl Inspector<'_> {
     /// open runs an older version that only supports [`logged_history`](Self::logged_history).
     pub fn history(&self, pattern: impl AsRef<str>) -> Result<Vec<PastChange>> {
         let id = PatternId::new(pattern.as_ref())?;
-        self.space.call(|space| Call::FullHistory(space, id))
+        self.space.call(|space| Call::full_history(space, id))
     }
 
     /// Like [`history`](Self::history), but only returns the changes that are still in the log.
     /// That excludes changes that arrived merged into a pattern's state during a catch-up.
     pub fn logged_history(&self, pattern: impl AsRef<str>) -> Result<Vec<PastChange>> {
         let id = PatternId::new(pattern.as_ref())?;
-        self.space.call(|space| Call::History(space, id))
+        self.space.call(|space| Call::history(space, id))
     }
 
     /// Returns `true` if this node has any trace of a pattern: it exists, it was removed but still
@@ -87,11 +87,7 @@ impl Inspector<'_> {
         let has_found = |progress: &Progress| {
             progress.has_found && requests.iter().any(|request| request.id == progress.id)
         };
-        let progress = || {
-            self.space
-                .store
-                .call::<Vec<Progress>>(&Call::ErasureProgress)
-        };
+        let progress = || self.space.store.call(&Call::erasure_progress());
         Ok(!requests.is_empty() && progress().map_or(true, |all| all.iter().any(has_found)))
     }
 
@@ -104,7 +100,7 @@ impl Inspector<'_> {
             let mut next = Some(0);
             while let Some(from) = next {
                 let texts: Vec<String>;
-                (texts, next) = space.call(|space| Call::LoggedTexts(space, from))?;
+                (texts, next) = space.call(|space| Call::logged_texts(space, from))?;
                 for text in &texts {
                     visit(text);
                 }
@@ -119,7 +115,7 @@ impl Inspector<'_> {
         let mut next = Some(Key::default());
         while let Some(from) = next {
             let (page, rest): (Vec<PatternId>, _) =
-                self.space.call(|space| Call::Ids(space, from))?;
+                self.space.call(|space| Call::ids(space, from))?;
             ids.extend(page);
             next = rest;
         }
@@ -131,7 +127,7 @@ impl Inspector<'_> {
     /// A vector search only compares embeddings of equal length. More than one entry usually means
     /// that the embedding model was replaced.
     pub fn dimensions(&self) -> Result<BTreeMap<usize, usize>> {
-        self.space.call(Call::Dimensions)
+        self.space.call(Call::dimensions)
     }
 
     /// Reads all embeddings with this many `dimensions` into one matrix, in the order of
@@ -177,7 +173,7 @@ impl Inspector<'_> {
     /// Fails with [`ErrorKind::Locked`](crate::ErrorKind::Locked) if an older version has the store
     /// open.
     pub fn indexing_progress(&self) -> Result<Option<u8>> {
-        self.space.call(Call::IndexingProgress)
+        self.space.call(Call::indexing_progress)
     }
 
     /// Returns whether the space belongs to a [shared store](crate::SharedKey), whose content other

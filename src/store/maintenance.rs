@@ -9,8 +9,7 @@ use super::cluster::peer_id::PeerId;
 use super::format0;
 use super::handle::Store;
 use crate::model::SpaceName;
-use crate::process::{self, Call, ErasedNode, Incarnations};
-use crate::replica::erasure::Progress;
+use crate::process::{self, Call, Capability, ErasedNode, Incarnations};
 use crate::writer::{Damage, milliseconds, time};
 use crate::writer::{ErrorKind, Result};
 
@@ -28,7 +27,7 @@ impl Store {
     }
 
     pub(crate) fn incarnations(&self) -> Result<Incarnations> {
-        self.call(&Call::Incarnations)
+        self.call(&Call::incarnations())
     }
 }
 
@@ -38,17 +37,17 @@ impl Maintenance<'_> {
     /// Blocks writes while it runs. The comparison builds a second index of each space in memory,
     /// and is skipped with a warning if a process of an earlier version has the store open.
     pub fn verify(&self) -> Result<Damage> {
-        let index_mismatches = self.store.call(&Call::CheckIndex)?;
+        let index_mismatches = self.store.call(&Call::check_index())?;
         Ok(Damage {
             index_mismatches,
-            ..self.store.call(&Call::Verify)?
+            ..self.store.call(&Call::verify())?
         })
     }
 
     /// Rewrites the store without its damaged records, and reports the data that remains lost until
     /// a peer restores it. Blocks writes while it compares the index with the log.
     pub fn repair(&self) -> Result<Damage> {
-        self.store.call(&Call::Repair)
+        self.store.call(&Call::repair())
     }
 
     /// Repairs a store that cannot be opened because its `FORMAT` file is damaged or missing. Has
@@ -69,7 +68,7 @@ impl Maintenance<'_> {
     /// for tombstones, the state of each [`Feed`](crate::Feed), and the [`Trash`](crate::Trash).
     pub fn compact(&self) -> Result<()> {
         self.expire_in_earlier_version()?;
-        self.store.call(&Call::Compact)
+        self.store.call(&Call::compact())
     }
 
     /// Erases everything that a space has held from the disks of all nodes: its patterns, their
@@ -121,7 +120,7 @@ impl Maintenance<'_> {
     /// first. Recovery may be impossible afterwards.
     pub fn accept_loss(&self, space: impl AsRef<str>) -> Result<()> {
         let space = SpaceName::new(space.as_ref())?;
-        self.store.call(&Call::AcceptLoss(space))
+        self.store.call(&Call::accept_loss(space))
     }
 
     /// Turns a cloned store into a separate node, with a new replica id and a new peer id.
@@ -151,16 +150,14 @@ impl Maintenance<'_> {
     }
 
     pub(crate) fn separate_from(&self, copied: Option<u64>) -> Result<Option<PeerId>> {
-        let id: String = self.store.call(&Call::Separate(copied))?;
+        let id: String = self.store.call(&Call::separate(copied))?;
         (!id.is_empty()).then(|| id.parse()).transpose()
     }
 
     /// Expires deleted text on behalf of the process that has the store open, because older
     /// versions may not expire it during log compaction.
     fn expire_in_earlier_version(&self) -> Result<()> {
-        // Every version that knows this call also expires text.
-        let probe = self.store.call::<Vec<Progress>>(&Call::ErasureProgress);
-        if !probe.is_err_and(|error| error.is_unsupported()) {
+        if self.store.supports(Capability::Expiry) != Ok(false) {
             return Ok(());
         }
         for name in self.store.spaces()? {

@@ -37,7 +37,7 @@ impl Space {
     }
 
     pub(super) fn page(&self, from: Key) -> Result<Page<Pattern>> {
-        self.call(|space| Call::Page(space, from))
+        self.call(|space| Call::page(space, from))
     }
 }
 

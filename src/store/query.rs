@@ -202,9 +202,9 @@ impl QueryBuilder<'_> {
         selection: &Selection,
     ) -> Result<Vec<SearchHit>> {
         self.space.call(|space| match ranking {
-            Ranking::Text(text) => Call::SearchWhere(space, text.into(), count, selection.clone()),
+            Ranking::Text(text) => Call::search_where(space, text.into(), count, selection.clone()),
             Ranking::Vector(vector) => {
-                Call::SimilarWhere(space, vector.to_vec(), count, selection.clone())
+                Call::similar_where(space, vector.to_vec(), count, selection.clone())
             }
         })
     }
@@ -251,7 +251,7 @@ impl QueryBuilder<'_> {
         if !selection.filter.indexed_part().is_exact {
             let ids: Option<Vec<PatternId>> = self
                 .space
-                .call(|space| Call::Candidates(space, selection.clone()))?;
+                .call(|space| Call::candidates(space, selection.clone()))?;
             if let Some(ids) = ids {
                 return Ok(Some(ids.into_iter().collect()));
             }
@@ -261,11 +261,11 @@ impl QueryBuilder<'_> {
         for episode in &selection.episodes {
             lookups.push(
                 self.space
-                    .call(|space| Call::Citing(space, episode.clone()))?,
+                    .call(|space| Call::citing(space, episode.clone()))?,
             );
         }
         if let Some(fields) = selection.filter.indexed_part().fields {
-            lookups.push(self.space.call(|space| Call::Matching(space, fields))?);
+            lookups.push(self.space.call(|space| Call::matching(space, fields))?);
         }
 
         let sets = lookups.into_iter().map(BTreeSet::from_iter);

@@ -7,10 +7,12 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
+use serde::de::DeserializeOwned;
+
 use super::handle::Store;
 use super::observation::Observation;
 use crate::model::{Change, Digest, EpisodeId, Invalid, Pattern, PatternId, SpaceName};
-use crate::process::{Call, FromReply};
+use crate::process::{Call, Request};
 use crate::tombstone::{BY_MEANING, space_of};
 use crate::writer::{Error, ErrorKind, Reported, Result, Writes, lock, milliseconds};
 
@@ -44,7 +46,7 @@ impl Store {
         };
 
         match self.check_mode() {
-            Ok(()) => space.call::<()>(Call::CreateSpace)?,
+            Ok(()) => space.call(Call::create_space)?,
             Err(read_only) => {
                 space.len().map_err(|error| match error.kind() {
                     ErrorKind::NotFound => {
@@ -228,7 +230,7 @@ impl Space {
         match self.tombstone_space().get(BY_MEANING) {
             Ok(None) => Ok(Vec::new()),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-            _ => self.call(|space| Call::Continuations(space, ids)),
+            _ => self.call(|space| Call::continuations(space, ids)),
         }
     }
 
@@ -249,7 +251,10 @@ impl Space {
     }
 
     /// Like [`Store::call`], for a call that takes the name of this space.
-    pub(crate) fn call<T: FromReply>(&self, call: impl FnOnce(SpaceName) -> Call) -> Result<T> {
+    pub(crate) fn call<T: DeserializeOwned>(
+        &self,
+        call: impl FnOnce(SpaceName) -> Request<T>,
+    ) -> Result<T> {
         self.store.call(&call(self.name.clone()))
     }
 
@@ -258,7 +263,7 @@ impl Space {
     }
 
     pub(crate) fn change_all(&self, changes: impl Into<Writes>) -> Result<usize> {
-        self.call(|space| Call::Write(space, changes.into()))
+        self.call(|space| Call::write(space, changes.into()))
     }
 
     /// Applies automatic writes from an engine, skipping any that the store rejects. Returns one
@@ -267,7 +272,7 @@ impl Space {
         if changes.is_empty() {
             return Ok(Vec::new());
         }
-        self.call(|space| Call::Report(space, changes))
+        self.call(|space| Call::report(space, changes))
     }
 
     /// Reads a pattern, or returns `None` if it does not exist.
@@ -275,7 +280,7 @@ impl Space {
     /// Does not wait for pending writes: a queued write becomes visible once it is durable.
     pub fn get(&self, pattern: impl AsRef<str>) -> Result<Option<Pattern>> {
         let id = PatternId::new(pattern.as_ref())?;
-        self.call(|space| Call::Get(space, id))
+        self.call(|space| Call::get(space, id))
     }
 
     /// Like [`Space::get`], but may leave out opinions and the episodes that are not `sought`,
@@ -308,7 +313,7 @@ impl Space {
     }
 
     pub(crate) fn root_and_len(&self) -> Result<(Digest, usize)> {
-        self.call(Call::View)
+        self.call(Call::view)
     }
 }
 

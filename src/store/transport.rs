@@ -107,24 +107,24 @@ impl Space {
 
     /// Returns the digest of each readable pattern.
     pub(crate) fn digests(&self) -> Result<BTreeMap<Key, Digest>> {
-        self.call(Call::Digests)
+        self.call(Call::digests)
     }
 
     /// See [`Replica::compare`].
     pub(crate) fn compare(&self, theirs: &[VersionRow]) -> Result<Vec<VersionRow>> {
-        self.call(|space| Call::Compare(space, theirs.to_vec()))
+        self.call(|space| Call::compare(space, theirs.to_vec()))
     }
 
     /// Like [`Replication::apply`], but reports which events are missing.
     pub(crate) fn apply_available(&self, events: &[u8]) -> Result<BatchOutcome> {
-        self.call(|space| Call::Take(space, events.to_vec().into()))
+        self.call(|space| Call::take(space, events.to_vec().into()))
     }
 }
 
 impl Replication<'_> {
     /// Returns the version vector of this replica.
     pub fn versions(&self) -> Result<Versions> {
-        self.space.call(Call::Versions).map(Versions)
+        self.space.call(Call::versions).map(Versions)
     }
 
     /// Returns the encoded changes that a replica at `versions` is missing, for applications that
@@ -139,7 +139,7 @@ impl Replication<'_> {
     pub fn events_since(&self, versions: &Versions) -> Result<Vec<u8>> {
         let events: Option<_> = self
             .space
-            .call(|space| Call::EventsSince(space, versions.0.clone()))?;
+            .call(|space| Call::events_since(space, versions.0.clone()))?;
         events.ok_or_else(|| {
             let message =
                 "log compaction has dropped some of the requested changes; exchange a dump instead";
@@ -154,7 +154,7 @@ impl Replication<'_> {
     pub fn apply(&self, events: &[u8]) -> Result<()> {
         if self
             .space
-            .call(|space| Call::Apply(space, events.to_vec().into()))?
+            .call(|space| Call::apply(space, events.to_vec().into()))?
         {
             return Ok(());
         }

@@ -16,7 +16,7 @@ use crate::model::{
     Actor, Change, Dot, EPISODES_MAX, Entries, Entry, EpisodeId, Event, Hash4, Key, Label, Pattern,
     PatternId, Planned, Removed, Stamp, Text, drop_excess_episodes,
 };
-use crate::process::Call;
+use crate::process::{Call, Capability};
 use crate::replica::State;
 use crate::tombstone::{
     Erased, Tombstone, TombstoneIndex, expire, has_lost_text, keeps_content, real_embedding,
@@ -100,6 +100,14 @@ impl Space {
 }
 
 impl Trash<'_> {
+    /// Creates the trash unless it exists, so that later removals are [tracked](Self::was_removed).
+    /// [`put`](Self::put) does this too, and fails in the same way under an older version.
+    pub fn create(&self) -> Result<()> {
+        let store = &self.space.store;
+        store.access().require(Capability::Trash)?;
+        self.space.tombstone_space().call(Call::create_space)
+    }
+
     /// Removes patterns so that [`restore`](Self::restore) can undo it, and returns how many of
     /// them existed. `by` identifies who removed them, in up to 200 bytes.
     ///
@@ -133,7 +141,7 @@ impl Trash<'_> {
         let ids = self.space.with_continuations(parse_ids(patterns)?)?;
         let removals = timestamped(ids.into_iter().map(Change::Remove));
         self.space
-            .call(|space| Call::RemoveForever(space, removals))
+            .call(|space| Call::remove_forever(space, removals))
     }
 
     /// Like [`Trash::put`], but skips the capacity check: a pattern is removed even if it has too
@@ -141,7 +149,7 @@ impl Trash<'_> {
     pub(crate) fn put_unchecked(&self, ids: &BTreeSet<PatternId>, by: &str) -> Result<usize> {
         let ids = self.space.with_continuations(ids.clone())?;
         self.space
-            .call(|space| Call::Forget(space, ids.into_iter().collect(), by.into()))
+            .call(|space| Call::forget(space, ids.into_iter().collect(), by.into()))
     }
 
     /// Fails if a tombstone would exceed the episode limit. The writer only logs that, after it has
@@ -281,14 +289,14 @@ impl Trash<'_> {
         let mut next = Some(Key::default());
         while let Some(from) = next {
             let states: Vec<State>;
-            (states, next) = tombstones.call(|space| Call::States(space, from))?;
+            (states, next) = tombstones.call(|space| Call::states(space, from))?;
             let mut events = Vec::new();
             for state in states {
                 let Some(Planned { removes, .. }) = expire(&state.entries, now) else {
                     continue;
                 };
                 let dots = removes.keys().cloned().collect();
-                let hashes: Vec<Hash4> = tombstones.call(|space| Call::Hashes(space, dots))?;
+                let hashes: Vec<Hash4> = tombstones.call(|space| Call::hashes(space, dots))?;
                 let with_hash = |((dot, parts), hash)| (dot, Removed { hash, parts });
                 dot.counter += 1;
                 let event = Event {
@@ -569,7 +577,7 @@ impl Trash<'_> {
             contents,
         };
         self.space
-            .call::<usize>(|space| Call::Restore(space, vec![state].into()))?;
+            .call(|space| Call::restore(space, vec![state].into()))?;
         Ok(())
     }
 }

@@ -88,7 +88,7 @@ impl Space {
     fn changes(&self, cursor: Option<Cursor>, timeout: Duration) -> Result<Changes> {
         // Round up, or the caller would busy-poll during the last millisecond.
         let wait = u64::try_from(timeout.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
-        self.call(|space| Call::Changes(space, cursor, wait))
+        self.call(|space| Call::changes(space, cursor, wait))
     }
 
     /// Advances `cursor` to the latest change and returns the ids of the patterns changed in

@@ -37,8 +37,8 @@ impl Space {
             Err(error) if error.is_unsupported() => Vec::new(),
             rows => rows?,
         };
-        let start: Position = self.call(Call::End)?;
-        let format: u32 = self.call(|_| Call::Format)?;
+        let start: Position = self.call(Call::end)?;
+        let format: u32 = self.call(|_| Call::format())?;
         let dump = if format < 3 { FORMATS[0] } else { FORMATS[1] };
 
         let mut dumper = Dumper {
@@ -54,7 +54,7 @@ impl Space {
 
         let mut cursor = Some(Key::default());
         while let Some(from) = cursor {
-            let (states, next): (Vec<State>, _) = self.call(|space| Call::States(space, from))?;
+            let (states, next): (Vec<State>, _) = self.call(|space| Call::states(space, from))?;
             dumper.write_states(states)?;
             cursor = next;
         }
@@ -65,7 +65,7 @@ impl Space {
             root,
             patterns,
             changed,
-        } = self.call(|space| Call::ChangesSince(space, start))?;
+        } = self.call(|space| Call::changes_since(space, start))?;
         let changed = changed.into_iter().map(|(pattern, state)| {
             let removed = || State {
                 pattern,
@@ -119,7 +119,7 @@ impl Dumper<'_> {
 
     /// Pairs each dot with the hash of its event.
     fn hashes(&self, dots: Vec<Dot>) -> Result<Vec<(Dot, Hash4)>> {
-        let hashes: Vec<Hash4> = self.space.call(|space| Call::Hashes(space, dots.clone()))?;
+        let hashes: Vec<Hash4> = self.space.call(|space| Call::hashes(space, dots.clone()))?;
         Ok(dots.into_iter().zip(hashes).collect())
     }
 

@@ -200,7 +200,7 @@ impl Store {
             if size > RESTORE_BATCH_BYTES || keys.peek().is_none() {
                 size = 0;
                 let states = Arc::new(mem::take(&mut batch));
-                loaded.changed += space.call::<usize>(|space| Call::Restore(space, states))?;
+                loaded.changed += space.call(|space| Call::restore(space, states))?;
             }
         }
         Ok(loaded)

@@ -11,7 +11,7 @@ use consilience_memory::sharing::{self, SharedMemories, SharedMemory};
 use consilience_memory::support::files::{display_name, replace_with};
 use consilience_memory::support::store::shared_spaces;
 use consilience_memory::support::text::{bytes, unknown_fields_warning};
-use consilience_memory::{ImportLedger, web};
+use consilience_memory::{Following, ImportLedger, remotes, web};
 use itertools::Itertools;
 use serde_json::{Value, json};
 
@@ -387,9 +387,9 @@ fn damaged_files(store: &Store, cli: &Cli) -> Result<BTreeMap<PathBuf, String>> 
     let of_memories = sharing::damaged_files(cli.personal_store()?)
         .into_iter()
         .chain(ImportLedger::open(store, directory)?.damaged_files())
-        .chain(consilience_memory::remotes::damaged_file(
-            cli.personal_store()?,
-        ))
+        .chain(remotes::damaged_file(cli.personal_store()?))
+        .chain(remotes::damaged_state_files(directory))
+        .chain(Following::of(directory).damaged_file())
         .chain(web::damaged_token_file(directory));
     Ok(of_network
         .map(|(path, error)| (path, error.to_string()))

@@ -5,6 +5,7 @@
 //! hands over to [`team`](super::team).
 
 pub mod cluster;
+pub mod exchange;
 pub mod join;
 pub mod placement;
 pub mod remote;

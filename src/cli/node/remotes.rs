@@ -1,27 +1,19 @@
-//! What commands other than `remote` and `sync` do with remotes: put them into tickets, accept
+//! What commands other than `remote` and `sync` do with remotes: show them in tickets, accept
 //! them from tickets, and tell the user what has not reached them.
 
 use std::path::Path;
 use std::sync::Arc;
 
-use consilience::{SavedSpaces, Store, Ticket};
-use consilience_memory::remotes::{Link, Location, Remotes, Report};
-use consilience_memory::sharing::{PERSONAL, SharedMemories};
+use consilience::{Channel, Store, Ticket};
+use consilience_memory::remotes::{Link, Location, Remotes};
+use consilience_memory::sharing::{PERSONAL, SharedMemories, SharedMemory};
 use consilience_memory::support::store::saved_peers;
+use consilience_memory::support::text::quoted;
 
-use crate::failure::{Code, Result, ensure};
+use super::home;
+use crate::failure::{Result, ensure};
 use crate::options::Cli;
-use crate::stores::source::open;
-use crate::ui::output::progress;
 use crate::ui::terminal::{confirm, say};
-
-/// Returns the remotes of the personal store and of all its shared memories.
-pub fn all(personal: &Store, cli: &Cli) -> Result<Remotes> {
-    Ok(Remotes::new(Arc::new(SharedMemories::new(
-        personal,
-        cli.store()?,
-    ))))
-}
 
 /// Returns the remotes of the store in `directory`, and of its shared memories unless `--memory`
 /// has selected one.
@@ -38,41 +30,33 @@ pub fn selected_id(memories: &SharedMemories, cli: &Cli) -> Result<Option<String
     })
 }
 
-/// Syncs the memory with this id, or all memories, and prints the problems.
-pub fn sync(remotes: &Remotes, memory: Option<&str>) -> Result<Vec<Report>> {
-    show_sync(|| remotes.sync(memory))
-}
-
-/// Runs `sync` with a progress indicator, and prints its problems.
-pub fn show_sync(
-    sync: impl FnOnce() -> consilience_memory::Result<Vec<Report>>,
-) -> Result<Vec<Report>> {
-    let indicator = progress("syncing", None);
-    let reports = sync()?;
-    drop(indicator);
-    for problem in reports.iter().flat_map(Report::problems) {
-        say!("{problem}");
-    }
-    Ok(reports)
-}
-
-/// Adds a remote of a memory to its ticket, or says why none can be added.
-pub fn add_to_ticket(ticket: Ticket, remotes: &Remotes, memory: &str) -> Result<Ticket> {
-    if let Some(location) = remotes.for_ticket(memory)? {
+/// Names the remote in a new ticket for the personal or a `shared` memory, or says why there is none.
+pub fn explain_ticket(
+    ticket: &Ticket,
+    remotes: &Remotes,
+    shared: Option<&SharedMemory>,
+) -> Result<()> {
+    let memory = shared.map_or(PERSONAL, SharedMemory::id);
+    if let Some(location) = ticket.remote() {
         say!(
             "the ticket includes the remote {location}. Whoever joins needs to be able to push there"
         );
-        return Ok(ticket.with_remote(Some(&location.to_string())));
+    } else if let Some(remote) = remotes.of_memory(memory)?.first() {
+        let location = remote.location.to_string();
+        let advice = match shared {
+            Some(memory) => format!(
+                "After joining, each new member runs `consilience --memory {} remote add {}`",
+                quoted(memory.name()),
+                quoted(&location)
+            ),
+            None => format!(
+                "Join a new machine while this one runs `serve` or an assistant, and then add \
+                 {location} with `remote add`"
+            ),
+        };
+        say!("a ticket carries only an https://, ssh:// or user@host:path remote. {advice}");
     }
-
-    if let Some(remote) = remotes.of_memory(memory)?.first() {
-        say!(
-            "a ticket carries only an https://, ssh:// or user@host:path remote. Join while this \
-             machine runs `serve` or an assistant, and then add {} with `remote add`",
-            remote.location
-        );
-    }
-    Ok(ticket)
+    Ok(())
 }
 
 /// Shows the remote of a ticket, unless the user has accepted it before, and fails if they decline.
@@ -82,10 +66,10 @@ pub fn confirm_ticket(ticket: &Ticket, is_confirmed: bool, cli: &Cli) -> Result<
         return Ok(());
     };
     let memory = ticket.shared_key().map_or(PERSONAL.into(), |key| key.id());
-    match open(cli) {
-        Ok(store) if all(&store, cli)?.find(&memory, &location)?.is_some() => return Ok(()),
-        Err(failure) if failure.code != Code::NoStore => return Err(failure),
-        _ => {}
+    if let Some(home) = home::existing(cli)?
+        && home.remotes().find(&memory, &location)?.is_some()
+    {
+        return Ok(());
     }
 
     say!(
@@ -119,11 +103,11 @@ pub fn explain_erasure(store: &Store, directory: &Path, cli: &Cli) {
             "the remotes and their local caches keep encrypted copies until the next sync: run \
              `{sync}` now. Other machines erase the data when they sync"
         );
-        let is_limited = |saved: SavedSpaces| saved.chosen.is_some() || !saved.paused.is_empty();
         let cluster = store.cluster();
-        if cluster.saved_spaces().is_ok_and(is_limited)
-            || store.is_attached() && matches!(cluster.space_filter(), Ok(Some(_)))
-        {
+        let saved = cluster.saved_spaces().unwrap_or_default();
+        let running = cluster.space_filter().unwrap_or_default();
+        let running = running.as_deref().filter(|_| store.is_attached());
+        if !saved.allows_all(Channel::Remote, running) {
             say!(
                 "warning: this machine does not sync all spaces. The erasure of a paused or \
                  excluded space reaches the remotes only after `placement add`"

@@ -1,6 +1,6 @@
 //! Which spaces other nodes receive from a store, described for the user before they are shared.
 
-use consilience::{ErrorKind, ErrorReason, SavedSpaces, SpaceName, SpaceStatus, Store};
+use consilience::{Channel, ErrorKind, ErrorReason, SavedSpaces, SpaceName, SpaceStatus, Store};
 use consilience_memory::support::text::quoted;
 use itertools::Itertools;
 
@@ -195,28 +195,34 @@ pub struct Scope {
 
 impl Scope {
     pub fn new(store: &Store, filter: &Filter, saved: &SavedSpaces) -> Result<Self> {
+        Self::of_channel(Channel::Peers, store, filter, saved)
+    }
+
+    pub fn of_channel(
+        channel: Channel,
+        store: &Store,
+        filter: &Filter,
+        saved: &SavedSpaces,
+    ) -> Result<Self> {
         let status = store.status()?;
         let memories = status.folder.map(|folder| attached_names(store, &folder));
         let mut spaces = status.spaces;
         spaces.retain(|space| !space.name.is_local() && space.events > 0);
 
-        let (paused, active): (_, Vec<_>) = spaces
-            .into_iter()
-            .partition(|space| saved.paused.contains(&space.name));
-        let (shared, excluded): (_, Vec<_>) = active.into_iter().partition(|space| match filter {
-            Filter::Only(spaces) => {
-                spaces.contains(&space.name) || saved.added.contains(&space.name)
-            }
-            Filter::All | Filter::Unknown => saved.includes(&space.name),
-        });
-        let (withheld, not_chosen) = excluded
-            .into_iter()
-            .partition(|space| saved.includes(&space.name));
+        let named = match filter {
+            Filter::Only(spaces) => Some(&spaces[..]),
+            Filter::All | Filter::Unknown => None,
+        };
+        let mut take = |is_wanted: &dyn Fn(&SpaceName) -> bool| {
+            spaces
+                .extract_if(.., |space| is_wanted(&space.name))
+                .collect()
+        };
         Ok(Self {
-            shared,
-            withheld,
-            not_chosen,
-            paused,
+            shared: take(&|space| saved.allows(space, channel, named)),
+            withheld: take(&|space| saved.allows(space, channel, None)),
+            paused: take(&|space| saved.paused.contains(space)),
+            not_chosen: spaces,
             memories: memories.unwrap_or_default(),
         })
     }

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use consilience::Store;
+use consilience_memory::home::{Home, HomeOptions};
 use consilience_memory::sharing::SharedMemories;
 use consilience_memory::support::store::CLUSTER_KEY_FILE;
 
@@ -44,7 +45,8 @@ pub fn select_memory(command: &str, usage: MemoryUse, cli: &mut Cli) -> Result<(
     let why = "--memory needs a store, not a dump";
     require(!cli.store()?.is_file(), Code::Usage, why)?;
 
-    let memories = SharedMemories::new(&open(cli)?, cli.store()?);
+    let home = Home::new(&open(cli)?, cli.store()?, HomeOptions::default());
+    let memories = home.memories();
     let needs_only_files = matches!(usage, MemoryUse::OpensFiles | MemoryUse::RepairsFiles);
     let directory = match memories.find(name)? {
         Some(listed) if needs_only_files && listed.directory.exists() => {
@@ -55,10 +57,10 @@ pub fn select_memory(command: &str, usage: MemoryUse, cli: &mut Cli) -> Result<(
         }
         // Opening also applies a new key from the user's other machines.
         _ => {
-            let memory = memories.open(name)?;
-            if matches!(usage, MemoryUse::SyncsOnce | MemoryUse::KeepsSyncing) {
-                memories.register(&memory)?;
-            }
+            let memory = match usage {
+                MemoryUse::SyncsOnce | MemoryUse::KeepsSyncing => home.open_shared(name)?,
+                _ => memories.open(name)?,
+            };
             if usage == MemoryUse::KeepsSyncing && cli.store()?.join(CLUSTER_KEY_FILE).exists() {
                 say!(
                     "warning: with --memory, the personal store does not sync, so this machine \
@@ -82,13 +84,6 @@ pub fn attached_names(store: &Store, directory: &Path) -> Vec<String> {
         .flatten()
         .filter(|memory| memory.is_attached);
     attached.map(|memory| memory.name).collect()
-}
-
-/// Makes sure that the replicated list is encrypted with the store's current cluster key. A command
-/// that may have just created or replaced that key calls this before it syncs.
-pub fn publish_list(store: &Store, directory: &Path) {
-    // Reading the list updates a copy that is behind.
-    attached_names(store, directory);
 }
 
 /// Returns the shared memories that a command covers besides `store`, which is the one in

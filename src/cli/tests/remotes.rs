@@ -5,8 +5,12 @@ mod background;
 mod commands;
 mod git;
 mod histories;
+mod hosts;
+mod key_histories;
+mod keys;
 mod repository;
 mod saved_spaces;
+mod status;
 mod tickets;
 
 use std::fs;

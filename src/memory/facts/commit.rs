@@ -96,7 +96,7 @@ impl Plan {
         if !self.deleted.is_empty() {
             require_trash(space)?;
         } else if self.needs_tombstones {
-            default_if_too_old(create_trash(space))?;
+            default_if_too_old(space.trash().create())?;
         }
         let mut committed = Committed {
             warnings: self.warnings,
@@ -281,13 +281,9 @@ fn retract(space: &Space, retractions: &[Retraction]) -> Result<()> {
     Ok(())
 }
 
-fn create_trash(space: &Space) -> Result<(), consilience::Error> {
-    space.trash().put([""; 0], "").map(drop)
-}
-
-/// Fails if the process that has the store open is too old to have a trash.
+/// Creates the trash. Fails if the process that has the store open is too old to have one.
 fn require_trash(space: &Space) -> Result<()> {
-    match create_trash(space) {
+    match space.trash().create() {
         Err(error) if error.reason() == Some(ErrorReason::ProcessTooOld) => {
             Err(error).context("cannot delete with undo")
         }

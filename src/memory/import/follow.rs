@@ -21,14 +21,14 @@ use serde::{Deserialize, Serialize};
 use super::parse::walk::{Listing, list_notes};
 use super::parse::{Import, auto_memory, memory_directories};
 use super::transfer::{ImportLedger, Outcome};
-use crate::error::{Context, Result, ensure};
+use crate::error::{Context, Error, Result, ensure};
 use crate::facts::Memory;
 use crate::graph::deleter::Deleter;
 use crate::graph::ids::observation_id;
 use crate::graph::import_episodes::import_episodes;
 use crate::graph::pattern::{Kind, text};
 use crate::graph::secrets::{find_secret, labelled};
-use crate::support::state_files::{DirectoryLock, read_json, write_json};
+use crate::support::state_files::{DirectoryLock, StateFile};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -44,7 +44,7 @@ pub struct Follower {
     thread: Option<JoinHandle<()>>,
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct State {
     /// The directory that the user has agreed to follow.
@@ -55,7 +55,7 @@ struct State {
 }
 
 /// The state of the import from one memory directory.
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
 struct Progress {
     /// A hash of the names, sizes and modification times of its notes. Earlier versions import the
     /// directory when this differs.
@@ -144,13 +144,13 @@ impl Following {
 
     /// Returns whether the user has agreed.
     pub fn is_enabled(&self) -> Result<bool> {
-        Ok(read_json::<State>(&self.file())?.projects.is_some())
+        Ok(self.file().read()?.projects.is_some())
     }
 
     /// Records the user's consent to import from `source` into `space`.
     pub fn enable(&self, source: &Path, space: &str) -> Result<()> {
         let salt = getrandom::u64().map_err(|error| io::Error::other(error.to_string()))?;
-        self.change(|state| {
+        self.file().update(|state| {
             if state.space != space {
                 *state = State {
                     space: space.into(),
@@ -164,19 +164,19 @@ impl Following {
 
     /// Stops following. Imported facts stay, and so does the record of erased ones.
     pub fn disable(&self) -> Result<()> {
-        self.change(|state| state.projects = None)
+        self.file().update(|state| state.projects = None)
     }
 
     /// Imports what has changed, and returns the number of new facts. Does nothing without consent,
     /// or while another process is importing. A directory that fails does not stop the others.
     pub fn import(&self, store: &Store) -> Result<usize> {
-        if !self.file().exists() {
+        if !self.file().path().exists() {
             return Ok(0);
         }
         let Some(_lock) = DirectoryLock::try_acquire(&self.directory())? else {
             return Ok(0);
         };
-        let mut state: State = read_json(&self.file())?;
+        let mut state = self.file().read()?;
         let Some(source) = &state.projects else {
             return Ok(0);
         };
@@ -313,25 +313,24 @@ impl Following {
         if path.symlink_metadata().is_err() && progress.gone.is_empty() && !progress.shares_facts {
             state.directories.remove(path);
         }
-        write_json(&self.file(), state)?;
+        self.file().write(state)?;
 
         ensure(parsed.is_complete(), parsed.warnings().join("; "))?;
         Ok(imported.observations)
     }
 
-    fn change(&self, change: impl FnOnce(&mut State)) -> Result<()> {
-        let _lock = DirectoryLock::acquire(&self.directory())?;
-        let mut state = read_json(&self.file())?;
-        change(&mut state);
-        write_json(&self.file(), &state)
+    /// Returns the file of the setting if it is damaged, with an error that says what to do.
+    pub fn damaged_file(&self) -> Option<(PathBuf, Error)> {
+        self.file().damage()
     }
 
     fn directory(&self) -> PathBuf {
         self.store_directory.join("following")
     }
 
-    fn file(&self) -> PathBuf {
-        self.directory().join("state.json")
+    fn file(&self) -> StateFile<State> {
+        let remedy = "delete the file and run `consilience setup --follow` again";
+        StateFile::new(self.directory().join("state.json"), remedy)
     }
 }
 

@@ -12,7 +12,7 @@ use std::thread::{self, JoinHandle, Scope};
 use std::time::{Duration, SystemTime};
 
 use super::handle::Remotes;
-use super::link::{Exchangers, Link};
+use super::link::{Link, Session};
 use super::state::Occasion;
 use crate::error::Result;
 use crate::support::sync::wait_for_thread;
@@ -111,11 +111,7 @@ impl Worker {
         scope: &'scope Scope<'scope, '_>,
         poll: Occasion,
     ) -> Result<()> {
-        let links = self.remotes.links()?;
-        let locations: Vec<_> = links
-            .iter()
-            .map(|link| link.remote().location.id())
-            .collect();
+        let locations = self.remotes.location_ids()?;
         threads.retain(|location, _| locations.contains(location));
 
         for location in locations {
@@ -131,22 +127,24 @@ impl Worker {
     /// Syncs all memories with the location that has this id.
     fn follow(&self, location: &str, poll: Occasion, stopped: &Receiver<()>) {
         let is_here = |link: &Link| link.remote().location.id() == location;
-        let mut exchangers = Exchangers::new();
-        let mut sync = |occasion| {
-            let reports =
-                self.remotes
-                    .sync_due(is_here, &mut exchangers, occasion, &self.cancelled);
+        let sync = |session: &mut Session, occasion| {
             // `run` reports a list that cannot be read.
-            for report in reports.unwrap_or_default() {
+            let _ = self.remotes.sync_due(is_here, session, occasion, |report| {
                 self.report_new(Some(report.link.directory()), report.problems());
-            }
+            });
         };
 
-        sync(poll);
+        let mut session = Session {
+            cancelled: self.cancelled.clone(),
+            ..Session::default()
+        };
+        sync(&mut session, poll);
         while pause(stopped) {
-            sync(poll);
+            sync(&mut session, poll);
         }
-        sync(Occasion::Exit);
+        // The remaining writes are worth one more login.
+        session.inaccessible.clear();
+        sync(&mut session, Occasion::Exit);
     }
 
     fn report_new(&self, link: Option<PathBuf>, problems: Vec<String>) {

@@ -2,19 +2,24 @@
 
 use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use consilience::exchange::{Exchanged, Exchanger};
 use consilience::{Joined, Store, Ticket};
 
-use super::link::{Exchangers, Link, MemoryInfo};
+use super::folder::UnsavedFolder;
+use super::link::{Link, LinkStatus, MemoryInfo, Session};
 use super::list::{List, Remote};
 use super::location::{Location, Place};
 use super::overdue::Overdue;
 use super::state::Occasion;
 use super::{git, offers};
 use crate::error::{Context, ErrorKind, Result, ensure, require};
-use crate::sharing::{PERSONAL, SharedMemories, SharedMemory, personal_directory_of, sanitize};
+use crate::sharing::memories::SharedMemories;
+use crate::sharing::mirrored::Mirrored;
+use crate::sharing::names::{PERSONAL, sanitize};
+use crate::sharing::registry::personal_directory_of;
+use crate::sharing::shared_memory::SharedMemory;
 
 /// The most remotes of one memory.
 const REMOTES_MAX: usize = 8;
@@ -30,6 +35,9 @@ pub struct Remotes {
     primary: MemoryInfo,
     store: Store,
     shared: Option<Arc<SharedMemories>>,
+    /// Takes the place of the list when syncing.
+    unsaved: Option<UnsavedFolder>,
+    ignores_node: bool,
 }
 
 /// The outcome of syncing one memory with one remote.
@@ -78,6 +86,8 @@ impl Remotes {
             primary,
             store: store.clone(),
             shared: None,
+            unsaved: None,
+            ignores_node: false,
         }
     }
 
@@ -97,6 +107,35 @@ impl Remotes {
         remotes
     }
 
+    /// Makes this handle sync with `folder` instead of the saved remotes. The user must have agreed
+    /// to the upload.
+    #[must_use]
+    pub fn through(mut self, folder: UnsavedFolder) -> Self {
+        if self.primary.id == PERSONAL && !folder.is_only_for_shared {
+            // These create the cluster key, and publish the list of memories under it. The sync
+            // reports their failures.
+            drop(Exchanger::new(
+                &self.store,
+                &folder.path,
+                folder.cluster_key.as_deref(),
+                None,
+            ));
+            drop(SharedMemories::new(&self.store, &self.personal_directory).list());
+        }
+        if folder.space.is_some() {
+            self.shared = None;
+        }
+        self.unsaved = Some(folder);
+        self
+    }
+
+    /// Keeps a node in this process from limiting the spaces that remotes get. Only for a node
+    /// that was started without spaces in order to make a ticket.
+    pub(crate) fn ignoring_node(mut self) -> Self {
+        self.ignores_node = true;
+        self
+    }
+
     /// Saves a remote, or replaces its options, without contacting it. A URL that
     /// [others accept](Location::for_others) also reaches the user's other machines, which use it,
     /// and the members of a shared memory, to whom it is [offered](Remotes::offers).
@@ -106,6 +145,11 @@ impl Remotes {
         Exchanger::new(&store, &self.personal_directory, None, None)?;
 
         self.update(|list| add_within_limit(list, remote))?;
+        for link in self.links()? {
+            if link.remote().location == remote.location {
+                link.forget_folder()?;
+            }
+        }
         if remote.memory != PERSONAL {
             offers::publish(&store, &remote.location)?;
         }
@@ -147,13 +191,7 @@ impl Remotes {
         add_within_limit(&mut self.list()?, remote)?;
 
         let link = self.primary.link(remote);
-        let cancelled = AtomicBool::new(false);
-        let outcome = link.sync(
-            &self.store,
-            &mut Exchangers::new(),
-            Occasion::Request,
-            &cancelled,
-        );
+        let outcome = link.sync(&self.store, &mut Session::default(), Occasion::Request);
         if outcome.is_err() {
             self.primary.delete_other_links(&self.links()?);
         }
@@ -178,22 +216,37 @@ impl Remotes {
     /// leaves its own cluster. The user must have agreed to the ticket's remote, which the caller
     /// then [saves](Remotes::accept).
     ///
-    /// Returns `None` if the issuer is offline. Fails without changing the key if the ticket's
-    /// remote cannot be read either.
+    /// The saved remotes are kept if the ticket's key is of the store's family. Returns `None` if
+    /// the issuer is offline. Fails without changing the key if neither the ticket's remote nor a
+    /// kept one can be read either.
     pub fn join(&self, ticket: &Ticket, leave: bool) -> Result<Option<Joined>> {
         let cluster = self.store.cluster();
         let location = Location::of_ticket(ticket)?;
+        let is_same_family = cluster.has_key_family_of(ticket)?;
+        let mut fallbacks = Vec::from_iter(location.clone());
+        if is_same_family {
+            let saved = self.of_memory(PERSONAL)?.into_iter();
+            let saved = saved.map(|remote| remote.location);
+            fallbacks.extend(saved.filter(|saved| Some(saved) != location.as_ref()));
+        }
+
         let enter = || {
             let joined = if leave {
                 cluster.leave_and_join(ticket)
             } else {
                 cluster.join(ticket)
             };
-            match (joined, &location) {
-                (Err(error), Some(location))
+            match (joined, fallbacks.split_first()) {
+                (Err(error), Some((first, others)))
                     if error.kind() == consilience::ErrorKind::Unreachable =>
                 {
-                    self.check_access(location).context("the machine that made the ticket is not reachable, and neither is its remote")?;
+                    let mut access = self.check_access(first);
+                    for other in others {
+                        access = access.or_else(|error| self.check_access(other).or(Err(error)));
+                    }
+                    let why = "the machine that made the ticket is not reachable, and neither is \
+                               its remote";
+                    access.context(why)?;
                     cluster.join_offline(ticket, leave)?;
                     Ok(None)
                 }
@@ -211,6 +264,9 @@ impl Remotes {
             OTHER_CLUSTER,
             why,
         )?;
+        if is_same_family {
+            return enter();
+        }
         self.change_cluster(location.as_ref(), enter)
     }
 
@@ -291,6 +347,16 @@ impl Remotes {
             .collect())
     }
 
+    /// Returns the [links](Remotes::links) with their unsent changes. Opens the memories, but
+    /// contacts no remote.
+    pub fn status(&self) -> Result<Vec<LinkStatus>> {
+        let status = |link: Link| {
+            let store = self.open(link.memory_id()).ok();
+            link.status(store.as_ref())
+        };
+        Ok(self.links()?.into_iter().map(status).collect())
+    }
+
     /// Returns the URLs that colleagues have added to a memory, and that the user has never added.
     pub fn offers(&self, memory: &SharedMemory) -> Result<Vec<Location>> {
         let list = self.list()?;
@@ -323,45 +389,55 @@ impl Remotes {
     /// Syncs one memory, or all of them, with each remote that carries it. Blocks until that is
     /// done. A remote that fails does not affect the others.
     pub fn sync(&self, memory: Option<&str>) -> Result<Vec<Report>> {
-        let cancelled = AtomicBool::new(false);
+        let mut reports = Vec::new();
+        self.sync_each(memory, |report| reports.push(report))?;
+        Ok(reports)
+    }
+
+    /// Like [`Remotes::sync`], but passes on each report at once, even if a list is then found to
+    /// be damaged.
+    pub fn sync_each(&self, memory: Option<&str>, report: impl FnMut(Report)) -> Result<()> {
+        let is_selected = |link: &Link| memory.is_none_or(|memory| memory == link.memory_id());
         self.sync_due(
-            |link| memory.is_none_or(|memory| memory == link.memory_id()),
-            &mut Exchangers::new(),
+            is_selected,
+            &mut Session::default(),
             Occasion::Request,
-            &cancelled,
+            report,
         )
     }
 
     pub(super) fn sync_due(
         &self,
         is_selected: impl Fn(&Link) -> bool,
-        exchangers: &mut Exchangers,
+        session: &mut Session,
         occasion: Occasion,
-        cancelled: &AtomicBool,
-    ) -> Result<Vec<Report>> {
-        let mut reports = Vec::new();
+        mut report: impl FnMut(Report),
+    ) -> Result<()> {
         let mut sync = |memory: &MemoryInfo, list: &List| {
-            let links = memory.links(list);
-            memory.delete_other_links(&links);
-            for link in links
-                .into_iter()
-                .filter(&is_selected)
-                .take_while(|_| !cancelled.load(Ordering::Relaxed))
-            {
-                let is_first = !exchangers.contains_key(&link.directory());
+            session.ignores_node = self.ignores_node && memory.id == self.primary.id;
+            for link in self.links_to_sync(memory, list, occasion) {
+                if !is_selected(&link) || session.cancelled.load(Ordering::Relaxed) {
+                    continue;
+                }
+                let is_first = !session.exchangers.contains_key(&link.directory());
                 let store = self.open_to_sync(&memory.id, is_first);
-                let result =
-                    store.and_then(|store| link.sync(&store, exchangers, occasion, cancelled));
-                reports.extend(result.transpose().map(|result| Report { link, result }));
+                let result = store.and_then(|store| link.sync(&store, session, occasion));
+                if let Some(result) = result.transpose() {
+                    report(Report { link, result });
+                }
             }
+        };
+        let read_list = || match self.unsaved {
+            Some(_) => Ok(List::default()),
+            None => self.list(),
         };
 
         // Reading the lists publishes them under the current key. They are read again after the
         // personal memory has synced, because it brings new memories, keys and remotes.
         drop(self.memories());
-        sync(&self.primary, &self.list()?);
+        sync(&self.primary, &read_list()?);
         if let Some(shared) = &self.shared {
-            let list = self.list()?;
+            let list = read_list()?;
             for memory in &self.memories()?[1..] {
                 // The supervisors decide which process opens a new memory, and so runs its node.
                 if shared.is_open(&memory.id) || !matches!(occasion, Occasion::Poll(_)) {
@@ -369,7 +445,37 @@ impl Remotes {
                 }
             }
         }
-        Ok(reports)
+        Ok(())
+    }
+
+    fn links_to_sync(&self, memory: &MemoryInfo, list: &List, occasion: Occasion) -> Vec<Link> {
+        let Some(folder) = &self.unsaved else {
+            let links = memory.links(list);
+            memory.delete_other_links(&links);
+            return links;
+        };
+
+        let is_primary = memory.id == self.primary.id;
+        let needs_ownership =
+            folder.needs_ownership || !is_primary && occasion != Occasion::Request;
+        if is_primary && folder.is_only_for_shared || needs_ownership && self.store.is_attached() {
+            return Vec::new();
+        }
+        let mut link = memory.link(&Remote::new(&self.primary.id, folder.location()));
+        link.unsaved = Some(folder.clone());
+        vec![link]
+    }
+
+    /// Returns the ids of the locations that this handle syncs with.
+    pub(super) fn location_ids(&self) -> Result<Vec<String>> {
+        if let Some(folder) = &self.unsaved {
+            return Ok(vec![folder.location().id()]);
+        }
+        Ok(self
+            .links()?
+            .iter()
+            .map(|link| link.remote().location.id())
+            .collect())
     }
 
     /// Returns the primary memory, followed by the attached ones.

@@ -7,18 +7,17 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use consilience::Store;
 use serde::{Deserialize, Serialize};
 
 use super::location::Location;
-use crate::error::{Error, Result};
-use crate::sharing::{PERSONAL, ReplicatedList};
-use crate::support::state_files::{DirectoryLock, read_json, write_json};
+use crate::error::Error;
+use crate::sharing::mirrored::Mirrored;
+use crate::sharing::names::PERSONAL;
+use crate::support::state_files::StateFile;
 use crate::support::time::now_after;
 
 /// The directory in a store for the list and the links.
 pub const DIRECTORY: &str = "remotes";
-const FILE: &str = "list.json";
 
 /// A place through which a memory syncs.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -52,7 +51,7 @@ impl Remote {
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
-struct Entry {
+pub struct Entry {
     remote: Remote,
     is_removed: bool,
     /// In Unix milliseconds.
@@ -83,51 +82,6 @@ impl Entry {
 pub struct List(BTreeMap<String, Entry>);
 
 impl List {
-    /// Reads this machine's copy from the personal store in `directory`. Never waits for a lock.
-    pub fn read_local(directory: &Path) -> Result<Self> {
-        let hint = "delete the file and add each remote again";
-        read_json(&path(directory)).map_err(|error| error.with_hint(hint))
-    }
-
-    /// Returns the merge of both copies, and updates a copy that is behind.
-    pub fn read(personal: &Store, directory: &Path) -> Result<Self> {
-        let local = Self::read_local(directory)?;
-        let Some(replicated) = ReplicatedList::read(personal, directory)? else {
-            return Ok(local);
-        };
-
-        let merged = local.merged(Some(&replicated));
-        let is_current = merged == local && replicated.contains(&merged.for_others());
-        if !is_current && let Err(error) = Self::update(personal, directory, |_| Ok(())) {
-            // The store may be read-only, or its disk full. The next read tries again.
-            tracing::debug!(%error, "cannot update the list of remotes");
-        }
-        Ok(merged)
-    }
-
-    /// Changes both copies. Nothing is written if `change` fails.
-    pub fn update<T>(
-        personal: &Store,
-        directory: &Path,
-        change: impl FnOnce(&mut Self) -> Result<T>,
-    ) -> Result<T> {
-        let _lock = DirectoryLock::acquire(&directory.join(DIRECTORY))?;
-        let local = Self::read_local(directory)?;
-        let mut list = local.merged(ReplicatedList::read(personal, directory)?.as_ref());
-        let result = change(&mut list)?;
-
-        // Read again, because `change` may have replaced the cluster key.
-        let replicated = ReplicatedList::read(personal, directory)?;
-        let list = list.merged(replicated.as_ref());
-        if list != local {
-            write_json(&path(directory), &list)?;
-        }
-        if let Some(replicated) = replicated {
-            replicated.publish(&list.for_others())?;
-        }
-        Ok(result)
-    }
-
     /// Returns the remotes in use, in the order in which they were added.
     pub fn remotes(&self) -> Vec<&Remote> {
         let mut entries: Vec<_> = self.0.values().filter(|entry| !entry.is_removed).collect();
@@ -189,11 +143,21 @@ impl List {
             },
         );
     }
+}
 
-    fn merged(&self, replicated: Option<&ReplicatedList<Entry>>) -> Self {
+impl Mirrored for List {
+    type Entry = Entry;
+    // Local paths and credentials stay on this machine.
+    const IS_FULLY_REPLICATED: bool = false;
+
+    fn file(directory: &Path) -> StateFile<Self> {
+        let remedy = "delete the file and add each remote again";
+        StateFile::new(directory.join(DIRECTORY).join("list.json"), remedy)
+    }
+
+    fn merged(&self, versions: Vec<(&str, &Entry)>) -> Self {
         let mut list = self.clone();
-        let versions = replicated.into_iter().flat_map(ReplicatedList::versions);
-        for mut other in versions.filter_map(|(_, entry)| entry.for_others()) {
+        for mut other in versions.iter().filter_map(|(_, entry)| entry.for_others()) {
             let id = other.remote.id();
             match list.0.get(&id) {
                 Some(own) if own.rank() >= other.rank() => continue,
@@ -214,14 +178,8 @@ impl List {
     }
 }
 
-fn path(directory: &Path) -> PathBuf {
-    directory.join(DIRECTORY).join(FILE)
-}
-
 /// Checks the list of remotes of the personal store in `directory`. If the file is damaged, returns
 /// it with an error that says what to do about it.
 pub fn damaged_file(directory: &Path) -> Option<(PathBuf, Error)> {
-    // Other users cannot see the file, and do not need it.
-    let path = Some(path(directory)).filter(|path| path.exists())?;
-    Some((path, List::read_local(directory).err()?))
+    List::file(directory).damage()
 }

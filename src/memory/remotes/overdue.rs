@@ -12,7 +12,7 @@ use consilience::exchange::last_exchange;
 use super::link::{Link, MemoryInfo};
 use super::list::List;
 use super::location::Location;
-use crate::sharing::PERSONAL;
+use crate::sharing::names::PERSONAL;
 use crate::support::store::{CLUSTER_KEY_FILE, saved_peers};
 
 const DAY: Duration = Duration::from_hours(24);

@@ -64,7 +64,7 @@ impl Assistant {
             "Codex",
             codex_directory(home),
             "config.toml",
-            Layout::new("mcp_servers", EntryFormat::Standard),
+            Layout::new("mcp_servers", EntryFormat::Codex),
         ));
         assistants.extend(antigravity(home));
         assistants.extend([

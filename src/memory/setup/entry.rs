@@ -9,12 +9,30 @@ use serde_json::{Value, json};
 use super::document::{fields, remove_field};
 
 const TRANSPORT: &str = "transport";
+/// The field with the variables that Codex passes on to a server, beyond a few basic ones.
+const FORWARDED: &str = "env_vars";
+/// The variables through which git finds the user's settings, ssh agent, keyring and proxy.
+const GIT_VARIABLES: [&str; 11] = [
+    "SSH_AUTH_SOCK",
+    "GIT_ASKPASS",
+    "GIT_CONFIG_GLOBAL",
+    "GIT_SSH",
+    "GIT_SSH_COMMAND",
+    "XDG_CONFIG_HOME",
+    "DBUS_SESSION_BUS_ADDRESS",
+    "HTTPS_PROXY",
+    "https_proxy",
+    "NO_PROXY",
+    "no_proxy",
+];
 
 /// The form in which an assistant expects a new entry.
 #[derive(Clone, Copy, PartialEq)]
 pub enum EntryFormat {
     /// Only `command` and `args`.
     Standard,
+    /// Also `env_vars`.
+    Codex,
     /// Also `"type": "stdio"`.
     Typed,
     /// Also `"type": "local"` and the list of available `tools`.
@@ -28,7 +46,7 @@ impl EntryFormat {
     pub fn entry(self, command: &[String]) -> Value {
         let mut entry = server_entry(command);
         match self {
-            Self::Standard => {}
+            Self::Standard | Self::Codex => {}
             Self::Typed => entry["type"] = "stdio".into(),
             Self::Copilot => {
                 entry["type"] = "local".into();
@@ -37,6 +55,26 @@ impl EntryFormat {
             Self::OpenCode => entry = json!({ "type": "local", "command": command }),
         }
         entry
+    }
+
+    /// Lets the server see the variables that git needs, unless the entry has a list of its own.
+    /// Returns whether that changes the entry.
+    pub fn forward_variables(self, entry: &mut Value) -> bool {
+        let is_missing = self == Self::Codex && entry.get(FORWARDED).is_none();
+        if is_missing {
+            entry[FORWARDED] = json!(GIT_VARIABLES);
+        }
+        is_missing
+    }
+}
+
+/// Reverts [`EntryFormat::forward_variables`], unless the user has changed the list since.
+pub fn restore_variables(entry: &mut Value, original: &Value) {
+    if original.is_object()
+        && original.get(FORWARDED).is_none()
+        && entry[FORWARDED] == json!(GIT_VARIABLES)
+    {
+        remove_field(entry, FORWARDED);
     }
 }
 
@@ -107,6 +145,7 @@ pub fn copy_command(entry: &mut Value, original: &Value) {
 pub fn has_only_default_fields(entry: &Value) -> bool {
     fields(entry).all(|(key, value)| match key.as_str() {
         "command" | "args" | "type" => true,
+        FORWARDED => *value == json!(GIT_VARIABLES),
         "tools" => *value == all_tools(),
         TRANSPORT => value.is_object() && has_only_default_fields(value),
         _ => false,

@@ -1,8 +1,8 @@
 //! Adds the memory server to the MCP servers of a configuration, and reverts that.
 //!
-//! Only `command` and `args` of an existing entry ever change. Its `env`, timeouts and tool
-//! permissions belong to the user. Claude Code also lists servers under `projects.<path>`, where
-//! they take precedence over a top-level entry of the same name.
+//! Only `command` and `args` of an existing entry ever change, and in Codex a missing `env_vars`.
+//! Its `env`, timeouts and tool permissions belong to the user. Claude Code also lists servers
+//! under `projects.<path>`, where they take precedence over a top-level entry of the same name.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,8 @@ use serde_json::Value;
 use super::document::{fields, object_at, prune, remove_field};
 use super::effects::Effects;
 use super::entry::{
-    EntryFormat, command_line, copy_command, environment, has_only_default_fields, set_command,
+    EntryFormat, command_line, copy_command, environment, has_only_default_fields,
+    restore_variables, set_command,
 };
 use super::invocation::{Invocation, Target};
 use super::official::{ImportChecker, OfficialServer};
@@ -147,9 +148,12 @@ impl Editor<'_> {
                 !self.target.has_store_of(old, env),
             )
         });
+        let has_entry = existing.is_some();
         let name = if let Some((name, old)) = existing {
             // An earlier run may have added our entry beside an official server that it kept.
-            let is_redundant = self.target.may_replace() && servers[&name] == new_entry;
+            let mut entry = servers[&name].clone();
+            restore_variables(&mut entry, &new_entry);
+            let is_redundant = self.target.may_replace() && entry == new_entry;
             if is_redundant && let Some(replaced) = self.replace_official(servers, None) {
                 remove_field(servers, &name);
                 replaced
@@ -171,6 +175,9 @@ impl Editor<'_> {
             servers[&name] = new_entry;
             name
         };
+        if self.layout.format.forward_variables(&mut servers[&name]) {
+            self.effects.updates_entry |= has_entry;
+        }
 
         if servers[&name]["disabled"] == true || servers[&name]["enabled"] == false {
             self.effects
@@ -312,6 +319,7 @@ fn restore_entries(servers: &mut Value, original_servers: &Value) -> bool {
     for (name, current) in our_entries(servers) {
         let original = &original_servers[&name];
         let entry = &mut servers[&name];
+        restore_variables(entry, original);
         if is_official(original) {
             discards_edits |= !current.extra.is_empty();
             restore(entry, original);

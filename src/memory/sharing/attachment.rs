@@ -66,8 +66,8 @@ impl Attachments {
         &self.0
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&String, &Attachment)> {
-        self.0.iter()
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &Attachment)> {
+        self.0.iter().map(|(id, entry)| (id.as_str(), entry))
     }
 
     /// Returns the entry of a memory. Fails unless it is attached.

@@ -9,31 +9,17 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::Result;
-use crate::support::state_files::{read_json, write_json};
+use crate::support::state_files::StateFile;
 use crate::workspace::git::Repository;
-
-pub const FILE: &str = "bindings.json";
 
 /// The id of a memory for each canonical path.
 #[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Bindings(BTreeMap<PathBuf, String>);
 
 impl Bindings {
-    pub fn read(directory: &Path) -> Result<Self> {
-        let hint = "delete the file and bind each directory again";
-        read_json(&directory.join(FILE)).map_err(|error| error.with_hint(hint))
-    }
-
-    /// Changes the file in `directory`, whose lock the caller must hold.
-    pub fn update<T>(directory: &Path, change: impl FnOnce(&mut Self) -> T) -> Result<T> {
-        let before = Self::read(directory)?;
-        let mut after = before.clone();
-        let result = change(&mut after);
-        if after != before {
-            write_json(&directory.join(FILE), &after)?;
-        }
-        Ok(result)
+    pub fn file(directory: &Path) -> StateFile<Self> {
+        let remedy = "delete the file and bind each directory again";
+        StateFile::new(directory.join("bindings.json"), remedy)
     }
 
     pub fn bind(&mut self, path: &Path, id: &str) {

@@ -8,6 +8,9 @@
 //! cluster key are ignored, and each machine publishes its local copy again under the new one.
 //! Entries of another type are ignored too, so several lists share the space, and earlier versions
 //! relay the lists that they do not know.
+//!
+//! A store that knows that its key was replaced publishes nothing, because the lists hold the keys
+//! of shared memories, and a machine that was locked out could read them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,6 +19,7 @@ use std::path::Path;
 
 use chacha20poly1305::aead::Aead;
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
+use consilience::exchange::has_outdated_key;
 use consilience::{Observation, Pattern, PatternId, Store};
 use data_encoding::{BASE64_NOPAD, HEXLOWER};
 use serde::Serialize;
@@ -32,6 +36,7 @@ pub struct ReplicatedList<T> {
     store: Store,
     cipher: XChaCha20Poly1305,
     nonce_key: [u8; 32],
+    has_outdated_key: bool,
     versions: Vec<Version<T>>,
 }
 
@@ -45,6 +50,8 @@ impl<T: PartialEq + Serialize + DeserializeOwned> ReplicatedList<T> {
     /// Reads the list of the personal store in `directory`. Returns `None` if the store has no
     /// ordinary cluster key, and therefore no other machines.
     pub fn read(store: &Store, directory: &Path) -> Result<Option<Self>> {
+        // Checked first, so that a concurrent join cannot make the old key look current.
+        let has_outdated_key = has_outdated_key(directory)?;
         let path = directory.join(CLUSTER_KEY_FILE);
         let digits = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
@@ -59,6 +66,7 @@ impl<T: PartialEq + Serialize + DeserializeOwned> ReplicatedList<T> {
             store: store.clone(),
             cipher: XChaCha20Poly1305::new(&derive("consilience 2 attached: entries").into()),
             nonce_key: derive("consilience 2 attached: nonces"),
+            has_outdated_key,
             versions: Vec::new(),
         };
         if let Some(space) = store.cluster().existing_settings()? {
@@ -82,9 +90,9 @@ impl<T: PartialEq + Serialize + DeserializeOwned> ReplicatedList<T> {
             .map(|version| (version.id.as_str(), &version.entry))
     }
 
-    /// Returns whether the list has every entry of `entries` in its current version.
+    /// Returns whether the list has all of `entries` that it may have, in their current versions.
     pub fn contains(&self, entries: &BTreeMap<String, T>) -> bool {
-        entries.iter().all(|(id, entry)| self.has(id, entry))
+        self.has_outdated_key || entries.iter().all(|(id, entry)| self.has(id, entry))
     }
 
     fn has(&self, id: &str, entry: &T) -> bool {

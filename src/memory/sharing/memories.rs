@@ -10,8 +10,9 @@ use consilience::{SharedKey, Store, Ticket, platform};
 use itertools::Itertools;
 
 use super::attachment::{Attachment, Attachments};
-use super::bindings::{self, Bindings};
+use super::bindings::Bindings;
 use super::members::Member;
+use super::mirrored::Mirrored;
 use super::names::{self, PERSONAL, check_member_name, check_name};
 use super::registry::{self, Registry};
 use super::shared_memory::SharedMemory;
@@ -252,7 +253,8 @@ impl SharedMemories {
     }
 
     fn rotate_with_label(&self, memory: &SharedMemory, label: &str) -> Result<()> {
-        let key = memory.key()?.rotated(label).map_err(|error| {
+        let key = memory.key()?.rotated_for_store(memory.directory(), label);
+        let key = key.map_err(|error| {
             format!("{error}: create another shared memory, and load a dump of this one into it")
         })?;
         // The list comes first. If the process exits in between, the store follows when it is next
@@ -307,9 +309,7 @@ impl SharedMemories {
             Ok(())
         })?;
         self.close_unless(|id| id != memory.id);
-        self.registry.with_lock(|directory| {
-            Bindings::update(directory, |bindings| bindings.unbind_all(&memory.id))
-        })?;
+        self.change_bindings(|bindings| bindings.unbind_all(&memory.id))?;
 
         wait_until_released(&memory.directory).context("detached, but cannot delete the files")?;
         match platform::remove_dir_all(&memory.directory) {
@@ -326,9 +326,7 @@ impl SharedMemories {
             path.is_dir(),
             format!("{} is not a directory", path.display()),
         )?;
-        self.registry.with_lock(|directory| {
-            Bindings::update(directory, |bindings| bindings.bind(&path, memory.id()))
-        })?;
+        self.change_bindings(|bindings| bindings.bind(&path, memory.id()))?;
         Ok(path)
     }
 
@@ -336,19 +334,24 @@ impl SharedMemories {
     pub fn unbind(&self, directory: &Path, memory: &SharedMemory) -> Result<bool> {
         // The directory may have been deleted.
         let path = fs::canonicalize(directory).or_else(|_| std::path::absolute(directory))?;
-        self.registry.with_lock(|directory| {
-            Bindings::update(directory, |bindings| bindings.unbind(&path, memory.id()))
-        })
+        self.change_bindings(|bindings| bindings.unbind(&path, memory.id()))
+    }
+
+    fn change_bindings<T>(&self, change: impl FnOnce(&mut Bindings) -> T) -> Result<T> {
+        self.registry.check_personal()?;
+        Bindings::file(self.registry.directory()).update(change)
     }
 
     /// Returns the directories that are bound to the memory with this id.
     pub fn bound_directories(&self, id: &str) -> Result<Vec<PathBuf>> {
-        Ok(Bindings::read(self.registry.directory())?.directories(id))
+        Ok(Bindings::file(self.registry.directory())
+            .read()?
+            .directories(id))
     }
 
     /// Returns the attached memory that `directory`, or its nearest ancestor, is bound to.
     pub fn bound_to(&self, directory: &Path) -> Result<Option<Listed>> {
-        let bindings = Bindings::read(self.registry.directory())?;
+        let bindings = Bindings::file(self.registry.directory()).read()?;
         let path = fs::canonicalize(directory).unwrap_or_else(|_| directory.into());
         let Some(id) = bindings.memory_of(&path) else {
             return Ok(None);
@@ -379,22 +382,9 @@ impl SharedMemories {
 /// Checks the list of memories and the bindings of the personal store in `directory`. Returns each
 /// damaged file, with an error that says what to do about it. Changes nothing.
 pub fn damaged_files(directory: &Path) -> Vec<(PathBuf, Error)> {
-    let directory = directory.join(registry::DIRECTORY);
-    let errors = [
-        (
-            registry::LOCAL_COPY,
-            registry::read_local_copy(&directory).err(),
-        ),
-        (bindings::FILE, Bindings::read(&directory).err()),
-    ];
-    let damaged = errors
-        .into_iter()
-        .filter_map(|(name, error)| Some((directory.join(name), error?)));
-    // Only the owner of the store needs the files.
-    let is_forbidden = |path: &Path| {
-        fs::File::open(path).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
-    };
-    damaged.filter(|(path, _)| !is_forbidden(path)).collect()
+    let list = Attachments::file(directory).damage();
+    let bindings = Bindings::file(&directory.join(registry::DIRECTORY)).damage();
+    list.into_iter().chain(bindings).collect()
 }
 
 /// Finds a memory by id or name. Ids come first, because a colleague can choose any name.

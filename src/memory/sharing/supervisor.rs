@@ -5,18 +5,18 @@
 //! A memory that fails is reported once and tried again, and does not affect the others.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Weak};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use consilience::exchange::{Background, Exchanger};
 use consilience::{Config, Ticket};
 
 use super::memories::SharedMemories;
 use super::shared_memory::SharedMemory;
 use crate::error::Result;
+use crate::remotes::{BackgroundSync, Remotes, UnsavedFolder};
 use crate::router::{OpenPort, open_port};
 use crate::semantic::{BackgroundEmbedder, embed_in_background};
 use crate::support::store::is_connected;
@@ -125,10 +125,19 @@ impl Supervisor {
         options: SupervisorOptions,
         report: impl Fn(&str) + Send + Sync + 'static,
     ) -> Result<Self> {
+        let report: Report = Arc::new(report);
+        let exchange = options.exchange.as_ref().map(|path| {
+            let mut folder = UnsavedFolder::new(path);
+            folder.is_only_for_shared = true;
+            let report = report.clone();
+            let remotes = Remotes::new(memories.clone()).through(folder);
+            BackgroundSync::start(remotes, move |problem| report(problem))
+        });
         let nodes = Nodes {
+            exchange: exchange.transpose()?,
             memories,
             options,
-            report: Arc::new(report),
+            report,
             running: BTreeMap::new(),
             first_seen: BTreeMap::new(),
         };
@@ -151,6 +160,7 @@ impl Drop for Supervisor {
 
 /// The state of the supervisor thread.
 struct Nodes {
+    exchange: Option<BackgroundSync>,
     memories: Arc<SharedMemories>,
     options: SupervisorOptions,
     report: Report,
@@ -163,7 +173,6 @@ struct Nodes {
 /// The services of one open memory, which stop when this is dropped.
 struct Node {
     memory: Arc<SharedMemory>,
-    exchange: Option<Background>,
     network: Option<Network>,
     last_upkeep: Option<Instant>,
     _embedder: BackgroundEmbedder,
@@ -195,10 +204,7 @@ impl Nodes {
             }
         }
 
-        // A memory may have been attached and written to since the last poll.
-        if self.options.exchange.is_some() {
-            self.poll();
-        }
+        drop(self.exchange);
         self.running.clear();
         self.memories.close();
     }
@@ -223,18 +229,11 @@ impl Nodes {
                 .or_insert_with(|| Node {
                     _embedder: embed_in_background(memory.store()),
                     memory: memory.clone(),
-                    exchange: None,
                     network: None,
                     last_upkeep: None,
                 });
 
-            // Like the personal store, shared memories are exchanged by only one process.
-            let folder = self.options.exchange.as_ref();
-            let folder = folder.filter(|_| !self.memories.personal().is_attached());
             let results = [
-                folder.map_or(Ok(()), |folder| {
-                    node.start_exchange(&self.memories, folder, &self.report)
-                }),
                 node.start_network(&self.memories, &self.options, &self.report),
                 node.keep_up(&self.memories),
             ];
@@ -264,21 +263,6 @@ impl Nodes {
 }
 
 impl Node {
-    fn start_exchange(
-        &mut self,
-        memories: &SharedMemories,
-        folder: &Path,
-        report: &Report,
-    ) -> Result<()> {
-        if self.exchange.is_none() {
-            memories.register(&self.memory)?;
-            let exchanger = Exchanger::new(self.memory.store(), folder, None, None)?;
-            let report = report.clone();
-            self.exchange = Some(exchanger.start(move |problem| report(problem))?);
-        }
-        Ok(())
-    }
-
     fn start_network(
         &mut self,
         memories: &Arc<SharedMemories>,

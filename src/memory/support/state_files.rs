@@ -2,23 +2,83 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io;
-use std::path::Path;
+use std::marker::PhantomData;
+use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::files::{ensure_private_directory, replace};
-use crate::error::{Context, Result};
+use crate::error::{Context, Error, Result};
 
-/// Parses a file, or returns the default value if it is missing.
-pub fn read_json<T: DeserializeOwned + Default>(path: &Path) -> Result<T> {
-    use io::ErrorKind::{NotADirectory, NotFound};
-    let bytes = match fs::read(path) {
-        Err(error) if matches!(error.kind(), NotFound | NotADirectory) => return Ok(T::default()),
-        bytes => bytes.context(path.display())?,
-    };
-    let parsed = serde_json::from_slice(&bytes).map_err(io::Error::from);
-    parsed.context(format!("{} is damaged", path.display()))
+/// A JSON file that only its owner can read. It is replaced atomically, so readers need no lock.
+pub struct StateFile<T> {
+    path: PathBuf,
+    /// What the user can do if the file is damaged.
+    remedy: &'static str,
+    content: PhantomData<T>,
+}
+
+impl<T: Serialize + DeserializeOwned + Default> StateFile<T> {
+    pub fn new(path: PathBuf, remedy: &'static str) -> Self {
+        Self {
+            path,
+            remedy,
+            content: PhantomData,
+        }
+    }
+
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Parses the file, or returns the default value if it is missing.
+    pub fn read(&self) -> Result<T> {
+        use io::ErrorKind::{NotADirectory, NotFound};
+        let bytes = match fs::read(&self.path) {
+            Err(error) if matches!(error.kind(), NotFound | NotADirectory) => {
+                return Ok(T::default());
+            }
+            bytes => bytes.context(self.path.display())?,
+        };
+        let parsed = serde_json::from_slice(&bytes).map_err(io::Error::from);
+        let parsed = parsed.context(format_args!("{} is damaged", self.path.display()));
+        parsed.map_err(|error| error.with_hint(self.remedy))
+    }
+
+    /// Replaces the file. The caller must hold the lock of its directory.
+    pub fn write(&self, value: &T) -> Result<()> {
+        write_json(&self.path, value)
+    }
+
+    /// Waits for the lock of the file's directory, which is created if necessary.
+    pub fn lock(&self) -> Result<DirectoryLock> {
+        DirectoryLock::acquire(self.path.parent().expect("a file is in a directory"))
+    }
+
+    /// Changes the file under the lock. Writes nothing if the value stays the same.
+    pub fn update<R>(&self, change: impl FnOnce(&mut T) -> R) -> Result<R>
+    where
+        T: Clone + PartialEq,
+    {
+        let _lock = self.lock()?;
+        let before = self.read()?;
+        let mut after = before.clone();
+        let result = change(&mut after);
+        if after != before {
+            self.write(&after)?;
+        }
+        Ok(result)
+    }
+
+    /// Returns the path and the error if the file is damaged. Skips the file of another user.
+    pub fn damage(self) -> Option<(PathBuf, Error)> {
+        let error = self.read().err()?;
+        match File::open(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => None,
+            _ => Some((self.path, error)),
+        }
+    }
 }
 
 /// Atomically replaces a file, which only its owner can read.

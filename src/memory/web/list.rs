@@ -155,6 +155,7 @@ impl Memories {
             "relations": relations,
             "warnings": warnings.iter().dedup().collect_vec(),
             "overdue": self.stores.overdue(),
+            "unsent": self.stores.unsent(),
         });
         Ok(with_shared_memories(body, &served, &reader))
     }

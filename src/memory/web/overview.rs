@@ -73,14 +73,18 @@ impl Memories {
         })?;
         let shared = shared.into_iter().map(|(_, row)| row).collect_vec();
 
-        let links = self.stores.remotes().links().unwrap_or_default();
-        let remotes = links.iter().map(|link| {
-            let state = link.state();
+        let links = self.stores.remotes().status().unwrap_or_default();
+        let remotes = links.iter().map(|status| {
+            let (link, state) = (&status.link, &status.state);
             json!({
                 "memory": link.memory(),
                 "location": link.remote().location.to_string(),
                 "last_success": state.last_success.map(seconds),
                 "error": state.last_error,
+                "state": status.to_string(),
+                "unsent_changes": status.unsent,
+                "is_synced": status.is_synced(),
+                "is_own": link.is_own(),
             })
         });
         let remotes = remotes.collect_vec();

@@ -141,6 +141,24 @@ impl Stores {
         overdue.iter().map(ToString::to_string).collect()
     }
 
+    /// Returns a message for each remote that lacks changes because it fails. A remote that works
+    /// gets them in a moment.
+    pub fn unsent(&self) -> Vec<String> {
+        // Counting waits for the writer thread, which a list otherwise bypasses.
+        let links = self.remotes().links().unwrap_or_default();
+        if links.iter().all(|link| link.state().last_error.is_none()) {
+            return Vec::new();
+        }
+
+        let mut links = self.remotes().status().unwrap_or_default();
+        links.retain(|status| status.state.last_error.is_some() && status.unsent > Some(0));
+        let messages = links.iter().map(|status| {
+            let (memory, location) = (status.link.memory(), &status.link.remote().location);
+            format!("the sync of \"{memory}\" with {location} is {status}")
+        });
+        messages.collect()
+    }
+
     pub fn remotes(&self) -> Remotes {
         Remotes::of_store(&self.served, &self.directory, self.attached.clone())
     }

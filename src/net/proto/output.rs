@@ -27,8 +27,6 @@ pub enum Output {
     Save(Option<CallId>, Saved),
     /// Writes the cluster key to disk, and is answered like [`Save`](Self::Save).
     SaveKey(CallId, ClusterKey),
-    /// Like [`Output::SaveKey`], for a key that this node has generated for its current cluster.
-    SaveRotatedKey(CallId, ClusterKey),
     /// Answers a command.
     Reply(CallId, Result<Response>),
 }

@@ -1,6 +1,5 @@
 //! The state that survives a restart. Field names are the keys of `peers.json`.
 
-use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use libp2p::{Multiaddr, PeerId};
@@ -8,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::links::overlay::NodeKey;
 use super::wire::peer_id_as_text;
-use crate::model::{ReplicaId, SpaceName};
+use crate::model::{ReplicaId, SavedSpaces, SpaceName};
 use crate::process::{Admission, Decision};
 
 /// The persistent state of a node, apart from its keys.
@@ -30,32 +29,6 @@ pub struct Saved {
     /// The run-time changes to the configured set of spaces. They have a file of their own.
     #[serde(skip)]
     pub spaces: SavedSpaces,
-}
-
-/// The spaces that a store has been told to replicate, or not to: see
-/// [`Cluster::saved_spaces`](crate::Cluster::saved_spaces). Dropped spaces are not listed.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct SavedSpaces {
-    /// Takes the place of `Config::spaces` where that is `None`. `None` stands for all spaces.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub chosen: Option<Vec<SpaceName>>,
-    /// Replicated, even if they are neither chosen nor configured.
-    pub added: BTreeSet<SpaceName>,
-    /// Kept in the store, but not replicated.
-    pub paused: BTreeSet<SpaceName>,
-}
-
-impl SavedSpaces {
-    /// Returns whether a node without `Config::spaces` selects `space`.
-    pub fn includes(&self, space: &SpaceName) -> bool {
-        let is_chosen = self
-            .chosen
-            .as_ref()
-            .is_none_or(|chosen| chosen.contains(space));
-        (is_chosen || self.added.contains(space)) && !self.paused.contains(space)
-    }
 }
 
 /// The persistent state of one peer.

@@ -67,7 +67,7 @@ impl Test {
         for output in self.state.handle(input, self.now) {
             match output {
                 Output::Save(call, _) => outputs.extend(self.handle(Input::Saved(call, Ok(())))),
-                Output::SaveKey(call, _) | Output::SaveRotatedKey(call, _) => {
+                Output::SaveKey(call, _) => {
                     outputs.extend(self.handle(Input::Saved(Some(call), Ok(()))));
                 }
                 output => outputs.push(output),

@@ -5,18 +5,42 @@
 //! call without such an equivalent fails with
 //! [`ErrorReason::ProcessTooOld`](crate::ErrorReason::ProcessTooOld).
 
-use crate::model::Pattern;
-use crate::process::calls::Call;
+use serde::de::DeserializeOwned;
+
+use crate::process::calls::{Call, Reply, Request};
 use crate::process::continuations::find_continuations;
 use crate::process::network::NetworkCall;
-use crate::process::reply::{Decoded, FromReply, Reply};
 use crate::search::{SearchHit, Selection, over_fetch};
 use crate::tombstone::space_of;
 use crate::writer::{Erasure, Error, Result};
 
+/// Something that older lock holders cannot do, and that callers must know before they write.
+/// Listed in the order of introduction, so each implies the earlier ones.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Capability {
+    Trash,
+    /// Compaction expires the texts in the trash.
+    Expiry,
+    #[cfg(feature = "net")]
+    ChosenSpaces,
+}
+
+impl Capability {
+    /// Returns a read that was introduced along with the capability. The handshake cannot tell,
+    /// because all of these versions report the same number.
+    pub fn witness(self) -> Call {
+        match self {
+            Self::Trash => Call::Format,
+            Self::Expiry => Call::ErasureProgress,
+            #[cfg(feature = "net")]
+            Self::ChosenSpaces => Call::AllowsTakeover,
+        }
+    }
+}
+
 /// Sends calls to the lock holder.
 pub trait Caller {
-    fn call<T: FromReply>(&self, call: &Call) -> Result<T>;
+    fn call<T: DeserializeOwned>(&self, request: &Request<T>) -> Result<T>;
 }
 
 /// Returns an equivalent call that more versions know, if there is one.
@@ -25,7 +49,7 @@ pub fn older_form(call: &Call) -> Option<Call> {
         Call::SearchWhere(_, _, count, selection) | Call::SimilarWhere(_, _, count, selection)
             if is_indexed(selection) =>
         {
-            Some(search_by_fields(call, *count))
+            Some(search_by_fields(call, *count).call)
         }
         _ => None,
     }
@@ -37,35 +61,37 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
         Call::SearchWhere(_, _, count, selection) | Call::SimilarWhere(_, _, count, selection)
             if !is_indexed(selection) =>
         {
-            let top = |count| holder.call::<Vec<SearchHit>>(&search_by_fields(call, count));
+            let top = |count| holder.call(&search_by_fields(call, count));
             let select = |hit: SearchHit| Ok(selection.includes(&hit.0).then_some(hit));
-            Reply::SearchHits(over_fetch(*count, top, select)?)
+            let hits = over_fetch(*count, top, select)?;
+            match call {
+                Call::SearchWhere(..) => Reply::SearchWhere(hits),
+                _ => Reply::SimilarWhere(hits),
+            }
         }
         Call::CheckIndex => {
             tracing::warn!(error = %rejection, "skipped checking the index against the log");
-            Reply::Count(0)
+            Reply::CheckIndex(0)
         }
         Call::Candidates(..) => Reply::Candidates(None),
         Call::Continuations(space, ids) => {
             let mut found = Vec::new();
             for space in [space.clone(), space_of(space)] {
                 found.extend(find_continuations(ids, |id| {
-                    let call = Call::Get(space.clone(), id.clone());
-                    holder
-                        .call::<Option<Pattern>>(&call)
-                        .map(|pattern| pattern.is_some())
+                    let pattern = holder.call(&Call::get(space.clone(), id.clone()));
+                    pattern.map(|pattern| pattern.is_some())
                 })?);
             }
             found.sort();
             found.dedup();
-            Reply::Ids(found)
+            Reply::Continuations(found)
         }
         // Such a lock holder cannot drop spaces.
-        Call::Generation(_) => Reply::Number(0),
+        Call::Generation(_) => Reply::Generation(0),
         // Such a lock holder records nothing to wait for.
-        Call::AwaitsTombstones(_) => Reply::from(false),
+        Call::AwaitsTombstones(_) => Reply::AwaitsTombstones(false),
         // Such a lock holder has no data that needs a later dump format.
-        Call::Format => Reply::Number(1),
+        Call::Format => Reply::Format(1),
         _ => return Err(rejection),
     })
 }
@@ -73,8 +99,7 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
 /// Emulates [`Call::EraseNow`], and returns the id of the request. This is separate from
 /// [`emulate`] because the lock holder chooses that id itself, and ignores the events.
 pub fn erase(holder: &impl Caller, erasure: Erasure) -> Result<String> {
-    let Decoded(id) = holder.call(&Call::Network(NetworkCall::Erase(erasure.keys)))?;
-    Ok(id)
+    holder.call(&Call::network(&NetworkCall::erase(erasure.keys)))
 }
 
 /// Whether `selection` only requires some fields, which the older forms can express.
@@ -83,19 +108,19 @@ fn is_indexed(selection: &Selection) -> bool {
 }
 
 /// Converts a search to a form that requires only the indexed fields of its selection, and that
-/// returns `count` results. Leaves other calls unchanged.
-fn search_by_fields(call: &Call, count: usize) -> Call {
+/// returns `count` results.
+fn search_by_fields(call: &Call, count: usize) -> Request<Vec<SearchHit>> {
     let fields = |selection: &Selection| selection.filter.indexed_part().fields;
     match call.clone() {
         Call::SearchWhere(space, words, _, selection) => match fields(&selection) {
-            Some(fields) => Call::SearchAmong(space, words, count, fields),
-            None => Call::Search(space, words, count),
+            Some(fields) => Call::search_among(space, words, count, fields),
+            None => Call::search(space, words, count),
         },
         Call::SimilarWhere(space, query, _, selection) => match fields(&selection) {
-            Some(fields) => Call::SimilarAmong(space, query, count, fields),
-            None => Call::Similar(space, query, count),
+            Some(fields) => Call::similar_among(space, query, count, fields),
+            None => Call::similar(space, query, count),
         },
-        call => call,
+        _ => unreachable!("the call is a search"),
     }
 }
 
@@ -114,20 +139,21 @@ mod tests {
         SpaceName::new("s").unwrap()
     }
 
-    fn searches(filters: &[Filter]) -> [Call; 2] {
+    fn searches(filters: &[Filter]) -> [Request<Vec<SearchHit>>; 2] {
         let selection = Selection {
             filter: Filter::all(filters.to_vec()),
             episodes: [].into(),
         };
         [
-            Call::SearchWhere(space(), "w".into(), 3, selection.clone()),
-            Call::SimilarWhere(space(), vec![1.0], 3, selection),
+            Call::search_where(space(), "w".into(), 3, selection.clone()),
+            Call::similar_where(space(), vec![1.0], 3, selection),
         ]
     }
 
     #[test]
     fn a_search_is_sent_in_its_oldest_form() {
-        let sent = |filters| searches(filters).map(|call| Some(encode(&older_form(&call)?)));
+        let sent =
+            |filters| searches(filters).map(|search| Some(encode(&older_form(&search.call)?)));
         let encoded = |calls: [Call; 2]| calls.map(|call| Some(encode(&call)));
 
         let plain = [
@@ -152,30 +178,36 @@ mod tests {
     struct Recorder(Access, RefCell<Vec<Vec<u8>>>);
 
     impl Caller for Recorder {
-        fn call<T: FromReply>(&self, call: &Call) -> Result<T> {
-            self.1.borrow_mut().push(encode(call));
-            self.0.call(call)
+        fn call<T: DeserializeOwned>(&self, request: &Request<T>) -> Result<T> {
+            self.1.borrow_mut().push(encode(&request.call));
+            self.0.call(request)
         }
     }
 
     #[test]
     fn an_emulated_call_has_the_result_type_of_the_real_one() {
-        fn check<T: FromReply>(holder: &Recorder, call: &Call) -> Vec<Vec<u8>> {
-            holder.0.call::<T>(call).unwrap();
+        fn check<T: DeserializeOwned>(holder: &Recorder, request: &Request<T>) -> Vec<Vec<u8>> {
             let rejection = Error::locked(ErrorReason::ProcessTooOld, "unknown call");
-            T::from_reply(emulate(holder, call, rejection).unwrap()).unwrap();
+            let reply = emulate(holder, &request.call, rejection).unwrap();
+            request.result(reply).unwrap();
             holder.1.take()
         }
         let access = Access::private(Local::in_memory().unwrap());
-        access.call::<()>(&Call::CreateSpace(space())).unwrap();
+        access.call(&Call::create_space(space())).unwrap();
         let holder = Recorder(access, RefCell::default());
 
-        check::<usize>(&holder, &Call::CheckIndex);
-        check::<u32>(&holder, &Call::Generation(space()));
-        check::<u32>(&holder, &Call::Format);
+        check(&holder, &Call::check_index());
+        check(&holder, &Call::generation(space()));
+        check(&holder, &Call::format());
+        check(&holder, &Call::awaits_tombstones(space()));
+        check(&holder, &Call::continuations(space(), Vec::new()));
+        check(
+            &holder,
+            &Call::candidates(space(), Selection::of_fields(None)),
+        );
 
         for search in searches(&[Filter::range("a", 1..)]) {
-            assert_eq!(check::<Vec<SearchHit>>(&holder, &search).len(), 1);
+            assert_eq!(check(&holder, &search).len(), 1);
         }
     }
 }

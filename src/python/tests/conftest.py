@@ -2,6 +2,7 @@
 
 import os
 import signal
+import subprocess
 from collections.abc import Iterator
 
 import pytest
@@ -32,3 +33,12 @@ def model(no_model, monkeypatch):
         pytest.fail("this test needs the model: set CONSILIENCE_TEST_MODEL to its directory")
     monkeypatch.setenv("CONSILIENCE_MODEL_DIR", os.environ["CONSILIENCE_TEST_MODEL"])
     return consilience.Model()
+
+
+@pytest.fixture
+def repository(tmp_path, monkeypatch):
+    """Make git resolve https://git.example.invalid/memory.git to a local repository."""
+    subprocess.run(["git", "init", "--quiet", "--bare", tmp_path / "memory.git"], check=True)
+    config = tmp_path / "gitconfig"
+    config.write_text(f'[url "file://{tmp_path}/"]\ninsteadOf = https://git.example.invalid/\n')
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", str(config))

@@ -1,7 +1,6 @@
 """Tests of shared memories and remotes, with real nodes and real git."""
 
 import json
-import subprocess
 
 import pytest
 
@@ -10,14 +9,7 @@ from consilience import InvalidError, Memory, NotFoundError
 
 URL = "https://git.example.invalid/memory.git"
 
-
-@pytest.fixture(autouse=True)
-def repository(tmp_path, monkeypatch):
-    """Make git resolve `URL` to a local repository."""
-    subprocess.run(["git", "init", "--quiet", "--bare", tmp_path / "memory.git"], check=True)
-    config = tmp_path / "gitconfig"
-    config.write_text(f'[url "file://{tmp_path}/memory.git"]\ninsteadOf = {URL}\n')
-    monkeypatch.setenv("GIT_CONFIG_GLOBAL", str(config))
+pytestmark = pytest.mark.usefixtures("repository")
 
 
 def test_a_colleague_gets_only_the_shared_memory(tmp_path):

@@ -222,7 +222,7 @@ impl Simulation {
                 let result = self.save(node, |files| files.saved = saved);
                 Some(Input::Saved(call, result))
             }
-            Output::SaveKey(call, key) | Output::SaveRotatedKey(call, key) => {
+            Output::SaveKey(call, key) => {
                 // The node switches to another member list, which it has yet to read.
                 self.expect_decisions(node, Duration::ZERO);
                 let result = self.save(node, |files| files.key = key);

@@ -53,6 +53,11 @@ pub trait Files: Send + Sync {
         Ok(())
     }
 
+    /// Fails if the files were deleted or replaced, so that the next process would miss a write.
+    fn check_not_replaced(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// The size in bytes above which the log rotates to a new file.
     fn file_max(&self) -> u64 {
         FILE_MAX
@@ -277,8 +282,13 @@ impl Files for LogDirectory {
         tail.preallocated_end = tail.preallocated_end.max(end);
         platform::write_all_at(&file, bytes, at - start)?;
         platform::sync_data(&file)?;
+        self.check_not_replaced()?;
         tail.end = end;
         Ok(())
+    }
+
+    fn check_not_replaced(&self) -> io::Result<()> {
+        self.segments.check_not_replaced()
     }
 
     fn cut(&self, at: Position) -> io::Result<()> {
@@ -336,12 +346,14 @@ impl Files for LogDirectory {
     }
 
     fn raise_format(&self, format: u32) -> io::Result<()> {
+        self.check_not_replaced()?;
         (self.raise_format)(format)?;
         self.format.store(format, Ordering::Release);
         Ok(())
     }
 
     fn allow_drops(&self) -> io::Result<()> {
+        self.check_not_replaced()?;
         (self.raise_format)(DROPS_FORMAT)
     }
 }

@@ -185,6 +185,36 @@ impl Segments {
         Ok(self.path.join(file_name(start)))
     }
 
+    /// Fails if the file that is being written was deleted, or if another file or log has taken its
+    /// place. A log that was only moved passes, because its writes are not lost.
+    pub fn check_not_replaced(&self) -> io::Result<()> {
+        // The lock keeps compaction from deleting the file.
+        let state = self.state();
+        let active = state
+            .active
+            .and_then(|at| state.segments.get_key_value(&at));
+        let Some((start, Some(file))) = active.map(|(at, segment)| (*at, &segment.file)) else {
+            return Ok(());
+        };
+
+        let name = file_name(start);
+        let mut found = platform::path_info(&self.path.join(&name));
+        if found.is_err() && !self.path.exists() {
+            let moved = self.directory.open_file(&self.path, &name);
+            found = moved.and_then(|file| platform::file_info(&file));
+        }
+        match found {
+            // Not cached, because FAT and some network file systems renumber their files.
+            Ok(found) if found.is_same_file(&platform::file_info(file)?) => Ok(()),
+            // A lack of permissions or descriptors says nothing about the file.
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Ok(()),
+            _ => Err(io::Error::other(format!(
+                "{} was deleted or replaced: restart the programs that use this store",
+                self.path.display()
+            ))),
+        }
+    }
+
     fn state(&self) -> RwLockReadGuard<'_, State> {
         self.state.read().unwrap_or_else(PoisonError::into_inner)
     }

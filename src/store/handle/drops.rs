@@ -10,7 +10,7 @@ impl Store {
     /// Returns a number that changes when the space is dropped and added again. Fails if the space
     /// is missing, dropped or being dropped.
     pub(crate) fn generation(&self, space: &SpaceName) -> Result<u32> {
-        self.call(&Call::Generation(space.clone()))
+        self.call(&Call::generation(space.clone()))
     }
 
     /// Fails if the space was dropped or is being dropped. A missing space passes.

@@ -277,7 +277,8 @@ impl WriterThread {
         };
 
         let disk = lock(&self.disk);
-        if disk.must_rebuild() || !disk.is_index_complete().unwrap_or(false) {
+        let is_replaced = self.files.check_not_replaced().is_err();
+        if is_replaced || disk.must_rebuild() || !disk.is_index_complete().unwrap_or(false) {
             return;
         }
 

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use std::{process, thread};
 
-use consilience::exchange::Background;
 use consilience::{ErrorKind, Store};
+use consilience_memory::home::Home;
 use consilience_memory::mcp::ClientMemories;
 use consilience_memory::semantic::embed_in_background;
 use consilience_memory::sharing::{SharedMemories, SupervisorOptions};
@@ -23,13 +23,11 @@ use itertools::Itertools;
 use serde_json::json;
 
 use crate::commands::maintenance::name_shared_memories;
-use crate::commands::replication::serve::start_folder_sync;
+use crate::commands::replication::exchange;
 use crate::failure::{Code, Failure, Result, ensure};
-use crate::node::background::{Syncing, connect_when_opened, print_problem};
-use crate::node::mcp_http;
+use crate::node::{home, mcp_http};
 use crate::options::{Cli, Monitoring};
 use crate::stores::client_memories::{binding_directory, client_memories};
-use crate::stores::shared::covered;
 use crate::stores::source::{named_space, open_or_create, space_of_assistant};
 use crate::ui::indexing;
 use crate::ui::input::open_decoded;
@@ -81,7 +79,7 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
         if options.dry_run {
             return show_import(&parsed, cli);
         }
-        let (store, memory) = memory.open()?;
+        let (home, memory) = memory.open()?;
         if memory.primary().space().inspect().is_shared()? {
             say!(
                 "every member can read what you import from {}, and the names of its files. \
@@ -93,11 +91,11 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
                 "nothing was imported",
             )?;
         }
-        return import_tracked(&store, memory.primary(), path, &parsed, cli);
+        return import_tracked(home.store(), memory.primary(), path, &parsed, cli);
     }
     if let Some(path) = &options.export {
-        let (store, memory) = memory.open()?;
-        return export(&store, memory.primary(), path, cli);
+        let (home, memory) = memory.open()?;
+        return export(home.store(), memory.primary(), path, cli);
     }
 
     let (exit_sender, exit_receiver) = channel();
@@ -116,9 +114,9 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
     )?;
 
     let mut last_message = String::new();
-    let store = loop {
+    let home = loop {
         match memory.open() {
-            Ok((store, _)) => break store,
+            Ok((home, _)) => break home,
             // Tool calls fail with the same message until the other process resumes or exits.
             Err(Failure {
                 code: Code::Locked,
@@ -135,18 +133,19 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
         }
     };
 
-    let mut shared_options = SupervisorOptions::default();
-    shared_options.exchange = options.exchange.clone().filter(|_| cli.space.is_none());
-    connect_when_opened(&store, None, print_problem);
-    let exchange = exchange_when_opened(&store, options.exchange, cli.clone());
-    let memories = memory.open()?.1.shared().cloned();
-    let syncing = Syncing::start(
-        &store,
-        cli.store()?,
-        memories.clone(),
-        shared_options,
-        print_problem,
-    )?;
+    let store = home.store().clone();
+    home.connect_when_opened(None);
+    home.start_sync(SupervisorOptions::default())?;
+    let mut folder = options
+        .exchange
+        .map(|path| exchange::folder(&path, None, cli));
+    if let Some(folder) = &mut folder {
+        folder.needs_ownership = true;
+        if store.is_attached() {
+            say!("another process has the store open: shared folder sync starts when it exits");
+        }
+    }
+    let exchange = exchange::start(folder, &store, home.served_memories(), cli)?;
     let embedder = embed_in_background(&store);
     indexing::start_in_background(&store);
     if is_interactive(Streams::Stdin) {
@@ -155,17 +154,17 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
     let result = serve_web_ui(
         &options.monitoring,
         &store,
-        memories.as_ref(),
+        home.served_memories().as_ref(),
         cli,
         &exit_receiver,
     );
 
     // Dropping the background sync runs one final exchange.
-    drop(lock(&exchange).take());
-    drop(syncing);
+    drop(exchange);
+    home.stop_sync();
     drop(embedder);
     // Close explicitly, because other threads still hold handles to the store.
-    store.close();
+    home.close();
     result
 }
 
@@ -174,18 +173,19 @@ struct LazyMemory {
     /// An import does not belong to the project of the working directory.
     is_server: bool,
     cli: Cli,
-    opened: Mutex<Option<(Store, Arc<ClientMemories>)>>,
+    opened: Mutex<Option<(Arc<Home>, Arc<ClientMemories>)>>,
 }
 
 impl LazyMemory {
     /// Returns the store and the memory, opening them if necessary.
-    fn open(&self) -> Result<(Store, Arc<ClientMemories>)> {
+    fn open(&self) -> Result<(Arc<Home>, Arc<ClientMemories>)> {
         let mut opened = lock(&self.opened);
         if let Some(opened) = &*opened {
             return Ok(opened.clone());
         }
         let store = open_or_create(&self.cli)?;
-        let shared = covered(&store, &self.cli)?.map(Arc::new);
+        let home = Arc::new(home::of(&store, &self.cli)?);
+        let shared = home.served_memories();
         let directory = binding_directory(&self.cli);
         let memory = Arc::new(client_memories(&self.cli, &store, shared, directory)?);
         if self.is_server {
@@ -193,30 +193,8 @@ impl LazyMemory {
                 .primary()
                 .work_in(&std::env::current_dir().unwrap_or_default());
         }
-        Ok(opened.insert((store, memory)).clone())
+        Ok(opened.insert((home, memory)).clone())
     }
-}
-
-/// Holds the background shared-folder sync once it has started.
-type ExchangeHandle = Arc<Mutex<Option<Background>>>;
-
-/// Once this process owns the store, starts the sync of `--exchange`. Errors are only printed,
-/// because the server also works offline.
-fn exchange_when_opened(store: &Store, folder: Option<PathBuf>, cli: Cli) -> ExchangeHandle {
-    let running = ExchangeHandle::default();
-    if store.is_attached() && folder.is_some() {
-        say!("another process has the store open: shared folder sync starts when it exits");
-    }
-
-    let exchange = running.clone();
-    store.when_opened(move |store| {
-        let started = start_folder_sync(store, folder, None, &cli);
-        if let Err(error) = &started {
-            say!("cannot sync with other machines: {error}");
-        }
-        *lock(&exchange) = started.unwrap_or_default();
-    });
-    running
 }
 
 /// Serves the web UI, if `--http` was given, until the client disconnects. While another assistant

@@ -8,7 +8,6 @@ mod browser;
 
 use std::io::{self, Write};
 use std::net::Ipv4Addr;
-use std::sync::Arc;
 use std::sync::mpsc::channel;
 
 use consilience::Store;
@@ -19,10 +18,9 @@ use consilience_memory::web::{self, Server};
 use serde_json::json;
 
 use crate::failure::{Code, Result, require};
-use crate::node::background::{Syncing, connect_when_opened, print_problem};
+use crate::node::home;
 use crate::node::scope::{Filter, narrowed_spaces};
 use crate::options::Cli;
-use crate::stores::shared;
 use crate::stores::source::{named_space, open_or_create, space_of_assistant};
 use crate::ui::indexing;
 use crate::ui::output::Stdout;
@@ -63,17 +61,11 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
     let mut settings = web::Options::new((Ipv4Addr::LOCALHOST, port).into());
     settings.token = Some(web::random_token()?);
     settings.space = space;
-    settings.shared = shared::covered(&store, cli)?.map(Arc::new);
-    let memories = settings.shared.clone();
+    let home = home::of(&store, cli)?;
+    settings.shared = home.served_memories();
     let server = Server::start(&store, cli.store()?, &host_name(), settings)?;
-    connect_when_opened(&store, spaces_to_sync(&store, options, cli)?, print_problem);
-    let syncing = Syncing::start(
-        &store,
-        cli.store()?,
-        memories,
-        SupervisorOptions::default(),
-        print_problem,
-    )?;
+    home.connect_when_opened(spaces_to_sync(&store, options, cli)?);
+    home.start_sync(SupervisorOptions::default())?;
     let embedder = embed_in_background(&store);
     indexing::start_in_background(&store);
 
@@ -91,10 +83,10 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
     signals.recv().unwrap_or_default();
 
     drop(server);
-    drop(syncing);
+    home.stop_sync();
     drop(embedder);
     // Close explicitly, because a background thread may hold a handle to the store.
-    store.close();
+    home.close();
     Ok(())
 }
 

@@ -19,11 +19,10 @@ use serde_json::json;
 
 use super::{mcp, offers};
 use crate::commands::replication::{join, remote};
-use crate::commands::team;
 use crate::failure::{Code, Context, Failure, Result, ensure, require};
 use crate::node::remotes;
 use crate::options::Cli;
-use crate::stores::source::{open, open_or_create, space_of_assistant};
+use crate::stores::source::{open_or_create, space_of_assistant};
 use crate::ui::input::open_decoded;
 use crate::ui::output::{Stdout, printable};
 use crate::ui::terminal::{Streams, confirm, confirm_if_interactive, is_interactive, say};
@@ -132,8 +131,7 @@ pub fn setup(options: &Setup, program: &[OsString], cli: &Cli) -> Result<()> {
     }
     let has_changes = plans.iter().flatten().any(Plan::has_changes);
     let upload = match &ticket {
-        Some(_) if joins_cluster => describe_upload(cli)?,
-        Some(_) => team::join::describe_machines(cli)?,
+        Some(ticket) => join::describe_upload(ticket, cli)?,
         None => None,
     };
     if let Some(upload) = &upload {
@@ -245,15 +243,6 @@ fn print_diff(file: &Path, lines: &[String], cli: &Cli) -> Result<()> {
     Ok(Stdout.flush()?)
 }
 
-/// Lists the patterns that joining would upload. Does not create the store.
-fn describe_upload(cli: &Cli) -> Result<Option<String>> {
-    match open(cli) {
-        Ok(store) => join::describe_upload(&store),
-        Err(failure) if failure.code == Code::NoStore => Ok(None),
-        Err(failure) => Err(failure),
-    }
-}
-
 /// Creates the store, imports the files of the official server, and joins the cluster.
 fn prepare_store(
     imports: &BTreeSet<&PathBuf>,
@@ -269,13 +258,8 @@ fn prepare_store(
         let message = format!("{} was only partly imported", file.display());
         ensure(is_complete || options.replace, message)?;
     }
-    match ticket {
-        Some(ticket) if ticket.shared_key().is_some() => {
-            let member = options.member.as_deref();
-            team::join::join(&open_or_create(cli)?, &ticket, member, cli)?;
-        }
-        Some(ticket) => join::join(&ticket, cli)?,
-        None => {}
+    if let Some(ticket) = ticket {
+        join::join(&ticket, options.member.as_deref(), cli)?;
     }
 
     // This comes after joining, because the cluster may keep its facts in another space.

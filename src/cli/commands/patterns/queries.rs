@@ -12,6 +12,7 @@ use std::time::Duration;
 use consilience::{
     Change, Conflict, Cursor, EpisodeId, Filter, Hit, PastChange, Pattern, PatternId, Space, Store,
 };
+use consilience_memory::sharing::SupervisorOptions;
 use consilience_memory::support::files::display_name;
 use consilience_memory::support::store::{
     all_changes, default_if_offline, default_if_too_old, shared_spaces,
@@ -25,7 +26,7 @@ use serde_json::{Value, json};
 use super::filters::Filters;
 use super::ids::{Exact, WholeBelief};
 use crate::failure::{Code, Failure, Result, ensure};
-use crate::node::background::{Syncing, print_problem};
+use crate::node::home;
 use crate::options::{Cli, Since};
 use crate::stores::source::{named_space, open_to_watch, space, space_to_read};
 use crate::stores::{selected, source};
@@ -686,10 +687,11 @@ pub fn watch(after: Option<Cursor>, since: Since, cli: &Cli) -> Result<()> {
     let store = open_to_watch(cli)?;
     let space = space(cli, &store)?;
     // While this process holds the store, no other one can connect it.
-    let directory = cli.store()?;
-    let _syncing = (!store.is_attached())
-        .then(|| Syncing::start_all(&store, directory, print_problem))
-        .transpose()?;
+    let home = home::of(&store, cli)?;
+    if !store.is_attached() {
+        home.connect_when_opened(None);
+        home.start_sync(SupervisorOptions::default())?;
+    }
 
     let start = after.map_or_else(|| space.cursor(), Ok)?;
     if since.is_set() {

@@ -1,80 +1,27 @@
 //! Commands that form a cluster, sync with it and manage its membership.
 
-use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use consilience::exchange::{Exchanged, Exchanger, adopt_key};
-use consilience::{
-    Admission, Config, Decision, ErrorKind, PeerId, PlacementState, SavedSpaces, Store,
-};
-use consilience_memory::remotes::{Remote, Remotes};
-use consilience_memory::router::create_ticket;
-use consilience_memory::sharing::PERSONAL;
-use consilience_memory::support::store::CLUSTER_KEY_FILE;
-use consilience_memory::support::system::host_name;
-use consilience_memory::support::text::bytes;
+use consilience::{Admission, Decision, ErrorKind, PeerId, PlacementState, Store};
+use consilience_memory::remotes::Location;
 use consilience_memory::support::time;
 use itertools::Itertools;
 use serde_json::json;
 
 use crate::commands::team;
-use crate::failure::{Code, Context, Failure, Result, ensure, require};
+use crate::failure::{Code, Failure, Result, ensure, require};
 use crate::node::scope::{self, Filter, Scope, Selection, saved_spaces};
-use crate::node::{remotes, ticket};
+use crate::node::{home, remotes, ticket};
 use crate::options::{Cli, ClusterKey};
 use crate::stores::shared;
-use crate::stores::source::{
-    OTHER_PROCESS_TIMEOUT, open, open_or_create, report_local_spaces, retry,
-};
-use crate::ui::output::Stdout;
+use crate::stores::source::{OTHER_PROCESS_TIMEOUT, open, report_local_spaces, retry};
 use crate::ui::terminal::{Streams, confirm_if_interactive, say, warn_about_options};
 
-/// Maximum number of bytes read from a key file. A key has 64 hexadecimal digits.
-const KEY_FILE_MAX: u64 = 1024;
-
-#[derive(clap::Args)]
-pub struct Exchange {
-    /// The shared folder. It must exist and may contain other files
-    folder: PathBuf,
-    /// A file with the cluster key of another machine of your own that already uses the folder.
-    /// With colleagues, use --memory instead. The store keeps the key if it has never been
-    /// connected [default: cluster.key in the store]
-    #[arg(long = "cluster-key", value_name = "FILE")]
-    key: Option<PathBuf>,
-    /// Do not ask for confirmation before uploading this store's patterns with a new --cluster-key
-    #[arg(long)]
-    yes: bool,
-}
-
-/// Starts the store's network, unless another process owns the store. `spaces` is
-/// [`Config::spaces`].
-pub fn connect(
-    store: Store,
-    cluster_key: Option<PathBuf>,
-    spaces: Option<Vec<String>>,
-) -> Result<Store> {
-    if !store.is_attached() {
-        store.cluster().connect(Config {
-            cluster_key,
-            spaces,
-            name: host_name(),
-            ..Config::default()
-        })?;
-    } else if cluster_key.is_some() {
-        let why = "--cluster-key has no effect, because another process has the store open";
-        return Err(Failure::new(Code::Usage, why));
-    }
-    Ok(store)
-}
-
-/// Connects a store for a command that only manages membership.
-///
-/// The node replicates only the spaces from `placement add`: peers could otherwise pull the spaces
-/// that `--space NAME serve` keeps from them.
-fn connect_without_spaces(store: Store, cluster_key: Option<PathBuf>) -> Result<Store> {
-    connect(store, cluster_key, Some(Vec::new()))
+/// Opens and connects the store for a command that only manages membership.
+fn connect(cli: &Cli) -> Result<Store> {
+    let home = home::open(cli)?;
+    home.connect_for_membership()?;
+    Ok(home.store().clone())
 }
 
 pub fn invite(
@@ -98,21 +45,10 @@ pub fn invite(
         refuse_other_spaces(selection, &requested, filter, &scope, cli)?;
     }
 
-    if rotate {
-        // Files under the old key are never read after the rotation.
-        remotes::sync(&remotes::all(&store, cli)?, Some(PERSONAL))?;
-    }
-
-    let store = connect_without_spaces(store, key.cluster_key)?;
-    let mut ticket = create_ticket(&store, cli.store()?, address)?;
-    // The first ticket has validated the addresses.
-    if rotate {
-        store.cluster().rotate_key()?;
-        ticket = create_ticket(&store, cli.store()?, address)?;
-    }
-    // Remotes use the store's own key.
+    let home = home::with_key(&store, key, cli)?;
+    let ticket = home.invite(address, rotate)?;
     if store.cluster().has_key_of(&ticket)? {
-        ticket = remotes::add_to_ticket(ticket, &remotes::all(&store, cli)?, PERSONAL)?;
+        remotes::explain_ticket(&ticket, &home.remotes(), None)?;
     }
     cli.line(&json!({ "ticket": ticket.as_str() }), &ticket)?;
 
@@ -142,12 +78,6 @@ pub fn invite(
             "run `{}` now, so that other machines can join",
             cli.hint(&serve)
         );
-    }
-
-    if !remotes::all(&store, cli)?.of_memory(PERSONAL)?.is_empty() {
-        // The node of this command replicates no spaces, which would also limit the remotes.
-        store.close();
-        remotes::sync(&remotes::all(&open(cli)?, cli)?, None)?;
     }
     Ok(())
 }
@@ -288,94 +218,6 @@ fn warn_about_unreachable_replicas(store: &Store) {
     }
 }
 
-pub fn exchange(options: &Exchange, cli: &Cli) -> Result<()> {
-    let folder = &options.folder;
-    let cluster_key = options.key.as_deref();
-    // Check the directory first, so that a wrong path does not create a store.
-    fs::read_dir(folder).context(folder.display())?;
-    let store = open_or_create(cli)?;
-    if let Some(key) = cluster_key {
-        if is_key_of_other_cluster(key, cli.store()?) {
-            let filter = Filter::from_option(cli.space.as_deref())?;
-            let mut saved = SavedSpaces::default();
-            if cli.space.is_none() {
-                saved = store.cluster().saved_spaces()?;
-                // A pause does not apply to an exchange.
-                saved.paused.clear();
-            }
-            let scope = Scope::new(&store, &filter, &saved)?;
-            scope.confirm_upload(options.yes)?;
-        }
-        adopt_key(cli.store()?, key)?;
-    }
-
-    // The personal store goes first, because it can bring new memories and keys.
-    let personal = Exchanger::new(&store, folder, cluster_key, cli.space.clone());
-    shared::publish_list(&store, cli.store()?);
-    let personal = personal.and_then(|mut exchanger| exchanger.run());
-    let personal = personal.map_err(Failure::from);
-    let personal = personal.and_then(|report| print_exchange(&report, None, cli));
-    let shared = exchange_shared(&store, folder, cli);
-    personal.and(shared)
-}
-
-/// Exchanges each shared memory. A failure does not stop the others.
-fn exchange_shared(store: &Store, folder: &Path, cli: &Cli) -> Result<()> {
-    let Some(memories) = shared::covered(store, cli)?.filter(|_| cli.space.is_none()) else {
-        return Ok(());
-    };
-
-    let mut opened = memories.open_all();
-    for memory in &opened.memories {
-        let attempt = || -> Result<_> {
-            memories.register(memory)?;
-            Ok(Exchanger::new(memory.store(), folder, None, None)?.run()?)
-        };
-        match attempt().context(format!("shared memory \"{}\"", memory.name())) {
-            Ok(report) => print_exchange(&report, Some(memory.name()), cli)?,
-            Err(failure) => opened.problems.push(failure.message),
-        }
-    }
-    ensure(opened.problems.is_empty(), opened.problems.join("\n"))
-}
-
-/// Prints the outcome for the selected store, or for the shared memory with this name.
-fn print_exchange(report: &Exchanged, memory: Option<&str>, cli: &Cli) -> Result<()> {
-    let mut row = json!({
-        "received_changes": report.received,
-        "written_changes": report.written,
-        "files": report.files,
-        "bytes": report.bytes,
-        "size": bytes(report.bytes),
-        "problems": report.problems,
-    });
-    let fields = "received_changes=changes_received written_changes=changes_written files=files_in_the_folder size";
-    let mut fields = fields.to_owned();
-    if let Some(name) = memory {
-        row["memory"] = name.into();
-        fields.insert_str(0, "memory=shared_memory ");
-        if !cli.json {
-            writeln!(Stdout)?;
-        }
-    }
-    cli.block(&fields, &row)?;
-    for problem in &report.problems {
-        say!("{problem}");
-    }
-    Ok(())
-}
-
-/// Whether a key file differs from the cluster key of a store, so that using it joins a cluster.
-///
-/// An unreadable file does not count, because the exchange then fails before it writes anything.
-fn is_key_of_other_cluster(file: &Path, store: &Path) -> bool {
-    let read = |path: &Path| {
-        let text = io::read_to_string(File::open(path).ok()?.take(KEY_FILE_MAX)).ok()?;
-        Some(text.trim().to_ascii_lowercase())
-    };
-    read(file).is_some_and(|key| Some(key) != read(&store.join(CLUSTER_KEY_FILE)))
-}
-
 /// Resolves peer names and partial ids up front, so that an unknown peer fails the command before
 /// it changes anything.
 fn resolve_peers(store: &Store, peers: Vec<String>) -> Result<Vec<PeerId>> {
@@ -386,7 +228,7 @@ fn resolve_peers(store: &Store, peers: Vec<String>) -> Result<Vec<PeerId>> {
 }
 
 pub fn admit(peers: Vec<String>, admission: Option<String>, cli: &Cli) -> Result<()> {
-    let store = connect_without_spaces(open(cli)?, None)?;
+    let store = connect(cli)?;
     for peer in resolve_peers(&store, peers)? {
         store.cluster().admit(&peer)?;
     }
@@ -402,7 +244,7 @@ pub fn admit(peers: Vec<String>, admission: Option<String>, cli: &Cli) -> Result
 }
 
 pub fn revoke(peers: Vec<String>, cli: &Cli) -> Result<()> {
-    let store = connect_without_spaces(open(cli)?, None)?;
+    let store = connect(cli)?;
     for peer in resolve_peers(&store, peers)? {
         store.cluster().revoke(&peer)?;
     }
@@ -418,7 +260,7 @@ pub fn revoke(peers: Vec<String>, cli: &Cli) -> Result<()> {
 }
 
 pub fn forget(peers: Vec<String>, cli: &Cli) -> Result<()> {
-    let store = connect_without_spaces(open(cli)?, None)?;
+    let store = connect(cli)?;
     for peer in resolve_peers(&store, peers)? {
         ensure(store.cluster().forget(&peer)?, format!("no peer {peer}"))?;
     }
@@ -439,12 +281,9 @@ pub fn leave(is_confirmed: bool, cli: &Cli) -> Result<()> {
         ensure(is_confirmed, "nothing was changed")?;
     }
 
-    let store = connect_without_spaces(store, None)?;
-    change_cluster(&store, cli, |remotes| {
-        remotes.change_cluster(None, || Ok(store.cluster().leave()?))
-    })?;
-    if saved_spaces(&store)?.chosen.is_some() {
-        store.cluster().choose_spaces(None)?;
+    let left = home::of(&store, cli)?.leave()?;
+    explain_former_remotes(&left.former_remotes);
+    if left.was_limited {
         say!("the store is no longer limited to the spaces that `join` had saved");
     }
     let hint = "The other nodes still list it: run `consilience forget` on them";
@@ -456,21 +295,10 @@ pub fn leave(is_confirmed: bool, cli: &Cli) -> Result<()> {
     Ok(())
 }
 
-/// Runs `change`, which moves the store to another cluster, and names the remotes that stay behind.
-pub fn change_cluster<T>(
-    store: &Store,
-    cli: &Cli,
-    change: impl FnOnce(&Remotes) -> consilience_memory::Result<T>,
-) -> Result<T> {
-    let remotes = remotes::all(store, cli)?;
-    let before = remotes.of_memory(PERSONAL)?;
-    let result = change(&remotes)?;
-    for Remote { location, .. } in before {
-        if remotes.find(PERSONAL, &location)?.is_none() {
-            say!("this machine no longer syncs with {location}, which stays with the old cluster");
-        }
+pub fn explain_former_remotes(locations: &[Location]) {
+    for location in locations {
+        say!("this machine no longer syncs with {location}, which stays with the old cluster");
     }
-    Ok(result)
 }
 
 pub fn separate(since: Option<SystemTime>, starts: bool, cli: &Cli) -> Result<()> {

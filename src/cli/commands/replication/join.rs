@@ -1,28 +1,24 @@
 //! `consilience join`: joins a cluster through the issuer of a ticket, or else through its remote.
 
 use std::path::Path;
-use std::time::Duration;
 
-use consilience::{ErrorReason, Joined, SavedSpaces, Store, Ticket};
-use consilience_memory::remotes::Location;
+use consilience::{Store, Ticket};
+use consilience_memory::home::{JoinOptions, JoinedCluster};
 use consilience_memory::sharing::PERSONAL;
 use consilience_memory::support::text::quoted;
 use itertools::Itertools;
 use serde_json::json;
 
-use super::cluster::{change_cluster, connect, refuse_for_shared_memory};
+use super::cluster::{explain_former_remotes, refuse_for_shared_memory};
 use crate::commands::team;
-use crate::failure::{Code, Result, require};
-use crate::node::remotes;
+use crate::failure::{Code, Failure, Result, require};
 use crate::node::scope::{Filter, Scope, Selection, saved_spaces};
+use crate::node::{home, remotes};
 use crate::options::{Cli, ClusterKey};
-use crate::stores::shared;
 use crate::stores::source::open_or_create;
 use crate::ui::input;
 use crate::ui::terminal::{say, warn_about_options};
 
-/// How long `join` waits for the initial sync.
-const FIRST_SYNC: Duration = Duration::from_mins(1);
 /// Maximum size of a ticket read from stdin, in bytes.
 const TICKET_MAX: u64 = 16 * 1024;
 
@@ -45,9 +41,19 @@ pub struct Join {
     key: ClusterKey,
 }
 
-/// Describes, in one sentence, what this store uploads once it has joined a cluster. Returns `None`
-/// if it has nothing to upload.
-pub fn describe_upload(store: &Store) -> Result<Option<String>> {
+/// Describes, in one sentence, what joining with `ticket` shares. Returns `None` if that is
+/// nothing. Does not create the store.
+pub fn describe_upload(ticket: &Ticket, cli: &Cli) -> Result<Option<String>> {
+    let Some(home) = home::existing(cli)? else {
+        return Ok(None);
+    };
+    if ticket.shared_key().is_some() {
+        return Ok(home
+            .other_machines()?
+            .as_deref()
+            .map(team::machines::describe));
+    }
+    let store = home.store();
     Ok(Scope::new(store, &Filter::All, &saved_spaces(store)?)?.describe_upload())
 }
 
@@ -71,11 +77,13 @@ pub fn confirm_and_join(options: Join, cli: &Cli) -> Result<()> {
     let store = open_or_create(cli)?;
 
     let running = Filter::of_running_node(&store)?.unwrap_or(Filter::All);
-    let before = saved_spaces(&store)?;
-    let mut saved = before.clone();
+    let mut saved = saved_spaces(&store)?;
+    let mut settings = JoinOptions::default();
+    settings.replace = options.replace;
     if let Filter::Only(spaces) = &requested {
-        let is_saved = supports_choice(&store, &before)?;
+        let is_saved = store.cluster().can_choose_spaces()?;
         if is_saved {
+            settings.spaces = Some(spaces.clone());
             saved.chosen = Some(spaces.clone());
         }
         let follows_choice = is_saved && matches!(running, Filter::All);
@@ -84,57 +92,23 @@ pub fn confirm_and_join(options: Join, cli: &Cli) -> Result<()> {
             warn_about_options(options.selection.option_id(cli), reason);
         }
     }
-    Scope::new(&store, &running, &saved)?.confirm_upload(options.yes)?;
 
-    // The choice must be in force before the first connection.
-    let is_changed = saved != before;
-    if is_changed {
-        store.cluster().choose_spaces(saved.chosen.as_deref())?;
-    }
-    let joined = connect(store.clone(), options.key.cluster_key, None)
-        .and_then(|store| enter_cluster(&store, &ticket, options.replace, cli));
-    if is_changed && joined.is_err() {
-        store.cluster().choose_spaces(before.chosen.as_deref())?;
-    }
-    sync_first(&store, &ticket, joined?.as_ref(), cli)?;
-    report_reverted_additions(&before, &store, cli)
+    let confirm = || Scope::new(&store, &running, &saved)?.confirm_upload(options.yes);
+    let joined = home::with_key(&store, options.key, cli)?.join(&ticket, &settings, confirm)?;
+    print_joined(&store, &ticket, &joined, cli)
 }
 
-/// Returns whether the process that has the store open can save a choice of spaces. Finds out by
-/// saving the current one again.
-fn supports_choice(store: &Store, saved: &SavedSpaces) -> Result<bool> {
-    match store.cluster().choose_spaces(saved.chosen.as_deref()) {
-        Err(error) if error.reason() == Some(ErrorReason::ProcessTooOld) => Ok(false),
-        result => Ok(result.map(|()| true)?),
-    }
-}
-
-/// Joins a cluster without asking.
+/// Joins a cluster or a shared memory without asking.
 ///
 /// The caller must have shown [`describe_upload`], and called [`remotes::confirm_ticket`].
-pub fn join(ticket: &Ticket, cli: &Cli) -> Result<()> {
-    let store = connect(open_or_create(cli)?, None, None)?;
-    let joined = enter_cluster(&store, ticket, false, cli)?;
-    sync_first(&store, ticket, joined.as_ref(), cli)
-}
-
-/// Tells the user which spaces from `placement add` the node has stopped replicating, because it
-/// has left the cluster that they were added for.
-fn report_reverted_additions(before: &SavedSpaces, store: &Store, cli: &Cli) -> Result<()> {
-    let remaining = saved_spaces(store)?.added;
-    let reverted = before
-        .added
-        .iter()
-        .filter(|space| !remaining.contains(*space));
-    let reverted = reverted.map(|space| quoted(space.as_str())).join(" ");
-    if !reverted.is_empty() {
-        let add = cli.hint(&format!("placement add {reverted}"));
-        say!(
-            "warning: leaving a cluster undoes `placement add`. To replicate the same spaces in \
-             this one, run `{add}`"
-        );
+pub fn join(ticket: &Ticket, member: Option<&str>, cli: &Cli) -> Result<()> {
+    let home = home::of(&open_or_create(cli)?, cli)?;
+    if ticket.shared_key().is_some() {
+        let joined = home.join_shared::<Failure>(ticket, member, |_| Ok(()))?;
+        return team::join::print_joined(&home, ticket, &joined, cli);
     }
-    Ok(())
+    let joined = home.join::<Failure>(ticket, &JoinOptions::default(), || Ok(()))?;
+    print_joined(home.store(), ticket, &joined, cli)
 }
 
 /// Parses the argument, or the content of stdin if the argument is `-`.
@@ -147,53 +121,48 @@ pub fn read_ticket(argument: String) -> Result<Ticket> {
     Ok(text.parse()?)
 }
 
-/// Gives a connected store the key of the ticket. Returns `None` if the issuer is offline.
-fn enter_cluster(
-    store: &Store,
-    ticket: &Ticket,
-    replace: bool,
-    cli: &Cli,
-) -> Result<Option<Joined>> {
-    let joined = change_cluster(store, cli, |remotes| remotes.join(ticket, replace))?;
-    if let (None, Some(location)) = (&joined, ticket.remote()) {
+fn print_joined(store: &Store, ticket: &Ticket, joined: &JoinedCluster, cli: &Cli) -> Result<()> {
+    explain_former_remotes(&joined.former_remotes);
+    let spaces = joined.former_spaces.iter();
+    let spaces = spaces.map(|space| quoted(space.as_str())).join(" ");
+    if !spaces.is_empty() {
+        let add = cli.hint(&format!("placement add {spaces}"));
+        say!(
+            "warning: leaving a cluster undoes `placement add`. To replicate the same spaces in \
+             this one, run `{add}`"
+        );
+    }
+
+    let issuer = joined.issuer.as_ref();
+    let mut remote = ticket.remote();
+    let personal = joined
+        .remotes
+        .iter()
+        .filter(|report| report.link.memory_id() == PERSONAL);
+    if issuer.is_none()
+        && let Some(used) = personal.min_by_key(|report| report.result.is_err())
+    {
+        let location = remote.get_or_insert_with(|| used.link.remote().location.to_string());
         say!("the machine that made the ticket is not reachable, so joining through {location}");
     }
-    Ok(joined)
-}
-
-/// Prints the result of a join, and syncs with the ticket's remote and issuer.
-fn sync_first(store: &Store, ticket: &Ticket, joined: Option<&Joined>, cli: &Cli) -> Result<()> {
-    shared::publish_list(store, cli.store()?);
     let row = json!({
-        "peer_id": joined.map(|joined| &joined.peer),
-        "address": joined.map(|joined| &joined.address),
-        "remote": ticket.remote(),
+        "peer_id": issuer.map(|issuer| &issuer.peer),
+        "address": issuer.map(|issuer| &issuer.address),
+        "remote": remote,
     });
-    cli.block(
-        joined.map_or("remote", |_| "peer_id=connected_to address=at"),
-        &row,
-    )?;
+    let fields = issuer.map_or("remote", |_| "peer_id=connected_to address=at");
+    cli.block(fields, &row)?;
 
-    if let Some(location) = Location::of_ticket(ticket)? {
-        let remotes = remotes::all(store, cli)?;
-        remotes.accept(PERSONAL, &location)?;
-        let reports = remotes::sync(&remotes, None)?;
-        let sync = cli.hint("sync");
-        if reports.iter().any(|report| report.result.is_err()) {
-            say!(
-                "joined, but the initial sync is incomplete. Fix the problem above, and run `{sync}`"
-            );
-        } else if joined.is_none() {
-            say!("joined and synced. To stay in sync, run an assistant or `{sync}`");
-        }
+    let (sync, serve) = (cli.hint("sync"), cli.hint("serve"));
+    if joined.remotes.iter().any(|report| report.result.is_err()) {
+        say!("joined, but the initial sync is incomplete. Fix the problem above, and run `{sync}`");
+    } else if issuer.is_none() {
+        say!("joined and synced. To stay in sync, run an assistant or `{sync}`");
     }
-    if store.is_attached() || joined.is_none() {
+    let Some(first_sync) = &joined.first_sync else {
         return Ok(());
-    }
-
-    // Sync now. Otherwise the store would stay empty until the other machine is next online.
-    let serve = cli.hint("serve");
-    if let Err(error) = store.cluster().wait(FIRST_SYNC) {
+    };
+    if let Err(error) = first_sync {
         say!("the initial sync is incomplete: {error}. Run `{serve}` to continue");
         return Ok(());
     }

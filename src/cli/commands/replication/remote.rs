@@ -1,20 +1,19 @@
 //! `consilience remote`: lists, adds and removes the git repositories and shared folders through
 //! which a store syncs.
 
-use std::sync::Arc;
 use std::time::SystemTime;
 
-use consilience::Store;
-use consilience_memory::remotes::{Link, Location, Remote, Remotes};
-use consilience_memory::sharing::{PERSONAL, SharedMemories};
+use consilience::{Channel, Store};
+use consilience_memory::remotes::{LinkStatus, Location, Remote};
+use consilience_memory::sharing::PERSONAL;
 use consilience_memory::support::text::quoted;
 use consilience_memory::support::time;
 use serde_json::{Value, json};
 
 use super::sync::{print_rows, remote_row};
 use crate::failure::{Code, Result, ensure, require};
-use crate::node::remotes;
 use crate::node::scope::{Filter, Scope, saved_spaces};
+use crate::node::{home, remotes};
 use crate::options::Cli;
 use crate::stores::source::{open, open_or_create};
 use crate::ui::terminal::{Streams, ask, confirm, is_interactive, say};
@@ -58,19 +57,20 @@ pub fn remote(action: Option<Action>, cli: &Cli) -> Result<()> {
 }
 
 fn list(cli: &Cli) -> Result<()> {
-    let memories = Arc::new(SharedMemories::new(&open(cli)?, cli.store()?));
-    let selected = remotes::selected_id(&memories, cli)?;
+    let home = home::open(cli)?;
+    let selected = remotes::selected_id(home.memories(), cli)?;
     let is_selected = |id: &str| selected.as_ref().is_none_or(|selected| selected == id);
-    let remotes = Remotes::new(memories.clone());
+    let remotes = home.remotes();
 
-    let mut links = remotes.links()?;
-    links.retain(|link| is_selected(link.memory_id()));
+    let mut links = remotes.status()?;
+    links.retain(|status| is_selected(status.link.memory_id()));
     print_links(&links, cli)?;
     if links.is_empty() {
         say!("no remotes yet: `{}` adds one", cli.hint("remote add URL"));
     }
 
-    for memory in memories
+    for memory in home
+        .memories()
         .open_all()
         .memories
         .iter()
@@ -91,11 +91,17 @@ fn list(cli: &Cli) -> Result<()> {
 }
 
 /// Prints a row for each link. Errors are too long for a table, and follow it.
-pub fn print_links(links: &[Link], cli: &Cli) -> Result<()> {
-    let rows: Vec<Value> = links.iter().map(link_row).collect();
-    cli.rows("memory remote reaches state last_success", rows.clone())?;
-    for (link, row) in links.iter().zip(&rows).filter(|_| !cli.json) {
-        if let Some(error) = row["last_error"].as_str() {
+pub fn print_links(links: &[LinkStatus], cli: &Cli) -> Result<()> {
+    cli.rows(
+        "memory remote reaches summary=state last_success",
+        links.iter().map(link_row),
+    )?;
+    if cli.json {
+        return Ok(());
+    }
+
+    for LinkStatus { link, state, .. } in links {
+        if let Some(error) = &state.last_error {
             say!(
                 "the last sync of \"{}\" with {} failed: {error}",
                 link.memory(),
@@ -103,23 +109,26 @@ pub fn print_links(links: &[Link], cli: &Cli) -> Result<()> {
             );
         }
     }
+    if links.iter().any(|status| status.unsent > Some(0)) {
+        say!(
+            "to send the changes now, run `{}`",
+            cli.hint_for_store("sync")
+        );
+    }
     Ok(())
 }
 
-pub fn link_row(link: &Link) -> Value {
-    let state = link.state();
+pub fn link_row(status: &LinkStatus) -> Value {
+    let LinkStatus { link, state, .. } = status;
     let remote = link.remote();
-    let label = match (&state.last_error, state.last_success) {
-        (Some(_), _) => "failing",
-        (None, Some(_)) => "ok",
-        (None, None) => "not tried yet",
-    };
     json!({
         "memory": link.memory(),
         "remote": remote.location.to_string(),
         "kind": remote.location.folder().map_or("git", |_| "folder"),
         "reaches": if remote.memory == PERSONAL { "your machines" } else { "members" },
-        "state": label,
+        "state": status.last_attempt(),
+        "unsent_changes": status.unsent,
+        "summary": status.to_string(),
         "last_success": state.last_success.and_then(in_seconds),
         "last_error": state.last_error,
     })
@@ -139,9 +148,8 @@ fn add(options: &Add, cli: &Cli) -> Result<()> {
     } else {
         open_or_create(cli)?
     };
-    let memories = Arc::new(SharedMemories::new(&store, cli.store()?));
-    let selected = remotes::selected_id(&memories, cli)?;
-    let remotes = Remotes::new(memories);
+    let home = home::of(&store, cli)?;
+    let selected = remotes::selected_id(home.memories(), cli)?;
     let mut remote = Remote::new(selected.as_deref().unwrap_or(PERSONAL), location.clone());
     remote.carries_shared = selected.is_none();
     remote.uses_branch = options.branch;
@@ -153,8 +161,7 @@ fn add(options: &Add, cli: &Cli) -> Result<()> {
         )?;
     }
 
-    let mut reports = remotes::show_sync(|| remotes.add_and_sync(&remote))?;
-    reports.retain(|report| *report.link.remote() == remote);
+    let reports = home.add_remote(&remote)?;
     print_rows(reports.iter().map(remote_row), cli)?;
     if reports.iter().any(|report| report.result.is_err()) {
         let undo = cli.hint(&format!("remote remove {}", quoted(&location.to_string())));
@@ -175,7 +182,7 @@ fn add(options: &Add, cli: &Cli) -> Result<()> {
 
 /// Lists what a remote of the personal memory receives.
 fn describe_upload(store: &Store, remote: &Remote) -> Result<()> {
-    let scope = Scope::new(store, &Filter::All, &saved_spaces(store)?)?;
+    let scope = Scope::of_channel(Channel::Remote, store, &Filter::All, &saved_spaces(store)?)?;
     scope.warn_about_withheld();
     let content = scope
         .describe_content()
@@ -195,9 +202,9 @@ fn describe_upload(store: &Store, remote: &Remote) -> Result<()> {
 }
 
 fn remove(location: &Location, cli: &Cli) -> Result<()> {
-    let memories = Arc::new(SharedMemories::new(&open(cli)?, cli.store()?));
-    let selected = remotes::selected_id(&memories, cli)?;
-    let remotes = Remotes::new(memories);
+    let home = home::open(cli)?;
+    let selected = remotes::selected_id(home.memories(), cli)?;
+    let remotes = home.remotes();
 
     let name = cli.shared_memory().unwrap_or(PERSONAL);
     let remote = remotes.find(selected.as_deref().unwrap_or(PERSONAL), location)?;
@@ -217,10 +224,7 @@ fn remove(location: &Location, cli: &Cli) -> Result<()> {
 /// Offers a remote during `setup`. It suggests no URL, because the repository at hand is
 /// usually a project's.
 pub fn propose(may_ask: bool, cli: &Cli) -> Result<()> {
-    if !remotes::all(&open(cli)?, cli)?
-        .of_memory(PERSONAL)?
-        .is_empty()
-    {
+    if !home::open(cli)?.remotes().of_memory(PERSONAL)?.is_empty() {
         return Ok(());
     }
 

@@ -5,14 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal, Write};
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
-use consilience::exchange::{Background, Exchanger};
 use consilience::{
-    Config, Error, ErrorKind, ErrorReason, PeerState, PeerStatus, PlacementState, SpaceName, Store,
+    Config, ErrorKind, ErrorReason, PeerState, PeerStatus, PlacementState, SpaceName, Store,
 };
 use consilience_memory::router::open_port;
 use consilience_memory::semantic::embed_in_background;
@@ -23,12 +21,11 @@ use consilience_memory::web::Server;
 use itertools::Itertools;
 use serde_json::json;
 
+use super::exchange;
 use crate::failure::{Code, Failure, Result};
-use crate::node::background::{Syncing, print_problem};
-use crate::node::mcp_http;
 use crate::node::scope::{Filter, Selection, saved_spaces};
+use crate::node::{home, mcp_http};
 use crate::options::{Cli, ClusterKey, Monitoring};
-use crate::stores::shared;
 use crate::stores::source::{OTHER_PROCESS_TIMEOUT, open, retry};
 use crate::ui::indexing;
 use crate::ui::output::Stdout;
@@ -115,7 +112,6 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
     shared_options.listen.clone_from(&options.listen);
     shared_options.mdns = !options.no_mdns;
     shared_options.router = options.router;
-    shared_options.exchange = options.exchange.clone().filter(|_| cli.space.is_none());
 
     let config = Config {
         name: name.clone(),
@@ -143,23 +139,21 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
     }
 
     // Declared after the store, so these services stop before it is closed.
-    let memories = shared::covered(&store, cli)?.map(Arc::new);
-    let _syncing = Syncing::start(
-        &store,
-        folder,
-        memories.clone(),
-        shared_options,
-        print_problem,
-    )?;
+    let home = home::of(&store, cli)?;
+    home.start_sync(shared_options)?;
+    let memories = home.served_memories();
     let mcp = mcp_http::opener(&store, memories.clone(), cli);
     let http = options
         .monitoring
-        .start(&store, folder, &name, memories, mcp)?;
+        .start(&store, folder, &name, memories.clone(), mcp)?;
     let _port = options
         .router
         .then(|| open_port(&store, folder, |message| say!("{message}")))
         .transpose()?;
-    let _exchange = start_folder_sync(&store, options.exchange, key.as_deref(), cli)?;
+    let unsaved = options
+        .exchange
+        .map(|path| exchange::folder(&path, key, cli));
+    let _exchange = exchange::start(unsaved, &store, memories, cli)?;
     let _embedder = embed_in_background(&store);
     indexing::start_in_background(&store);
 
@@ -215,20 +209,6 @@ fn report_overrides(store: &Store, filter: &Filter, cli: &Cli) -> Result<()> {
         say!("left out, paused or dropped, and not replicated until you run `{add}`: {excluded}");
     }
     Ok(())
-}
-
-/// Starts background sync through a shared folder, if one is given. Dropping the result stops it.
-pub fn start_folder_sync(
-    store: &Store,
-    folder: Option<PathBuf>,
-    key: Option<&Path>,
-    cli: &Cli,
-) -> Result<Option<Background>, Error> {
-    let Some(folder) = folder else {
-        return Ok(None);
-    };
-    let exchanger = Exchanger::new(store, &folder, key, cli.space.clone())?;
-    exchanger.start(|problem| say!("{problem}")).map(Some)
 }
 
 /// Prints the addresses at which the store is served. Scripts wait for this line as a readiness

@@ -8,8 +8,11 @@ use consilience::{
     Decision, ErrorKind, PeerId, PeerState, PeerStatus, PlacementState, SpacePlacement,
     SpaceStatus, Store,
 };
-use consilience_memory::remotes::{Link, Overdue};
-use consilience_memory::support::store::{default_if, default_if_offline, is_connected};
+use consilience_memory::remotes::{LinkStatus, Overdue};
+use consilience_memory::sharing::PERSONAL;
+use consilience_memory::support::store::{
+    default_if, default_if_offline, is_connected, saved_peers,
+};
 use consilience_memory::support::text::bytes;
 use serde_json::{Value, json};
 
@@ -46,8 +49,8 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
         .map(|placement| (&placement.space, placement))
         .collect();
     let row = |space: &SpaceStatus| space_row(space, placements.get(&space.name).copied(), cli);
-    let shared = team::status::read(&store, status.folder.as_deref(), cli);
     let (links, overdue) = read_remotes(&store, status.folder.as_deref(), cli);
+    let shared = team::status::read(&store, status.folder.as_deref(), &links, cli);
 
     if cli.json {
         let status = json!({
@@ -100,18 +103,21 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
         writeln!(Stdout, "no patterns yet: `consilience observe` adds one")?;
     }
 
-    writeln!(Stdout)?;
     match peers {
-        Some(peers) if !peers.is_empty() => show_peers(peers, cli)?,
+        Some(peers) if !peers.is_empty() => {
+            writeln!(Stdout)?;
+            show_peers(peers, cli)?;
+        }
         // A dump has no directory and cannot be served.
         _ if status.folder.is_none() || peers_result.is_err() => {}
-        _ => writeln!(Stdout, "{}", why_no_peers(peers.is_some(), &store))?,
+        _ if relies_on_remotes(status.folder.as_deref(), &links, cli) => {}
+        _ => writeln!(Stdout, "\n{}", why_no_peers(peers.is_some(), &store))?,
     }
     if let Some(id) = revoked_id {
         let hint = format!("run `consilience admit {id}` on one of them");
         say!("this node has been revoked, so its peers refuse it: {hint}");
     }
-    team::status::print(&shared, &links, cli)?;
+    team::status::print(&shared, cli)?;
 
     if !links.is_empty() {
         writeln!(Stdout)?;
@@ -124,11 +130,15 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
 }
 
 /// A failure is reported, but does not fail the command. A dump has no directory.
-fn read_remotes(store: &Store, directory: Option<&Path>, cli: &Cli) -> (Vec<Link>, Vec<Overdue>) {
+fn read_remotes(
+    store: &Store,
+    directory: Option<&Path>,
+    cli: &Cli,
+) -> (Vec<LinkStatus>, Vec<Overdue>) {
     let read = directory.map(|directory| {
         let remotes = remotes::covered(store, directory, cli);
         remotes
-            .links()
+            .status()
             .and_then(|links| Ok((links, remotes.overdue()?)))
     });
     if let Some(Err(error)) = &read {
@@ -151,6 +161,18 @@ fn own_id_if_revoked(store: &Store) -> Result<Option<PeerId>> {
     let own_id = default_if_offline(store.cluster().peer_id().map(Some))?;
     let decisions = default_if_offline(store.cluster().decisions())?;
     Ok(own_id.filter(|id| decisions.contains(&(id.clone(), Decision::Revoked))))
+}
+
+/// Whether the store in `directory` needs no connection: it has a remote, or only its shared
+/// memories have other machines.
+fn relies_on_remotes(directory: Option<&Path>, links: &[LinkStatus], cli: &Cli) -> bool {
+    let (Some(directory), Some(first)) = (directory, links.first()) else {
+        return false;
+    };
+    match cli.shared_memory() {
+        Some(_) => first.link.is_own(),
+        None => first.link.memory_id() == PERSONAL || saved_peers(directory).is_empty(),
+    }
 }
 
 fn why_no_peers(is_connected: bool, store: &Store) -> &'static str {

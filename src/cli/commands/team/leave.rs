@@ -1,20 +1,13 @@
 //! `consilience --memory NAME leave`: detaches a shared memory and deletes the local copy.
 
-use consilience_memory::sharing::SharedMemories;
+use consilience_memory::sharing::Listed;
 
 use crate::failure::{Result, ensure};
-use crate::node::remotes;
+use crate::node::home;
 use crate::options::Cli;
-use crate::stores::source::open;
 use crate::ui::terminal::{confirm, say};
 
-pub fn leave(name: &str, is_confirmed: bool, cli: &Cli) -> Result<()> {
-    let personal = open(cli)?;
-    let memories = SharedMemories::new(&personal, cli.store()?);
-    // The memory is not opened, so that a damaged one can be left too.
-    let memory = memories.find(name)?;
-    let memory = memory.ok_or_else(|| format!("no shared memory named \"{name}\""))?;
-
+fn confirm_leaving(memory: &Listed, is_confirmed: bool) -> Result<()> {
     let name = &memory.name;
     if memory.is_attached {
         say!("leaving detaches \"{name}\" on all your machines. The other ones keep its files");
@@ -26,14 +19,14 @@ pub fn leave(name: &str, is_confirmed: bool, cli: &Cli) -> Result<()> {
     ensure(
         is_confirmed || confirm("Leave and delete the local copy?")?,
         "nothing was changed",
-    )?;
+    )
+}
 
-    let links = remotes::all(&personal, cli)?.links().unwrap_or_default();
-    memories.leave(&memory)?;
-    for link in links
-        .iter()
-        .filter(|link| link.memory_id() == memory.id && !link.is_own())
-    {
+pub fn leave(name: &str, is_confirmed: bool, cli: &Cli) -> Result<()> {
+    let confirm = |memory: &_| confirm_leaving(memory, is_confirmed);
+    let (memory, copies) = home::open(cli)?.leave_shared(name, confirm)?;
+    let name = &memory.name;
+    for link in copies {
         say!(
             "your remote {} keeps an encrypted copy, which the team's erasures no longer reach. To \
              remove the copy, delete the ref or directory that ends in shared-{}",

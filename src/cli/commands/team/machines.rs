@@ -1,56 +1,45 @@
-//! Lists the user's own machines before they receive the key of a shared memory.
+//! Tells the user which of their machines get a shared memory, and whether this one syncs it.
 
-use std::path::Path;
-
-use consilience::Store;
-use consilience_memory::support::store::{
-    CLUSTER_KEY_FILE, SavedPeer, default_if_offline, saved_peers,
-};
-use itertools::Itertools;
+use consilience_memory::home::Home;
+use consilience_memory::sharing::SharedMemory;
 
 use crate::failure::{Result, ensure};
+use crate::options::Cli;
 use crate::ui::terminal::{Streams, confirm_if_interactive, say};
 
 /// Says which other machines get the key, and fails if the user declines.
-pub fn confirm(personal: &Store, directory: &Path, is_confirmed: bool) -> Result<()> {
-    let Some(machines) = describe(personal, directory)? else {
-        return Ok(());
-    };
-    say!("{machines}");
+pub fn confirm(names: &[String], is_confirmed: bool) -> Result<()> {
+    say!("{}", describe(names));
     ensure(
         is_confirmed || confirm_if_interactive("Continue?", Streams::StdinAndStderr)?,
         "nothing was changed",
     )
 }
 
-/// Describes the other machines of the personal cluster, or returns `None` if there are none.
-pub fn describe(personal: &Store, directory: &Path) -> Result<Option<String>> {
-    let running = default_if_offline(personal.cluster().peers().map(Some))?;
-    let names = match running {
-        Some(peers) => peers.iter().map(ToString::to_string).collect(),
-        None => saved_peers(directory)
-            .into_iter()
-            .map(name_or_id)
-            .collect_vec(),
-    };
-
+/// Describes the result of [`Home::other_machines`].
+pub fn describe(names: &[String]) -> String {
     let start = "every machine of your personal cluster gets the key of this memory";
-    Ok(if !names.is_empty() {
-        Some(format!("{start}: {}", names.iter().sorted().join(", ")))
-    } else if directory.join(CLUSTER_KEY_FILE).exists() {
-        Some(format!(
+    if names.is_empty() {
+        return format!(
             "{start}. None is known, but machines that sync only through a shared folder or a \
              remote are not listed"
-        ))
-    } else {
-        None
-    })
+        );
+    }
+    format!("{start}: {}", names.join(", "))
 }
 
-fn name_or_id(peer: SavedPeer) -> String {
-    if peer.name.is_empty() {
-        peer.id
+/// Tells the user how to keep the memory in sync, unless another process already does.
+pub fn explain_if_not_served(memory: &SharedMemory, home: &Home, cli: &Cli) {
+    if memory.store().is_attached() {
+        return;
+    }
+    let name = memory.name();
+    if home.store().is_attached() {
+        say!(
+            "the running process does not sync \"{name}\", and may be an older version: restart it"
+        );
     } else {
-        peer.name
+        let serve = cli.hint_for_store("serve");
+        say!("\"{name}\" syncs only while an assistant or `{serve}` is running, or with `sync`");
     }
 }

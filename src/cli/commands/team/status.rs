@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::io::Write;
 use std::path::Path;
 
-use consilience::{PeerState, PeerStatus, PlacementState, Store};
-use consilience_memory::remotes::Link;
+use consilience::{PeerState, PeerStatus, PlacementState, SpaceName, Store};
+use consilience_memory::remotes::LinkStatus;
 use consilience_memory::sharing::{Listed, Member, SharedMemories, SharedMemory};
 use consilience_memory::support::store::default_if_offline;
 use itertools::Itertools;
@@ -19,7 +19,10 @@ use crate::ui::terminal::say;
 /// The state of one shared memory.
 pub struct Report {
     listed: Listed,
+    /// The state without regard to remotes.
     state: State,
+    /// Shown in place of `state` if the connections do not reach all members.
+    by_remote: Option<State>,
     patterns: Option<usize>,
     root: Option<String>,
     members: Vec<Member>,
@@ -28,6 +31,8 @@ pub struct Report {
     own_id: String,
     addresses: Vec<String>,
     bound: Vec<String>,
+    /// Of the remotes that reach the members, the one that is furthest behind.
+    remote: Option<LinkStatus>,
 }
 
 /// The states from `Unreachable` on are ordered from worst to best.
@@ -41,6 +46,10 @@ enum State {
     NotServed,
     /// Its node does not replicate its space.
     Paused,
+    /// Its remotes have all changes, so its members need no connection.
+    RemoteSynced,
+    /// One of its remotes fails, or lacks changes.
+    RemoteBehind,
     NoPeers,
     Unreachable,
     Behind,
@@ -87,6 +96,8 @@ impl State {
             Self::Failed(_) | Self::Dropped(_) => "failed",
             Self::NotServed => "not connected",
             Self::Paused => "paused",
+            Self::RemoteSynced => "synced with remote",
+            Self::RemoteBehind => "not synced with remote",
             Self::NoPeers => "no peers yet",
             Self::Unreachable => "unreachable",
             Self::Behind => "syncing",
@@ -98,7 +109,12 @@ impl State {
 
 /// Reads the state of the shared memories of `store`, or of the one that `--memory` has selected.
 /// Failures are reported, but never fail the command.
-pub fn read(store: &Store, directory: Option<&Path>, cli: &Cli) -> Vec<Report> {
+pub fn read(
+    store: &Store,
+    directory: Option<&Path>,
+    links: &[LinkStatus],
+    cli: &Cli,
+) -> Vec<Report> {
     let attempt = || -> Result<_> {
         let (memories, listed) = match (&cli.memory, &cli.personal_store, directory) {
             (Some(name), Some(path), _) => {
@@ -116,7 +132,7 @@ pub fn read(store: &Store, directory: Option<&Path>, cli: &Cli) -> Vec<Report> {
         };
         let reports = listed
             .into_iter()
-            .map(|listed| Report::read(&memories, listed));
+            .map(|listed| Report::read(&memories, listed, links));
         Ok(reports.collect())
     };
     attempt().unwrap_or_else(|failure| {
@@ -126,10 +142,17 @@ pub fn read(store: &Store, directory: Option<&Path>, cli: &Cli) -> Vec<Report> {
 }
 
 impl Report {
-    fn read(memories: &SharedMemories, listed: Listed) -> Self {
+    fn read(memories: &SharedMemories, listed: Listed, links: &[LinkStatus]) -> Self {
+        let own = links
+            .iter()
+            .filter(|status| status.link.is_own() && status.link.memory_id() == listed.id);
         let mut report = Self {
+            remote: own
+                .max_by_key(|status| (!status.is_synced(), status.unsent))
+                .cloned(),
             listed,
             state: State::Detached,
+            by_remote: None,
             patterns: None,
             root: None,
             members: Vec::new(),
@@ -161,7 +184,15 @@ impl Report {
 
         let cluster = memory.store().cluster();
         self.addresses = default_if_offline(cluster.addresses())?;
+        let space = SpaceName::new(SharedMemory::SPACE).map_err(consilience::Error::from)?;
+        let by_remote = match &self.remote {
+            None => None,
+            Some(_) if !cluster.saved_spaces()?.includes(&space) => Some(State::Paused),
+            Some(remote) if remote.is_synced() => Some(State::RemoteSynced),
+            Some(_) => Some(State::RemoteBehind),
+        };
         let Some(peers) = default_if_offline(cluster.peers().map(Some))? else {
+            self.by_remote = by_remote;
             return Ok(State::NotServed);
         };
         let is_paused = default_if_offline(cluster.placement())?
@@ -186,11 +217,16 @@ impl Report {
         self.own_id = cluster.peer_id()?.into();
         self.peers = Some(peers);
         let is_missing = |member: &Member| self.state_of(member) == Some(State::Unreachable);
-        Ok(if self.members.iter().any(is_missing) {
-            state.min(State::Partial)
-        } else {
-            state
-        })
+        let is_incomplete = state <= State::Unreachable || self.members.iter().any(is_missing);
+        if is_incomplete {
+            self.by_remote = by_remote;
+            return Ok(state.min(State::Partial));
+        }
+        Ok(state)
+    }
+
+    fn summary(&self) -> &State {
+        self.by_remote.as_ref().unwrap_or(&self.state)
     }
 
     /// Returns the state of a current member, if it is known: that of a colleague's best-connected
@@ -241,7 +277,9 @@ impl Report {
             "id": self.listed.id,
             "store": self.listed.directory.to_string_lossy(),
             "state": self.state.label(),
+            "summary": format!("{}{}", self.summary().label(), self.summary().describe_age()),
             "relayed_seconds": self.state.age(),
+            "unsent_changes": self.remote.as_ref().and_then(|remote| remote.unsent),
             "failure": failure,
             "patterns": self.patterns,
             "root": self.root,
@@ -253,7 +291,9 @@ impl Report {
 
     /// Lists the current members, for example `anna (you), bob (in sync)`.
     fn describe_members(&self) -> String {
-        let describe = |member: &Member| match self.state_of(member) {
+        // Members who share a remote need no connection.
+        let is_notable = |state: &State| *state != State::Unreachable || self.remote.is_none();
+        let describe = |member: &Member| match self.state_of(member).filter(is_notable) {
             Some(State::Unreachable) if member.is_user => {
                 format!("{} (you; another machine is unreachable)", member.name)
             }
@@ -271,14 +311,9 @@ impl Report {
     }
 
     /// Says what the user can do about the state.
-    fn advise(&self, links: &[Link], cli: &Cli) {
+    fn advise(&self, cli: &Cli) {
         let name = &self.listed.name;
-        let has_remote = links
-            .iter()
-            .any(|link| link.is_own() && link.memory() == name);
-        match &self.state {
-            // Members who share a remote need no connection.
-            State::Partial | State::Unreachable if has_remote => {}
+        match self.summary() {
             State::Detached => {
                 let leave = cli.hint_for_memory(name, "leave");
                 say!("you left \"{name}\" on another machine. To delete its files, run `{leave}`");
@@ -305,7 +340,7 @@ impl Report {
 }
 
 /// Prints the reports as a table, after a blank line. Prints nothing if there are none.
-pub fn print(reports: &[Report], links: &[Link], cli: &Cli) -> Result<()> {
+pub fn print(reports: &[Report], cli: &Cli) -> Result<()> {
     if reports.is_empty() {
         return Ok(());
     }
@@ -313,17 +348,16 @@ pub fn print(reports: &[Report], links: &[Link], cli: &Cli) -> Result<()> {
     writeln!(Stdout)?;
     let rows = reports.iter().map(|report| {
         let mut row = report.to_json();
-        row["state"] = format!("{}{}", report.state.label(), report.state.describe_age()).into();
         row["members"] = report.describe_members().into();
         row
     });
-    cli.rows("memory=shared_memory patterns state members", rows)?;
+    cli.rows("memory=shared_memory patterns summary=state members", rows)?;
 
     for report in reports {
         for directory in &report.bound {
             say!("new facts in {directory} go to \"{}\"", report.listed.name);
         }
-        report.advise(links, cli);
+        report.advise(cli);
     }
     Ok(())
 }

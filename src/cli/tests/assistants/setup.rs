@@ -430,7 +430,15 @@ fn arguments_and_settings_of_our_entry_are_kept() {
     );
     entry["command"] = PROGRAM.into();
     assert_eq!(home.json(CURSOR), servers(&entry));
-    assert_eq!(home.text(CODEX), toml.replace("/old/consilience", PROGRAM));
+    // Codex hides the ssh agent from a server that does not ask for it.
+    let codex = home.text(CODEX);
+    let added = codex
+        .split_inclusive('\n')
+        .find(|line| line.starts_with("env_vars = [\"SSH_AUTH_SOCK\""));
+    assert_eq!(
+        codex.replace(added.unwrap(), ""),
+        toml.replace("/old/consilience", PROGRAM)
+    );
 
     home.edit(CURSOR, |settings| {
         settings["mcpServers"]["memory"]["env"]["A"] = "c".into();

@@ -335,7 +335,7 @@ fn nothing_is_deleted_if_an_older_process_cannot_undo_it() {
         _directory: directory,
     } = Fixture::new(&[("Ben", "likes tea"), ("Ben", "likes coffee")]);
     client.close();
-    let older = open_and_refuse(&store, "Forget", "Locked");
+    let older = open_and_refuse(&store, "Forget|Format", "Locked");
     let before = ok(&store, &["root"]);
 
     let error = fails(&store, 11, &["remove", "--about", "Ben", "--yes"]);

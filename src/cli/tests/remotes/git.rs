@@ -116,7 +116,12 @@ fn erased_text_leaves_the_caches_even_if_the_server_is_gone() {
     desktop.run(13, "sync");
     assert!(!desktop.link().join("git").exists());
     for file in fs::read_dir(desktop.link().join("personal")).unwrap() {
-        let content = decrypt(&fs::read(file.unwrap().path()).unwrap(), &laptop.key()).unwrap();
+        let bytes = fs::read(file.unwrap().path()).unwrap();
+        // The marker of a key is empty.
+        if bytes.is_empty() {
+            continue;
+        }
+        let content = decrypt(&bytes, &laptop.key()).unwrap();
         assert!(!String::from_utf8_lossy(&content).contains("second-marker"));
     }
 }

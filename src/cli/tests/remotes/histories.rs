@@ -70,7 +70,11 @@ impl History {
         let machine = &self.members[member];
         let repository = &self.world.repository;
         match step {
-            Step::Sync => drop(machine.ok("sync")),
+            Step::Sync => {
+                assert_ne!(machine.remotes()[0]["unsent_changes"], 0);
+                machine.ok("sync");
+                assert_eq!(machine.remotes()[0]["unsent_changes"], 0);
+            }
             Step::SimultaneousPushes => self.push_simultaneously(),
             Step::KillBeforeTheRefMoves => kill_in_hook(machine, repository, "pre-receive"),
             Step::KillAfterTheRefMoves => kill_in_hook(machine, repository, "post-receive"),

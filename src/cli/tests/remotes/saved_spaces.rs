@@ -1,5 +1,7 @@
 //! Tests for the choice of spaces that `join` saves.
 
+use consilience::{Channel, SavedSpaces, SpaceName};
+
 use super::{URL, World};
 use crate::assistants::mcp::client::Client;
 use crate::{Served, until};
@@ -101,6 +103,39 @@ fn remotes_leave_out_paused_spaces_and_follow_the_options_of_a_running_node() {
     served.kill();
     laptop.ok("sync");
     assert_eq!(pushed(), [true, false, true]);
+    assert_eq!(laptop.remotes()[0]["unsent_changes"], 0);
+
+    let exchange = format!("exchange {}", world.path().display());
+    assert!(
+        laptop
+            .run(0, &format!("--space work {exchange}"))
+            .stderr
+            .is_empty()
+    );
+    laptop.says(
+        0,
+        &exchange,
+        "\"diary\" is paused, but an exchange sends it",
+    );
+    assert_eq!(laptop.remotes().len(), 1);
+    assert!(laptop.link().join("state.json").exists());
+    assert_eq!(laptop.remotes()[0]["summary"], "ok, leaves out diary");
+
+    // A space that a sync leaves out stays sent for as long as the remote has it.
+    let unsent_after_limited_sync = || {
+        let mut serve = laptop.command("--space work");
+        let served = Served::run(serve.args(crate::SERVE), std::process::Stdio::null());
+        laptop.ok("sync");
+        served.kill();
+        laptop.remotes()[1]["unsent_changes"].take()
+    };
+    let folder = tempfile::tempdir().unwrap();
+    laptop.ok(&format!("remote add {} --yes", folder.path().display()));
+    assert_eq!(unsent_after_limited_sync(), 0);
+    for file in folder.path().read_dir().unwrap() {
+        std::fs::remove_file(file.unwrap().path()).unwrap();
+    }
+    assert!(unsent_after_limited_sync().as_u64() > Some(0));
 }
 
 #[test]
@@ -125,4 +160,31 @@ fn neither_erase_nor_exchange_widens_the_choice() {
     }
     let dump = desktop.ok("dump --all");
     assert!(dump.contains("public-marker") && !dump.contains("private-marker"));
+}
+
+#[test]
+fn each_channel_allows_exactly_its_spaces() {
+    let names = |list: &str| -> Vec<_> {
+        list.split(' ')
+            .map(|name| SpaceName::new(name).unwrap())
+            .collect()
+    };
+    let mut saved = SavedSpaces::default();
+    saved.chosen = Some(names("chosen both paused .local"));
+    saved.added.extend(names("added"));
+    saved.paused.extend(names("paused"));
+    let option = names("both named paused .local");
+
+    for (channel, limit, expected) in [
+        (Channel::Peers, None, "chosen both added"),
+        (Channel::Peers, Some(&*option), "both named added"),
+        (Channel::Remote, None, "chosen both added"),
+        (Channel::Remote, Some(&*option), "both"),
+        (Channel::Exchange, None, "chosen both added paused"),
+        (Channel::Exchange, Some(&*option), "both named paused"),
+    ] {
+        let mut allowed = names("chosen both named added paused other .local");
+        allowed.retain(|space| saved.allows(space, channel, limit));
+        assert_eq!(allowed, names(expected), "{channel:?} {limit:?}");
+    }
 }

@@ -674,7 +674,9 @@ fn a_backup_keeps_the_authors_without_making_them_members() {
 fn verify_and_repair_fail_while_a_small_file_is_damaged() {
     let team = Team::new();
     let shared = directory(&team.anna);
-    fs::create_dir(team.anna.join("imports")).unwrap();
+    for name in ["imports", "following", "remotes/link"] {
+        fs::create_dir_all(team.anna.join(name)).unwrap();
+    }
     let personal = [
         "network.key",
         "cluster.key",
@@ -682,6 +684,9 @@ fn verify_and_repair_fail_while_a_small_file_is_damaged() {
         "spaces.json",
         "http.token",
         "imports/0.json",
+        "following/state.json",
+        "remotes/list.json",
+        "remotes/link/state.json",
         "shared/bindings.json",
         "shared/attached.json",
     ];

@@ -280,7 +280,7 @@ pub fn open_and_refuse(store: &Path, name: &'static str, kind: &'static str) -> 
 }
 
 /// Opens a store whose control socket answers calls of the given name with `response`, or closes
-/// the connection if that is `None`.
+/// the connection if that is `None`. Several names are separated by `|`.
 pub fn open_and_intercept(store: &Path, name: &'static str, response: Option<Vec<u8>>) -> Store {
     let open = Store::open(store).unwrap();
     let front = store.join("control.sock");
@@ -293,7 +293,8 @@ pub fn open_and_intercept(store: &Path, name: &'static str, response: Option<Vec
             let response = response.clone();
             spawn(move || {
                 while let Some(call) = message(&mut caller) {
-                    let answer = if String::from_utf8_lossy(&call).contains(name) {
+                    let text = String::from_utf8_lossy(&call);
+                    let answer = if name.split('|').any(|name| text.contains(name)) {
                         let Some(response) = &response else { return };
                         response.clone()
                     } else {

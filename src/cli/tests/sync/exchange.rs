@@ -78,7 +78,8 @@ fn files(folder: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(folder)
         .unwrap()
         .map(|file| file.unwrap().path());
-    let mut files: Vec<PathBuf> = files.collect();
+    // Markers have no extension.
+    let mut files: Vec<PathBuf> = files.filter(|file| file.extension().is_some()).collect();
     files.sort();
     files
 }

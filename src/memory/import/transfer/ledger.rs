@@ -18,8 +18,7 @@ use serde_json::json;
 
 use crate::error::{Context, Error, Result};
 use crate::graph::import_episodes::{TAG_LEN, import_episodes};
-use crate::support::files::replace;
-use crate::support::state_files::DirectoryLock;
+use crate::support::state_files::{DirectoryLock, StateFile};
 use crate::support::store::default_if_too_old;
 
 /// The files that this machine has imported, for
@@ -60,22 +59,23 @@ impl ImportLedger {
 
     /// Returns each record that cannot be parsed, with an error that says what to do about it.
     pub fn damaged_files(&self) -> Vec<(PathBuf, Error)> {
-        let hint = "delete it, and later imports retract nothing that the recorded files added";
-        let entries = fs::read_dir(&self.directory)
-            .into_iter()
-            .flatten()
-            .flatten();
-        let damaged = entries.map(|entry| entry.path()).filter_map(|path| {
-            path.extension().filter(|extension| *extension == "json")?;
-            let error = match read_records(&path) {
-                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => return None,
-                result => result
-                    .context(format_args!("{} is damaged", path.display()))
-                    .err()?,
-            };
-            Some((path, error.with_hint(hint)))
-        });
-        damaged.collect()
+        let files = self.state_files().unwrap_or_default();
+        files.into_iter().filter_map(StateFile::damage).collect()
+    }
+
+    fn state_files(&self) -> io::Result<Vec<StateFile<Records>>> {
+        let entries = match fs::read_dir(&self.directory) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries?,
+        };
+        let mut files = Vec::new();
+        for entry in entries {
+            let path = entry?.path();
+            if path.extension() == Some("json".as_ref()) {
+                files.push(state_file(path));
+            }
+        }
+        Ok(files)
     }
 
     /// Returns the paths of the files that were imported into `space`, by tag.
@@ -101,24 +101,12 @@ impl ImportLedger {
     }
 
     /// Reads the JSON files that any replica has written about a space.
-    fn stored(&self, space: &str) -> Result<Vec<(PathBuf, Records)>> {
-        let entries = match fs::read_dir(&self.directory) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries.context(self.directory.display())?,
-        };
-
+    fn stored(&self, space: &str) -> Result<Vec<(StateFile<Records>, Records)>> {
         let mut stored = Vec::new();
-        for entry in entries {
-            let path = entry.context(self.directory.display())?.path();
-            if path.extension().is_none_or(|extension| extension != "json") {
-                continue;
-            }
-            let records = read_records(&path).context(format_args!(
-                "cannot read the record of earlier imports in {}",
-                path.display()
-            ))?;
+        for file in self.state_files().context(self.directory.display())? {
+            let records = file.read()?;
             if records.space == space {
-                stored.push((path, records));
+                stored.push((file, records));
             }
         }
         Ok(stored)
@@ -146,7 +134,7 @@ impl ImportLedger {
             .flat_map(import_episodes);
         let cited: BTreeSet<&str> = episodes.filter_map(|episode| episode.tag).collect();
 
-        for (path, before) in stored {
+        for (saved, before) in stored {
             let mut records = before.clone();
             for (tag, file) in &before.files {
                 if !cited.contains(tag.as_str()) {
@@ -155,7 +143,7 @@ impl ImportLedger {
                 }
             }
             if records != before {
-                records.write(&path)?;
+                saved.write(&records)?;
             }
         }
         Ok(())
@@ -215,7 +203,7 @@ impl ImportLedger {
         fs::create_dir_all(&self.directory).context(self.directory.display())?;
         let _lock = DirectoryLock::acquire(&self.directory)?;
         // Each tag stays in its JSON file, because those are read in no particular order.
-        for (path, before) in self.stored(&current.space)? {
+        for (saved, before) in self.stored(&current.space)? {
             let mut records = before.clone();
             for tag in before.files.keys().chain(before.pruned.keys()) {
                 if let Some(file) = new.files.remove_entry(tag) {
@@ -225,12 +213,12 @@ impl ImportLedger {
                 }
             }
             if records != before {
-                records.write(&path)?;
+                saved.write(&records)?;
             }
         }
 
         match new.files.keys().next() {
-            Some(unique_name) => new.write(&self.directory.join(format!("{unique_name}.json"))),
+            Some(tag) => state_file(self.directory.join(format!("{tag}.json"))).write(&new),
             None => Ok(()),
         }
     }
@@ -248,11 +236,6 @@ impl Records {
         self.mounts.remove(tag);
         self.pruned.remove(tag);
     }
-
-    fn write(&self, path: &Path) -> Result<()> {
-        let content = serde_json::to_string(self).map_err(io::Error::from)?;
-        replace(path, &content).context(path.display())
-    }
 }
 
 /// Returns the tag for a file that is imported for the first time.
@@ -261,7 +244,7 @@ pub fn new_tag() -> Result<String> {
     Ok(format!("{random:0TAG_LEN$x}"))
 }
 
-fn read_records(path: &Path) -> io::Result<Records> {
-    let file = io::BufReader::new(fs::File::open(path)?);
-    Ok(serde_json::from_reader(file)?)
+fn state_file(path: PathBuf) -> StateFile<Records> {
+    let remedy = "delete it, and later imports retract nothing that the recorded files added";
+    StateFile::new(path, remedy)
 }

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 
 use consilience::platform;
@@ -15,17 +14,17 @@ use consilience::platform;
 use super::repository::Repository;
 use super::tree::{Files, Tree, is_exchange_file};
 use crate::error::{Context, Result};
-use crate::support::state_files::{ensure_directory, read_json};
+use crate::support::state_files::{StateFile, ensure_directory};
 
 pub struct Checkout {
     directory: PathBuf,
-    index: PathBuf,
+    index: StateFile<Files>,
 }
 
 impl Checkout {
     pub fn new(directory: PathBuf) -> Self {
         Self {
-            index: directory.with_extension("json"),
+            index: StateFile::new(directory.with_extension("json"), "sync again"),
             directory,
         }
     }
@@ -42,7 +41,7 @@ impl Checkout {
     pub fn reset(&self, tree: &Tree, repository: &Repository) -> Result<()> {
         ensure_directory(&self.directory)?;
         // Without the index, all files are checked out again.
-        let index: Files = read_json(&self.index).unwrap_or_default();
+        let index = self.index.read().unwrap_or_default();
 
         let mut missing = tree.files.clone();
         for (name, size) in self.sizes()? {
@@ -84,8 +83,7 @@ impl Checkout {
 
     /// Records that the directory is equal to `tree`.
     pub fn record(&self, tree: &Tree) -> Result<()> {
-        let index = serde_json::to_vec(&tree.files).map_err(io::Error::from)?;
-        fs::write(&self.index, index).context(self.index.display())
+        self.index.write(&tree.files)
     }
 
     /// The bytes in all files.

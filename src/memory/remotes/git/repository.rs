@@ -7,64 +7,109 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
 
 use consilience::platform;
+use itertools::Itertools;
 use jiff::Timestamp;
 
-use super::command::{Git, read_text};
+use super::account::Account;
+use super::command::{CACHE, Git, read_text};
+use super::failure::Cause;
 use super::tree::{Blob, PART_MAX, Tree};
 use crate::error::{Context, Error, ErrorKind, Result, ensure};
 
-/// The only local ref. It tells the server what a fetch can leave out.
+/// The only lasting ref. It tells the server what a fetch can leave out.
 const LOCAL_REF: &str = "refs/tip";
+/// The prefix under which a fetch puts the server's refs, until they have been read.
+const FETCHED: &str = "refs/fetched/";
 /// Commits name neither the user nor the machine.
 const COMMITTER: &str = "consilience <consilience@example.invalid>";
 /// Most hosts run no CI for a branch whose commit says so.
 const MESSAGE: &str = "sync [skip ci]\n";
 /// A file with the first commit of the history that the last pruning has kept.
 const PRUNED: &str = "pruned";
+/// A file with the size that the history had when the server last refused to replace it.
+const REFUSED: &str = "refused";
 /// Each commit and fetch adds a pack of two or three files, and many packs make git slow.
 const PACK_FILES_MAX: usize = 128;
 
 pub struct Repository<'a> {
     git: Git<'a>,
+    account: Account,
 }
 
 impl<'a> Repository<'a> {
-    pub fn new(url: &'a str, directory: &'a Path, cancelled: &'a AtomicBool) -> Self {
-        Self {
-            git: Git {
-                url,
-                directory,
-                cancelled,
-            },
+    /// Reads the user's settings, and contacts no server. Fails if git is too old.
+    pub fn open(url: &'a str, directory: &'a Path, cancelled: &'a AtomicBool) -> Result<Self> {
+        let mut git = Git {
+            url,
+            directory,
+            cancelled,
+            overrides: Vec::new(),
+        };
+        git.check_version()?;
+        let account = Account::find(&git);
+        git.overrides = account.overrides();
+        Ok(Self { git, account })
+    }
+
+    /// Fails unless the user can read the server's repository. Creates no cache.
+    pub fn check_access(&self) -> Result<()> {
+        self.transfer(&["ls-remote", "--heads"], &["HEAD"])
+    }
+
+    fn transfer(&self, options: &[&str], refs: &[&str]) -> Result<()> {
+        match self.git.transfer(options, refs) {
+            Ok(_) => Ok(()),
+            Err(error) => Err(self.account.explain(&self.git, error)),
         }
     }
 
-    /// Returns the commit of each of these refs that the server has.
-    pub fn list_remote(&self, refs: &[&str]) -> Result<BTreeMap<String, String>> {
-        let listing = self.git.transfer(&["ls-remote"], refs)?;
-        let rows = listing.lines().filter_map(|line| line.split_once('\t'));
-        Ok(rows
-            .map(|(commit, name)| (name.into(), commit.into()))
-            .collect())
+    /// Fetches these refs with one login, and returns the commit of each that the server has. The
+    /// cache keeps the first such commit. Unlike `ls-remote`, a fetch does not list all other refs.
+    pub fn fetch(&self, names: [&str; 2]) -> Result<[Option<String>; 2]> {
+        self.create_if_missing()?;
+        // Only a pattern may match nothing. A `*` at its end would also match `personal-backup`.
+        let patterns = names.map(|name| name.replacen("consilience", "consil*ience", 1));
+        let refspecs = patterns.map(|pattern| format!("+{pattern}:{FETCHED}{pattern}"));
+        let options = [
+            "fetch",
+            "--progress",
+            "--prune",
+            "--no-tags",
+            "--no-recurse-submodules",
+            "--no-write-fetch-head",
+        ];
+        self.transfer(&options, &refspecs.each_ref().map(String::as_str))?;
+        self.account.record(&self.git)?;
+
+        let format = "--format=%(refname:lstrip=2) %(objectname)";
+        let listing = self.git.local(&["for-each-ref", format, FETCHED])?;
+        let fetched: BTreeMap<_, _> = listing.split_ascii_whitespace().tuples().collect();
+        let commits = names.map(|name| fetched.get(name).copied().map(String::from));
+        if fetched.len() > 1 {
+            // The other history may hold erased data.
+            fs::write(self.git.repository().join(PRUNED), "")?;
+        }
+
+        let mut script = self.git.temporary_file()?;
+        if let Some(commit) = commits.iter().flatten().next() {
+            writeln!(script, "update {LOCAL_REF} {commit}")?;
+        }
+        for name in fetched.keys() {
+            writeln!(script, "delete {FETCHED}{name}")?;
+        }
+        self.git.filter(&["update-ref", "--stdin"], script)?;
+        Ok(commits)
     }
 
-    /// Returns the tree of `commit`, and fetches the ref `name` unless the commit is cached.
-    pub fn fetch(&self, name: &str, commit: &str) -> Result<Tree> {
-        self.create_if_missing()?;
-        let list = || self.git.local(&["ls-tree", "-r", "--long", commit]);
-        let listing = list().or_else(|_| {
-            let options = [
-                "fetch",
-                "--progress",
-                "--no-tags",
-                "--no-recurse-submodules",
-                "--no-write-fetch-head",
-            ];
-            self.git
-                .transfer(&options, &[&format!("+{name}:{LOCAL_REF}")])?;
-            list()
-        })?;
-        Tree::parse(&listing)
+    /// Returns the tree of a commit that was fetched.
+    pub fn tree(&self, commit: &str) -> Result<Tree> {
+        // With `-t`, the limit on the output also ends a walk through millions of empty trees.
+        let listing = self.git.local(&["ls-tree", "-r", "-t", "--long", commit]);
+        let listing = listing.context("cannot list the remote's files")?;
+        let mut files = listing
+            .lines()
+            .filter(|line| !line.starts_with("040000 tree"));
+        Tree::parse(&files.join("\n"))
     }
 
     /// Writes the concatenation of each list of blobs to a file.
@@ -159,21 +204,24 @@ impl<'a> Repository<'a> {
             "--progress",
             "--no-follow-tags",
             "--no-signed",
+            "--no-verify",
             "--recurse-submodules=no",
             &lease,
         ];
         let refspec = format!("{}:{name}", new.unwrap_or_default());
-        match self.git.transfer(&options, &[&refspec]) {
-            Err(error)
-                if error.to_string().contains("[remote rejected]")
-                    && !name.starts_with("refs/heads/") =>
-            {
-                Err(error.with_hint(
-                    "if the host accepts only branches, add the remote again with --branch",
-                ))
-            }
-            result => result.map(drop),
-        }
+        self.transfer(&options, &[&refspec])
+    }
+
+    /// Records that the server has refused to replace the history of `commit`.
+    pub fn record_refusal(&self, commit: &str) -> Result<()> {
+        let size = self.reachable_size(commit)?.to_string();
+        Ok(fs::write(self.git.repository().join(REFUSED), size)?)
+    }
+
+    /// The bytes in the history when the server last refused to replace it, or 0.
+    pub fn refused_size(&self) -> u64 {
+        let size = fs::read_to_string(self.git.repository().join(REFUSED));
+        size.unwrap_or_default().parse().unwrap_or_default()
     }
 
     /// The bytes of all objects in the history of `commit`.
@@ -210,8 +258,9 @@ impl<'a> Repository<'a> {
     /// Starts over with an empty repository, if this one may have caused `error`. Returns whether
     /// it did.
     pub fn rebuild_after(&self, error: &Error) -> Result<bool> {
-        // An empty repository on the server reveals its hash function only in such an error.
-        if error.to_string().contains("algorithm") {
+        let cause = Cause::of(error);
+        // The server reveals its hash function only in such an error.
+        if cause == Cause::HashFunction {
             let current = self.git.local(&["rev-parse", "--show-object-format"])?;
             self.create(if current.trim() == "sha1" {
                 "sha256"
@@ -222,13 +271,8 @@ impl<'a> Repository<'a> {
         }
 
         // Fetching everything again is too expensive for a server that merely refuses a push.
-        let is_locked = self
-            .git
-            .repository()
-            .join(format!("{LOCAL_REF}.lock"))
-            .exists();
         let is_intact = error.kind() == ErrorKind::Unreachable
-            && !is_locked
+            && cause != Cause::Locked
             && self.git.local(&["fsck", "--no-dangling"]).is_ok();
         if !is_intact {
             self.delete()?;
@@ -237,11 +281,7 @@ impl<'a> Repository<'a> {
     }
 
     pub fn delete(&self) -> Result<()> {
-        let path = self.git.repository();
-        match platform::remove_dir_all(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            result => result.context(path.display()),
-        }
+        delete_cache(self.git.directory)
     }
 
     fn create_if_missing(&self) -> Result<()> {
@@ -257,5 +297,14 @@ impl<'a> Repository<'a> {
         self.git
             .local(&["init", "--bare", "--quiet", "--template=", &format])
             .map(drop)
+    }
+}
+
+/// Deletes the repository in `directory`, if there is one. Works without git.
+pub fn delete_cache(directory: &Path) -> Result<()> {
+    let path = directory.join(CACHE);
+    match platform::remove_dir_all(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result.context(path.display()),
     }
 }

@@ -7,7 +7,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use ureq::config::RedirectAuthHeaders;
-use ureq::http::{HeaderValue, Response, StatusCode, header};
+use ureq::http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, Body, BodyReader};
 use url::{Host, Url};
@@ -163,19 +163,20 @@ impl Hub {
                         "the model does not exist, or is not public and needs HF_TOKEN and HTTPS";
                     return Err(failure(ErrorKind::Rejected, format!("{status}: {why}")));
                 }
-                _ if is_busy && retries < RETRIES => {}
+                _ if is_busy => {}
                 _ => return Err(failure(ErrorKind::Unreachable, status.to_string())),
             }
 
-            let seconds = response
-                .headers()
-                .get(header::RETRY_AFTER)
-                .and_then(|value| value.to_str().ok()?.parse().ok());
-            sleep(
-                seconds
-                    .map_or(RETRY_DELAY * (1 << retries), Duration::from_secs)
-                    .min(RETRY_DELAY_MAX),
-            );
+            let requested = requested_delay(status, response.headers());
+            if retries == RETRIES {
+                let why = match requested {
+                    Some(delay) => format!("{status}: try again in {} s", delay.as_secs()),
+                    None => status.to_string(),
+                };
+                return Err(failure(ErrorKind::Unreachable, why));
+            }
+            let delay = requested.unwrap_or(RETRY_DELAY * (1 << retries));
+            sleep(delay.min(RETRY_DELAY_MAX));
             retries += 1;
         }
     }
@@ -214,6 +215,20 @@ impl Read for Transfer {
         }
         result.inspect(|count| self.position += *count as u64)
     }
+}
+
+/// Returns the wait that a busy server asks for. Hugging Face names the end of its window in
+/// `RateLimit: "resolvers";r=0;t=55`, which matters only once the limit is reached.
+fn requested_delay(status: StatusCode, headers: &HeaderMap) -> Option<Duration> {
+    let text = |name: &str| headers.get(name)?.to_str().ok();
+    let seconds = |text: &str| text.parse().ok().map(Duration::from_secs);
+    if let Some(delay) = text("retry-after").and_then(seconds) {
+        return Some(delay);
+    }
+    let limit = text("ratelimit").filter(|_| status == StatusCode::TOO_MANY_REQUESTS)?;
+    limit
+        .split([';', ','])
+        .find_map(|part| seconds(part.trim().strip_prefix("t=")?))
 }
 
 /// Whether `name` has the form `OWNER/NAME`, and is safe to put in a URL.

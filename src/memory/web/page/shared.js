@@ -51,11 +51,12 @@ const memoryIds = () => [...servedShared() ? [] : [PERSONAL], ...sharedMemories.
 const memoryName = id => id === PERSONAL ? id : sharedMemories.find(memory => memory.id === id)?.name ?? 'unavailable';
 
 // Shows the notices and the memory filter of a list.
-function showSharedMemories({ shared = [], notices, overdue, warnings }) {
+function showSharedMemories({ shared = [], notices, overdue, unsent, warnings }) {
   sharedMemories = shared;
   $('notices').replaceChildren();
   addNotices($('notices'), notices);
   addNotices($('notices'), overdue);
+  addNotices($('notices'), unsent);
   addNotices($('notices'), warnings);
 
   const selected = filteredMemory();

@@ -4,12 +4,19 @@ use std::fmt;
 
 use crate::model::SpaceName;
 use crate::model::codec::digest;
+use crate::process::FamilyKey;
 
-/// The secret that all nodes of a cluster share.
+/// The secret that all nodes of a cluster share. A rotation keeps some of its bytes, so every name
+/// and key must be derived from all of them.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterKey(pub [u8; 32]);
 
 impl ClusterKey {
+    /// The family and the generation of this key, which must not be that of a shared store.
+    pub fn family_key(&self) -> FamilyKey {
+        FamilyKey::ordinary(self.0)
+    }
+
     /// The key that encrypts a connection before the peers authenticate each other.
     pub fn pre_shared_key(&self) -> [u8; 32] {
         blake3::derive_key("consilience 1 pre-shared key", &self.0)

@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::SpaceName;
 use crate::model::codec::encode;
-use crate::net::proto::saved::SavedSpaces;
+use crate::model::{Channel, SavedSpaces, SpaceName};
 use crate::net::proto::wire::{SET_KEYS_MAX, SpaceSet, hash64, space_key};
 use crate::tombstone;
 
-/// The configured and the added spaces, minus the paused and the dropped ones.
+/// The spaces that [`SavedSpaces`] allows for peers, minus the dropped ones, indexed for lookups.
 ///
 /// Without configured spaces, the store's saved choice applies. Unlike a configuration, that choice
 /// always includes the settings space.
@@ -137,16 +136,25 @@ impl Selection {
     }
 
     fn rebuild(&mut self) {
-        let mut excluded = &self.overrides.paused | &self.dropped;
-        self.listed = match self.limit() {
-            None => excluded.into_iter().collect(),
-            Some(configured) => {
-                let wanted = configured.iter().chain(&self.overrides.added);
-                // Inserting also skips duplicates.
-                let selected = wanted.filter(|space| excluded.insert((*space).clone()));
-                selected.cloned().collect()
-            }
+        let is_selected = |space: &SpaceName| {
+            let configured = self.configured.as_deref();
+            self.overrides.selects(space, Channel::Peers, configured)
+                && !self.dropped.contains(space)
         };
+        let mut listed: Vec<_> = match self.limit() {
+            None => self
+                .overrides
+                .paused
+                .union(&self.dropped)
+                .cloned()
+                .collect(),
+            Some(limit) => limit.iter().chain(&self.overrides.added).cloned().collect(),
+        };
+        let mut seen = BTreeSet::new();
+        listed.retain(|space| {
+            is_selected(space) == self.limit().is_some() && seen.insert(space.clone())
+        });
+        self.listed = listed;
 
         let tombstones = self.listed.iter().map(tombstone::space_of);
         self.lookup = tombstones.chain(self.listed.iter().cloned()).collect();

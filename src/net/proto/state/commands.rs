@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use libp2p::{Multiaddr, PeerId};
 
-use crate::model::SpaceName;
+use crate::model::{SavedSpaces, SpaceName};
 use crate::net::error::{invalid, own_peer};
 use crate::net::proto::context::Context;
 use crate::net::proto::ids::CallId;
@@ -24,7 +24,6 @@ use crate::net::proto::membership::ticket::Ticket;
 use crate::net::proto::node::Node;
 use crate::net::proto::output::{Action, DialTarget, Job, Output, Response};
 use crate::net::proto::placement::directory::Directory;
-use crate::net::proto::saved::SavedSpaces;
 use crate::net::proto::sync::offer::Room;
 use crate::net::proto::wire::{SPACES_MAX, check_zone, node_key};
 use crate::process::{Decision, Joined};
@@ -94,7 +93,7 @@ impl Commands {
                 self.move_offline(call, key, OldCluster::Unused, node, cx);
             }
             Command::RotateKey(key) => {
-                cx.emit(Output::SaveRotatedKey(call, key.clone()));
+                cx.emit(Output::SaveKey(call, key.clone()));
                 self.pending.insert(call, Pending::SaveRotatedKey(key));
             }
             Command::Decide(peer, _) if peer == node.cluster.own.contact.id => {
@@ -353,7 +352,7 @@ impl Commands {
             let message = "this node is already joining a cluster";
             return cx.reply(call, Err(Error::new(ErrorKind::Busy, message)));
         }
-        if let Err(error) = check_may_join(is_same_cluster, old_cluster, node) {
+        if let Err(error) = check_may_join(&ticket.key, old_cluster, node) {
             return cx.reply(call, Err(error));
         }
         if is_same_cluster && node.cluster.peers.is_linked(&ticket.peer) {
@@ -389,7 +388,7 @@ impl Commands {
         if key == *node.key() {
             return cx.reply(call, Ok(Response::Done));
         }
-        if let Err(error) = check_may_join(false, old_cluster, node) {
+        if let Err(error) = check_may_join(&key, old_cluster, node) {
             return cx.reply(call, Err(error));
         }
 
@@ -482,10 +481,14 @@ impl Commands {
     }
 }
 
-fn check_may_join(is_same_cluster: bool, old_cluster: OldCluster, node: &Node) -> Result<()> {
+fn check_may_join(key: &ClusterKey, old_cluster: OldCluster, node: &Node) -> Result<()> {
+    node.key()
+        .family_key()
+        .check_replacement(&key.family_key())?;
+
     let peers = &node.cluster.peers;
     let count = peers.select(|peer| peer.last_contact.is_some()).len();
-    if !is_same_cluster && count > 0 && old_cluster == OldCluster::Unused {
+    if key != node.key() && count > 0 && old_cluster == OldCluster::Unused {
         let message = format!(
             "this store is already in another cluster (other nodes there: {count}): leave that \
              one first (join --replace)"

@@ -15,13 +15,12 @@ use super::progress::Comparison;
 use super::schedule::{IDLE_INTERVAL_MAX, Schedule};
 use super::session::{CHANGE_DELAY, Session};
 use super::topics::Topics;
-use crate::model::SpaceName;
+use crate::model::{SavedSpaces, SpaceName};
 use crate::net::proto::cluster::{Cluster, KnownNode};
 use crate::net::proto::context::Context;
 use crate::net::proto::input::{Polled, PullResult, Pulled, StoredSpaces};
 use crate::net::proto::output::{Action, Job};
 use crate::net::proto::placement::selection::Selection;
-use crate::net::proto::saved::SavedSpaces;
 use crate::net::proto::wire::{
     CONTACTS_MAX, Contact, EARLIER_OFFERED_MAX, Hello, SET_KEYS_MAX, SPACES_MAX, SpaceKey,
     SpaceSet, space_key,

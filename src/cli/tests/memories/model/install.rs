@@ -247,3 +247,13 @@ fn a_download_sends_the_token_waits_for_a_busy_server_and_resumes() {
     let user = User::new();
     succeeds(download(&user, &endpoint, &["a/b"]).env("HF_TOKEN", "made-up"));
 }
+
+#[test]
+fn a_download_reads_the_wait_from_the_rate_limit_of_the_hub() {
+    let head = "429 Too Many Requests\r\nratelimit: \"resolvers\";r=0;t=0";
+    let endpoint = raw_hub(move |_| response(head, 0, b""));
+    let user = User::new();
+    let output = download(&user, &endpoint, &["a/b"]).output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(error.contains("try again in 0 s"), "{error}");
+}

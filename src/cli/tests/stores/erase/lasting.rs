@@ -49,7 +49,9 @@ fn backdate(folder: &Path) {
 
 fn files(folder: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(folder).unwrap();
-    entries.map(|entry| entry.unwrap().path()).collect()
+    let paths = entries.map(|entry| entry.unwrap().path());
+    // Markers have no extension.
+    paths.filter(|path| path.extension().is_some()).collect()
 }
 
 #[test]

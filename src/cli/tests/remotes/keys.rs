@@ -1,0 +1,199 @@
+//! Tests for the rules of key rotation that `key_histories.rs` does not reach.
+
+use std::fs;
+use std::path::PathBuf;
+
+use super::{Machine, URL, World};
+
+const REPLACED: &str = "another machine has replaced the key";
+
+/// Writes a key of one fixed family, and returns the option that uses it.
+fn key(world: &World, generation: u32) -> String {
+    let path = world.path().join(generation.to_string());
+    fs::write(&path, format!("{:024x}{generation:08x}{:032x}", 7, 7)).unwrap();
+    format!("--cluster-key {} --yes", path.display())
+}
+
+/// Creates a folder, and returns the command that exchanges with it.
+fn folder(world: &World, name: &str) -> String {
+    let path = world.path().join(name);
+    fs::create_dir(&path).unwrap();
+    format!("exchange {}", path.display())
+}
+
+#[test]
+fn generations_wrap_around_and_a_store_never_goes_back() {
+    let world = World::new();
+    let [laptop, desktop] = ["laptop", "desktop"].map(|name| world.machine(name));
+    let exchange = folder(&world, "folder");
+    let with_last_key = format!("{exchange} {}", key(&world, u32::MAX));
+    laptop.ok(&with_last_key);
+    laptop.ticket("invite --rotate");
+    assert_eq!(laptop.key()[11..16], [7, 0, 0, 0, 0]);
+    assert_ne!(laptop.key()[16..], 7_u128.to_be_bytes());
+
+    laptop.ok(&exchange);
+    desktop.says(14, &with_last_key, REPLACED);
+    laptop.says(14, &with_last_key, "newer key");
+
+    // The new key needs only a saved remote, which the store keeps.
+    let [path, away] = ["folder", "away"].map(|name| world.path().join(name));
+    let add = format!("remote add {} --yes", path.display());
+    desktop.ok(&format!(
+        "{exchange} --cluster-key {}/cluster.key --yes",
+        laptop.store.display()
+    ));
+    desktop.ok("cite tea chat");
+    desktop.ok(&add);
+    laptop.ok(&add);
+    fs::rename(&path, &away).unwrap();
+    let ticket = laptop.ticket("invite --rotate");
+    assert!(laptop.remotes()[0]["unsent_changes"].as_u64() > Some(0));
+
+    fs::rename(away, path).unwrap();
+    laptop.ok("sync");
+    desktop.ok("cite coffee chat");
+    desktop.join(&format!("{ticket} --replace"));
+    assert_eq!(desktop.remotes()[0]["summary"], "ok");
+    laptop.ok("sync");
+    laptop.ok("get coffee");
+}
+
+#[test]
+fn a_rival_stops_all_remotes_unless_it_is_far_ahead() {
+    let world = World::new();
+    let [laptop, lost] = ["laptop", "lost"].map(|name| world.machine(name));
+    let [own, near, far] = ["own", "near", "far"].map(|name| folder(&world, name));
+    laptop.ok(&format!("{own} {}", key(&world, 0)));
+    lost.ok(&format!("{near} {}", key(&world, 10)));
+    lost.ok(&format!("{far} {}", key(&world, 11)));
+
+    laptop.says(14, &far, "the file gen-0000000b-");
+    laptop.ok(&own);
+    laptop.says(14, &near, "invite --rotate");
+    laptop.says(14, &own, REPLACED);
+
+    laptop.ok("leave");
+    laptop.ok(&folder(&world, "new"));
+}
+
+#[test]
+fn a_stopped_machine_publishes_no_key_of_a_shared_memory() {
+    let world = World::new();
+    let [laptop, desktop] = ["laptop", "desktop"].map(|name| world.machine(name));
+    let exchange = folder(&world, "folder");
+    let with_new_key = format!("{exchange} {}", key(&world, 1));
+    laptop.ok(&with_new_key);
+    desktop.says(14, &format!("{exchange} {}", key(&world, 0)), REPLACED);
+
+    desktop.ticket("share shop");
+    let store = consilience::Store::open(&desktop.store).unwrap();
+    assert!(store.cluster().existing_settings().unwrap().is_none());
+    store.close();
+
+    desktop.ok(&with_new_key);
+    laptop.ok(&exchange);
+    laptop.ok("--memory shop status");
+}
+
+#[test]
+fn a_renamed_file_does_not_make_a_store_take_itself_for_a_copy() {
+    let world = World::new();
+    let [older, newer] = ["older", "newer"].map(|name| world.machine(name));
+    let exchange = format!("{} {}", folder(&world, "folder"), key(&world, 0));
+    let files = || -> Vec<PathBuf> {
+        let entries = fs::read_dir(world.path().join("folder")).unwrap();
+        entries.map(|entry| entry.unwrap().path()).collect()
+    };
+    let publish = |machine: &Machine, id: &str| {
+        let before = files();
+        machine.ok(&format!("cite {id} chat"));
+        machine.ok(&exchange);
+        files()
+            .into_iter()
+            .find(|file| !before.contains(file))
+            .unwrap()
+    };
+    publish(&older, "oslo");
+    let own = publish(&newer, "tea");
+    fs::rename(publish(&older, "cat"), own).unwrap();
+
+    let replica = || crate::json(&newer.ok("status --json"))["replica"].take();
+    let before = replica();
+    newer.ok(&exchange);
+    assert_eq!(replica(), before);
+}
+
+/// Replaces the key with one of another family, as earlier versions did. Their line in
+/// `former-keys` ended with `suffix`.
+fn replace_key_as_before(machine: &Machine, suffix: &str) {
+    let derive = |context| blake3::Hash::from(blake3::derive_key(context, &machine.key()));
+    let id = derive("consilience 1 exchange: which key").to_hex();
+    let secret = derive("consilience 1 exchange: nodes");
+    let line = format!("{} {secret}{suffix}\n", &id[..16]);
+    fs::write(machine.store.join("former-keys"), line).unwrap();
+    fs::write(machine.store.join("cluster.key"), "7".repeat(64)).unwrap();
+}
+
+#[test]
+fn an_erasure_deletes_the_files_from_before_a_rotation_by_an_earlier_version() {
+    let world = World::new();
+    let laptop = world.laptop();
+    let [desktop, lost] = ["desktop", "lost"].map(|name| world.paired_with(&laptop, name));
+    lost.ok("observe door --text erased-marker");
+    lost.ok("sync");
+    desktop.ok("sync");
+    for (machine, suffix) in [(&laptop, ""), (&desktop, " adopted")] {
+        replace_key_as_before(machine, suffix);
+        machine.ok("sync");
+    }
+
+    let text = || world.repository.plaintext(&[lost.key(), laptop.key()]);
+    assert!(text().contains("erased-marker"));
+    desktop.ok("erase door");
+    desktop.ok("sync");
+    assert!(!text().contains("erased-marker"));
+}
+
+#[test]
+fn a_key_that_an_earlier_version_has_rotated_is_refused_until_the_store_leaves() {
+    let world = World::new();
+    let laptop = world.laptop();
+    let lost = world.paired_with(&laptop, "lost");
+    replace_key_as_before(&laptop, "");
+
+    let join = format!("join --replace {} --yes", lost.ticket("invite"));
+    laptop.says(14, &join, "newer key");
+    let exchange = folder(&world, "folder");
+    let file = lost.store.join("cluster.key");
+    let adopt = format!("{exchange} --cluster-key {} --yes", file.display());
+    laptop.says(14, &adopt, "newer key");
+
+    laptop.ok("leave");
+    laptop.ok(&join);
+    assert_eq!(laptop.key(), lost.key());
+}
+
+#[test]
+fn without_force_pushes_a_rotation_sends_only_its_markers() {
+    let world = World::new();
+    let repository = &world.repository;
+    let laptop = world.machine("laptop");
+    laptop.ok("observe door --text erased-marker");
+    laptop.ok(&format!("remote add {URL} --branch --yes"));
+    let desktop = world.paired_with(&laptop, "desktop");
+    repository.git("config receive.denyNonFastForwards true");
+    let before = repository.git("rev-parse consilience/personal");
+
+    laptop.ok("erase door");
+    laptop.ticket("invite --rotate");
+    laptop.says(13, "sync", "permission to force push");
+    let diff = format!("diff --name-only {} consilience/personal", before.trim());
+    assert!(!repository.git(&diff).contains(".consilience"));
+    desktop.says(13, "sync", REPLACED);
+
+    repository.git("config receive.denyNonFastForwards false");
+    laptop.ok("sync");
+    let text = repository.plaintext(&[desktop.key(), laptop.key()]);
+    assert!(!text.contains("erased-marker"));
+}

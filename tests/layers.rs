@@ -30,6 +30,17 @@ const LAYERS: [&str; 17] = [
     "compat",
     "sim",
 ];
+/// Like [`LAYERS`], for the package `memory`.
+const MEMORY_LAYERS: [&str; 8] = [
+    "error",
+    "platform",
+    "support",
+    "graph",
+    "search",
+    "facts",
+    "sync",
+    "interfaces",
+];
 /// The packages in `src` other than the library.
 const PACKAGES: [&str; 3] = ["cli", "memory", "python"];
 /// The most Rust files side by side. A directory that needs more holds several features.
@@ -181,6 +192,24 @@ fn dependencies_point_one_way() {
 }
 
 #[test]
+fn dependencies_in_memory_point_one_way() {
+    let rank = |layer: &str| MEMORY_LAYERS.iter().position(|name| *name == layer);
+    for mut file in all_files() {
+        if file.module.remove(0) != "memory" || ["lib", "tests"].contains(&file.layer()) {
+            continue;
+        }
+        let path = file.path.display();
+        let own = rank(file.layer()).unwrap_or_else(|| panic!("{path} belongs to no layer"));
+        for used in file.lines.iter().flat_map(|code| from_root(&file, code)) {
+            assert!(
+                rank(used).is_some_and(|rank| rank <= own),
+                "{path} uses {used}"
+            );
+        }
+    }
+}
+
+#[test]
 fn every_module_belongs_to_a_layer() {
     let violations = find_violations(|file, _| {
         (!LAYERS.contains(&file.layer()))
@@ -234,10 +263,10 @@ const WRITES: [&str; 22] = [
 const WRITERS: [&str; 10] = [
     "memory/facts/commit",
     // These write records of members and remotes, in other spaces than the facts.
-    "memory/remotes/offers",
-    "memory/sharing/authors",
-    "memory/sharing/list",
-    "memory/sharing/members",
+    "memory/sync/remotes/offers",
+    "memory/sync/sharing/authors",
+    "memory/sync/sharing/list",
+    "memory/sync/sharing/members",
     // These give users the library's own operations on patterns.
     "cli/commands/demo",
     "cli/commands/demo/conflicts",

@@ -14,6 +14,7 @@
 
 mod arguments;
 mod commands;
+mod compat;
 mod failure;
 mod node;
 mod options;
@@ -39,6 +40,8 @@ use commands::replication::{
     cluster, exchange, join, placement, remote, serve, service, status, sync,
 };
 use commands::{demo, maintenance, team};
+#[doc(hidden)]
+pub use compat::Syncing;
 use failure::{Code, Failure, Result};
 use options::Cli;
 use stores::shared;

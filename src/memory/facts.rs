@@ -18,7 +18,7 @@ pub mod apply;
 mod commit;
 pub mod copy;
 pub mod edit;
-pub mod erase;
+pub mod import;
 mod lookup;
 mod memory;
 mod pin;

@@ -4,7 +4,8 @@
 //! builds the graph of a space, which [`cache`] keeps current. [`matcher`] finds facts by the names
 //! and words that a user typed. [`provenance`] and [`import_episodes`] read their origin from
 //! episode ids, and [`deleter`] who deleted them. [`privacy`] and [`refusal`] decide what must stay
-//! out of a shared memory.
+//! out of a shared memory. [`pins`] reads the user's pins, and [`workspace`] finds the project of a
+//! directory.
 //!
 //! Nothing here writes to a space: [`Memory`](crate::Memory) does.
 
@@ -15,6 +16,7 @@ pub mod ids;
 pub mod import_episodes;
 pub mod matcher;
 pub mod pattern;
+pub mod pins;
 pub mod privacy;
 pub mod provenance;
 pub mod record;
@@ -22,3 +24,4 @@ pub mod refusal;
 pub mod secrets;
 pub mod tokens;
 pub mod view;
+pub mod workspace;

@@ -45,31 +45,21 @@
 //! Operations that delete, overwrite or restore by name or text come in two steps. The first, such
 //! as [`Memory::select_about`], changes nothing, so that the caller can show its result and ask.
 
-mod catalog;
 mod error;
 mod facts;
 mod graph;
-pub mod home;
-mod import;
-pub mod mcp;
-mod pins;
+mod interfaces;
 mod platform;
-mod recall;
-pub mod remotes;
-mod retrieval;
-#[doc(hidden)]
-pub mod router;
-pub mod semantic;
-pub mod setup;
-pub mod sharing;
+mod search;
 #[doc(hidden)]
 pub mod support;
-pub mod web;
-mod workspace;
+mod sync;
 
 pub use error::{Error, ErrorKind, Result};
 pub use facts::copy::{Copied, CopyMode, FactCopy};
-pub use facts::erase::Erased;
+pub use facts::import::follow::{Follower, Following};
+pub use facts::import::parse::{Import, Opener};
+pub use facts::import::transfer::{ImportLedger, Imported, Outcome, Retraction};
 pub use facts::remember::{NewFact, Remembered};
 pub use facts::restore::Selection;
 pub use facts::select::{About, AboutOptions, FoundFact};
@@ -78,17 +68,20 @@ pub use graph::deleter::COMMAND_LINE;
 #[doc(hidden)] // for the command line and Python
 pub use graph::group::fact_key;
 pub use graph::pattern::{Kind, Relation, entity_name, is_statement, statement, text};
+pub use graph::pins::Pins;
 pub use graph::provenance::date;
 #[doc(hidden)] // for the command line
 pub use graph::refusal::{Content, refused_secret};
 pub use graph::secrets::{correction_warning, find_secret, secret_warning};
 pub use graph::view::Entity;
-pub use import::follow::{Follower, Following};
-pub use import::parse::{Import, Opener};
-pub use import::transfer::{ImportLedger, Imported, Outcome, Retraction};
-pub use pins::Pins;
-pub use recall::{Hook, recall};
-pub use retrieval::fusion::merge_results;
 #[doc(hidden)] // for the command line
-pub use retrieval::reader::{Reader, Source};
-pub use retrieval::search::{SearchResult, Searcher};
+pub use interfaces::reader::{Reader, Source};
+pub use interfaces::recall::{Hook, recall};
+pub use interfaces::{mcp, setup, web};
+pub use search::fusion::merge_results;
+pub use search::searcher::{SearchResult, Searcher};
+pub use search::semantic;
+pub use sync::erase::Erased;
+#[doc(hidden)]
+pub use sync::router;
+pub use sync::{home, remotes, sharing};

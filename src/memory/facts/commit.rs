@@ -16,7 +16,7 @@ use itertools::Itertools;
 use crate::error::{Context, Result};
 use crate::graph::deleter::Deleter;
 use crate::graph::pattern::text;
-use crate::pins::{check_pinnable, pin_id, revision};
+use crate::graph::pins::{check_pinnable, pin_id, revision};
 use crate::support::store::{default_if, default_if_too_old};
 
 /// The writes of a batch, in the order in which they are made.

@@ -13,7 +13,7 @@ use super::session::Session;
 use crate::error::Result;
 use crate::graph::cache::ViewCache;
 use crate::graph::view::GraphView;
-use crate::retrieval::search::Searcher;
+use crate::search::searcher::Searcher;
 
 /// The facts in one space.
 ///

@@ -5,7 +5,7 @@ use consilience::{Pattern, Space, Store};
 use super::edit::Edit;
 use super::memory::Memory;
 use crate::error::Result;
-use crate::pins::Pins;
+use crate::graph::pins::Pins;
 
 impl Memory {
     /// Pins or unpins a fact, on all machines that have the `personal` store. The pin of a shared

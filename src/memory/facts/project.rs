@@ -10,8 +10,8 @@ use crate::error::{Result, ensure};
 use crate::facts::Memory;
 use crate::graph::pattern::{entity_name, text};
 use crate::graph::record::{Place, REMOTE_SELECTOR, Record, current_records, hash};
+use crate::graph::workspace::{Workspace, entity_key};
 use crate::support::sync::lock;
-use crate::workspace::{Workspace, entity_key};
 
 impl Memory {
     /// Makes later statements record the project of the repository that contains `directory`, so

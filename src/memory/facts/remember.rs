@@ -10,7 +10,7 @@ use crate::facts::{Memory, check_entity, check_text};
 use crate::graph::privacy::{Privacy, is_about_user};
 use crate::graph::refusal::refuse_entity_secrets;
 use crate::graph::view::Entity;
-use crate::sharing::SharedMemory;
+use crate::sync::sharing::SharedMemory;
 
 /// The entity that a fact is about unless the user names another one.
 const USER: &str = "User";

@@ -13,9 +13,9 @@ use jiff::Timestamp;
 use super::edit::Inherited;
 use crate::error::Result;
 use crate::graph::pattern::parse_episode_id;
+use crate::graph::pins::Pins;
 use crate::graph::provenance::current_episodes;
 use crate::graph::record::{CORRECTION, Place, Record, current_places, current_records};
-use crate::pins::Pins;
 use crate::support::sync::lock;
 
 /// One conversation of an assistant, one command or one import.

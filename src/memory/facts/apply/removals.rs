@@ -15,9 +15,9 @@ use crate::graph::group::fact_key;
 use crate::graph::ids::{entity_id, observation_id};
 use crate::graph::import_episodes::{lead_in_ids, line_ids, restored_sources};
 use crate::graph::pattern::{self, Kind, entity_name, statement};
+use crate::graph::pins::Pins;
 use crate::graph::refusal::refuse_secrets;
 use crate::graph::view::{EntityView, GraphView};
-use crate::pins::Pins;
 
 pub struct Removals<'a> {
     pub resolver: &'a Resolver,

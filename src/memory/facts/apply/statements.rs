@@ -13,11 +13,11 @@ use crate::facts::validate::{check_name_and_type, check_relation, check_text};
 use crate::graph::group::fact_key;
 use crate::graph::ids::{entity_id, relation_id};
 use crate::graph::pattern::{self, Kind, Relation, entity_name};
+use crate::graph::pins::check_pinnable;
 use crate::graph::privacy::is_about_user;
 use crate::graph::record::{Place, Record, places_or_unknown};
 use crate::graph::refusal::{refuse_relation_secrets, refuse_secrets};
 use crate::graph::secrets::{correction_warning, labelled, secret_warning};
-use crate::pins::check_pinnable;
 use crate::support::sync::lock;
 
 /// Ends warnings that reach both assistants and users.

@@ -1,0 +1,496 @@
+//! Writes the entities, facts and relations of an import, and decides which episodes they cite.
+//!
+//! A file is cited even on a fact that exists, so that the fact survives when another source
+//! retracts it. Each file is cited once, so repeating an import writes nothing.
+//!
+//! The input is written in batches, to bound the memory of a write. Each batch reads its own
+//! patterns from the space, and so sees what earlier batches and other processes have written.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use consilience::Pattern;
+use itertools::Itertools;
+use jiff::Timestamp;
+
+use super::claims::{Claims, EntityClaim, Line};
+use super::lead_ins::HasVanished;
+use super::legacy::{Fate, fate_under_former_name};
+use super::retraction::Changes;
+use super::revisions::is_retired;
+use crate::error::Result;
+use crate::facts::apply::{Applied, Batch};
+use crate::facts::edit::{Edit, Source};
+use crate::facts::import::parse::project::{NOTE, PREFERENCES};
+use crate::facts::resolve::{Resolution, Resolver};
+use crate::facts::{Memory, missing_relations};
+use crate::graph::deleter::Deleter;
+use crate::graph::group::fact_key;
+use crate::graph::ids::{line_id, observation_id, relation_id};
+use crate::graph::import_episodes::{
+    ASSISTANT_NOTES, Citation, import_episodes, is_edited, is_only_imported, lead_in_id, line_ids,
+};
+use crate::graph::pattern::{entity_name, text};
+use crate::graph::view::GraphView;
+
+/// About this many facts are written at once. A write takes a few kilobytes for each.
+const BATCH_SIZE: usize = 1024;
+
+/// The additions of an import.
+#[derive(Default)]
+pub struct Additions {
+    /// The names of the new entities.
+    pub entities: BTreeSet<String>,
+    /// The number of new facts.
+    pub facts: usize,
+    /// The number of new relations.
+    pub relations: usize,
+    /// The tags of the files that were cited.
+    pub tags: BTreeSet<String>,
+    /// A message for each fact that was deleted or corrected, or appears to contain a secret.
+    pub messages: Vec<String>,
+}
+
+struct Writer<'a> {
+    memory: &'a Memory,
+    claims: &'a Claims<'a>,
+    changes: &'a Changes,
+    has_vanished: HasVanished<'a>,
+    /// The [`line_ids`] of the deleted facts in the trash, which earlier versions do not retire.
+    deleted_lines: BTreeSet<String>,
+    /// The revised facts that imports have moved to the trash, by the first id for their text.
+    retracted: BTreeMap<String, Pattern>,
+    batch: Batch,
+    /// The files that each pattern of the batch cites, by its id. They are collected once, because
+    /// many files can state one pattern.
+    cited: BTreeMap<String, Cited>,
+    /// The time of the latest episode. It advances with each one, to keep the order of the input.
+    clock: Timestamp,
+    additions: Additions,
+}
+
+/// The tags of the files that a fact or an entity cites. `None` stands for any source that is never
+/// retracted, which serves for an untracked file.
+type Cited = BTreeSet<Option<String>>;
+
+impl Additions {
+    /// Writes the revisions, and then the facts of `claims` that are neither present nor deleted.
+    /// After an error, the earlier batches stay.
+    pub fn write(
+        memory: &Memory,
+        claims: &Claims,
+        changes: &Changes,
+        has_vanished: HasVanished,
+    ) -> Result<Self> {
+        write_revisions(memory, claims, changes)?;
+        let mut writer = Writer {
+            memory,
+            claims,
+            changes,
+            has_vanished,
+            deleted_lines: BTreeSet::new(),
+            retracted: BTreeMap::new(),
+            batch: memory.batch()?,
+            cited: BTreeMap::new(),
+            clock: Timestamp::now(),
+            additions: Self::default(),
+        };
+        writer.read_trash()?;
+
+        let mut size = 0;
+        for entity in &claims.entities {
+            let mut lines = entity.lines().peekable();
+            loop {
+                let part = lines.by_ref().take(BATCH_SIZE).collect_vec();
+                writer.plan_part(entity, &part)?;
+                size += 1 + part.len();
+                if size >= BATCH_SIZE {
+                    writer.commit()?;
+                    size = 0;
+                }
+                if lines.peek().is_none() {
+                    break;
+                }
+            }
+        }
+        writer.commit()?;
+        writer.write_relations()?;
+        Ok(writer.additions)
+    }
+}
+
+fn write_revisions(memory: &Memory, claims: &Claims, changes: &Changes) -> Result<()> {
+    for chunk in &changes.revisions.by_id.iter().chunks(BATCH_SIZE) {
+        let mut batch = memory.batch_in(Arc::default())?;
+        for (id, revision) in chunk {
+            let Some(fact) = claims
+                .view
+                .get(id.as_str())
+                .filter(|_| !revision.episodes.is_empty())
+            else {
+                continue;
+            };
+            let (entity, text, episodes) =
+                (&revision.entity, &revision.text, revision.episodes.clone());
+            batch.apply(match fact_key(fact) {
+                Some(_) => Edit::Revise {
+                    fact,
+                    entity,
+                    text,
+                    episodes,
+                },
+                None => Edit::Entity {
+                    name: entity,
+                    kind: text,
+                    source: Source::Import(episodes),
+                },
+            })?;
+        }
+        batch.commit()?;
+    }
+    Ok(())
+}
+
+impl<'a> Writer<'a> {
+    fn read_trash(&mut self) -> Result<()> {
+        for deletion in self.memory.space().trash().list()? {
+            let fact = &deletion.pattern;
+            let Some((name, text)) = fact_key(fact) else {
+                continue;
+            };
+            let first_id = observation_id(name, text);
+            if Deleter::of(&deletion) != Deleter::Import {
+                self.deleted_lines.extend(line_ids(fact));
+            } else if fact.id.as_str() != first_id {
+                self.retracted.entry(first_id).or_insert(deletion.pattern);
+            }
+        }
+        Ok(())
+    }
+
+    fn resolver(&self) -> &Resolver {
+        self.batch.resolver()
+    }
+
+    fn commit(&mut self) -> Result<()> {
+        // A newer view would load every fact that has just been written.
+        let next = self.memory.batch_in(self.resolver().view().clone())?;
+        let committed = std::mem::replace(&mut self.batch, next).commit()?;
+        self.additions.messages.extend(committed.warnings);
+        self.cited.clear();
+        Ok(())
+    }
+
+    fn write_relations(&mut self) -> Result<()> {
+        if self.claims.parsed.relations.is_empty() {
+            return Ok(());
+        }
+        let view = self.claims.view;
+        let mut without_facts = GraphView::default();
+        for name in view.entities.keys().chain(&self.additions.entities) {
+            without_facts.add_name(name);
+        }
+        for relation in view
+            .relations
+            .keys()
+            .filter_map(|(_, id)| view.get(id.as_str()))
+        {
+            without_facts.insert(relation);
+        }
+
+        let mut seen = BTreeSet::new();
+        let missing = missing_relations(&without_facts, self.claims.parsed.relations.clone());
+        for chunk in &missing
+            .into_iter()
+            .filter(|relation| seen.insert(relation_id(relation)))
+            .chunks(BATCH_SIZE)
+        {
+            for relation in chunk {
+                if self.resolver().was_deleted(&relation_id(&relation))? {
+                    self.skip_deleted(&relation.to_string());
+                } else {
+                    self.batch.apply(Edit::Relation(&relation))?;
+                    self.additions.relations += 1;
+                }
+            }
+            self.commit()?;
+        }
+        Ok(())
+    }
+
+    /// Plans an entity with some of the lines that one file has about it.
+    fn plan_part(&mut self, entity: &EntityClaim, lines: &[Line]) -> Result<()> {
+        // An entity is older than its facts.
+        let time = self.next_time();
+        let mut has_new_facts = false;
+        for &line in lines {
+            has_new_facts |= self.plan_line(line)?;
+        }
+
+        if let Some(stored) = self.resolver().read(&entity.id)? {
+            return self.update_entity(entity, &stored, time);
+        }
+        if !has_new_facts {
+            if self.resolver().was_deleted(&entity.id)? {
+                self.skip_deleted(&entity.name);
+                return Ok(());
+            }
+            // A heading is not a fact of its own.
+            if entity.file.is_note && !self.claims.view.entities.contains_key(&entity.name) {
+                return Ok(());
+            }
+        }
+
+        // The first file that states an entity gives it its type.
+        let kind = if self.cited.contains_key(&entity.id) {
+            ""
+        } else {
+            entity.kind
+        };
+        if let Some(episodes) = self.cite(entity, &entity.id, None, &[], time) {
+            self.batch.apply(Edit::Entity {
+                name: &entity.name,
+                kind,
+                source: Source::Import(episodes),
+            })?;
+        }
+        if !self.claims.view.entities.contains_key(&entity.name) {
+            self.additions.entities.insert(entity.name.clone());
+        }
+        Ok(())
+    }
+
+    /// Returns whether the import writes the fact of `line`.
+    fn plan_line(&mut self, line: Line) -> Result<bool> {
+        if self.changes.revisions.continued.contains(&line.position) {
+            return Ok(true);
+        }
+
+        let (entity, text) = (line.entity.name.as_str(), line.text);
+        let time = self.next_time();
+        let episodes = match self.resolver().resolve(entity, text)? {
+            Resolution::Live(stored) => {
+                // Writing a fact that has concurrent texts would discard the others.
+                if stored.iter().any(|fact| fact.is_conflict)
+                    || is_retired(self.resolver(), &stored[0], line)?
+                {
+                    return Ok(false);
+                }
+                self.cite(
+                    line.entity,
+                    stored[0].id.as_str(),
+                    Some(line),
+                    &stored,
+                    time,
+                )
+            }
+            Resolution::Absent {
+                import_id: Some(id),
+                ..
+            } => {
+                if self.changes.lead_ins.withheld.contains(&line.position) {
+                    self.batch.warn(Some(format!(
+                        "skipped, because its introduction was erased: {entity}: {}",
+                        line.item()
+                    )));
+                    return Ok(false);
+                }
+                if let Some(fate) = self.fate(line)? {
+                    self.skip(line, fate);
+                    return Ok(false);
+                }
+                if let Some(fact) = self.retracted.get(&observation_id(entity, text)).cloned()
+                    && !self.tags(line.entity).is_empty()
+                    && !self.resolver().is_retired(fact.id.as_str())?
+                {
+                    return self.bring_back(&fact, line, time);
+                }
+                self.cite(line.entity, &id, Some(line), &[], time)
+            }
+            // The batch skips the line, and says why.
+            Resolution::Corrected(_) | Resolution::Absent { .. } => Some(Vec::new()),
+        };
+        let Some(episodes) = episodes else {
+            return Ok(false);
+        };
+
+        let applied = self.batch.apply(Edit::State {
+            entity,
+            text,
+            source: Source::Import(episodes),
+        })?;
+        self.additions.facts += usize::from(matches!(applied, Applied::Created(_)));
+        Ok(applied.id().is_some())
+    }
+
+    /// Writes a retracted fact again under its id, which does not follow from its line.
+    fn bring_back(&mut self, fact: &Pattern, line: Line, time: Timestamp) -> Result<bool> {
+        let id = fact.id.as_str();
+        let stored = self.resolver().read(id)?;
+        self.additions.facts += usize::from(stored.is_none() && !self.cited.contains_key(id));
+        if let Some(episodes) = self.cite(line.entity, id, Some(line), stored.as_slice(), time) {
+            self.batch.apply(Edit::Revise {
+                fact,
+                entity: &line.entity.name,
+                text: line.text,
+                episodes,
+            })?;
+        }
+        Ok(true)
+    }
+
+    /// Returns what has happened to the fact of a note's line under another heading or text.
+    fn fate(&self, line: Line) -> Result<Option<Fate>> {
+        let (entity, resolver) = (line.entity, self.resolver());
+        if !entity.file.is_note {
+            return Ok(None);
+        }
+        if let Some(fact) = self.changes.revisions.corrected.get(&line.position) {
+            return Ok(Some(Fate::Corrected(fact.clone().into())));
+        }
+        for former in line.former_texts {
+            match resolver.resolve(&entity.name, former)? {
+                Resolution::Corrected(fact) => return Ok(Some(Fate::Corrected(fact))),
+                Resolution::Absent {
+                    import_id: None, ..
+                } => return Ok(Some(Fate::Deleted)),
+                Resolution::Absent { .. } | Resolution::Live(_) => {}
+            }
+        }
+
+        let tags = self.tags(entity).iter().map(String::as_str);
+        let scopes = tags.chain(entity.file.record.map(|_| ASSISTANT_NOTES));
+        for (text, scope) in line.texts().cartesian_product(scopes) {
+            // What another note said without this lead-in is another statement, unless it was
+            // erased. An erasure by an earlier version makes a line vanish without a record.
+            let is_whole = text == line.text;
+            if resolver.is_retired(&lead_in_id(scope, text))?
+                || (is_whole || scope != ASSISTANT_NOTES) && self.is_removed(scope, text)?
+                || (self.has_vanished)(&entity.name, text)
+                    && (is_whole || !self.is_removed(ASSISTANT_NOTES, text)?)
+            {
+                return Ok(Some(Fate::Deleted));
+            }
+        }
+        fate_under_former_name(resolver, line)
+    }
+
+    fn is_removed(&self, scope: &str, text: &str) -> Result<bool> {
+        let id = line_id(scope, text);
+        Ok(self.deleted_lines.contains(&id) || self.resolver().is_retired(&id)?)
+    }
+
+    fn skip(&mut self, line: Line, fate: Fate) {
+        match fate {
+            Fate::Deleted => self.skip_deleted(&format!("{}: {}", line.entity.name, line.text)),
+            Fate::Corrected(fact) => self.batch.warn(Some(format!(
+                "\"{}\" was corrected to \"{}\" under \"{}\" and was not added again",
+                line.text,
+                text(&fact),
+                entity_name(&fact)
+            ))),
+        }
+    }
+
+    fn skip_deleted(&mut self, fact: &str) {
+        self.batch
+            .warn(Some(format!("skipped deleted fact: {fact}")));
+    }
+
+    /// Cites a tracked file on a stored entity that only imports have written.
+    fn update_entity(
+        &mut self,
+        entity: &EntityClaim,
+        stored: &Pattern,
+        time: Timestamp,
+    ) -> Result<()> {
+        if !is_only_imported(stored) || is_edited(stored) {
+            return Ok(());
+        }
+
+        // Earlier versions gave preferences the type `note`, and merged project rules into them.
+        let is_from_elsewhere = |fact: &Arc<Pattern>| {
+            is_only_imported(fact)
+                && !self.claims.contains(fact.id.as_str())
+                && !self.changes.revisions.by_id.contains_key(&fact.id)
+        };
+        let existing = self.claims.view.entities.get(&entity.name);
+        let is_retyped = entity.kind == PREFERENCES
+            && text(stored) == NOTE
+            && existing.is_some_and(|existing| !existing.patterns().any(is_from_elsewhere));
+        let kind = if is_retyped {
+            PREFERENCES
+        } else {
+            text(stored)
+        };
+
+        let mut episodes = self
+            .cite(entity, &entity.id, None, std::slice::from_ref(stored), time)
+            .unwrap_or_default();
+        if episodes.is_empty() && is_retyped {
+            episodes.extend(stored.episodes.first().map(ToString::to_string));
+        }
+        if !episodes.is_empty() {
+            self.batch.apply(Edit::Entity {
+                name: &entity.name,
+                kind,
+                source: Source::Import(episodes),
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Returns the episodes that cite the file of `entity` on the pattern `id`: none if the file is
+    /// not tracked. Returns `None` if this batch or one of the `stored` patterns already cites it.
+    fn cite(
+        &mut self,
+        entity: &EntityClaim,
+        id: &str,
+        line: Option<Line>,
+        stored: &[Pattern],
+        time: Timestamp,
+    ) -> Option<Vec<String>> {
+        let tags = self.tags(entity);
+        let cited = self.cited.entry(id.into()).or_insert_with(|| {
+            let imports = stored
+                .iter()
+                .flat_map(import_episodes)
+                .map(|episode| episode.tag.map(Into::into));
+            imports
+                .chain((!stored.iter().all(is_only_imported)).then_some(None))
+                .collect()
+        });
+        if tags.iter().any(|tag| cited.contains(&Some(tag.clone())))
+            || !cited.insert(tags.first().cloned())
+        {
+            return None;
+        }
+        let (Some(file), Some(tag)) = (&entity.file.path, tags.first()) else {
+            return Some(Vec::new());
+        };
+
+        self.additions.tags.insert(tag.clone());
+        let now = format!("{time:.6}");
+        let time = self.changes.first_imported.get(id).unwrap_or(&now);
+        let citation = Citation {
+            record: entity.file.record,
+            file,
+            tag,
+            time,
+        };
+        let (text, item) = line
+            .map(|line| (line.text, line.item()))
+            .unwrap_or_default();
+        Some(vec![citation.episode(id, &entity.name, text, item)])
+    }
+
+    fn next_time(&mut self) -> Timestamp {
+        self.clock += Duration::from_micros(1);
+        self.clock
+    }
+
+    fn tags(&self, entity: &EntityClaim) -> &'a [String] {
+        self.changes.sources.tags(entity.file.path.as_deref())
+    }
+}

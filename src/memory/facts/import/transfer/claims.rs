@@ -1,0 +1,207 @@
+//! Matches the content of an import with the patterns in the space.
+//!
+//! Nothing is kept for a fact that the space does not have, so a first import needs little more
+//! memory than its input.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use consilience::Pattern;
+use itertools::Itertools;
+
+use crate::facts::import::parse::{Import, SourceFile};
+use crate::graph::ids::{entity_id, observation_id};
+use crate::graph::import_episodes::{import_episodes, is_edited};
+use crate::graph::pattern::entity_name;
+use crate::graph::view::GraphView;
+
+/// The facts in the files of an import, and the stored patterns that they state.
+pub struct Claims<'a> {
+    pub view: &'a GraphView,
+    pub parsed: &'a Import,
+    /// One for each of [`Import::entities`].
+    pub entities: Vec<EntityClaim<'a>>,
+    /// The entities and facts in the space that cite each file, by its tag.
+    cited: BTreeMap<&'a str, Vec<&'a Pattern>>,
+    /// The id of each stored pattern with each file that states it. `None` stands for stdin or a
+    /// pipe.
+    stated: BTreeSet<(&'a str, Option<&'a Path>)>,
+}
+
+/// An entity as one file states it.
+pub struct EntityClaim<'a> {
+    parsed: &'a Import,
+    index: usize,
+    pub file: &'a SourceFile,
+    pub id: String,
+    /// The name, spelled like that of an existing entity.
+    pub name: String,
+    /// The name that earlier versions gave the entity, if it is a different one.
+    pub former_name: Option<String>,
+    pub kind: &'a str,
+}
+
+/// The index of an entity in the input, and that of one of its facts.
+pub type Position = (usize, usize);
+
+/// A fact as one file states it.
+#[derive(Clone, Copy)]
+pub struct Line<'a> {
+    pub entity: &'a EntityClaim<'a>,
+    pub position: Position,
+    pub text: &'a str,
+    /// What earlier versions made of the line, where that differs from `text`.
+    pub former_texts: &'a [String],
+}
+
+impl<'a> Line<'a> {
+    /// Returns the line as it is in its note, without the lines that govern it.
+    pub fn item(self) -> &'a str {
+        self.former_texts.last().map_or(self.text, String::as_str)
+    }
+
+    /// Returns the text, followed by the former ones.
+    pub fn texts(self) -> impl Iterator<Item = &'a str> {
+        [self.text]
+            .into_iter()
+            .chain(self.former_texts.iter().map(String::as_str))
+    }
+}
+
+impl EntityClaim<'_> {
+    pub fn lines(&self) -> impl Iterator<Item = Line<'_>> {
+        let facts = self.parsed.entities[self.index].observations.iter();
+        facts.enumerate().map(|(index, text)| {
+            let position = (self.index, index);
+            let former_texts = self.parsed.former_texts.get(&position);
+            Line {
+                entity: self,
+                position,
+                text,
+                former_texts: former_texts.map_or(&[], Vec::as_slice),
+            }
+        })
+    }
+
+    /// Returns the lines that were facts in earlier versions, and now only introduce others.
+    pub fn introductions(&self) -> impl Iterator<Item = &str> {
+        self.parsed
+            .introductions
+            .get(&self.index)
+            .into_iter()
+            .flatten()
+            .map(String::as_str)
+    }
+
+    /// Returns every text that any version has made of this entity's lines.
+    pub fn texts(&self) -> impl Iterator<Item = &str> {
+        self.lines()
+            .flat_map(Line::texts)
+            .chain(self.introductions())
+    }
+}
+
+impl<'a> Claims<'a> {
+    pub fn new(view: &'a GraphView, parsed: &'a Import) -> Self {
+        let mut cited = BTreeMap::<_, Vec<_>>::new();
+        for pattern in stored_patterns(view) {
+            for tag in import_episodes(pattern).filter_map(|episode| episode.tag) {
+                cited.entry(tag).or_default().push(pattern);
+            }
+        }
+
+        let entities = entity_claims(view, parsed);
+        let mut stated = BTreeSet::new();
+        for entity in &entities {
+            let Some(stored) = view.entities.get(&entity.name) else {
+                continue;
+            };
+            let equal = entity
+                .lines()
+                .flat_map(|line| stored.patterns_with(line.text));
+            // A corrected fact is stated by both its original and its current text.
+            let corrected = entity
+                .texts()
+                .filter_map(|text| view.get(&observation_id(&entity.name, text)))
+                .filter(|holder| entity_name(holder) == entity.name && is_edited(holder));
+            for pattern in equal.chain(corrected).chain(view.get(&entity.id)) {
+                stated.insert((pattern.id.as_str(), entity.file.path.as_deref()));
+            }
+        }
+        Self {
+            view,
+            parsed,
+            entities,
+            cited,
+            stated,
+        }
+    }
+
+    pub fn entities_of(&self, file: &SourceFile) -> &[EntityClaim<'a>] {
+        &self.entities[file.entities.clone()]
+    }
+
+    /// Returns the stored entities and facts that cite a file with one of these tags.
+    pub fn citing(&self, tags: &[String]) -> Vec<&'a Pattern> {
+        let patterns = tags
+            .iter()
+            .filter_map(|tag| self.cited.get(tag.as_str()))
+            .flatten();
+        let mut seen = BTreeSet::new();
+        patterns
+            .copied()
+            .filter(|pattern| seen.insert(&pattern.id))
+            .collect()
+    }
+
+    /// Returns whether a stored pattern cites the file with this tag.
+    pub fn is_cited(&self, tag: &str) -> bool {
+        self.cited.contains_key(tag)
+    }
+
+    /// Returns whether any file of the import states the stored pattern `id`.
+    pub fn contains(&self, id: &str) -> bool {
+        let first = self.stated.range((id, None)..).next();
+        first.is_some_and(|(stated, _)| *stated == id)
+    }
+
+    /// Returns whether the file at `path` states the stored pattern `id`.
+    pub fn is_stated_in(&self, id: &str, path: &Path) -> bool {
+        self.stated.contains(&(id, Some(path)))
+    }
+}
+
+/// Returns the unmerged patterns of all entities and facts.
+pub fn stored_patterns(view: &GraphView) -> impl Iterator<Item = &Pattern> {
+    view.entities.values().flat_map(|entity| {
+        let own = entity.entity.iter().map(|(_, pattern)| pattern);
+        own.chain(entity.patterns()).map(AsRef::as_ref)
+    })
+}
+
+fn entity_claims<'a>(view: &GraphView, parsed: &'a Import) -> Vec<EntityClaim<'a>> {
+    let mut names = parsed
+        .entities
+        .iter()
+        .map(|entity| entity.name.clone())
+        .collect_vec();
+    let mut former_names = parsed.former_names.clone();
+    view.canonicalize_names(names.iter_mut().chain(former_names.values_mut()));
+
+    let mut entities = Vec::with_capacity(names.len());
+    for file in &parsed.files {
+        for index in file.entities.clone() {
+            let name = std::mem::take(&mut names[index]);
+            entities.push(EntityClaim {
+                parsed,
+                index,
+                file,
+                id: entity_id(&name),
+                name,
+                former_name: former_names.remove(&index),
+                kind: &parsed.entities[index].kind,
+            });
+        }
+    }
+    entities
+}

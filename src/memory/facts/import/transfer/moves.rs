@@ -1,0 +1,237 @@
+//! Recognizes the files that were renamed or moved since their last import, by their lines.
+//!
+//! Such a file keeps its tags, and with them its facts and its retired lines. It must be in the
+//! same project, and still have most of its facts. In another directory, those must also be most of
+//! its lines. A file from outside the imported directory must have kept its name too, and either
+//! its entities or all its facts.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::path::{Path, PathBuf};
+
+use consilience::Pattern;
+use itertools::Itertools;
+
+use super::claims::{Claims, EntityClaim};
+use crate::error::Result;
+use crate::facts::import::parse::{SourceFile, auto_memory, project};
+use crate::facts::resolve::Resolver;
+use crate::graph::group::fact_key;
+use crate::graph::ids::line_id;
+use crate::graph::import_episodes::{import_episodes, is_edited, lead_in_id, was_imported_as};
+use crate::graph::pattern::{entity_name, text};
+use crate::graph::record::Place;
+
+/// A file that was imported earlier, and is no longer at its path.
+pub struct Missing<'a> {
+    pub path: &'a Path,
+    pub tags: &'a [String],
+    /// Whether it may be on a disk that is not mounted. Only a file with all its facts succeeds it.
+    pub may_return: bool,
+}
+
+/// A file of the import that has no tag yet.
+pub type Unknown<'a> = (&'a Path, &'a SourceFile);
+
+/// Returns the new path of each moved file, by its old one.
+pub fn find(
+    resolver: &Resolver,
+    claims: &Claims,
+    missing: &[Missing],
+    unknown: &[Unknown],
+) -> Result<BTreeMap<PathBuf, PathBuf>> {
+    let cited = missing
+        .iter()
+        .filter(|file| file.tags.iter().any(|tag| claims.is_cited(tag)))
+        .collect_vec();
+    if cited.is_empty() || unknown.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+
+    // For the text of each fact of a missing file, the unknown files and entities that have it.
+    let facts = cited.iter().flat_map(|file| unedited_facts(claims, file));
+    let mut places: HashMap<&str, BTreeSet<(&Path, &str)>> =
+        facts.map(|fact| (text(fact), BTreeSet::new())).collect();
+    for (path, file) in unknown {
+        for entity in claims.entities_of(file) {
+            for line in entity.texts() {
+                if let Some(places) = places.get_mut(line) {
+                    places.insert((path, &entity.name));
+                }
+            }
+        }
+    }
+
+    let directory = claims.parsed.directory.as_deref();
+    let files: BTreeMap<_, _> = unknown.iter().copied().collect();
+    let mut pairs = Vec::new();
+    for old in &cited {
+        let is_inside = directory.is_some_and(|directory| old.path.starts_with(directory));
+        let is_eligible = |new: &Path| is_inside || new.file_name() == old.path.file_name();
+        let facts = unedited_facts(claims, old);
+        if facts.is_empty() {
+            for (path, file) in unknown.iter().filter(|(path, _)| is_eligible(path)) {
+                if has_retired_line(resolver, claims.entities_of(file), old.tags)?
+                    && may_succeed(resolver, claims, old, (path, file))?
+                {
+                    pairs.push((old.path, *path));
+                }
+            }
+        }
+
+        let mut by_text = Vec::new();
+        let mut by_entity = Vec::new();
+        for fact in &facts {
+            let found = places[text(fact)]
+                .iter()
+                .filter(|(path, _)| is_eligible(path));
+            by_text.extend(found.clone().map(|(path, _)| *path).dedup());
+            by_entity.extend(
+                found
+                    .filter(|(_, name)| is_inside || *name == entity_name(fact))
+                    .map(|(path, _)| *path)
+                    .dedup(),
+            );
+        }
+        let by_entity = tally(by_entity);
+        for (path, count) in tally(by_text) {
+            let has_most = 2 * by_entity.get(path).unwrap_or(&0) > facts.len();
+            if (count == facts.len() || has_most && !old.may_return)
+                && may_succeed(resolver, claims, old, (path, files[path]))?
+            {
+                pairs.push((old.path, path));
+            }
+        }
+    }
+
+    let counts = tally(pairs.iter().flat_map(|(old, new)| [*old, *new]));
+    pairs.retain(|(old, new)| counts[old] == 1 && counts[new] == 1);
+    let mut moves: BTreeMap<PathBuf, PathBuf> = pairs
+        .iter()
+        .map(|(old, new)| (old.into(), new.into()))
+        .collect();
+
+    // If half of a missing directory has moved here, so have its rewritten and deleted files.
+    if let Some(directory) = directory {
+        let origins = pairs
+            .iter()
+            .filter_map(|(old, new)| origin(old, new, directory));
+        for (origin, count) in tally(origins) {
+            let total = cited
+                .iter()
+                .filter(|file| file.path.starts_with(origin))
+                .count();
+            if 2 * count < total || origin.exists() {
+                continue;
+            }
+            for file in missing.iter().filter(|file| !file.may_return) {
+                if let Ok(relative) = file.path.strip_prefix(origin) {
+                    moves
+                        .entry(file.path.into())
+                        .or_insert_with(|| directory.join(relative));
+                }
+            }
+        }
+    }
+    Ok(moves)
+}
+
+/// Returns whether a file with the facts of `old` is no other file that merely has those lines too.
+fn may_succeed(
+    resolver: &Resolver,
+    claims: &Claims,
+    old: &Missing,
+    (path, file): Unknown,
+) -> Result<bool> {
+    if old.path.parent() == path.parent() {
+        return Ok(true);
+    }
+    if !is_same_project(claims, old, (path, file)) {
+        return Ok(false);
+    }
+
+    let facts = claims.citing(old.tags);
+    let texts: BTreeSet<_> = facts.iter().map(|fact| text(fact)).collect();
+    let edited = facts.iter().filter(|fact| is_edited(fact)).collect_vec();
+    let (mut known, mut total) = (0, 0);
+    for line in claims.entities_of(file).iter().flat_map(EntityClaim::lines) {
+        total += 1;
+        for text in line.texts() {
+            if texts.contains(text)
+                || is_retired_in(resolver, old.tags, text)?
+                || edited.iter().any(|fact| was_imported_as(fact, text))
+            {
+                known += 1;
+                break;
+            }
+        }
+    }
+    Ok(2 * known > total)
+}
+
+/// Compares the recorded projects if there are any, and otherwise the paths.
+fn is_same_project(claims: &Claims, old: &Missing, (path, file): Unknown) -> bool {
+    let [before, after] = [old.path, path].map(|path| {
+        path.ancestors()
+            .find(|above| above.ends_with(auto_memory::DIRECTORY))
+    });
+    if file.record.is_some() && before.is_some() && before == after {
+        return true;
+    }
+
+    let mut episodes = claims
+        .citing(old.tags)
+        .into_iter()
+        .flat_map(import_episodes);
+    let own = episodes.find(|episode| old.tags.iter().any(|tag| episode.tag == Some(tag)));
+    let records = [own.map(|episode| episode.record), file.record];
+    match records.map(|record| record.map_or(Place::Unknown, |record| record.place)) {
+        [Place::Unknown, Place::Unknown] => project::may_be_same(old.path, path),
+        [Place::In(old), Place::In(new)] => old.id == new.id || old.canonical == new.canonical,
+        [old, new] => old == new,
+    }
+}
+
+/// Returns whether a line was deleted, corrected or erased in the file with these tags.
+pub fn is_retired_in(resolver: &Resolver, tags: &[String], line: &str) -> Result<bool> {
+    for tag in tags {
+        if resolver.is_retired(&line_id(tag, line))?
+            || resolver.is_retired(&lead_in_id(tag, line))?
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn tally<'a>(paths: impl IntoIterator<Item = &'a Path>) -> BTreeMap<&'a Path, usize> {
+    let counted = paths.into_iter().sorted().dedup_with_count();
+    counted.map(|(count, path)| (path, count)).collect()
+}
+
+fn unedited_facts<'a>(claims: &Claims<'a>, file: &Missing) -> Vec<&'a Pattern> {
+    let mut facts = claims.citing(file.tags);
+    facts.retain(|pattern| fact_key(pattern).is_some() && !is_edited(pattern));
+    facts
+}
+
+/// Returns whether one of the lines of `entities` was retired in the file with these tags.
+fn has_retired_line(
+    resolver: &Resolver,
+    entities: &[EntityClaim],
+    tags: &[String],
+) -> Result<bool> {
+    for line in entities.iter().flat_map(EntityClaim::texts) {
+        if is_retired_in(resolver, tags, line)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns the directory in which `old` had the relative path that `new` has in `directory`.
+fn origin<'a>(old: &'a Path, new: &Path, directory: &Path) -> Option<&'a Path> {
+    let relative = new.strip_prefix(directory).ok()?;
+    old.ancestors()
+        .nth(relative.iter().count())
+        .filter(|_| old.ends_with(relative))
+}

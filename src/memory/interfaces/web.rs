@@ -1,0 +1,359 @@
+//! An HTTP server with the web UI for the cluster and the memories, a health check, metrics,
+//! and optionally MCP.
+//!
+//! Cluster endpoints serve the state that [`Monitor`] last polled, so they are cheap and never
+//! block on the disk. Memory endpoints access the store on blocking threads, with limited
+//! concurrency. Every request passes the access checks first.
+
+mod access;
+mod api;
+mod connections;
+mod copies;
+mod edit;
+mod erase;
+mod filter;
+mod list;
+mod mcp;
+mod overview;
+mod scope;
+mod write_timeout;
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Bytes;
+use axum::extract::{DefaultBodyLimit, State};
+use axum::http::header::{self, HeaderMap};
+use axum::http::{StatusCode, Uri};
+use axum::middleware::from_fn_with_state;
+use axum::response::{Html, IntoResponse, Response};
+use axum::routing::{MethodRouter, get, post};
+use consilience::{Monitor, Store};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+use tokio::net::TcpListener;
+use tokio::runtime::{self, Runtime};
+use tokio::sync::Semaphore;
+use tokio::time::sleep;
+
+use self::access::{Access, MCP_PATH, check};
+pub use self::access::{damaged_token_file, random_token};
+use self::api::Memories;
+use self::connections::accept;
+use self::list::ListRequest;
+use self::scope::Stores;
+use crate::error::{Context, Result};
+use crate::interfaces::mcp::Opener;
+use crate::support::json::well_formed;
+use crate::sync::sharing::SharedMemories;
+
+/// A link to the memories page, inserted into the cluster page. It is not part of that page because
+/// applications that serve it themselves have no memories page.
+const MEMORIES_LINK: &str = "<p><a id=\"memories\" href=\"memories\">Search the facts</a></p>\n</header>\n\
+     <script>document.getElementById('memories').search = location.search</script>";
+
+/// How often the monitor polls the store.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum size of a request body, in bytes: one text plus its JSON overhead.
+const MAX_BODY_BYTES: usize = 512 * 1024;
+/// Maximum number of concurrent memory requests.
+const MAX_MEMORY_REQUESTS: usize = 2;
+
+/// The settings of a [`Server`].
+#[non_exhaustive]
+pub struct Options {
+    /// The address to listen on.
+    pub address: SocketAddr,
+    /// The token that all requests must present. Required unless `address` is a loopback address.
+    pub token: Option<String>,
+    /// The health check fails if a peer has been behind or unreachable for this long.
+    pub alarm_after: Option<Duration>,
+    /// The space that the web UI proposes for new facts. Without it, or if the store has no such
+    /// replicated space, the web UI proposes "default" or else the first space.
+    pub space: Option<String>,
+    /// The shared memories that the web UI covers in addition to the store.
+    pub shared: Option<Arc<SharedMemories>>,
+    /// Serves MCP at `/mcp`. The opener is called when a client first uses the memories, and must
+    /// return a new [`Memory`](crate::Memory) each time, because a memory has one session name.
+    pub mcp: Option<Opener>,
+}
+
+impl Options {
+    /// Creates the settings for `address`, with no token, no alarm and no MCP.
+    pub fn new(address: SocketAddr) -> Self {
+        Self {
+            address,
+            token: None,
+            alarm_after: None,
+            space: None,
+            shared: None,
+            mcp: None,
+        }
+    }
+}
+
+/// A running HTTP server. Dropping it stops the server.
+pub struct Server {
+    url: String,
+    memories_url: String,
+    mcp_url: Option<String>,
+    token_file: Option<PathBuf>,
+    _runtime: Runtime,
+}
+
+impl Server {
+    /// Starts the server. `folder` is the directory of `store`, and `node` names this node.
+    ///
+    /// Without a token in `options`, reads are open. Changes and MCP need a token that is kept in
+    /// the store directory, so that it survives restarts.
+    ///
+    /// Fails if the address cannot be bound, or if the token is invalid or is required but missing.
+    pub fn start(store: &Store, folder: &Path, node: &str, options: Options) -> Result<Self> {
+        let address = options.address;
+        let access = Access::new(address, options.token, folder)?;
+
+        let mut builder = runtime::Builder::new_multi_thread();
+        builder.worker_threads(1).thread_name("consilience-http");
+        let runtime = builder.enable_all().build()?;
+        let listener = runtime.block_on(TcpListener::bind(address));
+        let listener = listener.context(format!("cannot serve HTTP at {address}"))?;
+        let origin = format!("http://{}", listener.local_addr()?);
+        let url = format!("{origin}/");
+        let mcp_url = options.mcp.is_some().then(|| format!("{origin}{MCP_PATH}"));
+        let token_file = access.token_file().map(Path::to_owned);
+        let memories_url = format!("{url}memories?token={}", access.token());
+
+        let monitor = Arc::new(Monitor::new(store, node, options.alarm_after)?);
+        let stores = Stores::new(store, folder, options.shared.clone());
+        let pages = Pages {
+            monitor: monitor.clone(),
+            memories: Arc::new(Memories::new(stores, node, options.space)),
+            memory_slots: Arc::new(Semaphore::new(MAX_MEMORY_REQUESTS)),
+        };
+
+        let routes = Router::new()
+            .route("/", get(async || Html(cluster_page())))
+            .route("/cluster.json", get(cluster))
+            .route("/health", get(health))
+            .route("/metrics", get(metrics))
+            .route("/memories", get(async || Html(memories_page())))
+            .route("/memories.json", get(find))
+            .route("/memory.json", get(details))
+            .route("/deleted.json", get(deleted))
+            .route("/sources.json", reading(Memories::sources))
+            .route("/projects.json", reading(Memories::projects))
+            .route("/version.json", reading(Memories::version))
+            .route("/syncing.json", reading(Memories::syncing))
+            .route("/preview.json", get(preview))
+            .route("/erasure.json", post(preview_erasure))
+            .route("/change.json", post(change))
+            .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
+            .with_state(pages)
+            .merge(options.mcp.map(mcp::routes).unwrap_or_default())
+            .layer(from_fn_with_state(Arc::new(access), check));
+
+        runtime.spawn(accept(listener, routes));
+        runtime.spawn(async move {
+            loop {
+                sleep(POLL_INTERVAL).await;
+                let monitor = monitor.clone();
+                // This fails only after a panic. /health then reports that polling has stopped.
+                let read = tokio::task::spawn_blocking(move || monitor.update());
+                let Ok(()) = read.await else { return };
+            }
+        });
+        Ok(Self {
+            url,
+            memories_url,
+            mcp_url,
+            token_file,
+            _runtime: runtime,
+        })
+    }
+
+    /// Returns the URL of the cluster page.
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Returns the URL of the memories page, including the token that authorizes changes.
+    pub fn memories_url(&self) -> &str {
+        &self.memories_url
+    }
+
+    /// Returns the URL of the MCP endpoint, if it is served.
+    pub fn mcp_url(&self) -> Option<&str> {
+        self.mcp_url.as_deref()
+    }
+
+    /// Returns the file that holds the token. `None` if the caller supplied the token, or if it
+    /// could not be saved.
+    pub fn token_file(&self) -> Option<&Path> {
+        self.token_file.as_deref()
+    }
+}
+
+/// Returns the library's page, with a link to the memories, and with shared memories and remotes.
+fn cluster_page() -> String {
+    Monitor::PAGE
+        .replacen("</header>", MEMORIES_LINK, 1)
+        .replacen(
+            "</main>",
+            concat!(include_str!("web/page/syncing.html"), "</main>"),
+            1,
+        )
+}
+
+/// Returns the memories page, with its styles and scripts inline.
+fn memories_page() -> String {
+    let scripts = concat!(
+        include_str!("web/page/common.js"),
+        include_str!("web/page/shared.js"),
+        include_str!("web/page/edit.js"),
+        include_str!("web/page/preview.js"),
+        include_str!("web/page/list.js"),
+    );
+    include_str!("web/page/memories.html")
+        .replacen("/* styles */", include_str!("web/page/memories.css"), 1)
+        .replacen("/* scripts */", scripts, 1)
+}
+
+/// The state shared by all request handlers.
+#[derive(Clone)]
+struct Pages {
+    monitor: Arc<Monitor>,
+    memories: Arc<Memories>,
+    memory_slots: Arc<Semaphore>,
+}
+
+async fn cluster(State(pages): State<Pages>) -> Response {
+    json_response(StatusCode::OK, pages.monitor.cluster())
+}
+
+async fn health(State(pages): State<Pages>) -> Response {
+    match pages.monitor.health() {
+        Ok(text) => json_response(StatusCode::OK, text),
+        Err(text) => json_response(StatusCode::SERVICE_UNAVAILABLE, text),
+    }
+}
+
+fn json_response(status: StatusCode, text: String) -> Response {
+    (status, [(header::CONTENT_TYPE, "application/json")], text).into_response()
+}
+
+async fn metrics(State(pages): State<Pages>, headers: HeaderMap) -> Response {
+    let accepted = headers
+        .get(header::ACCEPT)
+        .and_then(|accepted| accepted.to_str().ok());
+    let is_openmetrics =
+        accepted.is_some_and(|formats| formats.contains("application/openmetrics-text"));
+    let format = if is_openmetrics {
+        "application/openmetrics-text; version=1.0.0; charset=utf-8"
+    } else {
+        "text/plain; version=0.0.4; charset=utf-8"
+    };
+    match pages.monitor.metrics(is_openmetrics) {
+        Ok(text) => ([(header::CONTENT_TYPE, format)], text).into_response(),
+        Err(problem) => (StatusCode::SERVICE_UNAVAILABLE, problem).into_response(),
+    }
+}
+
+/// Returns a query parameter of a URL. An empty value counts as missing.
+fn query_param(uri: &Uri, name: &str) -> Option<String> {
+    let mut fields = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+    let value = fields.find_map(|(key, value)| (key == name).then(|| value.into_owned()));
+    value.filter(|value| !value.is_empty())
+}
+
+async fn find(State(pages): State<Pages>, uri: Uri) -> Response {
+    let request = match ListRequest::parse(|name| query_param(&uri, name)) {
+        Ok(request) => request,
+        Err(error) => return (StatusCode::BAD_REQUEST, format!("{error}\n")).into_response(),
+    };
+    let find = move |memories: &Memories| memories.find(&request).map(Some);
+    pages
+        .run_blocking(StatusCode::SERVICE_UNAVAILABLE, find)
+        .await
+}
+
+/// Serves a read that has no parameters.
+fn reading(read: fn(&Memories) -> Result<Value>) -> MethodRouter<Pages> {
+    get(move |State(pages): State<Pages>| {
+        pages.run_blocking(StatusCode::SERVICE_UNAVAILABLE, move |memories| {
+            read(memories).map(Some)
+        })
+    })
+}
+
+async fn preview(State(pages): State<Pages>, uri: Uri) -> Response {
+    let [project, prompt] =
+        ["project", "prompt"].map(|name| query_param(&uri, name).unwrap_or_default());
+    let read = move |memories: &Memories| memories.preview(&project, &prompt).map(Some);
+    pages
+        .run_blocking(StatusCode::SERVICE_UNAVAILABLE, read)
+        .await
+}
+
+async fn deleted(State(pages): State<Pages>, uri: Uri) -> Response {
+    let query = query_param(&uri, "query").unwrap_or_default();
+    let memory = query_param(&uri, "memory");
+    let find = move |memories: &Memories| memories.deleted(memory.as_deref(), &query).map(Some);
+    pages
+        .run_blocking(StatusCode::SERVICE_UNAVAILABLE, find)
+        .await
+}
+
+/// Applies a change to facts and responds with the affected pattern ids.
+async fn change(State(pages): State<Pages>, body: Bytes) -> Response {
+    let change = move |memories: &Memories| memories.change(parse_body(&body)?);
+    pages.run_blocking(StatusCode::BAD_REQUEST, change).await
+}
+
+/// Responds with what an erasure would remove. Changes nothing, but is a POST because the list of
+/// ids may not fit in a URL.
+async fn preview_erasure(State(pages): State<Pages>, body: Bytes) -> Response {
+    let preview = move |memories: &Memories| memories.preview_erasure(parse_body(&body)?);
+    pages.run_blocking(StatusCode::BAD_REQUEST, preview).await
+}
+
+fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
+    Ok(serde_json::from_slice(&well_formed(body)).map_err(|error| error.to_string())?)
+}
+
+async fn details(State(pages): State<Pages>, uri: Uri) -> Response {
+    let [space, pattern] =
+        ["space", "pattern"].map(|name| query_param(&uri, name).unwrap_or_default());
+    let memory = query_param(&uri, "memory");
+    let read = move |memories: &Memories| memories.details(memory.as_deref(), &space, &pattern);
+    pages
+        .run_blocking(StatusCode::SERVICE_UNAVAILABLE, read)
+        .await
+}
+
+impl Pages {
+    /// Runs a memory operation on a blocking thread, and responds with status `failure` if it
+    /// fails. The operation holds its concurrency slot until it finishes, even if the client has
+    /// disconnected.
+    async fn run_blocking(
+        self,
+        failure: StatusCode,
+        operation: impl FnOnce(&Memories) -> Result<Option<Value>> + Send + 'static,
+    ) -> Response {
+        let slot = self.memory_slots.acquire_owned().await;
+        let task = tokio::task::spawn_blocking(move || {
+            let _slot = slot;
+            operation(&self.memories)
+        });
+
+        let failed = |error: String| (failure, error + "\n").into_response();
+        match task.await {
+            Ok(Ok(Some(body))) => json_response(StatusCode::OK, format!("{body}\n")),
+            Ok(Ok(None)) => (StatusCode::NOT_FOUND, "no such fact or memory\n").into_response(),
+            Ok(Err(error)) => failed(error.to_string()),
+            Err(error) => failed(error.to_string()),
+        }
+    }
+}

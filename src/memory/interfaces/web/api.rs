@@ -1,0 +1,258 @@
+//! The backend of the web UI's memories page: the details, history and trash of facts, and the
+//! helpers that the other endpoints share.
+//!
+//! Each endpoint is served by one method of [`Memories`], which returns its JSON body. Lists are
+//! capped to keep responses small.
+//!
+//! A fact is a pattern with a text or a label in a replicated space.
+
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use consilience::{EpisodeId, Forgotten, PastChange, Pattern, Snapshot, Space, excerpt};
+use itertools::Itertools;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::scope::{Scope, Stores, labelled};
+use crate::error::Result;
+use crate::facts::Memory;
+use crate::graph::group::{fact_key, merge};
+use crate::graph::pattern::{
+    Kind, Relation, is_memory, label, parse_episode_id, relation, statement, text,
+};
+use crate::graph::pins::Pins;
+use crate::interfaces::reader::{Reader, Shared, Source};
+use crate::support::store::{DEFAULT_SPACE, all_changes, default_if_offline};
+
+/// Maximum number of deleted facts in a response.
+const MAX_DELETED: usize = 200;
+/// Length of a text excerpt in a list, in characters.
+pub const EXCERPT_CHARS: usize = 300;
+/// Maximum number of sources shown for a fact or change.
+const MAX_SOURCES: usize = 5;
+/// Maximum number of relations shown for an entity.
+pub const MAX_RELATIONS: usize = 50;
+/// Maximum number of history entries shown for a fact. The latest are kept.
+const MAX_CHANGES: usize = 50;
+/// Maximum number of concurrently written texts shown for a fact. Each node contributes at most
+/// one, and the user needs to see all of them to resolve the conflict.
+const MAX_OTHER_TEXTS: usize = 64;
+/// Maximum number of members named for a shared memory.
+const MAX_MEMBERS: usize = 20;
+
+/// The facts in all replicated spaces of a store, and in its shared memories.
+pub struct Memories {
+    pub stores: Stores,
+    /// The name of this node.
+    pub node: String,
+    /// The space to propose for new facts, if the user has named one.
+    pub preferred_space: Option<String>,
+}
+
+impl Memories {
+    pub fn new(stores: Stores, node: &str, preferred_space: Option<String>) -> Self {
+        Self {
+            stores,
+            node: node.into(),
+            preferred_space,
+        }
+    }
+
+    /// The full text, the relations and the history of one fact. `None` if it does not exist.
+    pub fn details(&self, memory: Option<&str>, space: &str, id: &str) -> Result<Option<Value>> {
+        let Some(scope) = self.stores.open(memory)? else {
+            return Ok(None);
+        };
+        let Some(space) = scope.space(space)? else {
+            return Ok(None);
+        };
+        let patterns = space.snapshot()?;
+        let Some(pattern) = patterns.get(id).filter(|pattern| is_memory(pattern)) else {
+            return Ok(None);
+        };
+
+        let relations = relations(&patterns, label(pattern)).map(|(relation, _)| relation);
+        let pins = Pins::read(&self.stores.open_served()?.store)?;
+        let pins = pins.of(&space)?;
+        let key = fact_key(pattern);
+        let mut group = patterns
+            .values()
+            .filter(|other| other.id == id || key.is_some() && fact_key(other) == key);
+        let fact = merge(group.clone()).unwrap_or_else(|| pattern.clone());
+        let body = json!({
+            "text": statement(pattern),
+            "other_texts": limited(&fact.other_texts, MAX_OTHER_TEXTS),
+            "revision": revision(&scope, [&*fact]),
+            "relations": limited(relations, MAX_RELATIONS),
+            "is_pinned": group.any(|pattern| pins.contains(pattern)),
+            "history": self.history(&scope, &space, id)?,
+        });
+        let memory = Memory::new(space).into();
+        let source = Source::new(scope.name(), memory, scope.shared.clone());
+        Ok(Some(labelled(&source, body, Some(&fact))))
+    }
+
+    /// Returns the facts deleted in the last 90 days that contain all of `words`, latest first.
+    /// `memory` restricts the list to the personal memory or to a shared one.
+    pub fn deleted(&self, memory: Option<&str>, words: &str) -> Result<Value> {
+        let reader = self.stores.reader(memory)?;
+        let mut deletions = Vec::new();
+        for (source, found) in reader.read(|source| source.memory.forgotten(words))? {
+            deletions.extend(found.into_iter().map(|deletion| (source, deletion)));
+        }
+
+        deletions.sort_by_key(|(_, deletion)| Reverse(deletion.at));
+        let rows = deletions.iter().map(|(source, deletion)| {
+            let Forgotten {
+                pattern, at, by, ..
+            } = deletion;
+            let row = json!({
+                "space": source.memory.space().name(),
+                "pattern": pattern.id,
+                "about": label(pattern),
+                "text": excerpt(&statement(pattern), "", EXCERPT_CHARS),
+                "deleted": seconds(*at),
+                "by": by,
+            });
+            // The trash does not record which machines wrote a fact, so there is no author.
+            labelled(source, row, None)
+        });
+        let body = json!({ "node": self.node, "deleted": limited(rows, MAX_DELETED) });
+        let served = self.stores.open_served()?;
+        Ok(with_shared_memories(body, &served, &reader))
+    }
+
+    /// Returns the name of the space to propose for new facts, given all replicated spaces.
+    pub fn space_for_additions<'a>(&self, spaces: &'a [Space]) -> &'a str {
+        let find = |name: &str| spaces.iter().find(|space| space.name() == name);
+        let preferred = self.preferred_space.as_deref().and_then(find);
+        let space = preferred.or_else(|| find(DEFAULT_SPACE)).or(spaces.first());
+        space.map_or(DEFAULT_SPACE, |space| space.name())
+    }
+
+    /// The changes of a fact, latest first.
+    fn history(&self, scope: &Scope, space: &Space, id: &str) -> Result<Value> {
+        let changes = all_changes(space, id)?;
+        let own_replica = scope.store.status()?.replica;
+        let names = default_if_offline(scope.store.cluster().replicas())?;
+
+        // Most facts have only ever had one text. The page already shows it, so omit it here.
+        let texts: BTreeSet<&str> = changes.iter().filter_map(written_text).collect();
+        let rows = changes.iter().rev().map(|change| {
+            let node = change
+                .replica
+                .as_ref()
+                .map(|replica| match names.get(replica) {
+                    _ if *replica == own_replica => &self.node,
+                    name => name.unwrap_or(replica),
+                });
+            let text = written_text(change).filter(|_| texts.len() > 1);
+            json!({
+                "time": change.at.map(seconds),
+                "node": node,
+                "sources": sources(&change.episodes),
+                "removed": change.removed.len(),
+                "confidence": change.confidence,
+                "text": text.map(|text| excerpt(text, "", EXCERPT_CHARS)),
+                "is_partial": change.is_partial,
+            })
+        });
+        Ok(limited(rows, MAX_CHANGES))
+    }
+}
+
+/// Adds the shared memories and the notices to a response, if the user has a shared memory.
+pub fn with_shared_memories(mut body: Value, served: &Scope, reader: &Reader) -> Value {
+    if served.shared.is_some() || reader.has_shared() {
+        let served = served.shared.iter().map(|shared| describe(shared, true));
+        let attached = reader.attached.iter().map(|shared| describe(shared, false));
+        body["shared"] = served.chain(attached).collect();
+        body["notices"] = reader.problems().into();
+    }
+    body
+}
+
+/// Describes a shared memory and its current members.
+fn describe(shared: &Shared, is_served: bool) -> Value {
+    let members = shared.membership.list().iter();
+    let members = members.filter(|member| !member.is_removed);
+    json!({
+        "id": shared.memory.id(),
+        "name": shared.memory.name(),
+        "is_served": is_served,
+        "members": limited(members.map(|member| &member.name), MAX_MEMBERS),
+    })
+}
+
+/// Returns a hash of the ids, labels and texts of patterns. The page sends it back with an edit, so
+/// that the edit fails if it would destroy a text that the user has not seen. Equal patterns have
+/// different revisions in different scopes.
+pub fn revision<'a>(scope: &Scope, patterns: impl IntoIterator<Item = &'a Pattern>) -> String {
+    let mut hasher = blake3::Hasher::new();
+    if scope.shared.is_some() {
+        hasher.update(scope.id().as_bytes());
+    }
+    for pattern in patterns {
+        let content = json!([
+            pattern.id,
+            label(pattern),
+            text(pattern),
+            pattern.other_texts
+        ]);
+        hasher.update(content.to_string().as_bytes());
+    }
+    hasher.finalize().to_hex().to_string()
+}
+
+/// Returns whether a pattern is a fact, as opposed to an entity or a relation.
+pub fn is_fact(pattern: &Pattern) -> bool {
+    matches!(Kind::of(pattern), None | Some(Kind::Observation))
+}
+
+fn written_text(change: &PastChange) -> Option<&str> {
+    change.text.as_ref().map(AsRef::as_ref)
+}
+
+/// Returns the first `max` elements of a list and the number of omitted elements, as JSON.
+pub fn limited<T: Serialize>(list: impl IntoIterator<Item = T>, max: usize) -> Value {
+    let mut list = list.into_iter();
+    let shown: Vec<T> = list.by_ref().take(max).collect();
+    json!({ "shown": shown, "omitted": list.count() })
+}
+
+pub fn is_relation(pattern: &Pattern) -> bool {
+    Kind::of(pattern) == Some(Kind::Relation)
+}
+
+pub fn sources<'a>(episodes: impl IntoIterator<Item = &'a EpisodeId>) -> Value {
+    limited(
+        episodes
+            .into_iter()
+            .map(|episode| parse_episode_id(episode).0)
+            .sorted()
+            .dedup(),
+        MAX_SOURCES,
+    )
+}
+
+/// The relations that start or end at an entity, each with its pattern.
+pub fn relations<'a>(
+    patterns: &'a Snapshot,
+    name: &str,
+) -> impl Iterator<Item = (Relation, &'a Pattern)> {
+    patterns
+        .values()
+        .filter(|pattern| is_relation(pattern))
+        .filter_map(|pattern| Some((relation(pattern)?, &**pattern)))
+        .filter(|(relation, _)| relation.from == name || relation.to == name)
+        .sorted_by(|(a, _), (b, _)| a.cmp(b))
+}
+
+/// Converts a time to Unix seconds.
+pub fn seconds(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_secs()
+}

@@ -1,0 +1,163 @@
+//! The erasure of facts and its report, for all front ends.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use consilience::{ErasedNode, PatternId, Space, Store};
+
+use crate::error::Result;
+use crate::facts::Memory;
+use crate::facts::edit::Edit;
+use crate::facts::import::transfer::ImportLedger;
+use crate::graph::group::fact_key;
+use crate::graph::pattern::entity_name;
+use crate::support::store::default_if_too_old;
+use crate::sync::sharing::Membership;
+
+/// The result of [`Memory::erase`].
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Erased {
+    /// The ids that were erased: the named ones, and the other ids of the same facts.
+    pub patterns: Vec<String>,
+    /// The progress of each known node, except for those of removed members.
+    pub nodes: Vec<ErasedNode>,
+    /// The patterns that still have erased content. Either a concurrent write has recreated them,
+    /// or they are other facts with an erased text as a conflicting version.
+    pub remaining: Vec<PatternId>,
+    /// Messages for the user, about `remaining` and the files that the facts were imported from.
+    pub messages: Vec<String>,
+}
+
+impl Erased {
+    /// Runs `erase`, which erases `patterns` from `space`, and reports what is left. This is for
+    /// whole spaces and the patterns of other programs. Erase facts with [`Memory::erase`].
+    #[doc(hidden)] // for the command line
+    pub fn report(
+        space: &Space,
+        patterns: Vec<String>,
+        erase: impl FnOnce(&[String]) -> Result<Vec<ErasedNode>>,
+    ) -> Result<Self> {
+        let store = space.store();
+        let ledger = store
+            .directory()
+            .map(|directory| ImportLedger::open(store, &directory))
+            .transpose()?;
+        let mut messages = match &ledger {
+            Some(ledger) => ledger.erasure_warnings(space, &patterns),
+            None => Vec::new(),
+        };
+
+        // After an error, the store may no longer know the files either.
+        let mut nodes = erase(&patterns).map_err(|error| {
+            messages
+                .iter()
+                .fold(error, |error, message| error.with_hint(message))
+        })?;
+        if let Some(ledger) = ledger
+            && let Err(error) = ledger.prune(space)
+        {
+            messages.push(format!(
+                "the store still has the paths of imported files: {error}"
+            ));
+        }
+        if space.inspect().is_shared()?
+            && let Ok(members) = Membership::read(store, None)
+        {
+            // The machines of removed members never receive the request.
+            for member in members.list().iter().filter(|member| member.is_removed) {
+                nodes.retain(|node| node.is_connected || !member.peers.contains(&node.id));
+            }
+        }
+
+        let mut remaining = Vec::new();
+        for id in &patterns {
+            if let Some(pattern) = space.get(id)? {
+                remaining.push(pattern.id);
+                messages.push(format!(
+                    "\"{id}\" still exists because of a concurrent write: review it and erase it again"
+                ));
+            }
+        }
+        Ok(Self {
+            patterns,
+            nodes,
+            remaining,
+            messages,
+        })
+    }
+
+    /// Returns whether all nodes have finished, and nothing remains.
+    pub fn is_complete(&self) -> bool {
+        self.remaining.is_empty() && self.nodes.iter().all(|node| node.is_done)
+    }
+}
+
+impl Memory {
+    /// Erases live or deleted facts from the disks of all nodes, and waits up to `timeout` for the
+    /// connected ones: see [`Space::erase`].
+    ///
+    /// This covers every pattern with the same entity and text, the pins in the user's `personal`
+    /// store, and the history of the whole space. Imports do not bring the facts back. With no ids,
+    /// only the history is erased.
+    pub fn erase<P: AsRef<str>>(
+        &self,
+        ids: impl IntoIterator<Item = P>,
+        personal: &Store,
+        timeout: Duration,
+    ) -> Result<Erased> {
+        let mut named = BTreeSet::new();
+        for id in ids {
+            let id = PatternId::new(id.as_ref()).map_err(consilience::Error::from)?;
+            named.insert(id.to_string());
+        }
+        let mut batch = self.batch()?;
+        batch.apply(Edit::Erase {
+            ids: &named,
+            timeout,
+        })?;
+        let patterns = batch.erased_ids();
+        batch.apply(Edit::ErasePins {
+            ids: &patterns,
+            personal,
+        })?;
+        let conflicts = self.conflicts_with(&patterns)?;
+
+        let mut erased = Erased::report(self.space(), patterns, |_| Ok(batch.commit()?.nodes))?;
+        for id in conflicts {
+            erased.messages.push(format!(
+                "\"{id}\" has an erased text as a conflicting version: review it and erase it too"
+            ));
+            erased.remaining.push(id);
+        }
+        Ok(erased)
+    }
+
+    /// Erases the pins of these patterns, before they are erased without [`Memory::erase`].
+    #[doc(hidden)] // for the command line
+    pub fn erase_pins(&self, ids: &[String], personal: &Store) -> Result<()> {
+        let mut batch = self.batch_in(Arc::default())?;
+        batch.apply(Edit::ErasePins { ids, personal })?;
+        batch.commit().map(drop)
+    }
+
+    /// Returns the other live or deleted facts that have the text of one of `ids` as a conflicting
+    /// version. The user has not named their own texts, so they stay.
+    fn conflicts_with(&self, ids: &[String]) -> Result<Vec<PatternId>> {
+        let ids: BTreeSet<&str> = ids.iter().map(String::as_str).collect();
+        let live = self.space().snapshot()?;
+        let deleted = default_if_too_old(self.space().trash().list())?;
+        let deleted = deleted.iter().map(|deletion| &deletion.pattern);
+        let all = live.values().map(AsRef::as_ref).chain(deleted);
+        let (erased, mut others): (Vec<_>, Vec<_>) =
+            all.partition(|fact| ids.contains(fact.id.as_str()));
+
+        let erased: BTreeSet<_> = erased.into_iter().filter_map(fact_key).collect();
+        others.retain(|fact| {
+            let mut versions = fact.other_texts.iter();
+            versions.any(|text| erased.contains(&(entity_name(fact), text.as_str())))
+        });
+        Ok(others.into_iter().map(|fact| fact.id.clone()).collect())
+    }
+}

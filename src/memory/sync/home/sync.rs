@@ -1,0 +1,130 @@
+//! Syncs once, with every peer and remote that the stores know.
+
+use std::path::Path;
+use std::thread::{self, JoinHandle, sleep};
+use std::time::{Duration, Instant};
+
+use consilience::{PeerStatus, Store, Ticket};
+
+use super::handle::{Home, POLL_INTERVAL, connect_unless_attached};
+use crate::error::Result;
+use crate::support::store::{default_if_offline, is_connected, saved_peers};
+use crate::sync::remotes::{Remote, Report};
+use crate::sync::sharing::PERSONAL;
+
+/// A peer that has not answered after this long counts as offline.
+const DIAL_TIME: Duration = Duration::from_secs(3);
+
+/// The result of [`Home::sync`].
+#[non_exhaustive]
+pub struct SyncReport {
+    /// The name of each memory that knows other nodes, with those that it has synced with.
+    pub peers: Vec<(String, Result<Vec<PeerStatus>>)>,
+    /// The syncs with remotes.
+    pub remotes: Vec<Report>,
+}
+
+impl Home {
+    /// Runs [`add_and_sync`](crate::sync::remotes::Remotes::add_and_sync), and returns the reports
+    /// of the new remote.
+    pub fn add_remote(&self, remote: &Remote) -> Result<Vec<Report>> {
+        let mut reports = self.reporting(|remotes| remotes.add_and_sync(remote))?;
+        reports.retain(|report| report.link.remote() == remote);
+        Ok(reports)
+    }
+
+    /// Syncs the memory with this id, or all memories, with their remotes and reachable peers.
+    /// `timeout` limits each wait for peers. A failure does not stop the other syncs.
+    pub fn sync(&self, memory: Option<&str>, timeout: Duration) -> Result<SyncReport> {
+        let is_selected = |id: &str| memory.is_none_or(|selected| selected == id);
+
+        // The personal memory goes first, because it can bring new memories, keys and remotes.
+        let mut nodes = Vec::new();
+        if is_selected(PERSONAL) && knows_peers(self.store(), self.directory())? {
+            self.connect()?;
+            let node = Node::dial(self.store(), Vec::new())?;
+            // The second round reports a failure.
+            let _ = node.sync(timeout);
+            nodes.push((PERSONAL.into(), Ok(node)));
+        }
+        let mut remotes = self.sync_remotes(memory)?;
+
+        for listed in self.memories().list()? {
+            if listed.is_attached && is_selected(&listed.id) {
+                let node = self.dial_members(&listed.id).transpose();
+                nodes.extend(node.map(|node| (listed.name, node)));
+            }
+        }
+        let sync = |(name, node): (_, Result<Node>)| (name, node.and_then(|n| n.sync(timeout)));
+        let peers: Vec<_> = nodes.into_iter().map(sync).collect();
+
+        let mut reached = peers.iter().flat_map(|(_, result)| result).flatten();
+        if reached.next().is_some() && remotes.iter().all(|report| report.result.is_ok()) {
+            // Pass on what the peers have brought.
+            let mut again = self.sync_remotes(memory)?;
+            again.retain(|report| !matches!(&report.result, Ok(outcome) if outcome.written == 0));
+            remotes.extend(again);
+        }
+        Ok(SyncReport { peers, remotes })
+    }
+
+    /// Returns `None`, and opens no port, if the memory knows no other node.
+    fn dial_members(&self, id: &str) -> Result<Option<Node>> {
+        let memory = self.open_shared(id)?;
+        let former = memory.membership()?.former_peers();
+        let mut contacts = self.memories().contacts(&memory)?;
+        contacts.retain(|ticket| ticket.issuer().is_some_and(|peer| !former.contains(&peer)));
+        if contacts.is_empty() && !knows_peers(memory.store(), memory.directory())? {
+            return Ok(None);
+        }
+
+        connect_unless_attached(memory.store())?;
+        Node::dial(memory.store(), contacts).map(Some)
+    }
+}
+
+fn knows_peers(store: &Store, directory: &Path) -> Result<bool> {
+    let running = default_if_offline(store.cluster().peers())?;
+    Ok(!running.is_empty() || !saved_peers(directory).is_empty())
+}
+
+/// The node of one memory, in this process or in the one that has its store open.
+struct Node {
+    store: Store,
+    deadline: Instant,
+    /// The thread that dials the contacts. Closing the store ends it.
+    dialer: JoinHandle<bool>,
+}
+
+impl Node {
+    fn dial(store: &Store, contacts: Vec<Ticket>) -> Result<Self> {
+        let dialer = store.clone();
+        // A node joins one contact at a time, and learns of the others from that one.
+        let join = move |contact| dialer.cluster().join(&contact).is_ok();
+        Ok(Self {
+            store: store.clone(),
+            deadline: Instant::now() + DIAL_TIME,
+            dialer: thread::Builder::new().spawn(|| contacts.into_iter().any(join))?,
+        })
+    }
+
+    /// Syncs with the peers that are reachable, and returns them.
+    fn sync(&self, timeout: Duration) -> Result<Vec<PeerStatus>> {
+        let cluster = self.store.cluster();
+        let is_settled = |peer: &PeerStatus| is_connected(peer.state) || peer.failure.is_some();
+        let mut peers = loop {
+            let has_dialed = self.dialer.is_finished();
+            let peers = cluster.peers()?;
+            if has_dialed && peers.iter().all(is_settled) || Instant::now() >= self.deadline {
+                break peers;
+            }
+            sleep(POLL_INTERVAL);
+        };
+
+        peers.retain(|peer| is_connected(peer.state) && !peer.through_others);
+        if !peers.is_empty() {
+            cluster.wait(timeout)?;
+        }
+        Ok(peers)
+    }
+}

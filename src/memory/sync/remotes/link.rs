@@ -1,0 +1,497 @@
+//! Syncs one memory with one remote, and records the outcome.
+//!
+//! The directory of a link, `remotes/HASH` in the memory's store, holds a lock, the outcome in
+//! `state.json`, and for git a bare repository and a checkout, which are only caches. The link
+//! to an unsaved folder has no directory, and keeps its outcome in the [`Session`].
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::thread::sleep;
+use std::time::{Duration, Instant, SystemTime};
+use std::{fmt, fs};
+
+use consilience::exchange::{Exchanged, Exchanger, SpaceFilter};
+use consilience::{Channel, ErrorReason, SpaceName, Store, Versions, platform};
+use itertools::Itertools;
+
+use super::folder::{FolderId, UnsavedFolder};
+use super::git::{GitRemote, is_inaccessible};
+use super::list::{DIRECTORY, List, Remote};
+use super::location::Place;
+use super::state::{LinkState, Occasion, Pace};
+use crate::error::{Error, ErrorKind, Result, require};
+use crate::support::state_files::{DirectoryLock, StateFile, ensure_directory};
+use crate::support::store::default_if;
+use crate::sync::sharing::names::PERSONAL;
+use crate::sync::sharing::registry::personal_directory_of;
+
+/// How long to wait for the sync of another process, which may be suspended.
+const LOCK_TIMEOUT: Duration = Duration::from_mins(2);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The most spaces that a status names, so that it fits into a table.
+const NAMES_MAX: usize = 3;
+
+/// A memory that may have remotes. Its store need not be open.
+#[derive(Clone, Debug)]
+pub struct MemoryInfo {
+    /// The id of a shared memory, or [`PERSONAL`].
+    pub id: String,
+    pub name: String,
+    pub directory: PathBuf,
+}
+
+impl MemoryInfo {
+    /// Returns a link for each place that carries this memory, starting with its own remotes.
+    pub fn links(&self, list: &List) -> Vec<Link> {
+        let mut remotes = list.remotes();
+        remotes.retain(|remote| {
+            remote.memory == self.id || remote.memory == PERSONAL && remote.carries_shared
+        });
+        remotes.sort_by_key(|remote| remote.memory != self.id);
+
+        let mut links: Vec<Link> = Vec::new();
+        for remote in remotes {
+            if !links
+                .iter()
+                .any(|link| link.remote.location.is_same_place(&remote.location))
+            {
+                links.push(self.link(remote));
+            }
+        }
+        links
+    }
+
+    pub fn link(&self, remote: &Remote) -> Link {
+        Link {
+            memory: self.clone(),
+            remote: remote.clone(),
+            unsaved: None,
+        }
+    }
+
+    /// Deletes the directories of the links that are not among `links`.
+    pub fn delete_other_links(&self, links: &[Link]) {
+        let entries = fs::read_dir(self.directory.join(DIRECTORY));
+        for path in entries
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| entry.path())
+        {
+            let is_unused = path.is_dir() && links.iter().all(|link| link.directory() != path);
+            if is_unused && let Ok(Some(_lock)) = DirectoryLock::try_acquire(&path) {
+                // If this fails, the next sync tries again.
+                let _ = platform::remove_dir_all(&path);
+            }
+        }
+    }
+}
+
+/// What one thread keeps from one sync to the next.
+#[derive(Default)]
+pub struct Session {
+    /// Setting this kills the running git command.
+    pub cancelled: Arc<AtomicBool>,
+    /// See [`Remotes::ignoring_node`](super::Remotes::ignoring_node).
+    pub ignores_node: bool,
+    /// By the directory of the link. An exchanger remembers which files it has authenticated.
+    pub exchangers: BTreeMap<PathBuf, Exchanger>,
+    /// The states of the links to an unsaved folder, by the id of the memory.
+    pub unsaved: BTreeMap<String, LinkState>,
+    /// By location id, the link that could not log in. While it backs off, the other links to that
+    /// server share its error, so that the user is asked for approval once and not per memory.
+    pub inaccessible: BTreeMap<String, Link>,
+}
+
+impl Session {
+    /// Returns the error of a server that must not be contacted yet.
+    fn outage(&self, location: &str) -> Option<Error> {
+        let state = self.inaccessible.get(location)?.state();
+        if !state.is_waiting(true, &Pace::GIT, SystemTime::now()) {
+            return None;
+        }
+        Some(Error::new(ErrorKind::Unreachable, state.last_error?))
+    }
+}
+
+/// A link, and how far its remote is behind this machine. It is displayed as a few words, such as
+/// "ok" or "2 changes unsent".
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct LinkStatus {
+    /// The memory and the remote.
+    pub link: Link,
+    /// The outcome of the recent syncs.
+    pub state: LinkState,
+    /// The number of changes that the remote may get and does not have, by their version vectors.
+    /// `None` if the memory cannot be read, or has changed since an earlier version synced it.
+    pub unsent: Option<u64>,
+    /// The paused or excluded spaces with changes that the remote lacks. `unsent` omits these.
+    pub left_out: Vec<SpaceName>,
+}
+
+impl LinkStatus {
+    /// Returns whether the last sync succeeded, and no change is unsent.
+    pub fn is_synced(&self) -> bool {
+        self.last_attempt() == "ok" && self.unsent == Some(0)
+    }
+
+    /// Describes the last sync alone: "ok", "failing" or "not tried yet".
+    pub fn last_attempt(&self) -> &'static str {
+        match (&self.state.last_error, self.state.last_success) {
+            (Some(_), _) => "failing",
+            (None, Some(_)) => "ok",
+            (None, None) => "not tried yet",
+        }
+    }
+}
+
+impl fmt::Display for LinkStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let prefix = if self.state.last_error.is_some() {
+            "failing, "
+        } else {
+            ""
+        };
+        match self.unsent {
+            None => write!(f, "{prefix}changes may be unsent"),
+            Some(0) => f.write_str(self.last_attempt()),
+            Some(1) => write!(f, "{prefix}1 change unsent"),
+            Some(count) => write!(f, "{prefix}{count} changes unsent"),
+        }?;
+
+        if !self.left_out.is_empty() {
+            let names = self.left_out.iter().take(NAMES_MAX).join(", ");
+            write!(f, ", leaves out {names}")?;
+        }
+        if self.left_out.len() > NAMES_MAX {
+            write!(f, " and {} more", self.left_out.len() - NAMES_MAX)?;
+        }
+        Ok(())
+    }
+}
+
+/// One memory, and one remote that carries it.
+#[derive(Clone, Debug)]
+pub struct Link {
+    memory: MemoryInfo,
+    remote: Remote,
+    pub(super) unsaved: Option<UnsavedFolder>,
+}
+
+impl Link {
+    /// Returns the name of the memory.
+    pub fn memory(&self) -> &str {
+        &self.memory.name
+    }
+
+    /// Returns the id of a shared memory, or [`PERSONAL`].
+    pub fn memory_id(&self) -> &str {
+        &self.memory.id
+    }
+
+    /// Returns the remote.
+    pub fn remote(&self) -> &Remote {
+        &self.remote
+    }
+
+    /// Returns whether the remote was added for this memory. Otherwise it belongs to the personal
+    /// memory, and reaches only the user's own machines.
+    pub fn is_own(&self) -> bool {
+        self.remote.memory == self.memory.id
+    }
+
+    /// Reads the outcome of the recent syncs. A damaged record counts as empty.
+    pub fn state(&self) -> LinkState {
+        state_file(&self.directory()).read().unwrap_or_default()
+    }
+
+    pub(super) fn directory(&self) -> PathBuf {
+        self.memory
+            .directory
+            .join(DIRECTORY)
+            .join(self.remote.location.id())
+    }
+
+    fn save(&self, state: &LinkState) -> Result<()> {
+        state_file(&self.directory()).write(state)
+    }
+
+    /// Compares `store`, which holds the memory, with what the remote had after the last sync.
+    pub(super) fn status(self, store: Option<&Store>) -> LinkStatus {
+        let state = self.state();
+        let count = |store| -> Result<_> {
+            let mut exchanger = Exchanger::new(store, &self.directory(), None, None)?;
+            exchanger.set_filter(space_filter(store, false)?);
+            let sent = match &state.versions {
+                Some(sent) if state.key_id == exchanger.key_id() => sent,
+                _ => &BTreeMap::new(),
+            };
+            let unsent = if state.versions.is_none() && state.last_success.is_some() {
+                // An earlier version records only the digest.
+                (exchanger.store_digest()?.to_string() == state.synced_digest).then_some(0)
+            } else {
+                Some(exchanger.unsent(sent)?)
+            };
+            Ok((unsent, left_out(store, sent)?))
+        };
+        let (unsent, left_out) = store
+            .and_then(|store| count(store).ok())
+            .unwrap_or_default();
+        LinkStatus {
+            link: self,
+            state,
+            unsent,
+            left_out,
+        }
+    }
+
+    /// Lets the next sync use whichever folder is at the remote's path.
+    pub(super) fn forget_folder(&self) -> Result<()> {
+        if self.state().folder.is_none() {
+            return Ok(());
+        }
+        let _lock = self.lock(Occasion::Request)?;
+        let mut state = self.state();
+        state.folder = None;
+        self.save(&state)
+    }
+
+    /// Syncs `store`, which holds the memory. Returns `None` if no sync is due.
+    pub(super) fn sync(
+        &self,
+        store: &Store,
+        session: &mut Session,
+        occasion: Occasion,
+    ) -> Result<Option<Exchanged>> {
+        let (_lock, mut state) = if self.unsaved.is_some() {
+            (
+                None,
+                session
+                    .unsaved
+                    .get(&self.memory.id)
+                    .cloned()
+                    .unwrap_or_default(),
+            )
+        } else if let Some(lock) = self.lock(occasion)? {
+            (Some(lock), self.state())
+        } else {
+            return Ok(None);
+        };
+        let Some(result) = self
+            .attempt(store, &mut state, session, occasion)
+            .transpose()
+        else {
+            return Ok(None);
+        };
+
+        if result.is_err() && self.key_file().is_none() {
+            // Its store may have been closed. A key file, however, may have been deleted.
+            session.exchangers.remove(&self.directory());
+        }
+        state.record(
+            result.as_ref().map_err(Error::to_string),
+            occasion,
+            SystemTime::now(),
+        );
+        if self.unsaved.is_some() {
+            session.unsaved.insert(self.memory.id.clone(), state);
+            return result.map(Some);
+        }
+        let saved = self.save(&state);
+        result.and_then(|outcome| saved.map(|()| Some(outcome)))
+    }
+
+    fn attempt(
+        &self,
+        store: &Store,
+        state: &mut LinkState,
+        session: &mut Session,
+        occasion: Occasion,
+    ) -> Result<Option<Exchanged>> {
+        let directory = self.directory();
+        let location = self.remote.location.id();
+        let (git, folder, pace) = match &self.remote.location.0 {
+            Place::Git(url) => {
+                let git = GitRemote::new(
+                    url,
+                    &self.memory.id,
+                    self.remote.uses_branch,
+                    &directory,
+                    &session.cancelled,
+                );
+                let checkout = git.checkout_directory();
+                (Some(git), checkout, Pace::GIT)
+            }
+            Place::Folder(path) if self.unsaved.is_some() => (None, path.clone(), Pace::UNSAVED),
+            Place::Folder(path) => (None, path.clone(), Pace::FOLDER),
+        };
+        let is_due = |has_changes| state.is_due(occasion, has_changes, &pace, SystemTime::now());
+        if !is_due(true) {
+            return Ok(None);
+        }
+
+        let outage = session.outage(&location);
+        let exchanger = match session.exchangers.entry(directory.clone()) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let space = self
+                    .unsaved
+                    .as_ref()
+                    .and_then(|unsaved| unsaved.space.clone());
+                entry.insert(Exchanger::new(store, &folder, self.key_file(), space)?)
+            }
+        };
+        let digest = if self.unsaved.is_some() {
+            exchanger.digest()?.to_string()
+        } else {
+            exchanger.set_filter(space_filter(store, session.ignores_node)?);
+            exchanger.store_digest()?.to_string()
+        };
+        if !is_due(digest != state.synced_digest) {
+            return Ok(None);
+        }
+
+        let key_id = exchanger.key_id();
+        let outcome = match (git, outage) {
+            (Some(git), Some(error)) => return git.purge_offline(exchanger).and(Err(error)),
+            (Some(git), None) => {
+                let result = git.sync(exchanger);
+                session.inaccessible.remove(&location);
+                if result.as_ref().is_err_and(is_inaccessible) {
+                    session.inaccessible.insert(location, self.clone());
+                }
+                check_key(result, &folder)?
+            }
+            (None, _) if self.unsaved.is_some() => warn_about_paused(store, exchanger.run()?)?,
+            (None, _) => {
+                let id = FolderId::check(&folder, state.folder.or_else(|| self.personal_folder()))?;
+                let outcome = check_key(exchanger.run().map_err(Into::into), &folder)?;
+                state.folder = (outcome.files > 0).then_some(id);
+                outcome
+            }
+        };
+        state.synced_digest = digest;
+        state.key_id = key_id;
+        Ok(Some(outcome))
+    }
+
+    fn key_file(&self) -> Option<&Path> {
+        self.unsaved
+            .as_ref()
+            .filter(|_| self.is_own())?
+            .cluster_key
+            .as_deref()
+    }
+
+    /// The folder that the personal memory last used at this place. A new memory expects it too.
+    fn personal_folder(&self) -> Option<FolderId> {
+        let mut personal = self.clone();
+        personal.memory.directory =
+            personal_directory_of(&self.memory.directory, &self.memory.id)?.into();
+        personal.state().folder
+    }
+
+    /// A poll does not wait for another process, and gets `None` instead.
+    fn lock(&self, occasion: Occasion) -> Result<Option<DirectoryLock>> {
+        ensure_directory(&self.memory.directory.join(DIRECTORY))?;
+        let start = Instant::now();
+        loop {
+            let lock = DirectoryLock::try_acquire(&self.directory())?;
+            if lock.is_some() || matches!(occasion, Occasion::Poll(_)) {
+                return Ok(lock);
+            }
+            let why = "another process is still syncing with this remote";
+            require(start.elapsed() < LOCK_TIMEOUT, ErrorKind::Io, why)?;
+            sleep(LOCK_POLL_INTERVAL);
+        }
+    }
+}
+
+/// Applies [`Channel::Remote`]. Returns `None` if that allows all spaces.
+fn space_filter(store: &Store, ignores_node: bool) -> Result<Option<SpaceFilter>> {
+    let saved = store.cluster().saved_spaces()?;
+    let running = default_if(
+        consilience::ErrorKind::NotConnected,
+        store.cluster().space_filter(),
+    )?;
+    let running = running.filter(|_| !ignores_node || store.is_attached());
+    if saved.allows_all(Channel::Remote, running.as_deref()) {
+        return Ok(None);
+    }
+    Ok(Some(Box::new(move |space| {
+        saved.allows(space, Channel::Remote, running.as_deref())
+    })))
+}
+
+/// Returns the spaces that remotes do not get, and that have changes beyond `sent`.
+fn left_out(store: &Store, sent: &BTreeMap<SpaceName, Versions>) -> Result<Vec<SpaceName>> {
+    let Some(is_allowed) = space_filter(store, false)? else {
+        return Ok(Vec::new());
+    };
+    let nothing = Versions::default();
+    let has_unsent = |name: &SpaceName| -> Result<bool> {
+        let own = store.existing_space(name)?.replication().versions()?;
+        Ok(own.missing_in(sent.get(name).unwrap_or(&nothing)) > 0)
+    };
+
+    let mut spaces = store.spaces()?;
+    spaces.retain(|name| !name.is_local() && !is_allowed(name) && has_unsent(name).unwrap_or(true));
+    Ok(spaces)
+}
+
+fn warn_about_paused(store: &Store, mut outcome: Exchanged) -> Result<Exchanged> {
+    for space in store.cluster().saved_spaces()?.paused {
+        if outcome.versions.contains_key(&space) {
+            outcome.problems.push(format!(
+                "the space \"{space}\" is paused, but an exchange sends it anyway: a folder from \
+                 `remote add` leaves it out"
+            ));
+        }
+    }
+    Ok(outcome)
+}
+
+/// Fails unless the other machines at the remote use the same key as this one. Removes the path of
+/// `folder` from the problems, because a report names the remote.
+fn check_key(result: Result<Exchanged>, folder: &Path) -> Result<Exchanged> {
+    match result {
+        Err(error) if error.reason() == Some(ErrorReason::OtherKey) => Err(Error::new(
+            ErrorKind::Store(consilience::ErrorKind::OtherCluster),
+            "the remote holds a personal memory with another key: if it is yours, join with a \
+             ticket from `consilience invite` on a machine that uses it. Otherwise use an empty remote",
+        )),
+        Ok(mut outcome) => {
+            for problem in &mut outcome.problems {
+                *problem = problem.replacen(&format!("{}: ", folder.display()), "", 1);
+            }
+            require(
+                !outcome.has_outdated_key,
+                ErrorKind::Unreachable,
+                outcome.problems.join(". "),
+            )?;
+            Ok(outcome)
+        }
+        result => result,
+    }
+}
+
+fn state_file(link_directory: &Path) -> StateFile<LinkState> {
+    StateFile::new(
+        link_directory.join("state.json"),
+        "sync again, or delete the file",
+    )
+}
+
+/// Checks the records of recent syncs of the store in `directory`. Returns each damaged file, with
+/// an error that says what to do about it.
+pub fn damaged_state_files(directory: &Path) -> Vec<(PathBuf, Error)> {
+    let links = fs::read_dir(directory.join(DIRECTORY))
+        .into_iter()
+        .flatten();
+    let damaged = links.filter_map(|link| state_file(&link.ok()?.path()).damage());
+    damaged.collect()
+}

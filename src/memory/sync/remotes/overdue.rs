@@ -1,0 +1,105 @@
+//! Finds the memories that have not synced for a day, and says why.
+//!
+//! A memory with remotes of its own is judged by each of them. Any other memory is judged by its
+//! last contact with a peer or a shared folder, unless it is personal and has never had either.
+
+use std::time::{Duration, SystemTime};
+use std::{fmt, fs};
+
+use consilience::Store;
+use consilience::exchange::last_exchange;
+
+use super::link::{Link, MemoryInfo};
+use super::list::List;
+use super::location::Location;
+use crate::support::store::{CLUSTER_KEY_FILE, saved_peers};
+use crate::sync::sharing::names::PERSONAL;
+
+const DAY: Duration = Duration::from_hours(24);
+
+/// A memory that has not synced for at least a day. It is displayed as one sentence.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Overdue {
+    /// The name of the memory.
+    pub memory: String,
+    /// The remote with which it has not synced, if it has one.
+    pub remote: Option<Location>,
+    /// The number of whole days.
+    pub days: u64,
+    /// The cause. The text can come from the server.
+    pub reason: String,
+}
+
+impl Overdue {
+    pub(super) fn check(memory: &MemoryInfo, list: &List) -> Vec<Self> {
+        let mut links = memory.links(list);
+        links.retain(Link::is_own);
+        if links.is_empty() {
+            return Vec::from_iter(Self::without_remote(memory));
+        }
+        links.iter().filter_map(Self::of_link).collect()
+    }
+
+    fn of_link(link: &Link) -> Option<Self> {
+        let state = link.state();
+        let idle = || "no assistant or `consilience sync` has run on this machine".into();
+        Some(Self {
+            memory: link.memory().into(),
+            remote: Some(link.remote().location.clone()),
+            days: days_since(state.last_success.or(state.first_attempt)?)?,
+            reason: state.last_error.unwrap_or_else(idle),
+        })
+    }
+
+    fn without_remote(memory: &MemoryInfo) -> Option<Self> {
+        let directory = &memory.directory;
+        let contacts = saved_peers(directory)
+            .into_iter()
+            .map(|peer| peer.last_contact);
+        let last = match contacts.chain([last_exchange(directory)]).flatten().max() {
+            Some(last) => last,
+            None if memory.id == PERSONAL => return None,
+            None => fs::metadata(directory.join(CLUSTER_KEY_FILE))
+                .ok()?
+                .modified()
+                .ok()?,
+        };
+        days_since(last)?;
+
+        // A running node does not save every contact.
+        let node = Store::options().attached().open(directory);
+        let peers = node
+            .and_then(|store| store.cluster().peers())
+            .unwrap_or_default();
+        let contacts = peers.iter().filter_map(|peer| peer.last_contact);
+        Some(Self {
+            memory: memory.name.clone(),
+            remote: None,
+            days: days_since(contacts.fold(last, Ord::max))?,
+            reason: "no other machine was reachable, and it has no remote (see `consilience help remote`)".into(),
+        })
+    }
+
+    /// Returns the sentence without the remote and the reason, which others can influence.
+    pub fn summary(&self) -> String {
+        let Self { memory, days, .. } = self;
+        let unit = if *days == 1 { "day" } else { "days" };
+        format!("the memory \"{memory}\" has not synced for {days} {unit}")
+    }
+}
+
+impl fmt::Display for Overdue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.summary())?;
+        if let Some(remote) = &self.remote {
+            write!(f, " with {remote}")?;
+        }
+        write!(f, ": {}", self.reason)
+    }
+}
+
+/// Returns `None` for less than a day.
+fn days_since(time: SystemTime) -> Option<u64> {
+    Some(time.elapsed().ok()?.as_secs() / DAY.as_secs()).filter(|days| *days > 0)
+}

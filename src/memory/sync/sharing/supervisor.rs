@@ -1,0 +1,391 @@
+//! Runs the nodes of all shared memories inside a long-running program.
+//!
+//! A supervisor thread polls the list of attached memories. It opens new ones, closes detached ones
+//! and applies new keys. Of several processes, the one that has a memory's store open connects it.
+//! A memory that fails is reported once and tried again, and does not affect the others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Weak};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use consilience::{Config, Ticket};
+
+use super::memories::SharedMemories;
+use super::shared_memory::SharedMemory;
+use crate::error::Result;
+use crate::search::semantic::{BackgroundEmbedder, embed_in_background};
+use crate::support::store::is_connected;
+use crate::support::sync::wait_for_thread;
+use crate::support::system::host_name;
+use crate::sync::remotes::{BackgroundSync, Remotes, UnsavedFolder};
+use crate::sync::router::{OpenPort, open_port};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a node updates its entry in the membership and its address in the user's list.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
+/// The upper limit of the exponential backoff between attempts to reach the contacts.
+const DIAL_INTERVAL_MAX: Duration = Duration::from_mins(1);
+
+/// How long the process that has the personal store open gets to start a new memory, before other
+/// processes do. Its network settings are the ones that the user expects.
+const OWNER_HEAD_START: Duration = Duration::from_secs(4);
+/// Longer than a final exchange, and bounded because another process may have stopped responding.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Receives messages for the user, from several threads.
+type Report = Arc<dyn Fn(&str) + Send + Sync>;
+
+/// The settings of a [`Supervisor`], which apply to every shared memory. They are usually those of
+/// the personal node.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct SupervisorOptions {
+    /// The name that peers show for this machine. Defaults to the host name.
+    pub name: String,
+    /// The addresses to listen on, such as `/ip4/127.0.0.1/tcp/4747`. Ports are ignored, because
+    /// each memory needs its own. Defaults to all interfaces.
+    pub listen: Vec<String>,
+    /// Whether to connect the memories to the network. Defaults to `true`.
+    pub is_online: bool,
+    /// Whether to discover members on the local network. Defaults to `true`.
+    pub mdns: bool,
+    /// Whether to open a port on the router for each memory, with UPnP. Defaults to `false`.
+    pub router: bool,
+    /// A shared folder to also sync through, whatever `is_online` says. Defaults to none.
+    pub exchange: Option<PathBuf>,
+}
+
+impl Default for SupervisorOptions {
+    fn default() -> Self {
+        Self {
+            name: host_name(),
+            listen: Vec::new(),
+            is_online: true,
+            mdns: true,
+            router: false,
+            exchange: None,
+        }
+    }
+}
+
+impl SupervisorOptions {
+    fn config(&self) -> Config {
+        let with_any_port = |address: &String| {
+            let ip = address.split_once("/tcp/").map_or(&**address, |(ip, _)| ip);
+            format!("{ip}/tcp/0")
+        };
+        let listen: BTreeSet<String> = self.listen.iter().map(with_any_port).collect();
+        Config {
+            name: self.name.clone(),
+            listen: listen.into_iter().collect(),
+            mdns: self.mdns,
+            ..Config::default()
+        }
+    }
+}
+
+/// Keeps the shared memories of a personal store in sync, on background threads.
+///
+/// It follows the list of attached memories, so it also serves those that other processes or
+/// machines attach later. It does not connect the personal store, through which this machine learns
+/// of them and of replaced keys. Several processes can each run a supervisor for one store.
+///
+/// Dropping it runs a final exchange and [closes](SharedMemories::close) the memories. That blocks
+/// for up to 8 seconds.
+///
+/// ```
+/// use std::sync::Arc;
+///
+/// use consilience::Store;
+/// use consilience_memory::sharing::{SharedMemories, Supervisor, SupervisorOptions};
+///
+/// let directory = tempfile::tempdir()?;
+/// let personal = Store::open(directory.path())?;
+/// let memories = Arc::new(SharedMemories::new(&personal, directory.path()));
+///
+/// let mut options = SupervisorOptions::default();
+/// options.mdns = false;
+/// let _supervisor = Supervisor::start(memories, options, |message| eprintln!("{message}"))?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[must_use = "dropping the supervisor stops it"]
+pub struct Supervisor(Option<(Sender<()>, JoinHandle<()>)>);
+
+impl Supervisor {
+    /// Starts the supervisor, without waiting for any memory. Fails only if it cannot create a
+    /// thread.
+    ///
+    /// `report` receives messages for the user: each new problem, and the result of opening a port
+    /// on the router. What has failed is tried again, and does not affect the other memories.
+    pub fn start(
+        memories: Arc<SharedMemories>,
+        options: SupervisorOptions,
+        report: impl Fn(&str) + Send + Sync + 'static,
+    ) -> Result<Self> {
+        let report: Report = Arc::new(report);
+        let exchange = options.exchange.as_ref().map(|path| {
+            let mut folder = UnsavedFolder::new(path);
+            folder.is_only_for_shared = true;
+            let report = report.clone();
+            let remotes = Remotes::new(memories.clone()).through(folder);
+            BackgroundSync::start(remotes, move |problem| report(problem))
+        });
+        let nodes = Nodes {
+            exchange: exchange.transpose()?,
+            memories,
+            options,
+            report,
+            running: BTreeMap::new(),
+            first_seen: BTreeMap::new(),
+        };
+        let (stop, stopped) = channel();
+        let thread = thread::Builder::new()
+            .name("consilience-shared".into())
+            .spawn(move || nodes.run(&stopped))?;
+        Ok(Self(Some((stop, thread))))
+    }
+}
+
+impl Drop for Supervisor {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.0.take() {
+            drop(stop);
+            wait_for_thread(&thread, SHUTDOWN_TIMEOUT);
+        }
+    }
+}
+
+/// The state of the supervisor thread.
+struct Nodes {
+    exchange: Option<BackgroundSync>,
+    memories: Arc<SharedMemories>,
+    options: SupervisorOptions,
+    report: Report,
+    /// By the id of the memory.
+    running: BTreeMap<String, Node>,
+    /// When each attached memory was first listed, by id.
+    first_seen: BTreeMap<String, Instant>,
+}
+
+/// The services of one open memory, which stop when this is dropped.
+struct Node {
+    memory: Arc<SharedMemory>,
+    network: Option<Network>,
+    last_upkeep: Option<Instant>,
+    _embedder: BackgroundEmbedder,
+}
+
+/// The part of a [`Node`] that exists once this process has connected the store.
+struct Network {
+    /// The ticket that was last passed to the user's other machines.
+    published: Option<Ticket>,
+    _port: Option<OpenPort>,
+    /// The thread that dials the contacts runs until this is dropped.
+    _is_running: Arc<()>,
+}
+
+impl Nodes {
+    fn run(mut self, stopped: &Receiver<()>) {
+        let mut reported = Vec::new();
+        loop {
+            let problems = self.poll();
+            for problem in &problems {
+                if !reported.contains(problem) {
+                    (self.report)(problem);
+                }
+            }
+            reported = problems;
+
+            if stopped.recv_timeout(POLL_INTERVAL) != Err(RecvTimeoutError::Timeout) {
+                break;
+            }
+        }
+
+        drop(self.exchange);
+        self.running.clear();
+        self.memories.close();
+    }
+
+    /// Brings the nodes in line with the list, and returns the current problems.
+    fn poll(&mut self) -> Vec<String> {
+        if self.memories.personal().is_attached() && self.has_new_memory() {
+            return Vec::new();
+        }
+
+        let opened = self.memories.open_all();
+        let mut problems = opened.problems;
+        self.running.retain(|_, node| {
+            let mut memories = opened.memories.iter();
+            memories.any(|memory| Arc::ptr_eq(memory, &node.memory))
+        });
+
+        for memory in opened.memories {
+            let node = self
+                .running
+                .entry(memory.id().into())
+                .or_insert_with(|| Node {
+                    _embedder: embed_in_background(memory.store()),
+                    memory: memory.clone(),
+                    network: None,
+                    last_upkeep: None,
+                });
+
+            let results = [
+                node.start_network(&self.memories, &self.options, &self.report),
+                node.keep_up(&self.memories),
+            ];
+            let errors = results.into_iter().filter_map(Result::err);
+            let name = memory.name();
+            problems.extend(errors.map(|error| format!("shared memory \"{name}\": {error}")));
+        }
+        problems
+    }
+
+    /// Returns whether a memory has been attached within [`OWNER_HEAD_START`].
+    fn has_new_memory(&mut self) -> bool {
+        // `open_all` reports a list that cannot be read.
+        let listed = self.memories.list().unwrap_or_default().into_iter();
+        let attached = listed.filter(|memory| memory.is_attached).map(|memory| {
+            let seen = self.first_seen.get(&memory.id).copied();
+            (memory.id, seen.unwrap_or_else(Instant::now))
+        });
+        self.first_seen = attached.collect();
+
+        let mut waiting = self
+            .first_seen
+            .iter()
+            .filter(|(id, _)| !self.running.contains_key(*id));
+        waiting.any(|(_, seen)| seen.elapsed() < OWNER_HEAD_START)
+    }
+}
+
+impl Node {
+    fn start_network(
+        &mut self,
+        memories: &Arc<SharedMemories>,
+        options: &SupervisorOptions,
+        report: &Report,
+    ) -> Result<()> {
+        let store = self.memory.store();
+        if self.network.is_some() || store.is_attached() || !options.is_online {
+            return Ok(());
+        }
+
+        store.cluster().connect(options.config())?;
+        let report = report.clone();
+        let report = move |message: &str| report(message);
+        let port = options
+            .router
+            .then(|| open_port(store, self.memory.directory(), report));
+        let port = port.transpose()?;
+
+        let is_running = Arc::new(());
+        let dialer = Dialer {
+            memories: Arc::downgrade(memories),
+            memory: self.memory.clone(),
+            is_running: Arc::downgrade(&is_running),
+        };
+        // Not joined, because a dial can take many seconds. Closing the store cancels it.
+        thread::Builder::new()
+            .name("consilience-dial".into())
+            .spawn(move || dialer.run())?;
+
+        self.network = Some(Network {
+            published: None,
+            _port: port,
+            _is_running: is_running,
+        });
+        self.last_upkeep = None;
+        Ok(())
+    }
+
+    /// Updates this machine's entries, and forgets the nodes that are no longer members.
+    fn keep_up(&mut self, memories: &SharedMemories) -> Result<()> {
+        let is_due = self
+            .last_upkeep
+            .is_none_or(|last| last.elapsed() >= UPKEEP_INTERVAL);
+        let store = self.memory.store();
+        let Some(network) = self
+            .network
+            .as_mut()
+            .filter(|_| is_due && !store.is_attached())
+        else {
+            return Ok(());
+        };
+
+        memories.register(&self.memory)?;
+        let ticket = store.cluster().invite(&[])?.without_rotations();
+        if network.published.as_ref() != Some(&ticket) {
+            memories.add_contact(&ticket)?;
+            network.published = Some(ticket);
+        }
+
+        let former = self.memory.membership()?.former_peers();
+        for peer in store.cluster().peers()? {
+            if former.contains(&peer.id) && !is_connected(peer.state) {
+                store.cluster().forget(&peer.id.parse()?)?;
+            }
+        }
+        self.last_upkeep = Some(Instant::now());
+        Ok(())
+    }
+}
+
+/// Connects a node to the contacts in the user's list: the nodes whose tickets the user has joined
+/// with, and the user's other machines. The node itself redials the peers that it already knows.
+struct Dialer {
+    memories: Weak<SharedMemories>,
+    memory: Arc<SharedMemory>,
+    is_running: Weak<()>,
+}
+
+impl Dialer {
+    fn run(self) {
+        let mut previous = None;
+        let mut interval = POLL_INTERVAL;
+        let mut due = Instant::now();
+        while self.is_running.strong_count() > 0 {
+            // The supervisor reports a memory that cannot be read.
+            let contacts = self.unreached_contacts().unwrap_or_default();
+            let current = Some((self.memory.key().ok(), contacts.clone()));
+            if current != previous {
+                previous = current;
+                interval = POLL_INTERVAL;
+                due = Instant::now();
+            }
+
+            if Instant::now() >= due {
+                for contact in &contacts {
+                    // Machines are often offline, and `status` shows the result.
+                    let _ = self.memory.store().cluster().join(contact);
+                }
+                interval = (interval * 2).min(DIAL_INTERVAL_MAX);
+                due = Instant::now() + interval;
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+    }
+
+    /// Returns the contacts that the node has never reached, or all if it has no connection.
+    fn unreached_contacts(&self) -> Result<Vec<Ticket>> {
+        let Some(memories) = self.memories.upgrade() else {
+            return Ok(Vec::new());
+        };
+        let cluster = self.memory.store().cluster();
+        let peers = cluster.peers()?;
+
+        let mut skipped = self.memory.membership()?.former_peers();
+        skipped.insert(cluster.peer_id()?.into());
+        if peers.iter().any(|peer| is_connected(peer.state)) {
+            let reached = peers.into_iter().filter(|peer| peer.last_contact.is_some());
+            skipped.extend(reached.map(|peer| peer.id));
+        }
+
+        let mut contacts = memories.contacts(&self.memory)?;
+        contacts.retain(|ticket| ticket.issuer().is_some_and(|peer| !skipped.contains(&peer)));
+        Ok(contacts)
+    }
+}

@@ -12,7 +12,7 @@ pub use system::{
 mod system {
     use std::path::{Path, PathBuf};
 
-    use super::directory_from_env;
+    use crate::platform::directory_from_env;
 
     /// The directory for the user's application data.
     pub fn data_directory() -> Option<PathBuf> {
@@ -55,7 +55,7 @@ mod system {
     use std::path::{Path, PathBuf};
     use std::{env, fs};
 
-    use super::directory_from_env;
+    use crate::platform::directory_from_env;
 
     /// The directory for the user's application data. It is outside of `AppData`, because Windows
     /// redirects the writes of packaged applications and their MCP servers there to a private copy.

@@ -23,6 +23,7 @@ use crate::failure::{Code, Failure, Result, ensure, require};
 use crate::options::Cli;
 use crate::ui::terminal::say;
 
+const NODES: [&str; 3] = ["a", "b", "c"];
 /// How long to wait for convergence, which normally takes about a second.
 const TIMEOUT: Duration = Duration::from_mins(1);
 const PATTERNS: usize = 300;
@@ -56,13 +57,26 @@ pub fn demo(keep: Option<&Path>, program: &[OsString], cli: &Cli) -> Result<()> 
     let result = run_scenario(program, folder, cli);
     if keep.is_some() {
         say!("the stores are in {}", folder.display());
+        if result.is_ok() {
+            recover(folder)?;
+        }
     }
     result
 }
 
+/// Finishes the recovery of the stores, whose nodes were killed. A store repeats its last merge in
+/// the background, so the user's first command could show an earlier state. A dump waits for it.
+fn recover(folder: &Path) -> Result<()> {
+    for name in NODES {
+        let space = Store::open(folder.join(name))?.space("default")?;
+        space.dump(&mut Vec::new())?;
+    }
+    Ok(())
+}
+
 fn run_scenario(program: &[OsString], folder: &Path, cli: &Cli) -> Result<()> {
     let start = Instant::now();
-    for (number, name) in ["a", "b", "c"].into_iter().enumerate() {
+    for (number, name) in NODES.into_iter().enumerate() {
         let space = Store::open(folder.join(name))?.space("default")?;
         let count = space.observe_all((0..PATTERNS).filter_map(|id| observation(number, id)))?;
         say!("node {name} learned {count} patterns offline");

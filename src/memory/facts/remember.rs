@@ -7,10 +7,9 @@ use super::edit::{Edit, Source};
 use super::requests::create_entity;
 use crate::error::{ErrorKind, Result, require};
 use crate::facts::{Memory, check_entity, check_text};
-use crate::graph::privacy::{Privacy, is_about_user};
+use crate::graph::privacy::is_about_user;
 use crate::graph::refusal::refuse_entity_secrets;
 use crate::graph::view::Entity;
-use crate::sync::sharing::SharedMemory;
 
 /// The entity that a fact is about unless the user names another one.
 const USER: &str = "User";
@@ -21,7 +20,7 @@ const OVERRIDE: &str = "if it is no secret, use `consilience remember --allow-se
 /// A validated fact about an entity, to be passed to [`Memory::remember`].
 #[derive(Clone, Debug)]
 pub struct NewFact {
-    entity: Entity,
+    pub(crate) entity: Entity,
     text: String,
     may_look_secret: bool,
 }
@@ -84,19 +83,6 @@ impl NewFact {
     /// something of theirs. Such a fact [stays personal](NewFact::stays_personal) in any directory.
     pub fn is_about_user(&self) -> bool {
         is_about_user(&self.entity.name)
-    }
-
-    /// Returns whether the fact belongs in the personal memory although the working directory is
-    /// bound to `shared`: it is about the user, or about a person whom `shared` does not have.
-    /// `personal` is `None` if there is no personal memory yet.
-    ///
-    /// Fails if one of the memories cannot be read.
-    pub fn stays_personal(&self, personal: Option<&Memory>, shared: &SharedMemory) -> Result<bool> {
-        let personal = personal.map(Memory::view).transpose()?.unwrap_or_default();
-        let view = shared.memory().view()?;
-        let Entity { name, kind, .. } = &self.entity;
-        let declared = [(name.as_str(), kind.as_str())];
-        Ok(Privacy::new(&personal, &view, shared.member_name(), declared).keeps_personal(name))
     }
 
     /// Returns the text as it will be stored.

@@ -12,6 +12,9 @@ use super::members::{self, Member, Membership};
 use super::names::sanitize;
 use crate::error::Result;
 use crate::facts::Memory;
+use crate::facts::remember::NewFact;
+use crate::graph::privacy::Privacy;
+use crate::graph::view::Entity;
 use crate::support::store::DEFAULT_SPACE;
 
 /// How long to wait for the initial sync, and for the node's own attempts to connect.
@@ -172,5 +175,20 @@ impl SharedMemory {
     /// Returns whether the names in this handle are still current.
     pub(super) fn is_described_by(&self, name: &str, attachment: &Attachment) -> bool {
         self.name == name && self.user.as_ref() == Some(attachment.member())
+    }
+}
+
+impl NewFact {
+    /// Returns whether the fact belongs in the personal memory although the working directory is
+    /// bound to `shared`: it is about the user, or about a person whom `shared` does not have.
+    /// `personal` is `None` if there is no personal memory yet.
+    ///
+    /// Fails if one of the memories cannot be read.
+    pub fn stays_personal(&self, personal: Option<&Memory>, shared: &SharedMemory) -> Result<bool> {
+        let personal = personal.map(Memory::view).transpose()?.unwrap_or_default();
+        let view = shared.memory().view()?;
+        let Entity { name, kind, .. } = &self.entity;
+        let declared = [(name.as_str(), kind.as_str())];
+        Ok(Privacy::new(&personal, &view, shared.member_name(), declared).keeps_personal(name))
     }
 }

@@ -137,7 +137,9 @@ impl Removals<'_> {
             ids.extend(copies.map(|copy| copy.id.to_string()));
 
             // An id is an unsalted hash, which a tombstone keeps even after its text has expired.
-            let (used, _) = self.resolver.used_ids(entity, text)?;
+            // The first one is always retired, and its pin can arrive before its pattern.
+            let (mut used, _) = self.resolver.used_ids(entity, text)?;
+            used.push(observation_id(entity, text));
             ids.extend(used.into_iter().filter(|id| content(id).is_none()));
         }
 

@@ -42,6 +42,12 @@ impl Traces {
                 }
             }
 
+            // A pin can arrive before its fact. If that was stated concurrently, under an id that
+            // this machine does not know, both survive the erasure.
+            if !space.trash().retired()?.contains(&id)? {
+                continue;
+            }
+
             // The pin of a shared fact is in another store, whose history is not erased.
             let pin = format!("pin-{}", blake3::keyed_hash(&pin_key, id.as_bytes()));
             if let Some(settings) = &settings {

@@ -29,7 +29,7 @@ pub struct Missing<'a> {
     pub may_return: bool,
 }
 
-/// A file of the import that has no tag yet.
+/// A file of the import that no stored fact cites.
 pub type Unknown<'a> = (&'a Path, &'a SourceFile);
 
 /// Returns the new path of each moved file, by its old one.

@@ -54,7 +54,8 @@ impl Sources {
                     .remove(&sources.earlier.digest(path))
                     .unwrap_or_default(),
             );
-            if tags.is_empty() {
+            // A note can also be renamed to the path of one that was deleted earlier.
+            if !tags.iter().any(|tag| claims.is_cited(tag)) {
                 unknown.push((path, file));
             } else if is_replacement(claims, file, path, &tags) {
                 sources.current.released.extend(tags.drain(..));

@@ -1,4 +1,4 @@
-//! What the tables of calls in `calls.rs` and `network.rs` have in common.
+//! Definitions shared by the tables of calls in `calls.rs` and `network.rs`.
 
 use std::time::Duration;
 

@@ -101,6 +101,8 @@ impl Memory {
     /// This covers every pattern with the same entity and text, the pins in the user's `personal`
     /// store, and the history of the whole space. Imports do not bring the facts back. With no ids,
     /// only the history is erased.
+    ///
+    /// The pin of a shared fact is only removed, so that the personal store keeps its history.
     pub fn erase<P: AsRef<str>>(
         &self,
         ids: impl IntoIterator<Item = P>,

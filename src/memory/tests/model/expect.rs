@@ -1,4 +1,4 @@
-//! What the user expects of each step, given what the machine has heard of.
+//! The postconditions of each step, given the changes that the machine has received.
 
 use std::collections::BTreeSet;
 

@@ -71,7 +71,7 @@ pub struct Facts {
     pub quotations: Vec<(blake3::Hash, Rc<str>)>,
 }
 
-/// What a lead-in has of a block or heading.
+/// The part of a block or heading that a lead-in quotes.
 #[derive(Clone)]
 pub struct Quotation {
     line: String,

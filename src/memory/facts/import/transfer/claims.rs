@@ -119,7 +119,7 @@ impl<'a> Claims<'a> {
             let equal = entity
                 .lines()
                 .flat_map(|line| stored.patterns_with(line.text));
-            // A corrected fact is stated by both its original and its current text.
+            // A line matches a corrected fact by either its original or its current text.
             let corrected = entity
                 .texts()
                 .filter_map(|text| view.get(&observation_id(&entity.name, text)))

@@ -18,7 +18,7 @@ ROOT = Path(__file__).parent.parent
 BINARY = str(ROOT / "target/release/consilience")
 
 
-def benchmarks(locomo: list[str], old: list[str]) -> dict[str, list[str] | None]:
+def benchmarks(locomo: list[str], old: list[str], beam: str) -> dict[str, list[str] | None]:
     """Return the command for each heading, or `None` if its input is missing."""
 
     def cargo(name: str) -> list[str]:
@@ -31,6 +31,7 @@ def benchmarks(locomo: list[str], old: list[str]) -> dict[str, list[str] | None]
         return ["env", f"CONSILIENCE_MODEL_DIR={ROOT / 'target/no-model'}", *command]
 
     questions = python("questions", *locomo)
+    words = [sys.executable, "-m", "benches.search.words", beam]
     server = os.environ.get("CONSILIENCE_MEMORY_SERVER")
     peers = ["cargo", "run", "--quiet", "--release", "--manifest-path", "benches/peers/Cargo.toml"]
     peers += ["--target-dir", "target/peers"]
@@ -42,8 +43,7 @@ def benchmarks(locomo: list[str], old: list[str]) -> dict[str, list[str] | None]
         "From text to answer": python("memory", *locomo) if locomo else None,
         "Full-text search, recall": without_model(questions) if locomo else None,
         "Full-text search, recall with the default model": questions if locomo else None,
-        "Full-text search, speed": cargo("words"),
-        "Building the search index": python("index", *old, BINARY),
+        "Full-text search, speed": words if beam else None,
         "Beliefs": cargo("beliefs"),
         "Engram": cargo("engram"),
         "A year of one tenant": cargo("year"),
@@ -71,6 +71,7 @@ def main() -> None:
     parser.add_argument("names", nargs="*")
     parser.add_argument("--locomo", type=os.path.abspath, help="the file locomo10.json")
     parser.add_argument("--old", type=os.path.abspath, help="a release build to compare with")
+    parser.add_argument("--beam", type=os.path.abspath, help="BEAM's directory chats/100K")
     arguments = parser.parse_args()
     locomo = [arguments.locomo] if arguments.locomo else []
     old = [arguments.old] if arguments.old else []
@@ -79,13 +80,13 @@ def main() -> None:
     subprocess.run(build, cwd=ROOT, check=True)
     environment = os.environ | {"CONSILIENCE": BINARY}
     failed = []
-    for heading, command in benchmarks(locomo, old).items():
+    for heading, command in benchmarks(locomo, old, arguments.beam).items():
         names = arguments.names or [heading]
         if not any(name.lower() in heading.lower() for name in names):
             continue
         print(f"\n## {heading}\n", flush=True)
         if command is None:
-            print("Skipped: needs --locomo, --old or CONSILIENCE_MEMORY_SERVER.")
+            print("Skipped: needs --beam, --locomo, --old or CONSILIENCE_MEMORY_SERVER.")
         elif subprocess.run(command, cwd=ROOT, env=environment, check=False).returncode:
             failed.append(heading)
 

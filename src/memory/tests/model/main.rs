@@ -23,6 +23,9 @@ use itertools::Itertools;
 use self::fault::Fault;
 use self::history::Step;
 
+/// Seeds that always run, because hardly any others have their combination of steps.
+const RARE_HISTORIES: [u64; 2] = [1193, 1953];
+
 fn variable(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap())
 }
@@ -62,7 +65,7 @@ fn random_edits_do_what_the_user_expects() {
     );
     let first = variable("CONSILIENCE_SEED", 1);
 
-    for seed in first..first + count {
+    for seed in (first..first + count).chain(RARE_HISTORIES) {
         let steps = history::generate(seed);
         if let Err(fault) = world::run(&steps) {
             let (steps, fault) = shrink(steps, fault);

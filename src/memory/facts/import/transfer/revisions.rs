@@ -23,7 +23,8 @@ use crate::facts::resolve::{Resolution, Resolver};
 use crate::graph::group::fact_key;
 use crate::graph::ids::{line_id, observation_id};
 use crate::graph::import_episodes::{
-    ASSISTANT_NOTES, Citation, ImportEpisode, is_edited, item_text, was_imported_as,
+    ASSISTANT_NOTES, Citation, ImportEpisode, is_edited, item_text, was_corrected_from,
+    was_imported_as,
 };
 use crate::graph::pattern::{Kind, entity_name, text};
 use crate::graph::pins::{Pins, SpacePins};
@@ -310,6 +311,14 @@ pub fn is_retired(resolver: &Resolver, fact: &Pattern, line: Line) -> Result<boo
         if resolver.is_retired(&line_id(fact.id.as_str(), text))? {
             return Ok(true);
         }
+    }
+
+    // A correction does not retire the id that the corrected fact holds.
+    if first_id != fact.id.as_str()
+        && let Some(holder) = resolver.read(&first_id)?
+        && was_corrected_from(&holder, text(fact))
+    {
+        return Ok(true);
     }
     resolver.is_retired(&first_id)
 }

@@ -254,6 +254,14 @@ impl Writer {
         self.shared.is_fast_path.load(Ordering::Acquire)
     }
 
+    /// Keeps an idle store on the fast open path for a moment longer. A long scan calls this
+    /// repeatedly, because opening sled meanwhile would double its memory use.
+    pub fn prolong_fast_path(&self) {
+        self.shared
+            .prolongs_fast_path
+            .store(true, Ordering::Relaxed);
+    }
+
     /// The error message of the last disk write, or `None` if it succeeded.
     pub fn write_failure(&self) -> Option<String> {
         lock(&self.shared.write_failure).clone()

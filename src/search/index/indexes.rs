@@ -213,6 +213,7 @@ impl Indexes {
             #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // from 0 to 100
             let percent = (100.0 * fraction) as u8;
             *lock(&slot.progress) = Some(percent);
+            self.writer.prolong_fast_path();
             Ok(())
         };
         let update = Update {

@@ -16,9 +16,10 @@ use crate::model::{PatternId, SpaceName};
 use crate::storage::SortedWriter;
 use crate::writer::{Cursor, Result, Writer};
 
-/// The memory limit for sorting, and the one for unsaved rows, in bytes. Unit tests use a small
-/// one, so that they spill.
+/// The memory limit for unsaved rows, in bytes. Unit tests use a small one, so that they spill.
 const MEMORY_MAX: usize = if cfg!(test) { 1 << 18 } else { 16 << 20 };
+/// The memory limit for sorting. The allocator keeps about as much again from outgrown arrays.
+const SORT_BYTES: usize = MEMORY_MAX / 2;
 /// An index with more unsaved changes than this is saved at the next opportunity. The threshold
 /// grows with the size of the space, because saving takes longer.
 const SAVE_THRESHOLD: usize = 200;
@@ -84,7 +85,7 @@ impl Update<'_> {
     pub fn run(&self, index: &mut SearchIndex, end: Cursor) -> Result<()> {
         // Windows could not delete the index directory while it has an open temporary file.
         let store_directory = self.directory.and_then(Path::parent);
-        let mut sorter = Sorter::new(store_directory.map(Into::into), MEMORY_MAX);
+        let mut sorter = Sorter::new(store_directory.map(Into::into), SORT_BYTES);
         let mut add = |index: &mut SearchIndex, batch: Batch| {
             for document in &batch.documents {
                 index.add(document, &mut sorter)?;

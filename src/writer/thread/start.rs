@@ -107,6 +107,7 @@ impl WriterThread {
             commits: Mutex::new(Some(0)),
             committed: Condvar::new(),
             is_fast_path: AtomicBool::new(disk.is_fast_path()),
+            prolongs_fast_path: AtomicBool::new(false),
             maintenance: Mutex::default(),
             write_failure: Mutex::default(),
             listeners: Mutex::default(),
@@ -163,10 +164,21 @@ impl WriterThread {
     /// with the job that needs it, if any.
     pub fn run_fast_path(&mut self, queue: &Receiver<Job>) -> ControlFlow<(), Option<Job>> {
         let deadline = Instant::now() + FAST_PATH_TIME;
-        while Instant::now() < deadline {
-            match queue.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+        loop {
+            let time_left = deadline.checked_duration_since(Instant::now());
+            if time_left.is_none()
+                && !self
+                    .shared
+                    .prolongs_fast_path
+                    .swap(false, Ordering::Relaxed)
+            {
+                return ControlFlow::Continue(None);
+            }
+
+            match queue.recv_timeout(time_left.unwrap_or(FAST_PATH_TIME)) {
                 Ok(Job { run, kind })
                     if kind.is_fast_path
+                        && time_left.is_some()
                         && self.is_fast_path()
                         && (!self.replicas.is_empty() || self.open_without_trees().is_ok()) =>
                 {
@@ -174,19 +186,17 @@ impl WriterThread {
                     let committed = self.commit();
                     self.notify(vec![completion], &committed);
                     if committed.is_err() {
-                        break;
+                        return ControlFlow::Continue(None);
                     }
                 }
                 Ok(job) => return ControlFlow::Continue(Some(job)),
-                Err(RecvTimeoutError::Timeout) => break,
+                Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => {
                     self.shut_down();
                     return ControlFlow::Break(());
                 }
             }
         }
-
-        ControlFlow::Continue(None)
     }
 
     /// Opens the replicas without building their Merkle trees.

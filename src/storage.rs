@@ -25,7 +25,7 @@ pub use index::buffered::BufferedIndex;
 pub use index::checkpoint::Checkpoint;
 pub use index::interim::InterimIndex;
 pub use index::sled::SledIndex;
-pub use index::sorted::{SortedFile, SortedWriter};
+pub use index::sorted::{SortedFile, SortedWriter, key_prefix};
 pub use index::{Index, MemoryIndex, Visit, copy_rows};
 #[cfg(feature = "internals")]
 pub use log::Log;

@@ -9,6 +9,7 @@
 //! The file is derived data, like the pattern index, and is deleted with it.
 
 pub mod background;
+pub mod bitmap;
 pub mod document;
 pub mod fields;
 pub mod files;
@@ -27,6 +28,7 @@ use std::ops::Bound;
 use std::path::Path;
 use std::sync::Mutex;
 
+use fixedbitset::FixedBitSet;
 use itertools::Itertools;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
@@ -47,7 +49,12 @@ use crate::writer::{Cursor, lock};
 
 /// Version of the index file. Increment it when the tokenizer or the encoding of any row changes,
 /// so that old files are rebuilt.
-const FORMAT: u32 = 4;
+const FORMAT: u32 = 5;
+/// The most memory for cached blocks of the file, in bytes. The episode boost of one query looks up
+/// about 200 rows.
+const CACHE_BYTES: usize = 16 << 20;
+/// The size of those blocks, each of which is read and verified whole.
+const BLOCK_BYTES: u16 = 4096;
 /// The index is rebuilt when stale document numbers outnumber live ones by more than this.
 const STALE_MAX: usize = 10_000;
 /// The estimated memory of an unsaved row besides its content, in bytes: its slot in the map,
@@ -70,6 +77,8 @@ pub struct SearchIndex {
     recent: BTreeMap<Box<[u8]>, Vec<u8>>,
     /// Word count plus 1 for each document number, capped at 65,535. 0 marks a stale number.
     pub lengths: Vec<u16>,
+    /// The document numbers that are not stale.
+    pub live: FixedBitSet,
     /// The sum of `lengths`.
     pub total_length: u64,
     /// Filled when many documents have to be ordered by id.
@@ -107,6 +116,7 @@ impl Default for SearchIndex {
             saved: Box::new(MemoryIndex::default()),
             recent: BTreeMap::new(),
             lengths: Vec::new(),
+            live: FixedBitSet::new(),
             total_length: 0,
             ids: Mutex::default(),
             count: 0,
@@ -120,7 +130,7 @@ impl Default for SearchIndex {
 impl SearchIndex {
     /// Opens a saved index. Fails if it was not built from the log that `reader` reads.
     pub fn open(path: &Path, reader: &Reader) -> io::Result<Self> {
-        let saved = Box::new(Checkpoint::new(SortedFile::open(path)?));
+        let saved = open_file(path)?;
         let head: Option<Head> = saved.get(&[kind::HEAD])?.and_then(|head| read(&head).ok());
         let head = head.filter(|head| head.format == FORMAT);
         let head = head.ok_or_else(|| damaged("written by another version"))?;
@@ -139,7 +149,11 @@ impl SearchIndex {
 
         let lengths = head.lengths.as_chunks().0.iter();
         let lengths: Vec<u16> = lengths.map(|bytes| u16::from_le_bytes(*bytes)).collect();
-        let count = lengths.iter().filter(|length| **length > 0).count();
+        let mut live = FixedBitSet::with_capacity(lengths.len());
+        live.insert_range(..);
+        for stale in lengths.iter().positions(|length| *length == 0) {
+            live.remove(stale);
+        }
         Ok(Self {
             cursor: Some(head.cursor),
             saved,
@@ -147,7 +161,8 @@ impl SearchIndex {
             total_length: lengths.iter().copied().map(u64::from).sum(),
             ids: Mutex::default(),
             lengths,
-            count,
+            count: live.count_ones(..),
+            live,
             vectors,
             stored_vectors: head.vectors,
             unsaved: Unsaved::default(),
@@ -177,18 +192,19 @@ impl SearchIndex {
             ),
             vectors: self.vectors.keys().copied().collect(),
         };
+        file.set_block_bytes(BLOCK_BYTES);
         file.add(&[kind::HEAD], &encode(&head))?;
         file.add(FINGERPRINT, &encode(fingerprint))?;
         self.write_rows(runs, &mut file, &report)?;
 
         for (dimensions, vectors) in &mut self.vectors {
             report(1.0)?;
-            vectors.retain(|number| is_current(&self.lengths, number));
+            vectors.retain(|number| self.live.contains(number as usize));
             vectors.save(&mut file, &keys::vectors(*dimensions))?;
         }
 
         file.finish(path)?;
-        self.saved = Box::new(Checkpoint::new(SortedFile::open(path)?));
+        self.saved = open_file(path)?;
         self.recent.clear();
         self.unsaved = Unsaved::default();
         Ok(())
@@ -219,10 +235,12 @@ impl SearchIndex {
                 Some(_) => return Ok(()),
                 None => live.clear(),
             }
-            for number in self.live_postings(value) {
-                live.push(number);
+            for (number, occurrences) in posting_list::decode(value) {
+                if self.is_live(number) {
+                    (0..occurrences).for_each(|_| live.push(number));
+                }
             }
-            match live.as_bytes() {
+            match &*live.to_saved() {
                 [] => Ok(()),
                 list => file.add(key, list),
             }
@@ -293,6 +311,7 @@ impl SearchIndex {
             if self.pattern(number)?.as_ref() == Some(id) {
                 self.total_length -= u64::from(self.lengths[number as usize]);
                 self.lengths[number as usize] = 0;
+                self.live.remove(number as usize);
                 self.count -= 1;
             }
         }
@@ -307,6 +326,7 @@ impl SearchIndex {
             .filter(|number| *number < u32::MAX)
             .ok_or_else(|| damaged("out of document numbers"))?;
         self.lengths.push(document.length);
+        self.live.grow_and_insert(number as usize);
         self.total_length += u64::from(document.length);
         self.count += 1;
 
@@ -319,12 +339,14 @@ impl SearchIndex {
     }
 
     pub fn is_live(&self, number: u32) -> bool {
-        is_current(&self.lengths, number)
+        self.live.contains(number as usize)
     }
 
     /// Decodes a posting list, skipping stale document numbers.
     pub fn live_postings(&self, list: &[u8]) -> impl Iterator<Item = u32> {
-        posting_list::decode(list).filter(|number| self.is_live(*number))
+        posting_list::decode(list)
+            .map(|(number, _)| number)
+            .filter(|number| self.is_live(*number))
     }
 
     fn postings_at(&self, key: &[u8]) -> io::Result<Vec<u32>> {
@@ -339,18 +361,14 @@ impl SearchIndex {
         Ok(list)
     }
 
-    /// Calls `visit` for `term` and for each of its inflections, once per document that has it. The
-    /// arguments are the match strength, the document number and the number of occurrences.
-    pub fn visit(&self, term: &Term, mut visit: impl FnMut(f32, u32, usize)) -> io::Result<()> {
-        let mut visit_list = |strength, list: &[u8]| {
-            for (number, occurrences) in posting_list::decode_runs(list) {
-                if self.is_live(number) {
-                    visit(strength, number, occurrences);
-                }
-            }
-        };
+    /// Calls `visit` with the match strength and the posting list of `term` and of each of its
+    /// inflections. A list can come in two parts, and can have stale numbers.
+    pub fn visit_forms(&self, term: &Term, mut visit: impl FnMut(f32, &[u8])) -> io::Result<()> {
         let Some(start) = term.inflection_prefix() else {
-            visit_list(1.0, &self.list_at(&keys::term(term))?);
+            let list = self.list_at(&keys::term(term))?;
+            if !list.is_empty() {
+                visit(1.0, &list);
+            }
             return Ok(());
         };
 
@@ -359,7 +377,7 @@ impl SearchIndex {
             let match_strength =
                 std::str::from_utf8(&key[1..]).map_or(0.0, |other| term.match_strength(other));
             if match_strength > 0.0 {
-                visit_list(match_strength, list);
+                visit(match_strength, list);
             }
             Ok(true)
         })
@@ -397,10 +415,18 @@ impl SearchIndex {
     }
 
     pub fn with_episode(&self, episode: Digest) -> io::Result<Vec<u32>> {
-        self.postings_at(&keys::episode(episode))
+        self.first_with_episode(episode, usize::MAX)
     }
 
-    /// Returns the documents that have a [term](fields::Field::term). Numbers can repeat.
+    /// Returns up to `count` documents that cite `episode`.
+    pub fn first_with_episode(&self, episode: Digest, count: usize) -> io::Result<Vec<u32>> {
+        let list = self.list_at(&keys::episode(episode))?;
+        let mut numbers = Vec::with_capacity(count.min(list.len()));
+        numbers.extend(self.live_postings(&list).take(count));
+        Ok(numbers)
+    }
+
+    /// Returns the documents that have a [term](fields::Field::term).
     pub fn with_metadata_term(&self, term: &str) -> io::Result<Vec<u32>> {
         self.postings_at(&keys::metadata(term))
     }
@@ -479,10 +505,9 @@ impl SearchIndex {
     }
 }
 
-fn is_current(lengths: &[u16], number: u32) -> bool {
-    lengths
-        .get(number as usize)
-        .is_some_and(|length| *length > 0)
+fn open_file(path: &Path) -> io::Result<Box<dyn Index>> {
+    let file = SortedFile::open(path)?.with_cache(CACHE_BYTES);
+    Ok(Box::new(Checkpoint::new(file)))
 }
 
 fn damaged(what: impl std::fmt::Display) -> io::Error {

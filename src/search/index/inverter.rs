@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 
 use super::posting_list::PostingList;
+use crate::storage::key_prefix;
 
 /// The size of a [`ShortKey`], which fits digests and nearly all words.
 const SHORT_KEY_BYTES: usize = 24;
@@ -58,7 +59,7 @@ impl Inverter {
         let long_keys = self.long_keys.iter().map(|(key, id)| (&**key, id));
         let keys = short_keys.chain(long_keys);
         // Most comparisons are decided by the prefix, without following a pointer.
-        let mut keys: Vec<_> = keys.map(|(key, id)| (prefix(key), key, *id)).collect();
+        let mut keys: Vec<_> = keys.map(|(key, id)| (key_prefix(key), key, *id)).collect();
         keys.sort_unstable();
 
         // For each key id: first its number of postings, then where the next one belongs.
@@ -130,14 +131,6 @@ impl ShortKey {
     }
 }
 
-/// The first 8 bytes of a key, padded with zeros, as a number that sorts like them.
-fn prefix(key: &[u8]) -> u64 {
-    let mut bytes = [0; 8];
-    let length = key.len().min(bytes.len());
-    bytes[..length].copy_from_slice(&key[..length]);
-    u64::from_be_bytes(bytes)
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
@@ -161,7 +154,12 @@ mod tests {
             }
 
             let mut lists = Vec::new();
-            inverter.drain(|key, list| lists.push((key.to_vec(), decode(list).collect())));
+            inverter.drain(|key, list| {
+                lists.push((
+                    key.to_vec(),
+                    decode(list).map(|(number, _)| number).collect(),
+                ));
+            });
             assert!(expected.into_iter().eq(lists));
         }
     }

@@ -8,33 +8,23 @@
 //! Stop words affect the order, but are not enough for a match: such a pattern is only returned if
 //! it receives that share, or if the query has no other words.
 
-use std::collections::HashMap;
+#[cfg(test)]
+mod tests;
+
 use std::io;
 
 use fixedbitset::FixedBitSet;
 
-use super::words::parse_query;
-use crate::model::{Digest, PatternId};
+use super::bm25::{Scored, Scorer, keep_best};
+use crate::model::PatternId;
 use crate::search::index::SearchIndex;
 
-/// BM25's `k1`: the frequency at which a term has half of its weight, in a text of average length.
-/// Lengths are fully normalized, which is `b` = 1.
-const SATURATION: f32 = 0.9;
-/// Exponent applied to the inverse document frequency, because questions have many common words.
-const IDF_EXPONENT: f32 = 1.5;
 /// Share of the score that a pattern receives from the best other match with a common episode.
 const EPISODE_BOOST: f32 = 0.6;
 /// Episodes cited by more patterns than a long conversation has, such as imports, give no boost.
 const EPISODE_SIZE_MAX: usize = 200;
 /// Only this many top matches boost other patterns.
 const BOOST_SOURCES: usize = 100;
-
-/// How each document matches a query, indexed by document number.
-struct Scores {
-    scores: Vec<f32>,
-    /// Whether the document matches more than stop words.
-    has_keyword: Vec<bool>,
-}
 
 impl SearchIndex {
     /// Returns the top `count` matches for `question`, ordered by descending score and then by id.
@@ -46,123 +36,100 @@ impl SearchIndex {
         sources: Option<&FixedBitSet>,
         among: Option<&FixedBitSet>,
     ) -> io::Result<Vec<(PatternId, f32)>> {
-        let mut scores = self.scores(question)?;
-        for (number, boost) in self.boosts(scores.matches(sources))? {
-            let number = number as usize;
-            if scores.scores[number] > 0.0 {
-                scores.scores[number] += EPISODE_BOOST * boost;
-                scores.has_keyword[number] = true;
-            }
+        let scorer = Scorer::new(self, question)?;
+        let (best_sources, mut matches) = if sources == among {
+            let best = scorer.best(count.max(BOOST_SOURCES), among);
+            (best.clone(), best)
+        } else {
+            (
+                scorer.best(BOOST_SOURCES, sources),
+                scorer.best(count, among),
+            )
+        };
+
+        // Boosts only raise scores, so any other result must be boosted to this threshold.
+        let threshold = keep_best(&mut matches, count);
+        let mut boosts = self.boosts(&self.top_k(best_sources, BOOST_SOURCES)?)?;
+        if let Some(among) = among {
+            boosts.retain(|(number, _)| among.contains(*number as usize));
         }
+        let boosted = self.apply_boosts(&scorer, &boosts, threshold);
+        matches.retain(|(number, _)| position(&boosted, *number).is_none());
+        matches.extend(boosted);
 
         let mut results = Vec::new();
-        for (number, score) in self.top_k(scores.matches(among), count)? {
+        for (number, score) in self.top_k(matches, count)? {
             results.extend(self.pattern(number)?.map(|id| (id, score)));
         }
         results.sort_by(|(a, a_score), (b, b_score)| b_score.total_cmp(a_score).then(a.cmp(b)));
         Ok(results)
     }
 
-    /// Returns, for each document, the best score of another match that shares an episode with it.
-    fn boosts(&self, matches: Vec<(u32, f32)>) -> io::Result<HashMap<u32, f32>> {
-        let mut by_episode = HashMap::<Digest, Vec<(u32, f32)>>::new();
-        for (number, score) in self.top_k(matches, BOOST_SOURCES)? {
-            for episode in self.row(number)?.into_iter().flat_map(|row| row.episodes) {
-                by_episode.entry(episode).or_default().push((number, score));
-            }
+    /// Returns the boost of each document by the best other source, for each episode they share.
+    fn boosts(&self, sources: &[Scored]) -> io::Result<Vec<Scored>> {
+        let mut citations = Vec::new();
+        for &(source, score) in sources {
+            let episodes = self.row(source)?.into_iter().flat_map(|row| row.episodes);
+            citations.extend(episodes.map(|episode| (episode, source, score)));
         }
+        citations.sort_unstable_by(|a, b| a.0.cmp(&b.0).then(b.2.total_cmp(&a.2)));
 
-        let mut boosts = HashMap::<u32, f32>::new();
-        for (episode, best_first) in by_episode {
-            let citing = self.with_episode(episode)?;
+        let mut boosts = Vec::new();
+        for best_first in citations.chunk_by(|a, b| a.0 == b.0) {
+            let citing = self.first_with_episode(best_first[0].0, EPISODE_SIZE_MAX + 1)?;
             if citing.len() > EPISODE_SIZE_MAX {
                 continue;
             }
             for number in citing {
-                if let Some((_, score)) = best_first.iter().find(|(other, _)| *other != number) {
-                    let boost = boosts.entry(number).or_default();
-                    *boost = boost.max(*score);
-                }
+                let other = best_first.iter().find(|(_, source, _)| *source != number);
+                boosts.extend(other.map(|(_, _, score)| (number, EPISODE_BOOST * score)));
             }
         }
         Ok(boosts)
     }
 
-    /// Scores every document against `question`.
-    #[allow(clippy::cast_precision_loss)] // an approximation of the counts is enough
-    fn scores(&self, question: &str) -> io::Result<Scores> {
-        let terms = parse_query(question);
-        let total = self.count as f32;
-        let average_length = self.total_length as f32 / total;
-        let mut scores = vec![0.0; self.lengths.len()];
-        let mut has_keyword = vec![terms.iter().all(|term| term.is_stop_word); scores.len()];
+    /// Adds the highest boost of each document to its score. Returns the documents in the order of
+    /// their numbers, without those that have no term of the query or cannot reach `threshold`.
+    fn apply_boosts(&self, scorer: &Scorer, boosts: &[Scored], threshold: f32) -> Vec<Scored> {
+        let highest = boosts.iter().map(|(_, boost)| *boost).fold(0.0, f32::max);
+        // A sum can be rounded up to the threshold.
+        let plain = scorer.at_least(threshold.next_down() - highest, &self.set_of(boosts));
 
-        // For the current term: the highest and the total strength of its occurrences in each
-        // document, and the documents that have any.
-        let mut strengths = vec![(0.0_f32, 0.0_f32); scores.len()];
-        let mut matches = Vec::new();
-        for query_term in terms {
-            for (factor, term) in &query_term.spellings {
-                self.visit(term, |strength, number, occurrences| {
-                    let (highest, sum) = &mut strengths[number as usize];
-                    if *highest == 0.0 {
-                        matches.push(number as usize);
-                    }
-                    *highest = highest.max(strength * factor);
-                    *sum += strength * factor * occurrences as f32;
-                })?;
-            }
-            let with_term = matches.len() as f32;
-            let idf = ((total - with_term + 0.5) / (with_term + 0.5)).ln_1p();
-            let weight = query_term.weight * idf.powf(IDF_EXPONENT) * (SATURATION + 1.0);
-
-            for number in matches.drain(..) {
-                let (highest, sum) = std::mem::take(&mut strengths[number]);
-                let frequency = sum / highest;
-                let length = f32::from(self.lengths[number]) / average_length;
-                scores[number] += weight * highest * frequency / (frequency + SATURATION * length);
-                has_keyword[number] |= !query_term.is_stop_word;
+        // Most documents are ruled out, and a set tells that faster than a binary search.
+        let remaining = self.set_of(&plain);
+        let mut boosted = plain.clone();
+        for &(number, boost) in boosts {
+            if remaining.contains(number as usize)
+                && let Some(index) = position(&plain, number)
+            {
+                boosted[index].1 = boosted[index].1.max(plain[index].1 + boost);
             }
         }
-        Ok(Scores {
-            scores,
-            has_keyword,
-        })
+        boosted
     }
 
-    /// Returns the top `count` documents by descending score. Ids decide a tie for the last places.
-    fn top_k(&self, mut matches: Vec<(u32, f32)>, count: usize) -> io::Result<Vec<(u32, f32)>> {
-        let order = |a: &(u32, f32), b: &(u32, f32)| b.1.total_cmp(&a.1);
-        if count < matches.len() {
-            let (_, cutoff) = *matches.select_nth_unstable_by(count, order).1;
-            let tied = matches
-                .iter()
-                .filter(|(_, score)| score.total_cmp(&cutoff).is_eq());
-            let tied: Vec<u32> = tied.map(|(number, _)| *number).collect();
+    fn set_of(&self, documents: &[Scored]) -> FixedBitSet {
+        let mut set = FixedBitSet::with_capacity(self.lengths.len());
+        set.extend(documents.iter().map(|(number, _)| *number as usize));
+        set
+    }
 
-            matches.retain(|(_, score)| *score > cutoff);
-            if matches.len() < count {
-                let winners = self.first_by_id(&tied, count - matches.len())?;
-                matches.extend(winners.into_iter().map(|number| (number, cutoff)));
-            }
+    /// Returns the top `count` documents, in any order. Ids decide a tie for the last places.
+    fn top_k(&self, mut matches: Vec<Scored>, count: usize) -> io::Result<Vec<Scored>> {
+        let lowest = keep_best(&mut matches, count);
+        if matches.len() > count {
+            let tied = matches.extract_if(.., |(_, score)| *score <= lowest);
+            let tied: Vec<u32> = tied.map(|(number, _)| number).collect();
+            let winners = self.first_by_id(&tied, count - matches.len())?;
+            matches.extend(winners.into_iter().map(|number| (number, lowest)));
         }
-        matches.sort_unstable_by(order);
         Ok(matches)
     }
 }
 
-impl Scores {
-    /// Returns the number and score of each match, among all documents or the given ones.
-    fn matches(&self, among: Option<&FixedBitSet>) -> Vec<(u32, f32)> {
-        let is_match = |(number, score): &(u32, f32)| {
-            let number = *number as usize;
-            *score > 0.0
-                && self.has_keyword[number]
-                && among.is_none_or(|among| among.contains(number))
-        };
-        (0..)
-            .zip(self.scores.iter().copied())
-            .filter(is_match)
-            .collect()
-    }
+/// Finds a document in a list that is ordered by number.
+fn position(documents: &[Scored], number: u32) -> Option<usize> {
+    documents
+        .binary_search_by_key(&number, |(other, _)| *other)
+        .ok()
 }

@@ -9,29 +9,37 @@
 //!
 //! A CRC-32 follows each block, the directory and the footer. All numbers are little-endian.
 
+mod block;
+mod cache;
+
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
-use std::iter;
 use std::path::Path;
 
 use serde_bytes::ByteBuf;
 
+pub use self::block::key_prefix;
+use self::block::{HashedBlock, rows_of};
+use self::cache::BlockCache;
 use super::Visit;
 use super::rows::damaged;
 use crate::model::codec::{encode, read};
 use crate::platform::{self, Visibility};
 
-/// A block is flushed once it reaches this many bytes.
-const BLOCK: usize = 16 * 1024;
+/// By default, a block is flushed once it reaches this many bytes.
+const BLOCK: u16 = 16 * 1024;
 const CHECKSUM: usize = 4;
 const FOOTER: usize = 8 + CHECKSUM;
 
-/// An open sorted file. Only the block directory is kept in memory.
+/// An open sorted file. Without a cache, only the block directory is kept in memory.
 pub struct SortedFile {
     file: File,
     directory: Directory,
+    /// The [`key_prefix`] of each block's first key, to search without following pointers.
+    prefixes: Vec<u64>,
     /// The end of the last block.
     end: u64,
+    cache: Option<BlockCache<HashedBlock>>,
 }
 
 /// The first key of each block, and where the block starts.
@@ -71,12 +79,21 @@ impl SortedFile {
                 .first_chunk()
                 .ok_or_else(|| damaged("the file is truncated"))?,
         );
-        let directory = read(&read_part(&file, end, footer_start)?).map_err(damaged)?;
+        let directory: Directory = read(&read_part(&file, end, footer_start)?).map_err(damaged)?;
         Ok(Self {
             file,
+            prefixes: directory.iter().map(|(key, _)| key_prefix(key)).collect(),
             directory,
             end,
+            cache: None,
         })
+    }
+
+    /// Keeps up to `bytes` of the blocks that [`Self::get`] reads. Scans bypass the cache.
+    #[must_use]
+    pub fn with_cache(mut self, bytes: usize) -> Self {
+        self.cache = Some(BlockCache::new(bytes));
+        self
     }
 
     /// The number of blocks. A typical block holds about 100 rows.
@@ -85,9 +102,20 @@ impl SortedFile {
     }
 
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        let block = self.block(self.find(key))?.unwrap_or_default();
-        let row = rows_of(&block).find(|(row_key, _)| *row_key == key);
-        Ok(row.map(|(_, value)| value.to_vec()))
+        let number = self.find(key);
+        let read = || self.block(number).map(Option::unwrap_or_default);
+        let Some(cache) = &self.cache else {
+            let block = read()?;
+            let row = rows_of(&block).find(|(row_key, _)| *row_key == key);
+            return Ok(row.map(|(_, value)| value.to_vec()));
+        };
+
+        let block = cache.get_or_read(number, || {
+            let block = HashedBlock::new(read()?).ok_or_else(|| damaged("a block is too long"))?;
+            let size = block.size();
+            Ok((block, size))
+        })?;
+        Ok(block.get(key).map(<[u8]>::to_vec))
     }
 
     /// Visits the rows from this key on, in order, as long as `visit` returns `true`.
@@ -108,9 +136,11 @@ impl SortedFile {
 
     /// The index of the only block that can contain `key`.
     fn find(&self, key: &[u8]) -> usize {
-        self.directory
-            .partition_point(|(first, _)| first.as_slice() <= key)
-            .saturating_sub(1)
+        let prefix = key_prefix(key);
+        let start = self.prefixes.partition_point(|first| *first < prefix);
+        let end = self.prefixes.partition_point(|first| *first <= prefix);
+        let tied = self.directory[start..end].partition_point(|(first, _)| first.as_slice() <= key);
+        (start + tied).saturating_sub(1)
     }
 
     fn block(&self, number: usize) -> io::Result<Option<Vec<u8>>> {
@@ -122,21 +152,22 @@ impl SortedFile {
             .directory
             .get(number + 1)
             .map_or(self.end, |(_, end)| *end);
-        read_part(&self.file, *start, end).map(Some)
+        read_part(&self.file, *start, end.min(self.end)).map(Some)
     }
 }
 
-/// Reads the range `start..end`, and verifies and strips its trailing checksum.
+/// Reads the range `start..end`, and verifies and strips its trailing checksum. `end` must be
+/// within the size that the file had when it was opened.
 fn read_part(file: &File, start: u64, end: u64) -> io::Result<Vec<u8>> {
     let length = end
         .checked_sub(start)
         .and_then(|length| usize::try_from(length).ok());
-    let is_inside = file.metadata()?.len() >= end;
-    let length = length
-        .filter(|_| is_inside)
-        .ok_or_else(|| damaged("a block offset is out of bounds"))?;
+    let length = length.ok_or_else(|| damaged("a block offset is out of bounds"))?;
     let mut bytes = vec![0; length];
-    platform::read_exact_at(file, &mut bytes, start)?;
+    platform::read_exact_at(file, &mut bytes, start).map_err(|error| match error.kind() {
+        io::ErrorKind::UnexpectedEof => damaged("the file is truncated"),
+        _ => error,
+    })?;
     let checksum = bytes
         .len()
         .checked_sub(CHECKSUM)
@@ -150,24 +181,13 @@ fn read_part(file: &File, start: u64, end: u64) -> io::Result<Vec<u8>> {
     }
 }
 
-fn rows_of(mut block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
-    iter::from_fn(move || {
-        let (key_length, rest) = block.split_first()?;
-        let (value_length, rest) = rest.split_first_chunk()?;
-        let (key, rest) = rest.split_at_checked(usize::from(*key_length))?;
-        let length = usize::try_from(u32::from_le_bytes(*value_length)).ok()?;
-        let (value, rest) = rest.split_at_checked(length)?;
-        block = rest;
-        Some((key, value))
-    })
-}
-
 /// Builds a sorted file. Rows must be added in key order.
 pub struct SortedWriter<F: Write = tempfile::NamedTempFile> {
     file: BufWriter<F>,
     directory: Directory,
     end: u64,
     block: Vec<u8>,
+    block_bytes: u16,
 }
 
 impl SortedWriter {
@@ -192,7 +212,13 @@ impl<F: Write> SortedWriter<F> {
             directory: Vec::new(),
             end: 0,
             block: Vec::new(),
+            block_bytes: BLOCK,
         }
+    }
+
+    /// Sets the size of further blocks. Smaller ones make lookups faster, and the directory larger.
+    pub fn set_block_bytes(&mut self, bytes: u16) {
+        self.block_bytes = bytes;
     }
 
     /// Adds a row. Fails if the key is longer than 255 bytes.
@@ -209,7 +235,7 @@ impl<F: Write> SortedWriter<F> {
         self.block.extend(value_length.to_le_bytes());
         self.block.extend(key);
         self.block.extend(value);
-        if self.block.len() >= BLOCK {
+        if self.block.len() >= usize::from(self.block_bytes) {
             self.finish_block()
         } else {
             Ok(())

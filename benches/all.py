@@ -1,95 +1,225 @@
-"""Runs all benchmarks in turn, and prints their tables under the headings of the docs.
+"""Builds and runs the benchmarks, and ends with the table of ratios that opens README.md.
 
-    pip install ./src/python numpy faiss-cpu usearch sentence-transformers chromadb lancedb fastembed
-    consilience model install
-    python benches/all.py [--locomo locomo10.json] [--old OLD_BINARY] [NAME...]
-
-With names, runs only the benchmarks whose heading contains one of them. A benchmark whose input is
-missing is reported as skipped. Use a machine on which nothing else is running.
+With names, such as `search` or `storage/stores`, runs only those subjects or programs. A program
+whose input is missing is skipped. README.md says what to install and download.
 """
 
 import argparse
+import json
 import os
+import shutil
 import subprocess
 import sys
+import time
+from collections.abc import Iterator
 from pathlib import Path
+from typing import NamedTuple
 
-ROOT = Path(__file__).parent.parent
-BINARY = str(ROOT / "target/release/consilience")
+ROOT = Path(__file__).resolve().parent.parent
+# A workspace of its own, which cannot share the compiled library.
+PEERS = ["cargo", "run", "--quiet", "--release", "--manifest-path", "benches/peers/Cargo.toml"]
+PEERS += ["--target-dir", "target/peers", "--"]
+
+# The arguments of each program. A word in braces stands for the option of that name.
+PROGRAMS = {
+    "peers/replication": "--runs 3",
+    "peers/large-set": "large-set --runs 3",
+    "sync/initial.py": "--beam={beam}",
+    "sync/remotes.py": "",
+    "storage/databases.rs": "",
+    "storage/stores.py": "",
+    "storage/growth.rs": "",
+    "storage/commands.py": "",
+    "storage/shapes.py": "",
+    "search/words.py": "{beam}",
+    "search/recall.py": "{locomo}",
+    "search/vectors.py": "",
+    "search/vectors.rs": "",
+    "assistants/server.py": "{server}",
+    "assistants/memory.py": "{locomo}",
+    "assistants/relevance.py": "",
+    "assistants/hook.py": "",
+    "engram/adapter.rs": "",
+    "engram/beliefs.rs": "",
+    "engram/year.rs": "",
+}
 
 
-def benchmarks(locomo: list[str], old: list[str], beam: str) -> dict[str, list[str] | None]:
-    """Return the command for each heading, or `None` if its input is missing."""
+class Ratio(NamedTuple):
+    """A row of the final table, and where a program prints its figures."""
 
-    def cargo(name: str) -> list[str]:
-        return ["cargo", "bench", "--quiet", "-p", "benches", "--bench", name]
+    workload: str
+    row: str
+    table: str = ""
+    """The start of the table's title, if several tables have such a row."""
 
-    def python(name: str, *arguments: str) -> list[str]:
-        return [sys.executable, f"benches/{name}.py", *arguments]
 
-    def without_model(command: list[str]) -> list[str]:
-        return ["env", f"CONSILIENCE_MODEL_DIR={ROOT / 'target/no-model'}", *command]
+RATIOS = {
+    "peers/replication": [
+        Ratio("replicated store: durable inserts", "durable inserts per second"),
+        Ratio("replicated store: initial sync", "initial sync: seconds"),
+        Ratio("replicated store: sync of 1%", "1 % update: seconds"),
+        Ratio("replicated store: latency", "one write until the other node reads it, ms"),
+        Ratio("replicated store: disk space", "disk use of the writer, MB"),
+    ],
+    "peers/large-set": [Ratio("one addition to a large set", "one durable addition, µs")],
+    "sync/remotes.py": [
+        Ratio("git remote: send a fact", "send one fact, beside `git push` of one file"),
+        Ratio("git remote: receive a fact", "receive one fact, beside `git pull`"),
+    ],
+    "storage/databases.rs": [
+        Ratio("storage: batched writes", "write, batches of 256"),
+        Ratio("storage: one write", "single durable write"),
+        Ratio("storage: 64 writers", "durable write, 64 threads"),
+        Ratio("storage: `get`", "get, decoded"),
+    ],
+    "storage/stores.py": [
+        Ratio("vector store: write all", "write all, s"),
+        Ratio("vector store: read all", "read all vectors, s"),
+        Ratio("vector store: search", "similar, ms"),
+        Ratio("vector store: filtered search", "filtered by user, ms"),
+    ],
+    "search/words.py": [
+        Ratio("100,000 texts: a question", "a question, median, ms", "100,000"),
+        Ratio("100,000 texts: three words", "three words, median, ms", "100,000"),
+        Ratio("1,000,000 texts: a question", "a question, median, ms", "1,000,000"),
+        Ratio("1,000,000 texts: three words", "three words, median, ms", "1,000,000"),
+        Ratio("1,000,000 texts: index build", "index build, s", "1,000,000"),
+        Ratio("1,000,000 texts: index size", "index size, MB", "1,000,000"),
+    ],
+    "search/vectors.py": [
+        Ratio("vector search: exact", "exact", "spread"),
+        Ratio("vector search: approximate allowed", "approximate allowed", "spread"),
+        Ratio("vector search: 0.1% filter", "0.1% filter, applied first", "spread"),
+    ],
+    "assistants/server.py": [
+        Ratio("MCP: first response", "first response, ms", "10,000"),
+        Ratio("MCP: a write", "a write, ms", "10,000"),
+        Ratio("MCP: a search", "a search, ms", "10,000"),
+    ],
+    "assistants/memory.py": [Ratio("from texts to the first answer", "until the first answer, s")],
+}
 
-    questions = python("questions", *locomo)
-    words = [sys.executable, "-m", "benches.search.words", beam]
-    server = os.environ.get("CONSILIENCE_MEMORY_SERVER")
-    peers = ["cargo", "run", "--quiet", "--release", "--manifest-path", "benches/peers/Cargo.toml"]
-    peers += ["--target-dir", "target/peers"]
+
+def build() -> dict[str, str]:
+    """Build the command, the Python module and the Rust programs, and return their files by name.
+
+    Separate calls of Cargo would select different features, and compile the library again.
+    """
+    line = ["cargo", "build", "--release", "--locked", "--message-format=json-render-diagnostics"]
+    line += ["-p", "consilience-cli", "-p", "consilience-python", "-p", "benches"]
+    line += ["--lib", "--bins", "--bench", "*"]
+    environment = os.environ | {"PYO3_BUILD_EXTENSION_MODULE": "1", "PYO3_PYTHON": sys.executable}
+    output = subprocess.check_output(line, cwd=ROOT, env=environment)
     return {
-        "Vector search": python("vectors", "--hnsw", *locomo),
-        "Vector search, in Rust": cargo("search"),
-        "Python": python("bulk"),
-        "Comparison with other stores": python("stores"),
-        "From text to answer": python("memory", *locomo) if locomo else None,
-        "Full-text search, recall": without_model(questions) if locomo else None,
-        "Full-text search, recall with the default model": questions if locomo else None,
-        "Full-text search, speed": words if beam else None,
-        "Beliefs": cargo("beliefs"),
-        "Engram": cargo("engram"),
-        "A year of one tenant": cargo("year"),
-        "MCP memory server": without_model(cargo("assistants")) if server else None,
-        "Edits of facts": python("edits", BINARY, server) if server else None,
-        "Relevance of facts": python("relevance", BINARY),
-        "Relevance of facts, without a model": without_model(python("relevance", BINARY)),
-        "Relevance of facts, cost of the hook": python("hook", BINARY),
-        "Replication latency": cargo("latency"),
-        "Git remotes": without_model(python("remotes", BINARY)),
-        "Storage": cargo("storage"),
-        "CLI commands": without_model(python("commands")),
-        "Comparing two versions": without_model(python("versions", *old, BINARY)) if old else None,
-        "Scaling, with texts": without_model(python("scale", *old, BINARY)),
-        "Scaling, with embeddings": cargo("growth"),
-        "Shapes of data": python("shapes"),
-        "Comparison with iroh-docs and Automerge": peers,
-        "One addition to a large set": [*peers, "--", "large-set"],
+        message["target"]["name"]: message["executable"] or message["filenames"][0]
+        for message in map(json.loads, output.splitlines())
+        if message["reason"] == "compiler-artifact"
+        and message["target"]["kind"] in (["bin"], ["bench"], ["cdylib"])
     }
 
 
-def main() -> None:
-    """Run the selected benchmarks, and exit with code 1 if any of them fails."""
-    parser = argparse.ArgumentParser(description="Runs the benchmarks.")
-    parser.add_argument("names", nargs="*")
-    parser.add_argument("--locomo", type=os.path.abspath, help="the file locomo10.json")
-    parser.add_argument("--old", type=os.path.abspath, help="a release build to compare with")
-    parser.add_argument("--beam", type=os.path.abspath, help="BEAM's directory chats/100K")
-    arguments = parser.parse_args()
-    locomo = [arguments.locomo] if arguments.locomo else []
-    old = [arguments.old] if arguments.old else []
+def use_build(files: dict[str, str]) -> None:
+    """Point the Python programs at the command, and at a package with the layout of the wheel."""
+    package = ROOT / "target/benches/consilience"
+    shutil.copytree(ROOT / "src/python/consilience", package, dirs_exist_ok=True)
+    shutil.copy(files["consilience_python"], package / "_native.abi3.so")
 
-    build = ["cargo", "build", "--quiet", "--release", "--bin", "consilience"]
-    subprocess.run(build, cwd=ROOT, check=True)
-    environment = os.environ | {"CONSILIENCE": BINARY}
-    failed = []
-    for heading, command in benchmarks(locomo, old, arguments.beam).items():
-        names = arguments.names or [heading]
-        if not any(name.lower() in heading.lower() for name in names):
+    # The package reads its version from here.
+    metadata = package.with_name("consilience-0.dist-info")
+    metadata.mkdir(exist_ok=True)
+    (metadata / "METADATA").write_text("Name: consilience\nVersion: 0\n")
+    os.environ.update(CONSILIENCE=files["consilience"], PYTHONPATH=str(package.parent))
+
+
+def command(program: str, files: dict[str, str]) -> list[str]:
+    """Return the command that starts a program."""
+    if program.endswith(".py"):
+        return [sys.executable, "-m", "benches." + program.removesuffix(".py").replace("/", ".")]
+    if program.endswith(".rs"):
+        return [files[Path(program).stem]]
+    return PEERS
+
+
+def run(line: list[str]) -> list[str]:
+    """Run a program, and both print and return the lines of its output."""
+    output = []
+    with subprocess.Popen(line, cwd=ROOT, stdout=subprocess.PIPE, encoding="utf-8") as process:
+        for text in process.stdout or []:
+            print(text, end="", flush=True)
+            output.append(text)
+    if process.returncode:
+        raise subprocess.CalledProcessError(process.returncode, line)
+    return output
+
+
+def table_rows(output: list[str]) -> Iterator[tuple[str, str, dict[str, str]]]:
+    """Yield the table's title, the label and the cells by column for each row in Markdown."""
+    header: list[str] = []
+    for line in output:
+        cells = [cell.strip() for cell in line.split("|")[1:-1]]
+        if header and cells:
+            yield header[0], cells[0], dict(zip(header[1:], cells[1:], strict=True))
+        else:
+            header = cells
+
+
+def summarize(ratio: Ratio, output: list[str]) -> str:
+    """Return a row with the best peer, and our cost divided by that peer's."""
+    for title, label, cells in table_rows(output):
+        if label != ratio.row or not title.startswith(ratio.table):
             continue
-        print(f"\n## {heading}\n", flush=True)
-        if command is None:
-            print("Skipped: needs --beam, --locomo, --old or CONSILIENCE_MEMORY_SERVER.")
-        elif subprocess.run(command, cwd=ROOT, env=environment, check=False).returncode:
-            failed.append(heading)
+        cells.pop("ratio", None)
+        costs = {name: float(c.split()[0].replace(",", "")) for name, c in cells.items() if c}
+        if label.endswith("per second"):
+            costs = {name: 1 / rate for name, rate in costs.items()}
+        ours = costs.pop("consilience")
+        peer = min(costs, key=costs.__getitem__)
+        return f"| {ratio.workload} | {peer} | {ours / costs[peer]:.2f} |"
+    raise ValueError(f"the output has no row {ratio.row!r}")
 
+
+def main() -> None:
+    """Run the selected programs, and exit with code 1 if any of them fails."""
+    parser = argparse.ArgumentParser(description=__doc__, epilog=f"Programs: {', '.join(PROGRAMS)}")
+    parser.add_argument("names", nargs="*", default=list(PROGRAMS))
+    parser.add_argument("--beam", type=os.path.abspath, help="BEAM's directory chats/100K")
+    parser.add_argument("--locomo", type=os.path.abspath, help="the file locomo10.json")
+    parser.add_argument("--server", type=os.path.abspath, help="the memory server's npm prefix")
+    options = parser.parse_args()
+    for name in options.names:
+        if not any(program.startswith(name) for program in PROGRAMS):
+            parser.error(f"no program starts with {name!r}")
+    selected = [program for program in PROGRAMS if program.startswith(tuple(options.names))]
+    inputs = {name: value for name, value in vars(options).items() if value}
+
+    files = {}
+    if not all(program.startswith("peers/") for program in selected):
+        files = build()
+        use_build(files)
+
+    rows, failed, skipped = [], [], []
+    for program in selected:
+        try:
+            arguments = [word.format_map(inputs) for word in PROGRAMS[program].split()]
+        except KeyError as error:
+            skipped.append(f"{program} needs --{error.args[0]}")
+            continue
+
+        print(f"\n## {program}\n", flush=True)
+        start = time.monotonic()
+        try:
+            output = run(command(program, files) + arguments)
+            rows += [summarize(ratio, output) for ratio in RATIOS.get(program, [])]
+        except (OSError, subprocess.CalledProcessError, ValueError, ZeroDivisionError) as error:
+            print(f"Failed: {error}")
+            failed.append(program)
+        print(f"\nTook {time.monotonic() - start:.0f} s.")
+
+    if skipped:
+        print(f"\nSkipped: {', '.join(skipped)}.")
+    print("\n## Ratios\n\n| workload | best peer | ratio |\n|---|---|---:|")
+    print(*rows, sep="\n", flush=True)
     if failed:
         sys.exit(f"failed: {', '.join(failed)}")
 

@@ -63,6 +63,12 @@ def wait(process: subprocess.Popen[bytes], start: float) -> Cost:
     return Cost(duration, cpu_seconds, usage.ru_oublock * 512, usage.ru_maxrss * 1024 / MEGABYTE)
 
 
+def require_model() -> None:
+    """Exit unless a model is installed, because searches would then only match words."""
+    if not json.loads(subprocess.check_output([PROGRAM, "model", "--json"]))["installed"]:
+        raise SystemExit(f"no model is installed: run `{PROGRAM} model install`")
+
+
 def hide_model() -> None:
     """Hide the installed model from all later commands, which would embed texts with it."""
     os.environ["CONSILIENCE_MODEL_DIR"] = str(ROOT / "target/no-model")

@@ -1,9 +1,11 @@
 """Timers, and the Markdown tables that the benchmarks print."""
 
+import os
 import time
 from collections.abc import Callable, Mapping
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
+from statistics import median
 from typing import ParamSpec, TypeVar
 
 P = ParamSpec("P")
@@ -26,6 +28,16 @@ def in_new_process(function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) 
     """Call a function in a new process, so that its threads and memory affect nothing else."""
     with ProcessPoolExecutor(1, get_context("spawn")) as pool:
         return pool.submit(function, *args, **kwargs).result()
+
+
+def use_one_blas_thread() -> None:
+    """Limit BLAS in new processes. Its idle threads spin, and would slow down other contestants."""
+    os.environ["OPENBLAS_NUM_THREADS"] = os.environ["OMP_NUM_THREADS"] = "1"
+
+
+def medians(rounds: list[Figures]) -> Figures:
+    """Return the median of each figure."""
+    return {label: median(figures[label] for figures in rounds) for label in rounds[0]}
 
 
 def print_table(title: str, columns: Mapping[str, Figures]) -> None:

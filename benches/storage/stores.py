@@ -1,22 +1,16 @@
 """Compares consilience with other embedded stores on 100,000 texts with vectors and metadata.
 
-Install them first: `pip install ./src/python numpy chromadb lancedb`.
+    python -m benches.storage.stores [TEXTS]
 
-Each store runs in a process of its own, and BLAS uses one thread, because idle threads of one
-contestant would slow down the next.
+Each store runs in a process of its own, with one BLAS thread.
 """
 
-import os
-
-os.environ["OPENBLAS_NUM_THREADS"] = os.environ["OMP_NUM_THREADS"] = "1"
-
+import argparse
 import sqlite3
-import subprocess
-import sys
-import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from statistics import median
 from typing import Protocol
@@ -29,7 +23,10 @@ from numpy.typing import NDArray
 
 import consilience
 
-COUNT, DIMENSIONS, BATCH, USERS, QUERIES, RESULTS = 100_000, 384, 1_000, 20, 50, 10
+from ..common.command import scratch
+from ..common.measure import Figures, in_new_process, print_table, seconds, use_one_blas_thread
+
+DIMENSIONS, BATCH, USERS, QUERIES, RESULTS = 384, 1_000, 20, 50, 10
 
 Vectors = NDArray[np.float32]
 
@@ -110,10 +107,11 @@ class Sqlite:
     def similar(self, vector: Vectors, user: str | None) -> list[str]:
         """Return the ids of the most similar items, optionally filtered by user."""
         if self.cache is None:
-            ids, users = zip(*self.database.execute("SELECT id, user FROM items"), strict=True)
+            rows = self.database.execute("SELECT id, user FROM items")
+            ids, users = (np.array(column) for column in zip(*rows, strict=True))
             vectors = self.vectors()
             vectors = vectors / np.linalg.norm(vectors, axis=1, keepdims=True)
-            self.cache = np.array(ids), np.array(users), vectors
+            self.cache = ids, users, vectors
         ids, users, vectors = self.cache
         if user:
             ids, vectors = ids[users == user], vectors[users == user]
@@ -150,7 +148,7 @@ class Chroma:
         """Return the ids of the most similar items, optionally filtered by user."""
         where = {"user": user} if user else None
         found = self.items.query(vector, n_results=RESULTS, where=where, include=[])
-        return found["ids"][0]
+        return list(found["ids"][0])
 
 
 class Lance:
@@ -171,15 +169,15 @@ class Lance:
             }
             for number, vector in enumerate(vectors, first)
         ]
-        if first:
-            self.items.add(rows)
-        else:
+        if first == 0:
             self.items = self.database.create_table("items", rows)
+        else:
+            self.items.add(rows)
 
     def vectors(self) -> Vectors:
         """Read all vectors."""
         column = self.items.to_arrow()["vector"].combine_chunks()
-        return column.flatten().to_numpy().reshape(-1, DIMENSIONS)
+        return np.asarray(column.flatten().to_numpy()).reshape(-1, DIMENSIONS)
 
     def similar(self, vector: Vectors, user: str | None) -> list[str]:
         """Return the ids of the most similar items, optionally filtered by user."""
@@ -208,65 +206,56 @@ def opened(name: str, folder: Path) -> Iterator[Database]:
             yield Lance(folder)
 
 
-def seconds(call: Callable[[], object]) -> float:
-    """Return how long a call takes."""
-    start = time.perf_counter()
-    call()
-    return time.perf_counter() - start
+def run(database: Database, vectors: Vectors, queries: Vectors) -> Figures:
+    """Write, read and search the vectors."""
+    writing = sum(
+        seconds(partial(database.add, first, vectors[first : first + BATCH]))
+        for first in range(0, len(vectors), BATCH)
+    )
+    assert database.vectors().shape == vectors.shape
+    reading = median(seconds(database.vectors) for _ in range(3))
+    figures = {"write all, s": writing, "read all vectors, s": reading}
+
+    for label, user in [("similar", None), ("filtered by user", "user-7")]:
+        database.similar(queries[0], user)
+        found, times = 0, []
+        chosen = [number for number in range(len(vectors)) if user in (None, user_of(number))]
+        for query in queries:
+            start = time.perf_counter()
+            ids = database.similar(query, user)
+            times.append(time.perf_counter() - start)
+            best = np.argsort(-(vectors[chosen] @ query))[:RESULTS]
+            found += len({str(chosen[each]) for each in best} & set(ids))
+        figures[f"{label}, ms"] = 1000 * median(times)
+        figures[f"{label}, recall, %"] = 100 * found / RESULTS / len(queries)
+    return figures
 
 
-def run(name: str, folder: Path, vectors: Vectors, queries: Vectors) -> list[str]:
-    """Measure one store, and return its table row."""
-    with opened(name, folder) as database:
-        writing = sum(
-            seconds(lambda: database.add(first, vectors[first : first + BATCH]))  # noqa: B023
-            for first in range(0, COUNT, BATCH)
-        )
-        reading = median(seconds(database.vectors) for _ in range(5))
-        assert database.vectors().shape == vectors.shape
-        row = [f"{writing:.2f} s", f"{reading:.2f} s"]
-        for user in [None, "user-7"]:
-            database.similar(queries[0], user)
-            found, times = 0, []
-            chosen = [number for number in range(COUNT) if user in (None, user_of(number))]
-            for query in queries:
-                start = time.perf_counter()
-                ids = database.similar(query, user)
-                times.append(time.perf_counter() - start)
-                best = np.argsort(-(vectors[chosen] @ query))[:RESULTS]
-                found += len({str(chosen[each]) for each in best} & set(ids))
-            recall = 100 * found / RESULTS / len(queries)
-            row += [f"{median(times) * 1000:.1f} ms", f"{recall:.0f} %"]
-        return row
-
-
-def print_row(name: str) -> None:
-    """Measure one store, and print its table row."""
+def measure(name: str, count: int) -> Figures:
+    """Measure one store."""
     random = np.random.default_rng(1)
     # Real embeddings are clustered too.
     centers = random.standard_normal((200, DIMENSIONS), dtype=np.float32)
 
     def generate(count: int) -> Vectors:
         noise = random.standard_normal((count, DIMENSIONS), dtype=np.float32)
-        vectors = centers[random.integers(0, len(centers), count)] + noise
-        return vectors / np.linalg.norm(vectors, axis=1, keepdims=True)
+        vectors: Vectors = centers[random.integers(0, len(centers), count)] + noise
+        vectors /= np.linalg.norm(vectors, axis=1, keepdims=True)
+        return vectors
 
-    vectors, queries = generate(COUNT), generate(QUERIES)
-    with tempfile.TemporaryDirectory() as folder:
-        row = run(name, Path(folder), vectors, queries)
-        print("|", " | ".join([name, *row]), "|", flush=True)
+    with scratch() as directory, opened(name, directory) as database:
+        return run(database, generate(count), generate(QUERIES))
 
 
 def main() -> None:
-    """Print a table, or only the row of the store in the first argument."""
-    if len(sys.argv) > 1:
-        print_row(sys.argv[1])
-        return
+    """Print one column for each store."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("texts", nargs="?", type=int, default=100_000)
+    count = parser.parse_args().texts
+    use_one_blas_thread()
 
-    print("| | write all | read all vectors | similar | recall | filtered by user | recall |")
-    print("|---|---:|---:|---:|---:|---:|---:|", flush=True)
-    for name in ["consilience", "SQLite with numpy", "Chroma", "LanceDB"]:
-        subprocess.run([sys.executable, __file__, name], check=True)
+    names = ["consilience", "SQLite with numpy", "Chroma", "LanceDB"]
+    print_table(f"{count:,} texts", {name: in_new_process(measure, name, count) for name in names})
 
 
 if __name__ == "__main__":

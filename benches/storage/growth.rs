@@ -6,8 +6,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use consilience::sim::Random;
-use consilience::{Config, Observation, Space, Store};
+use benches::{directory_size, listen, median_seconds, random_vector};
+use consilience::{Observation, Space, Store};
+use fastrand::Rng;
 
 const DIMENSIONS: usize = 384;
 const BATCH: usize = 250;
@@ -18,9 +19,8 @@ const READS: usize = 100_000;
 /// The environment variable that tells the child process which store to open.
 const FOLDER: &str = "CONSILIENCE_GROWTH";
 
-fn observation(random: &mut Random, number: usize) -> Observation {
-    let value = |number: u64| f32::from(u16::try_from(number >> 48).unwrap_or(0)) / 32_768.0 - 1.0;
-    let vector: Vec<f32> = (0..DIMENSIONS).map(|_| value(random.number())).collect();
+fn observation(random: &mut Rng, number: usize) -> Observation {
+    let vector = random_vector(random, DIMENSIONS);
     let episodes = [
         format!("episode-{number}"),
         format!("episode-{}", number / 10),
@@ -28,31 +28,6 @@ fn observation(random: &mut Random, number: usize) -> Observation {
     Observation::new(format!("pattern-{number}"))
         .episodes(episodes)
         .embedding("label", &vector)
-}
-
-/// Returns the median duration of `run`, in microseconds.
-fn median(mut run: impl FnMut(usize)) -> f64 {
-    let time = |number| {
-        let start = Instant::now();
-        run(number);
-        start.elapsed().as_secs_f64() * 1e6
-    };
-    let mut times: Vec<f64> = (0..SAMPLES).map(time).collect();
-    times.sort_by(f64::total_cmp);
-    times[SAMPLES / 2]
-}
-
-/// Returns the total size of the files under a directory, in bytes.
-fn size(folder: &Path) -> u64 {
-    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-    let size = |path: &Path| {
-        if path.is_dir() {
-            size(path)
-        } else {
-            path.metadata().map_or(0, |metadata| metadata.len())
-        }
-    };
-    entries.map(|entry| size(&entry.path())).sum()
 }
 
 /// Returns the resident set size of this process, in MB.
@@ -74,14 +49,7 @@ fn first_sync(store: &Store) -> f64 {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let (empty, _) = open(&folder.path().join("store"));
     for store in [store, &empty] {
-        let listen = vec!["/ip4/127.0.0.1/tcp/0".into()];
-        store
-            .cluster()
-            .connect(Config {
-                listen,
-                ..Config::default()
-            })
-            .expect("a free port");
+        listen(store).expect("a free port");
     }
     let start = Instant::now();
     empty
@@ -116,11 +84,11 @@ fn print_opening(folder: &Path) {
     let all = start.elapsed().as_secs_f64();
     let opened = memory();
 
-    let mut random = Random::new(2);
+    let mut random = Rng::with_seed(2);
     let count = space.len().expect("an open store");
     for _ in 0..READS {
         space
-            .get(format!("pattern-{}", random.below(count)))
+            .get(format!("pattern-{}", random.usize(..count)))
             .expect("a pattern");
     }
     print!("{first:.0} ms | {all:.2} s | {opened} MB | {} MB", memory());
@@ -131,7 +99,7 @@ fn main() {
         return print_opening(Path::new(&folder));
     }
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let mut random = Random::new(1);
+    let mut random = Rng::with_seed(1);
     let (mut store, mut space) = open(folder.path());
     println!(
         "| patterns | written per second | one durable write | `get` | first `get` after opening \
@@ -154,25 +122,27 @@ fn main() {
         }
         let written = f64::from(u32::try_from(count - before).unwrap_or(0)) / busy;
 
-        let write = median(|number| {
-            space
-                .cite(
-                    format!("pattern-{}", number * 31),
-                    [format!("new-{target}")],
-                )
-                .expect("a write");
-        });
-        let get = median(|_| {
-            let id = format!("pattern-{}", random.below(count));
-            assert!(space.get(id).expect("a pattern").is_some());
-        });
+        let write = 1e6
+            * median_seconds(SAMPLES, |number| {
+                space
+                    .cite(
+                        format!("pattern-{}", number * 31),
+                        [format!("new-{target}")],
+                    )
+                    .expect("a write");
+            });
+        let get = 1e6
+            * median_seconds(SAMPLES, |_| {
+                let id = format!("pattern-{}", random.usize(..count));
+                assert!(space.get(id).expect("a pattern").is_some());
+            });
 
         drop((store, space));
         let opening = open_in_new_process(folder.path());
         (store, space) = open(folder.path());
 
         let payload = (count * DIMENSIONS * 4) as u64;
-        let disk = size(folder.path()) * 100 / payload;
+        let disk = directory_size(folder.path()) * 100 / payload;
         println!(
             "| {count} | {written:.0} | {write:.0} µs | {get:.1} µs | {opening} | {}.{:02} | {:.1} s |",
             disk / 100,

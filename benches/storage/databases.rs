@@ -1,5 +1,5 @@
 //! Compares the store with sled, `SQLite` and redb on the same rows, with durable writes. Run it
-//! with `cargo bench -p benches --bench storage`.
+//! with `cargo bench -p benches --bench databases`.
 
 use std::fs::File;
 use std::ops::Range;
@@ -7,11 +7,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
-use std::time::Instant;
 
-use consilience::model::codec::{decode, encode};
-use consilience::sim::Random;
+use benches::{directory_size, random_vector, seconds};
 use consilience::{Observation, Space, Store};
+use fastrand::Rng;
 use redb::TableDefinition;
 use rusqlite::Connection;
 use serde_bytes::ByteBuf;
@@ -25,6 +24,8 @@ const WRITES_PER_THREAD: usize = 50;
 const EPISODES: usize = 24;
 /// 3,200 bytes.
 const DIMENSIONS: usize = 800;
+/// Enough bytes for an encoded row.
+const ROW_CAPACITY: usize = 4096;
 
 fn id(number: usize) -> String {
     format!("pattern-{number:05}")
@@ -37,12 +38,8 @@ fn episodes(number: usize) -> Vec<String> {
 }
 
 fn embedding(number: usize, round: usize) -> Vec<f32> {
-    let mut random = Random::new((number + round * PATTERNS) as u64);
-    let mut value = || {
-        let mantissa = u32::try_from(random.number() >> 41).unwrap_or_default();
-        f32::from_bits(0x3f80_0000 | mantissa) - 1.5
-    };
-    (0..DIMENSIONS).map(|_| value()).collect()
+    let mut random = Rng::with_seed((number + round * PATTERNS) as u64);
+    random_vector(&mut random, DIMENSIONS)
 }
 
 fn observation(number: usize, round: usize) -> Observation {
@@ -69,6 +66,18 @@ fn row(number: usize, round: usize) -> Vec<u8> {
     encode(&row)
 }
 
+fn encode(row: &Row) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(ROW_CAPACITY);
+    rmp_serde::encode::write(&mut bytes, row).expect("enough memory");
+    bytes
+}
+
+/// Decodes a row, and checks that it encodes to the same bytes.
+fn verify(bytes: &[u8]) {
+    let row = rmp_serde::from_slice(bytes).expect("an intact row");
+    assert_eq!(encode(&row), bytes);
+}
+
 /// The total seconds for each workload, and the 99th percentile read latency under concurrent
 /// writes.
 #[derive(Default)]
@@ -78,12 +87,6 @@ struct Times {
     writers: f64,
     get: f64,
     get_p99: f64,
-}
-
-fn seconds(run: impl FnOnce()) -> f64 {
-    let start = Instant::now();
-    run();
-    start.elapsed().as_secs_f64()
 }
 
 /// Runs `write` on many threads while another calls `get`. Returns the total time and the 99th
@@ -208,7 +211,7 @@ impl Database for Sled {
             .get(id(number))
             .expect("an intact database")
             .expect("a stored row");
-        assert!(decode::<Row>(&row).is_ok());
+        verify(&row);
     }
 }
 
@@ -255,7 +258,7 @@ impl Database for Sqlite {
         let row: Vec<u8> = select
             .query_one([id(number)], |row| row.get(0))
             .expect("a stored row");
-        assert!(decode::<Row>(&row).is_ok());
+        verify(&row);
     }
 }
 
@@ -283,19 +286,8 @@ impl Database for redb::Database {
             .get(id(number).as_str())
             .expect("an intact database")
             .expect("a stored row");
-        assert!(decode::<Row>(row.value()).is_ok());
+        verify(row.value());
     }
-}
-
-fn size(folder: &Path) -> u64 {
-    let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
-    entries
-        .map(|entry| match entry.metadata() {
-            Ok(data) if data.is_dir() => size(&entry.path()),
-            Ok(data) => data.len(),
-            Err(_) => 0,
-        })
-        .sum()
 }
 
 /// A workload's name, its number of operations, and an accessor for its time.
@@ -327,8 +319,8 @@ fn main() {
             times.get_p99
         }),
     ];
-    println!("| µs per pattern | store | sled | SQLite | redb | sled / store |");
-    println!("|---|---:|---:|---:|---:|---:|");
+    println!("| µs per pattern | consilience | sled | SQLite | redb |");
+    println!("|---|---:|---:|---:|---:|");
     for (name, count, read) in workloads {
         print!("| {name}");
         for times in &times {
@@ -337,23 +329,10 @@ fn main() {
                 read(times) * 1e6 / f64::from(u32::try_from(count).unwrap_or(1))
             );
         }
-        println!(" | {:.2} |", read(&times[1]) / read(&times[0]));
+        println!(" |");
     }
 
     let payload = (PATTERNS * (4 * DIMENSIONS + EPISODES * 14)) as u64;
-    let sizes = [own, sled, sqlite, redb].map(|folder| size(folder) * 100 / payload);
+    let sizes = [own, sled, sqlite, redb].map(|folder| directory_size(folder) * 100 / payload);
     println!("\ndisk, % of the payload, in the same order: {sizes:?}");
-
-    drop(store);
-    let mut first = 0.0;
-    let open = seconds(|| {
-        let store = Store::open(own).expect("the same store");
-        let space = store.space("default").expect("the same space");
-        first = seconds(|| drop(space.get(id(7)).expect("an intact store")));
-        space.replication().root().expect("an open space");
-    });
-    println!(
-        "opening: {:.0} ms until the Merkle tree is built",
-        open * 1e3
-    );
 }

@@ -1,7 +1,6 @@
 """Measures whether a cost depends on the shape of the data, rather than on the work to be done.
 
-    pip install ./src/python numpy
-    python benches/shapes.py [tenants] [erasure] [episodes] [pauses]
+    python -m benches.storage.shapes [tenants] [erasure] [episodes] [pauses]
 
 Each case does the same work at two sizes, and the table has both costs and their ratio. The script
 runs in a network namespace of its own, so it needs Linux, `unshare` and `ip`.
@@ -11,7 +10,6 @@ import argparse
 import os
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -23,6 +21,9 @@ import numpy as np
 
 import consilience
 
+from ..common.command import scratch
+from ..common.measure import seconds
+
 Costs = Iterator[tuple[str, float]]
 Case = Callable[[Path, int], Costs]
 
@@ -31,13 +32,6 @@ BATCH, DIMENSIONS, WRITES, TIMEOUT = 2_000, 384, 200, 600
 # After this many seconds without a change, polling has backed off to its longest interval.
 BACKOFF = 70
 RANDOM = np.random.default_rng(1)
-
-
-def seconds(call: Callable[[], object], clock: Callable[[], float] = time.perf_counter) -> float:
-    """Return how long a call takes."""
-    start = clock()
-    call()
-    return clock() - start
 
 
 def traffic() -> float:
@@ -147,8 +141,8 @@ CASES: dict[str, tuple[Case, int, int, str]] = {
 
 def measure(case: Case, size: int) -> dict[str, float]:
     """Run a case in a new directory."""
-    with tempfile.TemporaryDirectory() as directory:
-        return dict(case(Path(directory), size))
+    with scratch() as directory:
+        return dict(case(directory, size))
 
 
 def main() -> None:
@@ -161,7 +155,7 @@ def main() -> None:
         parser.error(f"unknown cases: {', '.join(sorted(unknown))}")
 
     if not options.isolated:
-        script = [sys.executable, *sys.argv, "--isolated"]
+        script = [sys.executable, *sys.orig_argv[1:], "--isolated"]
         os.execvp("unshare", ["unshare", "--map-root-user", "--net", *script])
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
 

@@ -1,12 +1,13 @@
-//! Measures vector search, lookup by episode and belief clustering. Vector search is compared with
-//! a brute-force scan and an HNSW index.
+//! Compares vector search with a brute-force scan and an HNSW index in Rust, and measures the
+//! memory of the index and a lookup by episode.
 //!
-//! Run it with `cargo bench -p benches --bench search`. `vectors.py` measures other indexes.
+//! Run it with `cargo bench -p benches --bench vectors`. `vectors.py` measures other indexes.
 
 use std::time::Instant;
 
-use consilience::sim::Random;
+use benches::{clustered_vector, median_seconds, random_vector};
 use consilience::{Observation, Space, Store};
+use fastrand::Rng;
 use instant_distance::{Builder, HnswMap, Point, Search};
 use peak_alloc::PeakAlloc;
 
@@ -38,20 +39,8 @@ fn dot(a: &[f32], b: &[f32]) -> f32 {
     sums.iter().sum()
 }
 
-fn random(random: &mut Random) -> Vec<f32> {
-    let value = |number: u64| f32::from(u16::try_from(number >> 48).unwrap_or(0)) / 32_768.0 - 1.0;
-    (0..DIMENSIONS).map(|_| value(random.number())).collect()
-}
-
-/// Generates a vector near one of many topics, since real embeddings are clustered.
-fn vector(topics: &[Vec<f32>], numbers: &mut Random) -> Vector {
-    let topic = &topics[numbers.below(topics.len())];
-    let noise = random(numbers);
-    let values: Vec<f32> = topic
-        .iter()
-        .zip(noise)
-        .map(|(topic, noise)| topic + noise)
-        .collect();
+fn vector(topics: &[Vec<f32>], numbers: &mut Rng) -> Vector {
+    let values = clustered_vector(numbers, topics, 1.0);
     let length = dot(&values, &values).sqrt();
     Vector(values.into_iter().map(|value| value / length).collect())
 }
@@ -72,25 +61,6 @@ fn store(vectors: &[Vector]) -> Space {
     space
 }
 
-fn find_beliefs(space: &Space, count: u32, vectors: &str) {
-    let start = Instant::now();
-    let beliefs = space.inspect().groups(0.9).expect("an open store").len();
-    let seconds = start.elapsed().as_secs_f64();
-    println!("| {count} | `beliefs`, {vectors} vectors: {beliefs} | | {seconds:.2} s | | |");
-}
-
-/// The median time of a query, in milliseconds.
-fn median(mut query: impl FnMut(usize)) -> f64 {
-    let time = |number| {
-        let start = Instant::now();
-        query(number);
-        start.elapsed().as_secs_f64() * 1e3
-    };
-    let mut times: Vec<f64> = (0..QUERIES).map(time).collect();
-    times.sort_by(f64::total_cmp);
-    times[QUERIES / 2]
-}
-
 fn kilobytes() -> f64 {
     f64::from(MEMORY.current_usage_as_kb())
 }
@@ -99,14 +69,17 @@ fn main() {
     println!("| patterns | search | index build | median | recall | memory per pattern |");
     println!("|---:|---|---:|---:|---:|---:|");
     for count in [10_000_u32, 100_000] {
-        let mut numbers = Random::new(1);
-        let topics: Vec<Vec<f32>> = (0..count / 50).map(|_| random(&mut numbers)).collect();
+        let mut numbers = Rng::with_seed(1);
+        let topics: Vec<Vec<f32>> = (0..count / 50)
+            .map(|_| random_vector(&mut numbers, DIMENSIONS))
+            .collect();
         let vectors: Vec<Vector> = (0..count).map(|_| vector(&topics, &mut numbers)).collect();
         let queries: Vec<Vector> = (0..QUERIES)
             .map(|_| vector(&topics, &mut numbers))
             .collect();
         let space = store(&vectors);
         let row = |search: &str, build: f64, query: f64, hits: usize, memory: f64| {
+            let query = query * 1e3;
             let recall = hits * 100 / (QUERIES * RESULTS);
             let per_pattern = memory / f64::from(count);
             println!(
@@ -126,7 +99,7 @@ fn main() {
         let memory = kilobytes() - before;
 
         let mut exact = vec![Vec::new(); QUERIES];
-        let next = median(|n| {
+        let next = median_seconds(QUERIES, |n| {
             let found = space
                 .query()
                 .vector(&queries[n].0)
@@ -139,14 +112,14 @@ fn main() {
                 .collect();
         });
         row("`similar`", first, next, QUERIES * RESULTS, memory);
-        let citing = median(|n| {
+        let citing = median_seconds(QUERIES, |n| {
             let query = space.query().citing(format!("episode-{n}"));
             query.ids().expect("an open store");
         });
         row("`citing`", first, citing, QUERIES * RESULTS, memory);
 
         let mut found = 0;
-        let scan = median(|n| {
+        let scan = median_seconds(QUERIES, |n| {
             let similarity = |(at, vector): (usize, &Vector)| (dot(&vector.0, &queries[n].0), at);
             let mut scores: Vec<_> = vectors.iter().enumerate().map(similarity).collect();
             scores.select_nth_unstable_by(RESULTS, |a, b| b.0.total_cmp(&a.0));
@@ -157,10 +130,7 @@ fn main() {
         let vectors_size = f64::from(count) * 384.0 * 4.0 / 1024.0;
         row("brute-force scan", 0.0, scan, found, vectors_size);
 
-        find_beliefs(&space, count, "clustered");
         drop(space);
-        let unrelated: Vec<Vector> = (0..count).map(|_| Vector(random(&mut numbers))).collect();
-        find_beliefs(&store(&unrelated), count, "unrelated");
 
         // Building the HNSW index takes many minutes for larger counts.
         if count > 10_000 {
@@ -175,7 +145,7 @@ fn main() {
         let memory = kilobytes() - before;
 
         let mut search = Search::default();
-        let next = median(|n| {
+        let next = median_seconds(QUERIES, |n| {
             let best = map.search(&queries[n], &mut search).take(RESULTS);
             found += best.filter(|item| exact[n].contains(item.value)).count();
         });

@@ -8,7 +8,7 @@ use std::error::Error;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime};
 
-use consilience::{CachedFeed, Config, Observation, Pattern, Space, Store};
+use consilience::{CachedFeed, Observation, Pattern, Space, Store};
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
@@ -31,10 +31,7 @@ struct Node {
 impl Node {
     fn open(directory: &Path) -> Result<Self> {
         let store = Store::open(directory)?;
-        store.cluster().connect(Config {
-            listen: vec!["/ip4/127.0.0.1/tcp/0".into()],
-            ..Config::default()
-        })?;
+        benches::listen(&store)?;
         let space = store.space("tenant")?;
         let episodes =
             |belief: &Pattern| Some(belief.episodes.iter().map(ToString::to_string).collect());

@@ -1,7 +1,7 @@
 //! Measures the CPU time of a consolidation run in Engram, with and without the adapter in
-//! `examples/engram_adapter.rs`. Run it with `cargo bench -p benches --bench engram`.
+//! `examples/engram_adapter.rs`. Run it with `cargo bench -p benches --bench adapter`.
 
-#[path = "../examples/engram_adapter.rs"]
+#[path = "../../examples/engram_adapter.rs"]
 #[allow(dead_code)]
 mod engram_adapter;
 
@@ -11,7 +11,6 @@ use std::hint::black_box;
 use std::path::Path;
 
 use consilience::Store;
-use consilience::sim::Random;
 use engram_adapter::Adapter;
 use engram_adapter::engram_core::completion::{
     ConsolidationSnapshot, SemanticPattern, run, sample_pattern,
@@ -20,6 +19,7 @@ use engram_adapter::engram_core::consolidation::{
     ConsolidationCacheSource, ConsolidationService, InMemoryConsolidationService,
 };
 use engram_adapter::engram_core::metrics;
+use fastrand::Rng;
 
 const READS: u32 = 100;
 /// The number of times that runs with and without a removal are compared.
@@ -49,13 +49,12 @@ fn measure(runs: u32, mut run: impl FnMut()) -> f64 {
     (cpu_time() - start) / f64::from(runs)
 }
 
-fn pattern(number: usize, random: &mut Random) -> SemanticPattern {
+fn pattern(number: usize, random: &mut Rng) -> SemanticPattern {
     let episodes: Vec<String> = (0..5)
         .map(|at| format!("episode-{}", number * 3 + at))
         .collect();
     let episodes: Vec<&str> = episodes.iter().map(String::as_str).collect();
-    let mut value = || f32::from(u16::try_from(random.number() >> 48).unwrap_or(0)) / 65_536.0;
-    let embedding = std::array::from_fn(|_| value());
+    let embedding = std::array::from_fn(|_| random.f32());
     SemanticPattern {
         embedding,
         ..sample_pattern(&format!("pattern-{number}"), &episodes, 0.5)
@@ -136,7 +135,7 @@ fn main() {
     let mut ratios = Vec::new();
     for count in [1_000, 10_000] {
         let folder = tempfile::tempdir().expect("a writable disk");
-        let mut random = Random::new(1);
+        let mut random = Rng::with_seed(1);
         let snapshot = run((0..count)
             .map(|number| pattern(number, &mut random))
             .collect());

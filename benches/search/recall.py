@@ -4,21 +4,16 @@ The data set is LoCoMo (Maharana et al., ACL 2024). The table shows recall@5, @1
 turns that contain the answer, averaged over all questions. All methods get the same texts, but only
 consilience also gets each turn's session, as its episode.
 
-Download `data/locomo10.json` from https://github.com/snap-research/locomo. Install the
-`consilience` command, or set the environment variable CONSILIENCE to its path. The first run
-downloads a 90 MB model:
+    python -m benches.search.recall locomo10.json [CONVERSATIONS]
 
-    pip install fastembed
-    python benches/questions.py locomo10.json
+Needs an installed model. The first run downloads another 90 MB for fastembed.
 """
 
+import argparse
 import json
-import os
 import re
 import sqlite3
 import subprocess
-import sys
-import tempfile
 from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
@@ -28,13 +23,14 @@ import numpy as np
 from fastembed import TextEmbedding
 from fastembed.common.model_description import ModelSource, PoolingType
 
-COMMAND = os.environ.get("CONSILIENCE", "consilience")
+from ..common.command import command, hide_model, require_model, run, scratch
+from ..common.datasets import Conversation, Turns, read_locomo
+from ..common.measure import Figures, print_table
+
 MODEL, DIMENSIONS = "Xenova/all-MiniLM-L6-v2", 384
 """This is sentence-transformers/all-MiniLM-L6-v2 in the ONNX format."""
 COUNTS = (5, 10, 20)
 
-Turns = dict[str, str]
-"""The texts by id. The id of the seventh turn of the third session is `D3:7`."""
 Search = Callable[[Turns, list[str]], Iterator[list[str]]]
 """Yields the ids of the best turns for each question, best first."""
 
@@ -45,12 +41,11 @@ def search_consilience(turns: Turns, questions: list[str]) -> Iterator[list[str]
     for turn, text in turns.items():
         session = turn.split(":")[0]
         lines.append(json.dumps({"pattern": turn, "text": text, "episodes": [session]}))
-    with tempfile.TemporaryDirectory() as folder:
-        command = [COMMAND, "--store", f"{folder}/store"]
-        load = [*command, "load", "--as-observations", "-"]
-        subprocess.run(load, input="\n".join(lines).encode(), stdout=subprocess.DEVNULL, check=True)
+    with scratch() as directory:
+        store = directory / "store"
+        run(command(store, "load", "--as-observations", "-"), "\n".join(lines))
         for question in questions:
-            search = [*command, "search", "--json", "--count", str(max(COUNTS)), "--", question]
+            search = command(store, "search", "--json", "--count", str(max(COUNTS)), "--", question)
             result = subprocess.run(search, stdout=subprocess.PIPE, check=False)
             if result.returncode != 1:  # 1 means that nothing was found.
                 result.check_returncode()
@@ -77,7 +72,6 @@ def load_model() -> TextEmbedding:
     return TextEmbedding(MODEL)
 
 
-@cache
 def embed(texts: tuple[str, ...]) -> np.ndarray[Any, np.dtype[np.float32]]:
     """Return a unit vector for each text."""
     return np.array(list(load_model().embed(texts)))
@@ -90,43 +84,36 @@ def search_model(turns: Turns, questions: list[str]) -> Iterator[list[str]]:
         yield [ids[number] for number in np.argsort(-similarities)[: max(COUNTS)]]
 
 
-SEARCHES: dict[str, Search] = {
-    "`consilience search`": search_consilience,
-    "SQLite FTS5 with BM25": search_fts5,
-    "all-MiniLM-L6-v2": search_model,
-}
-
-
-def read(sample: dict[str, Any]) -> tuple[Turns, list[tuple[str, set[str]]]]:
-    """Return the turns of a conversation, and each question with the ids of the turns that answer it."""
-    turns, questions = {}, []
-    for session in sample["conversation"].values():
-        for turn in session if isinstance(session, list) else []:
-            image = f" [image: {turn['blip_caption']}]" if turn.get("blip_caption") else ""
-            turns[turn["dia_id"]] = f"{turn['speaker']}: {turn['text']}{image}"
-    for entry in sample["qa"]:
-        # Some evidence strings contain several ids, and some ids match no turn.
-        evidence = turns.keys() & re.findall(r"D\d+:\d+", " ".join(entry["evidence"]))
-        if evidence:
-            questions.append((entry["question"], evidence))
-    return turns, questions
+def measure(search: Search, conversations: list[Conversation]) -> Figures:
+    """Return the mean recall of one search method."""
+    recalls = []
+    for turns, questions in conversations:
+        results = search(turns, [question for question, _ in questions])
+        for (_, evidence), ranking in zip(questions, results, strict=True):
+            hits = [len(evidence.intersection(ranking[:k])) for k in COUNTS]
+            recalls.append(np.array(hits) / len(evidence))
+    means = zip(COUNTS, np.mean(recalls, axis=0), strict=True)
+    return {f"recall@{k}, %": 100 * recall for k, recall in means}
 
 
 def main() -> None:
-    """Print one row for each search method."""
-    samples = [read(sample) for sample in json.loads(Path(sys.argv[1]).read_text())]
-    count = sum(len(questions) for _, questions in samples)
-    print(f"| {count} questions | {' | '.join(f'recall@{k}' for k in COUNTS)} |")
-    print(f"|---|{'---:|' * len(COUNTS)}")
-    for name, search in SEARCHES.items():
-        recalls = []
-        for turns, questions in samples:
-            results = search(turns, [question for question, _ in questions])
-            for (_, evidence), ranking in zip(questions, results, strict=True):
-                hits = [len(evidence.intersection(ranking[:k])) for k in COUNTS]
-                recalls.append(np.array(hits) / len(evidence))
-        means = " | ".join(f"{recall:.1%}" for recall in np.mean(recalls, axis=0))
-        print(f"| {name} | {means} |", flush=True)
+    """Print one column for each search method."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("locomo", type=Path)
+    parser.add_argument("conversations", nargs="?", type=int, default=5)
+    options = parser.parse_args()
+    conversations = read_locomo(options.locomo)[: options.conversations]
+
+    require_model()
+    with_model = measure(search_consilience, conversations)
+    hide_model()
+    columns = {
+        "`search`": measure(search_consilience, conversations),
+        "with the model": with_model,
+        "SQLite FTS5": measure(search_fts5, conversations),
+        "all-MiniLM-L6-v2 alone": measure(search_model, conversations),
+    }
+    print_table(f"{sum(len(questions) for _, questions in conversations)} questions", columns)
 
 
 if __name__ == "__main__":

@@ -3,29 +3,19 @@
 
 use std::time::{Duration, Instant};
 
-use consilience::sim::Random;
+use benches::{clustered_vector, median, random_vector};
 use consilience::{Observation, Space, Store};
+use fastrand::Rng;
 
 const DIMENSIONS: usize = 768;
 /// The mean number of patterns per topic. Each topic forms one belief.
 const PATTERNS_PER_TOPIC: usize = 20;
 const CHANGES: usize = 41;
 
-fn vector(random: &mut Random) -> Vec<f32> {
-    let value = |number: u64| f32::from(u16::try_from(number >> 48).unwrap_or(0)) / 32_768.0 - 1.0;
-    (0..DIMENSIONS).map(|_| value(random.number())).collect()
-}
-
 /// Generates a pattern on a random topic. Patterns on the same topic have a cosine similarity of
 /// about 0.92.
-fn pattern(id: &str, topics: &[Vec<f32>], random: &mut Random) -> Observation {
-    let topic = &topics[random.below(topics.len())];
-    let noise = vector(random);
-    let values: Vec<f32> = topic
-        .iter()
-        .zip(noise)
-        .map(|(topic, noise)| topic + 0.3 * noise)
-        .collect();
+fn pattern(id: &str, topics: &[Vec<f32>], random: &mut Rng) -> Observation {
+    let values = clustered_vector(random, topics, 0.3);
     Observation::new(id).episodes([id]).embedding(id, &values)
 }
 
@@ -37,19 +27,14 @@ fn time_update(space: &Space, change: impl FnOnce(&Space)) -> f64 {
     start.elapsed().as_secs_f64() * 1e3
 }
 
-fn median(mut times: Vec<f64>) -> f64 {
-    times.sort_by(f64::total_cmp);
-    times[times.len() / 2]
-}
-
 fn main() {
     println!("| patterns | beliefs | after opening | a new pattern | more evidence | a removal |");
     println!("|---:|---:|---:|---:|---:|---:|");
     for count in [10_000, 100_000] {
         let folder = tempfile::tempdir().expect("a writable disk");
-        let mut random = Random::new(1);
+        let mut random = Rng::with_seed(1);
         let topics: Vec<Vec<f32>> = (0..count / PATTERNS_PER_TOPIC)
-            .map(|_| vector(&mut random))
+            .map(|_| random_vector(&mut random, DIMENSIONS))
             .collect();
         let open = || Store::open(folder.path()).and_then(|store| store.space("s"));
         let space = open().expect("a writable disk");

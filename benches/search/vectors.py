@@ -1,25 +1,17 @@
 """Compares vector search with faiss, numpy and usearch, on synthetic and real embeddings.
 
-    pip install ./src/python numpy faiss-cpu usearch sentence-transformers
-    python benches/vectors.py locomo10.json
+    python -m benches.search.vectors [VECTORS] [--locomo locomo10.json]
 
-The argument is the LoCoMo data set (see `questions.py`), or a JSON list of texts. Embedding 100,000
-texts would take an hour, so each real row is the mean of the embeddings of two random texts. The
-queries are embeddings of other texts. Without the argument, only synthetic data is used.
+`--locomo` adds real embeddings, and needs sentence-transformers. Embedding 100,000 texts would take
+an hour, so each real row is the mean of the embeddings of two random turns. The queries are
+embeddings of other turns.
 """
-
-import os
-
-# Idle BLAS threads spin, and would slow down the other contestants. One query uses one thread in
-# faiss and usearch anyway.
-os.environ["OPENBLAS_NUM_THREADS"] = os.environ["OMP_NUM_THREADS"] = "1"
 
 import argparse
 import hashlib
 import json
-import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from statistics import median
@@ -28,17 +20,22 @@ from typing import Any
 import faiss
 import numpy as np
 from numpy.typing import NDArray
+from usearch.index import Index
 
 import consilience
 
-COUNT, DIMENSIONS, QUERIES, RESULTS, BATCH = 100_000, 384, 100, 10, 1_000
+from ..common.command import ROOT, scratch
+from ..common.datasets import read_locomo
+from ..common.measure import Figures, in_new_process, print_comparison, use_one_blas_thread
+
+DIMENSIONS, QUERIES, RESULTS, BATCH = 384, 100, 10, 1_000
 # Each model, and the prefix that it expects.
 MODELS = {"intfloat/e5-small-v2": "query: ", "sentence-transformers/all-MiniLM-L6-v2": ""}
 # A filter selects one row in this many.
 FILTERS = (1_000, 20, 2)
-# A range selects this many rows.
-RANGES = (100, 90_000)
-CACHE = Path(__file__).parent.parent / "target/embeddings"
+# A range selects this fraction of the rows.
+RANGES = (0.001, 0.9)
+CACHE = ROOT / "target/embeddings"
 
 Vectors = NDArray[np.float32]
 Search = Callable[[Vectors], set[int]]
@@ -46,34 +43,21 @@ Search = Callable[[Vectors], set[int]]
 
 def unit(vectors: NDArray[np.floating]) -> Vectors:
     """Scale each vector to length 1."""
-    return (vectors / np.linalg.norm(vectors, axis=-1, keepdims=True)).astype(np.float32)
+    return np.asarray(vectors / np.linalg.norm(vectors, axis=-1, keepdims=True), np.float32)
 
 
-def synthetic(shared: float) -> tuple[Vectors, Vectors]:
+def synthetic(shared: float, count: int) -> tuple[Vectors, Vectors]:
     """Return rows and queries in 200 clusters. Unrelated ones have a cosine of about `shared`."""
     random = np.random.default_rng(1)
     centers = unit(random.standard_normal((200, DIMENSIONS)))
     common = unit(random.standard_normal(DIMENSIONS))
-    noise = unit(random.standard_normal((COUNT + QUERIES, DIMENSIONS)))
+    noise = unit(random.standard_normal((count + QUERIES, DIMENSIONS)))
     own = unit(centers[random.integers(len(centers), size=len(noise))] + noise)
     vectors = unit(shared**0.5 * common + (1 - shared) ** 0.5 * own)
-    return vectors[:COUNT], vectors[COUNT:]
+    return vectors[:count], vectors[count:]
 
 
-def read_texts(path: Path) -> list[str]:
-    """Read a list of texts, or the turns of the LoCoMo conversations."""
-    texts = []
-    for item in json.loads(path.read_text()):
-        if isinstance(item, str):
-            texts.append(item)
-            continue
-        for session in item["conversation"].values():
-            if isinstance(session, list):
-                texts += [f"{turn['speaker']}: {turn['text']}" for turn in session]
-    return texts
-
-
-def real(model: str, texts: list[str]) -> tuple[Vectors, Vectors]:
+def real(model: str, texts: list[str], count: int) -> tuple[Vectors, Vectors]:
     """Return rows and queries from the embeddings of a model, which are cached."""
     name = hashlib.sha256(json.dumps([model, texts]).encode()).hexdigest()[:16]
     file = CACHE / f"{name}.npy"
@@ -86,7 +70,7 @@ def real(model: str, texts: list[str]) -> tuple[Vectors, Vectors]:
     random = np.random.default_rng(1)
     embeddings = unit(random.permutation(np.load(file)))
     queries, others = embeddings[:QUERIES], embeddings[QUERIES:]
-    first, second = random.integers(len(others), size=(2, COUNT))
+    first, second = random.integers(len(others), size=(2, count))
     return unit(others[first] + others[second]), queries
 
 
@@ -108,14 +92,14 @@ def scan(rows: Vectors, query: Vectors) -> NDArray[np.intp]:
 
 def load(space: consilience.Space, rows: Vectors) -> None:
     """Store the rows, with one metadata field for each filter."""
-    for first in range(0, COUNT, BATCH):
+    for first in range(0, len(rows), BATCH):
         space.observe_all(
             consilience.Observation(
                 str(number),
                 embedding=rows[number],
                 metadata={"row": number} | {f"of{size}": number % size for size in FILTERS},
             )
-            for number in range(first, first + BATCH)
+            for number in range(first, min(first + BATCH, len(rows)))
         )
 
 
@@ -124,8 +108,8 @@ def recall(results: list[set[int]], exact: list[set[int]]) -> float:
     return sum(len(a & b) for a, b in zip(results, exact, strict=True)) / RESULTS / len(exact)
 
 
-def measure(space: consilience.Space, rows: Vectors, queries: Vectors) -> Iterator[str]:
-    """Yield the cells of one table row, apart from the approximate index."""
+def measure_exact(space: consilience.Space, rows: Vectors, queries: Vectors) -> dict[str, Figures]:
+    """Return the times of the exact searches, by library."""
 
     def ours(condition: dict[str, Any] | None, selected: NDArray[np.bool_]) -> float:
         def search(query: Vectors) -> set[int]:
@@ -138,71 +122,72 @@ def measure(space: consilience.Space, rows: Vectors, queries: Vectors) -> Iterat
             assert np.allclose(np.sort(cosines[list(found)]), best, atol=1e-5), "not exact"
         return each
 
-    numbers = np.arange(COUNT)
+    numbers = np.arange(len(rows))
     flat = faiss.IndexFlatIP(DIMENSIONS)
     flat.add(rows)
-    own = ours(None, numbers >= 0)
+    own = {"exact": ours(None, numbers >= 0)}
     plain, _ = run(lambda query: set(scan(rows, query).tolist()), queries)
     peer, _ = run(lambda query: set(flat.search(query[None], RESULTS)[1][0].tolist()), queries)
-    yield from (f"{own:.1f} ms", f"{own / peer:.2f}", f"{own / plain:.2f}")
 
     for size in FILTERS:
-        yield f"{ours({f'of{size}': 1}, numbers % size == 1) / plain:.2f}"
-    for end in RANGES:
-        yield f"{ours({'row': {'$lt': end}}, numbers < end) / plain:.2f}"
+        own[f"{100 / size:g}% filter"] = ours({f"of{size}": 1}, numbers % size == 1)
+    for fraction in RANGES:
+        end = round(fraction * len(rows))
+        own[f"{100 * fraction:g}% range"] = ours({"row": {"$lt": end}}, numbers < end)
+    scans = dict.fromkeys(own, plain)
 
-    field = numbers % FILTERS[0]
-    masked, _ = run(lambda query: set(scan(rows[field == 1], query).tolist()), queries)
-    yield f"{ours({f'of{FILTERS[0]}': 1}, field == 1) / masked:.1f}"
+    field, label = numbers % FILTERS[0], f"{100 / FILTERS[0]:g}% filter, applied first"
+    scans[label], _ = run(lambda query: set(scan(rows[field == 1], query).tolist()), queries)
+    own[label] = ours({f"of{FILTERS[0]}": 1}, field == 1)
+    return {"consilience": own, "faiss": {"exact": peer}, "numpy": scans}
 
 
-def measure_hnsw(rows: Vectors, queries: Vectors) -> str:
+def measure_hnsw(rows: Vectors, queries: Vectors) -> Figures:
     """Return the query time, recall and build time of usearch, an approximate index."""
-    from usearch.index import Index
-
     start = time.perf_counter()
     index = Index(ndim=DIMENSIONS, metric="ip", dtype="f32")
-    index.add(np.arange(COUNT), rows)
+    index.add(np.arange(len(rows)), rows)
     building = time.perf_counter() - start
 
     each, results = run(lambda query: set(index.search(query, RESULTS).keys.tolist()), queries)
     found = recall(results, [set(scan(rows, query).tolist()) for query in queries])
-    return f"{each:.1f} ms, recall {found:.0%}, built in {building:.0f} s"
+    return {"approximate allowed": each, "recall, %": 100 * found, "index build, s": building}
+
+
+def compare(name: str, make: Callable[[int], tuple[Vectors, Vectors]], count: int) -> None:
+    """Print the table for one kind of data."""
+    rows, queries = make(count)
+    with scratch() as directory, consilience.open(directory, connect=False) as store:
+        load(store["items"], rows)
+        peers = measure_exact(store["items"], rows, queries)
+    ours = peers.pop("consilience")
+
+    # Recall has no meaning if all rows tie.
+    if (rows != rows[0]).any():
+        ours["approximate allowed"] = ours["exact"]
+        peers["usearch"] = measure_hnsw(rows, queries)
+    print_comparison(f"{name}, ms", ours, peers)
 
 
 def main() -> None:
-    """Print one row for each kind of data. Ratios are our time divided by the other one's."""
-    parser = argparse.ArgumentParser(description="Compares vector search with other libraries.")
-    parser.add_argument("texts", type=Path, nargs="?")
-    parser.add_argument("--hnsw", action="store_true", help="also build an index with usearch")
-    arguments = parser.parse_args()
+    """Print one table for each kind of data."""
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("vectors", nargs="?", type=int, default=100_000, help="at least 10,000")
+    parser.add_argument("--locomo", type=Path)
+    options = parser.parse_args()
+    # One query uses one thread in faiss and usearch anyway.
+    use_one_blas_thread()
 
-    data: dict[str, Callable[[], tuple[Vectors, Vectors]]] = {
-        "synthetic, spread": lambda: synthetic(0.0),
-        "synthetic, narrow": lambda: synthetic(0.8),
-        "all equal": lambda: synthetic(1.0),
+    data = {
+        "spread": partial(synthetic, 0.0),
+        "narrow": partial(synthetic, 0.8),
+        "all equal": partial(synthetic, 1.0),
     }
-    if arguments.texts:
-        texts = read_texts(arguments.texts)
-        data |= {model.split("/")[1]: partial(real, model, texts) for model in MODELS}
-
-    columns = ["`similar`", "to faiss", "to numpy"]
-    columns += [f"{100 / size:g}% filter" for size in FILTERS]
-    columns += [f"{100 * end / COUNT:g}% range" for end in RANGES]
-    columns += [f"{100 / FILTERS[0]:g}% filter, to numpy with a mask"]
-    columns += ["usearch"] * arguments.hnsw
-    print("| data |", " | ".join(columns), "|\n|---|" + "---:|" * len(columns))
+    if options.locomo:
+        texts = [text for turns, _ in read_locomo(options.locomo) for text in turns.values()]
+        data |= {model: partial(real, model, texts) for model in MODELS}
     for name, make in data.items():
-        rows, queries = make()
-        with (
-            tempfile.TemporaryDirectory() as folder,
-            consilience.open(folder, connect=False) as store,
-        ):
-            load(store["items"], rows)
-            cells = list(measure(store["items"], rows, queries))
-        if arguments.hnsw:
-            cells.append(measure_hnsw(rows, queries))
-        print(f"| {name} |", " | ".join(cells), "|", flush=True)
+        in_new_process(compare, name, make, options.vectors)
 
 
 if __name__ == "__main__":

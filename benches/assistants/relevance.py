@@ -1,25 +1,26 @@
 """Measures whether `search` and the hook return the right facts.
 
-    python benches/relevance.py COMMAND [tuning|final|languages] [--errors]
+    python -m benches.assistants.relevance [tuning|final] [--errors]
 
 Each data set has 150 facts about one developer and four projects, with questions and prompts. A
 language model wrote and labelled them. The thresholds in the code were chosen on `tuning`.
-`languages` has private facts in six languages, with unrelated prompts and related ones.
+A further set has private facts in six languages, with unrelated prompts and related ones.
 
-COMMAND uses the installed model. Point CONSILIENCE_MODEL_DIR at an empty directory to measure it
-without one. The questions about time assume the date in the data set, so this needs `faketime`.
+Everything runs with the installed model, and then without one. The questions about time assume the
+date in the data set, so this needs `faketime`.
 """
 
 import argparse
 import json
 import re
-import shutil
 import subprocess
-import tempfile
 from collections import Counter
 from datetime import date
 from pathlib import Path
 from typing import Any
+
+from ..common.command import command, hide_model, require_model, scratch
+from ..common.datasets import read_facts
 
 TOP = 3
 
@@ -27,17 +28,16 @@ TOP = 3
 class Store:
     """Runs the command on one store, on the day that the data set assumes."""
 
-    def __init__(self, command: str, directory: Path, today: str) -> None:
-        self.command = [str(Path(shutil.which(command) or command).absolute())]
-        self.command += ["--store", str(directory / "store")]
+    def __init__(self, directory: Path, today: str) -> None:
+        self.command = command(directory / "store")
         self.directory = directory
         self.today = today
 
     def run(self, *arguments: str, stdin: str = "", time: str = "", project: str = "") -> str:
-        command = ["faketime", time or f"{self.today} 18:00", *self.command, *arguments]
+        line = ["faketime", time or f"{self.today} 18:00", *self.command, *arguments]
         directory = self.directory / project
         result = subprocess.run(
-            command, input=stdin, capture_output=True, text=True, check=False, cwd=directory
+            line, input=stdin, capture_output=True, text=True, check=False, cwd=directory
         )
         if result.returncode > 1:
             raise RuntimeError(result.stderr)
@@ -97,10 +97,10 @@ def prompt(store: Store, directory: Path, data: dict[str, Any], show_errors: boo
     print(f"prompts helped, of those with a relevant fact: {helped} of {could_help}")
 
 
-def languages(command: str, show_errors: bool) -> None:
-    data = json.loads((Path(__file__).parent / "data/languages.json").read_bytes()).values()
-    with tempfile.TemporaryDirectory() as name:
-        store = Store(command, Path(name), date.today().isoformat())
+def languages(show_errors: bool) -> None:
+    data = read_facts("languages").values()
+    with scratch() as directory:
+        store = Store(directory, date.today().isoformat())
         for fact in (fact for language in data for fact in language["facts"]):
             store.run("remember", fact)
         store.run("search", "this embeds the facts")
@@ -120,22 +120,20 @@ def letters(text: str) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("command")
-    choices = ["tuning", "final", "languages"]
-    parser.add_argument("data", nargs="?", choices=choices, default="final")
+    parser.add_argument("data", nargs="?", choices=["tuning", "final"], default="final")
     parser.add_argument("--errors", action="store_true", help="print the wrong results")
     options = parser.parse_args()
-    if options.data == "languages":
-        languages(options.command, options.errors)
-        return
+    data = read_facts(f"memories-{options.data}")
 
-    path = Path(__file__).parent / "data" / f"memories-{options.data}.json"
-    data = json.loads(path.read_text(encoding="utf-8"))
-    with tempfile.TemporaryDirectory() as name:
-        store = Store(options.command, Path(name), data["today"])
-        load(store, data["facts"])
-        ask(store, data, options.errors)
-        prompt(store, Path(name), data, options.errors)
+    for title, prepare in [("With the model", require_model), ("\nWithout a model", hide_model)]:
+        prepare()
+        print(f"{title}:")
+        with scratch() as directory:
+            store = Store(directory, data["today"])
+            load(store, data["facts"])
+            ask(store, data, options.errors)
+            prompt(store, directory, data, options.errors)
+        languages(options.errors)
 
 
 if __name__ == "__main__":

@@ -50,10 +50,7 @@ use crate::writer::{Cursor, lock};
 /// Version of the index file. Increment it when the tokenizer or the encoding of any row changes,
 /// so that old files are rebuilt.
 const FORMAT: u32 = 5;
-/// The most memory for cached blocks of the file, in bytes. The episode boost of one query looks up
-/// about 200 rows.
-const CACHE_BYTES: usize = 16 << 20;
-/// The size of those blocks, each of which is read and verified whole.
+/// The blocks of the file are small and cached, because the boost of one query looks up 200 rows.
 const BLOCK_BYTES: u16 = 4096;
 /// The index is rebuilt when stale document numbers outnumber live ones by more than this.
 const STALE_MAX: usize = 10_000;
@@ -365,10 +362,7 @@ impl SearchIndex {
     /// inflections. A list can come in two parts, and can have stale numbers.
     pub fn visit_forms(&self, term: &Term, mut visit: impl FnMut(f32, &[u8])) -> io::Result<()> {
         let Some(start) = term.inflection_prefix() else {
-            let list = self.list_at(&keys::term(term))?;
-            if !list.is_empty() {
-                visit(1.0, &list);
-            }
+            visit(1.0, &self.list_at(&keys::term(term))?);
             return Ok(());
         };
 
@@ -506,7 +500,7 @@ impl SearchIndex {
 }
 
 fn open_file(path: &Path) -> io::Result<Box<dyn Index>> {
-    let file = SortedFile::open(path)?.with_cache(CACHE_BYTES);
+    let file = SortedFile::open(path)?.with_cache();
     Ok(Box::new(Checkpoint::new(file)))
 }
 

@@ -254,12 +254,11 @@ impl Writer {
         self.shared.is_fast_path.load(Ordering::Acquire)
     }
 
-    /// Keeps an idle store on the fast open path for a moment longer. A long scan calls this
-    /// repeatedly, because opening sled meanwhile would double its memory use.
-    pub fn prolong_fast_path(&self) {
-        self.shared
-            .prolongs_fast_path
-            .store(true, Ordering::Relaxed);
+    /// Keeps an idle store on the fast open path until the guard is dropped. Otherwise a long scan
+    /// would open sled and fill its cache.
+    #[must_use]
+    pub fn prolong_fast_path(&self) -> Arc<()> {
+        self.shared.fast_path_guard.clone()
     }
 
     /// The error message of the last disk write, or `None` if it succeeded.

@@ -78,8 +78,8 @@ pub struct Shared {
     pub commits: Mutex<Option<u64>>,
     pub committed: Condvar,
     pub is_fast_path: AtomicBool,
-    /// Set by a reader that wants an idle writer thread to stay on the fast open path.
-    pub prolongs_fast_path: AtomicBool,
+    /// While this has clones, an idle writer thread stays on the fast open path.
+    pub fast_path_guard: Arc<()>,
     /// Held during a rewrite of the log or a renewal of the index, which take many jobs.
     pub maintenance: Mutex<()>,
     pub write_failure: Mutex<Option<String>>,

@@ -213,7 +213,6 @@ impl Indexes {
             #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // from 0 to 100
             let percent = (100.0 * fraction) as u8;
             *lock(&slot.progress) = Some(percent);
-            self.writer.prolong_fast_path();
             Ok(())
         };
         let update = Update {
@@ -225,6 +224,7 @@ impl Indexes {
             report: &report,
         };
 
+        let _fast_path = self.writer.prolong_fast_path();
         let updated = update.run(index, end);
         *lock(&slot.progress) = None;
         updated.inspect_err(|_| *index = SearchIndex::default())

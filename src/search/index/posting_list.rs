@@ -19,8 +19,8 @@ const RESTART: u8 = 0;
 const REPEAT: u8 = 1;
 /// The first byte of a dense list. No other list starts with it.
 const DENSE: u8 = RESTART;
-/// A list is dense if it has at least one in this many document numbers. Its bitmap then takes at
-/// most 4 bytes for each.
+/// A list is dense if it has at least 1 in this many of the numbers up to its last. The bitmap then
+/// takes about 4 bytes per posting at most.
 const DENSE_GAP_MAX: usize = 32;
 /// A shorter list is decoded too quickly to need a bitmap.
 const DENSE_BYTES_MIN: usize = 64;

@@ -35,10 +35,8 @@ pub struct Scorer<'a> {
 
 /// A term of the query, as found in the index.
 struct WeightedTerm {
-    /// The words that match the term, each with a strength of at most 1.
-    forms: Vec<(f32, Postings)>,
-    /// The live documents that have any of the forms.
-    documents: FixedBitSet,
+    /// All strengths are at most 1, and all of `documents` are live.
+    postings: Postings,
     /// The position of the term in the query.
     position: usize,
     weight: f32,
@@ -66,24 +64,23 @@ impl<'a> Scorer<'a> {
 
         let mut terms = Vec::new();
         for term in query {
-            let mut forms = Vec::new();
-            let mut documents = FixedBitSet::with_capacity(index.live.len());
+            let mut postings = Postings::new(index.live.len());
             for (factor, spelling) in &term.spellings {
                 index.visit_forms(spelling, |strength, list| {
-                    forms.push((strength * factor, Postings::decode(list, &mut documents)));
+                    postings.add(strength * factor, list)
                 })?;
             }
-            if forms.is_empty() {
+            let documents = &mut postings.documents;
+            documents.intersect_with(&index.live);
+            if documents.is_clear() {
                 continue;
             }
 
-            documents.intersect_with(&index.live);
             let counts = documents.as_slice().iter().map(|word| word.count_ones());
             let with_term = counts.sum::<u32>() as f32;
             let idf = ((index.count as f32 - with_term + 0.5) / (with_term + 0.5)).ln_1p();
             terms.push(WeightedTerm {
-                forms,
-                documents,
+                postings,
                 position: terms.len(),
                 bound: 0.0,
                 weight: term.weight * idf.powf(IDF_EXPONENT) * (SATURATION + 1.0),
@@ -110,7 +107,7 @@ impl<'a> Scorer<'a> {
 
         for mut window in Window::split(among.unwrap_or(&self.index.live)) {
             let keywords = self.terms.iter().filter(|term| term.is_keyword);
-            window.retain_any(keywords.map(|term| &term.documents));
+            window.retain_any(keywords.map(|term| &term.postings.documents));
             self.score(window, threshold, &mut accumulators, &mut best);
 
             if best.len() >= prune_at {
@@ -144,13 +141,13 @@ impl<'a> Scorer<'a> {
     ) {
         let needed = threshold * (1.0 - ROUNDING_MARGIN);
         let essential = self.terms.iter().take_while(|term| term.bound >= needed);
-        window.retain_any(essential.map(|term| &term.documents));
+        window.retain_any(essential.map(|term| &term.postings.documents));
 
         for term in &self.terms {
-            if term.bound < needed && window.intersects(&term.documents) {
+            if term.bound < needed && window.intersects(&term.postings.documents) {
                 window.retain(|offset| accumulators.scores[offset] + term.bound >= needed);
             }
-            if window.intersects(&term.documents) {
+            if window.intersects(&term.postings.documents) {
                 self.add_term(term, &window, accumulators);
             }
         }
@@ -186,16 +183,14 @@ impl<'a> Scorer<'a> {
         let scores = &mut accumulators.scores[..WINDOW];
         let strengths = &mut accumulators.strengths[..WINDOW];
         let term_scores = &mut accumulators.by_term[term.position];
-        for (strength, list) in &term.forms {
-            window.visit(list, |offset, occurrences| {
-                let (highest, sum) = &mut strengths[offset];
-                if *highest == 0.0 {
-                    term_scores.push((offset, 0.0));
-                }
-                *highest = highest.max(*strength);
-                *sum += strength * occurrences as f32;
-            });
-        }
+        window.visit(&term.postings, |offset, strength, occurrences| {
+            let (highest, sum) = &mut strengths[offset];
+            if *highest == 0.0 {
+                term_scores.push((offset, 0.0));
+            }
+            *highest = highest.max(strength);
+            *sum += strength * occurrences as f32;
+        });
 
         let lengths = &self.index.lengths[window.start..];
         let average_length = self.index.total_length as f32 / self.index.count as f32;

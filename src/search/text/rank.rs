@@ -47,7 +47,7 @@ impl SearchIndex {
             )
         };
 
-        // Boosts only raise scores, so any other result must be boosted to this threshold.
+        // Boosts only raise scores, so any other result needs one that lifts it to this threshold.
         let threshold = keep_best(&mut matches, count);
         let mut boosts = self.boosts(&self.top_k(best_sources, BOOST_SOURCES)?)?;
         if let Some(among) = among {
@@ -89,7 +89,7 @@ impl SearchIndex {
     }
 
     /// Adds the highest boost of each document to its score. Returns the documents in the order of
-    /// their numbers, without those that have no term of the query or cannot reach `threshold`.
+    /// their numbers, without those that have no term of the query, and most below `threshold`.
     fn apply_boosts(&self, scorer: &Scorer, boosts: &[Scored], threshold: f32) -> Vec<Scored> {
         let highest = boosts.iter().map(|(_, boost)| *boost).fold(0.0, f32::max);
         // A sum can be rounded up to the threshold.

@@ -1,13 +1,15 @@
 //! Reads posting lists one window at a time. A window is a range of document numbers that is small
 //! enough for its scores to stay in the processor's cache.
 
+use std::ops::Range;
+
 use fixedbitset::FixedBitSet;
 
 use crate::search::index::bitmap::{Bitmap, WORD_BITS, ones};
 use crate::search::index::posting_list;
 
-/// The words in a window: at most one for each bit of a word. Unit tests use few, so that small
-/// indexes have many windows.
+/// The `usize` words of a window's bitmap. At most `usize::BITS`, so that one mask covers them.
+/// Unit tests use few, so that small indexes have many windows.
 const WORDS: usize = if cfg!(test) { 2 } else { WORD_BITS };
 /// The document numbers in a window.
 pub const WINDOW: usize = WORDS * WORD_BITS;
@@ -19,13 +21,22 @@ pub struct Window {
     words: [usize; WORDS],
 }
 
-/// A posting list with random access.
+/// The posting lists of all forms of a term, arranged by window. Time and memory are linear in
+/// the postings, even if a term has a million forms.
 pub struct Postings {
-    dense: Option<Bitmap>,
-    /// The documents that are not in `dense`, in ascending order, each with its occurrences.
-    sparse: Vec<(u32, u32)>,
-    /// Where each window starts in `sparse`, followed by the end of the last one.
-    starts: Vec<usize>,
+    /// The documents that have any form.
+    pub documents: FixedBitSet,
+    /// For each window, the forms that can occur in it, each with its match strength.
+    by_window: Vec<Vec<(f32, Part)>>,
+    bitmaps: Vec<Bitmap>,
+    /// Lists of document numbers with their occurrences.
+    sparse: Vec<Vec<(u32, u32)>>,
+}
+
+/// Where [`Postings`] has the postings of one form in one window.
+enum Part {
+    Bitmap(usize),
+    Sparse(usize, Range<usize>),
 }
 
 impl Window {
@@ -80,24 +91,29 @@ impl Window {
         pairs.fold(0, |common, (word, other)| common | word & other) != 0
     }
 
-    /// Calls `visit` with the offset and the occurrences of each document that is also in `list`.
+    /// Calls `visit` with the offset, the strength and the occurrences of each form in each
+    /// document, in the order in which the forms were added.
     #[inline]
-    pub fn visit(&self, list: &Postings, mut visit: impl FnMut(usize, u32)) {
-        if let Some(bitmap) = &list.dense {
-            let first = self.start / WORD_BITS;
-            for index in ones(self.common_words(&bitmap.words)) {
-                for bit in ones(self.words[index] & bitmap.words[first + index]) {
-                    visit(
-                        index * WORD_BITS + bit,
-                        bitmap.occurrences(first + index, bit),
-                    );
+    pub fn visit(&self, postings: &Postings, mut visit: impl FnMut(usize, f32, u32)) {
+        let first = self.start / WORD_BITS;
+        for (strength, part) in &postings.by_window[self.start / WINDOW] {
+            match part {
+                Part::Bitmap(position) => {
+                    let bitmap = &postings.bitmaps[*position];
+                    for index in ones(self.common_words(&bitmap.words)) {
+                        for bit in ones(self.words[index] & bitmap.words[first + index]) {
+                            let occurrences = bitmap.occurrences(first + index, bit);
+                            visit(index * WORD_BITS + bit, *strength, occurrences);
+                        }
+                    }
                 }
-            }
-        }
-        if let Some(&[start, end, ..]) = list.starts.get(self.start / WINDOW..) {
-            for &(number, occurrences) in &list.sparse[start..end] {
-                if self.contains(number as usize % WINDOW) {
-                    visit(number as usize % WINDOW, occurrences);
+                Part::Sparse(position, range) => {
+                    for &(number, occurrences) in &postings.sparse[*position][range.clone()] {
+                        let offset = number as usize % WINDOW;
+                        if self.contains(offset) {
+                            visit(offset, *strength, occurrences);
+                        }
+                    }
                 }
             }
         }
@@ -119,34 +135,71 @@ impl Window {
 }
 
 impl Postings {
-    /// Decodes a list, and adds its documents to `documents`.
-    pub fn decode(list: &[u8], documents: &mut FixedBitSet) -> Self {
-        let (dense, varints) = posting_list::split(list);
-        let words = documents.as_mut_slice();
-        if let Some(bitmap) = &dense {
+    /// Creates empty postings for an index with this many document numbers.
+    pub fn new(numbers: usize) -> Self {
+        Self {
+            documents: FixedBitSet::with_capacity(numbers),
+            by_window: (0..numbers.div_ceil(WINDOW)).map(|_| Vec::new()).collect(),
+            bitmaps: Vec::new(),
+            sparse: Vec::new(),
+        }
+    }
+
+    /// Adds the encoded posting list of one form.
+    pub fn add(&mut self, strength: f32, list: &[u8]) {
+        let (bitmap, varints) = posting_list::split(list);
+        let words = self.documents.as_mut_slice();
+        if let Some(bitmap) = bitmap {
             for (word, other) in words.iter_mut().zip(&bitmap.words) {
                 *word |= other;
             }
+            for parts in self
+                .by_window
+                .iter_mut()
+                .take(bitmap.words.len().div_ceil(WORDS))
+            {
+                parts.push((strength, Part::Bitmap(self.bitmaps.len())));
+            }
+            self.bitmaps.push(bitmap);
         }
 
         let mut sparse = Vec::with_capacity(varints.len());
-        let mut starts = Vec::with_capacity(words.len() / WORDS + 2);
+        let mut end_part = |window: usize, range: Range<usize>| {
+            if !range.is_empty() {
+                self.by_window[window].push((strength, Part::Sparse(self.sparse.len(), range)));
+            }
+        };
+        let (mut window, mut start) = (0, 0);
         for (number, occurrences) in posting_list::decode_runs(varints) {
             let position = number as usize;
             let Some(word) = words.get_mut(position / WORD_BITS) else {
                 break;
             };
             *word |= 1 << (position % WORD_BITS);
-            if starts.len() <= position / WINDOW {
-                starts.resize(position / WINDOW + 1, sparse.len());
+            if position / WINDOW != window {
+                end_part(window, start..sparse.len());
+                (window, start) = (position / WINDOW, sparse.len());
             }
             sparse.push((number, occurrences));
         }
-        starts.push(sparse.len());
-        Self {
-            dense,
-            sparse,
-            starts,
+        end_part(window, start..sparse.len());
+        self.sparse.push(sparse);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rare_form_costs_nothing_in_other_windows() {
+        let mut postings = Postings::new(10_000);
+        for number in 0..10_000 {
+            let mut list = posting_list::PostingList::default();
+            list.push(number);
+            postings.add(0.2, list.as_bytes());
         }
+        assert!(postings.documents.is_full());
+        assert_eq!(postings.by_window.iter().flatten().count(), 10_000);
     }
 }

@@ -39,7 +39,7 @@ pub struct SortedFile {
     prefixes: Vec<u64>,
     /// The end of the last block.
     end: u64,
-    cache: Option<BlockCache<HashedBlock>>,
+    cache: Option<BlockCache>,
 }
 
 /// The first key of each block, and where the block starts.
@@ -89,14 +89,14 @@ impl SortedFile {
         })
     }
 
-    /// Keeps up to `bytes` of the blocks that [`Self::get`] reads. Scans bypass the cache.
+    /// Caches the blocks that [`Self::get`] reads. Scans bypass the cache.
     #[must_use]
-    pub fn with_cache(mut self, bytes: usize) -> Self {
-        self.cache = Some(BlockCache::new(bytes));
+    pub fn with_cache(mut self) -> Self {
+        self.cache = Some(BlockCache::default());
         self
     }
 
-    /// The number of blocks. A typical block holds about 100 rows.
+    /// The number of blocks. A block of the default size holds about 100 rows.
     pub fn blocks(&self) -> usize {
         self.directory.len()
     }
@@ -111,9 +111,7 @@ impl SortedFile {
         };
 
         let block = cache.get_or_read(number, || {
-            let block = HashedBlock::new(read()?).ok_or_else(|| damaged("a block is too long"))?;
-            let size = block.size();
-            Ok((block, size))
+            HashedBlock::new(read()?).ok_or_else(|| damaged("a block is too long"))
         })?;
         Ok(block.get(key).map(<[u8]>::to_vec))
     }

@@ -22,7 +22,8 @@ use crate::writer::compaction::LOG_SLACK;
 use crate::writer::error::Result;
 use crate::writer::shared::{Identity, Shared};
 
-/// After this long, the process is treated as long-running and opens the full index.
+/// After this long, the process is treated as long-running and opens the full index, unless it is
+/// only building a search index.
 const FAST_PATH_TIME: Duration = Duration::from_millis(250);
 /// Base number of log records that may follow the checkpoint. The limit grows with the store,
 /// because a larger checkpoint takes longer to rewrite: see [`max_unindexed`]. Replaying one record
@@ -107,7 +108,7 @@ impl WriterThread {
             commits: Mutex::new(Some(0)),
             committed: Condvar::new(),
             is_fast_path: AtomicBool::new(disk.is_fast_path()),
-            prolongs_fast_path: AtomicBool::new(false),
+            fast_path_guard: Arc::default(),
             maintenance: Mutex::default(),
             write_failure: Mutex::default(),
             listeners: Mutex::default(),
@@ -164,16 +165,15 @@ impl WriterThread {
     /// with the job that needs it, if any.
     pub fn run_fast_path(&mut self, queue: &Receiver<Job>) -> ControlFlow<(), Option<Job>> {
         let deadline = Instant::now() + FAST_PATH_TIME;
+        let mut was_prolonged = false;
         loop {
             let time_left = deadline.checked_duration_since(Instant::now());
-            if time_left.is_none()
-                && !self
-                    .shared
-                    .prolongs_fast_path
-                    .swap(false, Ordering::Relaxed)
-            {
+            // A command needs a moment to exit after its scan.
+            let is_prolonged = Arc::strong_count(&self.shared.fast_path_guard) > 1;
+            if time_left.is_none() && !is_prolonged && !was_prolonged {
                 return ControlFlow::Continue(None);
             }
+            was_prolonged = is_prolonged;
 
             match queue.recv_timeout(time_left.unwrap_or(FAST_PATH_TIME)) {
                 Ok(Job { run, kind })

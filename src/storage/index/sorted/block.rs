@@ -43,9 +43,11 @@ impl HashedBlock {
 
 /// Returns the slots in which to look for `key`. The number of slots is a power of two.
 fn probe(key: &[u8], slots: usize) -> impl Iterator<Item = usize> + use<> {
-    // Fibonacci hashing. Neighboring keys differ most in their last bytes.
-    let suffix = key_prefix(&key[key.len().saturating_sub(8)..]);
-    let hash = (suffix.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as usize;
+    // Fibonacci hashing.
+    let mix = |hash: u64, chunk| {
+        (hash.rotate_left(32) ^ key_prefix(chunk)).wrapping_mul(0x9e37_79b9_7f4a_7c15)
+    };
+    let hash = (key.chunks(8).fold(0, mix) >> 48) as usize;
     let first = (hash * slots) >> 16;
     (first..).map(move |slot| slot & (slots - 1))
 }

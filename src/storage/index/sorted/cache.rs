@@ -1,62 +1,79 @@
-//! A cache for the blocks of one immutable file. When it is full, the oldest blocks are evicted.
+//! Caches the blocks of immutable files.
+//!
+//! All files of a process share one memory limit, above which the oldest blocks are evicted. Each
+//! file owns its blocks, so erased data does not stay in the cache after its file is closed.
 
 use std::collections::VecDeque;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, Weak};
 
-pub struct BlockCache<B> {
-    bytes_max: usize,
-    contents: Mutex<Contents<B>>,
-}
+use super::block::HashedBlock;
+use crate::storage::sharing::lock;
 
-struct Contents<B> {
-    by_number: Vec<Option<Arc<B>>>,
-    /// The number and size of each cached block, oldest first.
-    queue: VecDeque<(usize, usize)>,
+/// Enough for the stored fields of a search index with most of a million texts.
+const BYTES_MAX: usize = 32 << 20;
+
+static QUEUE: Mutex<Queue> = Mutex::new(Queue::new());
+
+/// The cached blocks of one file.
+#[derive(Default)]
+pub struct BlockCache(Arc<Blocks>);
+
+/// Indexed by block number.
+type Blocks = Mutex<Vec<Option<Arc<HashedBlock>>>>;
+
+/// The order of eviction.
+struct Queue {
+    /// The file, number and size of each block, oldest first.
+    entries: VecDeque<(Weak<Blocks>, usize, usize)>,
     bytes: usize,
 }
 
-impl<B> BlockCache<B> {
-    pub fn new(bytes_max: usize) -> Self {
-        let contents = Contents {
-            by_number: Vec::new(),
-            queue: VecDeque::new(),
-            bytes: 0,
-        };
-        Self {
-            bytes_max,
-            contents: Mutex::new(contents),
-        }
-    }
-
-    /// Returns a block. On a miss, `read` provides the block and its size, without holding a lock.
+impl BlockCache {
+    /// Returns a block. On a miss, `read` is called without holding a lock.
     pub fn get_or_read(
         &self,
         number: usize,
-        read: impl FnOnce() -> io::Result<(B, usize)>,
-    ) -> io::Result<Arc<B>> {
-        let lock = || self.contents.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(Some(block)) = lock().by_number.get(number) {
+        read: impl FnOnce() -> io::Result<HashedBlock>,
+    ) -> io::Result<Arc<HashedBlock>> {
+        if let Some(Some(block)) = lock(&self.0).get(number) {
             return Ok(block.clone());
         }
 
-        let (block, size) = read()?;
-        let block = Arc::new(block);
-        let mut contents = lock();
-        if contents.by_number.len() <= number {
-            contents.by_number.resize(number + 1, None);
-        }
-        if contents.by_number[number].replace(block.clone()).is_none() {
-            contents.queue.push_back((number, size));
-            contents.bytes += size;
-        }
-        while contents.bytes > self.bytes_max
-            && let Some((oldest, size)) = contents.queue.pop_front()
-        {
-            contents.by_number[oldest] = None;
-            contents.bytes -= size;
-        }
+        let block = Arc::new(read()?);
+        lock(&QUEUE).insert(self, number, block.clone());
         Ok(block)
+    }
+}
+
+impl Queue {
+    const fn new() -> Self {
+        Self {
+            entries: VecDeque::new(),
+            bytes: 0,
+        }
+    }
+
+    fn insert(&mut self, file: &BlockCache, number: usize, block: Arc<HashedBlock>) {
+        self.entries
+            .push_back((Arc::downgrade(&file.0), number, block.size()));
+        self.bytes += block.size();
+        {
+            let mut blocks = lock(&file.0);
+            if blocks.len() <= number {
+                blocks.resize(number + 1, None);
+            }
+            blocks[number] = Some(block);
+        }
+
+        while self.bytes > BYTES_MAX
+            && let Some((file, oldest, size)) = self.entries.pop_front()
+        {
+            self.bytes -= size;
+            if let Some(blocks) = file.upgrade() {
+                lock(&blocks)[oldest] = None;
+            }
+        }
     }
 }
 
@@ -65,16 +82,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_newest_blocks_that_fit_are_kept() {
-        let cache = BlockCache::new(25);
-        let mut reads = Vec::new();
-        for number in [7, 0, 7, 3, 0, 7, 3] {
-            let block = cache.get_or_read(number, || {
-                reads.push(number);
-                Ok((number, 10))
-            });
-            assert_eq!(*block.unwrap(), number);
+    fn files_share_the_limit_and_free_their_blocks() {
+        let block = Arc::new(HashedBlock::new(vec![u8::MAX; BYTES_MAX / 3]).unwrap());
+        let files: [BlockCache; 3] = Default::default();
+        let mut queue = Queue::new();
+        for file in &files {
+            queue.insert(file, 7, block.clone());
         }
-        assert_eq!(reads, [7, 0, 3, 7]);
+
+        let miss = || Err(io::ErrorKind::NotFound.into());
+        let hits = files.map(|file| file.get_or_read(7, miss).is_ok());
+        assert_eq!(hits, [false, true, true]);
+        assert_eq!(Arc::strong_count(&block), 1);
     }
 }

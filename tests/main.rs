@@ -8,7 +8,6 @@ mod durability;
 mod engines;
 mod fuzz;
 mod layers;
-mod readme;
 mod replication;
 mod search;
 #[cfg(target_os = "linux")]

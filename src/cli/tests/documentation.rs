@@ -1,5 +1,7 @@
 //! Runs the examples from the manual and the help texts in a shell, and checks the command lists.
 
+mod readme;
+
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -48,41 +50,49 @@ pub fn shell(folder: &Path, lines: &str) -> Command {
     command
 }
 
-/// Blocks that show no output need two machines, and are run by `machines.rs`.
+fn console_blocks(page: &str) -> impl Iterator<Item = &str> {
+    let blocks = page.split("```console\n").skip(1);
+    blocks.map(|block| block.split("```").next().unwrap())
+}
+
+/// Runs the commands of a console block in `folder`, and compares their output with the block's.
+/// A shown line is compared only up to its first `…`.
+fn check_transcript(folder: &Path, block: &str) {
+    let (commands, shown): (Vec<_>, Vec<_>) = block.lines().partition(|l| l.starts_with("$ "));
+    let commands: Vec<&str> = commands.iter().map(|command| &command[2..]).collect();
+    let lines = commands.join("\n");
+    let output = shell(folder, &format!("exec 2>&1\n{lines}"))
+        .output()
+        .unwrap();
+    let printed = String::from_utf8(output.stdout).unwrap();
+    // These values differ between runs.
+    let constant = |line: &str| match line.split_once("  ") {
+        Some((name @ ("seconds" | "root" | "line of dump"), _)) => name.to_owned(),
+        // Gossip and pulls race, but each mechanism must deliver something.
+        Some((
+            name @ ("events by gossip" | "events by pull" | "patterns by Merkle repair"),
+            count,
+        )) if count.trim() != "0" => name.to_owned(),
+        _ => line.to_owned(),
+    };
+
+    assert_eq!(printed.lines().count(), shown.len(), "{lines}\n{printed}");
+    for (printed, shown) in printed.lines().zip(shown) {
+        let (printed, shown) = (constant(printed), constant(shown));
+        match shown.split_once('…') {
+            Some((start, _)) => assert!(printed.starts_with(start), "{lines}\n{printed}"),
+            None => assert_eq!(printed, shown, "{lines}"),
+        }
+    }
+}
+
 #[test]
 #[ignore = "slow"]
 fn commands_print_what_the_manual_shows() {
     let manual = fs::read_to_string(repository().join("docs/library/command-line.md")).unwrap();
-    let blocks = manual.split("```console\n").skip(1);
-    let blocks = blocks.map(|block| block.split("```").next().unwrap());
     let mut count = 0;
-    for block in blocks {
-        let (commands, shown): (Vec<_>, Vec<_>) = block.lines().partition(|l| l.starts_with("$ "));
-        if shown.is_empty() {
-            continue;
-        }
-        let commands: Vec<&str> = commands.iter().map(|command| &command[2..]).collect();
-        let lines = commands.join("\n");
-        let output = shell(sample_directory().path(), &format!("exec 2>&1\n{lines}"))
-            .output()
-            .unwrap();
-        let printed = String::from_utf8(output.stdout).unwrap();
-        // These values differ between runs.
-        let constant = |line: &str| match line.split_once("  ") {
-            Some((name @ ("seconds" | "root" | "line of dump"), _)) => name.to_owned(),
-            // Gossip and pulls race, but each mechanism must deliver something.
-            Some((
-                name @ ("events by gossip" | "events by pull" | "patterns by Merkle repair"),
-                count,
-            )) if count.trim() != "0" => name.to_owned(),
-            _ => line.to_owned(),
-        };
-        let shown: Vec<String> = shown.into_iter().map(constant).collect();
-        assert_eq!(
-            printed.lines().map(constant).collect::<Vec<_>>(),
-            shown,
-            "{lines}"
-        );
+    for block in console_blocks(&manual) {
+        check_transcript(sample_directory().path(), block);
         count += 1;
     }
     assert!(count >= 2, "the manual shows the output of {count} blocks");

@@ -2,6 +2,8 @@
 #![allow(clippy::unwrap_used)]
 
 mod assistants;
+#[path = "../../../tests/support/child.rs"]
+mod child;
 mod compatible;
 #[path = "../../../tests/support/contains.rs"]
 mod contains;

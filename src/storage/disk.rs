@@ -718,6 +718,11 @@ impl Disk {
         Ok(true)
     }
 
+    /// Whether any space has an unfinished merge.
+    pub fn is_merging(&self) -> bool {
+        self.spaces.values().any(|space| space.is_merging)
+    }
+
     /// Whether the store is on the fast open path, where replicas have no Merkle trees.
     pub fn is_fast_path(&self) -> bool {
         self.reader.index.is_fast_path()

@@ -87,8 +87,10 @@ impl Writer {
         since: u64,
     ) -> Result<Self> {
         let mut writer = WriterThread::open(files, index, identity, since)?;
-        let is_readable =
-            writer.is_fast_path() || lock(&writer.disk).is_index_complete().unwrap_or(false);
+        let is_readable = writer.is_fast_path() || {
+            let disk = lock(&writer.disk);
+            !disk.is_merging() && disk.is_index_complete().unwrap_or(false)
+        };
         if !is_readable {
             writer.open_trees()?;
         }

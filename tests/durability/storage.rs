@@ -5,14 +5,16 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use consilience::model::{Change, Digest, Entries, EpisodeId, ReplicaId, SpaceName, Versions};
-use consilience::replica::{Client, Memory, Next, Outcome, Replica, Request, Server, Storage};
+use consilience::replica::{
+    Client, Memory, Next, Outcome, Replica, Request, Server, Storage, pull_with,
+};
 use consilience::sim::{CrashingIndex, Random};
 use consilience::storage::{
     Batch, Disk, Index, Log, LogDirectory, MemoryIndex, SpaceStorage, Visit,
 };
 
 use crate::replication::crdt_laws::change;
-use crate::support::{budget, copy, episodes, observe, pattern, replica, resume, size};
+use crate::support::{budget, copy, episodes, observe, pattern, replica, resume, size, writer};
 
 /// A store with one space, and the root and version vector that must survive a crash.
 struct Store {
@@ -47,6 +49,36 @@ impl Store {
 
 fn space() -> SpaceName {
     SpaceName::new("space").unwrap()
+}
+
+#[test]
+fn opening_finishes_an_interrupted_merge() {
+    let mut peer = replica(7);
+    for number in 0..500 {
+        let cite = Change::Cite(pattern(&number.to_string()), episodes(&["e"]));
+        peer.write(&cite, 1).unwrap();
+    }
+    peer.truncate(peer.storage().log_end()).unwrap();
+
+    let folder = tempfile::tempdir().unwrap();
+    let index = MemoryIndex::default();
+    let mut store = Store::open(folder.path(), index.clone(), 1);
+    let mut client = Client::default();
+    pull_with(&mut peer, |response| match response {
+        None => client.pull(&store.replica),
+        Some(response) => client.receive(&mut store.replica, response),
+    })
+    .unwrap();
+    store.commit();
+    assert!(store.replica.is_merging());
+    drop(store);
+
+    for index in [index, MemoryIndex::default()] {
+        let writer = writer(LogDirectory::open(folder.path()).unwrap(), index);
+        let (ids, _) = writer.ids(&space(), Digest::default()).unwrap();
+        assert_eq!(ids.len(), 500);
+        assert_eq!(writer.totals(&space()).unwrap(), (peer.root(), 500));
+    }
 }
 
 #[test]

@@ -57,21 +57,8 @@ pub fn demo(keep: Option<&Path>, program: &[OsString], cli: &Cli) -> Result<()> 
     let result = run_scenario(program, folder, cli);
     if keep.is_some() {
         say!("the stores are in {}", folder.display());
-        if result.is_ok() {
-            recover(folder)?;
-        }
     }
     result
-}
-
-/// Finishes the recovery of the stores, whose nodes were killed. A store repeats its last merge in
-/// the background, so the user's first command could show an earlier state. A dump waits for it.
-fn recover(folder: &Path) -> Result<()> {
-    for name in NODES {
-        let space = Store::open(folder.join(name))?.space("default")?;
-        space.dump(&mut Vec::new())?;
-    }
-    Ok(())
 }
 
 fn run_scenario(program: &[OsString], folder: &Path, cli: &Cli) -> Result<()> {

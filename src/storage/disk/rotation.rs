@@ -61,8 +61,7 @@ impl Disk {
     /// Rotates to a new log file. Call it after a commit. Does nothing during a merge, because the
     /// start records of the new file would be missing the versions being merged.
     pub(super) fn start_file(&mut self) -> io::Result<()> {
-        let is_merging = self.spaces.values().any(|space| space.is_merging);
-        if is_merging {
+        if self.is_merging() {
             Ok(())
         } else {
             self.log.start_file()
@@ -72,7 +71,7 @@ impl Disk {
     /// Commits, and starts a new file so that all existing records can be deleted. Returns the
     /// position of that file. No merge may be in progress.
     pub fn seal_files(&mut self) -> io::Result<Position> {
-        debug_assert!(self.spaces.values().all(|space| !space.is_merging));
+        debug_assert!(!self.is_merging());
         self.commit()?;
         self.log.start_file()?;
         Ok(self.log.end())

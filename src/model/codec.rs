@@ -10,6 +10,7 @@
 //! rejects any non-canonical input. Messages between replicas are split into [`frames`].
 
 use std::cell::Cell;
+use std::io;
 use std::marker::PhantomData;
 
 use serde::de::DeserializeOwned;
@@ -106,6 +107,26 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(1024);
     rmp_serde::encode::write(&mut bytes, value).expect("encoding to memory cannot fail");
     bytes
+}
+
+/// Returns the length of the canonical encoding of `value`, without copying any data.
+pub fn encoded_length<T: Serialize>(value: &T) -> usize {
+    struct Counter(usize);
+
+    impl io::Write for Counter {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0 += bytes.len();
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+
+    let mut counter = Counter(0);
+    rmp_serde::encode::write(&mut counter, value).expect("counting cannot fail");
+    counter.0
 }
 
 /// Calls `read` with the canonical encoding of `value`, in a buffer that the thread reuses.
@@ -211,6 +232,18 @@ fn check_size<T>(mut bytes: &[u8]) -> Result<()> {
     Ok(())
 }
 
+/// Splits off the first value without decoding it. Returns `None` if it is truncated.
+pub fn split_value(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut rest = bytes;
+    let mut pending = 1_usize;
+    while pending > 0 {
+        let (length, children) = first_value(rest)?;
+        rest = rest.get(length..)?;
+        pending = (pending - 1).saturating_add(children);
+    }
+    Some(bytes.split_at(bytes.len() - rest.len()))
+}
+
 /// Parses the first `MessagePack` marker. Returns the number of bytes to skip (a whole scalar or
 /// string, or the header of an array or map) and the number of child values that follow.
 fn first_value(bytes: &[u8]) -> Option<(usize, usize)> {
@@ -303,9 +336,7 @@ pub fn unique_dot(dot: &Dot, hash: Hash4) -> Dot {
 /// values is charged more than its encoded length, so that the event also respects `VALUES_MAX`.
 pub fn size<T: Serialize>(part: &T, episodes: usize) -> usize {
     const OVERHEAD_VALUES: usize = 12;
-    encode(part)
-        .len()
-        .max((episodes + OVERHEAD_VALUES) * EVENT_MAX / VALUES_MAX)
+    encoded_length(part).max((episodes + OVERHEAD_VALUES) * EVENT_MAX / VALUES_MAX)
 }
 
 /// Checks an event against the size limits that other replicas enforce.
@@ -330,22 +361,25 @@ pub fn frames<T: Serialize>(message: &T) -> Vec<Vec<u8>> {
 
 /// Like [`frames`], with another algorithm than LZ4.
 pub fn frames_with<T: Serialize>(message: &T, compression: Compression) -> Vec<Vec<u8>> {
-    let length_of = |bytes: &[u8]| u32::try_from(bytes.len()).unwrap_or(u32::MAX).to_le_bytes();
+    let length_of = |length: usize| u32::try_from(length).unwrap_or(u32::MAX).to_le_bytes();
     let bytes = encode(message);
     let count = bytes.len().div_ceil(FRAME_MAX);
     let frame = |(at, chunk): (usize, &[u8])| {
-        let compressed =
-            (compression.compress)(chunk).map(|block| [&length_of(chunk)[..], &block].concat());
-        let (body, flags) = match &compressed {
-            Some(compressed) if compressed.len() < chunk.len() => (&compressed[..], COMPRESSED),
-            _ => (chunk, 0),
+        let block = (compression.compress)(chunk);
+        let length = length_of(chunk.len());
+        let (prefix, data, flags) = match &block {
+            Some(block) if length.len() + block.len() < chunk.len() => {
+                (&length[..], &block[..], COMPRESSED)
+            }
+            _ => (&[][..], chunk, 0),
         };
         let flags = if at + 1 < count {
             flags | CONTINUES
         } else {
             flags
         };
-        [&length_of(body)[..], &[WIRE_VERSION, flags], body].concat()
+        let body_length = length_of(prefix.len() + data.len());
+        [&body_length[..], &[WIRE_VERSION, flags], prefix, data].concat()
     };
     bytes.chunks(FRAME_MAX).enumerate().map(frame).collect()
 }
@@ -412,10 +446,15 @@ impl Assembler {
             return Ok(None);
         }
 
-        let mut message = std::mem::take(&mut self.message);
-        message.extend_from_slice(chunk);
-        check_size::<T>(&message)?;
-        decode(&message).map(Some)
+        let mut earlier = std::mem::take(&mut self.message);
+        let message = if earlier.is_empty() {
+            chunk
+        } else {
+            earlier.extend_from_slice(chunk);
+            &earlier
+        };
+        check_size::<T>(message)?;
+        decode(message).map(Some)
     }
 }
 

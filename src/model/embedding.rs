@@ -199,17 +199,16 @@ pub(super) fn mean(embeddings: &[(&Embedding, u32)]) -> Vec<f32> {
 impl Serialize for Embedding {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let encoded = match self {
+            Self::F32(values) if cfg!(target_endian = "little") => {
+                Encoded::F32(Cow::Borrowed(bytemuck::cast_slice(values)))
+            }
             Self::F32(values) => {
                 let bytes: Vec<_> = values.iter().map(|value| value.to_le_bytes()).collect();
                 Encoded::F32(bytes.into_flattened().into())
             }
-            Self::Int8 { scale, numbers } => Encoded::Int8(
-                *scale,
-                numbers
-                    .iter()
-                    .map(|number| number.cast_unsigned())
-                    .collect(),
-            ),
+            Self::Int8 { scale, numbers } => {
+                Encoded::Int8(*scale, Cow::Borrowed(bytemuck::cast_slice(numbers)))
+            }
         };
         encoded.serialize(serializer)
     }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::links::address::is_dialable;
 use super::links::overlay::NodeKey;
 use super::membership::roster::Heartbeat;
-use crate::model::codec::{digest, encode};
+use crate::model::codec::{digest, encode, encoded_length};
 use crate::model::{ReplicaId, SpaceName};
 use crate::net::error::invalid;
 use crate::replica::{Request, Response};
@@ -86,7 +86,7 @@ pub enum StreamMessage {
 
 /// The bytes that a response counts toward [`BATCH_BYTES`].
 pub fn response_size(response: &Response) -> usize {
-    RESPONSE_OVERHEAD + encode(response).len()
+    RESPONSE_OVERHEAD + encoded_length(response)
 }
 
 /// The description of itself that a node sends to its neighbors.

@@ -10,9 +10,9 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use super::apply::Applied;
-use super::error::Result;
+use super::error::{Result, unless_damaged};
 use super::state::{DAMAGED_LOG, Replica, includes};
-use super::storage::{Position, Record, Storage};
+use super::storage::{Position, Storage};
 use crate::model::codec::{
     EVENT_VERSIONS, FRAME_MAX, Malformed, Sequence, check_event, content_digest, encode,
 };
@@ -52,23 +52,22 @@ impl<S: Storage + ?Sized> Replica<S> {
         range: &mut Range<Position>,
     ) -> Result<(Vec<u8>, bool)> {
         let mut events = Vec::new();
-        while events.len() < FRAME_MAX && !range.is_empty() {
-            let (Some(record), next) = self.read_record(range.start)? else {
-                return Ok((events, true));
-            };
-            if let Record::Event { event, .. } = &*record
-                && versions.get(&event.dot.actor) < event.dot.counter
-                && !self.forks.contains(&event.dot.actor)
-            {
-                let bytes = encode(event);
-                if !events.is_empty() && events.len() + bytes.len() > FRAME_MAX {
-                    break;
-                }
-                events.extend(bytes);
+        let visited = self.storage.visit_events(range, &mut |dot, bytes| {
+            if versions.get(&dot.actor) >= dot.counter || self.forks.contains(&dot.actor) {
+                return true;
             }
-            range.start = next;
+            let fits = events.is_empty() || events.len() + bytes.len() <= FRAME_MAX;
+            if fits {
+                events.extend_from_slice(bytes);
+            }
+            fits
+        });
+
+        let is_damaged = unless_damaged(visited)?.is_none();
+        if is_damaged {
+            self.storage.after_damage(range.start)?;
         }
-        Ok((events, false))
+        Ok((events, is_damaged))
     }
 
     /// Whether the log has every event that is not included in `versions`. Forked actors are

@@ -6,12 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use crdts::CmRDT;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::model::codec::{content_digest, entries_digest, key, unique_dot};
+use crate::model::codec::{content_digest, entries_digest, key, unique_dot, with_encoding};
 use crate::model::{Actor, Content, Digest, Dot, Entries, Event, Hash4, Key, PatternId, Versions};
 
 /// A log position. Positions increase monotonically, and stay valid until compaction passes them.
@@ -436,6 +437,24 @@ pub trait Storage {
     fn log_end(&self) -> Position;
     /// The record at a position, and the position after it.
     fn read(&self, at: Position) -> io::Result<(Arc<Record>, Position)>;
+    /// Passes the dot and the encoding of each event in `range` to `visit`. The start of `range`
+    /// advances to the first record that cannot be read, or for which `visit` returns `false`.
+    fn visit_events(
+        &self,
+        range: &mut Range<Position>,
+        visit: &mut dyn FnMut(&Dot, &[u8]) -> bool,
+    ) -> io::Result<()> {
+        while !range.is_empty() {
+            let (record, next) = self.read(range.start)?;
+            if let Record::Event { event, .. } = &*record
+                && !with_encoding(event, |bytes| visit(&event.dot, bytes))
+            {
+                break;
+            }
+            range.start = next;
+        }
+        Ok(())
+    }
     /// The position of the next intact record after a damaged one. From then on, the log no longer
     /// serves missing events, so peers use catch-up instead.
     fn after_damage(&self, at: Position) -> io::Result<Position> {

@@ -1,6 +1,7 @@
 //! The production storage layer over in-memory files, with torn writes and full disks.
 
 use std::io;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use super::disk::{CACHE_LIMITS, Keep, Medium};
@@ -103,6 +104,14 @@ impl Storage for Stored {
 
     fn read(&self, at: Position) -> io::Result<(Arc<Record>, Position)> {
         self.space.read(at)
+    }
+
+    fn visit_events(
+        &self,
+        range: &mut Range<Position>,
+        visit: &mut dyn FnMut(&Dot, &[u8]) -> bool,
+    ) -> io::Result<()> {
+        self.space.visit_events(range, visit)
     }
 
     fn first_missing(&self, versions: &Versions) -> Position {

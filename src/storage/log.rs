@@ -473,11 +473,16 @@ pub fn read(files: &dyn Files, at: Position, expected: usize) -> io::Result<RawR
 pub struct ReadAhead {
     start: Position,
     block: Vec<u8>,
+    /// The end of the last record of a scan, and how many adjacent records preceded that record.
+    next: Position,
+    streak: usize,
 }
 
 impl ReadAhead {
     /// Small enough to stay in the CPU cache.
     const BLOCK: usize = 128 * 1024;
+    /// Reading a block costs about as much as this many reads of single records.
+    const STREAK_MIN: usize = 8;
 
     /// Like [`read`]. `next` is the position that the caller will read afterwards.
     pub fn read(
@@ -498,6 +503,14 @@ impl ReadAhead {
         }
         self.buffered(at)
             .map_or_else(|| read(files, at, FIRST_READ), Ok)
+    }
+
+    /// Like [`read`], for a scan that may skip records. Reads ahead once the scan is sequential.
+    pub fn scan(&mut self, files: &dyn Files, at: Position) -> io::Result<RawRecord> {
+        self.streak = if at == self.next { self.streak + 1 } else { 0 };
+        let raw = self.read(files, at, (self.streak >= Self::STREAK_MIN).then_some(at))?;
+        self.next = raw.next;
+        Ok(raw)
     }
 
     fn buffered(&self, at: Position) -> Option<RawRecord> {

@@ -19,12 +19,14 @@ use super::log::fingerprint::Fingerprint;
 use super::log::runs::Runs;
 use super::log::{self, RawRecord};
 use super::sharing::lock;
-use crate::model::codec::read;
-use crate::model::{Content, Digest, Key, PatternId};
+use crate::model::codec::{read, split_value};
+use crate::model::{Content, Digest, Dot, Key, PatternId};
 use crate::replica::{Place, Places, Position, Record, Stored, check_content};
 
 /// Typical size of a record without its embeddings and texts, in bytes.
 const RECORD_OVERHEAD: usize = 512;
+/// The encoding of a [`Record::Event`] up to its two fields.
+const EVENT_PREFIX: &[u8] = b"\x81\xa5Event\x92";
 
 /// A read handle to the durable state of a store. A read blocks for at most one index batch.
 #[derive(Clone)]
@@ -80,6 +82,19 @@ impl Reader {
     pub fn record(&self, space: u16, at: Position) -> io::Result<(Option<Record>, Position)> {
         let raw = log::read(&*self.files, at, log::FIRST_READ)?;
         Ok((record(&raw, space)?, raw.next))
+    }
+
+    /// Starts a scan of the records of `space`. It must only read what is durable by now.
+    pub fn scan(
+        &self,
+        space: u16,
+    ) -> impl FnMut(Position) -> io::Result<(Option<RawRecord>, Position)> {
+        let mut log = log::ReadAhead::default();
+        move |at| {
+            let raw = log.scan(&*self.files, at)?;
+            let next = raw.next;
+            Ok((raw.changes(space).then_some(raw), next))
+        }
     }
 
     /// Skips further records that do not change `space`, given the position after one of them.
@@ -151,10 +166,41 @@ impl Reader {
 
 /// Decodes a record, if it changes this space.
 pub fn record(raw: &RawRecord, space: u16) -> io::Result<Option<Record>> {
-    let is_own = raw.space == space && !raw.is_start;
-    is_own
-        .then(|| read(raw.body()).map_err(damaged))
-        .transpose()
+    raw.changes(space).then(|| raw.decode()).transpose()
+}
+
+impl RawRecord {
+    pub(super) fn changes(&self, space: u16) -> bool {
+        self.space == space && !self.is_start
+    }
+
+    pub fn decode(&self) -> io::Result<Record> {
+        read(self.body()).map_err(damaged)
+    }
+
+    /// Decodes only the first fields of a [`Record::Event`]. Returns `None` for other records.
+    pub fn event(&self) -> io::Result<Option<EncodedEvent<'_>>> {
+        let Some(fields) = self.body().strip_prefix(EVENT_PREFIX) else {
+            return Ok(None);
+        };
+        let split = |bytes| split_value(bytes).ok_or_else(|| damaged("an event is truncated"));
+        let (bytes, _hash) = split(fields)?;
+        // The first byte is the version of the event.
+        let (dot, rest) = split(&bytes[1..])?;
+        let (_previous, rest) = split(rest)?;
+        Ok(Some(EncodedEvent {
+            dot: read(dot).map_err(damaged)?,
+            pattern: read(rest).map_err(damaged)?,
+            bytes,
+        }))
+    }
+}
+
+/// An event in the log, which has the same encoding there as on the wire.
+pub struct EncodedEvent<'a> {
+    pub dot: Dot,
+    pub pattern: PatternId,
+    pub bytes: &'a [u8],
 }
 
 /// Extracts the embedding or text at `place` from its record.

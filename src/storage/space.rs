@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use crdts::{CmRDT, CvRDT};
@@ -15,6 +16,7 @@ use super::index::Index;
 use super::index::rows::{
     self, Events, Kind, actor_of, damaged, decode_pattern, digest_of, encode_pattern, events_key,
 };
+use super::log::ReadAhead;
 use super::reader::{content, record};
 use super::sharing::lock;
 use crate::model::codec::{encode, read, with_encoding};
@@ -227,6 +229,35 @@ impl Storage for SpaceStorage {
         };
         lock(&self.disk).raise_format_for_replay(record.format());
         Ok((Arc::new(record), raw.next))
+    }
+
+    fn visit_events(
+        &self,
+        range: &mut Range<Position>,
+        visit: &mut dyn FnMut(&Dot, &[u8]) -> bool,
+    ) -> io::Result<()> {
+        let disk = lock(&self.disk);
+        let durable_end = disk.log.durable_end();
+        let mut durable = ReadAhead::default();
+        while !range.is_empty() {
+            let raw = if range.start < durable_end {
+                durable.scan(disk.log.files(), range.start)?
+            } else {
+                disk.log.read(range.start)?
+            };
+
+            if !raw.changes(self.number) {
+                range.start = disk.reader.skip_others(self.number, raw.next, durable_end);
+                continue;
+            }
+            if let Some(event) = raw.event()?
+                && !visit(&event.dot, event.bytes)
+            {
+                break;
+            }
+            range.start = raw.next;
+        }
+        Ok(())
     }
 
     fn after_damage(&self, at: Position) -> io::Result<Position> {

@@ -178,13 +178,21 @@ impl Writer {
         let reader = self.reader();
         let mut patterns = BTreeSet::new();
         let batch_end = end.min(position.saturating_add(BATCH_BYTES));
+        let mut scan = reader.scan(space);
         while position < batch_end && patterns.len() < BATCH_PATTERNS {
-            let (record, mut next) = reader.record(space, position)?;
-            match record {
-                Some(Record::Event { event, .. }) => {
-                    patterns.insert(event.pattern);
-                }
-                Some(Record::CatchUp(catch_up)) => {
+            let (raw, next) = scan(position)?;
+            let Some(raw) = raw else {
+                position = reader.skip_others(space, next, end);
+                continue;
+            };
+            position = next;
+            if let Some(event) = raw.event()? {
+                patterns.insert(event.pattern);
+                continue;
+            }
+
+            match raw.decode()? {
+                Record::CatchUp(catch_up) => {
                     patterns.extend(catch_up.removed);
                     for (key, theirs) in catch_up.patterns {
                         if let Some(stored) = reader.pattern(space, &key)? {
@@ -196,15 +204,12 @@ impl Writer {
                         }
                     }
                 }
-                Some(Record::Restored(pattern)) => {
+                Record::Restored(pattern) => {
                     patterns.insert(pattern);
                 }
-                Some(Record::Snapshot { lost: Some(_), .. }) => return Err(InvalidData.into()),
-                Some(_) => {}
-                None => next = reader.skip_others(space, next, end),
+                Record::Snapshot { lost: Some(_), .. } => return Err(InvalidData.into()),
+                _ => {}
             }
-
-            position = next;
         }
 
         Ok((patterns, position))

@@ -26,6 +26,11 @@ pub const PROTOCOLS: [(StreamProtocol, Version); 7] = [
 
 /// zstd's default level. Higher ones would slow down a sync on a fast network.
 const ZSTD_LEVEL: i32 = 3;
+/// The level for data with few repetitions, such as embeddings, which it compresses just as well in
+/// half the time.
+const ZSTD_FAST_LEVEL: i32 = 1;
+/// The bytes at the start of a long frame that determine its level.
+const SAMPLE_BYTES: usize = 8 * 1024;
 /// Shorter messages are mostly digests, and are not worth a compression context.
 const ZSTD_BYTES_MIN: usize = 96;
 
@@ -34,10 +39,21 @@ const ZSTD_BYTES_MIN: usize = 96;
 const ZSTD: Compression = Compression {
     compress: |bytes| {
         let is_long = bytes.len() >= ZSTD_BYTES_MIN;
-        is_long.then(|| zstd::bulk::compress(bytes, ZSTD_LEVEL).ok())?
+        is_long.then(|| zstd::bulk::compress(bytes, zstd_level(bytes)).ok())?
     },
     decompress: |block, length| zstd::bulk::decompress(block, length).ok(),
 };
+
+/// Picks the fast level if a sample shrinks by less than a quarter. Text shrinks by about half.
+fn zstd_level(bytes: &[u8]) -> i32 {
+    if bytes.len() > 8 * SAMPLE_BYTES
+        && let Ok(block) = zstd::bulk::compress(&bytes[..SAMPLE_BYTES], ZSTD_FAST_LEVEL)
+        && block.len() > SAMPLE_BYTES / 4 * 3
+    {
+        return ZSTD_FAST_LEVEL;
+    }
+    ZSTD_LEVEL
+}
 
 /// A version of the sync protocol.
 #[derive(Clone, Copy)]

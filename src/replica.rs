@@ -36,6 +36,8 @@ mod truncate;
 mod write;
 
 pub use apply::Applied;
+#[cfg(feature = "net")]
+pub use apply::Verified;
 pub use cache::eviction_cutoff;
 pub use error::Error;
 pub use events::BatchOutcome;

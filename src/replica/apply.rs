@@ -5,7 +5,6 @@
 //! buffered, and a later pull delivers them again. Live writes and crash recovery share
 //! `apply_record`.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,7 +18,7 @@ use super::storage::{
     Delta, IndexChange, Place, Places, Position, Record, State, Storage, Stored, Theirs,
     check_content, places,
 };
-use crate::model::codec::{Malformed, content_digest, event_hash, unique_dot};
+use crate::model::codec::{Malformed, Sequence, content_digest, event_hash, unique_dot};
 use crate::model::{Actor, Content, Digest, Dot, Event, Hash4, Key, PatternId, Versions};
 
 /// The result of offering a remote event to a replica.
@@ -38,12 +37,50 @@ pub enum Applied {
     Fork(Actor),
 }
 
+/// A remote event that is consistent in itself, with its hash. Verification needs no replica, so
+/// any thread can do it.
+pub struct Verified {
+    pub(super) event: Event,
+    pub(super) hash: Hash4,
+}
+
+impl Verified {
+    /// Fails if the event has no sequence number, or contents that do not match their digests.
+    pub fn new(event: Event) -> Result<Self> {
+        if event.dot.counter == 0 {
+            return Err(Malformed::new::<Event>("sequence number is 0").into());
+        }
+        let differs = |content| {
+            claimed_digest(&event, content) != Some(content_digest(&event.pattern, content))
+        };
+        if event.contents.len() > event.writes.contents().count()
+            || event.contents.iter().any(differs)
+        {
+            let message = "embedding or text does not match its digest";
+            return Err(Malformed::new::<Event>(message).into());
+        }
+
+        let hash = event_hash(&event);
+        Ok(Self { event, hash })
+    }
+
+    /// Decodes and verifies concatenated events, one at a time.
+    pub fn sequence(events: &[u8]) -> impl Iterator<Item = Result<Self>> {
+        Sequence::new(events).map(|event| Self::new(event?))
+    }
+}
+
 impl<S: Storage + ?Sized> Replica<S> {
     /// Applies a remote event if it is causally ready. Fails if the event is malformed or the
     /// storage fails.
     pub fn apply(&mut self, event: &Event) -> Result<Applied> {
-        let hash = event_hash(event);
-        if has_unique_dot(event) && !self.has_applied(&event.dot) {
+        self.apply_verified(Verified::new(event.clone())?)
+    }
+
+    /// Like [`Replica::apply`], without hashing or copying the event.
+    pub(super) fn apply_verified(&mut self, verified: Verified) -> Result<Applied> {
+        let Verified { event, hash } = verified;
+        if has_unique_dot(&event) && !self.has_applied(&event.dot) {
             // This replica may have the event under its original dot. A catch-up delivers it once
             // the fork is known.
             return Ok(Applied::Early);
@@ -62,10 +99,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         match applied {
             Applied::New => {
                 self.mark_if_foreign(&event.dot, &event.writes)?;
-                self.record(Record::Event {
-                    event: event.into_owned(),
-                    hash,
-                })?;
+                self.record(Record::Event { event, hash })?;
             }
             Applied::Fork(actor) => self.record_fork(actor)?,
             Applied::Known | Applied::Early | Applied::NeedsContent(_) => {}
@@ -73,7 +107,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         Ok(applied)
     }
 
-    /// Dry run of [`Replica::apply`] for an event returned by [`Replica::renamed`].
+    /// Dry run of [`Replica::apply`] for a verified event returned by [`Replica::renamed`].
     pub(super) fn check(&self, event: &Event, hash: Hash4) -> Result<Applied> {
         let Event {
             dot,
@@ -82,23 +116,6 @@ impl<S: Storage + ?Sized> Replica<S> {
             contents,
             ..
         } = event;
-        let referenced: Vec<Digest> = writes.contents().collect();
-        let contained: Vec<_> = contents
-            .iter()
-            .map(|content| content_digest(pattern, content))
-            .collect();
-        let expected = contents
-            .iter()
-            .map(|content| writes.description.as_ref()?.digest_of(content));
-
-        if dot.counter == 0 {
-            return Err(Malformed::new::<Event>("sequence number is 0").into());
-        }
-        if contained.len() > referenced.len() || expected.ne(contained.iter().copied().map(Some)) {
-            let message = "embedding or text does not match its digest";
-            return Err(Malformed::new::<Event>(message).into());
-        }
-
         if self.has_applied(dot) {
             let hash_differs = self.storage.hash(dot)?.differs(hash);
             return Ok(if hash_differs {
@@ -129,9 +146,14 @@ impl<S: Storage + ?Sized> Replica<S> {
             }
         }
 
-        let mut needed = referenced
-            .into_iter()
-            .filter(|digest| !contained.contains(digest))
+        let is_contained = |digest| {
+            contents
+                .iter()
+                .any(|content| claimed_digest(event, content) == Some(digest))
+        };
+        let mut needed = writes
+            .contents()
+            .filter(|digest| !is_contained(*digest))
             .peekable();
         if needed.peek().is_none() {
             return Ok(Applied::New);
@@ -143,10 +165,10 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// Translates the dots of forked actors in an event to their unique dots. The event's hash
     /// stays the same. Returns `None` if the previous event of a forked actor is missing.
-    pub(super) fn renamed<'a>(&self, event: &'a Event, hash: Hash4) -> Option<Cow<'a, Event>> {
+    pub(super) fn renamed(&self, event: Event, hash: Hash4) -> Option<Event> {
         let is_forked = |dot: &Dot| self.forks.contains(&dot.actor);
         if !is_forked(&event.dot) && !event.removes.keys().any(is_forked) {
-            return Some(Cow::Borrowed(event));
+            return Some(event);
         }
         if !Rule::TranslateDots.holds() {
             return None;
@@ -173,11 +195,11 @@ impl<S: Storage + ?Sized> Replica<S> {
         let removes = removes
             .map(|(dot, removed)| (name(dot, removed.hash), removed.clone()))
             .collect();
-        Some(Cow::Owned(Event {
+        Some(Event {
             dot: name(&event.dot, hash),
             removes,
-            ..event.clone()
-        }))
+            ..event
+        })
     }
 
     /// Whether the version vector includes `dot`.
@@ -271,7 +293,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     ) -> Result<()> {
         // Reuse the digests in the description instead of hashing the contents again.
         let new_contents = (0..).zip(&event.contents).filter_map(|(number, content)| {
-            let digest = event.writes.description.as_ref()?.digest_of(content)?;
+            let digest = claimed_digest(event, content)?;
             Some((digest, Place::new(position, number, content)))
         });
 
@@ -407,6 +429,11 @@ impl<S: Storage + ?Sized> Replica<S> {
         }
         Ok(contents)
     }
+}
+
+/// The digest that the description in `event` gives for one of the event's contents.
+fn claimed_digest(event: &Event, content: &Content) -> Option<Digest> {
+    event.writes.description.as_ref()?.digest_of(content)
 }
 
 /// Whether the event was given a unique dot after a fork. Such an event has counter 1 and yet a

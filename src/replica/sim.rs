@@ -7,7 +7,7 @@ use std::sync::Weak;
 
 use crdts::{CmRDT, CvRDT};
 
-use super::apply::Applied;
+use super::apply::{Applied, Verified};
 use super::error::{Error, Result};
 use super::memory::{Index, Memory};
 use super::pull::client::Client;
@@ -16,7 +16,6 @@ use super::pull::server::{Server, pull_with};
 use super::rewrite::Rewrite;
 use super::state::{Random, Replica};
 use super::storage::{Loaded, Position, Record, Storage};
-use crate::model::codec::event_hash;
 use crate::model::{Digest, Event, Key, PatternId, Versions};
 
 impl<S: Storage> Replica<S> {
@@ -195,12 +194,13 @@ impl CmRDT for Replica<Memory> {
     type Validation = NotNext;
 
     fn validate_op(&self, event: &Event) -> Result<(), NotNext> {
-        let hash = event_hash(event);
+        // A malformed event never becomes ready.
+        let Verified { event, hash } =
+            Verified::new(event.clone()).map_err(|_| NotNext(Applied::Early))?;
         let event = self.renamed(event, hash).ok_or(NotNext(Applied::Early))?;
         match self.check(&event, hash) {
             Ok(Applied::New | Applied::Known) => Ok(()),
             Ok(other) => Err(NotNext(other)),
-            // A malformed event never becomes ready.
             Err(_) => Err(NotNext(Applied::Early)),
         }
     }

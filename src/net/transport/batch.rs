@@ -5,10 +5,12 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::mem::take;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use itertools::Itertools;
 use libp2p::PeerId;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::channel::Fault;
 use super::trace::PullTrace;
@@ -17,7 +19,7 @@ use crate::model::codec::{FRAME_MAX, encode};
 use crate::net::proto::wire::{BATCH_BYTES, response_size};
 use crate::net::proto::{PullResult, Pulled};
 use crate::process::Arrivals;
-use crate::replica::{Client, Next, Request, Response};
+use crate::replica::{Client, Next, Request, Response, Verified};
 use crate::writer::SpaceReplica;
 
 /// After this time, pulls that have had no answer are deferred. Their version vectors are getting
@@ -28,6 +30,37 @@ const REQUEST_BYTES_MAX: usize = FRAME_MAX / 2;
 /// A catch-up may keep what it has received in memory. Once the unfinished pulls have received this
 /// much, the largest continues alone, so that only one can hold a large pattern.
 const RECEIVED_BYTES_MAX: usize = 2 * BATCH_BYTES;
+
+/// A response on its way to the writer thread.
+pub enum Received {
+    Response(Response),
+    /// A [`Response::Events`] that has been decoded and verified.
+    Events {
+        events: Vec<Verified>,
+        /// The [`response_size`].
+        size: usize,
+        _permit: OwnedSemaphorePermit,
+    },
+}
+
+impl Received {
+    /// Decodes one frame of events, once `budget` has a permit. Other responses are left to the
+    /// client, which decodes long ones lazily and applies the events before a malformed one.
+    pub async fn decode(response: Response, budget: Arc<Semaphore>) -> Self {
+        if let Response::Events(events) = &response
+            && events.len() <= FRAME_MAX
+            && let Ok(permit) = budget.acquire_owned().await
+            && let Ok(events) = Verified::sequence(events).collect()
+        {
+            return Self::Events {
+                events,
+                size: response_size(&response),
+                _permit: permit,
+            };
+        }
+        Self::Response(response)
+    }
+}
 
 /// The pull of one space.
 pub struct Pull {
@@ -75,7 +108,7 @@ impl Pull {
     pub fn receive(
         &mut self,
         replica: &mut SpaceReplica,
-        responses: Vec<Response>,
+        responses: Vec<Received>,
     ) -> Result<(), Fault> {
         let _span = self.trace.span().enter();
         self.next = Next::Wait;
@@ -83,8 +116,16 @@ impl Pull {
             if self.next != Next::Wait {
                 return Err(invalid_answer());
             }
-            self.received_bytes += response_size(&response);
-            self.next = self.client.receive(replica, response)?;
+            self.next = match response {
+                Received::Response(response) => {
+                    self.received_bytes += response_size(&response);
+                    self.client.receive(replica, response)?
+                }
+                Received::Events { events, size, .. } => {
+                    self.received_bytes += size;
+                    self.client.receive_verified(replica, events)?
+                }
+            };
         }
         self.is_damaged = !replica.lost().is_empty();
         Ok(())

@@ -34,6 +34,9 @@ const LONG_MESSAGES_MAX: usize = 4;
 /// The most jobs from all peers that await the writer thread or a commit. Each result takes up to
 /// 5.3 MiB, and a job cannot be cancelled when its stream ends.
 const JOBS_MAX: usize = 8;
+/// The most frames of pulled events that are decoded and await the writer thread. A frame typically
+/// takes 0.5 MiB when decoded, and about 10 MiB if its events are tiny.
+pub const DECODED_FRAMES_MAX: usize = 4;
 /// The most gossip messages that await the writer thread. Together they take up to 10 MiB.
 const GOSSIP_JOBS_MAX: usize = 64;
 /// The most rows by which the version vectors of all peers may exceed this node's, about 23 MB.
@@ -92,6 +95,7 @@ pub struct Shared {
     pub busy: watch::Sender<()>,
     pub rows: Arc<Semaphore>,
     pub jobs: Arc<Semaphore>,
+    pub decoded_frames: Arc<Semaphore>,
     pub gossip: Arc<Semaphore>,
 }
 
@@ -119,6 +123,7 @@ impl Shared {
             busy: watch::Sender::default(),
             rows: semaphore(ROWS_MAX),
             jobs: semaphore(JOBS_MAX),
+            decoded_frames: semaphore(DECODED_FRAMES_MAX),
             gossip: semaphore(GOSSIP_JOBS_MAX),
         }
     }

@@ -7,18 +7,23 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::io;
+use std::mem::take;
 use std::time::{Duration, Instant};
 
-use futures::AsyncReadExt;
+use futures::future::try_join;
+use futures::{AsyncReadExt, FutureExt};
 use libp2p::PeerId;
 use libp2p_stream::{Control, OpenStreamError};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
+use tokio::task::yield_now;
 use tokio::time::{sleep_until, timeout};
 
-use super::batch::{Batch, Pull, invalid_answer};
-use super::channel::{Channel, FRAME_TIMEOUT, Fault, Shared, sleep_after_failures};
+use super::batch::{Batch, Pull, Received, invalid_answer};
+use super::channel::{
+    Channel, DECODED_FRAMES_MAX, FRAME_TIMEOUT, Fault, Shared, sleep_after_failures,
+};
 use super::sync::PROTOCOLS;
 use crate::model::SpaceName;
 use crate::net::proto::wire::{
@@ -26,7 +31,7 @@ use crate::net::proto::wire::{
 };
 use crate::net::proto::{Input, Polled, PullResult, Tracker};
 use crate::process::Arrivals;
-use crate::replica::{Client, Next, Outcome, Request, Response};
+use crate::replica::{Client, Next, Outcome, Request};
 use crate::writer::{Replicas, lock};
 
 /// The timeout for opening a stream, because libp2p can lose one without reporting an error.
@@ -241,10 +246,9 @@ impl Puller {
         }
 
         let unanswered = pulls.split_off(responses.len());
-        let mut pulls = self.apply(pulls, responses).await?;
+        let mut pulls = apply(&self.channel.shared, self.peer, pulls, responses).await?;
         while let Some(last) = pulls.pop_if(|last| last.next == Next::Wait) {
-            let response = self.receive().await?;
-            pulls.extend(self.apply(vec![last], vec![vec![response]]).await?);
+            pulls.extend(self.receive_more(last).await?);
         }
         if pulls.iter().any(|pull| pull.next == Next::Wait) {
             return Err(invalid_answer());
@@ -283,7 +287,7 @@ impl Puller {
     }
 
     /// Sends the requests of `pulls`. Returns the first responses for one or more of them.
-    async fn exchange(&mut self, pulls: &mut [Pull]) -> Result<Vec<Vec<Response>>, Fault> {
+    async fn exchange(&mut self, pulls: &mut [Pull]) -> Result<Vec<Vec<Received>>, Fault> {
         let mut requests = Vec::new();
         for Pull { space, next, .. } in pulls.iter_mut() {
             let Next::Send(unsent) = next else { continue };
@@ -304,7 +308,7 @@ impl Puller {
             self.channel
                 .send(StreamMessage::Request(space, request))
                 .await?;
-            return Ok(vec![vec![self.receive().await?]]);
+            return Ok(vec![vec![Received::Response(self.receive().await?)]]);
         }
 
         self.channel.send(StreamMessage::Batch(requests)).await?;
@@ -323,39 +327,46 @@ impl Puller {
                 }
                 let response = self.receive().await?;
                 bytes += response_size(&response);
-                responses.push(response);
+                responses.push(Received::Response(response));
             }
             answers.push(responses);
         }
         Ok(answers)
     }
 
-    /// Passes each pull its responses, with one commit for all.
-    async fn apply(
-        &mut self,
-        mut pulls: Vec<Pull>,
-        responses: Vec<Vec<Response>>,
-    ) -> Result<Vec<Pull>, Fault> {
-        let job = move |replicas: &mut Replicas<'_>| {
-            let mut arrivals = Arrivals::default();
-            let result = pulls
-                .iter_mut()
-                .zip(responses)
-                .try_for_each(|(pull, responses)| {
-                    let result = pull.receive(replicas.get(&pull.space)?, responses);
-                    arrivals += pull.take_arrivals();
-                    result
-                });
-            (result.map(|()| pulls), arrivals)
+    /// Receives and applies responses until one is not a frame of events. This thread decodes and
+    /// verifies the next frames while the writer thread commits the earlier ones.
+    async fn receive_more(&mut self, pull: Pull) -> Result<Vec<Pull>, Fault> {
+        let shared = self.channel.shared.clone();
+        let peer = self.peer;
+        // `Shared::decoded_frames` bounds the queue.
+        let (sender, mut queue) = mpsc::unbounded_channel();
+
+        let receiving = async move {
+            loop {
+                let response = self.receive().await?;
+                let budget = self.channel.shared.decoded_frames.clone();
+                let received = Received::decode(response, budget).await;
+                let is_last = matches!(received, Received::Response(_));
+                if sender.send(received).is_err() || is_last {
+                    return Ok::<_, Fault>(());
+                }
+                // Let the job start, and the connection read on.
+                yield_now().await;
+            }
+        };
+        let applying = async move {
+            let mut pulls = vec![pull];
+            let mut group = Vec::new();
+            while queue.recv_many(&mut group, DECODED_FRAMES_MAX).await > 0 {
+                pulls = apply(&shared, peer, pulls, vec![take(&mut group)]).await?;
+            }
+            Ok::<_, Fault>(pulls)
         };
 
-        let peer = self.peer;
-        let unreported = self.channel.shared.arrivals.clone();
-        let count = move |(result, arrivals)| {
-            unreported.add(peer, arrivals);
-            result
-        };
-        self.channel.shared.run_then(job, count).await?
+        // What arrived before the stream failed is still applied.
+        let (received, pulls) = try_join(receiving.map(Ok), applying).await?;
+        received.map(|()| pulls)
     }
 
     /// Finishes the pulls that have ended or must wait for a turn, and queues the others in order.
@@ -414,4 +425,32 @@ impl Puller {
             }
         }
     }
+}
+
+/// Passes each pull its responses, with one commit for all.
+async fn apply(
+    shared: &Shared,
+    peer: PeerId,
+    mut pulls: Vec<Pull>,
+    responses: Vec<Vec<Received>>,
+) -> Result<Vec<Pull>, Fault> {
+    let job = move |replicas: &mut Replicas<'_>| {
+        let mut arrivals = Arrivals::default();
+        let result = pulls
+            .iter_mut()
+            .zip(responses)
+            .try_for_each(|(pull, responses)| {
+                let result = pull.receive(replicas.get(&pull.space)?, responses);
+                arrivals += pull.take_arrivals();
+                result
+            });
+        (result.map(|()| pulls), arrivals)
+    };
+
+    let unreported = shared.arrivals.clone();
+    let count = move |(result, arrivals)| {
+        unreported.add(peer, arrivals);
+        result
+    };
+    shared.run_then(job, count).await?
 }

@@ -18,9 +18,9 @@ use super::catch_up::CatchUpClient;
 use super::message::{Next, Outcome, Request, Response, UNEXPECTED};
 use super::peer::Peer;
 use super::server::{CONTENTS_MAX, check_new_forks};
-use crate::model::codec::{Sequence, content_digest};
-use crate::model::{Content, Digest, Event, Key, PatternId};
-use crate::replica::apply::Applied;
+use crate::model::codec::content_digest;
+use crate::model::{Content, Digest, Key, PatternId};
+use crate::replica::apply::{Applied, Verified};
 use crate::replica::error::{Error, Result};
 use crate::replica::state::{AnyReplica, DAMAGED_LOG};
 
@@ -184,11 +184,29 @@ impl Client {
         }
     }
 
+    /// Like [`Client::receive`], for a [`Response::Events`] that the caller has decoded.
+    #[cfg(feature = "net")]
+    pub fn receive_verified(
+        &mut self,
+        replica: &mut AnyReplica,
+        events: Vec<Verified>,
+    ) -> Result<Next> {
+        let next = self.receive(replica, Response::Events(Vec::new()))?;
+        if matches!(self.stage, Stage::Pull) {
+            for event in events {
+                self.apply(replica, event)?;
+            }
+        }
+        Ok(next)
+    }
+
     /// Handles a response to [`Request::Pull`].
     fn receive_pulled(&mut self, replica: &mut AnyReplica, response: Response) -> Result<Next> {
         match response {
             Response::Events(events) => {
-                self.apply(replica, &events)?;
+                for event in Verified::sequence(&events) {
+                    self.apply(replica, event?)?;
+                }
                 Ok(self.wait(Stage::Pull))
             }
             Response::Equal => self.request_lost(replica, true),
@@ -236,20 +254,23 @@ impl Client {
         Next::Wait
     }
 
-    /// Applies the events that are causally ready, and records the embeddings and texts that others
-    /// are waiting for.
-    fn apply(&mut self, replica: &mut AnyReplica, events: &[u8]) -> Result<()> {
-        for event in Sequence::<Event>::new(events) {
-            let mut event = event?;
+    /// Applies an event if it is causally ready, or records the embedding or text that it needs.
+    fn apply(&mut self, replica: &mut AnyReplica, mut verified: Verified) -> Result<()> {
+        if !self.needed.is_empty() {
+            let mut event = verified.event;
             event.add_contents(|digest| self.needed.get(digest)?.1.as_ref());
-            match replica.apply(&event)? {
-                Applied::New => self.peer.new_events += 1,
-                Applied::Known => {}
-                Applied::NeedsContent(digest) if self.needed.len() < CONTENTS_MAX => {
-                    self.needed.insert(digest, (event.pattern, None));
-                }
-                _ => self.is_incomplete = true,
+            // The content may have been fetched for another pattern.
+            verified = Verified::new(event)?;
+        }
+
+        let pattern = verified.event.pattern.clone();
+        match replica.apply_verified(verified)? {
+            Applied::New => self.peer.new_events += 1,
+            Applied::Known => {}
+            Applied::NeedsContent(digest) if self.needed.len() < CONTENTS_MAX => {
+                self.needed.insert(digest, (pattern, None));
             }
+            _ => self.is_incomplete = true,
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::*;
-use crate::model::Digest;
+use crate::model::{Content, Digest, Event, Text, Versions};
 use crate::net::proto::wire::{BATCH_SPACES_MAX, EARLIER_OFFERED_MAX};
 use crate::net::transport::channel::receive_frame;
 use crate::net::transport::sync::Version;
@@ -184,6 +184,45 @@ fn a_peer_that_answers_a_batch_wrongly_is_rejected() {
             }
             expect_failure(&store, "invalid answer").await;
         });
+    }
+}
+
+#[test]
+fn a_long_pull_is_applied_in_order_up_to_a_forged_event() {
+    let source = Store::in_memory().unwrap();
+    let notes = (0..20).map(|number| crate::Observation::new(format!("p{number}")).text("true"));
+    source
+        .space(&names(1)[0])
+        .unwrap()
+        .observe_all(notes)
+        .unwrap();
+    let writer = source.local().unwrap().writer.clone();
+    let encoded = writer.run(&names(1)[0], |replica| {
+        replica.events_since(&Versions::new())
+    });
+    let encoded = encoded.unwrap().unwrap();
+    let mut events: Vec<Event> = codec::Sequence::new(&encoded).flatten().collect();
+    events[19].contents = vec![Content::Text(Text::new("forged").unwrap())];
+
+    let (store, ticket) = start();
+    write(&store, &names(1), "own");
+    runtime().block_on(async {
+        let (mut outbound, mut wire) = link(&ticket, 7).await;
+        outbound.offer(&names(1)).await;
+        wire.next_request().await;
+        for pair in events.chunks(2) {
+            let frame = pair.iter().flat_map(codec::encode).collect();
+            wire.send(Response::Events(frame)).await;
+        }
+        expect_failure(&store, "does not match its digest").await;
+    });
+
+    let space = store.space(&names(1)[0]).unwrap();
+    for number in 0..20 {
+        assert_eq!(
+            space.get(format!("p{number}")).unwrap().is_some(),
+            number < 19
+        );
     }
 }
 

@@ -16,7 +16,10 @@ use automerge::{AutoCommit, ObjType, ROOT, ReadDoc, Value};
 use crate::node::{Node, TIMEOUT};
 use crate::pattern::{Pattern, Patterns};
 
-pub struct AutomergeNode(Arc<Shared>);
+pub struct AutomergeNode {
+    shared: Arc<Shared>,
+    last_expected: Option<Pattern>,
+}
 
 struct Shared {
     replica: Mutex<Replica>,
@@ -129,14 +132,18 @@ impl AutomergeNode {
             file,
             peer: None,
         };
-        Ok(Self(Arc::new(Shared {
+        let shared = Arc::new(Shared {
             replica: replica.into(),
             received: Condvar::new(),
-        })))
+        });
+        Ok(Self {
+            shared,
+            last_expected: None,
+        })
     }
 
     fn in_background(&self, run: impl FnOnce(&Shared) -> Result<()> + Send + 'static) {
-        let shared = self.0.clone();
+        let shared = self.shared.clone();
         thread::spawn(move || {
             if let Err(error) = run(&shared) {
                 eprintln!("automerge: {error}");
@@ -147,7 +154,7 @@ impl AutomergeNode {
 
 impl Node for AutomergeNode {
     fn write(&mut self, batch: Vec<Pattern>) -> Result<()> {
-        let mut replica = self.0.lock();
+        let mut replica = self.shared.lock();
         batch
             .into_iter()
             .try_for_each(|pattern| replica.write(pattern))?;
@@ -167,30 +174,35 @@ impl Node for AutomergeNode {
 
     fn join(&mut self, invitation: &str) -> Result<()> {
         let stream = TcpStream::connect(invitation)?;
-        self.0.connect(&stream)?;
+        self.shared.connect(&stream)?;
         // Only one side starts the sync. Otherwise the document would be sent twice.
-        self.0.lock().publish()?;
+        self.shared.lock().publish()?;
         self.in_background(move |shared| shared.receive(stream));
         Ok(())
     }
 
     /// Automerge applies a writer's changes in order, so waiting for the last pattern is enough.
-    fn wait_for(&mut self, patterns: &Patterns) -> Result<()> {
-        let last = patterns.iter().last();
+    fn expect(&mut self, patterns: &Patterns) -> Result<()> {
+        self.last_expected = patterns.iter().last();
+        Ok(())
+    }
+
+    fn wait(&mut self) -> Result<()> {
+        let last = self.last_expected.take();
         let is_missing = |replica: &mut Replica| {
             let found = last.as_ref().map(|last| replica.read(&last.id));
             !matches!(found, Some(Ok(found)) if found == last)
         };
-        let waited = self
-            .0
-            .received
-            .wait_timeout_while(self.0.lock(), TIMEOUT, is_missing);
+        let waited =
+            self.shared
+                .received
+                .wait_timeout_while(self.shared.lock(), TIMEOUT, is_missing);
         let is_late = waited.unwrap_or_else(PoisonError::into_inner).1.timed_out();
         ensure!(!is_late, "timed out");
         Ok(())
     }
 
     fn read(&mut self, id: &str) -> Result<Option<Pattern>> {
-        self.0.lock().read(id)
+        self.shared.lock().read(id)
     }
 }

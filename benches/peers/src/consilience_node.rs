@@ -1,6 +1,6 @@
 //! The consilience node: one space, synced over TCP.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 use std::path::Path;
 
 use anyhow::{Context, Result};
@@ -13,6 +13,7 @@ pub struct ConsilienceNode {
     store: Store,
     space: Space,
     changes: Watch,
+    missing: HashSet<String>,
 }
 
 impl ConsilienceNode {
@@ -29,6 +30,7 @@ impl ConsilienceNode {
             store,
             space,
             changes,
+            missing: HashSet::new(),
         })
     }
 }
@@ -52,12 +54,16 @@ impl Node for ConsilienceNode {
         Ok(())
     }
 
-    fn wait_for(&mut self, patterns: &Patterns) -> Result<()> {
-        let mut missing: BTreeSet<_> = patterns.iter().map(|pattern| pattern.id).collect();
-        while !missing.is_empty() {
+    fn expect(&mut self, patterns: &Patterns) -> Result<()> {
+        self.missing = patterns.iter().map(|pattern| pattern.id).collect();
+        Ok(())
+    }
+
+    fn wait(&mut self) -> Result<()> {
+        while !self.missing.is_empty() {
             let change = self.changes.next_within(TIMEOUT)?.context("timed out")?;
             if let Change::Updated(pattern) = change {
-                missing.remove(pattern.id.as_str());
+                self.missing.remove(pattern.id.as_str());
             }
         }
         Ok(())

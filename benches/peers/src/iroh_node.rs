@@ -35,6 +35,7 @@ pub struct IrohNode {
     author: AuthorId,
     doc: Doc,
     events: BoxStream<'static, Result<LiveEvent>>,
+    missing: HashSet<Hash>,
 }
 
 impl IrohNode {
@@ -81,6 +82,7 @@ impl IrohNode {
                 author,
                 doc,
                 events,
+                missing: HashSet::new(),
             })
     }
 }
@@ -133,17 +135,21 @@ impl Node for IrohNode {
         })
     }
 
-    fn wait_for(&mut self, patterns: &Patterns) -> Result<()> {
+    fn expect(&mut self, patterns: &Patterns) -> Result<()> {
         let hash = |pattern| Ok(Hash::new(postcard::to_stdvec(&pattern)?));
-        let mut missing = patterns.iter().map(hash).collect::<Result<HashSet<_>>>()?;
+        self.missing = patterns.iter().map(hash).collect::<Result<_>>()?;
+        Ok(())
+    }
+
+    fn wait(&mut self) -> Result<()> {
         self.runtime.block_on(async {
-            while !missing.is_empty() {
+            while !self.missing.is_empty() {
                 // An entry arrives before its content, so wait for the content.
                 let event = timeout(TIMEOUT, self.events.next()).await?;
                 if let LiveEvent::ContentReady { hash } =
                     event.context("the node has stopped")??
                 {
-                    missing.remove(&hash);
+                    self.missing.remove(&hash);
                 }
             }
             Ok(())

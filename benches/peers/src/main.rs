@@ -67,14 +67,20 @@ fn is_root() -> Result<bool> {
 }
 
 fn compare(runs: usize) -> Result<()> {
-    let mut systems = vec![Vec::new(); SYSTEMS.len()];
+    let mut systems = SYSTEMS.map(|_| Vec::new());
+    let mut speedups = [Vec::new(), Vec::new()];
     for run in 1..=runs {
         for (system, results) in SYSTEMS.iter().zip(&mut systems) {
             eprintln!("run {run} of {runs}: {system}");
             results.push(measure::run(system).with_context(|| format!("{system} failed"))?);
         }
+        let [ours, iroh, automerge] = systems.each_ref().map(|results| &results[run - 1]);
+        speedups[0].push(measure::speedups(ours, &[iroh]));
+        speedups[1].push(measure::speedups(ours, &[iroh, automerge]));
     }
     println!("{PATTERNS} patterns, written in batches of {BATCH}; {runs} runs\n");
     measure::print_table(&SYSTEMS, &systems);
+    println!("\nHow many times as fast consilience is, within each run\n");
+    measure::print_table(&["as iroh-docs", "as the fastest peer"], &speedups);
     Ok(())
 }

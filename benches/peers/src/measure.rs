@@ -20,6 +20,11 @@ const SETTLE: Duration = Duration::from_secs(1);
 const IDLE: Duration = Duration::from_secs(5);
 const MB: f64 = 1e6;
 
+const INSERTS: &str = "durable inserts per second";
+const FIRST_SYNC: &str = "initial sync: seconds";
+const UPDATE: &str = "1 % update: seconds";
+const LATENCY: &str = "one write until the other node reads it, ms";
+
 /// Names and values, in the order of the table.
 pub type Results = Vec<(&'static str, f64)>;
 
@@ -35,6 +40,7 @@ pub fn run(system: &str) -> Result<Results> {
         version: 0,
     };
     let payload = size(&all);
+    reader.call(&Call::Expect(all.clone()))?;
     let inserted = writer.call(&Call::Load(all.clone()))?;
     let inserts = as_number(PATTERNS) / seconds(inserted.started, inserted.ended)?;
 
@@ -72,21 +78,18 @@ pub fn run(system: &str) -> Result<Results> {
         sleep(PAUSE);
     }
     Ok(vec![
-        ("durable inserts per second", inserts),
+        (INSERTS, inserts),
         (
             "initial sync: bytes, as a multiple of the payload",
             first_bytes / payload,
         ),
-        ("initial sync: seconds", first_time),
+        (FIRST_SYNC, first_time),
         (
             "1 % update: bytes, as a multiple of that payload",
             newer_bytes / newer_payload,
         ),
-        ("1 % update: seconds", newer_time),
-        (
-            "one write until the other node reads it, ms",
-            Spread::new(live).median,
-        ),
+        (UPDATE, newer_time),
+        (LATENCY, Spread::new(live).median),
         ("peak memory of the writer, MB", memory[0] / MB),
         ("peak memory of the reader, MB", memory[1] / MB),
         ("traffic in 5 idle seconds, KB", idle_bytes / 1e3),
@@ -95,8 +98,24 @@ pub fn run(system: &str) -> Result<Results> {
     ])
 }
 
+/// How many times as fast `ours` is as the fastest of `peers`, for each timed step of one run.
+pub fn speedups(ours: &Results, peers: &[&Results]) -> Results {
+    let speedup = |(row, &(name, value)): (usize, &(&str, f64))| {
+        let theirs = Spread::new(peers.iter().map(|results| results[row].1).collect());
+        match name {
+            INSERTS => Some(("durable inserts", value / theirs.highest)),
+            FIRST_SYNC => Some(("initial sync", theirs.lowest / value)),
+            UPDATE => Some(("1 % update", theirs.lowest / value)),
+            LATENCY => Some(("one write until it is read", theirs.lowest / value)),
+            _ => None,
+        }
+    };
+    ours.iter().enumerate().filter_map(speedup).collect()
+}
+
 /// Writes patterns on `writer`, and returns the seconds until `reader` can read them.
 fn send(writer: &mut Process, reader: &mut Process, patterns: Patterns) -> Result<f64> {
+    reader.call(&Call::Expect(patterns.clone()))?;
     reader.send(&Call::WaitFor(patterns.clone()))?;
     let written = writer.call(&Call::Write(patterns))?;
     seconds(written.started, reader.receive()?.ended)
@@ -182,6 +201,7 @@ fn rounded(value: f64) -> String {
     match value {
         100.0.. => format!("{value:.0}"),
         10.0.. => format!("{value:.1}"),
-        _ => format!("{value:.2}"),
+        1.0.. => format!("{value:.2}"),
+        _ => format!("{value:.3}"),
     }
 }

@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader, Write, stdin};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
@@ -36,8 +36,10 @@ pub trait Node {
     fn invite(&mut self) -> Result<String>;
     /// Connects to the node that has created the invitation, and stays in sync with it.
     fn join(&mut self, invitation: &str) -> Result<()>;
-    /// Returns when these versions of the patterns can be read.
-    fn wait_for(&mut self, patterns: &Patterns) -> Result<()>;
+    /// Computes what identifies these versions of the patterns, before the clock starts.
+    fn expect(&mut self, patterns: &Patterns) -> Result<()>;
+    /// Returns when the expected patterns can be read.
+    fn wait(&mut self) -> Result<()>;
     /// Reads one pattern.
     fn read(&mut self, id: &str) -> Result<Option<Pattern>>;
 }
@@ -50,11 +52,14 @@ pub enum Call {
     Write(Patterns),
     Invite,
     Join(String),
+    Expect(Patterns),
+    /// Waits for the expected patterns, and then verifies a sample of them.
     WaitFor(Patterns),
 }
 
 #[derive(Serialize, Deserialize)]
 pub struct Answer {
+    /// The start of the call, plus the time that it took to generate the patterns to write.
     pub started: SystemTime,
     pub ended: SystemTime,
     /// The invitation for `Call::Invite`, otherwise empty.
@@ -70,44 +75,59 @@ pub fn serve(system: &str, folder: &Path) -> Result<()> {
     };
     for line in stdin().lines() {
         let call = serde_json::from_str(&line?)?;
-        let started = SystemTime::now();
-        let text = answer(&mut *node, call)?;
-        let answer = Answer {
-            started,
-            ended: SystemTime::now(),
-            text,
-        };
+        let answer = answer(&mut *node, &call)?;
         println!("{}", serde_json::to_string(&answer)?);
     }
     Ok(())
 }
 
-fn answer(node: &mut dyn Node, call: Call) -> Result<String> {
+fn answer(node: &mut dyn Node, call: &Call) -> Result<Answer> {
+    let mut started = SystemTime::now();
+    let mut generate = |patterns: &mut dyn Iterator<Item = Pattern>| {
+        let paused = Instant::now();
+        let batch: Vec<_> = patterns.collect();
+        started += paused.elapsed();
+        batch
+    };
+
+    let mut text = String::new();
     match call {
         Call::Load(patterns) => {
-            let mut patterns = patterns.iter().peekable();
-            while patterns.peek().is_some() {
-                node.write(patterns.by_ref().take(BATCH).collect())?;
+            // Generating all batches at once would add to the peak memory.
+            let mut rest = patterns.iter();
+            for _ in patterns.numbers.clone().step_by(BATCH) {
+                node.write(generate(&mut rest.by_ref().take(BATCH)))?;
                 node.flush()?;
             }
         }
-        Call::Write(patterns) => node.write(patterns.iter().collect())?,
-        Call::Invite => return node.invite(),
-        Call::Join(invitation) => node.join(&invitation)?,
+        Call::Write(patterns) => node.write(generate(&mut patterns.iter()))?,
+        Call::Invite => text = node.invite()?,
+        Call::Join(invitation) => node.join(invitation)?,
+        Call::Expect(patterns) => node.expect(patterns)?,
         Call::WaitFor(patterns) => {
-            node.wait_for(&patterns)?;
-            for mut pattern in patterns.iter().step_by(CHECKED) {
-                pattern.episodes.sort();
-                let found = node.read(&pattern.id)?;
-                ensure!(
-                    found.as_ref() == Some(&pattern),
-                    "{} differs: {found:?}",
-                    pattern.id
-                );
-            }
+            node.wait()?;
+            verify(node, patterns)?;
         }
     }
-    Ok(String::new())
+    let ended = SystemTime::now();
+    Ok(Answer {
+        started,
+        ended,
+        text,
+    })
+}
+
+fn verify(node: &mut dyn Node, patterns: &Patterns) -> Result<()> {
+    for mut pattern in patterns.every(CHECKED) {
+        pattern.episodes.sort();
+        let found = node.read(&pattern.id)?;
+        ensure!(
+            found.as_ref() == Some(&pattern),
+            "{} differs: {found:?}",
+            pattern.id
+        );
+    }
+    Ok(())
 }
 
 /// A running node process, which is killed on drop.

@@ -46,9 +46,15 @@ pub struct Patterns {
 
 impl Patterns {
     pub fn iter(&self) -> impl Iterator<Item = Pattern> + use<> {
+        self.every(1)
+    }
+
+    /// Generates only one in `step` patterns.
+    pub fn every(&self, step: usize) -> impl Iterator<Item = Pattern> + use<> {
         let version = self.version;
         self.numbers
             .clone()
+            .step_by(step)
             .map(move |number| Pattern::new(number, version))
     }
 

@@ -41,3 +41,8 @@ pub fn nth_observation_id(name: &str, text: &str, n: u64) -> String {
 pub fn line_id(scope: &str, text: &str) -> String {
     id("line", &json!([scope, text]))
 }
+
+/// Returns the id that a correction retires in place of `id`, which the corrected fact keeps.
+pub fn correction_id(id: &str) -> String {
+    line_id("correction", id)
+}

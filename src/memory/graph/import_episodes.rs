@@ -129,16 +129,6 @@ pub fn was_imported_as(fact: &Pattern, text: &str) -> bool {
         || recorded_lead_in(fact, text).is_some()
 }
 
-/// Returns whether a correction, and not an import, replaced the text that `fact` was created with.
-pub fn was_corrected_from(fact: &Pattern, first_text: &str) -> bool {
-    let has_recorded_line = fact
-        .episodes
-        .iter()
-        .any(|episode| line_field(episode).is_some());
-    let was_revised = has_recorded_line && recorded_lead_in(fact, first_text).is_none();
-    is_edited(fact) && text(fact) != first_text && !was_revised
-}
-
 /// Returns the text of a fact without the governing lines that an import has put before it.
 pub fn item_text(fact: &Pattern) -> &str {
     let text = text(fact);

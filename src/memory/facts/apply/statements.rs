@@ -11,7 +11,7 @@ use crate::facts::resolve::{Resolution, Resolver};
 use crate::facts::session::Session;
 use crate::facts::validate::{check_name_and_type, check_relation, check_text};
 use crate::graph::group::fact_key;
-use crate::graph::ids::{entity_id, relation_id};
+use crate::graph::ids::{correction_id, entity_id, relation_id};
 use crate::graph::pattern::{self, Kind, Relation, entity_name};
 use crate::graph::pins::check_pinnable;
 use crate::graph::privacy::is_about_user;
@@ -229,9 +229,12 @@ impl Statements<'_> {
         }
         for pattern in &patterns {
             // While the fact holds the id of its old text, that text resolves as corrected.
-            let mut retired = removals.ids_of_texts(pattern, Some(text))?;
-            retired.retain(|id| patterns.iter().all(|holder| holder.id.as_str() != id));
-            self.plan.retired.extend(retired);
+            for id in removals.ids_of_texts(pattern, Some(text))? {
+                let is_held = patterns.iter().any(|holder| holder.id.as_str() == id);
+                self.plan
+                    .retired
+                    .insert(if is_held { correction_id(&id) } else { id });
+            }
 
             let episode = if pattern::text(pattern) == text && pattern.other_texts.is_empty() {
                 self.session

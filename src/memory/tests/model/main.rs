@@ -21,10 +21,7 @@ mod world;
 use itertools::Itertools;
 
 use self::fault::Fault;
-use self::history::Step;
-
-/// Seeds that always run, because hardly any others have their combination of steps.
-const RARE_HISTORIES: [u64; 2] = [1193, 1953];
+use self::history::{Action, Change, ENTITIES, Edit, Fact, Site, Source, Step, TEXTS};
 
 fn variable(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap())
@@ -65,7 +62,7 @@ fn random_edits_do_what_the_user_expects() {
     );
     let first = variable("CONSILIENCE_SEED", 1);
 
-    for seed in (first..first + count).chain(RARE_HISTORIES) {
+    for seed in first..first + count {
         let steps = history::generate(seed);
         if let Err(fault) = world::run(&steps) {
             let (steps, fault) = shrink(steps, fault);
@@ -74,6 +71,32 @@ fn random_edits_do_what_the_user_expects() {
                 steps.iter().format("\n  ")
             );
         }
+    }
+}
+
+#[test]
+fn a_concurrently_renamed_note_does_not_bring_back_a_corrected_text() {
+    let [here, there] = [0, 1].map(|machine| Site {
+        machine,
+        is_shared: false,
+    });
+    let fact = Fact {
+        entity: ENTITIES[0],
+        text: TEXTS[0],
+    };
+    let rename = there.step(Action::Import(Source::Followed, Change::Rename));
+    for creation in [
+        Action::Import(Source::Tracked, Change::Add(fact)),
+        Action::Edit(Edit::StateIn("north"), fact),
+    ] {
+        let steps = [
+            here.step(creation),
+            rename,
+            there.step(Action::Import(Source::Followed, Change::Add(fact))),
+            here.step(Action::Edit(Edit::CorrectTo(TEXTS[1]), fact)),
+            rename,
+        ];
+        world::run(&steps).unwrap_or_else(|fault| panic!("{fault}"));
     }
 }
 

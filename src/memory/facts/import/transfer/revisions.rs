@@ -21,10 +21,9 @@ use super::successors;
 use crate::error::Result;
 use crate::facts::resolve::{Resolution, Resolver};
 use crate::graph::group::fact_key;
-use crate::graph::ids::{line_id, observation_id};
+use crate::graph::ids::{correction_id, line_id, observation_id};
 use crate::graph::import_episodes::{
-    ASSISTANT_NOTES, Citation, ImportEpisode, is_edited, item_text, was_corrected_from,
-    was_imported_as,
+    ASSISTANT_NOTES, Citation, ImportEpisode, is_edited, item_text, was_imported_as,
 };
 use crate::graph::pattern::{Kind, entity_name, text};
 use crate::graph::pins::{Pins, SpacePins};
@@ -312,12 +311,7 @@ pub fn is_retired(resolver: &Resolver, fact: &Pattern, line: Line) -> Result<boo
             return Ok(true);
         }
     }
-
-    // A correction does not retire the id that the corrected fact holds.
-    if first_id != fact.id.as_str()
-        && let Some(holder) = resolver.read(&first_id)?
-        && was_corrected_from(&holder, text(fact))
-    {
+    if first_id != fact.id.as_str() && resolver.is_retired(&correction_id(&first_id))? {
         return Ok(true);
     }
     resolver.is_retired(&first_id)

@@ -17,7 +17,7 @@ mod windows;
 
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
@@ -37,6 +37,14 @@ pub use system::{
 /// Whether an outbound connection can use the port on which the process listens, which helps peers
 /// to learn the address of a node behind NAT. Wine refuses to bind such a socket.
 pub const CAN_DIAL_FROM_LISTEN_PORT: bool = cfg!(unix);
+
+/// The start of the name of a [`replacement_file`]. Unlike the prefixes of earlier versions, it is
+/// safe to look for among a user's own files.
+pub const REPLACEMENT_PREFIX: &str = ".tmp-consilience-unfinished-";
+/// The prefixes that any version has used for temporary files in a store's directories.
+pub const TEMPORARY_PREFIXES: [&str; 3] = [REPLACEMENT_PREFIX, ".tmp", ".consilience-"];
+/// The number of random letters and digits that follow such a prefix.
+const RANDOM_CHARS: usize = 6;
 
 /// Fills `buffer` from a position of the file.
 pub fn read_exact_at(file: &File, mut buffer: &mut [u8], mut position: u64) -> io::Result<()> {
@@ -96,6 +104,54 @@ pub fn temporary_file(
     visibility: Visibility,
 ) -> io::Result<NamedTempFile> {
     builder.make_in(directory, |path| create_file(path, visibility))
+}
+
+/// Creates a [`temporary_file`] for content that may be secret. The file is locked while it is
+/// open, which tells it apart from the [`leftovers`] of a crash.
+pub fn replacement_file(directory: &Path, visibility: Visibility) -> io::Result<NamedTempFile> {
+    let mut builder = tempfile::Builder::new();
+    builder.prefix(REPLACEMENT_PREFIX).rand_bytes(RANDOM_CHARS);
+    let file = temporary_file(&builder, directory, visibility)?;
+    // On a file system without locks, no file counts as a leftover.
+    let _ = try_lock(file.as_file(), Lock::Exclusive);
+    Ok(file)
+}
+
+/// Lists the temporary files with one of `prefixes` whose writer has died. Earlier versions do not
+/// lock their files, so the caller needs the directory's lock to delete those.
+pub fn leftovers(directory: &Path, prefixes: &[&str]) -> Vec<PathBuf> {
+    let is_random = |rest: &str| {
+        rest.len() == RANDOM_CHARS && rest.bytes().all(|byte| byte.is_ascii_alphanumeric())
+    };
+    let is_leftover = |entry: &fs::DirEntry| -> io::Result<bool> {
+        let name = entry.file_name();
+        let mut rests = prefixes
+            .iter()
+            .filter_map(|prefix| name.to_str()?.strip_prefix(prefix));
+        if !rests.any(is_random) || !entry.file_type()?.is_file() {
+            return Ok(false);
+        }
+        // The writer of an empty file may be about to lock it.
+        let file = File::open(entry.path())?;
+        Ok(file.metadata()?.len() > 0 && try_lock(&file, Lock::Shared)?)
+    };
+
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    entries
+        .filter(|entry| is_leftover(entry).unwrap_or(false))
+        .map(|entry| entry.path())
+        .collect()
+}
+
+/// Deletes the [`leftovers`] in a directory, and logs a warning for each that remains.
+pub fn remove_leftovers(directory: &Path, prefixes: &[&str]) {
+    for path in leftovers(directory, prefixes) {
+        if let Err(error) = remove_file(&path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(%error, "cannot delete {}, which may hold a key", path.display());
+        }
+    }
 }
 
 /// Atomically renames a finished temporary file to `path`, replacing any existing file.

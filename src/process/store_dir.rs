@@ -136,6 +136,10 @@ impl StoreDir {
         let (lock, is_read_only) = lock(directory)?;
         // Read again under the lock, since another process may have created the store.
         let stored = read_format(directory)?;
+        if stored.is_some() && !is_read_only {
+            platform::remove_leftovers(directory, &platform::TEMPORARY_PREFIXES);
+        }
+
         let is_in_place = stored
             .as_ref()
             .is_some_and(|(_, in_place)| *in_place || is_read_only);
@@ -373,7 +377,7 @@ pub fn replace_file(
     content: impl FnOnce(&FileInfo) -> Vec<u8>,
 ) -> io::Result<()> {
     let directory = parent(path);
-    let mut file = platform::temporary_file(&tempfile::Builder::new(), directory, visibility)?;
+    let mut file = platform::replacement_file(directory, visibility)?;
 
     let content = content(&platform::file_info(file.as_file())?);
     file.write_all(&content)?;

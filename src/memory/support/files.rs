@@ -47,9 +47,7 @@ pub fn replace_with<E: From<io::Error>>(
     } else {
         visibility
     };
-    let mut builder = tempfile::Builder::new();
-    builder.prefix(".consilience-");
-    let mut temporary = platform::temporary_file(&builder, directory, visibility)?;
+    let mut temporary = platform::replacement_file(directory, visibility)?;
     if let Some(existing) = existing {
         temporary
             .as_file()

@@ -5,6 +5,7 @@ use std::io;
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 
+use consilience::platform::{self, TEMPORARY_PREFIXES};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -53,7 +54,18 @@ impl<T: Serialize + DeserializeOwned + Default> StateFile<T> {
 
     /// Waits for the lock of the file's directory, which is created if necessary.
     pub fn lock(&self) -> Result<DirectoryLock> {
-        DirectoryLock::acquire(self.path.parent().expect("a file is in a directory"))
+        DirectoryLock::acquire(self.directory())
+    }
+
+    /// Deletes the copies that interrupted writes have left. Does not wait for the lock.
+    pub fn remove_leftovers(&self) {
+        if !platform::leftovers(self.directory(), &TEMPORARY_PREFIXES).is_empty() {
+            drop(DirectoryLock::try_acquire(self.directory()));
+        }
+    }
+
+    fn directory(&self) -> &Path {
+        self.path.parent().expect("a file is in a directory")
     }
 
     /// Changes the file under the lock. Writes nothing if the value stays the same.
@@ -93,6 +105,8 @@ pub fn ensure_directory(path: &Path) -> Result<()> {
 }
 
 /// An exclusive lock on the file `LOCK` in a directory. Both are created if necessary.
+///
+/// Taking the lock deletes the temporary files of earlier holders, which can contain keys.
 pub struct DirectoryLock(File);
 
 impl DirectoryLock {
@@ -100,17 +114,22 @@ impl DirectoryLock {
     pub fn acquire(directory: &Path) -> Result<Self> {
         let file = Self::open(directory)?;
         file.lock().context(directory.display())?;
-        Ok(Self(file))
+        Ok(Self::locked(file, directory))
     }
 
     /// Returns `None` if the lock is taken.
     pub fn try_acquire(directory: &Path) -> Result<Option<Self>> {
         let file = Self::open(directory)?;
         match file.try_lock() {
-            Ok(()) => Ok(Some(Self(file))),
+            Ok(()) => Ok(Some(Self::locked(file, directory))),
             Err(TryLockError::WouldBlock) => Ok(None),
             Err(TryLockError::Error(error)) => Err(error).context(directory.display()),
         }
+    }
+
+    fn locked(file: File, directory: &Path) -> Self {
+        platform::remove_leftovers(directory, &TEMPORARY_PREFIXES);
+        Self(file)
     }
 
     fn open(directory: &Path) -> Result<File> {

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use consilience::platform::{self, REPLACEMENT_PREFIX};
 use serde_json::Value;
 
 use super::document::Syntax;
@@ -94,6 +95,7 @@ impl Config {
 
     /// Replaces the file atomically, after writing `backup` if one is given.
     pub fn write(&self, text: &str, backup: Option<&str>) -> Result<()> {
+        self.remove_leftovers();
         let backup_path = backup_path(&self.path);
         if let Some(backup) = backup {
             replace(&backup_path, backup).context(backup_path.display())?;
@@ -103,6 +105,7 @@ impl Config {
 
     /// Replaces the file and deletes its backup. An empty text deletes a file that `setup` created.
     pub fn restore(&self, text: &str) -> Result<()> {
+        self.remove_leftovers();
         if text != self.text {
             if text.is_empty() && !self.path.is_symlink() {
                 fs::remove_file(&self.path)?;
@@ -111,6 +114,18 @@ impl Config {
             }
         }
         Ok(fs::remove_file(backup_path(&self.path))?)
+    }
+
+    /// Deletes the copies that an interrupted run has left, which can hold other servers' keys.
+    fn remove_leftovers(&self) {
+        let target = self.path.canonicalize();
+        for directory in target
+            .iter()
+            .chain([&self.path])
+            .filter_map(|file| file.parent())
+        {
+            platform::remove_leftovers(directory, &[REPLACEMENT_PREFIX]);
+        }
     }
 }
 

@@ -211,8 +211,7 @@ fn load_or_create_token(folder: &Path) -> io::Result<(String, Option<PathBuf>)> 
     }
 
     let token = random_token()?;
-    if let Ok(mut file) =
-        platform::temporary_file(&tempfile::Builder::new(), folder, Visibility::Private)
+    if let Ok(mut file) = platform::replacement_file(folder, Visibility::Private)
         && file.write_all(token.as_bytes()).is_ok()
     {
         // Keep the existing file if another process has just created it.

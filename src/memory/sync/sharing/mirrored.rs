@@ -34,6 +34,7 @@ pub trait Mirrored: Clone + PartialEq + Default + Serialize + DeserializeOwned {
 
     /// Returns the merge of both copies, and updates a copy that is behind.
     fn read(personal: &Store, directory: &Path) -> Result<Self> {
+        Self::file(directory).remove_leftovers();
         let replicated = ReplicatedList::read(personal, directory)?;
         let local: Self = local_copy(directory, replicated.as_ref())?;
         let merged = merge(&local, replicated.as_ref());

@@ -230,6 +230,8 @@ pub use store::{
     Ticket, Trash, Versions, Watch,
 };
 pub use transfer::Loaded;
+#[doc(hidden)]
+pub use transfer::load::Dumps;
 pub use writer::{Cursor, Damage, EmbeddingMatrix, Error, ErrorKind, ErrorReason, PastChange};
 
 #[cfg(doctest)]

@@ -6,7 +6,7 @@
 
 mod dump;
 mod lines;
-mod load;
+pub mod load;
 mod plain;
 mod spool;
 mod values;

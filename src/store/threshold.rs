@@ -59,4 +59,13 @@ impl Inspector<'_> {
         let changes = threshold.write(&id, tombstones.get(&id)?.as_ref(), random()?);
         tombstones.change_all(timestamped(changes)).map(drop)
     }
+
+    /// Sets the threshold from a backup, unless the space has one, even a damaged one.
+    pub(crate) fn restore_belief_threshold(&self, threshold: Threshold) -> Result<()> {
+        match self.space.tombstone(THRESHOLD_SETTING) {
+            Ok(None) => self.set_belief_threshold(threshold.cosine()),
+            Err(error) if error.kind() != ErrorKind::Damaged => Err(error),
+            _ => Ok(()),
+        }
+    }
 }

@@ -20,11 +20,14 @@ use super::values::Values;
 use super::{Digests, Loaded, count_changed, plain};
 use crate::model::codec::{encode, entries_digest, key};
 use crate::model::merkle::Tree;
-use crate::model::{Actor, Digest, Dot, Hash4, Key, ReplicaId, SpaceName, Versions};
+use crate::model::{
+    Actor, Digest, Dot, Hash4, Key, Pattern, PatternId, ReplicaId, SpaceName, Versions,
+};
 use crate::process::{Access, Call, Local};
 use crate::replica::{Memory, Position, Replica, Stored};
 use crate::storage::TemporaryFiles;
-use crate::store::{Mode, Space, Store};
+use crate::store::{self, Mode, Space, Store};
+use crate::tombstone::{THRESHOLD_SETTING, Threshold, space_of};
 use crate::writer::{Error, ErrorKind, Result};
 
 /// States are restored in batches of about this many bytes.
@@ -42,8 +45,10 @@ impl Store {
         let writer = local.writer.clone();
         let store = Self::new(Access::private(local), Mode::ReadWrite);
 
-        let (dumps, spool) = store.read_dumps(input, None)?;
-        for dump in dumps {
+        let Dumps {
+            selected, spool, ..
+        } = store.read_dumps(input, None)?;
+        for dump in selected {
             if writer.space(&dump.loaded.space).is_some() {
                 store.merge(dump, &spool)?;
                 continue;
@@ -86,26 +91,16 @@ impl Store {
     ///
     /// Anything removed after the dump was written stays removed; see [`Store::restore`].
     pub fn load(&self, input: &mut dyn BufRead, space: Option<&str>) -> Result<Vec<Loaded>> {
-        let (dumps, spool) = self.read_dumps(input, space)?;
-        let loaded = dumps.into_iter().map(|dump| self.merge(dump, &spool));
-        let mut loaded = loaded.collect::<Result<Vec<_>, _>>()?;
-        loaded.retain(|loaded| !loaded.space.is_hidden());
-        Ok(loaded)
+        self.read_dumps(input, space)?.load()
     }
 
     /// Restores the patterns, episodes and other values that were removed after the dumps were
-    /// written.
+    /// written, and the belief threshold of each space that has none.
     ///
     /// Existing data is never replaced, and opinions keep their author and time. Restored data
     /// replicates to other nodes as new writes. `space` works as in [`Store::load`].
     pub fn restore(&self, input: &mut dyn BufRead, space: Option<&str>) -> Result<Vec<Loaded>> {
-        let (mut dumps, spool) = self.read_dumps(input, space)?;
-        // Skip the tombstones, because the removed patterns are being restored.
-        dumps.retain(|dump| !dump.loaded.space.is_hidden());
-        dumps
-            .into_iter()
-            .map(|dump| self.restore_dump(dump, &spool))
-            .collect()
+        self.read_dumps(input, space)?.restore()
     }
 
     /// Creates a spool in the store's directory. The system's temporary directory may be a tmpfs,
@@ -114,13 +109,9 @@ impl Store {
         Spool::new(self.access().folder().unwrap_or_else(env::temp_dir))
     }
 
-    /// Reads and validates all dumps, and returns those selected by `space` together with the spool
-    /// that holds their patterns.
-    fn read_dumps(
-        &self,
-        input: &mut dyn BufRead,
-        space: Option<&str>,
-    ) -> Result<(Vec<Dump>, Arc<Spool>)> {
+    /// Performs the first step of [`Store::load`] and [`Store::restore`], which stores nothing.
+    #[doc(hidden)]
+    pub fn read_dumps(&self, input: &mut dyn BufRead, space: Option<&str>) -> Result<Dumps<'_>> {
         let mut values = Values::new(input);
         let mut spool = self.spool();
         let mut dumps = Vec::new();
@@ -131,7 +122,7 @@ impl Store {
             return Err(values.error("the file is empty"));
         }
 
-        if let Some(name) = space {
+        let (selected, skipped): (Vec<_>, _) = if let Some(name) = space {
             // Node-local spaces, such as the state of a feed, are not loaded under another name.
             let replicated = dumps
                 .iter()
@@ -147,18 +138,25 @@ impl Store {
                 }
                 only => only.unwrap_or(&dumps[0].from).clone(),
             };
-            dumps.retain(|dump| dump.from == from);
+            dumps.into_iter().partition(|dump| dump.from == from)
         } else {
             // Skip the member list. Older releases do not know that its space is internal, and
             // include it in their dumps.
-            dumps.retain(|dump| !dump.loaded.space.is_membership_space());
-        }
+            dumps
+                .into_iter()
+                .partition(|dump| !dump.loaded.space.is_membership_space())
+        };
 
         // Refuse before the first space is merged, so that the input is not half loaded.
-        for dump in &dumps {
+        for dump in &selected {
             self.check_not_dropping(&dump.loaded.space)?;
         }
-        Ok((dumps, Arc::new(spool)))
+        Ok(Dumps {
+            store: self,
+            selected,
+            skipped,
+            spool: Arc::new(spool),
+        })
     }
 
     fn merge(&self, dump: Dump, spool: &Arc<Spool>) -> Result<Loaded> {
@@ -204,6 +202,110 @@ impl Store {
             }
         }
         Ok(loaded)
+    }
+}
+
+/// The validated dumps of one input, which an application can inspect before it stores them.
+pub struct Dumps<'a> {
+    store: &'a Store,
+    selected: Vec<Dump>,
+    skipped: Vec<Dump>,
+    spool: Arc<Spool>,
+}
+
+impl Dumps<'_> {
+    /// Returns the source space, the destination and the version vector of each dump that will be
+    /// stored, except for internal spaces.
+    pub fn spaces(&self) -> impl Iterator<Item = (&str, &SpaceName, store::Versions)> {
+        let visible = self
+            .selected
+            .iter()
+            .filter(|dump| !dump.loaded.space.is_hidden());
+        visible.map(|dump| {
+            (
+                dump.from.as_str(),
+                &dump.loaded.space,
+                store::Versions(dump.versions.clone()),
+            )
+        })
+    }
+
+    /// Returns the [settings](crate::Cluster::settings) in the input, without texts or embeddings.
+    pub fn settings(&self) -> Result<Vec<Pattern>> {
+        let name = SpaceName::settings();
+        let dumps = self.selected.iter().chain(&self.skipped);
+        dumps
+            .filter(|dump| dump.from == name.as_str())
+            .flat_map(|dump| dump.patterns.values())
+            .map(|(at, _)| self.pattern(*at))
+            .collect()
+    }
+
+    /// Keeps [`Dumps::load`] from merging the settings.
+    pub fn skip_settings(&mut self) {
+        self.skip(|space| *space == SpaceName::settings());
+    }
+
+    /// Completes [`Store::load`].
+    pub fn load(self) -> Result<Vec<Loaded>> {
+        self.store_each(Store::merge)
+    }
+
+    /// Completes [`Store::restore`].
+    pub fn restore(mut self) -> Result<Vec<Loaded>> {
+        // Skip the tombstones, because the removed patterns are being restored.
+        self.skip(SpaceName::is_hidden);
+        self.store_each(Store::restore_dump)
+    }
+
+    fn skip(&mut self, is_skipped: impl Fn(&SpaceName) -> bool) {
+        let skipped = self
+            .selected
+            .extract_if(.., |dump| is_skipped(&dump.loaded.space));
+        self.skipped.extend(skipped);
+    }
+
+    fn store_each(
+        mut self,
+        store: fn(&Store, Dump, &Arc<Spool>) -> Result<Loaded>,
+    ) -> Result<Vec<Loaded>> {
+        let mut results = Vec::new();
+        for dump in mem::take(&mut self.selected) {
+            let threshold = self.skipped_threshold(&dump.from)?;
+            let loaded = store(self.store, dump, &self.spool)?;
+            if let Some(threshold) = threshold {
+                self.store
+                    .space(&loaded.space)?
+                    .inspect()
+                    .restore_belief_threshold(threshold)?;
+            }
+            if !loaded.space.is_hidden() {
+                results.push(loaded);
+            }
+        }
+        Ok(results)
+    }
+
+    /// Returns the belief threshold of the dumped space `from`, if it is in skipped tombstones.
+    fn skipped_threshold(&self, from: &str) -> Result<Option<Threshold>> {
+        let Ok(from) = SpaceName::new(from) else {
+            return Ok(None);
+        };
+        let tombstones = space_of(&from);
+        let id = PatternId::new(THRESHOLD_SETTING)?;
+        for dump in self.skipped.iter().rev() {
+            if dump.from == tombstones.as_str()
+                && let Some((at, _)) = dump.patterns.get(&key(dump.loaded.space.as_str(), &id))
+            {
+                return Ok(Some(Threshold::read(Some(&self.pattern(*at)?))));
+            }
+        }
+        Ok(None)
+    }
+
+    fn pattern(&self, at: Position) -> Result<Pattern> {
+        let stored: Stored = self.spool.get(at)?;
+        Pattern::read(stored.pattern, stored.entries, |_| Ok(None))
     }
 }
 

@@ -381,6 +381,9 @@ pub enum Verb {
     /// Print the Merkle root hash, which matches on nodes in sync
     Root(Source),
     /// List the patterns that differ between two stores or dumps
+    ///
+    /// If A is a dump, compares all of its spaces, thresholds and pins, which previews `load
+    /// --restore`. If A is a store, or with --space, compares one space.
     #[command(
         after_help = "The difference \"who wrote it\" means that the content is equal but came from \
                       different writes, for example after a restore."

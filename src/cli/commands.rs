@@ -7,6 +7,7 @@
 
 pub mod assistants;
 pub mod demo;
+pub mod diff;
 pub mod maintenance;
 pub mod patterns;
 pub mod replication;

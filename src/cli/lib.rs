@@ -39,7 +39,7 @@ use commands::patterns::{changes, erase, projects, queries, threshold, words};
 use commands::replication::{
     cluster, exchange, join, placement, remote, serve, service, status, sync,
 };
-use commands::{demo, maintenance, team};
+use commands::{demo, diff, maintenance, team};
 #[doc(hidden)]
 pub use compat::Syncing;
 use failure::{Code, Failure, Result};
@@ -215,7 +215,7 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
         Verb::Dump { source, file, all } => maintenance::dump(&source, file.as_deref(), all, cli),
         Verb::Load(options) => maintenance::load(&options, cli),
         Verb::Root(source) => maintenance::root(&source, cli),
-        Verb::Diff { a, b } => maintenance::diff(&a, &b, cli),
+        Verb::Diff { a, b } => diff::diff(&a, &b, cli),
         Verb::Verify => maintenance::verify(cli),
         Verb::Repair { accept_loss } => maintenance::repair(accept_loss, cli),
         Verb::Compact => maintenance::compact(cli),

@@ -83,5 +83,5 @@ pub use search::searcher::{SearchResult, Searcher};
 pub use search::semantic;
 pub use sync::erase::Erased;
 #[doc(hidden)]
-pub use sync::router;
+pub use sync::{backup, router};
 pub use sync::{home, remotes, sharing};

@@ -15,6 +15,7 @@ use std::sync::{Arc, Mutex};
 
 use consilience::{Config, Error, Loaded};
 use consilience_memory::Error as MemoryError;
+use consilience_memory::backup::{self, Backup};
 use consilience_memory::home::{Home, HomeOptions, JoinOptions};
 use consilience_memory::remotes::{Location, Remote};
 use consilience_memory::router::create_ticket;
@@ -26,7 +27,7 @@ pub use self::peer::Peer;
 pub use self::sharing::open_memory;
 use self::sharing::{first_error, memory_id, read_ticket};
 use crate::calls::{detached, seconds, wait, wait_for_drop, write};
-use crate::errors::{exception, invalid, not_found, raise};
+use crate::errors::{exception, invalid, not_found, raise, warn};
 use crate::logs::init_logging;
 use crate::pattern::texts;
 use crate::placement::Placement;
@@ -458,25 +459,27 @@ impl Store {
     /// out the shared memories.
     fn dump(&self, file: PathBuf) -> PyResult<()> {
         let store = self.get()?;
-        wait(move || -> Result<(), Error> {
+        let warnings = wait(move || -> Result<_, MemoryError> {
+            let mut warnings = Vec::new();
             // An existing backup is replaced only once the new one is complete.
             let written = consilience_cli::replace_with(
                 &file,
                 consilience::platform::Visibility::Private,
                 |new, _| {
                     let mut writer = BufWriter::new(new);
-                    store.dump(&mut writer).map_err(io::Error::other)?;
+                    warnings = backup::write(&store, &mut writer).map_err(io::Error::other)?;
                     writer.flush()
                 },
             );
             // Unwrap store errors, so that they keep their kind.
-            written.map_err(|error| {
+            written.map(|()| warnings).map_err(|error| {
                 error.downcast().unwrap_or_else(|error| {
                     let message = format!("cannot write {}: {error}", file.display());
-                    io::Error::new(error.kind(), message).into()
+                    Error::from(io::Error::new(error.kind(), message)).into()
                 })
             })
-        })
+        })?;
+        warnings.iter().try_for_each(|warning| warn(warning))
     }
 
     /// Merges a backup as if syncing with the node that wrote it. Patterns removed there are
@@ -498,14 +501,14 @@ impl Store {
             Err(PyOSError::new_err((number, message, file)))
         })?;
         let store = self.get()?;
-        let loaded = write(move || {
-            let mut input = BufReader::new(opened);
-            if restore {
-                store.restore(&mut input, None)
-            } else {
-                store.load(&mut input, None)
-            }
+        let (warning, report) = write(move || -> Result<_, MemoryError> {
+            let backup = Backup::read(&store, &mut BufReader::new(opened), None)?;
+            Ok((backup.origin_warning(), backup.load(restore)?))
         })?;
+        if let Some(warning) = warning {
+            warn(&warning)?;
+        }
+        let loaded = report.spaces;
 
         let sum = |count: fn(&Loaded) -> usize| loaded.iter().map(count).sum::<usize>();
         let edited = texts(loaded.iter().flat_map(|loaded| &loaded.edited));

@@ -1,15 +1,15 @@
-//! Commands that operate on whole spaces and stores (`dump`, `load`, `root`, `diff`, `verify`,
-//! `repair` and `compact`).
+//! Commands that operate on whole spaces and stores (`dump`, `load`, `root`, `verify`, `repair`
+//! and `compact`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, BufWriter, Write};
+use std::io::{BufRead, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use consilience::platform::Visibility;
-use consilience::{Damage, ErrorKind, Maintenance, Space, Store};
+use consilience::{Damage, ErrorKind, Loaded, Maintenance, Store};
+use consilience_memory::backup::{self, Backup};
 use consilience_memory::sharing::{self, SharedMemories, SharedMemory};
 use consilience_memory::support::files::{display_name, replace_with};
-use consilience_memory::support::store::shared_spaces;
 use consilience_memory::support::text::{bytes, unknown_fields_warning};
 use consilience_memory::{Following, ImportLedger, remotes, web};
 use itertools::Itertools;
@@ -18,23 +18,12 @@ use serde_json::{Value, json};
 use crate::failure::{Code, Context, Failure, Result, ensure};
 use crate::options::Cli;
 use crate::stores::selected::{self, command};
-use crate::stores::source::{Source, open, open_or_create, read, space};
+use crate::stores::source::{Source, open, open_or_create, space};
 use crate::stores::upload;
 use crate::ui::input;
 use crate::ui::output::{Stdout, progress};
 use crate::ui::signals::explain_interruption;
-use crate::ui::terminal::{confirm, say};
-
-/// The pattern fields that `diff` reports by name.
-const COMPARED_FIELDS: [&str; 7] = [
-    "episodes",
-    "confidence",
-    "strength",
-    "label",
-    "embeddings",
-    "texts",
-    "metadata",
-];
+use crate::ui::terminal::{Streams, confirm, confirm_if_interactive, say};
 
 pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Result<()> {
     let store = source.open(cli)?;
@@ -46,7 +35,11 @@ pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Resul
         let mut output = BufWriter::new(output);
         match &space {
             Some(space) => space.dump(&mut output)?,
-            None => dump_store(&store, &mut output)?,
+            None => {
+                for warning in backup::write(&store, &mut output)? {
+                    say!("warning: {warning}");
+                }
+            }
         }
         Ok(output.flush()?)
     };
@@ -62,18 +55,6 @@ pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Resul
         dump(file)
     });
     written.context(format!("cannot write {}", path.display()))
-}
-
-/// Writes all spaces, and the names of the authors if the store is a shared memory.
-fn dump_store(store: &Store, output: &mut dyn Write) -> Result<()> {
-    store.dump(output)?;
-    match sharing::dump_authors(store, output) {
-        Err(error) if error.kind() == consilience_memory::ErrorKind::Store(ErrorKind::Damaged) => {
-            say!("warning: the dump leaves out the names of the authors: {error}");
-            Ok(())
-        }
-        result => Ok(result?),
-    }
 }
 
 /// Names the shared memories that a backup of `store` leaves out. `kind` is the word for the
@@ -129,11 +110,11 @@ pub struct Load {
     /// Read the files as observations instead of dumps (see `help load`)
     #[arg(long)]
     as_observations: bool,
-    /// Restore patterns and episodes that were removed after the dump was written, on all nodes.
-    /// Existing data is not replaced
+    /// Restore patterns, episodes and pins that were removed after the dump was written, on all
+    /// nodes. Existing data is not replaced. To preview this, run `diff FILE STORE`
     #[arg(long, conflicts_with = "as_observations")]
     restore: bool,
-    /// Do not ask for confirmation before loading into a shared memory
+    /// Do not ask for confirmation before loading into a shared memory, or from another memory
     #[arg(long)]
     yes: bool,
 }
@@ -148,11 +129,6 @@ pub fn load(options: &Load, cli: &Cli) -> Result<()> {
         .map(|memory| review_upload(&memory, options, cli))
         .transpose()?;
     let space = cli.space.as_deref();
-    let load = match (options.as_observations, options.restore) {
-        (true, _) => Store::load_observations,
-        (false, true) => Store::restore,
-        (false, false) => Store::load,
-    };
     let skips_authors = !options.as_observations && (options.restore || space.is_some());
     let hint = "run the command again; loading a file twice is safe";
     explain_interruption(hint.into(), None);
@@ -167,11 +143,11 @@ pub fn load(options: &Load, cli: &Cli) -> Result<()> {
         .enumerate()
         .try_for_each(|(index, path)| {
             let name = display_name(path);
-            let loaded = match &checked {
-                Some(contents) => load(&store, &mut contents[index].as_slice(), space),
-                None => load(&store, &mut *input::open(path)?, space),
+            let input: Box<dyn BufRead> = match &checked {
+                Some(contents) => Box::new(contents[index].as_slice()),
+                None => input::open(path)?,
             };
-            let loaded = loaded.context(&name)?;
+            let loaded = load_file(&store, input, &name, options, cli).context(&name)?;
             if let Some(contents) = checked.as_ref().filter(|_| skips_authors) {
                 sharing::restore_authors(&contents[index], &store).context(&name)?;
             }
@@ -215,6 +191,39 @@ pub fn load(options: &Load, cli: &Cli) -> Result<()> {
     Ok(())
 }
 
+fn load_file(
+    store: &Store,
+    mut input: Box<dyn BufRead + '_>,
+    name: &str,
+    options: &Load,
+    cli: &Cli,
+) -> Result<Vec<Loaded>> {
+    let space = cli.space.as_deref();
+    if options.as_observations {
+        return Ok(store.load_observations(&mut input, space)?);
+    }
+
+    let backup = Backup::read(store, &mut input, space)?;
+    if let Some(warning) = backup.origin_warning() {
+        // The progress bar of the input would overwrite the question.
+        drop(input);
+        say!("warning: {name}: {warning}. `--memory NAME` selects the memory to load into");
+        let is_accepted =
+            options.yes || confirm_if_interactive("Load it anyway?", Streams::StdinAndStderr)?;
+        ensure(is_accepted, "the file was not loaded")?;
+    }
+
+    let report = backup.load(options.restore)?;
+    if report.added_pins > 0 {
+        say!("{name}: restored pins: {}", report.added_pins);
+    }
+    if report.skipped_pins > 0 {
+        let count = report.skipped_pins;
+        say!("{name}: pins that are only in the dump: {count}. `load --restore` adds them");
+    }
+    Ok(report.spaces)
+}
+
 /// Checks the files for secrets, asks the user to confirm their upload, and returns their content.
 fn review_upload(memory: &SharedMemory, options: &Load, cli: &Cli) -> Result<Vec<Vec<u8>>> {
     let contents = upload::read_checked(memory.space(), &options.files)?;
@@ -239,76 +248,6 @@ pub fn root(source: &Source, cli: &Cli) -> Result<()> {
     let space = space(cli, &source.open(cli)?)?;
     let root = space.replication().root()?.to_string();
     cli.line(&json!({ "space": space.name(), "root": root }), &root)
-}
-
-pub fn diff(a: &Path, b: &Path, cli: &Cli) -> Result<()> {
-    let patterns = |path: &Path| {
-        let store = read(path)?;
-        let space = space(cli, &store).context(path.display())?;
-        let lines = lines(&space).context(path.display())?;
-        let has_others = shared_spaces(&store)?.len() > 1;
-        Ok::<_, Failure>((lines, has_others.then(|| space.name().to_owned())))
-    };
-
-    let (a, space_of_a) = patterns(a)?;
-    let (b, space_of_b) = patterns(b)?;
-    if let Some(space) = space_of_a.or(space_of_b).filter(|_| cli.space.is_none()) {
-        say!("compared only the space \"{space}\": use --space for the others");
-    }
-
-    let mut rows = Vec::new();
-    for pattern in a.keys().chain(b.keys()).collect::<BTreeSet<_>>() {
-        let difference = match (a.get(pattern), b.get(pattern)) {
-            (Some(a), Some(b)) if a == b => continue,
-            (Some(a), Some(b)) => {
-                let differing: Vec<&str> = COMPARED_FIELDS
-                    .into_iter()
-                    .filter(|field| a[field] != b[field])
-                    .collect();
-                if differing.is_empty() {
-                    "who wrote it".into()
-                } else {
-                    differing.join(", ")
-                }
-            }
-            (Some(_), None) => "only in the first".into(),
-            _ => "only in the second".into(),
-        };
-        rows.push(json!({ "pattern": pattern, "difference": difference }));
-    }
-
-    let is_equal = rows.is_empty();
-    cli.rows("pattern difference", rows)?;
-    ensure(is_equal, "")
-}
-
-/// Dumps a space and returns the parsed lines by pattern id.
-fn lines(space: &Space) -> Result<BTreeMap<String, Value>> {
-    let mut dump = Vec::new();
-    space.dump(&mut dump)?;
-
-    let mut lines = BTreeMap::new();
-    for line in dump
-        .split(|byte| *byte == b'\n')
-        .filter(|line| !line.is_empty())
-    {
-        let mut value: Value = serde_json::from_slice(line).map_err(io::Error::from)?;
-        for event in value["events"].as_array_mut().into_iter().flatten() {
-            // Strip the hash suffix from event names, because older dumps do not have it.
-            let name = event["event"].as_str().unwrap_or_default();
-            event["event"] = name.split(':').take(2).join(":").into();
-        }
-        let Some(pattern) = value["pattern"].as_str() else {
-            continue;
-        };
-        if value["events"].as_array().is_some_and(Vec::is_empty) {
-            // The pattern was removed while the dump was being written.
-            lines.remove(pattern);
-        } else {
-            lines.insert(pattern.to_owned(), value);
-        }
-    }
-    Ok(lines)
 }
 
 fn with_progress<T>(what: &str, run: impl FnOnce() -> T) -> T {

@@ -72,10 +72,14 @@ pub fn retry<T>(limit: Duration, kind: ErrorKind, run: impl Fn() -> Result<T, Er
     }
 }
 
+/// Any existing path that is not a directory is read as a dump, including a pipe.
+pub fn is_dump(path: &Path) -> bool {
+    path == Path::new("-") || path.exists() && !path.is_dir()
+}
+
 /// Opens a store or a dump to read it.
 pub fn read(path: &Path) -> Result<Store> {
-    // Any existing path that is not a directory is read as a dump, including a pipe.
-    if path != Path::new("-") && (!path.exists() || path.is_dir()) {
+    if !is_dump(path) {
         return Ok(Store::options().shared().create(false).open(path)?);
     }
     let store = Store::from_dump(&mut *input::open(path)?);

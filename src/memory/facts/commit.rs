@@ -208,6 +208,12 @@ impl Erasure {
     }
 }
 
+/// Writes the pins of a backup.
+pub fn restore_pins(personal: &Store, pins: Vec<Observation>) -> Result<()> {
+    personal.cluster().settings()?.observe_all(pins)?;
+    Ok(())
+}
+
 /// A pin consists of unsalted hashes of its fact. That of a shared fact is only removed, because
 /// the user has not agreed to drop the history of the personal store.
 fn erase_pins(space: &Space, personal: &Store, pins: &[String]) -> Result<()> {

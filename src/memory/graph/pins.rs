@@ -33,18 +33,24 @@ impl Pins {
     /// Reads the pins in a personal store. A shared store has none, because any member can write
     /// its settings.
     pub fn read(store: &Store) -> Result<Self> {
-        let mut pins = Self::default();
-        if store.cluster().shared_key()?.is_none()
-            && let Some(settings) = store.cluster().existing_settings()?
+        if let Some(settings) = store.cluster().existing_settings()?
+            && store.cluster().shared_key()?.is_none()
         {
-            for pattern in &settings {
-                let pattern = pattern?;
-                if pattern.id.as_str().starts_with(PREFIX) {
-                    pins.0.insert(pattern.id.clone(), pattern);
-                }
-            }
+            return Ok(Self::among(settings.iter().collect::<Result<_, _>>()?));
         }
-        Ok(pins)
+        Ok(Self::default())
+    }
+
+    /// Selects the pins among the patterns of a settings space.
+    pub(crate) fn among(settings: Vec<Pattern>) -> Self {
+        let pins = settings
+            .into_iter()
+            .filter(|pattern| pattern.id.as_str().starts_with(PREFIX));
+        Self(pins.map(|pin| (pin.id.clone(), pin)).collect())
+    }
+
+    pub(crate) fn patterns(&self) -> &BTreeMap<PatternId, Pattern> {
+        &self.0
     }
 
     /// Returns whether a fact of `space` is pinned with its current text.

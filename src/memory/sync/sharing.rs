@@ -9,7 +9,7 @@
 //! [`Supervisor`], which syncs them with the other members.
 
 mod attachment;
-mod authors;
+pub(crate) mod authors;
 mod bindings;
 mod list;
 mod members;

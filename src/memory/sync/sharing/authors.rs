@@ -4,9 +4,10 @@
 //! settings space, which [`Store::dump`] leaves out. A backup therefore ends with a dump of a
 //! settings space that holds only these names. Loading it adds no members and no removals.
 
+use std::collections::BTreeMap;
 use std::io::Write;
 
-use consilience::{Observation, Store};
+use consilience::{Observation, Pattern, Store};
 
 use super::members::{Membership, WRITER};
 use crate::error::Result;
@@ -15,30 +16,45 @@ use crate::error::Result;
 /// Writes nothing if there are none. [`Store::load`] loads them together with the facts.
 pub fn dump_authors(store: &Store, output: &mut dyn Write) -> Result<()> {
     let membership = Membership::read(store, None)?;
-    if membership.owners().is_empty() {
+    dump_settings(membership.owners().iter().map(record).collect(), output)
+}
+
+/// Writes a dump of a settings space that holds only `records`, unless there are none.
+pub fn dump_settings(records: Vec<Observation>, output: &mut dyn Write) -> Result<()> {
+    if records.is_empty() {
         return Ok(());
     }
 
     // Equal replicas must produce equal dumps.
-    let names = Store::in_memory()?.cluster().settings()?;
-    let records = membership.owners().iter().map(record);
-    names.replication().observe_reproducibly(records)?;
-    Ok(names.dump(output)?)
+    let settings = Store::in_memory()?.cluster().settings()?;
+    settings.replication().observe_reproducibly(records)?;
+    Ok(settings.dump(output)?)
+}
+
+/// Returns whether a pattern of the settings space names an author.
+pub fn is_author(setting: &Pattern) -> bool {
+    setting.id.as_str().starts_with(WRITER)
 }
 
 /// Adds the names of the authors in `dump` to `store`. [`Store::restore`] skips them, and so does a
 /// load of one space.
 pub fn restore_authors(mut dump: &[u8], store: &Store) -> Result<()> {
-    let dump = Store::from_dump(&mut dump)?;
-    let source = Membership::read(&dump, None)?;
-    let known = Membership::read(store, None)?;
-    let owners = source.owners().iter();
-    let missing = owners.filter(|(replica, _)| !known.owners().contains_key(*replica));
+    let missing = missing_authors(&Store::from_dump(&mut dump)?, store)?;
     store
         .cluster()
         .settings()?
-        .observe_all(missing.map(record))?;
+        .observe_all(missing.iter().map(record))?;
     Ok(())
+}
+
+/// Returns the names, by replica, that [`restore_authors`] would add to `store`.
+pub fn missing_authors(dump: &Store, store: &Store) -> Result<BTreeMap<String, String>> {
+    let mut missing = Membership::read(dump, None)?.owners().clone();
+    if !missing.is_empty() {
+        let known = Membership::read(store, None)?;
+        missing.retain(|replica, _| !known.owners().contains_key(replica));
+    }
+    Ok(missing)
 }
 
 fn record((replica, name): (&String, &String)) -> Observation {

@@ -1,0 +1,205 @@
+//! The `diff` command. With a dump as its first argument, it also previews a restore, so it covers
+//! everything that `load --restore` takes from the dump.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::Path;
+
+use consilience::{Space, Store};
+use consilience_memory::backup::{missing_authors, missing_pins};
+use consilience_memory::support::store::{DEFAULT_SPACE, shared_spaces};
+use itertools::Itertools;
+use serde_json::{Value, json};
+
+use crate::failure::{Context, Result, ensure};
+use crate::options::Cli;
+use crate::stores::source::{is_dropped, is_dump, named_space, read, space};
+use crate::ui::terminal::say;
+
+/// The pattern fields that `diff` reports by name.
+const COMPARED_FIELDS: [&str; 7] = [
+    "episodes",
+    "confidence",
+    "strength",
+    "label",
+    "embeddings",
+    "texts",
+    "metadata",
+];
+
+pub fn diff(a: &Path, b: &Path, cli: &Cli) -> Result<()> {
+    let (first, second) = (read(a)?, read(b)?);
+    let is_whole_dump = is_dump(a) && named_space(cli).is_none();
+    let pairs = if is_whole_dump {
+        pair_spaces(&first, &second, cli).context(b.display())?
+    } else {
+        let ours = space(cli, &first).context(a.display())?;
+        vec![(ours, Some(space(cli, &second).context(b.display())?))]
+    };
+
+    let names: BTreeSet<&str> = pairs
+        .iter()
+        .flat_map(|(ours, theirs)| theirs.iter().chain([ours]))
+        .map(Space::name)
+        .collect();
+    let all = [shared_spaces(&first)?, shared_spaces(&second)?].concat();
+    if cli.space.is_none() && all.iter().any(|name| !names.contains(name.as_str())) {
+        let noun = if names.len() == 1 { "space" } else { "spaces" };
+        let names = names.iter().join("\", \"");
+        say!("compared only the {noun} \"{names}\": use --space for the others");
+    }
+
+    let mut rows = Vec::new();
+    for (ours, theirs) in &pairs {
+        let our_lines = lines(ours).context(a.display())?;
+        let their_lines = theirs
+            .as_ref()
+            .map(lines)
+            .transpose()
+            .context(b.display())?;
+        rows.extend(pattern_rows(
+            ours.name(),
+            &our_lines,
+            &their_lines.unwrap_or_default(),
+        ));
+        if is_dump(a) {
+            rows.extend(threshold_row(ours, theirs.as_ref())?);
+        }
+    }
+    if is_dump(a) {
+        rows.extend(setting_rows(&first, &second, named_space(cli).as_deref())?);
+    }
+
+    let is_equal = rows.is_empty();
+    let fields = if pairs.len() > 1 {
+        "pattern difference space"
+    } else {
+        "pattern difference"
+    };
+    cli.rows(fields, rows)?;
+    ensure(is_equal, "")
+}
+
+/// Pairs each space of a dump with the space of that name in `other`. A dump of one space may have
+/// been loaded under another name, so it falls back to the default space of `other`.
+fn pair_spaces(dump: &Store, other: &Store, cli: &Cli) -> Result<Vec<(Space, Option<Space>)>> {
+    let (replicated, existing) = (shared_spaces(dump)?, other.spaces()?);
+    let mut pairs = Vec::new();
+    for name in dump.spaces()? {
+        let theirs = if existing.contains(&name) {
+            Some(other.existing_space(&name)?)
+        } else if replicated == [name.clone()]
+            && !is_dropped(other, name.as_str())
+            && let Ok(theirs) = space(cli, other)
+        {
+            say!("compared the space \"{name}\" with \"{}\"", theirs.name());
+            Some(theirs)
+        } else {
+            None
+        };
+        pairs.push((dump.existing_space(name)?, theirs));
+    }
+    Ok(pairs)
+}
+
+fn row(space: Option<&str>, pattern: &str, difference: &str) -> Value {
+    json!({ "pattern": pattern, "difference": difference, "space": space })
+}
+
+fn pattern_rows(
+    name: &str,
+    a: &BTreeMap<String, Value>,
+    b: &BTreeMap<String, Value>,
+) -> Vec<Value> {
+    let mut rows = Vec::new();
+    for pattern in a.keys().chain(b.keys()).collect::<BTreeSet<_>>() {
+        let difference = match (a.get(pattern), b.get(pattern)) {
+            (Some(a), Some(b)) if a == b => continue,
+            (Some(a), Some(b)) => {
+                let differing: Vec<&str> = COMPARED_FIELDS
+                    .into_iter()
+                    .filter(|field| a[field] != b[field])
+                    .collect();
+                if differing.is_empty() {
+                    "who wrote it".into()
+                } else {
+                    differing.join(", ")
+                }
+            }
+            (Some(_), None) => "only in the first".into(),
+            _ => "only in the second".into(),
+        };
+        rows.push(row(Some(name), pattern, &difference));
+    }
+    rows
+}
+
+/// Compares the belief thresholds, if the dump has the tombstones that hold this setting.
+fn threshold_row(dumped: &Space, other: Option<&Space>) -> Result<Option<Value>> {
+    if dumped.replication().tombstones()?.is_none() {
+        return Ok(None);
+    }
+    let other = match other {
+        Some(other) => other.clone(),
+        None => Store::in_memory()?.space(DEFAULT_SPACE)?,
+    };
+
+    let a = dumped.inspect().belief_threshold()?;
+    let b = other.inspect().belief_threshold()?;
+    if a.total_cmp(&b).is_eq() {
+        return Ok(None);
+    }
+    let difference = format!("{a} in the first, {b} in the second");
+    Ok(Some(row(
+        Some(dumped.name()),
+        "(belief threshold)",
+        &difference,
+    )))
+}
+
+/// Lists the pins and authors that only the dump has. `only` limits the pins to one space.
+fn setting_rows(dump: &Store, other: &Store, only: Option<&str>) -> Result<Vec<Value>> {
+    let mut rows = Vec::new();
+    for fact in missing_pins(dump, other)?.values() {
+        let (space, fact) = match fact {
+            Some((space, fact)) => (Some(space.as_str()), fact.as_str()),
+            None => (None, "(a shared or deleted fact)"),
+        };
+        if only.is_none() || only == space {
+            rows.push(row(space, fact, "pinned only in the first"));
+        }
+    }
+    for name in missing_authors(dump, other)?.values() {
+        rows.push(row(None, &format!("(author {name})"), "only in the first"));
+    }
+    Ok(rows)
+}
+
+/// Dumps a space and returns the parsed lines by pattern id.
+fn lines(space: &Space) -> Result<BTreeMap<String, Value>> {
+    let mut dump = Vec::new();
+    space.dump(&mut dump)?;
+
+    let mut lines = BTreeMap::new();
+    for line in dump
+        .split(|byte| *byte == b'\n')
+        .filter(|line| !line.is_empty())
+    {
+        let mut value: Value = serde_json::from_slice(line).map_err(io::Error::from)?;
+        for event in value["events"].as_array_mut().into_iter().flatten() {
+            // Strip the hash suffix from event names, because older dumps do not have it.
+            let name = event["event"].as_str().unwrap_or_default();
+            event["event"] = name.split(':').take(2).join(":").into();
+        }
+        let Some(pattern) = value["pattern"].as_str() else {
+            continue;
+        };
+        if value["events"].as_array().is_some_and(Vec::is_empty) {
+            // The pattern was removed while the dump was being written.
+            lines.remove(pattern);
+        } else {
+            lines.insert(pattern.to_owned(), value);
+        }
+    }
+    Ok(lines)
+}

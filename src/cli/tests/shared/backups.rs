@@ -1,0 +1,222 @@
+//! What backups hold, where they are loaded, and the preview of a restore.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use consilience::Store;
+use consilience::platform::{Visibility, replacement_file};
+use consilience_memory::{Pins, text};
+use tempfile::TempDir;
+
+use crate::{consilience, json};
+
+/// A working directory for stores and dumps.
+struct Directory(TempDir);
+
+impl Directory {
+    /// Creates the store "a" with a pinned fact.
+    fn new() -> Self {
+        let directory = Self(tempfile::tempdir().unwrap());
+        directory.ok("a remember tea");
+        directory.ok("a pin tea");
+        directory
+    }
+
+    fn with_team() -> Self {
+        let directory = Self::new();
+        directory.ok("a share team --as anna");
+        directory.ok("a --memory team remember ferry");
+        directory
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    /// Runs a command on the store that its first word names. Returns stdout and stderr.
+    fn run(&self, code: i32, line: &str) -> [String; 2] {
+        let mut words = line.split(' ');
+        let mut command = consilience(&self.path(words.next().unwrap()));
+        let output = command.args(words).current_dir(&self.0).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap())
+    }
+
+    fn ok(&self, line: &str) -> String {
+        self.run(0, line).concat()
+    }
+
+    fn pinned(&self, store: &str, space: &str) -> Vec<String> {
+        let store = Store::open(self.path(store)).unwrap();
+        let (pins, space) = (Pins::read(&store).unwrap(), store.space(space).unwrap());
+        let facts = space.iter().map(Result::unwrap);
+        facts
+            .filter(|fact| pins.contains(&space, fact).unwrap())
+            .map(|fact| text(&fact).to_owned())
+            .collect()
+    }
+
+    fn team(&self) -> PathBuf {
+        let entries = fs::read_dir(self.path("a/shared")).unwrap();
+        entries
+            .map(|entry| entry.unwrap().path())
+            .find(|path| path.is_dir())
+            .unwrap()
+    }
+}
+
+#[test]
+fn the_preview_lists_every_space_threshold_and_pin_of_a_restore() {
+    let directory = Directory::new();
+    directory.ok("a dump -o one");
+    directory.ok("b load one");
+    directory.ok("a --space work cite rain 1");
+    directory.ok("a --space work beliefs --set-threshold 0.93");
+    directory.ok("a dump --all -o all");
+    directory.ok("a diff all a");
+    directory.ok("a diff one a");
+
+    let differences = |line| -> Vec<String> {
+        let [rows, _] = directory.run(1, line);
+        let rows = rows.lines().map(json);
+        rows.map(|row| format!("{}: {}", row["space"], row["difference"]).replace('"', ""))
+            .collect()
+    };
+    let expected = [
+        "work: only in the first",
+        "work: 0.93 in the first, 0.85 in the second",
+        "default: pinned only in the first",
+    ];
+    assert_eq!(differences("b diff --json all b"), expected);
+    assert_eq!(
+        differences("b diff --json all b --space default"),
+        expected[2..]
+    );
+
+    directory.ok("b load --restore all");
+    assert_eq!(differences("b diff --json all b"), ["work: who wrote it"]);
+}
+
+#[test]
+fn every_kind_of_load_keeps_pins_and_the_threshold() {
+    let directory = Directory::new();
+    directory.ok("a beliefs --set-threshold 0.93");
+    directory.ok("a dump --all -o all");
+    directory.ok("e beliefs --set-threshold 0.7");
+
+    for (store, options, space, threshold) in [
+        ("b", "", "default", "0.93"),
+        ("c", " --restore", "default", "0.93"),
+        ("d", " --space renamed", "renamed", "0.93"),
+        ("e", " --restore", "default", "0.7"),
+    ] {
+        directory.ok(&format!("{store} load all{options}"));
+        assert_eq!(directory.pinned(store, space), ["tea"], "{store}");
+        let space = Store::open(directory.path(store))
+            .unwrap()
+            .space(space)
+            .unwrap();
+        assert_eq!(
+            space.inspect().belief_threshold().unwrap().to_string(),
+            threshold
+        );
+    }
+}
+
+#[test]
+fn only_a_restore_brings_back_a_removed_pin() {
+    let directory = Directory::new();
+    directory.ok("a dump --all -o all");
+    directory.ok("a pin --remove tea");
+
+    assert!(directory.ok("a load all").contains("--restore"));
+    assert!(directory.pinned("a", "default").is_empty());
+    directory.ok("a load --restore all");
+    assert_eq!(directory.pinned("a", "default"), ["tea"]);
+}
+
+#[test]
+fn pins_stay_out_of_shared_memories_and_of_dumps_of_one_space() {
+    let directory = Directory::with_team();
+    directory.ok("a --memory team pin ferry --yes");
+    directory.ok("a invite");
+    directory.ok("a dump --all -o all");
+    let settings = |store: Store| store.cluster().settings().unwrap().inspect().ids().unwrap();
+    let dump = fs::read(directory.path("all")).unwrap();
+    let ids = settings(Store::from_dump(&mut dump.as_slice()).unwrap());
+    assert_eq!(ids.len(), 2, "only the pins, and no keys: {ids:?}");
+
+    directory.ok("a --memory team load all --yes");
+    directory.ok("a --memory team load all --yes --restore");
+    let shared = settings(Store::open(directory.team()).unwrap());
+    assert!(ids.iter().all(|pin| !shared.contains(pin)));
+    for line in ["a dump", "a --memory team dump --all"] {
+        assert!(!directory.ok(line).contains("pin-"), "{line}");
+    }
+}
+
+#[test]
+fn loading_the_dump_of_another_memory_warns() {
+    let directory = Directory::with_team();
+    directory.ok("a share club --as anna");
+    directory.ok("a dump -o personal");
+    directory.ok("a --memory team dump -o space");
+    directory.ok("a --memory team dump --all -o team");
+
+    for line in [
+        "a load personal",
+        "b load personal",
+        "a --memory team load team --yes",
+    ] {
+        assert!(!directory.ok(line).contains("warning"), "{line}");
+    }
+    for (line, warning) in [
+        ("b load team", "of a shared memory, and loading copies"),
+        ("a load --restore space", "\"team\", and loading copies"),
+        (
+            "a --memory club load team --yes",
+            "\"team\", and loading discloses",
+        ),
+        (
+            "a --memory team load personal --yes",
+            "your personal memory, and loading discloses",
+        ),
+    ] {
+        let said = directory.ok(line);
+        assert!(said.contains(warning), "{line}: {said}");
+    }
+}
+
+#[test]
+fn the_temporary_files_of_dead_processes_are_deleted() {
+    let directory = Directory::with_team();
+    let write = |path: PathBuf| {
+        fs::write(&path, "key").unwrap();
+        path
+    };
+    let begin = |parent: &Path| {
+        let file = replacement_file(parent, Visibility::Private).unwrap();
+        write(file.path().into());
+        file
+    };
+
+    let (mut dead, mut kept, mut live) = (Vec::new(), Vec::new(), Vec::new());
+    for parent in [
+        directory.path("a"),
+        directory.path("a/shared"),
+        directory.team(),
+    ] {
+        let (file, path) = begin(&parent).keep().unwrap();
+        // The child process of another test may have inherited the file.
+        consilience::platform::unlock(&file);
+        dead.push(path);
+        dead.extend([".tmpAb3dE9", ".consilience-Ab3dE9"].map(|name| write(parent.join(name))));
+        kept.push(write(parent.join(".tmp-notes")));
+        live.push(begin(&parent));
+    }
+
+    directory.ok("a --memory team ls");
+    assert_eq!(dead.iter().find(|path| path.exists()), None);
+    assert!(kept.iter().all(|path| path.exists()));
+    assert!(live.iter().all(|file| file.path().exists()));
+}

@@ -1,0 +1,263 @@
+//! Writes and loads the backups of a memory, for the command line and Python.
+//!
+//! [`Store::dump`] leaves out the settings space, which holds members and encrypted keys. A backup
+//! adds copies of two kinds of settings: a shared memory's authors, and a personal memory's pins.
+//! The copies are new events, so merging them would undo the removal of a pin. A plain load
+//! therefore adds pins only to a store that has none of the backup's history.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, Write};
+
+use consilience::{Dumps, Loaded, Observation, PatternId, SpaceName, Store, Versions};
+
+use super::sharing::SharedMemories;
+pub use super::sharing::authors::missing_authors;
+use super::sharing::authors::{dump_authors, dump_settings, is_author};
+use super::sharing::registry::personal_directory_of;
+use crate::error::{ErrorKind, Result};
+use crate::facts::restore_pins;
+use crate::graph::pins::Pins;
+
+/// Writes all spaces of `store`, and its authors or pins. Returns warnings about settings that
+/// cannot be read, which must not prevent a backup.
+pub fn write(store: &Store, output: &mut dyn Write) -> Result<Vec<String>> {
+    store.dump(output)?;
+
+    let mut warnings = Vec::new();
+    match dump_authors(store, output) {
+        Err(error) if error.kind() == ErrorKind::Store(consilience::ErrorKind::Damaged) => {
+            warnings.push(format!(
+                "the dump leaves out the names of the authors: {error}"
+            ));
+        }
+        result => result?,
+    }
+    match Pins::read(store) {
+        Ok(pins) => {
+            let pins = pins.patterns().values();
+            let copies = pins.map(|pin| Observation::new(&pin.id).episodes(&pin.episodes));
+            dump_settings(copies.collect(), output)?;
+        }
+        Err(error) => warnings.push(format!("the dump leaves out the pins: {error}")),
+    }
+    Ok(warnings)
+}
+
+/// A validated dump that has not been stored yet.
+pub struct Backup<'a> {
+    store: &'a Store,
+    dumps: Dumps<'a>,
+    is_one_space: bool,
+    has_authors: bool,
+    pins: Pins,
+}
+
+/// The result of [`Backup::load`].
+#[derive(Default)]
+pub struct Report {
+    /// The result for each space.
+    pub spaces: Vec<Loaded>,
+    /// The number of pins that were added.
+    pub added_pins: usize,
+    /// The number of pins that only a restore would add.
+    pub skipped_pins: usize,
+}
+
+impl<'a> Backup<'a> {
+    /// Reads a dump that is meant for `store`. `space` works as in [`Store::load`].
+    pub fn read(store: &'a Store, input: &mut dyn BufRead, space: Option<&str>) -> Result<Self> {
+        let mut dumps = store.read_dumps(input, space)?;
+        let settings = dumps.settings()?;
+        let has_authors = settings.iter().any(is_author);
+        let pins = Pins::among(settings);
+        if !pins.is_empty() {
+            dumps.skip_settings();
+        }
+        Ok(Self {
+            store,
+            dumps,
+            is_one_space: space.is_some(),
+            has_authors,
+            pins,
+        })
+    }
+
+    /// Returns a warning if the dump is of another memory than the one that it is loaded into.
+    pub fn origin_warning(&self) -> Option<String> {
+        let shared_id = shared_id(self.store);
+        let origin = match (self.find_origin(shared_id.as_deref()), &shared_id) {
+            (Some(origin), _) => origin,
+            (None, None) if self.has_authors => "a shared memory".into(),
+            (None, Some(_)) if !self.pins.is_empty() => "a personal memory".into(),
+            (None, _) => return None,
+        };
+        let effect = match shared_id {
+            Some(_) => "discloses it to all members of this shared memory",
+            None => "copies it into your personal memory",
+        };
+        Some(format!(
+            "the dump has data of {origin}, and loading {effect}"
+        ))
+    }
+
+    /// Describes the memory on this machine that has more of the dump's events than any other,
+    /// unless that is the destination. Skips memories that cannot be read.
+    fn find_origin(&self, shared_id: Option<&str>) -> Option<String> {
+        let open = |directory| Store::options().shared().create(false).open(directory).ok();
+        let own_directory = self.store.status().ok()?.folder?;
+        let (directory, personal) = match shared_id {
+            Some(id) => {
+                let directory = personal_directory_of(&own_directory, id)?;
+                (directory, open(directory.to_owned())?)
+            }
+            None => (own_directory.as_path(), self.store.clone()),
+        };
+
+        let listed = SharedMemories::new(&personal, directory)
+            .list()
+            .unwrap_or_default();
+        let others = listed
+            .into_iter()
+            .filter(|memory| Some(memory.id.as_str()) != shared_id);
+        let others = others.filter_map(|memory| {
+            Some((
+                format!("the shared memory \"{}\"", memory.name),
+                open(memory.directory)?,
+            ))
+        });
+
+        let mut origin = None;
+        let mut most = self.known_events(self.store);
+        for (name, store) in [("your personal memory".into(), personal)]
+            .into_iter()
+            .chain(others)
+        {
+            let known = self.known_events(&store);
+            if known > most {
+                (origin, most) = (Some(name), known);
+            }
+        }
+        origin
+    }
+
+    /// Counts the events of the dump that `store` has, in their source or destination space.
+    fn known_events(&self, store: &Store) -> u64 {
+        let mut count = 0;
+        for (from, to, mut versions) in self.dumps.spaces() {
+            let mut known = Versions::default();
+            for space in [from, to.as_str()]
+                .into_iter()
+                .flat_map(|name| store.existing_space(name))
+            {
+                known.merge(&space.replication().versions().unwrap_or_default());
+            }
+            versions.intersect(&known);
+            count += versions.missing_in(&Versions::default());
+        }
+        count
+    }
+
+    /// Stores the dump like [`Store::load`], or like [`Store::restore`]. Replaces no pin, and adds
+    /// none to a shared memory.
+    pub fn load(self, is_restore: bool) -> Result<Report> {
+        let has_history = self
+            .dumps
+            .spaces()
+            .any(|(.., versions)| versions != Versions::default());
+        let adds_pins = is_restore || has_history && self.known_events(self.store) == 0;
+        let only = self.dumps.spaces().next().filter(|_| self.is_one_space);
+        let only = only.map(|(from, to, _)| (from.to_owned(), to.clone()));
+
+        let spaces = if is_restore {
+            self.dumps.restore()?
+        } else {
+            self.dumps.load()?
+        };
+        let mut report = Report {
+            spaces,
+            ..Report::default()
+        };
+        if self.pins.is_empty() || self.store.cluster().shared_key()?.is_some() {
+            return Ok(report);
+        }
+
+        let pins = pins_to_add(&self.pins, self.store, only)?;
+        if !adds_pins {
+            report.skipped_pins = pins.len();
+        } else if !pins.is_empty() {
+            report.added_pins = pins.len();
+            restore_pins(self.store, pins)?;
+        }
+        Ok(report)
+    }
+}
+
+/// A personal store can be used without access to its key file.
+fn shared_id(store: &Store) -> Option<String> {
+    Some(store.cluster().shared_key().ok()??.id())
+}
+
+/// Returns those of `pins` that `store` lacks. `only` selects one space, by its names in the dump
+/// and in the store.
+fn pins_to_add(
+    pins: &Pins,
+    store: &Store,
+    only: Option<(String, SpaceName)>,
+) -> Result<Vec<Observation>> {
+    let mut selected = Vec::new();
+    if let Some((from, to)) = only {
+        // The id of a pin depends on the name of its fact's space.
+        let space = store.existing_space(to)?;
+        let (old, new) = (
+            pins.of(&Store::in_memory()?.space(from)?)?,
+            pins.of(&space)?,
+        );
+        for fact in space.inspect().ids()? {
+            if let Some(pin) = pins.patterns().get(old.id(fact.as_str()).as_str()) {
+                selected.push((new.id(fact.as_str()), pin));
+            }
+        }
+    } else {
+        selected.extend(
+            pins.patterns()
+                .iter()
+                .map(|(id, pin)| (id.to_string(), pin)),
+        );
+    }
+
+    let present = Pins::read(store)?;
+    selected.retain(|(id, _)| !present.patterns().contains_key(id.as_str()));
+    let copies = selected
+        .into_iter()
+        .map(|(id, pin)| Observation::new(id).episodes(&pin.episodes));
+    Ok(copies.collect())
+}
+
+/// Returns the ids of the pins that `dump` has and `store` lacks. Each comes with the space and id
+/// of its fact, unless that is deleted or in a shared memory.
+pub fn missing_pins(
+    dump: &Store,
+    store: &Store,
+) -> Result<BTreeMap<PatternId, Option<(SpaceName, PatternId)>>> {
+    let pins = Pins::read(dump)?;
+    if pins.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+
+    let present = Pins::read(store)?;
+    let ids = pins
+        .patterns()
+        .keys()
+        .filter(|id| !present.patterns().contains_key(*id));
+    let mut missing: BTreeMap<_, _> = ids.map(|id| (id.clone(), None)).collect();
+    for name in dump.spaces()? {
+        let space = dump.existing_space(&name)?;
+        let pins = pins.of(&space)?;
+        for fact in space.inspect().ids()? {
+            if let Some(target) = missing.get_mut(pins.id(fact.as_str()).as_str()) {
+                *target = Some((name.clone(), fact));
+            }
+        }
+    }
+    Ok(missing)
+}

@@ -108,7 +108,8 @@ impl Memory {
     pub fn of(archive: Arc<dyn Archive>, archived: BTreeMap<Key, (Position, Digest)>) -> Self {
         Self {
             archive: Some(archive),
-            archived,
+            // Ascending inserts leave the nodes of a B-tree half empty, and `collect` fills them.
+            archived: archived.into_iter().collect(),
             ..Self::default()
         }
     }

@@ -112,9 +112,16 @@ impl<S: Storage + ?Sized> Replica<S> {
 
         let mut rows = Vec::new();
         let mut patterns = catch_up.patterns.range(next..).map(|(key, _)| *key);
-        for key in patterns.by_ref().take(count) {
-            self.merge_pattern(key, catch_up, &mut rows)?;
+        let merged: Vec<Key> = patterns.by_ref().take(count).collect();
+        for key in &merged {
+            self.merge_pattern(*key, catch_up, &mut rows)?;
         }
+        // Merged patterns take the place of their fetched states, in memory and in the index.
+        let fetched = merged
+            .into_iter()
+            .filter(|key| self.fetched.remove(key).is_some());
+        rows.push(IndexChange::ForgetFetched(fetched.collect()));
+
         self.merge = patterns.next().map(|next| Merge {
             record: position,
             next,

@@ -156,7 +156,7 @@
     allow(dead_code, unused_imports)
 )]
 
-// The `internals` feature exposes private modules to tests and benchmarks.
+// The `internals` feature exposes private modules to tests.
 mod beliefs;
 mod compat;
 #[cfg(feature = "exchange")]

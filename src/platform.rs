@@ -40,10 +40,8 @@ pub const CAN_DIAL_FROM_LISTEN_PORT: bool = cfg!(unix);
 
 /// The start of the name of a [`replacement_file`]. Unlike the prefixes of earlier versions, it is
 /// safe to look for among a user's own files.
-pub const REPLACEMENT_PREFIX: &str = ".tmp-consilience-unfinished-";
-/// The prefixes that any version has used for temporary files in a store's directories.
-pub const TEMPORARY_PREFIXES: [&str; 3] = [REPLACEMENT_PREFIX, ".tmp", ".consilience-"];
-/// The number of random letters and digits that follow such a prefix.
+const REPLACEMENT_PREFIX: &str = ".tmp-consilience-unfinished-";
+/// The number of random letters and digits that follow the prefix.
 const RANDOM_CHARS: usize = 6;
 
 /// Fills `buffer` from a position of the file.
@@ -107,7 +105,7 @@ pub fn temporary_file(
 }
 
 /// Creates a [`temporary_file`] for content that may be secret. The file is locked while it is
-/// open, which tells it apart from the [`leftovers`] of a crash.
+/// open, which tells it apart from the leftovers of a crash.
 pub fn replacement_file(directory: &Path, visibility: Visibility) -> io::Result<NamedTempFile> {
     let mut builder = tempfile::Builder::new();
     builder.prefix(REPLACEMENT_PREFIX).rand_bytes(RANDOM_CHARS);
@@ -117,18 +115,17 @@ pub fn replacement_file(directory: &Path, visibility: Visibility) -> io::Result<
     Ok(file)
 }
 
-/// Lists the temporary files with one of `prefixes` whose writer has died. Earlier versions do not
-/// lock their files, so the caller needs the directory's lock to delete those.
-pub fn leftovers(directory: &Path, prefixes: &[&str]) -> Vec<PathBuf> {
+/// Lists each [`replacement_file`] whose writer has died.
+fn leftovers(directory: &Path) -> Vec<PathBuf> {
     let is_random = |rest: &str| {
         rest.len() == RANDOM_CHARS && rest.bytes().all(|byte| byte.is_ascii_alphanumeric())
     };
     let is_leftover = |entry: &fs::DirEntry| -> io::Result<bool> {
         let name = entry.file_name();
-        let mut rests = prefixes
-            .iter()
-            .filter_map(|prefix| name.to_str()?.strip_prefix(prefix));
-        if !rests.any(is_random) || !entry.file_type()?.is_file() {
+        let rest = name
+            .to_str()
+            .and_then(|name| name.strip_prefix(REPLACEMENT_PREFIX));
+        if !rest.is_some_and(is_random) || !entry.file_type()?.is_file() {
             return Ok(false);
         }
         // The writer of an empty file may be about to lock it.
@@ -143,9 +140,9 @@ pub fn leftovers(directory: &Path, prefixes: &[&str]) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Deletes the [`leftovers`] in a directory, and logs a warning for each that remains.
-pub fn remove_leftovers(directory: &Path, prefixes: &[&str]) {
-    for path in leftovers(directory, prefixes) {
+/// Deletes each [`replacement_file`] whose writer has died, and logs a warning if that fails.
+pub fn remove_leftovers(directory: &Path) {
+    for path in leftovers(directory) {
         if let Err(error) = remove_file(&path)
             && error.kind() != io::ErrorKind::NotFound
         {

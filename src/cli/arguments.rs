@@ -382,8 +382,8 @@ pub enum Verb {
     Root(Source),
     /// List the patterns that differ between two stores or dumps
     ///
-    /// If A is a dump, compares all of its spaces, thresholds and pins, which previews `load
-    /// --restore`. If A is a store, or with --space, compares one space.
+    /// If A is a dump and B a store, previews `load --restore`: compares the dump's spaces,
+    /// thresholds and pins. Otherwise, or with --space, compares one space.
     #[command(
         after_help = "The difference \"who wrote it\" means that the content is equal but came from \
                       different writes, for example after a restore."

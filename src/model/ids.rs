@@ -303,6 +303,12 @@ impl SpaceName {
         ))
     }
 
+    /// Returns the name under which a dump holds private settings. A load skips them, also in
+    /// earlier versions, because the name looks like that of a membership space.
+    pub(crate) fn private_settings() -> Self {
+        Self::membership_space(Digest(Default::default()))
+    }
+
     /// Returns whether the name starts with a dot, which marks local-only and internal spaces.
     pub fn is_local(&self) -> bool {
         self.0.starts_with('.')

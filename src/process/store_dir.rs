@@ -137,7 +137,7 @@ impl StoreDir {
         // Read again under the lock, since another process may have created the store.
         let stored = read_format(directory)?;
         if stored.is_some() && !is_read_only {
-            platform::remove_leftovers(directory, &platform::TEMPORARY_PREFIXES);
+            platform::remove_leftovers(directory);
         }
 
         let is_in_place = stored

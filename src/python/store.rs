@@ -508,6 +508,9 @@ impl Store {
         if let Some(warning) = warning {
             warn(&warning)?;
         }
+        if report.skipped_pins > 0 {
+            warn("the dump has pins that the store lacks: only `restore=True` adds them")?;
+        }
         let loaded = report.spaces;
 
         let sum = |count: fn(&Loaded) -> usize| loaded.iter().map(count).sum::<usize>();

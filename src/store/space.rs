@@ -29,7 +29,7 @@ pub struct Space {
     pub(crate) store: Store,
     pub(crate) name: SpaceName,
     /// The first error from a queued write since the last flush.
-    pub(super) queued_error: Arc<Mutex<Option<Error>>>,
+    pub(crate) queued_error: Arc<Mutex<Option<Error>>>,
 }
 
 impl Store {

@@ -46,9 +46,13 @@ impl Store {
         let store = Self::new(Access::private(local), Mode::ReadWrite);
 
         let Dumps {
-            selected, spool, ..
+            selected,
+            skipped,
+            spool,
+            ..
         } = store.read_dumps(input, None)?;
-        for dump in selected {
+        let private = skipped.into_iter().filter(Dump::is_private);
+        for dump in selected.into_iter().chain(private) {
             if writer.space(&dump.loaded.space).is_some() {
                 store.merge(dump, &spool)?;
                 continue;
@@ -77,6 +81,20 @@ impl Store {
             })?;
         }
         Ok(store)
+    }
+
+    /// Creates a temporary space for settings that must not reach other nodes through a backup.
+    /// Loads skip its dump, but [`Dumps::settings`] and [`Store::from_dump`] read it.
+    #[doc(hidden)]
+    pub fn private_settings() -> Result<Space> {
+        let name = SpaceName::private_settings();
+        let local = Local::with_log(TemporaryFiles::on_disk())?;
+        local.writer.create_space(&name)?;
+        Ok(Space {
+            store: Self::new(Access::private(local), Mode::ReadWrite),
+            name,
+            queued_error: Arc::default(),
+        })
     }
 
     /// Merges dumps into their spaces.
@@ -144,7 +162,7 @@ impl Store {
             // include it in their dumps.
             dumps
                 .into_iter()
-                .partition(|dump| !dump.loaded.space.is_membership_space())
+                .partition(|dump| !dump.loaded.space.is_membership_space() && !dump.is_private())
         };
 
         // Refuse before the first space is merged, so that the input is not half loaded.
@@ -235,7 +253,7 @@ impl Dumps<'_> {
         let name = SpaceName::settings();
         let dumps = self.selected.iter().chain(&self.skipped);
         dumps
-            .filter(|dump| dump.from == name.as_str())
+            .filter(|dump| dump.from == name.as_str() || dump.is_private())
             .flat_map(|dump| dump.patterns.values())
             .map(|(at, _)| self.pattern(*at))
             .collect()
@@ -394,14 +412,23 @@ impl Dump {
             return Err(Error::new(ErrorKind::Format, what));
         }
         let loaded = Loaded::new(SpaceName::new(space.unwrap_or(&from))?, 0);
-        Ok(Self {
+        let mut dump = Self {
             loaded,
             from,
             patterns: BTreeMap::new(),
             versions: Versions::default(),
             hashes: BTreeMap::new(),
             forks: BTreeSet::new(),
-        })
+        };
+        if space.is_none() && dump.is_private() {
+            dump.loaded.space = SpaceName::settings();
+        }
+        Ok(dump)
+    }
+
+    /// Returns whether these are private settings, which only [`Store::from_dump`] stores.
+    fn is_private(&self) -> bool {
+        self.from == SpaceName::private_settings().as_str()
     }
 
     /// Reads the lines after the header and validates them against the last line.

@@ -1,4 +1,4 @@
-//! The `diff` command. With a dump as its first argument, it also previews a restore, so it covers
+//! The `diff` command. The comparison of a dump with a store previews a restore, so it covers
 //! everything that `load --restore` takes from the dump.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,7 +6,7 @@ use std::io;
 use std::path::Path;
 
 use consilience::{Space, Store};
-use consilience_memory::backup::{missing_authors, missing_pins};
+use consilience_memory::backup::{missing_authors, missing_pins, shared_id};
 use consilience_memory::support::store::{DEFAULT_SPACE, shared_spaces};
 use itertools::Itertools;
 use serde_json::{Value, json};
@@ -29,7 +29,8 @@ const COMPARED_FIELDS: [&str; 7] = [
 
 pub fn diff(a: &Path, b: &Path, cli: &Cli) -> Result<()> {
     let (first, second) = (read(a)?, read(b)?);
-    let is_whole_dump = is_dump(a) && named_space(cli).is_none();
+    let is_preview = is_dump(a) && !is_dump(b);
+    let is_whole_dump = is_preview && named_space(cli).is_none();
     let pairs = if is_whole_dump {
         pair_spaces(&first, &second, cli).context(b.display())?
     } else {
@@ -57,17 +58,28 @@ pub fn diff(a: &Path, b: &Path, cli: &Cli) -> Result<()> {
             .map(lines)
             .transpose()
             .context(b.display())?;
+        // Local spaces differ between nodes that are in sync.
+        let is_losses_only = is_whole_dump && !all.iter().any(|name| *name == ours.name());
         rows.extend(pattern_rows(
             ours.name(),
+            is_losses_only,
             &our_lines,
             &their_lines.unwrap_or_default(),
         ));
-        if is_dump(a) {
+        if is_preview {
             rows.extend(threshold_row(ours, theirs.as_ref())?);
         }
     }
-    if is_dump(a) {
-        rows.extend(setting_rows(&first, &second, named_space(cli).as_deref())?);
+    if is_preview {
+        let renamed = pairs.iter().find_map(|(ours, theirs)| {
+            let theirs = theirs
+                .as_ref()
+                .filter(|theirs| theirs.name() != ours.name())?;
+            Some((ours.name().to_owned(), theirs))
+        });
+        let (from, to) = renamed.unzip();
+        let only = named_space(cli).or(from);
+        rows.extend(setting_rows(&first, &second, only.as_deref(), to)?);
     }
 
     let is_equal = rows.is_empty();
@@ -92,7 +104,8 @@ fn pair_spaces(dump: &Store, other: &Store, cli: &Cli) -> Result<Vec<(Space, Opt
             && !is_dropped(other, name.as_str())
             && let Ok(theirs) = space(cli, other)
         {
-            say!("compared the space \"{name}\" with \"{}\"", theirs.name());
+            let to = theirs.name();
+            say!("compared the space \"{name}\" with \"{to}\": a restore needs `--space {to}`");
             Some(theirs)
         } else {
             None
@@ -102,12 +115,14 @@ fn pair_spaces(dump: &Store, other: &Store, cli: &Cli) -> Result<Vec<(Space, Opt
     Ok(pairs)
 }
 
-fn row(space: Option<&str>, pattern: &str, difference: &str) -> Value {
+fn row(space: Option<&str>, pattern: Option<&str>, difference: &str) -> Value {
     json!({ "pattern": pattern, "difference": difference, "space": space })
 }
 
+/// `is_losses_only` leaves out the patterns to which a restore of `a` has nothing to add.
 fn pattern_rows(
     name: &str,
+    is_losses_only: bool,
     a: &BTreeMap<String, Value>,
     b: &BTreeMap<String, Value>,
 ) -> Vec<Value> {
@@ -121,15 +136,19 @@ fn pattern_rows(
                     .filter(|field| a[field] != b[field])
                     .collect();
                 if differing.is_empty() {
+                    if is_losses_only {
+                        continue;
+                    }
                     "who wrote it".into()
                 } else {
                     differing.join(", ")
                 }
             }
             (Some(_), None) => "only in the first".into(),
+            _ if is_losses_only => continue,
             _ => "only in the second".into(),
         };
-        rows.push(row(Some(name), pattern, &difference));
+        rows.push(row(Some(name), Some(pattern), &difference));
     }
     rows
 }
@@ -149,28 +168,34 @@ fn threshold_row(dumped: &Space, other: Option<&Space>) -> Result<Option<Value>>
     if a.total_cmp(&b).is_eq() {
         return Ok(None);
     }
-    let difference = format!("{a} in the first, {b} in the second");
-    Ok(Some(row(
-        Some(dumped.name()),
-        "(belief threshold)",
-        &difference,
-    )))
+    let difference = format!("belief threshold {a} in the first, {b} in the second");
+    Ok(Some(row(Some(dumped.name()), None, &difference)))
 }
 
-/// Lists the pins and authors that only the dump has. `only` limits the pins to one space.
-fn setting_rows(dump: &Store, other: &Store, only: Option<&str>) -> Result<Vec<Value>> {
+/// Lists the authors that a shared store lacks, or the pins that a personal store lacks. `only`
+/// limits the pins to one space, and `renamed` is its destination if that has another name.
+fn setting_rows(
+    dump: &Store,
+    store: &Store,
+    only: Option<&str>,
+    renamed: Option<&Space>,
+) -> Result<Vec<Value>> {
     let mut rows = Vec::new();
-    for fact in missing_pins(dump, other)?.values() {
-        let (space, fact) = match fact {
-            Some((space, fact)) => (Some(space.as_str()), fact.as_str()),
-            None => (None, "(a shared or deleted fact)"),
-        };
-        if only.is_none() || only == space {
-            rows.push(row(space, fact, "pinned only in the first"));
+    if shared_id(store).is_some() {
+        for name in missing_authors(dump, store)?.values() {
+            rows.push(row(None, None, &format!("author {name} only in the first")));
         }
+        return Ok(rows);
     }
-    for name in missing_authors(dump, other)?.values() {
-        rows.push(row(None, &format!("(author {name})"), "only in the first"));
+
+    for fact in missing_pins(dump, store, renamed)?.values() {
+        let ids = fact
+            .as_ref()
+            .map(|(space, id)| (space.as_str(), id.as_str()));
+        let (space, id) = ids.unzip();
+        if only.is_none() || only == space {
+            rows.push(row(space, id, "pinned only in the first"));
+        }
     }
     Ok(rows)
 }

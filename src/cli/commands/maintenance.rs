@@ -126,7 +126,7 @@ pub fn load(options: &Load, cli: &Cli) -> Result<()> {
 
     let store = open_or_create(cli)?;
     let checked = selected::as_shared(&store, cli)?
-        .map(|memory| review_upload(&memory, options, cli))
+        .map(|memory| review_upload(&store, &memory, options, cli))
         .transpose()?;
     let space = cli.space.as_deref();
     let skips_authors = !options.as_observations && (options.restore || space.is_some());
@@ -219,13 +219,19 @@ fn load_file(
     }
     if report.skipped_pins > 0 {
         let count = report.skipped_pins;
-        say!("{name}: pins that are only in the dump: {count}. `load --restore` adds them");
+        let hint = "`load --restore` adds them, and anything else that was removed since";
+        say!("{name}: pins that are only in the dump: {count}. {hint}");
     }
     Ok(report.spaces)
 }
 
 /// Checks the files for secrets, asks the user to confirm their upload, and returns their content.
-fn review_upload(memory: &SharedMemory, options: &Load, cli: &Cli) -> Result<Vec<Vec<u8>>> {
+fn review_upload(
+    store: &Store,
+    memory: &SharedMemory,
+    options: &Load,
+    cli: &Cli,
+) -> Result<Vec<Vec<u8>>> {
     let contents = upload::read_checked(memory.space(), &options.files)?;
 
     let files = options
@@ -236,6 +242,17 @@ fn review_upload(memory: &SharedMemory, options: &Load, cli: &Cli) -> Result<Vec
     let name = selected::name(memory, cli);
     say!("this uploads everything in {files} to all members of the shared memory \"{name}\"");
     if !options.as_observations {
+        let mut spaces = BTreeSet::new();
+        for content in &contents {
+            // The load reports an invalid file, and uploads nothing of it.
+            if let Ok(dumps) = store.read_dumps(&mut content.as_slice(), cli.space.as_deref()) {
+                let replicated = dumps.spaces().filter(|(_, to, _)| !to.is_local());
+                spaces.extend(replicated.map(|(from, ..)| format!("\"{from}\"")));
+            }
+        }
+        if !spaces.is_empty() {
+            say!("spaces to upload: {}", spaces.iter().join(", "));
+        }
         say!(
             "a dump includes history, such as who wrote what and when, and can include deleted text"
         );

@@ -5,7 +5,7 @@ use std::io;
 use std::marker::PhantomData;
 use std::path::{Path, PathBuf};
 
-use consilience::platform::{self, TEMPORARY_PREFIXES};
+use consilience::platform;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -59,9 +59,7 @@ impl<T: Serialize + DeserializeOwned + Default> StateFile<T> {
 
     /// Deletes the copies that interrupted writes have left. Does not wait for the lock.
     pub fn remove_leftovers(&self) {
-        if !platform::leftovers(self.directory(), &TEMPORARY_PREFIXES).is_empty() {
-            drop(DirectoryLock::try_acquire(self.directory()));
-        }
+        platform::remove_leftovers(self.directory());
     }
 
     fn directory(&self) -> &Path {
@@ -128,7 +126,7 @@ impl DirectoryLock {
     }
 
     fn locked(file: File, directory: &Path) -> Self {
-        platform::remove_leftovers(directory, &TEMPORARY_PREFIXES);
+        platform::remove_leftovers(directory);
         Self(file)
     }
 

@@ -2,13 +2,13 @@
 //!
 //! [`Store::dump`] leaves out the settings space, which holds members and encrypted keys. A backup
 //! adds copies of two kinds of settings: a shared memory's authors, and a personal memory's pins.
-//! The copies are new events, so merging them would undo the removal of a pin. A plain load
-//! therefore adds pins only to a store that has none of the backup's history.
+//! The copies are new events, so merging them would undo the removal of a pin. Only a restore
+//! therefore adds pins. Authors are never removed, so any load into a shared memory adds them.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, Write};
 
-use consilience::{Dumps, Loaded, Observation, PatternId, SpaceName, Store, Versions};
+use consilience::{Dumps, Loaded, Observation, PatternId, Space, SpaceName, Store, Versions};
 
 use super::sharing::SharedMemories;
 pub use super::sharing::authors::missing_authors;
@@ -17,6 +17,7 @@ use super::sharing::registry::personal_directory_of;
 use crate::error::{ErrorKind, Result};
 use crate::facts::restore_pins;
 use crate::graph::pins::Pins;
+use crate::support::store::DEFAULT_SPACE;
 
 /// Writes all spaces of `store`, and its authors or pins. Returns warnings about settings that
 /// cannot be read, which must not prevent a backup.
@@ -24,7 +25,13 @@ pub fn write(store: &Store, output: &mut dyn Write) -> Result<Vec<String>> {
     store.dump(output)?;
 
     let mut warnings = Vec::new();
-    match dump_authors(store, output) {
+    // An earlier version may have loaded authors into a personal store.
+    let authors = if is_personal(store) {
+        Ok(())
+    } else {
+        dump_authors(store, output)
+    };
+    match authors {
         Err(error) if error.kind() == ErrorKind::Store(consilience::ErrorKind::Damaged) => {
             warnings.push(format!(
                 "the dump leaves out the names of the authors: {error}"
@@ -33,10 +40,15 @@ pub fn write(store: &Store, output: &mut dyn Write) -> Result<Vec<String>> {
         result => result?,
     }
     match Pins::read(store) {
+        Ok(pins) if pins.is_empty() => {}
         Ok(pins) => {
+            if store.spaces()?.is_empty() {
+                // A load into a named space can take the first dump, which must not be the pins.
+                Store::in_memory()?.space(DEFAULT_SPACE)?.dump(output)?;
+            }
             let pins = pins.patterns().values();
             let copies = pins.map(|pin| Observation::new(&pin.id).episodes(&pin.episodes));
-            dump_settings(copies.collect(), output)?;
+            dump_settings(&Store::private_settings()?, copies.collect(), output)?;
         }
         Err(error) => warnings.push(format!("the dump leaves out the pins: {error}")),
     }
@@ -70,7 +82,7 @@ impl<'a> Backup<'a> {
         let settings = dumps.settings()?;
         let has_authors = settings.iter().any(is_author);
         let pins = Pins::among(settings);
-        if !pins.is_empty() {
+        if shared_id(store).is_none() {
             dumps.skip_settings();
         }
         Ok(Self {
@@ -157,14 +169,9 @@ impl<'a> Backup<'a> {
         count
     }
 
-    /// Stores the dump like [`Store::load`], or like [`Store::restore`]. Replaces no pin, and adds
-    /// none to a shared memory.
+    /// Stores the dump like [`Store::load`], or like [`Store::restore`]. A restore into a
+    /// personal memory also adds the missing pins.
     pub fn load(self, is_restore: bool) -> Result<Report> {
-        let has_history = self
-            .dumps
-            .spaces()
-            .any(|(.., versions)| versions != Versions::default());
-        let adds_pins = is_restore || has_history && self.known_events(self.store) == 0;
         let only = self.dumps.spaces().next().filter(|_| self.is_one_space);
         let only = only.map(|(from, to, _)| (from.to_owned(), to.clone()));
 
@@ -182,7 +189,7 @@ impl<'a> Backup<'a> {
         }
 
         let pins = pins_to_add(&self.pins, self.store, only)?;
-        if !adds_pins {
+        if !is_restore {
             report.skipped_pins = pins.len();
         } else if !pins.is_empty() {
             report.added_pins = pins.len();
@@ -192,8 +199,15 @@ impl<'a> Backup<'a> {
     }
 }
 
-/// A personal store can be used without access to its key file.
-fn shared_id(store: &Store) -> Option<String> {
+/// Returns false for an opened dump, and if the store's key cannot be read.
+fn is_personal(store: &Store) -> bool {
+    matches!(store.cluster().shared_key(), Ok(None))
+        && store.status().is_ok_and(|status| status.folder.is_some())
+}
+
+/// Returns the id of the shared memory that `store` holds. An unreadable key gives `None`, because
+/// a personal store can be used without access to its key file.
+pub fn shared_id(store: &Store) -> Option<String> {
     Some(store.cluster().shared_key().ok()??.id())
 }
 
@@ -234,10 +248,12 @@ fn pins_to_add(
 }
 
 /// Returns the ids of the pins that `dump` has and `store` lacks. Each comes with the space and id
-/// of its fact, unless that is deleted or in a shared memory.
+/// of its fact, unless that is deleted or in a shared memory. `renamed` is the destination of a
+/// restore under another name.
 pub fn missing_pins(
     dump: &Store,
     store: &Store,
+    renamed: Option<&Space>,
 ) -> Result<BTreeMap<PatternId, Option<(SpaceName, PatternId)>>> {
     let pins = Pins::read(dump)?;
     if pins.is_empty() {
@@ -250,11 +266,18 @@ pub fn missing_pins(
         .keys()
         .filter(|id| !present.patterns().contains_key(*id));
     let mut missing: BTreeMap<_, _> = ids.map(|id| (id.clone(), None)).collect();
+    let renamed = renamed.map(|space| present.of(space)).transpose()?;
     for name in dump.spaces()? {
         let space = dump.existing_space(&name)?;
         let pins = pins.of(&space)?;
         for fact in space.inspect().ids()? {
-            if let Some(target) = missing.get_mut(pins.id(fact.as_str()).as_str()) {
+            let id = pins.id(fact.as_str());
+            if renamed
+                .as_ref()
+                .is_some_and(|pins| pins.has_id(fact.as_str()))
+            {
+                missing.remove(id.as_str());
+            } else if let Some(target) = missing.get_mut(id.as_str()) {
                 *target = Some((name.clone(), fact));
             }
         }

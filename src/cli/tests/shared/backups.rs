@@ -75,6 +75,7 @@ fn the_preview_lists_every_space_threshold_and_pin_of_a_restore() {
     directory.ok("a dump --all -o all");
     directory.ok("a diff all a");
     directory.ok("a diff one a");
+    directory.ok("a diff all one");
 
     let differences = |line| -> Vec<String> {
         let [rows, _] = directory.run(1, line);
@@ -84,7 +85,7 @@ fn the_preview_lists_every_space_threshold_and_pin_of_a_restore() {
     };
     let expected = [
         "work: only in the first",
-        "work: 0.93 in the first, 0.85 in the second",
+        "work: belief threshold 0.93 in the first, 0.85 in the second",
         "default: pinned only in the first",
     ];
     assert_eq!(differences("b diff --json all b"), expected);
@@ -93,12 +94,15 @@ fn the_preview_lists_every_space_threshold_and_pin_of_a_restore() {
         expected[2..]
     );
 
+    let [rows, _] = directory.run(1, "b diff --json all b");
+    assert!(json(rows.lines().nth(1).unwrap())["pattern"].is_null());
+
     directory.ok("b load --restore all");
     assert_eq!(differences("b diff --json all b"), ["work: who wrote it"]);
 }
 
 #[test]
-fn every_kind_of_load_keeps_pins_and_the_threshold() {
+fn every_kind_of_load_keeps_the_threshold_and_a_restore_adds_the_pins() {
     let directory = Directory::new();
     directory.ok("a beliefs --set-threshold 0.93");
     directory.ok("a dump --all -o all");
@@ -111,16 +115,28 @@ fn every_kind_of_load_keeps_pins_and_the_threshold() {
         ("e", " --restore", "default", "0.7"),
     ] {
         directory.ok(&format!("{store} load all{options}"));
-        assert_eq!(directory.pinned(store, space), ["tea"], "{store}");
-        let space = Store::open(directory.path(store))
+        let opened = Store::open(directory.path(store))
             .unwrap()
             .space(space)
             .unwrap();
         assert_eq!(
-            space.inspect().belief_threshold().unwrap().to_string(),
+            opened.inspect().belief_threshold().unwrap().to_string(),
             threshold
         );
+        drop(opened);
+
+        if options != " --restore" {
+            assert!(directory.pinned(store, space).is_empty(), "{store}");
+            directory.ok(&format!("{store} load all{options} --restore"));
+        }
+        assert_eq!(directory.pinned(store, space), ["tea"], "{store}");
     }
+    directory.ok("b diff all b");
+    assert!(
+        directory
+            .ok("d diff all d")
+            .contains("needs `--space renamed`")
+    );
 }
 
 #[test]
@@ -128,6 +144,10 @@ fn only_a_restore_brings_back_a_removed_pin() {
     let directory = Directory::new();
     directory.ok("a dump --all -o all");
     directory.ok("a pin --remove tea");
+
+    directory.ok("a dump --all -o newer");
+    directory.ok("b load all newer");
+    assert!(directory.pinned("b", "default").is_empty());
 
     assert!(directory.ok("a load all").contains("--restore"));
     assert!(directory.pinned("a", "default").is_empty());
@@ -146,9 +166,12 @@ fn pins_stay_out_of_shared_memories_and_of_dumps_of_one_space() {
     let ids = settings(Store::from_dump(&mut dump.as_slice()).unwrap());
     assert_eq!(ids.len(), 2, "only the pins, and no keys: {ids:?}");
 
-    directory.ok("a --memory team load all --yes");
+    let said = directory.ok("a --memory team load all --yes");
+    assert!(said.contains("spaces to upload: \"default\"\n"), "{said}");
     directory.ok("a --memory team load all --yes --restore");
-    let shared = settings(Store::open(directory.team()).unwrap());
+    let team = Store::open(directory.team()).unwrap();
+    team.load(&mut dump.as_slice(), None).unwrap();
+    let shared = settings(team);
     assert!(ids.iter().all(|pin| !shared.contains(pin)));
     for line in ["a dump", "a --memory team dump --all"] {
         assert!(!directory.ok(line).contains("pin-"), "{line}");
@@ -188,6 +211,36 @@ fn loading_the_dump_of_another_memory_warns() {
 }
 
 #[test]
+fn authors_stay_out_of_a_personal_memory() {
+    let directory = Directory::with_team();
+    directory.ok("a --memory team dump --all -o team");
+    directory.ok("b load --restore team");
+    assert!(!directory.run(1, "b diff team b")[0].contains("author"));
+
+    // Earlier versions load the authors, as the library does.
+    let dump = fs::read(directory.path("team")).unwrap();
+    let store = Store::open(directory.path("b")).unwrap();
+    store.load(&mut dump.as_slice(), None).unwrap();
+    drop(store);
+    directory.ok("b dump --all -o own");
+    assert!(!directory.ok("b load own").contains("warning"));
+}
+
+#[test]
+fn the_preview_lists_only_the_losses_of_a_local_space() {
+    let directory = Directory::new();
+    directory.ok("a --space .local cite rain 1");
+    directory.ok("a dump --all -o all");
+    directory.ok("a --space .local cite snow 1");
+    directory.ok("a diff all a");
+
+    directory.ok("a --space .local remove rain");
+    assert!(directory.run(1, "a diff all a")[0].contains("rain"));
+    directory.ok("a load --restore all");
+    directory.ok("a diff all a");
+}
+
+#[test]
 fn the_temporary_files_of_dead_processes_are_deleted() {
     let directory = Directory::with_team();
     let write = |path: PathBuf| {
@@ -210,8 +263,8 @@ fn the_temporary_files_of_dead_processes_are_deleted() {
         // The child process of another test may have inherited the file.
         consilience::platform::unlock(&file);
         dead.push(path);
-        dead.extend([".tmpAb3dE9", ".consilience-Ab3dE9"].map(|name| write(parent.join(name))));
-        kept.push(write(parent.join(".tmp-notes")));
+        let names = [".tmpbackup", ".consilience-backup", ".tmp-notes"];
+        kept.extend(names.map(|name| write(parent.join(name))));
         live.push(begin(&parent));
     }
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use consilience::platform::{self, REPLACEMENT_PREFIX};
+use consilience::platform;
 use serde_json::Value;
 
 use super::document::Syntax;
@@ -124,7 +124,7 @@ impl Config {
             .chain([&self.path])
             .filter_map(|file| file.parent())
         {
-            platform::remove_leftovers(directory, &[REPLACEMENT_PREFIX]);
+            platform::remove_leftovers(directory);
         }
     }
 }

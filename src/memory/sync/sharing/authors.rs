@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::io::Write;
 
-use consilience::{Observation, Pattern, Store};
+use consilience::{Observation, Pattern, Space, Store};
 
 use super::members::{Membership, WRITER};
 use crate::error::Result;
@@ -16,17 +16,25 @@ use crate::error::Result;
 /// Writes nothing if there are none. [`Store::load`] loads them together with the facts.
 pub fn dump_authors(store: &Store, output: &mut dyn Write) -> Result<()> {
     let membership = Membership::read(store, None)?;
-    dump_settings(membership.owners().iter().map(record).collect(), output)
+    let settings = Store::in_memory()?.cluster().settings()?;
+    dump_settings(
+        &settings,
+        membership.owners().iter().map(record).collect(),
+        output,
+    )
 }
 
-/// Writes a dump of a settings space that holds only `records`, unless there are none.
-pub fn dump_settings(records: Vec<Observation>, output: &mut dyn Write) -> Result<()> {
+/// Adds `records` to the empty space `settings` and dumps it, unless there are none.
+pub fn dump_settings(
+    settings: &Space,
+    records: Vec<Observation>,
+    output: &mut dyn Write,
+) -> Result<()> {
     if records.is_empty() {
         return Ok(());
     }
 
     // Equal replicas must produce equal dumps.
-    let settings = Store::in_memory()?.cluster().settings()?;
     settings.replication().observe_reproducibly(records)?;
     Ok(settings.dump(output)?)
 }

@@ -87,12 +87,13 @@ impl Writer {
         since: u64,
     ) -> Result<Self> {
         let mut writer = WriterThread::open(files, index, identity, since)?;
-        let is_readable = writer.is_fast_path() || {
+        let is_readable = {
             let disk = lock(&writer.disk);
-            !disk.is_merging() && disk.is_index_complete().unwrap_or(false)
+            !disk.is_merging() && (disk.is_fast_path() || disk.is_index_complete().unwrap_or(false))
         };
         if !is_readable {
             writer.open_trees()?;
+            writer.finish_merges();
         }
 
         let shared = writer.shared.clone();

@@ -341,10 +341,6 @@ impl WriterThread {
         let random = Box::new(|| getrandom::u64().expect("the OS random number generator failed"));
         let mut replica = Replica::open(name.as_str(), self.author, storage, random)?;
         replica.set_cut(self.cut);
-        if !self.is_fast_path() {
-            // The index may have lost steps of a merge whose results readers have already seen.
-            replica.merge_all()?;
-        }
         self.replicas.insert(name.clone(), replica);
         Ok(())
     }

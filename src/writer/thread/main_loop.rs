@@ -103,6 +103,18 @@ impl WriterThread {
         None
     }
 
+    /// Finishes interrupted merges, whose results readers may already have seen before a crash.
+    /// After an error, the main loop retries them.
+    pub fn finish_merges(&mut self) {
+        while !self.merging_spaces.is_empty() {
+            let committed = self.merge_next().and_then(|()| self.commit());
+            self.notify(Vec::new(), &committed);
+            if committed.is_err() {
+                return self.recover();
+            }
+        }
+    }
+
     /// Merges the next batch of the states that a catch-up has fetched.
     fn merge_next(&mut self) -> Result<()> {
         self.touched_spaces.append(&mut self.merging_spaces);

@@ -67,7 +67,7 @@ impl<'a> Scorer<'a> {
             let mut postings = Postings::new(index.live.len());
             for (factor, spelling) in &term.spellings {
                 index.visit_forms(spelling, |strength, list| {
-                    postings.add(strength * factor, list)
+                    postings.add(strength * factor, list);
                 })?;
             }
             let documents = &mut postings.documents;

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use fastrand::Rng;
 use itertools::Itertools;
 
 use super::*;
@@ -13,7 +14,6 @@ use crate::search::index::runs::Sorter;
 use crate::search::index::update::end_of;
 use crate::search::text::bm25::{IDF_EXPONENT, SATURATION};
 use crate::search::text::words::{QueryTerm, Term, TermKind, parse_query, terms};
-use crate::sim::Random;
 use crate::storage::SortedWriter;
 use crate::{Observation, Store};
 
@@ -35,16 +35,20 @@ struct Text {
 type Texts = BTreeMap<usize, Text>;
 
 /// Returns up to `most` words. A higher `skew` favors the frequent ones.
-fn words(random: &mut Random, most: usize, skew: usize) -> String {
-    (0..=random.below(most))
-        .map(|_| WORDS[(0..skew).fold(WORDS.len() - 1, |last, _| random.below(last + 1))])
+fn words(random: &mut Rng, most: usize, skew: usize) -> String {
+    (0..=random.usize(..most))
+        .map(|_| WORDS[(0..skew).fold(WORDS.len() - 1, |last, _| random.usize(..=last))])
         .join(" ")
 }
 
 /// Returns no filter, or some document numbers, including stale ones.
-fn filter(random: &mut Random, numbers: usize) -> Option<FixedBitSet> {
-    let percent = random.pick(&[None, None, Some(3), Some(70)])?;
-    Some((0..numbers).filter(|_| random.percent(percent)).collect())
+fn filter(random: &mut Rng, numbers: usize) -> Option<FixedBitSet> {
+    let percent = random.choice([None, None, Some(3), Some(70)]).unwrap()?;
+    Some(
+        (0..numbers)
+            .filter(|_| random.usize(..100) < percent)
+            .collect(),
+    )
 }
 
 impl Text {
@@ -133,7 +137,7 @@ fn exhaustive_ranking(
 
 /// Changes an index in several rounds, in memory or in its file, and searches it after each.
 fn check(seed: u64) {
-    let random = &mut Random::new(seed);
+    let random = &mut Rng::with_seed(seed);
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("index");
 
@@ -152,16 +156,16 @@ fn check(seed: u64) {
     index.cursor = Some(cursor);
     let mut texts = Texts::new();
     // Short texts tie, and few episodes exceed the size limit.
-    let words_max = random.pick(&[2, 6, 30]);
-    let episodes = random.pick(&[3, 60, 2000]);
+    let words_max = random.choice([2, 6, 30]).unwrap();
+    let episodes = random.choice([3, 60, 2000]).unwrap();
     for changes in [900, 30, 300] {
         let mut sorter = Sorter::new(None, usize::MAX);
-        let ids: BTreeSet<_> = (0..changes).map(|_| random.below(1500)).collect();
+        let ids: BTreeSet<_> = (0..changes).map(|_| random.usize(..1500)).collect();
         for id in ids {
             pattern.id = PatternId::new(&id.to_string()).unwrap();
             index.remove(&pattern.id).unwrap();
             texts.retain(|_, text| text.id != pattern.id);
-            if random.below(10) == 0 {
+            if random.usize(..10) == 0 {
                 continue;
             }
 
@@ -169,8 +173,8 @@ fn check(seed: u64) {
             let terms = terms(&format!("{id} {words}"));
             let text = Text {
                 id: pattern.id.clone(),
-                episodes: (0..random.below(3))
-                    .map(|_| random.below(episodes))
+                episodes: (0..random.usize(..3))
+                    .map(|_| random.usize(..episodes))
                     .collect(),
                 length: 1 + terms
                     .iter()
@@ -191,7 +195,7 @@ fn check(seed: u64) {
                 .unwrap();
         }
 
-        if random.below(3) == 0 {
+        if random.usize(..3) == 0 {
             index.keep_in_memory(&sorter.finish()).unwrap();
         } else {
             let file = SortedWriter::new(directory.path()).unwrap();
@@ -202,10 +206,10 @@ fn check(seed: u64) {
         }
 
         for _ in 0..8 {
-            let skew = random.pick(&[1, 2, 3]);
+            let skew = random.choice([1, 2, 3]).unwrap();
             let question = words(random, 7, skew);
             let filters = [(); 2].map(|()| filter(random, index.lengths.len()));
-            let (sources, among) = (filters[0].as_ref(), filters[random.below(2)].as_ref());
+            let (sources, among) = (filters[0].as_ref(), filters[random.usize(..2)].as_ref());
             let all = exhaustive_ranking(&texts, &question, sources, among);
             for count in [0, 1, 10, 130, usize::MAX] {
                 assert_eq!(

@@ -2,8 +2,8 @@
 //!
 //! The memory is a knowledge graph of entities, facts about them, and relations between them. Each
 //! of these is one pattern, so a memory replicates and merges like any other data in the store.
-//! This crate uses only the public API of `consilience`. It neither prompts nor prints messages:
-//! warnings and planned changes are returned to the caller.
+//! This crate neither prompts nor prints messages: warnings and planned changes are returned to the
+//! caller.
 //!
 //! ```
 //! use consilience::Store;

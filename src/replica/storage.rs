@@ -439,6 +439,7 @@ pub trait Storage {
     fn read(&self, at: Position) -> io::Result<(Arc<Record>, Position)>;
     /// Passes the dot and the encoding of each event in `range` to `visit`. The start of `range`
     /// advances to the first record that cannot be read, or for which `visit` returns `false`.
+    /// `visit` must not call the storage, which may be locked.
     fn visit_events(
         &self,
         range: &mut Range<Position>,

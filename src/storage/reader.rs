@@ -84,7 +84,8 @@ impl Reader {
         Ok((record(&raw, space)?, raw.next))
     }
 
-    /// Starts a scan of the records of `space`. It must only read what is durable by now.
+    /// Returns a function like [`Reader::record`] that reads ahead and does not decode. Call it
+    /// only for records that are already durable.
     pub fn scan(
         &self,
         space: u16,

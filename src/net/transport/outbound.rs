@@ -334,8 +334,8 @@ impl Puller {
         Ok(answers)
     }
 
-    /// Receives and applies responses until one is not a frame of events. This thread decodes and
-    /// verifies the next frames while the writer thread commits the earlier ones.
+    /// Receives and applies responses until one is not a valid frame of events. This thread
+    /// decodes and verifies the next frames while the writer thread commits the earlier ones.
     async fn receive_more(&mut self, pull: Pull) -> Result<Vec<Pull>, Fault> {
         let shared = self.channel.shared.clone();
         let peer = self.peer;

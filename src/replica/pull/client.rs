@@ -191,6 +191,7 @@ impl Client {
         replica: &mut AnyReplica,
         events: Vec<Verified>,
     ) -> Result<Next> {
+        // An empty frame passes through the same checks of the stage and the replica.
         let next = self.receive(replica, Response::Events(Vec::new()))?;
         if matches!(self.stage, Stage::Pull) {
             for event in events {

@@ -41,7 +41,7 @@ def medians(rounds: list[Figures]) -> Figures:
 
 
 def print_table(title: str, columns: Mapping[str, Figures]) -> None:
-    """Print the columns side by side. A column may lack some rows."""
+    """Print the columns side by side. A column need not have every row."""
     print(f"| {title} | {' | '.join(columns)} |\n|---|{'---:|' * len(columns)}")
     for label in dict.fromkeys(label for column in columns.values() for label in column):
         cells = [rounded(column[label]) if label in column else "" for column in columns.values()]

@@ -509,7 +509,7 @@ impl Store {
             warn(&warning)?;
         }
         if report.skipped_pins > 0 {
-            warn("the dump has pins that the store lacks: only `restore=True` adds them")?;
+            warn("some pins are only in the dump: pass `restore=True` to add them")?;
         }
         let loaded = report.spaces;
 

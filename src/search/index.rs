@@ -234,7 +234,9 @@ impl SearchIndex {
             }
             for (number, occurrences) in posting_list::decode(value) {
                 if self.is_live(number) {
-                    (0..occurrences).for_each(|_| live.push(number));
+                    for _ in 0..occurrences {
+                        live.push(number);
+                    }
                 }
             }
             match &*live.to_saved() {

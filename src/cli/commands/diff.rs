@@ -28,7 +28,8 @@ const COMPARED_FIELDS: [&str; 7] = [
 ];
 
 pub fn diff(a: &Path, b: &Path, cli: &Cli) -> Result<()> {
-    let (first, second) = (read(a)?, read(b)?);
+    let first = read(a)?;
+    let second = read(b)?;
     let is_preview = is_dump(a) && !is_dump(b);
     let is_whole_dump = is_preview && named_space(cli).is_none();
     let pairs = if is_whole_dump {
@@ -95,7 +96,8 @@ pub fn diff(a: &Path, b: &Path, cli: &Cli) -> Result<()> {
 /// Pairs each space of a dump with the space of that name in `other`. A dump of one space may have
 /// been loaded under another name, so it falls back to the default space of `other`.
 fn pair_spaces(dump: &Store, other: &Store, cli: &Cli) -> Result<Vec<(Space, Option<Space>)>> {
-    let (replicated, existing) = (shared_spaces(dump)?, other.spaces()?);
+    let replicated = shared_spaces(dump)?;
+    let existing = other.spaces()?;
     let mut pairs = Vec::new();
     for name in dump.spaces()? {
         let theirs = if existing.contains(&name) {
@@ -172,7 +174,7 @@ fn threshold_row(dumped: &Space, other: Option<&Space>) -> Result<Option<Value>>
     Ok(Some(row(Some(dumped.name()), None, &difference)))
 }
 
-/// Lists the authors that a shared store lacks, or the pins that a personal store lacks. `only`
+/// Lists the authors missing from a shared store, or the pins missing from a personal one. `only`
 /// limits the pins to one space, and `renamed` is its destination if that has another name.
 fn setting_rows(
     dump: &Store,

@@ -211,8 +211,8 @@ pub fn shared_id(store: &Store) -> Option<String> {
     Some(store.cluster().shared_key().ok()??.id())
 }
 
-/// Returns those of `pins` that `store` lacks. `only` selects one space, by its names in the dump
-/// and in the store.
+/// Returns the `pins` that are missing from `store`. `only` selects one space, by its names in the
+/// dump and in the store.
 fn pins_to_add(
     pins: &Pins,
     store: &Store,
@@ -247,7 +247,7 @@ fn pins_to_add(
     Ok(copies.collect())
 }
 
-/// Returns the ids of the pins that `dump` has and `store` lacks. Each comes with the space and id
+/// Returns the ids of the pins in `dump` but not in `store`. Each comes with the space and id
 /// of its fact, unless that is deleted or in a shared memory. `renamed` is the destination of a
 /// restore under another name.
 pub fn missing_pins(

@@ -34,7 +34,9 @@ impl Bitmap {
         bytes.push(width.to_le_bytes()[0]);
         bytes.extend(length.to_le_bytes());
 
-        let (start, length, width) = (bytes.len(), length as usize, width as usize);
+        let start = bytes.len();
+        let length = length as usize;
+        let width = width as usize;
         bytes.resize(start + length + (postings.len() * width).div_ceil(8), 0);
         let (bitmap, repeats) = bytes[start..].split_at_mut(length);
         let set = |bytes: &mut [u8], bit: usize| bytes[bit / 8] |= 1 << (bit % 8);

@@ -157,10 +157,9 @@ impl<'a> Scorer<'a> {
         let Accumulators {
             scores, by_term, ..
         } = accumulators;
-        by_term
-            .iter()
-            .flatten()
-            .for_each(|&(offset, _)| scores[offset] = 0.0);
+        for &(offset, _) in by_term.iter().flatten() {
+            scores[offset] = 0.0;
+        }
         for term_scores in by_term {
             for (offset, score) in term_scores.drain(..) {
                 if window.contains(offset) {

@@ -169,7 +169,8 @@ impl Postings {
                 self.by_window[window].push((strength, Part::Sparse(self.sparse.len(), range)));
             }
         };
-        let (mut window, mut start) = (0, 0);
+        let mut window = 0;
+        let mut start = 0;
         for (number, occurrences) in posting_list::decode_runs(varints) {
             let position = number as usize;
             let Some(word) = words.get_mut(position / WORD_BITS) else {
@@ -178,7 +179,8 @@ impl Postings {
             *word |= 1 << (position % WORD_BITS);
             if position / WINDOW != window {
                 end_part(window, start..sparse.len());
-                (window, start) = (position / WINDOW, sparse.len());
+                window = position / WINDOW;
+                start = sparse.len();
             }
             sparse.push((number, occurrences));
         }

@@ -2,6 +2,7 @@
 //! with `cargo bench -p benches --bench databases`.
 
 use std::fs::File;
+use std::hint::black_box;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -63,19 +64,15 @@ fn row(number: usize, round: usize) -> Vec<u8> {
         0.75,
         ByteBuf::from(values),
     );
-    encode(&row)
-}
 
-fn encode(row: &Row) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(ROW_CAPACITY);
-    rmp_serde::encode::write(&mut bytes, row).expect("enough memory");
+    rmp_serde::encode::write(&mut bytes, &row).expect("enough memory");
     bytes
 }
 
-/// Decodes a row, and checks that it encodes to the same bytes.
-fn verify(bytes: &[u8]) {
-    let row = rmp_serde::from_slice(bytes).expect("an intact row");
-    assert_eq!(encode(&row), bytes);
+fn decode(bytes: &[u8]) {
+    let row: Row = rmp_serde::from_slice(bytes).expect("an intact row");
+    black_box(row);
 }
 
 /// The total seconds for each workload, and the 99th percentile read latency under concurrent
@@ -211,7 +208,7 @@ impl Database for Sled {
             .get(id(number))
             .expect("an intact database")
             .expect("a stored row");
-        verify(&row);
+        decode(&row);
     }
 }
 
@@ -258,7 +255,7 @@ impl Database for Sqlite {
         let row: Vec<u8> = select
             .query_one([id(number)], |row| row.get(0))
             .expect("a stored row");
-        verify(&row);
+        decode(&row);
     }
 }
 
@@ -286,7 +283,7 @@ impl Database for redb::Database {
             .get(id(number).as_str())
             .expect("an intact database")
             .expect("a stored row");
-        verify(row.value());
+        decode(row.value());
     }
 }
 

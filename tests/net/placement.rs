@@ -295,3 +295,18 @@ fn added_spaces_are_not_shared_with_the_next_cluster() {
     a.sync();
     assert_eq!(stranger.stored(), ["s"]);
 }
+
+#[test]
+fn added_spaces_keep_replicating_after_a_key_rotation() {
+    let a = Machine::new("a", Some(&[]));
+    let b = Machine::new("b", None);
+    a.join(&b);
+    a.cluster().add_space("team").unwrap();
+
+    b.cluster().rotate_key().unwrap();
+    let ticket = b.cluster().invite(&[]).unwrap();
+    a.cluster().leave_and_join(&ticket).unwrap();
+    a.write("team", "p");
+    a.sync();
+    assert!(b.has("team", "p"));
+}

@@ -416,9 +416,12 @@ impl Commands {
         let mut decisions = node.membership.decisions();
         target.overrides = node.spaces.selection().overrides().clone();
         if target.old_cluster == OldCluster::Abandoned {
-            let mut overrides = target.overrides.clone();
-            overrides.added.clear();
-            node.spaces.set_overrides(overrides);
+            // A rotated key continues the cluster on which the spaces were placed.
+            if !target.key.family_key().succeeds(&node.key().family_key()) {
+                let mut overrides = target.overrides.clone();
+                overrides.added.clear();
+                node.spaces.set_overrides(overrides);
+            }
 
             // The inviter may have been admitted just for this join.
             decisions.retain(|peer, decision| {

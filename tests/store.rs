@@ -527,7 +527,6 @@ fn removed_patterns_are_erased_without_a_network() {
     other.cite("door", ["1"]).unwrap();
     assert!(other.erase(["door"], Duration::MAX).unwrap()[0].is_done);
 
-    fs::write(folders[0].path().join("cluster.key"), "").unwrap();
     let nodes = a.erase(["door"], Duration::MAX).unwrap();
     assert!(nodes.len() == 1 && nodes[0].is_done && !has_secret(0));
 

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use super::eraser::Eraser;
 use super::network::{NETWORK_KEY, Network, NetworkCall, no_network};
 use super::request::decode;
-use super::shared_key::{CLUSTER_KEY, SharedKey};
+use super::shared_key::SharedKey;
 use super::status::{Incarnations, SpaceStatus, Status};
 use super::store_dir::{StoreDir, read_only, replace_file};
 use super::survivors::RecentTombstones;
@@ -212,24 +212,18 @@ impl Local {
         Ok(())
     }
 
-    /// Erases removed patterns locally. If other nodes may have them, also records the request for
-    /// those nodes. Returns whether the store may have peers.
+    /// Erases removed patterns locally, and records the request for other nodes. Even a store that
+    /// has never synced does so, because a copy of it may join later. Returns whether the store may
+    /// have peers.
     pub fn erase(&self, erasure: Erasure) -> Result<bool> {
-        let has_file = |file| {
-            self.folder()
-                .is_some_and(|folder| folder.join(file).exists())
+        let share = || match self.network() {
+            Some(network) => network.call(NetworkCall::Share).map(drop),
+            None => Ok(()),
         };
-        let has_peers = self.network().is_some() || has_file(NETWORK_KEY);
-        if has_peers || has_file(CLUSTER_KEY) {
-            let share = || {
-                self.network()
-                    .map_or(Ok(()), |network| network.call(NetworkCall::Share).map(drop))
-            };
-            self.eraser.erase(erasure, share)?;
-        } else {
-            self.eraser.erase_private(erasure)?;
-        }
-        Ok(has_peers)
+        self.eraser.erase(erasure, share)?;
+
+        let has_identity = |folder: &Path| folder.join(NETWORK_KEY).exists();
+        Ok(self.network().is_some() || self.folder().is_some_and(has_identity))
     }
 
     /// The application's spaces, excluding hidden ones.

@@ -56,19 +56,19 @@ impl Inspector<'_> {
     /// Scans the whole log if the pattern does not exist.
     pub fn has_traces(&self, pattern: impl AsRef<str>) -> Result<bool> {
         let id = PatternId::new(pattern.as_ref())?;
-        for space in [
-            Some(self.space.clone()),
-            self.space.replication().tombstones()?,
-        ]
-        .into_iter()
-        .flatten()
-        {
-            if space.get(&id)?.is_some() {
+        Ok(self.has_records(&id)? || self.was_erased(&id)?)
+    }
+
+    /// Like [`has_traces`](Self::has_traces), but does not count an erasure.
+    #[doc(hidden)]
+    pub fn has_records(&self, pattern: impl AsRef<str>) -> Result<bool> {
+        let tombstones = self.space.replication().tombstones()?;
+        for space in [self.space].into_iter().chain(&tombstones) {
+            if space.get(&pattern)?.is_some() {
                 return Ok(true);
             }
         }
-
-        Ok(self.was_erased(&id)? || !self.logged_history(&id)?.is_empty())
+        Ok(!self.logged_history(pattern)?.is_empty())
     }
 
     /// Whether a request of the last 90 days names the pattern, and found something to erase here.

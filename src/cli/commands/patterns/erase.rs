@@ -115,7 +115,15 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
     let mut unknown = Vec::new();
     for id in &options.patterns {
         match ids::find_to_erase(&space, id) {
-            Ok(id) => named.push(id),
+            Ok(id) => {
+                // Repeating an erasure can only help other nodes.
+                let may_repeat = options.force || may_have_copies(&space, cli)?;
+                ensure(
+                    may_repeat || space.inspect().has_records(&id)?,
+                    format!("\"{id}\" has already been erased"),
+                )?;
+                named.push(id);
+            }
             Err(failure) if failure.code != Code::Negative => return Err(failure),
             Err(_) if options.force => {
                 named.push(id.clone());

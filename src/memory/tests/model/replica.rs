@@ -36,8 +36,6 @@ impl Replica {
             store.cluster().merge_shared_key(key)?;
             personal
         } else {
-            // A store without a key keeps no erase requests.
-            fs::write(directory.join("cluster.key"), "5a".repeat(32))?;
             Following::of(&directory).enable(&home.join("projects"), SPACE)?;
             store.clone()
         };

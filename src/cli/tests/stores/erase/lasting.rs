@@ -113,13 +113,30 @@ fn a_request_outlives_the_nodes_that_its_sender_knows() {
 }
 
 #[test]
+fn an_erasure_before_the_first_sync_reaches_a_copy_of_the_store() {
+    let root = tempfile::tempdir().unwrap();
+    let [a, b, dump, folder] = ["a", "b", "dump", "folder"].map(|name| root.path().join(name));
+    let dump = dump.to_str().unwrap();
+    observe(&a);
+    ok(&a, &["dump", "--all", "-o", dump]);
+    ok(&b, &["load", dump]);
+    ok(&a, &["erase", "door"]);
+    assert!(contains(&b, TEXT));
+
+    fs::create_dir(&folder).unwrap();
+    exchange(&a, &folder);
+    fs::copy(a.join("cluster.key"), b.join("cluster.key")).unwrap();
+    exchange(&b, &folder);
+    assert!(!has(&b, "door") && !contains(&b, TEXT));
+}
+
+#[test]
 fn a_space_that_arrives_after_the_request_is_erased_too() {
     let root = tempfile::tempdir().unwrap();
     let [a, b, before, after] = ["a", "b", "before", "after"].map(|name| root.path().join(name));
     let [before, after] = [&before, &after].map(|path| path.to_str().unwrap());
     observe(&a);
     ok(&a, &["dump", "--all", "-o", before]);
-    fs::write(a.join("cluster.key"), "0".repeat(64)).unwrap();
     ok(&a, &["erase", "door"]);
     ok(&a, &["dump", "--all", "-o", after]);
 

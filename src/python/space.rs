@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use consilience::{Cursor, Error, Filter, Hit, QueryBuilder};
+use consilience_memory::Memory;
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyKeyError;
 use pyo3::prelude::*;
@@ -20,7 +21,7 @@ use self::batch::Batch;
 pub use self::dimensions::DimensionCheck;
 use crate::calls::{detached, seconds, wait, write};
 use crate::changes::Watch;
-use crate::errors::{invalid, raise};
+use crate::errors::{invalid, raise, warn};
 use crate::observation::Observation;
 use crate::pattern::{Belief, Id, PastChange, Pattern, ids, read_filter, read_metadata, texts};
 use crate::process::{PerProcess, lock};
@@ -169,7 +170,8 @@ impl Space {
     }
 
     /// Erases everything that the space has held from the disks of all nodes, for example to delete
-    /// a user. That includes what was removed or forgotten earlier.
+    /// a user. That includes what was removed or forgotten earlier, and the pins of its facts.
+    /// Warns about each file that a fact was imported from.
     ///
     /// Waits up to `timeout` seconds for connected nodes, and returns whether all nodes have
     /// finished. A node cannot finish while it is away, runs an earlier version, has paused the
@@ -181,9 +183,12 @@ impl Space {
     fn erase_all(&self, timeout: f64) -> PyResult<bool> {
         let timeout = seconds(timeout)?;
         let store = self.store.get().get()?;
-        let nodes =
-            self.wait(move |space| store.maintenance().erase_space(space.name(), timeout))?;
-        Ok(nodes.iter().all(|node| node.is_done))
+        let space = self.get()?;
+        let erased = wait(move || Memory::new(space).erase_all(&store, timeout))?;
+        for message in &erased.messages {
+            warn(message)?;
+        }
+        Ok(erased.is_complete())
     }
 
     /// Removes patterns in a way that `bring_back` can undo for 90 days. `by` records who removed

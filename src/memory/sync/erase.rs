@@ -136,6 +136,27 @@ impl Memory {
         Ok(erased)
     }
 
+    /// Erases everything that the space has held, along with the pins of its live and deleted facts
+    /// in the user's `personal` store, and the paths of the files that were imported into it.
+    #[doc(hidden)] // for the command line and Python
+    pub fn erase_all(&self, personal: &Store, timeout: Duration) -> Result<Erased> {
+        let space = self.space();
+        let live = space.inspect().ids()?;
+        let trash = space.trash().list()?;
+        let deleted = trash.iter().map(|deletion| &deletion.pattern.id);
+        let ids: Vec<String> = live
+            .iter()
+            .chain(deleted)
+            .map(ToString::to_string)
+            .collect();
+
+        self.erase_pins(&ids, personal)?;
+        let store = space.store();
+        Erased::report(space, ids, |_| {
+            Ok(store.maintenance().erase_space(space.name(), timeout)?)
+        })
+    }
+
     /// Erases the pins of these patterns, before they are erased without [`Memory::erase`].
     #[doc(hidden)] // for the command line
     pub fn erase_pins(&self, ids: &[String], personal: &Store) -> Result<()> {

@@ -234,3 +234,27 @@ def test_a_text_names_one_fact_however_often_it_was_deleted(store, tmp_path):
     assert memory.erase(CAR)
     files = [path for path in tmp_path.rglob("*") if path.is_file()]
     assert not any(CAR.encode() in path.read_bytes() for path in files)
+
+
+def test_erase_all_covers_pins_and_the_paths_of_imported_files(tmp_path):
+    directory, note = tmp_path / "store", tmp_path / "divorce.md"
+
+    def command(*arguments):
+        program = [sys.executable, "-m", "consilience", "--store", directory]
+        return subprocess.check_output([*program, *arguments], text=True, cwd=tmp_path)
+
+    def has_path():
+        return any(b"divorce" in path.read_bytes() for path in directory.glob("imports/*.json"))
+
+    note.write_text(CAR)
+    command("mcp", "--import", note)
+    command("pin", "Toyota")
+    assert has_path()
+    assert '"pin-' in command("dump", "--all")
+
+    with consilience.open(directory, connect=False) as store:
+        space = store["default"]
+        with pytest.warns(UserWarning, match="divorce.md"):
+            assert space.erase_all()
+    assert not has_path()
+    assert '"pin-' not in command("dump", "--all")

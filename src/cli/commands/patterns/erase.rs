@@ -71,7 +71,7 @@ fn erase_all(options: &Erase, cli: &Cli) -> Result<()> {
     }
     let space = space(cli, &store)?;
 
-    let mut ids = ids::all(&space)?;
+    let ids = ids::all(&space)?;
     let trash = space.trash().list()?;
     say!(
         "this erases all that space \"{}\" has held, on all nodes: its patterns ({} here), its \
@@ -91,13 +91,9 @@ fn erase_all(options: &Erase, cli: &Cli) -> Result<()> {
         "nothing was erased",
     )?;
 
-    ids.extend(trash.iter().map(|deleted| deleted.pattern.id.to_string()));
     prepare_to_erase(&store, cli)?;
-    Memory::new(space.clone()).erase_pins(&ids, &personal_store(cli, &store)?)?;
     let timeout = Duration::from_secs(options.timeout);
-    let erased = Erased::report(&space, ids, |_| {
-        Ok(store.maintenance().erase_space(space.name(), timeout)?)
-    })?;
+    let erased = Memory::new(space.clone()).erase_all(&personal_store(cli, &store)?, timeout)?;
     let result = report_erasure(&store, &space, &erased, Found::Something, cli);
     if erased.nodes.iter().any(|node| !node.is_done) {
         say!(

@@ -85,6 +85,20 @@ fn only_a_similar_line_continues_a_pinned_fact() {
 }
 
 #[test]
+fn a_pinned_fact_is_not_revised_to_an_erased_item() {
+    let machine = Machine::new();
+    import(
+        &machine,
+        "- Kept\n- Deploy on a Monday\n\nNever:\n- Deploy on a Friday",
+    );
+    machine.run(&["erase", &machine.id("Monday")]);
+    machine.run(&["pin", "Friday", "--yes"]);
+
+    import(&machine, "- Kept\n\nNever:\n- Deploy on a Monday");
+    assert_eq!(machine.facts(), ["a: Kept"]);
+}
+
+#[test]
 fn an_item_gains_its_governing_line_for_all_copies_unless_it_was_deleted() {
     let [laptop, desktop] = [(); 2].map(|()| Machine::new());
     for machine in [&laptop, &desktop] {

@@ -29,7 +29,7 @@ use crate::graph::deleter::Deleter;
 use crate::graph::group::fact_key;
 use crate::graph::ids::{line_id, observation_id, relation_id};
 use crate::graph::import_episodes::{
-    ASSISTANT_NOTES, Citation, import_episodes, is_edited, is_only_imported, lead_in_id, line_ids,
+    ASSISTANT_NOTES, Citation, import_episodes, is_edited, is_only_imported, line_ids,
 };
 use crate::graph::pattern::{entity_name, text};
 use crate::graph::view::GraphView;
@@ -359,16 +359,19 @@ impl<'a> Writer<'a> {
             }
         }
 
-        let tags = self.tags(entity).iter().map(String::as_str);
-        let scopes = tags.chain(entity.file.record.map(|_| ASSISTANT_NOTES));
-        for (text, scope) in line.texts().cartesian_product(scopes) {
-            // What another note said without this lead-in is another statement, unless it was
-            // erased. An erasure by an earlier version makes a line vanish without a record.
-            let is_whole = text == line.text;
-            if resolver.is_retired(&lead_in_id(scope, text))?
-                || (is_whole || scope != ASSISTANT_NOTES) && self.is_removed(scope, text)?
-                || (self.has_vanished)(&entity.name, text)
-                    && (is_whole || !self.is_removed(ASSISTANT_NOTES, text)?)
+        for text in line.texts() {
+            let ids = line.removal_ids(self.tags(entity), text);
+            for id in &ids {
+                if self.is_removed(id)? {
+                    return Ok(Some(Fate::Deleted));
+                }
+            }
+
+            // An erasure by an earlier version makes a line vanish without a record.
+            let is_tracked = !ids.is_empty();
+            if is_tracked
+                && (self.has_vanished)(&entity.name, text)
+                && (text == line.text || !self.is_removed(&line_id(ASSISTANT_NOTES, text))?)
             {
                 return Ok(Some(Fate::Deleted));
             }
@@ -376,9 +379,8 @@ impl<'a> Writer<'a> {
         fate_under_former_name(resolver, line)
     }
 
-    fn is_removed(&self, scope: &str, text: &str) -> Result<bool> {
-        let id = line_id(scope, text);
-        Ok(self.deleted_lines.contains(&id) || self.resolver().is_retired(&id)?)
+    fn is_removed(&self, id: &str) -> Result<bool> {
+        Ok(self.deleted_lines.contains(id) || self.resolver().is_retired(id)?)
     }
 
     fn skip(&mut self, line: Line, fate: Fate) {

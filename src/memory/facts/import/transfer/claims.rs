@@ -10,8 +10,8 @@ use consilience::Pattern;
 use itertools::Itertools;
 
 use crate::facts::import::parse::{Import, SourceFile};
-use crate::graph::ids::{entity_id, observation_id};
-use crate::graph::import_episodes::{import_episodes, is_edited};
+use crate::graph::ids::{entity_id, line_id, observation_id};
+use crate::graph::import_episodes::{ASSISTANT_NOTES, import_episodes, is_edited, lead_in_id};
 use crate::graph::pattern::entity_name;
 use crate::graph::view::GraphView;
 
@@ -65,6 +65,22 @@ impl<'a> Line<'a> {
         [self.text]
             .into_iter()
             .chain(self.former_texts.iter().map(String::as_str))
+    }
+
+    /// Returns the ids whose retirement keeps `text`, one of [`Line::texts`], from being imported.
+    /// `tags` are those of the line's file. Empty for an untracked file that no assistant keeps.
+    pub fn removal_ids(self, tags: &[String], text: &str) -> Vec<String> {
+        let assistant_notes = self.entity.file.record.map(|_| ASSISTANT_NOTES);
+        let mut ids = Vec::new();
+        for scope in tags.iter().map(String::as_str).chain(assistant_notes) {
+            ids.push(lead_in_id(scope, text));
+            // What another note said without this lead-in is another statement, unless it was
+            // erased.
+            if text == self.text || scope != ASSISTANT_NOTES {
+                ids.push(line_id(scope, text));
+            }
+        }
+        ids
     }
 }
 

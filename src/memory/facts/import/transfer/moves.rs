@@ -192,7 +192,7 @@ fn is_same_project(claims: &Claims, old: &Missing, (path, file): Unknown) -> boo
 }
 
 /// Returns whether a line was deleted, corrected or erased in the file with these tags.
-pub fn is_retired_in(resolver: &Resolver, tags: &[String], line: &str) -> Result<bool> {
+fn is_retired_in(resolver: &Resolver, tags: &[String], line: &str) -> Result<bool> {
     for tag in tags {
         if resolver.is_retired(&line_id(tag, line))?
             || resolver.is_retired(&lead_in_id(tag, line))?

@@ -15,7 +15,6 @@ use consilience::{EpisodeId, Pattern, PatternId};
 use itertools::Itertools;
 
 use super::claims::{Claims, EntityClaim, Line, Position, stored_patterns};
-use super::moves::is_retired_in;
 use super::sources::Sources;
 use super::successors;
 use crate::error::Result;
@@ -23,7 +22,7 @@ use crate::facts::resolve::{Resolution, Resolver};
 use crate::graph::group::fact_key;
 use crate::graph::ids::{correction_id, line_id, observation_id};
 use crate::graph::import_episodes::{
-    ASSISTANT_NOTES, Citation, ImportEpisode, is_edited, item_text, was_imported_as,
+    Citation, ImportEpisode, is_edited, item_text, was_imported_as,
 };
 use crate::graph::pattern::{Kind, entity_name, text};
 use crate::graph::pins::{Pins, SpacePins};
@@ -286,13 +285,17 @@ impl<'a> File<'a> {
             return Ok(false);
         }
 
-        let is_removed = is_retired_in(self.resolver, self.tags, line.text)?
-            || self.record.is_some()
-                && self
-                    .resolver
-                    .is_retired(&line_id(ASSISTANT_NOTES, line.text))?;
-        if is_removed && line.text != text(fact) {
-            return Ok(false);
+        // Only a text that is new to the fact can undo a removal.
+        let mut new_texts = line.texts().collect_vec();
+        if is_same_line {
+            new_texts.retain(|new| *new == line.text && *new != text(fact));
+        }
+        for new in new_texts {
+            for id in line.removal_ids(self.tags, new) {
+                if self.resolver.is_retired(&id)? {
+                    return Ok(false);
+                }
+            }
         }
         Ok(match self.resolver.resolve(name, line.text)? {
             Resolution::Live(_) => true,

@@ -12,7 +12,7 @@ use super::entry::EntryFormat;
 use super::hooks::{HookFormat, our_events};
 use super::servers::{Layout, ServerKind};
 use super::vscode;
-use crate::platform::assistants::zed_directory;
+use crate::platform::assistants::{UserDirectory, zed_directory};
 use crate::platform::{claude_desktop_directory, directory_from_env, settings_directory};
 
 const STANDARD: Layout = Layout::new("mcpServers", EntryFormat::Standard);
@@ -62,7 +62,7 @@ impl Assistant {
         assistants.extend(gemini_cli(home));
         assistants.push(Self::new(
             "Codex",
-            codex_directory(home),
+            UserDirectory::CODEX.current(home),
             "config.toml",
             Layout::new("mcp_servers", EntryFormat::Codex),
         ));
@@ -112,7 +112,7 @@ impl Assistant {
 
     /// The files that have hooks and no servers.
     fn hook_files(home: &Path) -> [Self; 3] {
-        let codex = codex_directory(home);
+        let codex = UserDirectory::CODEX.current(home);
         let codex_hooks =
             Self::hook_file("Codex, hooks", codex.join("hooks.json"), HookFormat::CODEX);
         let cursor = home.join(".cursor");
@@ -153,8 +153,8 @@ impl Assistant {
     /// Returns the entry for the hooks of Claude Code, which VS Code can run too. It always counts
     /// as installed, because the user requested the hooks explicitly.
     pub fn hooks(home: &Path) -> Self {
-        let default = home.join(".claude");
-        let directory = directory_from_env("CLAUDE_CONFIG_DIR").unwrap_or_else(|| default.clone());
+        let default = UserDirectory::CLAUDE_CODE.standard(home);
+        let directory = UserDirectory::CLAUDE_CODE.current(home);
         let format = if directory == default && vs_code(home).iter().any(Self::is_installed) {
             HookFormat::CLAUDE_CODE_AND_VS_CODE
         } else {
@@ -211,11 +211,11 @@ impl Assistant {
 }
 
 fn claude_code(home: &Path) -> Assistant {
-    let configured = directory_from_env("CLAUDE_CONFIG_DIR");
+    let configured = UserDirectory::CLAUDE_CODE.configured();
     let layout = Layout::new("mcpServers", EntryFormat::Typed);
     let parent = configured.as_deref().unwrap_or(home);
     let mut assistant = Assistant::new("Claude Code", parent, ".claude.json", layout);
-    let directory = configured.unwrap_or_else(|| home.join(".claude"));
+    let directory = UserDirectory::CLAUDE_CODE.current(home);
     assistant.is_installed = directory.is_dir() || assistant.file.is_file();
     assistant
 }
@@ -250,8 +250,8 @@ fn vs_code(home: &Path) -> Vec<Assistant> {
 }
 
 fn gemini_cli(home: &Path) -> Vec<Assistant> {
-    let in_home = |home: &Path| {
-        let directory = home.join(".gemini");
+    let in_directory = |directory: PathBuf| {
+        let home = directory.parent().unwrap_or(home);
         let mut assistant = Assistant::new("Gemini CLI", &directory, "settings.json", STANDARD);
         assistant.contents.hooks = Some(HookFormat::GEMINI_CLI);
         if antigravity(home).iter().any(Assistant::is_installed) {
@@ -261,10 +261,15 @@ fn gemini_cli(home: &Path) -> Vec<Assistant> {
         }
         assistant
     };
-    match directory_from_env("GEMINI_CLI_HOME").filter(|configured| configured != home) {
+    let standard = UserDirectory::GEMINI.standard(home);
+    let configured = UserDirectory::GEMINI.configured();
+    match configured.filter(|configured| *configured != standard) {
         // Earlier versions of `setup` ignored the variable.
-        Some(configured) => vec![in_home(&configured), in_home(home).used_if(false)],
-        None => vec![in_home(home)],
+        Some(configured) => vec![
+            in_directory(configured),
+            in_directory(standard).used_if(false),
+        ],
+        None => vec![in_directory(standard)],
     }
 }
 
@@ -279,12 +284,8 @@ fn antigravity(home: &Path) -> [Assistant; 2] {
     [current, legacy]
 }
 
-fn codex_directory(home: &Path) -> PathBuf {
-    directory_from_env("CODEX_HOME").unwrap_or_else(|| home.join(".codex"))
-}
-
 fn copilot_cli(home: &Path) -> Assistant {
-    let directory = directory_from_env("COPILOT_HOME").unwrap_or_else(|| home.join(".copilot"));
+    let directory = UserDirectory::COPILOT.current(home);
     let layout = Layout::new("mcpServers", EntryFormat::Copilot);
     Assistant::new("Copilot CLI", directory, "mcp-config.json", layout)
 }
@@ -312,9 +313,7 @@ fn cline(home: &Path) -> Assistant {
 /// `OpenCode` merges up to three files. `setup` edits the one that has a memory server, or else
 /// the existing one that takes precedence.
 fn opencode(home: &Path) -> [Assistant; 3] {
-    // OpenCode follows the XDG convention on every system.
-    let settings = directory_from_env("XDG_CONFIG_HOME").unwrap_or_else(|| home.join(".config"));
-    let directory = settings.join("opencode");
+    let directory = UserDirectory::OPENCODE.current(home);
     let layout = Layout::new("mcp", EntryFormat::OpenCode);
     let names = ["config.json", "opencode.json", "opencode.jsonc"];
 

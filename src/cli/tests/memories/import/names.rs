@@ -75,3 +75,23 @@ fn the_memory_that_claude_code_keeps_for_a_project_is_named_after_it() {
     machine.import(".claude/projects");
     assert_eq!(machine.entities(), ["tide-table: project note"]);
 }
+
+#[test]
+fn instructions_in_a_moved_user_directory_are_preferences() {
+    for (variable, file) in [
+        ("CODEX_HOME", "moved/AGENTS.md"),
+        ("COPILOT_HOME", "moved/copilot-instructions.md"),
+        ("GEMINI_CLI_HOME", "moved/.gemini/GEMINI.md"),
+        ("XDG_CONFIG_HOME", "moved/opencode/AGENTS.md"),
+    ] {
+        let machine = Machine::new();
+        machine.write(file, RULES);
+        let mut command = machine.command();
+        command.env(variable, machine.path("moved"));
+        let output = command.args(["mcp", "--import", file]).output().unwrap();
+        assert!(output.status.success(), "{variable}");
+
+        let expected = ["CLAUDE.md: Git: preferences", "CLAUDE.md: preferences"];
+        assert_eq!(machine.entities(), expected, "{variable}");
+    }
+}

@@ -12,7 +12,7 @@ use std::{env, fs};
 use itertools::Itertools;
 
 use super::auto_memory::{DIRECTORY, Owner};
-use crate::platform::directory_from_env;
+use crate::platform::assistants::UserDirectory;
 
 /// The subdirectory into which Claude Code syncs the notes of colleagues.
 const TEAM_DIRECTORY: &str = "team";
@@ -42,8 +42,10 @@ struct MemoryDirectory {
 
 /// Returns the directory under which Claude Code keeps its notes. It need not exist.
 pub fn source() -> Option<PathBuf> {
-    let base =
-        directory_from_env("CLAUDE_CONFIG_DIR").or_else(|| Some(env::home_dir()?.join(".claude")));
+    let claude = UserDirectory::CLAUDE_CODE;
+    let base = claude
+        .configured()
+        .or_else(|| Some(claude.standard(&env::home_dir()?)));
     Some(base?.join("projects"))
 }
 

@@ -11,7 +11,7 @@ use itertools::Itertools;
 
 use super::notes::Section;
 use super::walk::is_repository;
-use crate::platform::directory_from_env;
+use crate::platform::assistants::UserDirectory;
 
 /// The entity type of a note with a title of its own.
 pub const NOTE: &str = "note";
@@ -41,14 +41,6 @@ const TITLE_WORDS: &str = "agent agents ai assistant auto claude code coding cod
 /// A title that also has some of these words is the heading of a first section.
 const SECTION_WORDS: &str = "and architecture bash build commands common conventions development \
     git overview setup structure style testing tests workflow";
-/// The directories under the home directory that hold a user's instructions.
-const USER_DIRECTORIES: [&str; 5] = [
-    ".claude",
-    ".codex",
-    ".copilot",
-    ".gemini",
-    ".config/opencode",
-];
 
 /// How the sections of one note are named.
 pub enum Naming {
@@ -153,8 +145,8 @@ fn is_user_level(directory: &Path, file_name: &str) -> bool {
     let home = home();
     let standard = home
         .iter()
-        .flat_map(|home| USER_DIRECTORIES.map(|name| home.join(name)));
-    let configured = ["CLAUDE_CONFIG_DIR", "CODEX_HOME"].map(directory_from_env);
+        .flat_map(|home| UserDirectory::ALL.map(|user| user.standard(home)));
+    let configured = UserDirectory::ALL.map(|user| user.configured());
     let mut user_directories = standard
         .chain(configured.into_iter().flatten())
         .filter_map(|directory| directory.canonicalize().ok());

@@ -23,7 +23,7 @@ use serde_json::json;
 
 use super::ids::{line_id, nth_observation_id, observation_id};
 use super::pattern::{Kind, entity_name, text};
-use super::record::{CORRECTION, Place, Record};
+use super::record::{Place, Record, is_correction};
 
 /// The start of the session name of every import.
 pub const IMPORT_PREFIX: &str = "import of ";
@@ -111,11 +111,7 @@ pub fn is_edited(pattern: &Pattern) -> bool {
         return false;
     }
 
-    let mut sessions = pattern
-        .episodes
-        .iter()
-        .filter_map(|episode| episode.as_str().rsplit_once('/'));
-    if sessions.any(|(session, _)| session.ends_with(CORRECTION)) {
+    if pattern.episodes.iter().any(is_correction) {
         return true;
     }
     let (name, text) = (entity_name(pattern), text(pattern));

@@ -1,7 +1,7 @@
 //! Reads who wrote a fact, and when, from its episodes.
 //!
-//! An episode id has the form `SESSION/TIME`. The session of an episode that corrected the text
-//! ends with [`CORRECTION`], so that earlier sessions are not credited with the new text.
+//! An episode id has the form `SESSION/TIME`. An episode that corrected the text is
+//! [marked](is_correction), so that earlier sessions are not credited with the new text.
 
 use consilience::{EpisodeId, Pattern};
 use jiff::civil::Date;
@@ -9,7 +9,7 @@ use jiff::tz::TimeZone;
 
 use super::import_episodes::note_date;
 use super::pattern::parse_episode_id;
-use super::record::CORRECTION;
+use super::record::is_correction;
 use crate::support::time::timestamp;
 
 /// Returns the local date of a fact: that of its daily note, or else of its last confirmation.
@@ -37,9 +37,4 @@ pub fn current_episodes(pattern: &Pattern) -> impl Iterator<Item = &EpisodeId> {
 
     let episodes = pattern.episodes.iter();
     episodes.filter(move |episode| parse_episode_id(episode).1 >= since)
-}
-
-fn is_correction(episode: &EpisodeId) -> bool {
-    let session = episode.as_str().rsplit_once('/');
-    session.is_some_and(|(session, _)| session.ends_with(CORRECTION))
 }

@@ -161,17 +161,23 @@ pub fn places_or_unknown(pattern: &Pattern) -> Vec<Place> {
     places
 }
 
+/// Returns whether `episode` corrected the text of its fact.
+pub fn is_correction(episode: &EpisodeId) -> bool {
+    let session = episode.as_str().rsplit_once('/');
+    session.is_some_and(|(session, _)| session.ends_with(CORRECTION))
+}
+
 /// Returns the distinct records that decide where a fact holds: those since the last assignment.
 /// A correction changes only the text, wherever it is made.
 pub fn current_records(pattern: &Pattern) -> Vec<Record> {
     let episodes = pattern
         .episodes
         .iter()
-        .map(EpisodeId::as_str)
-        .map(Record::split);
-    let timed = episodes.filter_map(|(record, rest)| {
-        let (session, time) = rest.rsplit_once('/').unwrap_or_default();
-        (!session.ends_with(CORRECTION)).then_some((time, record))
+        .filter(|episode| !is_correction(episode));
+    let timed = episodes.map(|episode| {
+        let (record, rest) = Record::split(episode.as_str());
+        let (_session, time) = rest.rsplit_once('/').unwrap_or_default();
+        (time, record)
     });
     let assigned = timed
         .clone()

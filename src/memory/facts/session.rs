@@ -12,7 +12,7 @@ use jiff::Timestamp;
 
 use super::edit::Inherited;
 use crate::error::Result;
-use crate::graph::pattern::parse_episode_id;
+use crate::graph::pattern::{SESSION_SUFFIX_LEN, parse_episode_id};
 use crate::graph::pins::Pins;
 use crate::graph::provenance::current_episodes;
 use crate::graph::record::{CORRECTION, Place, Record, current_places, current_records};
@@ -48,7 +48,11 @@ impl Session {
 
             let name = name.replace(['/', '['], "-");
             let name = name.chars().filter(|letter| !letter.is_control()).take(40);
-            format!("{}-{}", name.collect::<String>(), &suffix[..4])
+            format!(
+                "{}-{}",
+                name.collect::<String>(),
+                &suffix[..SESSION_SUFFIX_LEN]
+            )
         });
     }
 

@@ -22,7 +22,7 @@ use jiff::civil::Date;
 use serde_json::json;
 
 use super::ids::{line_id, nth_observation_id, observation_id};
-use super::pattern::{Kind, entity_name, text};
+use super::pattern::{Kind, SESSION_SUFFIX_LEN, entity_name, text};
 use super::record::{Place, Record, is_correction};
 
 /// The start of the session name of every import.
@@ -30,8 +30,6 @@ pub const IMPORT_PREFIX: &str = "import of ";
 const RESTORED_PREFIX: &str = "restored from ";
 /// The number of hex digits in the tag of a file.
 pub const TAG_LEN: usize = 16;
-/// The number of hex digits that distinguish sessions with the same name.
-const SESSION_SUFFIX_LEN: usize = 4;
 /// File names are cut to this many characters, so that an episode id stays below 256 bytes.
 const FILE_NAME_MAX: usize = 44;
 /// The number of characters that a cut file name keeps from its end, to include the extension.

@@ -14,6 +14,8 @@ use crate::support::time::timestamp;
 
 /// The length of an episode timestamp such as `2026-12-20T08:00:00.000000Z`.
 const TIMESTAMP_LEN: usize = 27;
+/// The number of hex digits that distinguish sessions with the same name.
+pub const SESSION_SUFFIX_LEN: usize = 4;
 /// The number of hex digits of the hash in a pattern id. Among a million facts, the probability
 /// of a collision is 1 in 10^17.
 pub const ID_HASH_LEN: usize = 24;

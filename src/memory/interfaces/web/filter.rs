@@ -7,12 +7,9 @@ use jiff::Timestamp;
 
 use super::api::is_fact;
 use crate::error::{Context, Result};
-use crate::graph::pattern::{first_recorded, parse_episode_id};
+use crate::graph::pattern::{SESSION_SUFFIX_LEN, first_recorded, parse_episode_id};
 use crate::graph::provenance::current_episodes;
 use crate::support::time;
-
-/// The number of hex digits that distinguish the sessions of one client.
-const SESSION_SUFFIX_LEN: usize = 4;
 
 /// Conditions that a listed fact must all meet.
 #[derive(Default, PartialEq)]

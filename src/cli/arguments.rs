@@ -193,7 +193,8 @@ pub enum Verb {
     /// Remove patterns and erase them from disk on all nodes
     ///
     /// Each node whose log has a record of the patterns rewrites its log, which drops the history
-    /// of all its patterns. This cannot be undone.
+    /// of all its patterns. For a fact, so does every other node that has the space. This cannot
+    /// be undone.
     Erase(erase::Erase),
     /// Print changes as they happen
     Watch {

@@ -1,7 +1,7 @@
 //! Carries out the erasure requests of a store: see `replica/erasure.rs`.
 //!
 //! A thread reviews the requests after commits, and once more when the store closes. So it does not
-//! matter how a request or its removals arrive: from the network, a shared folder or a dump.
+//! matter how, or in which order, a request and its removals arrive.
 
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};

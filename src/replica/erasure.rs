@@ -1,7 +1,8 @@
 //! Erasure: keeping the content of removed patterns out of the files of every node.
 //!
-//! An [`Erasure`] is a request that names some patterns and the events that removed them. A store
-//! upholds this invariant until the request expires, after `RETENTION_SECS`:
+//! An [`Erasure`] is a request that covers some or all patterns of a space, and names the events
+//! that removed them. A store upholds this invariant until the request expires, after
+//! `RETENTION_SECS`:
 //!
 //! > Once a store has applied the events of a request and is idle, none of its files holds an
 //! > entry that those events removed.

@@ -1,6 +1,7 @@
 //! Which spaces other nodes receive from a store, described for the user before they are shared.
 
 use consilience::{Channel, ErrorKind, ErrorReason, SavedSpaces, SpaceName, SpaceStatus, Store};
+use consilience_memory::support::store::default_if_too_old;
 use consilience_memory::support::text::quoted;
 use itertools::Itertools;
 
@@ -191,6 +192,8 @@ pub struct Scope {
     pub paused: Vec<SpaceStatus>,
     /// The names of the shared memories, whose keys peers receive.
     pub memories: Vec<String>,
+    /// Whether the store holds erasure requests, which peers carry out too.
+    has_erasures: bool,
 }
 
 impl Scope {
@@ -224,6 +227,7 @@ impl Scope {
             paused: take(&|space| saved.paused.contains(space)),
             not_chosen: spaces,
             memories: memories.unwrap_or_default(),
+            has_erasures: !default_if_too_old(store.erasures())?.is_empty(),
         })
     }
 
@@ -235,7 +239,7 @@ impl Scope {
         ))
     }
 
-    /// Lists the shared spaces and keys. Returns `None` if there are none.
+    /// Lists the shared spaces, keys and erasures. Returns `None` if there are none.
     pub fn describe_content(&self) -> Option<String> {
         let mut parts = Vec::new();
         if !self.shared.is_empty() {
@@ -244,6 +248,10 @@ impl Scope {
         if !self.memories.is_empty() {
             let names = self.memories.join(", ");
             parts.push(format!("the keys of your shared memories ({names})"));
+        }
+        if self.has_erasures {
+            let erasures = "your recent erasures, which can drop the history on other machines";
+            parts.push(erasures.into());
         }
 
         (!parts.is_empty()).then(|| parts.join(", and "))

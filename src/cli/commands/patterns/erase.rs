@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use consilience::{Config, ErasedNode, Space, Store};
-use consilience_memory::support::store::{CLUSTER_KEY_FILE, NODE_KEY_FILE};
 use consilience_memory::support::system::host_name;
 use consilience_memory::support::text::quoted;
 use consilience_memory::{Erased, Kind, Memory, fact_key};
@@ -111,15 +110,7 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
     let mut unknown = Vec::new();
     for id in &options.patterns {
         match ids::find_to_erase(&space, id) {
-            Ok(id) => {
-                // Repeating an erasure can only help other nodes.
-                let may_repeat = options.force || may_have_copies(&space, cli)?;
-                ensure(
-                    may_repeat || space.inspect().has_records(&id)?,
-                    format!("\"{id}\" has already been erased"),
-                )?;
-                named.push(id);
-            }
+            Ok(id) => named.push(id),
             Err(failure) if failure.code != Code::Negative => return Err(failure),
             Err(_) if options.force => {
                 named.push(id.clone());
@@ -129,7 +120,7 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
                 // A damaged pattern has the same exit code as an unknown one.
                 space.get(id)?;
                 refuse_entity_name(&space, id, cli)?;
-                if !may_have_copies(&space, cli)? {
+                if !ids::may_have_copies(&space)? {
                     return Err(failure);
                 }
                 named.push(id.clone());
@@ -217,15 +208,6 @@ fn has_meaning(space: &Space, ids: &[String]) -> Result<bool> {
         .flatten()
         .flatten()
         .any(|pattern| pattern.embedding.is_some()))
-}
-
-/// Whether other nodes may have a copy of the space, through the network or a shared folder.
-fn may_have_copies(space: &Space, cli: &Cli) -> Result<bool> {
-    let directory = cli.store()?;
-    let has_key = [NODE_KEY_FILE, CLUSTER_KEY_FILE]
-        .iter()
-        .any(|key| directory.join(key).exists());
-    Ok(has_key && !space.name().starts_with('.'))
 }
 
 /// Fails if `id` is the name of an entity, current or deleted. Erasing it as a pattern id would

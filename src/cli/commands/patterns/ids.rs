@@ -3,6 +3,7 @@
 
 use consilience::Space;
 use consilience_memory::Kind;
+use consilience_memory::support::store::{CLUSTER_KEY_FILE, NODE_KEY_FILE};
 use itertools::Itertools;
 use strsim::levenshtein;
 use unicode_normalization::UnicodeNormalization;
@@ -91,14 +92,32 @@ pub fn find_to_remove(space: &Space, id: &str) -> Result<String> {
 /// Like [`find_to_remove`], but also accepts a removed pattern that may still be on disk.
 pub fn find_to_erase(space: &Space, id: &str) -> Result<String> {
     find_or(space, id, |ids| {
+        // Repeating an erasure can only help other nodes.
+        let may_repeat = may_have_copies(space)?;
         for id in [id.to_owned(), to_nfc(id)] {
-            if space.inspect().has_traces(&id)? {
+            let is_found = if may_repeat {
+                space.inspect().has_traces(&id)?
+            } else {
+                space.inspect().has_records(&id)?
+            };
+            if is_found {
                 return Ok(id);
             }
         }
         let hint = ", and no trace of it on disk. If other nodes may have it, add --force";
         Err((not_found_message(space, id, ids) + hint).into())
     })
+}
+
+/// Whether other nodes may have a copy of the space, through the network or a shared folder.
+pub fn may_have_copies(space: &Space) -> Result<bool> {
+    let Some(directory) = space.store().status()?.folder else {
+        return Ok(false);
+    };
+    let has_key = [NODE_KEY_FILE, CLUSTER_KEY_FILE]
+        .iter()
+        .any(|key| directory.join(key).exists());
+    Ok(has_key && !space.name().starts_with('.'))
 }
 
 /// Looks up a pattern by id, ignoring differences in Unicode normalization. If there is none, calls

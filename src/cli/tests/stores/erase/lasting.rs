@@ -131,6 +131,19 @@ fn an_erasure_before_the_first_sync_reaches_a_copy_of_the_store() {
 }
 
 #[test]
+fn joining_names_the_erasures_that_it_passes_on() {
+    let root = tempfile::tempdir().unwrap();
+    let [a, b] = ["a", "b"].map(|name| root.path().join(name));
+    observe(&a);
+    ok(&a, &["erase", "door"]);
+
+    let served = Served::start(&b, &[]);
+    let ticket = ok(&b, &["invite", "--address", served.address()]);
+    let message = String::from_utf8(run(&a, &["join", ticket.trim()]).stderr).unwrap();
+    assert!(message.contains("can drop the history"), "{message}");
+}
+
+#[test]
 fn a_space_that_arrives_after_the_request_is_erased_too() {
     let root = tempfile::tempdir().unwrap();
     let [a, b, before, after] = ["a", "b", "before", "after"].map(|name| root.path().join(name));

@@ -1,7 +1,7 @@
 //! Which spaces other nodes receive from a store, described for the user before they are shared.
 
 use consilience::{Channel, ErrorKind, ErrorReason, SavedSpaces, SpaceName, SpaceStatus, Store};
-use consilience_memory::support::store::default_if_too_old;
+use consilience_memory::support::store::{default_if, default_if_too_old};
 use consilience_memory::support::text::quoted;
 use itertools::Itertools;
 
@@ -209,6 +209,7 @@ impl Scope {
     ) -> Result<Self> {
         let status = store.status()?;
         let memories = status.folder.map(|folder| attached_names(store, &folder));
+        let erasures = default_if(ErrorKind::ReadOnly, default_if_too_old(store.erasures()))?;
         let mut spaces = status.spaces;
         spaces.retain(|space| !space.name.is_local() && space.events > 0);
 
@@ -227,7 +228,7 @@ impl Scope {
             paused: take(&|space| saved.paused.contains(space)),
             not_chosen: spaces,
             memories: memories.unwrap_or_default(),
-            has_erasures: !default_if_too_old(store.erasures())?.is_empty(),
+            has_erasures: !erasures.is_empty(),
         })
     }
 

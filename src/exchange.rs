@@ -35,7 +35,7 @@ use self::markers::Standing;
 pub use self::outcome::Exchanged;
 use self::space::SharedSpace;
 use crate::model::codec::{digest, encode};
-use crate::model::{Channel, Digest, SavedSpaces, SpaceName};
+use crate::model::{Channel, Digest, SPACES_MAX, SavedSpaces, SpaceName};
 use crate::process::Call;
 use crate::replica::erasure::{self, Erasure, Progress};
 use crate::replica::exchange::{Erasures, provided};
@@ -53,9 +53,6 @@ const REPLACE_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// How long shutdown waits for the final exchange. Bounded because a network drive can hang.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The maximum number of spaces to exchange, equal to the limit for network replication.
-const SPACES_MAX: usize = 1024;
 
 /// An empty file in the store's directory, whose modification time is [`last_exchange`].
 const LAST_EXCHANGE: &str = "last-exchange";

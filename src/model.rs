@@ -47,4 +47,4 @@ pub use part::Part;
 pub use pattern::{Pattern, Snapshot};
 pub use planned::Planned;
 #[cfg(any(feature = "net", feature = "exchange"))]
-pub use policy::{Channel, SavedSpaces};
+pub use policy::{Channel, SPACES_MAX, SavedSpaces};

@@ -9,6 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::ids::SpaceName;
 
+/// The most application spaces that a node replicates through any channel.
+pub const SPACES_MAX: usize = 1024;
+
 /// A way in which a space leaves this machine: see [`SavedSpaces::allows`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[non_exhaustive]

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::links::address::is_dialable;
 use super::links::overlay::NodeKey;
 use super::membership::roster::Heartbeat;
+pub use crate::model::SPACES_MAX;
 use crate::model::codec::{digest, encode, encoded_length};
 use crate::model::{ReplicaId, SpaceName};
 use crate::net::error::invalid;
@@ -23,8 +24,6 @@ use crate::writer::{ReplicaCheck, SpaceVersions};
 pub const NAME_MAX: usize = 256;
 /// The longest zone name, in bytes.
 pub const ZONE_MAX: usize = 64;
-/// The most application spaces that a node replicates.
-pub const SPACES_MAX: usize = 1024;
 /// The most hidden spaces that a node replicates besides the member list: the tombstones of each
 /// application space, and a margin for the settings and for tombstones that arrive first.
 pub const HIDDEN_MAX: usize = SPACES_MAX + 64;

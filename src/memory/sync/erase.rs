@@ -150,19 +150,17 @@ impl Memory {
             .map(ToString::to_string)
             .collect();
 
-        self.erase_pins(&ids, personal)?;
+        let mut batch = self.batch_in(Arc::default())?;
+        batch.apply(Edit::ErasePins {
+            ids: &ids,
+            personal,
+        })?;
+        batch.commit()?;
+
         let store = space.store();
         Erased::report(space, ids, |_| {
             Ok(store.maintenance().erase_space(space.name(), timeout)?)
         })
-    }
-
-    /// Erases the pins of these patterns, before they are erased without [`Memory::erase`].
-    #[doc(hidden)] // for the command line
-    pub fn erase_pins(&self, ids: &[String], personal: &Store) -> Result<()> {
-        let mut batch = self.batch_in(Arc::default())?;
-        batch.apply(Edit::ErasePins { ids, personal })?;
-        batch.commit().map(drop)
     }
 
     /// Returns the other live or deleted facts that have the text of one of `ids` as a conflicting

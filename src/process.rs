@@ -1,8 +1,8 @@
 //! Multi-process access to a store.
 //!
 //! Only one process, the lock holder, has a store open: it locks the directory and runs the writer
-//! thread. Other processes send it calls over a Unix socket. [`Access`] hides the difference and,
-//! for a shared store, takes over when the lock holder exits.
+//! thread. Other processes send it calls over a Unix socket or a named pipe. [`Access`] hides the
+//! difference and, for a shared store, takes over when the lock holder exits.
 
 mod access;
 mod calls;

@@ -157,7 +157,7 @@ impl Space {
     }
 
     /// Removes patterns and erases them from the disks of all nodes, for example because they
-    /// contain a password.
+    /// contain a password. For a fact, use `Memory.erase`, which also covers its copies and pin.
     ///
     /// Waits up to `timeout` seconds for connected nodes, and returns whether all nodes have
     /// finished. The others erase the patterns when they reconnect. Also returns `False` if a

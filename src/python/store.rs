@@ -353,7 +353,8 @@ impl Store {
     /// - `mdns`: whether to discover peers on the local network.
     /// - `cluster_key`: the file with the cluster's secret key, if it is not in the store.
     /// - `spaces`: the spaces to sync. Defaults to those that `consilience join` has saved, or else
-    ///   to all. With an empty list, the node syncs only the spaces from `add_space`.
+    ///   to all. With an empty list, the node syncs only the spaces from `add_space`. The list is
+    ///   not saved: use `pause_space` to keep a space out of later syncs.
     /// - `zone`: the location of this node, such as a home network. In a large cluster, most
     ///   traffic stays within a zone.
     #[pyo3(signature = (*, name=None, listen=None, peers=None, mdns=true, cluster_key=None, spaces=None, zone=None))]

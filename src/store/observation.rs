@@ -271,7 +271,8 @@ pub(crate) fn warn_about_dropped_fields(dropped: &BTreeSet<&str>) {
 
 impl Pattern {
     /// Returns when the pattern was last observed: the latest time written by any replica, so all
-    /// replicas agree on it. Returns `None` if the pattern has neither a confidence nor a text.
+    /// replicas agree on it. Returns `None` if no write has recorded a time, as for a pattern that
+    /// has only episodes.
     pub fn last_observed(&self) -> Option<SystemTime> {
         self.observed_at.map(time)
     }

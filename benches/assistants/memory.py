@@ -69,6 +69,9 @@ def measure(name: str, conversation: Conversation) -> Figures:
             times.append(time.perf_counter() - start)
             recalls.append(mean(texts[id] in found for id in evidence))
 
+        # This closes the store before its directory is deleted.
+        del search
+
     return {
         "until the first answer, s": first_answer,
         "a further question, ms": 1000 * median(times),

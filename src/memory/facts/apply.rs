@@ -109,6 +109,7 @@ impl Batch {
             Edit::Restore(id) => removals.restore(plan, id)?,
             Edit::Erase { ids, timeout } => removals.erase(plan, ids, timeout)?,
             Edit::ErasePins { ids, personal } => removals.erase_pins(plan, ids, personal)?,
+            Edit::EraseSpace { timeout } => plan.space_erasure = Some(timeout),
         }
         Ok(Applied::Planned)
     }

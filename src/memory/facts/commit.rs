@@ -39,6 +39,8 @@ pub struct Plan {
     /// The personal store, and the ids of the pins to erase from it.
     pub erased_pins: Option<(Store, Vec<String>)>,
     pub erasure: Option<Erasure>,
+    /// If the whole space is erased, how long to wait for the other nodes.
+    pub space_erasure: Option<Duration>,
     pub warnings: Vec<String>,
 }
 
@@ -131,6 +133,10 @@ impl Plan {
         }
         if let Some(erasure) = self.erasure {
             committed.nodes = erasure.commit(space)?;
+        }
+        if let Some(timeout) = self.space_erasure {
+            let maintenance = space.store().maintenance();
+            committed.nodes = maintenance.erase_space(space.name(), timeout)?;
         }
         Ok(committed)
     }

@@ -72,6 +72,8 @@ pub enum Edit<'a> {
         ids: &'a [String],
         personal: &'a Store,
     },
+    /// Erases everything that the space has held, and waits up to `timeout` for connected nodes.
+    EraseSpace { timeout: Duration },
 }
 
 /// Who makes a statement.

@@ -32,7 +32,7 @@ pub struct Erased {
 
 impl Erased {
     /// Runs `erase`, which erases `patterns` from `space`, and reports what is left. This is for
-    /// whole spaces and the patterns of other programs. Erase facts with [`Memory::erase`].
+    /// the patterns of other programs. Erase facts with [`Memory::erase`].
     #[doc(hidden)] // for the command line
     pub fn report(
         space: &Space,
@@ -155,12 +155,8 @@ impl Memory {
             ids: &ids,
             personal,
         })?;
-        batch.commit()?;
-
-        let store = space.store();
-        Erased::report(space, ids, |_| {
-            Ok(store.maintenance().erase_space(space.name(), timeout)?)
-        })
+        batch.apply(Edit::EraseSpace { timeout })?;
+        Erased::report(space, ids, |_| Ok(batch.commit()?.nodes))
     }
 
     /// Returns the other live or deleted facts that have the text of one of `ids` as a conflicting

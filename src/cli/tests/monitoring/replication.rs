@@ -124,12 +124,19 @@ fn each_event_counts_once_for_the_mechanism_that_delivered_it() {
 fn a_merkle_repair_and_the_compaction_that_forced_it_are_visible() {
     let folder = tempfile::tempdir().unwrap();
     let [a, b] = ["a", "b"].map(|name| Node::start(folder.path(), name));
+    // The trees also differ in a pattern that only `b` has, and that must not count. If `b` had
+    // written it, `a` could pull it during the repair and send it back.
+    a.space.cite("removed", ["episode"]).unwrap();
+    let versions = b.space.replication().versions().unwrap();
+    let events = a.space.replication().events_since(&versions).unwrap();
+    b.space.replication().apply(&events).unwrap();
+    assert!(b.space.get("removed").unwrap().is_some());
+    a.space.remove("removed").unwrap();
+
     for number in 0..5 {
         a.write(number);
     }
     a.store.maintenance().compact().unwrap();
-    // The trees also differ in this pattern, which does not arrive from anywhere.
-    b.write(5);
     b.sync_with(&a);
 
     assert_eq!(b.counters(), [0, 0, 1, 5]);

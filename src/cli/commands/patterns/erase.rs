@@ -120,7 +120,7 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
                 // A damaged pattern has the same exit code as an unknown one.
                 space.get(id)?;
                 refuse_entity_name(&space, id, cli)?;
-                if !ids::may_have_copies(&space)? {
+                if !ids::may_have_copies(&space) {
                     return Err(failure);
                 }
                 named.push(id.clone());

@@ -93,7 +93,7 @@ pub fn find_to_remove(space: &Space, id: &str) -> Result<String> {
 pub fn find_to_erase(space: &Space, id: &str) -> Result<String> {
     find_or(space, id, |ids| {
         // Repeating an erasure can only help other nodes.
-        let may_repeat = may_have_copies(space)?;
+        let may_repeat = may_have_copies(space);
         for id in [id.to_owned(), to_nfc(id)] {
             let is_found = if may_repeat {
                 space.inspect().has_traces(&id)?
@@ -110,14 +110,14 @@ pub fn find_to_erase(space: &Space, id: &str) -> Result<String> {
 }
 
 /// Whether other nodes may have a copy of the space, through the network or a shared folder.
-pub fn may_have_copies(space: &Space) -> Result<bool> {
-    let Some(directory) = space.store().status()?.folder else {
-        return Ok(false);
+pub fn may_have_copies(space: &Space) -> bool {
+    let Some(directory) = space.store().directory() else {
+        return false;
     };
     let has_key = [NODE_KEY_FILE, CLUSTER_KEY_FILE]
         .iter()
         .any(|key| directory.join(key).exists());
-    Ok(has_key && !space.name().starts_with('.'))
+    has_key && !space.name().starts_with('.')
 }
 
 /// Looks up a pattern by id, ignoring differences in Unicode normalization. If there is none, calls

@@ -74,8 +74,8 @@ impl<'a> Line<'a> {
         let mut ids = Vec::new();
         for scope in tags.iter().map(String::as_str).chain(assistant_notes) {
             ids.push(lead_in_id(scope, text));
-            // What another note said without this lead-in is another statement, unless it was
-            // erased.
+            // The same text in another note, without this lead-in, is a different statement. Only
+            // its erasure applies here.
             if text == self.text || scope != ASSISTANT_NOTES {
                 ids.push(line_id(scope, text));
             }

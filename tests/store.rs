@@ -219,6 +219,7 @@ fn a_deleted_or_replaced_store_acknowledges_no_writes() {
     }
 }
 
+#[cfg(unix)] // Windows refuses to move a directory with open files.
 #[test]
 #[ignore = "slow"]
 fn a_moved_store_does_not_write_to_its_old_path() {

@@ -157,7 +157,9 @@ impl Files {
         }
 
         let Some((file, access)) = &self.key_file else {
-            return self.read_or_create_key(&self.cluster_key);
+            let key = self.read_or_create_key(&self.cluster_key)?;
+            self.update_copy_in_store(None, &key);
+            return Ok(key);
         };
         let key = match self.configured_key(file) {
             Err(_)
@@ -172,7 +174,12 @@ impl Files {
 
         let recorded = match access {
             KeyFileAccess::Read => self.replace_key(self.stored_key().as_ref(), &key),
-            KeyFileAccess::ReadWrite => self.record_key(None, &key),
+            KeyFileAccess::ReadWrite => {
+                let history = self.history()?;
+                let last_used = self.stored_key().filter(|old| history.is_current(old));
+                self.update_copy_in_store(last_used.as_ref(), &key);
+                self.record_key(None, &key)
+            }
         };
         match recorded {
             Err(error) if error.reason() == Some(ErrorReason::DiskFull) => {
@@ -412,7 +419,10 @@ impl Files {
             && !before.has_left_with(new)
         {
             match file.write(text.as_bytes(), IfExists::Replace) {
-                Ok(()) => return Ok(()),
+                Ok(()) => {
+                    self.update_copy_in_store(old, new);
+                    return self.record_key(None, new);
+                }
                 Err(error) => tracing::warn!(%error, "keeping the new cluster key in the store"),
             }
         }
@@ -423,7 +433,23 @@ impl Files {
             self.update_history(|history| *history = before)?;
             return Err(error.into());
         }
+        self.update_copy_in_store(old, new);
         Ok(())
+    }
+
+    /// Puts `new` in the store's own key file, if that holds `old` or a predecessor of `new`.
+    ///
+    /// Remotes use that file even if the node keeps its key elsewhere. With an outdated copy, they
+    /// would go on encrypting for whoever a rotation has excluded.
+    fn update_copy_in_store(&self, old: Option<&ClusterKey>, new: &ClusterKey) {
+        let store = Self::new(self.directory.as_deref(), None);
+        if let Some(copy) = store.stored_key()
+            && copy != *new
+            && (Some(&copy) == old || new.family_key().succeeds(&copy.family_key()))
+            && let Err(error) = store.replace_key(Some(&copy), new)
+        {
+            tracing::error!(%error, "the store's remotes still use the replaced cluster key");
+        }
     }
 
     /// Reads the saved state, or returns the default if there is none.
@@ -611,6 +637,52 @@ mod tests {
                 "{name}"
             );
         }
+    }
+
+    /// Runs `test` on each kind of node that writes its key to a file outside of the store. Also
+    /// passes the store's own files, and that file.
+    fn with_outside_key(test: impl Fn(&Files, &Files, &Path)) {
+        for is_from_settings in [false, true] {
+            let directory = tempfile::tempdir().unwrap();
+            let store = Some(directory.path());
+            let path = directory.path().join("outside.key");
+            let own = Files::new(store, None);
+            fs::write(&path, encode_cluster_key(&own.cluster_key().unwrap())).unwrap();
+            let node = if is_from_settings {
+                Files::with_key_file(store, path.clone(), KeyFileAccess::ReadWrite)
+            } else {
+                Files::new(store, Some(path.clone()))
+            };
+            test(&node, &own, &path);
+        }
+    }
+
+    #[test]
+    fn the_copy_of_an_outside_key_follows_rotations_and_joins() {
+        with_outside_key(|node, own, path| {
+            let rotated = node.successor_of(&node.cluster_key().unwrap()).unwrap();
+            for key in [rotated, generate_cluster_key().unwrap()] {
+                node.set_cluster_key(&key).unwrap();
+                assert_eq!(own.cluster_key().unwrap(), key);
+            }
+
+            // The operator installs the key of another node's rotation, and restarts this node.
+            let key = node.successor_of(&own.cluster_key().unwrap()).unwrap();
+            fs::write(path, encode_cluster_key(&key)).unwrap();
+            assert_eq!(node.cluster_key().unwrap(), key);
+            assert_eq!(own.cluster_key().unwrap(), key);
+        });
+    }
+
+    #[test]
+    fn rotating_an_outside_key_keeps_an_unrelated_key_of_the_store() {
+        with_outside_key(|node, own, path| {
+            let unrelated = own.cluster_key().unwrap();
+            fs::remove_file(path).unwrap();
+            let rotated = node.successor_of(&node.cluster_key().unwrap()).unwrap();
+            node.set_cluster_key(&rotated).unwrap();
+            assert_eq!(own.cluster_key().unwrap(), unrelated);
+        });
     }
 
     #[test]

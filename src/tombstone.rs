@@ -89,5 +89,5 @@ pub use self::marker::{BY_MEANING, THRESHOLD_SETTING, is_blank, is_sentinel, spa
 pub use self::record::Tombstone;
 pub use self::retired::RetiredHeader;
 pub use self::threshold::Threshold;
-pub use self::updates::{Source, forever, retracted, updates_for, written_again};
+pub use self::updates::{Source, cited_again, forever, retracted, updates_for, written_again};
 pub use self::verdict::Verdict;

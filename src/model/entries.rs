@@ -199,6 +199,10 @@ impl Entries {
             .fold(DescriptionParts::NONE, DescriptionParts::or)
     }
 
+    pub(crate) fn has_text(&self) -> bool {
+        self.descriptions().any(|each| each.text.is_some())
+    }
+
     pub fn descriptions(&self) -> impl Iterator<Item = &Description> {
         self.0
             .values()

@@ -114,7 +114,7 @@ pub fn written_again(
 }
 
 /// Returns the update that ends the retraction of `episodes`, or `None` if none was retracted.
-fn cited_again(tombstone: &Pattern, episodes: &BTreeSet<EpisodeId>) -> Option<Change> {
+pub fn cited_again(tombstone: &Pattern, episodes: &BTreeSet<EpisodeId>) -> Option<Change> {
     let ended = &tombstone.episodes & &markers(Marker::Retracted, episodes);
     (!ended.is_empty()).then(|| Change::Retract(tombstone.id.clone(), ended))
 }

@@ -230,17 +230,29 @@ impl Writer {
     /// [`SpaceReplica::bring_back`]. Returns how many states had missing parts.
     pub fn bring_back(&self, space: SpaceName, states: Arc<Vec<State>>) -> Result<usize> {
         self.wait(OWN_COMMIT, move |writer| {
-            let count = writer.write_each(&space, states.iter(), SpaceReplica::bring_back)?;
+            // A text that is still stored is not written again, and a removal may yet take it.
+            let mut with_new_text = BTreeSet::new();
+            let count = writer.write_each(&space, states.iter(), |replica, state| {
+                if state.entries.has_text() && !replica.entries(&state.pattern)?.has_text() {
+                    with_new_text.insert(&state.pattern);
+                }
+                replica.bring_back(state)
+            })?;
+
             let tombstone_space = tombstone::space_of(&space);
             if let Some(replica) = writer.replicas.get(&tombstone_space) {
                 let nonce = random()?;
                 let updates = states.iter().flat_map(|state| {
-                    let has_text = state.entries.descriptions().any(|each| each.text.is_some());
+                    let has_new_text = with_new_text.contains(&state.pattern);
                     match readable(replica, &state.pattern) {
-                        Some(tombstone) if has_text || !tombstone::keeps_text(&tombstone) => {
+                        Some(tombstone) if has_new_text || !tombstone::keeps_text(&tombstone) => {
                             tombstone::written_again(&tombstone, &state.entries.episodes(), nonce)
                         }
-                        _ => Vec::new(),
+                        Some(tombstone) => Vec::from_iter(tombstone::cited_again(
+                            &tombstone,
+                            &state.entries.episodes(),
+                        )),
+                        None => Vec::new(),
                     }
                 });
                 let updates = updates.map(|update| (update, 0)).collect();

@@ -112,6 +112,18 @@ fn a_removal_can_be_undone_if_the_marker_of_an_earlier_undo_arrives_late() {
 }
 
 #[test]
+fn a_removal_can_be_undone_if_a_backup_is_restored_before_it_arrives() {
+    let [a, b] = nodes();
+    let mut backup = Vec::new();
+    b.dump(&mut backup).unwrap();
+    a.trash().put(["p"], "ada").unwrap();
+    pull(&tombstones(&b), &tombstones(&a));
+    b.store().restore(&mut &backup[..], None).unwrap();
+    sync(&a, &b);
+    restore(&a);
+}
+
+#[test]
 fn an_undo_restores_all_conflicting_texts() {
     let [a, b] = nodes();
     a.observe(fact().text("at noon")).unwrap();

@@ -152,3 +152,21 @@ impl Session {
         (*last).max(after_latest.unwrap_or_default())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_session_counts_once_in_a_project_whose_remote_is_an_alias() {
+        let space = Store::in_memory().unwrap().space("default").unwrap();
+        let place = Record::split("[project=a.b url=c] ").0.place;
+        let session = Session::new();
+        session.start("ada");
+
+        let first = session.statement(None, place);
+        space.cite("fact", [&first]).unwrap();
+        let fact = space.get("fact").unwrap();
+        assert_eq!(session.statement(fact.as_ref(), place), first);
+    }
+}

@@ -124,3 +124,20 @@ pub fn revision(fact: &Pattern) -> String {
     let content = json!([fact.label, fact.text, fact.other_texts, places]);
     blake3::hash(content.to_string().as_bytes()).to_string()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_revision_covers_every_remote_for_which_a_fact_holds() {
+        let space = Store::in_memory().unwrap().space("default").unwrap();
+        let revision_after = |episode| {
+            space.cite("fact", [episode]).unwrap();
+            revision(&space.get("fact").unwrap().unwrap())
+        };
+        let accepted = revision_after("[project=a.b] ada/1");
+        assert_eq!(revision_after("[project=a.b] ben/2"), accepted);
+        assert_ne!(revision_after("[project=a.b url=c] ben/3"), accepted);
+    }
+}

@@ -136,25 +136,15 @@ impl fmt::Display for Record {
     }
 }
 
-/// Returns the distinct places of [`current_records`], sorted, as all versions read them: without
-/// [`Project::canonical`].
+/// Returns the distinct places of [`current_records`], sorted.
 pub fn current_places(pattern: &Pattern) -> Vec<Place> {
-    let places = current_records(pattern)
-        .into_iter()
-        .map(|record| match record.place {
-            Place::In(project) => Place::In(Project {
-                canonical: project.id,
-                ..project
-            }),
-            place => place,
-        });
-    places.dedup().collect()
+    let records = current_records(pattern).into_iter();
+    records.map(|record| record.place).dedup().collect()
 }
 
-/// Returns the distinct places of [`current_records`], sorted, and never none.
+/// Like [`current_places`], but never empty.
 pub fn places_or_unknown(pattern: &Pattern) -> Vec<Place> {
-    let records = current_records(pattern).into_iter();
-    let mut places = records.map(|record| record.place).dedup().collect_vec();
+    let mut places = current_places(pattern);
     if places.is_empty() {
         places.push(Place::Unknown);
     }

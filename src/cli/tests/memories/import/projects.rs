@@ -266,3 +266,12 @@ fn no_start_of_a_session_shows_the_preferences_in_a_shared_memory() {
         );
     }
 }
+
+#[test]
+fn the_instructions_of_a_worktree_belong_to_its_repository() {
+    let machine = with_projects();
+    machine.add_worktree("shop", "trees/bank");
+    machine.write("trees/bank/CLAUDE.md", "- Indent with tabs");
+    machine.import("trees/bank/CLAUDE.md");
+    assert!(machine.facts().contains(&"shop: Indent with tabs".into()));
+}

@@ -11,6 +11,7 @@ use itertools::Itertools;
 
 use super::notes::Section;
 use super::walk::is_repository;
+use crate::graph::workspace::git::Repository;
 use crate::platform::assistants::UserDirectory;
 
 /// The entity type of a note with a title of its own.
@@ -191,7 +192,9 @@ fn project_name(directory: &Path) -> Option<String> {
             .find_map(|ancestor| name_of(ancestor).filter(|name| !is_tool_directory(name)));
     };
 
-    let name = name_of(repository)?;
+    let name = Repository::at(repository)
+        .name()
+        .or_else(|| name_of(repository))?;
     let parts = directory.strip_prefix(repository).ok()?.iter();
     let path = parts
         .map(|part| part.to_string_lossy())

@@ -28,6 +28,23 @@ fn note(machine: &Machine, project: &str, kind: &str, text: &str) -> String {
 }
 
 #[test]
+fn an_erased_fact_does_not_return_as_an_introduction_in_another_note() {
+    let machine = Machine::new();
+    machine.clone_as("shop", "shop");
+    let line = "Because of the lawsuit:";
+    machine.import(&note(&machine, "shop", "feedback", line));
+    machine.run(&["erase", &machine.id("lawsuit")]);
+
+    let list = format!("Deploys on Tuesdays\n\n{line}\n- Keep all logs");
+    machine.import(&note(&machine, "shop", "project", &list));
+    let facts = machine.facts().concat();
+    assert!(
+        facts.contains("Tuesdays") && !facts.contains("lawsuit"),
+        "{facts}"
+    );
+}
+
+#[test]
 fn another_machine_starts_each_project_with_its_own_notes() {
     let [laptop, desktop] = [(); 2].map(|()| Machine::new());
     // Two projects have the same name, and only a transcript tells where the third one was.

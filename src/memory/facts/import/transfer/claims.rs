@@ -70,9 +70,8 @@ impl<'a> Line<'a> {
     /// Returns the ids whose retirement keeps `text`, one of [`Line::texts`], from being imported.
     /// `tags` are those of the line's file. Empty for an untracked file that no assistant keeps.
     pub fn removal_ids(self, tags: &[String], text: &str) -> Vec<String> {
-        let assistant_notes = self.entity.file.record.map(|_| ASSISTANT_NOTES);
         let mut ids = Vec::new();
-        for scope in tags.iter().map(String::as_str).chain(assistant_notes) {
+        for scope in self.entity.scopes(tags) {
             ids.push(lead_in_id(scope, text));
             // The same text in another note, without this lead-in, is a different statement. Only
             // its erasure applies here.
@@ -85,6 +84,12 @@ impl<'a> Line<'a> {
 }
 
 impl EntityClaim<'_> {
+    /// Returns the scopes in which a removal applies to these lines. `tags` are those of the file.
+    pub fn scopes<'t>(&self, tags: &'t [String]) -> impl Iterator<Item = &'t str> {
+        let assistant_notes = self.file.record.map(|_| ASSISTANT_NOTES);
+        tags.iter().map(String::as_str).chain(assistant_notes)
+    }
+
     pub fn lines(&self) -> impl Iterator<Item = Line<'_>> {
         let facts = self.parsed.entities[self.index].observations.iter();
         facts.enumerate().map(|(index, text)| {

@@ -43,7 +43,7 @@ impl ErasedLeadIns {
             let tags = sources.tags(file.path.as_deref());
             for entity in entities {
                 for block in entity.lines().map(Line::item).chain(entity.introductions()) {
-                    let is_recorded = is_recorded(resolver, &entity.name, tags, block)?;
+                    let is_recorded = is_recorded(resolver, entity, tags, block)?;
                     if !is_recorded && !has_vanished(&entity.name, block) {
                         continue;
                     }
@@ -78,9 +78,14 @@ fn quoting(claims: &Claims, lines: &[Line], block: &str) -> Vec<Position> {
     quoting.map(|line| line.position).collect()
 }
 
-/// Returns whether an erasure has retired `block` under this entity or in this file.
-fn is_recorded(resolver: &Resolver, entity: &str, tags: &[String], block: &str) -> Result<bool> {
-    for scope in tags.iter().map(String::as_str).chain([entity]) {
+/// Returns whether an erasure has retired `block` under this entity or in one of its scopes.
+fn is_recorded(
+    resolver: &Resolver,
+    entity: &EntityClaim,
+    tags: &[String],
+    block: &str,
+) -> Result<bool> {
+    for scope in entity.scopes(tags).chain([entity.name.as_str()]) {
         if resolver.is_retired(&lead_in_id(scope, block))? {
             return Ok(true);
         }

@@ -271,7 +271,7 @@ const WRITERS: [&str; 10] = [
     "cli/commands/demo",
     "cli/commands/demo/conflicts",
     "cli/commands/patterns/changes",
-    "cli/commands/patterns/erase",
+    "memory/sync/erase",
     "python/space",
 ];
 

@@ -272,7 +272,8 @@ impl Cluster<'_> {
     /// Joins the cluster of a ticket, and returns when a peer is connected. If that fails, the
     /// store stays in its old cluster.
     ///
-    /// Do this once; after a restart, [`Cluster::connect`] is enough.
+    /// Do this once; after a restart, [`Cluster::connect`] is enough. The other nodes carry out
+    /// the [erasures](crate::Space::erase) that this store has made in the last 90 days.
     ///
     /// Call [`Cluster::connect`] first to choose the addresses or spaces. Otherwise the store
     /// connects with the default [`Config`], which shares all spaces, and a later `connect` has no

@@ -54,6 +54,14 @@ pub fn warn(message: &str) -> PyResult<()> {
     Python::attach(|py| PyErr::warn(py, &py.get_type::<PyUserWarning>(), &message, 1))
 }
 
+/// Warns about whatever an erasure has left, and returns whether the erasure is complete.
+pub fn report_erasure(erased: &consilience_memory::Erased) -> PyResult<bool> {
+    for message in &erased.messages {
+        warn(message)?;
+    }
+    Ok(erased.is_complete())
+}
+
 pub fn not_found(message: impl Into<String>) -> PyErr {
     exception("NotFoundError", message.into())
 }

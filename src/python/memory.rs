@@ -17,7 +17,7 @@ pub use self::fact::Fact;
 use self::fact::FactName;
 pub use self::model::Model;
 use crate::calls::{detached, seconds, wait, write};
-use crate::errors::{Failure, invalid, not_found, raise, warn};
+use crate::errors::{Failure, invalid, not_found, raise, report_erasure, warn};
 use crate::process::PerProcess;
 use crate::store::{Store, open_memory};
 
@@ -245,10 +245,7 @@ impl Memory {
 
         let personal = self.store.get().get()?;
         let erased = self.wait(move |memory| memory.erase(ids, &personal, timeout))?;
-        for message in &erased.messages {
-            warn(message)?;
-        }
-        Ok(erased.is_complete())
+        report_erasure(&erased)
     }
 
     fn __repr__(&self) -> String {

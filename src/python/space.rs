@@ -8,7 +8,6 @@ mod dimensions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use consilience::{Cursor, Error, Filter, Hit, QueryBuilder};
 use consilience_memory::Memory;
@@ -21,7 +20,7 @@ use self::batch::Batch;
 pub use self::dimensions::DimensionCheck;
 use crate::calls::{detached, seconds, wait, write};
 use crate::changes::Watch;
-use crate::errors::{invalid, raise, warn};
+use crate::errors::{invalid, raise, report_erasure};
 use crate::observation::Observation;
 use crate::pattern::{Belief, Id, PastChange, Pattern, ids, read_filter, read_metadata, texts};
 use crate::process::{PerProcess, lock};
@@ -157,7 +156,7 @@ impl Space {
     }
 
     /// Removes patterns and erases them from the disks of all nodes, for example because they
-    /// contain a password. For a fact, use `Memory.erase`, which also covers its copies and pin.
+    /// contain a password. A fact is erased as by `Memory.erase`, with its copies and pin.
     ///
     /// Waits up to `timeout` seconds for connected nodes, and returns whether all nodes have
     /// finished. The others erase the patterns when they reconnect. Also returns `False` if a
@@ -165,8 +164,12 @@ impl Space {
     #[pyo3(signature = (patterns, timeout=60.0))]
     fn erase(&self, patterns: &Bound<PyAny>, timeout: f64) -> PyResult<bool> {
         let patterns = ids::<Id>(patterns, "patterns")?;
+        let patterns = patterns.into_iter().map(|id| id.0).collect();
         let timeout = seconds(timeout)?;
-        self.wait(move |space| erase_everywhere(space, &patterns, timeout))
+        let store = self.store.get().get()?;
+        let space = self.get()?;
+        let erased = wait(move || Memory::new(space).erase_patterns(patterns, &store, timeout))?;
+        report_erasure(&erased)
     }
 
     /// Erases everything that the space has held from the disks of all nodes, for example to delete
@@ -185,10 +188,7 @@ impl Space {
         let store = self.store.get().get()?;
         let space = self.get()?;
         let erased = wait(move || Memory::new(space).erase_all(&store, timeout))?;
-        for message in &erased.messages {
-            warn(message)?;
-        }
-        Ok(erased.is_complete())
+        report_erasure(&erased)
     }
 
     /// Removes patterns in a way that `bring_back` can undo for 90 days. `by` records who removed
@@ -595,19 +595,4 @@ impl Report {
             self.refused.len()
         )
     }
-}
-
-/// Erases patterns, and returns whether they are now gone from all nodes.
-fn erase_everywhere(
-    space: &consilience::Space,
-    ids: impl IntoIterator<Item: AsRef<str>> + Copy,
-    timeout: Duration,
-) -> Result<bool, Error> {
-    let nodes = space.erase(ids, timeout)?;
-    for id in ids {
-        if space.get(id)?.is_some() {
-            return Ok(false);
-        }
-    }
-    Ok(nodes.iter().all(|node| node.is_done))
 }

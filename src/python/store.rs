@@ -20,6 +20,7 @@ use consilience_memory::home::{Home, HomeOptions, JoinOptions};
 use consilience_memory::remotes::{Location, Remote};
 use consilience_memory::router::create_ticket;
 use consilience_memory::sharing::SupervisorOptions;
+use consilience_memory::support::store::describe_erasures;
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
 
@@ -201,7 +202,7 @@ impl Store {
 
     /// Joins a cluster with a ticket from `invite` or `consilience invite` on another machine, and
     /// returns the id of the peer that issued it. From then on, both stores sync whenever they are
-    /// open.
+    /// open. Warns first if the store has recent erasures, which the other nodes carry out too.
     ///
     /// With `leave=True`, the store first leaves its current cluster and stops using its remotes.
     /// It keeps its patterns.
@@ -212,6 +213,10 @@ impl Store {
     fn join(&self, ticket: &str, leave: bool, accept_remote: bool) -> PyResult<String> {
         let ticket = read_ticket(ticket, accept_remote)?;
         let Opened { store, home } = self.opened()?;
+        if let Some(erasures) = detached(|| describe_erasures(&store))? {
+            warn(&format!("joining uploads {erasures}"))?;
+        }
+
         let mut options = JoinOptions::default();
         options.replace = leave;
         wait(move || match home {

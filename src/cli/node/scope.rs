@@ -1,7 +1,7 @@
 //! Which spaces other nodes receive from a store, described for the user before they are shared.
 
 use consilience::{Channel, ErrorKind, ErrorReason, SavedSpaces, SpaceName, SpaceStatus, Store};
-use consilience_memory::support::store::{default_if, default_if_too_old};
+use consilience_memory::support::store::describe_erasures;
 use consilience_memory::support::text::quoted;
 use itertools::Itertools;
 
@@ -192,8 +192,8 @@ pub struct Scope {
     pub paused: Vec<SpaceStatus>,
     /// The names of the shared memories, whose keys peers receive.
     pub memories: Vec<String>,
-    /// Whether the store holds erasure requests, which peers carry out too.
-    has_erasures: bool,
+    /// Describes the store's erasure requests, which peers carry out too.
+    erasures: Option<&'static str>,
 }
 
 impl Scope {
@@ -209,7 +209,6 @@ impl Scope {
     ) -> Result<Self> {
         let status = store.status()?;
         let memories = status.folder.map(|folder| attached_names(store, &folder));
-        let erasures = default_if(ErrorKind::ReadOnly, default_if_too_old(store.erasures()))?;
         let mut spaces = status.spaces;
         spaces.retain(|space| !space.name.is_local() && space.events > 0);
 
@@ -228,7 +227,7 @@ impl Scope {
             paused: take(&|space| saved.paused.contains(space)),
             not_chosen: spaces,
             memories: memories.unwrap_or_default(),
-            has_erasures: !erasures.is_empty(),
+            erasures: describe_erasures(store)?,
         })
     }
 
@@ -250,8 +249,7 @@ impl Scope {
             let names = self.memories.join(", ");
             parts.push(format!("the keys of your shared memories ({names})"));
         }
-        if self.has_erasures {
-            let erasures = "your recent erasures, which can drop the history on other machines";
+        if let Some(erasures) = self.erasures {
             parts.push(erasures.into());
         }
 

@@ -16,6 +16,7 @@ mod list;
 mod mcp;
 mod overview;
 mod scope;
+mod topic;
 mod write_timeout;
 
 use std::net::SocketAddr;

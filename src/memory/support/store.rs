@@ -98,3 +98,10 @@ pub fn all_changes(space: &Space, id: &str) -> Result<Vec<PastChange>, Error> {
         changes => changes,
     }
 }
+
+/// Describes the erasure requests that a store passes on when it joins a cluster, if it has any.
+pub fn describe_erasures(store: &Store) -> Result<Option<&'static str>, Error> {
+    let erasures = default_if(ErrorKind::ReadOnly, default_if_too_old(store.erasures()))?;
+    let description = "your recent erasures, which can drop the history on other machines";
+    Ok((!erasures.is_empty()).then_some(description))
+}

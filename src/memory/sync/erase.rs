@@ -11,7 +11,7 @@ use crate::facts::Memory;
 use crate::facts::edit::Edit;
 use crate::facts::import::transfer::ImportLedger;
 use crate::graph::group::fact_key;
-use crate::graph::pattern::entity_name;
+use crate::graph::pattern::{Kind, entity_name};
 use crate::support::store::default_if_too_old;
 use crate::sync::sharing::Membership;
 
@@ -31,10 +31,8 @@ pub struct Erased {
 }
 
 impl Erased {
-    /// Runs `erase`, which erases `patterns` from `space`, and reports what is left. This is for
-    /// the patterns of other programs. Erase facts with [`Memory::erase`].
-    #[doc(hidden)] // for the command line
-    pub fn report(
+    /// Runs `erase`, which erases `patterns` from `space`, and reports what is left.
+    fn report(
         space: &Space,
         patterns: Vec<String>,
         erase: impl FnOnce(&[String]) -> Result<Vec<ErasedNode>>,
@@ -136,8 +134,43 @@ impl Memory {
         Ok(erased)
     }
 
-    /// Erases everything that the space has held, along with the pins of its live and deleted facts
-    /// in the user's `personal` store, and the paths of the files that were imported into it.
+    /// Returns the ids of the live facts that state one of the deleted facts among `ids` again.
+    /// Erasing `ids` erases these too, so a preview must show them.
+    #[doc(hidden)] // for the command line
+    pub fn restated<'a>(
+        &self,
+        ids: impl IntoIterator<Item = &'a String>,
+    ) -> Result<BTreeSet<String>> {
+        let mut restated = BTreeSet::new();
+        for id in ids {
+            if let Some(deletion) = default_if_too_old(self.space().trash().get(id))?
+                && let Some((entity, text)) = fact_key(&deletion.pattern)
+                && let Some(live) = self.get_by_text(entity, text)?
+            {
+                restated.insert(live.id.to_string());
+            }
+        }
+        Ok(restated)
+    }
+
+    /// Erases patterns of any program: with [`Memory::erase`] if there is a fact among them, and
+    /// otherwise with [`Space::erase`], which spares the history of nodes that never had them.
+    #[doc(hidden)] // for the command line and Python
+    pub fn erase_patterns(
+        &self,
+        ids: Vec<String>,
+        personal: &Store,
+        timeout: Duration,
+    ) -> Result<Erased> {
+        if ids.iter().any(|id| Kind::of_id(id).is_some()) {
+            return self.erase(ids, personal, timeout);
+        }
+        let space = self.space();
+        Erased::report(space, ids, |ids| Ok(space.erase(ids, timeout)?))
+    }
+
+    /// Erases everything that the space has held, along with the pins of its facts in the user's
+    /// `personal` store, and the paths of the files that were imported into it.
     #[doc(hidden)] // for the command line and Python
     pub fn erase_all(&self, personal: &Store, timeout: Duration) -> Result<Erased> {
         let space = self.space();
@@ -150,9 +183,16 @@ impl Memory {
             .map(ToString::to_string)
             .collect();
 
+        // A pin also outlives a fact that has expired from the trash, or has bypassed it.
+        let mut ever_used = live;
+        if let Some(tombstones) = space.replication().tombstones()? {
+            ever_used.extend(tombstones.inspect().ids()?);
+        }
+        let ever_used: Vec<String> = ever_used.iter().map(ToString::to_string).collect();
+
         let mut batch = self.batch_in(Arc::default())?;
         batch.apply(Edit::ErasePins {
-            ids: &ids,
+            ids: &ever_used,
             personal,
         })?;
         batch.apply(Edit::EraseSpace { timeout })?;

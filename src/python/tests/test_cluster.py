@@ -59,6 +59,17 @@ def test_two_nodes_have_the_same_patterns(tmp_path: Path, other: Path) -> None:
             store.join("not a ticket")
 
 
+@pytest.mark.filterwarnings("error")
+def test_joining_warns_before_it_passes_on_erasures(tmp_path: Path, other: Path) -> None:
+    with consilience.open(tmp_path / "store", connect=False) as store:
+        store["default"].observe("door", text="The code is 4711.")
+        store["default"].erase(["door"])
+        store.connect(listen=LOCAL, mdns=False)
+        with pytest.raises(UserWarning, match="recent erasures"):
+            store.join(command(other, "invite"))
+        assert store.peers() == []
+
+
 def examples(document: Path) -> list[str]:
     return re.findall(r"```python\n(.*?)```", document.read_text(encoding="utf-8"), re.DOTALL)
 

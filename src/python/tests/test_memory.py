@@ -236,7 +236,10 @@ def test_a_text_names_one_fact_however_often_it_was_deleted(store, tmp_path):
     assert not any(CAR.encode() in path.read_bytes() for path in files)
 
 
-def test_erase_all_covers_pins_and_the_paths_of_imported_files(tmp_path):
+@pytest.mark.parametrize(
+    "erase", [lambda space: space.erase_all(), lambda space: space.erase(list(space))]
+)
+def test_erasing_in_a_space_covers_pins_and_the_paths_of_imported_files(tmp_path, erase):
     directory, note = tmp_path / "store", tmp_path / "divorce.md"
 
     def command(*arguments):
@@ -255,6 +258,6 @@ def test_erase_all_covers_pins_and_the_paths_of_imported_files(tmp_path):
     with consilience.open(directory, connect=False) as store:
         space = store["default"]
         with pytest.warns(UserWarning, match="divorce.md"):
-            assert space.erase_all()
+            assert erase(space)
     assert not has_path()
     assert '"pin-' not in command("dump", "--all")

@@ -5,7 +5,7 @@ use std::time::Duration;
 use consilience::{Config, ErasedNode, Space, Store};
 use consilience_memory::support::system::host_name;
 use consilience_memory::support::text::quoted;
-use consilience_memory::{Erased, Kind, Memory, fact_key};
+use consilience_memory::{Erased, Memory};
 use serde_json::json;
 
 use super::changes::{ask_in_terminal, describe, show_wider_selection};
@@ -169,31 +169,19 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
 
     prepare_to_erase(store, cli)?;
     let timeout = Duration::from_secs(options.timeout);
-    let erased = if selected.iter().any(|id| Kind::of_id(id).is_some()) {
-        memory.erase(selected, &personal_store(cli, store)?, timeout)?
-    } else {
-        Erased::report(&space, selected, |ids| Ok(space.erase(ids, timeout)?))?
-    };
+    let erased = memory.erase_patterns(selected, &personal_store(cli, store)?, timeout)?;
     report_erasure(store, &space, &erased, found, cli)
 }
 
 /// Prints the deleted facts among `ids` that have been stated again, and returns whether there are
 /// any. Erasing them erases the live facts too.
 fn show_live_copies(memory: &Memory, ids: &[String]) -> Result<bool> {
-    let mut has_copies = false;
-    for id in ids {
-        if let Some(deletion) = memory.space().trash().get(id)?
-            && let Some((entity, text)) = fact_key(&deletion.pattern)
-            && let Some(live) = memory.get_by_text(entity, text)?
-        {
-            say!(
-                "this also erases the same fact as it was stored again: {}",
-                describe(memory.space(), live.id.as_str())?
-            );
-            has_copies = true;
-        }
+    let restated = memory.restated(ids)?;
+    for id in &restated {
+        let fact = describe(memory.space(), id)?;
+        say!("this also erases the same fact as it was stored again: {fact}");
     }
-    Ok(has_copies)
+    Ok(!restated.is_empty())
 }
 
 /// Whether an engine may report to the space, and one of these patterns has or had an embedding.

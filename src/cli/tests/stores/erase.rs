@@ -213,6 +213,24 @@ fn erasing_a_space_needs_its_name_and_a_confirmation() {
 }
 
 #[test]
+fn erasing_a_space_covers_the_pin_of_a_fact_that_is_not_in_the_trash() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path();
+    ok(store, &["remember", TEXT]);
+    ok(store, &["pin", "4711"]);
+    {
+        let program = consilience::Store::open(store).unwrap();
+        let space = program.space("default").unwrap();
+        space.remove_all(space.inspect().ids().unwrap()).unwrap();
+        assert!(space.trash().list().unwrap().is_empty());
+    }
+    assert!(contains(store, "pin-"));
+
+    ok(store, &["erase", "--all", "--space", "default", "--yes"]);
+    assert!(!contains(store, "pin-"));
+}
+
+#[test]
 fn an_engine_is_not_told_to_serve_and_its_records_are_not_listed() {
     let folder = tempfile::tempdir().unwrap();
     let engine = consilience::Store::open(folder.path()).unwrap();

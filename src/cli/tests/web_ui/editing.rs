@@ -266,6 +266,37 @@ fn erasing_a_topic_covers_mentions_and_earlier_texts_like_the_command() {
 }
 
 #[test]
+fn erasing_a_deleted_fact_shows_the_same_fact_that_was_stored_again() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("store");
+    ok(&store, &["remember", "Likes tea"]);
+    let served = Served::start(&store, &ANY_PORT);
+    let send = |page: &str, body: Value| {
+        let path = format!("/{page}.json?token={}", token(&store));
+        post(&served, &path, "", &body)
+    };
+    let id = find(&served, &[("query", "tea")])["memories"][0]["pattern"].take();
+    let preview = || parse(&send("erasure", json!({ "space": "default", "patterns": [id] })).1);
+    let erase = |preview: &Value| {
+        let rows = preview["memories"].as_array().unwrap();
+        let ids: Vec<_> = rows.iter().map(|row| &row["pattern"]).collect();
+        let body = json!({ "action": "erase", "space": "default", "patterns": ids, "revision": preview["revision"] });
+        send("change", body).0
+    };
+
+    ok(&store, &["remove", id.as_str().unwrap()]);
+    let outdated = preview();
+    ok(&store, &["remember", "Likes tea"]);
+    assert_eq!(erase(&outdated), 400);
+    assert_eq!(texts(&find(&served, &[])), ["Likes tea"]);
+
+    let current = preview();
+    assert_eq!(texts(&current), ["Likes tea", "Likes tea"]);
+    assert_eq!(erase(&current), 200);
+    assert!(!is_on_disk(&store, "Likes tea"));
+}
+
+#[test]
 fn an_edit_fails_if_the_memory_has_changed_since_it_was_shown() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");

@@ -137,6 +137,32 @@ fn a_memory_that_is_attached_later_appears_without_a_restart() {
 
 #[test]
 #[ignore = "slow"]
+fn erasing_a_topic_reports_its_mentions_in_a_shared_memory() {
+    let team = team_with_equal_facts();
+    ok(
+        &team.anna,
+        &["remember", "--about", "Marigold", "Plays chess"],
+    );
+    ok(
+        &team.anna,
+        &[
+            "--memory",
+            "team",
+            "remember",
+            "--about",
+            "Shop",
+            "Marigold is on leave",
+        ],
+    );
+    let served = Served::start(&team.anna, &ANY_PORT);
+
+    let topic = json!({ "space": "default", "about": "Marigold" });
+    let preview = parse(&send(&served, &team.anna, "erasure", &topic).1);
+    assert_eq!(preview["shared_matches"][0]["count"], 1);
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_change_affects_only_the_memory_that_it_names() {
     let team = team_with_equal_facts();
     let served = Served::start(&team.anna, &ANY_PORT);

@@ -2,15 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use consilience::{Pattern, Space};
+use consilience::Pattern;
 use serde_json::{Value, json};
 
 use super::api::Memories;
 use super::scope::{Scope, labelled};
+use super::topic::{ids_about, ids_to_erase};
 use crate::error::Result;
-use crate::facts::belongs_to;
+use crate::facts::Memory;
 use crate::graph::matcher::search_key;
-use crate::graph::pattern::{Kind, is_memory, label, statement};
+use crate::graph::pattern::{Kind, is_memory, statement};
 
 /// The personal facts that the user is removing.
 pub struct Removal<'a> {
@@ -30,7 +31,7 @@ impl Memories {
         }
         let reader = self.stores.attached();
         if reader.has_shared() {
-            let counts = reader.read(|source| removal.count_matches(source.memory.space()))?;
+            let counts = reader.read(|source| removal.count_matches(&source.memory))?;
             body["shared_matches"] = counts
                 .into_iter()
                 .filter(|(_, count)| *count > 0)
@@ -43,23 +44,27 @@ impl Memories {
 }
 
 impl Removal<'_> {
-    /// Counts the facts in `space` that have, or once had, the text of a removed fact, or that
-    /// are about the removed topic.
-    fn count_matches(&self, space: &Space) -> Result<usize> {
+    /// Counts the facts in `memory` that have, or once had, the text of a removed fact, or that
+    /// the same removal of a topic would select there.
+    fn count_matches(&self, memory: &Memory) -> Result<usize> {
+        let of_topic = match self.about {
+            Some(name) if self.is_erasure => ids_to_erase(memory, name)?,
+            Some(name) => ids_about(memory, name)?,
+            None => BTreeSet::new(),
+        };
         let removed = || self.patterns.iter().copied();
         let texts: BTreeSet<String> = removed().flat_map(text_keys).collect();
         // The id of an assistant's fact is a hash of its first text. Other ids mean nothing.
         let hashed = removed().filter(|pattern| Kind::of(pattern).is_some());
         let ids: BTreeSet<_> = hashed.map(|pattern| &pattern.id).collect();
         let is_match = |pattern: &Pattern| {
-            let is_about =
-                |about| label(pattern) == about || belongs_to(pattern, |name| name == about);
             is_memory(pattern)
                 && (ids.contains(&pattern.id)
-                    || self.about.is_some_and(is_about)
+                    || of_topic.contains(pattern.id.as_str())
                     || text_keys(pattern).any(|key| texts.contains(&key)))
         };
 
+        let space = memory.space();
         let patterns = space.snapshot()?;
         let mut count = patterns.values().filter(|fact| is_match(fact)).count();
         if self.is_erasure {

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use super::api::{Memories, revision};
 use super::copies::Removal;
-use super::erase::ids_about;
 use super::scope::Scope;
+use super::topic::ids_about;
 use crate::error::{Result, ensure};
 use crate::facts::Memory;
 use crate::facts::copy::CopyMode;

@@ -15,9 +15,9 @@ use serde_json::{Value, json};
 use super::api::{Memories, limited, revision};
 use super::copies::Removal;
 use super::scope::Scope;
-use crate::error::{ErrorKind, Result, ensure};
-use crate::facts::select::AboutOptions;
-use crate::facts::{Memory, belongs_to, entity_pattern_ids};
+use super::topic::ids_to_erase;
+use crate::error::{Result, ensure};
+use crate::facts::Memory;
 use crate::graph::pattern::{label, statement};
 use crate::support::store::{default_if_offline, default_if_too_old};
 use crate::support::text::shorten;
@@ -66,14 +66,9 @@ impl Memories {
         let memory = Memory::new(space);
         let mut ids = BTreeSet::from_iter(selection.patterns);
         if let Some(about) = &selection.about {
-            ids.extend(ids_about(&memory, about)?);
-            for (id, pattern) in &deleted {
-                if label(pattern) == about || belongs_to(pattern, |name| name == about) {
-                    ids.insert(id.clone());
-                }
-            }
-            ids.extend(ids_mentioning(&memory, about)?);
+            ids.extend(ids_to_erase(&memory, about)?);
         }
+        ids.extend(memory.restated(&ids)?);
 
         let targets = targets(&scope, &memory, &ids, deleted)?;
         if targets.is_empty() {
@@ -130,7 +125,7 @@ impl Memories {
         let targets = targets(scope, memory, &ids, deleted_memories(memory.space())?)?;
         let current = revision(scope, targets.iter().map(|target| &target.pattern));
         ensure(
-            targets.len() == ids.len() && current == seen,
+            targets.len() == ids.len() && current == seen && memory.restated(&ids)?.is_subset(&ids),
             "nothing was erased, because the facts have changed since they were shown",
         )?;
 
@@ -152,35 +147,6 @@ impl Memories {
 
         let nodes = limited(nodes, MAX_NODES);
         Ok(json!({ "patterns": ids, "nodes": nodes, "remaining": remaining, "messages": messages }))
-    }
-}
-
-/// Returns the ids of the current facts about exactly this name, including its relations.
-pub fn ids_about(memory: &Memory, name: &str) -> Result<BTreeSet<String>> {
-    // An empty name would match every pattern without a label.
-    ensure(!name.is_empty(), "the name to delete is empty")?;
-    let patterns = memory.space().snapshot()?;
-    let labelled = patterns.values().filter(|pattern| label(pattern) == name);
-    let ids = labelled
-        .map(|pattern| pattern.id.clone())
-        .chain(entity_pattern_ids(&*memory.view()?, name));
-    Ok(ids.map(|id| id.to_string()).collect())
-}
-
-/// Returns the ids that `remove --about NAME --erase` selects, unless it takes `name` for another.
-fn ids_mentioning(memory: &Memory, name: &str) -> Result<Vec<String>> {
-    let options = AboutOptions {
-        is_erasure: true,
-        is_unattended: true,
-    };
-    match memory.select_about(name, options) {
-        Ok(about) if about.name == name => Ok(about
-            .memories
-            .iter()
-            .map(|fact| fact.id.to_string())
-            .collect()),
-        Err(error) if error.kind() != ErrorKind::Rejected => Err(error),
-        _ => Ok(Vec::new()),
     }
 }
 

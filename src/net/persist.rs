@@ -48,6 +48,13 @@ fn encode_cluster_key(key: &ClusterKey) -> String {
     format!("{}\n", blake3::Hash::from(key.0).to_hex())
 }
 
+fn replaced_key_in(file: &File) -> Error {
+    let path = file.path().display();
+    invalid(format!(
+        "the key file {path} holds a key that this node has replaced: put the current key there"
+    ))
+}
+
 /// A node's access to [`ConnectionSettings::key_file`](crate::ConnectionSettings::key_file).
 #[derive(Clone, Copy, PartialEq)]
 pub enum KeyFileAccess {
@@ -158,6 +165,9 @@ impl Files {
 
         let Some((file, access)) = &self.key_file else {
             let key = self.read_or_create_key(&self.cluster_key)?;
+            if self.is_behind_store(&key) {
+                return Err(replaced_key_in(&self.cluster_key));
+            }
             self.update_copy_in_store(None, &key);
             return Ok(key);
         };
@@ -202,6 +212,13 @@ impl Files {
             .ok()
     }
 
+    /// Whether the store's own file holds a successor of `key`.
+    fn is_behind_store(&self, key: &ClusterKey) -> bool {
+        let own = Self::new(self.directory.as_deref(), None).stored_key();
+        own.or_else(|| self.stored_key())
+            .is_some_and(|own| own.family_key().succeeds(&key.family_key()))
+    }
+
     /// Chooses between the key in the operator's `file` and the store's own. Changes nothing.
     fn configured_key(&self, file: &File) -> Result<ClusterKey> {
         let history = self.history()?;
@@ -224,12 +241,8 @@ impl Files {
         };
 
         let key = file.parse_key(&text)?;
-        let is_newer = |stored: ClusterKey| stored.family_key().succeeds(&key.family_key());
-        if self.history()?.is_replaced(&key) || self.stored_key().is_some_and(is_newer) {
-            return Err(invalid(format!(
-                "the key file {path} holds a key that this node has replaced: put the current key \
-                 there"
-            )));
+        if self.history()?.is_replaced(&key) || self.is_behind_store(&key) {
+            return Err(replaced_key_in(file));
         }
         if let Some(stored) = self.stored_key()
             && stored != key
@@ -671,6 +684,16 @@ mod tests {
             fs::write(path, encode_cluster_key(&key)).unwrap();
             assert_eq!(node.cluster_key().unwrap(), key);
             assert_eq!(own.cluster_key().unwrap(), key);
+        });
+    }
+
+    #[test]
+    fn an_outside_key_that_the_store_has_rotated_is_not_used() {
+        with_outside_key(|node, own, _| {
+            let old = own.cluster_key().unwrap();
+            own.set_cluster_key(&own.successor_of(&old).unwrap())
+                .unwrap();
+            assert_ne!(node.cluster_key(), Ok(old));
         });
     }
 

@@ -135,7 +135,7 @@ fn print_exchange(report: &Exchanged, memory: Option<&str>, cli: &Cli) -> Result
 /// Whether a key file differs from the cluster key of a store, so that using it joins a cluster.
 ///
 /// An unreadable file does not count, because the exchange then fails before it writes anything.
-fn is_key_of_other_cluster(file: &Path, store: &Path) -> bool {
+pub fn is_key_of_other_cluster(file: &Path, store: &Path) -> bool {
     let read = |path: &Path| {
         let text = io::read_to_string(File::open(path).ok()?.take(KEY_FILE_MAX)).ok()?;
         Some(text.trim().to_ascii_lowercase())

@@ -14,7 +14,7 @@ use consilience::{
 };
 use consilience_memory::router::open_port;
 use consilience_memory::semantic::embed_in_background;
-use consilience_memory::sharing::SupervisorOptions;
+use consilience_memory::sharing::{PERSONAL, SupervisorOptions};
 use consilience_memory::support::store::{default_if, default_if_offline, shared_spaces};
 use consilience_memory::support::system::host_name;
 use consilience_memory::web::Server;
@@ -140,6 +140,19 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
 
     // Declared after the store, so these services stop before it is closed.
     let home = home::of(&store, cli)?;
+    if let Some(key) = &key
+        && exchange::is_key_of_other_cluster(key, folder)
+        && !home
+            .remotes()
+            .of_memory(PERSONAL)
+            .unwrap_or_default()
+            .is_empty()
+    {
+        say!(
+            "warning: the remotes of this store use its own key, which differs from that in {}",
+            key.display()
+        );
+    }
     home.start_sync(shared_options)?;
     let memories = home.served_memories();
     let mcp = mcp_http::opener(&store, memories.clone(), cli);

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use super::{Machine, URL, World};
+use crate::{Served, ok};
 
 const REPLACED: &str = "another machine has replaced the key";
 
@@ -196,4 +197,24 @@ fn without_force_pushes_a_rotation_sends_only_its_markers() {
     laptop.ok("sync");
     let text = repository.plaintext(&[desktop.key(), laptop.key()]);
     assert!(!text.contains("erased-marker"));
+}
+
+#[test]
+fn serving_with_another_key_than_that_of_the_remotes_warns() {
+    let directory = tempfile::tempdir().unwrap();
+    let [store, remote, key] = ["store", "remote", "key"].map(|name| directory.path().join(name));
+    fs::create_dir(&remote).unwrap();
+    ok(
+        &store,
+        &["remote", "add", remote.to_str().unwrap(), "--yes"],
+    );
+    let warns = || {
+        Served::start(&store, &["--cluster-key", key.to_str().unwrap()]).kill();
+        let log = fs::read_to_string(store.with_extension("log")).unwrap();
+        log.contains("use its own key")
+    };
+
+    assert!(warns());
+    fs::copy(store.join("cluster.key"), &key).unwrap();
+    assert!(!warns());
 }

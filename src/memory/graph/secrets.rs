@@ -62,6 +62,8 @@ const FORMATS: &[(&str, usize, &str)] = &[
     ("AGE-SECRET-KEY-", 50, "a private key"),
     ("consilience1", 50, "a cluster ticket"),
     ("consilience2", 50, "a ticket for a shared memory"),
+    ("consilience3", 50, "a cluster ticket"),
+    ("consilience4", 50, "a ticket for a shared memory"),
 ];
 
 /// Returns what kind of secret `text` appears to contain, such as "a GitHub token".

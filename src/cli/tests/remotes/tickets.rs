@@ -16,6 +16,7 @@ fn join_shows_the_url_and_runs_git_only_after_confirmation() {
     anna.ok("--memory shop cite cart chat");
     let ticket = anna.ticket("share shop");
     assert!(ticket.starts_with("consilience4"));
+    assert!(consilience_memory::find_secret(&ticket).is_some());
     assert!(anna.ticket("invite").starts_with("consilience1"));
 
     bob.says(2, &format!("join {ticket}"), URL);
@@ -129,6 +130,7 @@ fn a_machine_that_missed_a_rotation_is_told_and_loses_nothing() {
     let desktop = world.paired_with(&laptop, "desktop");
     let ticket = laptop.ticket("invite --rotate");
     assert!(ticket.starts_with("consilience3"));
+    assert!(consilience_memory::find_secret(&ticket).is_some());
 
     desktop.ok("cite coffee chat");
     let before = world.repository.git("show-ref");

@@ -260,7 +260,7 @@ const WRITES: [&str; 22] = [
     "settings.remove(",
 ];
 /// The files outside the library that may call [`WRITES`].
-const WRITERS: [&str; 10] = [
+const WRITERS: [&str; 9] = [
     "memory/facts/commit",
     // These write records of members and remotes, in other spaces than the facts.
     "memory/sync/remotes/offers",
@@ -271,7 +271,6 @@ const WRITERS: [&str; 10] = [
     "cli/commands/demo",
     "cli/commands/demo/conflicts",
     "cli/commands/patterns/changes",
-    "memory/sync/erase",
     "python/space",
 ];
 

@@ -31,7 +31,7 @@ pub mod select;
 mod session;
 mod validate;
 
-pub use self::commit::restore_pins;
+pub use self::commit::{erase_other_patterns, restore_pins};
 pub use self::lookup::{belongs_to, entity_pattern_ids, mentions, missing_relations};
 pub use self::memory::Memory;
 pub use self::validate::{check_entity, check_relation, check_text};

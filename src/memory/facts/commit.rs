@@ -15,7 +15,7 @@ use itertools::Itertools;
 
 use crate::error::{Context, Result};
 use crate::graph::deleter::Deleter;
-use crate::graph::pattern::text;
+use crate::graph::pattern::{Kind, text};
 use crate::graph::pins::{check_pinnable, pin_id, revision};
 use crate::support::store::{default_if, default_if_too_old};
 
@@ -212,6 +212,16 @@ impl Erasure {
         step("erase");
         Ok(space.erase_with_history(&self.ids, self.timeout)?)
     }
+}
+
+/// Erases the patterns of other programs, which have no copies, pins or ids to retire.
+pub fn erase_other_patterns(
+    space: &Space,
+    ids: &[String],
+    timeout: Duration,
+) -> Result<Vec<ErasedNode>> {
+    debug_assert!(ids.iter().all(|id| Kind::of_id(id).is_none()));
+    Ok(space.erase(ids, timeout)?)
 }
 
 /// Writes the pins of a backup.

@@ -7,9 +7,9 @@ use std::time::Duration;
 use consilience::{ErasedNode, PatternId, Space, Store};
 
 use crate::error::Result;
-use crate::facts::Memory;
 use crate::facts::edit::Edit;
 use crate::facts::import::transfer::ImportLedger;
+use crate::facts::{Memory, erase_other_patterns};
 use crate::graph::group::fact_key;
 use crate::graph::pattern::{Kind, entity_name};
 use crate::support::store::default_if_too_old;
@@ -166,7 +166,7 @@ impl Memory {
             return self.erase(ids, personal, timeout);
         }
         let space = self.space();
-        Erased::report(space, ids, |ids| Ok(space.erase(ids, timeout)?))
+        Erased::report(space, ids, |ids| erase_other_patterns(space, ids, timeout))
     }
 
     /// Erases everything that the space has held, along with the pins of its facts in the user's

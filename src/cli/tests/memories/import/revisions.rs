@@ -207,3 +207,20 @@ fn an_erased_introduction_does_not_return_abridged() {
     );
     assert_eq!(machine.facts(), ["a: Kept"]);
 }
+
+#[test]
+fn the_only_line_of_a_note_stays_erased_under_a_new_heading() {
+    for items in ["", "- Keep all logs"] {
+        let machine = Machine::new();
+        machine.write("a.md", "# Ops\n\nBecause of the lawsuit:");
+        machine.import("a.md");
+        machine.run(&["erase", &machine.id("lawsuit")]);
+
+        machine.write(
+            "a.md",
+            format!("# Legal\n\nBecause of the lawsuit:\n{items}"),
+        );
+        machine.import("a.md");
+        assert_eq!(machine.facts(), [""; 0]);
+    }
+}

@@ -57,7 +57,7 @@ impl Sources {
             // A note can also be renamed to the path of one that was deleted earlier.
             if !tags.iter().any(|tag| claims.is_cited(tag)) {
                 unknown.push((path, file));
-            } else if is_replacement(claims, file, path, &tags) {
+            } else if is_replacement(resolver, claims, file, path, &tags)? {
                 sources.current.released.extend(tags.drain(..));
                 sources.messages.push(format!(
                     "{} has nothing in common with its last import, whose facts stay",
@@ -191,11 +191,17 @@ fn tracked_path(file: &SourceFile) -> Option<&Path> {
 ///
 /// A file that was only partly read can be a replacement too. Otherwise it would take over `tags`,
 /// and the next import would retract the facts of its predecessor.
-fn is_replacement(claims: &Claims, file: &SourceFile, path: &Path, tags: &[String]) -> bool {
+fn is_replacement(
+    resolver: &Resolver,
+    claims: &Claims,
+    file: &SourceFile,
+    path: &Path,
+    tags: &[String],
+) -> Result<bool> {
     // An import mirrors a directory of notes, and emptying a note is the way to retract it.
     let is_edit = file.is_note && (claims.parsed.directory.is_some() || file.is_blank);
     if is_edit {
-        return false;
+        return Ok(false);
     }
 
     let imported = claims.citing(tags).into_iter();
@@ -206,8 +212,10 @@ fn is_replacement(claims: &Claims, file: &SourceFile, path: &Path, tags: &[Strin
 
     let is_stated = |pattern: &&Pattern| claims.is_stated_in(pattern.id.as_str(), path);
     let is_related = compared.iter().any(is_stated)
-        || file.is_note && shares_heading_or_text(claims, file, &compared);
-    !compared.is_empty() && !is_related
+        || file.is_note && shares_heading_or_text(claims, file, &compared)
+        // Under a new tag, a deleted or erased line would return.
+        || file.is_note && moves::has_retired_line(resolver, claims.entities_of(file), tags)?;
+    Ok(!compared.is_empty() && !is_related)
 }
 
 /// Returns whether a note has a heading above one of the `earlier` facts, or the text of one

@@ -224,3 +224,15 @@ fn the_only_line_of_a_note_stays_erased_under_a_new_heading() {
         assert_eq!(machine.facts(), [""; 0]);
     }
 }
+
+#[test]
+fn a_deleted_line_that_recurs_in_a_daily_note_retracts_no_earlier_day() {
+    let machine = Machine::new();
+    machine.write("today.md", "# Monday\n- Standup at nine\n- Bought apples");
+    machine.import("today.md");
+    machine.run(&["remove", &machine.id("Standup")]);
+
+    machine.write("today.md", "# Tuesday\n- Standup at nine\n- Fixed the bike");
+    machine.import("today.md");
+    assert!(machine.facts().contains(&"Monday: Bought apples".into()));
+}

@@ -208,13 +208,18 @@ fn is_replacement(
     // Unrelated memories have entities such as "User" in common, so facts decide if there are any.
     let (entities, facts): (Vec<_>, Vec<_>) =
         imported.partition(|pattern| Kind::of(pattern) == Some(Kind::Entity));
+    // A note without facts is known by its deleted and erased lines, which a new tag would revive.
+    if facts.is_empty()
+        && file.is_note
+        && moves::has_retired_line(resolver, claims.entities_of(file), tags)?
+    {
+        return Ok(false);
+    }
     let compared = if facts.is_empty() { entities } else { facts };
 
     let is_stated = |pattern: &&Pattern| claims.is_stated_in(pattern.id.as_str(), path);
     let is_related = compared.iter().any(is_stated)
-        || file.is_note && shares_heading_or_text(claims, file, &compared)
-        // Under a new tag, a deleted or erased line would return.
-        || file.is_note && moves::has_retired_line(resolver, claims.entities_of(file), tags)?;
+        || file.is_note && shares_heading_or_text(claims, file, &compared);
     Ok(!compared.is_empty() && !is_related)
 }
 

@@ -209,10 +209,13 @@ fn an_erased_introduction_does_not_return_abridged() {
 }
 
 #[test]
-fn the_only_line_of_a_note_stays_erased_under_a_new_heading() {
-    for items in ["", "- Keep all logs"] {
+fn a_line_stays_erased_when_the_rest_of_its_note_changes() {
+    for (other, items) in [("", ""), ("", "- Keep all logs"), ("Met Carl", "")] {
         let machine = Machine::new();
-        machine.write("a.md", "# Ops\n\nBecause of the lawsuit:");
+        machine.write(
+            "a.md",
+            format!("# Ops\n\n{other}\n\nBecause of the lawsuit:"),
+        );
         machine.import("a.md");
         machine.run(&["erase", &machine.id("lawsuit")]);
 

@@ -215,7 +215,7 @@ fn unedited_facts<'a>(claims: &Claims<'a>, file: &Missing) -> Vec<&'a Pattern> {
 }
 
 /// Returns whether one of the lines of `entities` was retired in the file with these tags.
-pub fn has_retired_line(
+fn has_retired_line(
     resolver: &Resolver,
     entities: &[EntityClaim],
     tags: &[String],

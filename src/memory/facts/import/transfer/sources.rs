@@ -13,6 +13,7 @@ use super::presence::{Presence, mount_point};
 use crate::error::Result;
 use crate::facts::import::parse::SourceFile;
 use crate::facts::resolve::Resolver;
+use crate::graph::import_episodes::lead_in_id;
 use crate::graph::matcher::search_key;
 use crate::graph::pattern::{Kind, entity_name, text};
 
@@ -208,19 +209,24 @@ fn is_replacement(
     // Unrelated memories have entities such as "User" in common, so facts decide if there are any.
     let (entities, facts): (Vec<_>, Vec<_>) =
         imported.partition(|pattern| Kind::of(pattern) == Some(Kind::Entity));
-    // A note without facts is known by its deleted and erased lines, which a new tag would revive.
-    if facts.is_empty()
-        && file.is_note
-        && moves::has_retired_line(resolver, claims.entities_of(file), tags)?
-    {
-        return Ok(false);
-    }
     let compared = if facts.is_empty() { entities } else { facts };
 
     let is_stated = |pattern: &&Pattern| claims.is_stated_in(pattern.id.as_str(), path);
     let is_related = compared.iter().any(is_stated)
-        || file.is_note && shares_heading_or_text(claims, file, &compared);
+        || file.is_note && shares_heading_or_text(claims, file, &compared)
+        || file.is_note && has_erased_line(resolver, claims.entities_of(file), tags)?;
     Ok(!compared.is_empty() && !is_related)
+}
+
+/// Returns whether a line of `entities` was erased under `tags`. A new tag would bring it back.
+fn has_erased_line(resolver: &Resolver, entities: &[EntityClaim], tags: &[String]) -> Result<bool> {
+    let lines = entities.iter().flat_map(EntityClaim::texts);
+    for (line, tag) in lines.cartesian_product(tags) {
+        if resolver.is_retired(&lead_in_id(tag, line))? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Returns whether a note has a heading above one of the `earlier` facts, or the text of one

@@ -10,10 +10,10 @@ use super::disk::Medium;
 use crate::model::{Change, Event, PatternId, Ratio, ReplicaId};
 use crate::replica::{Replica, VersionRow};
 
-/// The last confidence that each node wrote for each pattern, with the time of the write. Every
-/// replica must show these values after convergence.
+/// The last confidence that each node wrote for each pattern, with the time and event of the write.
+/// Every replica must show these values after convergence.
 #[derive(Default)]
-pub struct Opinions(BTreeMap<(usize, PatternId), (Option<Ratio>, u64)>);
+pub struct Opinions(BTreeMap<(usize, PatternId), (Option<Ratio>, u64, Event)>);
 
 impl Opinions {
     /// Records the opinions in a node's write.
@@ -23,8 +23,16 @@ impl Opinions {
         }
         for event in events {
             if let Some(opinion) = event.writes.opinion {
-                self.0
-                    .insert((node, event.pattern.clone()), (opinion.confidence, now));
+                let key = (node, event.pattern.clone());
+                self.0.remove(&key);
+
+                // Clones of a process that write the same thing in the same millisecond produce
+                // one event. Only the clone that keeps the replica id shows it as its own.
+                if self.0.values().any(|(.., other)| other == event) {
+                    self.0.retain(|_, (.., other)| other != event);
+                } else {
+                    self.0.insert(key, (opinion.confidence, now, event.clone()));
+                }
             }
         }
     }
@@ -38,7 +46,7 @@ impl Opinions {
     /// the other clone.
     pub fn forget_before(&mut self, node: usize, cloned_at: u64) {
         self.0
-            .retain(|(author, _), (_, at)| *author != node || *at > cloned_at);
+            .retain(|(author, _), (_, at, _)| *author != node || *at > cloned_at);
     }
 
     /// Stops checking a node's opinions so far, which may be lost or attributed to its clone.
@@ -158,7 +166,7 @@ impl<M: Medium> Cluster<M> {
     /// Checks that every replica shows the last opinion that each node wrote.
     pub(super) fn check_opinions(&self) -> Result<()> {
         for (_, replica) in self.up() {
-            for ((node, pattern), (written, at)) in &self.opinions.0 {
+            for ((node, pattern), (written, at, _)) in &self.opinions.0 {
                 // If clones find a fork while they meet, the events they share can be attributed to
                 // the other clone.
                 if *at <= self.nodes[*node].cloned_at && self.may_have_forks() {

@@ -117,6 +117,11 @@ fn manual_clusters_agree_with_the_oracle() {
     );
 }
 
+#[test]
+fn clones_that_write_the_same_event_agree_with_the_oracle() {
+    run(&Plan::manual(11_019_611)).unwrap();
+}
+
 /// Runs on the real log and index, with torn writes and full disks.
 #[test]
 fn stored_clusters_agree_with_the_oracle() {

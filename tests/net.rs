@@ -11,6 +11,9 @@ mod configured;
 mod embedded;
 #[path = "net/members.rs"]
 mod members;
+#[allow(dead_code)]
+#[path = "support/mount.rs"]
+mod mount;
 #[path = "net/placement.rs"]
 mod placement;
 #[path = "net/rebalance.rs"]

@@ -10,7 +10,7 @@ use super::persist::Files;
 use super::settings::Settings;
 use crate::model::SpaceName;
 use crate::process::{Local, PreparedNetwork};
-use crate::writer::{Error, Result, lock};
+use crate::writer::{Error, ErrorReason, Result, lock};
 
 /// How often a node without a key looks at its key file, which costs a few small reads.
 const KEY_POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -20,7 +20,7 @@ pub struct Launcher {
     store: Weak<Local>,
     files: Files,
     settings: Settings,
-    /// Why the last start in the background has failed.
+    /// Why the last start has failed, if it is being retried in the background.
     failure: Mutex<Option<Error>>,
 }
 
@@ -34,13 +34,20 @@ impl Launcher {
         })
     }
 
-    /// Starts the network now, or else in the background once the node has a key.
+    /// Starts the network now, or else in the background once the node has a key and the disk
+    /// space to store it.
     pub fn start_with_key(self: &Arc<Self>, local: &Local) -> Result<()> {
         if let Err(error) = self.files.check_key_file() {
             tracing::warn!("{error}");
         }
         if !self.files.awaits_key() {
-            return self.start(local);
+            match self.start(local) {
+                Err(error) if error.reason() == Some(ErrorReason::DiskFull) => {
+                    tracing::warn!(%error, "the network starts once there is disk space");
+                    *lock(&self.failure) = Some(error);
+                }
+                result => return result,
+            }
         }
 
         // The thread ends when the store drops the launcher.

@@ -168,7 +168,7 @@ impl Files {
             if self.is_behind_store(&key) {
                 return Err(replaced_key_in(&self.cluster_key));
             }
-            self.update_copy_in_store(None, &key);
+            self.update_copy_in_store(None, &key)?;
             return Ok(key);
         };
         let key = match self.configured_key(file) {
@@ -183,11 +183,22 @@ impl Files {
         };
 
         let recorded = match access {
-            KeyFileAccess::Read => self.replace_key(self.stored_key().as_ref(), &key),
+            KeyFileAccess::Read => {
+                let stored = self.stored_key();
+                if stored.as_ref().is_some_and(|stored| *stored != key) {
+                    // Remotes use the stored key, so replacing it cannot wait for the next start.
+                    self.replace_key(stored.as_ref(), &key)?;
+                    return Ok(key);
+                }
+                self.replace_key(None, &key)
+            }
             KeyFileAccess::ReadWrite => {
                 let history = self.history()?;
-                let last_used = self.stored_key().filter(|old| history.is_current(old));
-                self.update_copy_in_store(last_used.as_ref(), &key);
+                // The history is written first, so after a crash it lists the copy as replaced.
+                let last_used = self
+                    .stored_key()
+                    .filter(|old| history.is_current(old) || history.is_replaced(old));
+                self.update_copy_in_store(last_used.as_ref(), &key)?;
                 self.record_key(None, &key)
             }
         };
@@ -426,43 +437,51 @@ impl Files {
         let before = self.history()?;
         self.record_key(old, new)?;
 
+        if let Err(error) = self.write_key(old, new) {
+            self.update_history(|history| *history = before)?;
+            return Err(error);
+        }
+        // The key may now be in the operator's file, which the history records too.
+        self.record_key(None, new)
+    }
+
+    /// Writes `new` to the node's key file and to the store's copy, or else to neither.
+    fn write_key(&self, old: Option<&ClusterKey>, new: &ClusterKey) -> Result<()> {
         // Other nodes may read the operator's file, so leaving does not touch it.
-        let text = encode_cluster_key(new);
         if let Some((file, KeyFileAccess::ReadWrite)) = &self.key_file
-            && !before.has_left_with(new)
+            && !self.history()?.has_left_with(new)
         {
-            match file.write(text.as_bytes(), IfExists::Replace) {
-                Ok(()) => {
-                    self.update_copy_in_store(old, new);
-                    return self.record_key(None, new);
-                }
+            self.update_copy_in_store(old, new)?;
+            match file.write_key(new) {
+                Ok(()) => return Ok(()),
                 Err(error) => tracing::warn!(%error, "keeping the new cluster key in the store"),
             }
         }
 
-        if self.stored_key().as_ref() != Some(new)
-            && let Err(error) = self.cluster_key.write(text.as_bytes(), IfExists::Replace)
-        {
-            self.update_history(|history| *history = before)?;
-            return Err(error.into());
+        let previous = self.stored_key();
+        if previous.as_ref() != Some(new) {
+            self.cluster_key.write_key(new)?;
         }
-        self.update_copy_in_store(old, new);
-        Ok(())
+        let copied = self.update_copy_in_store(old, new);
+        if let (Err(_), Some(previous)) = (&copied, previous) {
+            self.cluster_key.write_key(&previous)?;
+        }
+        copied
     }
 
     /// Puts `new` in the store's own key file, if that holds `old` or a predecessor of `new`.
     ///
     /// Remotes use that file even if the node keeps its key elsewhere. With an outdated copy, they
     /// would go on encrypting for whoever a rotation has excluded.
-    fn update_copy_in_store(&self, old: Option<&ClusterKey>, new: &ClusterKey) {
+    fn update_copy_in_store(&self, old: Option<&ClusterKey>, new: &ClusterKey) -> Result<()> {
         let store = Self::new(self.directory.as_deref(), None);
         if let Some(copy) = store.stored_key()
             && copy != *new
             && (Some(&copy) == old || new.family_key().succeeds(&copy.family_key()))
-            && let Err(error) = store.replace_key(Some(&copy), new)
         {
-            tracing::error!(%error, "the store's remotes still use the replaced cluster key");
+            store.replace_key(Some(&copy), new)?;
         }
+        Ok(())
     }
 
     /// Reads the saved state, or returns the default if there is none.
@@ -608,6 +627,10 @@ impl File {
         written.map_err(|error| with_path(path, &error))
     }
 
+    fn write_key(&self, key: &ClusterKey) -> io::Result<()> {
+        self.write(encode_cluster_key(key).as_bytes(), IfExists::Replace)
+    }
+
     fn damaged(&self, reason: impl Display, remedy: &str) -> Error {
         let path = self.path();
         Error::new(
@@ -685,6 +708,21 @@ mod tests {
             assert_eq!(node.cluster_key().unwrap(), key);
             assert_eq!(own.cluster_key().unwrap(), key);
         });
+    }
+
+    #[test]
+    fn an_interrupted_update_of_the_copy_is_completed_at_the_next_start() {
+        let directory = tempfile::tempdir().unwrap();
+        let own = Files::new(Some(directory.path()), None);
+        let path = directory.path().join("outside.key");
+        let new = generate_cluster_key().unwrap();
+        fs::write(&path, encode_cluster_key(&new)).unwrap();
+        own.record_key(Some(&own.cluster_key().unwrap()), &new)
+            .unwrap();
+
+        let node = Files::with_key_file(Some(directory.path()), path, KeyFileAccess::ReadWrite);
+        assert_eq!(node.cluster_key().unwrap(), new);
+        assert_eq!(own.cluster_key().unwrap(), new);
     }
 
     #[test]

@@ -9,6 +9,7 @@ use consilience::{Decision, ErrorKind, Monitor, Store};
 use serde_json::{Value, from_value, json};
 use tempfile::TempDir;
 
+use super::mount::Mount;
 use super::{LIMIT, Node, are_connected, config, new, open, until};
 
 /// Three servers whose settings differ only in the port, because they share a machine.
@@ -54,17 +55,21 @@ impl Servers {
     }
 
     fn start(&self, index: usize) -> Node {
+        let store = Store::open(self.store(index)).unwrap();
+        self.connect(&store, index);
+        Node(store)
+    }
+
+    fn connect(&self, store: &Store, index: usize) {
         let settings = json!({
             "listen": [format!("/ip4/127.0.0.1/tcp/{}", self.ports[index])],
             "key_file": self.key_file(),
             "peers": self.peers,
         });
-        let store = Store::open(self.store(index)).unwrap();
         store
             .cluster()
             .connect_with(&from_value(settings).unwrap())
             .unwrap();
-        Node(store)
     }
 
     fn start_connected<const N: usize>(&self, order: [usize; N]) -> [Node; N] {
@@ -248,6 +253,69 @@ fn a_node_that_has_lost_its_store_rejoins_until_the_key_is_new() {
     assert_key_file(&a, "holds a key that this node has replaced");
     until("the node is excluded", || !lost.is_connected(&a));
     lost.cluster().sync_with(a.address(), LIMIT).unwrap_err();
+}
+
+/// Remotes use the copy, so a rotation that leaves it behind excludes nobody.
+#[test]
+#[ignore = "needs root"]
+fn a_rotation_fails_without_effect_if_the_copy_of_the_key_is_read_only() {
+    for is_from_settings in [false, true] {
+        let servers = Servers::new("127.0.0.1:");
+        let node = Node(Store::open(servers.store(0)).unwrap());
+        let copy = servers.store(0).join("cluster.key");
+        fs::copy(servers.key_file(), &copy).unwrap();
+        if is_from_settings {
+            let settings = json!({ "listen": config().listen, "key_file": servers.key_file() });
+            let settings = from_value(settings).unwrap();
+            node.cluster().connect_with(&settings).unwrap();
+        } else {
+            let mut config = config();
+            config.cluster_key = Some(servers.key_file());
+            node.cluster().connect(config).unwrap();
+        }
+        let ticket = node.ticket();
+        let key_in = |path: &PathBuf| fs::read_to_string(path).unwrap().trim().to_owned();
+
+        let mount = Mount::read_only(&copy);
+        let error = node.cluster().rotate_key().unwrap_err();
+        assert!(error.to_string().contains("cluster.key"), "{error}");
+        assert!(node.cluster().has_key_of(&ticket).unwrap());
+        assert_eq!(key_in(&servers.key_file()), key_in(&copy));
+        health(&node).unwrap();
+
+        drop(mount);
+        node.cluster().rotate_key().unwrap();
+        assert!(!node.cluster().has_key_of(&ticket).unwrap());
+        assert_eq!(key_in(&servers.key_file()), key_in(&copy));
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_new_key_reaches_the_store_once_a_full_disk_has_space() {
+    for has_peers in [true, false] {
+        let mut servers = Servers::new("127.0.0.1:");
+        let store = servers.store(0);
+        fs::create_dir(&store).unwrap();
+        let _mount = Mount::small_disk(&store, "16m");
+        servers.start(0).close();
+        if !has_peers {
+            servers.peers.clear();
+        }
+
+        servers.set_key("2");
+        let node = Node(Store::open(&store).unwrap());
+        let filler = store.join("filler");
+        fs::write(&filler, vec![1; 16 << 20]).unwrap_err();
+        servers.connect(&node, 0);
+        assert!(!servers.is_listening(0));
+        health(&node).unwrap_err();
+
+        fs::remove_file(filler).unwrap();
+        until("the network starts", || servers.is_listening(0));
+        let copy = fs::read_to_string(store.join("cluster.key")).unwrap();
+        assert_eq!(copy.trim(), "2".repeat(64));
+    }
 }
 
 #[test]

@@ -14,7 +14,7 @@ impl Mount {
         Self(path.into())
     }
 
-    /// Makes a directory read-only, even for root, who ignores file permissions.
+    /// Makes a file or directory read-only, even for root, who ignores file permissions.
     #[allow(dead_code)] // The command-line tests do not need it.
     pub fn read_only(path: &Path) -> Self {
         mount(&["--bind", path.to_str().unwrap()], path);

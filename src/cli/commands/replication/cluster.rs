@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use consilience::{Admission, Decision, ErrorKind, PeerId, PlacementState, Store};
 use consilience_memory::remotes::Location;
+use consilience_memory::support::store::CLUSTER_KEY_FILE;
 use consilience_memory::support::time;
 use itertools::Itertools;
 use serde_json::json;
@@ -49,6 +50,11 @@ pub fn invite(
     let ticket = home.invite(address, rotate)?;
     if store.cluster().has_key_of(&ticket)? {
         remotes::explain_ticket(&ticket, &home.remotes(), None)?;
+    } else if rotate && cli.store()?.join(CLUSTER_KEY_FILE).exists() {
+        say!(
+            "warning: the store's own key, which remotes and `exchange` use, was not replaced. To \
+             replace it, rotate again while the node runs without a key file"
+        );
     }
     cli.line(&json!({ "ticket": ticket.as_str() }), &ticket)?;
 

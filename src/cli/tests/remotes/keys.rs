@@ -218,3 +218,20 @@ fn serving_with_another_key_than_that_of_the_remotes_warns() {
     fs::copy(store.join("cluster.key"), &key).unwrap();
     assert!(!warns());
 }
+
+#[test]
+fn rotating_another_key_than_that_of_the_store_warns() {
+    let directory = tempfile::tempdir().unwrap();
+    let [store, key] = ["store", "key"].map(|name| directory.path().join(name));
+    ok(&store, &["cite", "tea", "chat"]);
+    let warns = || {
+        let _served = Served::start(&store, &["--cluster-key", key.to_str().unwrap()]);
+        crate::fails(&store, 0, &["invite", "--rotate"]).contains("was not replaced")
+    };
+
+    assert!(!warns());
+    fs::write(store.join("cluster.key"), "1".repeat(64)).unwrap();
+    assert!(warns());
+    fs::copy(store.join("cluster.key"), &key).unwrap();
+    assert!(!warns());
+}

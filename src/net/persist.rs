@@ -428,21 +428,33 @@ impl Files {
     }
 
     fn replace_key(&self, old: Option<&ClusterKey>, new: &ClusterKey) -> Result<()> {
+        let history_before = self.history()?;
+        let mut former_before = None;
         if let (Some(directory), Some(old)) = (&self.directory, old)
             && old != new
         {
-            FormerKeys::of(directory).add(&old.family_key(), &new.family_key())?;
+            let former = FormerKeys::of(directory);
+            let keys = former.read()?;
+            former.add(&old.family_key(), &new.family_key())?;
+            former_before = Some((former, keys));
         }
 
-        let before = self.history()?;
-        self.record_key(old, new)?;
-
-        if let Err(error) = self.write_key(old, new) {
-            self.update_history(|history| *history = before)?;
+        let written = self
+            .record_key(old, new)
+            .and_then(|()| self.write_key(old, new));
+        if let Err(error) = written {
+            self.update_history(|history| *history = history_before)?;
+            if let Some((former, keys)) = former_before {
+                former.write(&keys)?;
+            }
             return Err(error);
         }
+
         // The key may now be in the operator's file, which the history records too.
-        self.record_key(None, new)
+        if let Err(error) = self.record_key(None, new) {
+            tracing::warn!(%error, "cannot record the cluster key until the next start");
+        }
+        Ok(())
     }
 
     /// Writes `new` to the node's key file and to the store's copy, or else to neither.

@@ -96,7 +96,7 @@ impl FormerKeys {
     pub fn check_not_rotated(&self, current: &FamilyKey, new: &FamilyKey) -> Result<()> {
         let naming = FolderKey::new(&new.bytes);
         let is_rotated = |key: &FormerKey| key.is_of_family && key.naming == naming;
-        // A rotation that failed has recorded the current key as a former one.
+        // An interrupted rotation has recorded the current key as a former one.
         if new != current && self.read()?.iter().any(is_rotated) {
             return Err(Error::new(ErrorKind::Invalid, STALE_KEY));
         }
@@ -115,7 +115,11 @@ impl FormerKeys {
         for key in &mut keys {
             key.is_of_family &= old.family == new.family;
         }
+        self.write(&keys)
+    }
 
+    /// Replaces the whole list.
+    pub fn write(&self, keys: &[FormerKey]) -> io::Result<()> {
         let text: String = keys.iter().map(FormerKey::to_line).collect();
         replace_file(&self.0, false, Visibility::Private, |_| text.into())
     }

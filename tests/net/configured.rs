@@ -258,7 +258,7 @@ fn a_node_that_has_lost_its_store_rejoins_until_the_key_is_new() {
 /// Remotes use the copy, so a rotation that leaves it behind excludes nobody.
 #[test]
 #[ignore = "needs root"]
-fn a_rotation_fails_without_effect_if_the_copy_of_the_key_is_read_only() {
+fn a_read_only_copy_of_the_key_fails_a_key_change_without_effect() {
     for is_from_settings in [false, true] {
         let servers = Servers::new("127.0.0.1:");
         let node = Node(Store::open(servers.store(0)).unwrap());
@@ -280,6 +280,7 @@ fn a_rotation_fails_without_effect_if_the_copy_of_the_key_is_read_only() {
         let error = node.cluster().rotate_key().unwrap_err();
         assert!(error.to_string().contains("cluster.key"), "{error}");
         assert!(node.cluster().has_key_of(&ticket).unwrap());
+        assert!(node.cluster().has_key_of(&node.ticket()).unwrap());
         assert_eq!(key_in(&servers.key_file()), key_in(&copy));
         health(&node).unwrap();
 
@@ -287,6 +288,12 @@ fn a_rotation_fails_without_effect_if_the_copy_of_the_key_is_read_only() {
         node.cluster().rotate_key().unwrap();
         assert!(!node.cluster().has_key_of(&ticket).unwrap());
         assert_eq!(key_in(&servers.key_file()), key_in(&copy));
+
+        let former_keys = || fs::read_to_string(servers.store(0).join("former-keys")).unwrap();
+        let before = former_keys();
+        let _mount = Mount::read_only(&copy);
+        node.cluster().leave().unwrap_err();
+        assert_eq!(former_keys(), before);
     }
 }
 

@@ -71,7 +71,7 @@ impl Cluster<'_> {
 
     /// Like [`Cluster::connect`], but a store that has never been connected, or has left its
     /// cluster, stays offline until any process calls [`Cluster::invite`] or [`Cluster::join`].
-    /// If a full disk prevents the start, the store connects once there is space.
+    /// If a full disk keeps any other store offline, that store connects once there is space.
     pub fn connect_when_needed(&self, config: Config) -> Result<()> {
         self.start_network(config, None, Start::WhenNeeded)
     }

@@ -194,10 +194,7 @@ impl Files {
             }
             KeyFileAccess::ReadWrite => {
                 let history = self.history()?;
-                // The history is written first, so after a crash it lists the copy as replaced.
-                let last_used = self
-                    .stored_key()
-                    .filter(|old| history.is_current(old) || history.is_replaced(old));
+                let last_used = self.stored_key().filter(|old| history.is_current(old));
                 self.update_copy_in_store(last_used.as_ref(), &key)?;
                 self.record_key(None, &key)
             }
@@ -443,9 +440,14 @@ impl Files {
             .record_key(old, new)
             .and_then(|()| self.write_key(old, new));
         if let Err(error) = written {
-            self.update_history(|history| *history = history_before)?;
-            if let Some((former, keys)) = former_before {
-                former.write(&keys)?;
+            // On a full disk, the shorter list can free the space that the history needs.
+            if let Some((former, keys)) = former_before
+                && let Err(error) = former.write(&keys)
+            {
+                tracing::error!(%error, "cannot restore the list of former keys");
+            }
+            if let Err(error) = self.update_history(|history| *history = history_before) {
+                tracing::error!(%error, "cannot restore the key history");
             }
             return Err(error);
         }
@@ -457,7 +459,7 @@ impl Files {
         Ok(())
     }
 
-    /// Writes `new` to the node's key file and to the store's copy, or else to neither.
+    /// Stores `new` for the next start. Fails if the store's copy of `old` cannot be replaced.
     fn write_key(&self, old: Option<&ClusterKey>, new: &ClusterKey) -> Result<()> {
         // Other nodes may read the operator's file, so leaving does not touch it.
         if let Some((file, KeyFileAccess::ReadWrite)) = &self.key_file
@@ -487,11 +489,15 @@ impl Files {
     /// would go on encrypting for whoever a rotation has excluded.
     fn update_copy_in_store(&self, old: Option<&ClusterKey>, new: &ClusterKey) -> Result<()> {
         let store = Self::new(self.directory.as_deref(), None);
-        if let Some(copy) = store.stored_key()
+        if let Some(directory) = &self.directory
+            && let Some(copy) = store.stored_key()
             && copy != *new
             && (Some(&copy) == old || new.family_key().succeeds(&copy.family_key()))
         {
-            store.replace_key(Some(&copy), new)?;
+            FormerKeys::of(directory).add(&copy.family_key(), &new.family_key())?;
+            store.cluster_key.write_key(new)?;
+            // Written last, because a start recognizes the copy as the current key of the history.
+            store.record_key(Some(&copy), new)?;
         }
         Ok(())
     }
@@ -723,18 +729,20 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_update_of_the_copy_is_completed_at_the_next_start() {
+    fn a_start_keeps_an_unrelated_key_that_the_store_has_used_before() {
         let directory = tempfile::tempdir().unwrap();
-        let own = Files::new(Some(directory.path()), None);
+        let store = Some(directory.path());
         let path = directory.path().join("outside.key");
-        let new = generate_cluster_key().unwrap();
-        fs::write(&path, encode_cluster_key(&new)).unwrap();
-        own.record_key(Some(&own.cluster_key().unwrap()), &new)
-            .unwrap();
+        let own = Files::new(store, None);
+        let keys = [&own, &Files::new(store, Some(path.clone()))].map(|files| {
+            let rotated = files.successor_of(&files.cluster_key().unwrap()).unwrap();
+            files.set_cluster_key(&rotated).unwrap();
+            rotated
+        });
 
-        let node = Files::with_key_file(Some(directory.path()), path, KeyFileAccess::ReadWrite);
-        assert_eq!(node.cluster_key().unwrap(), new);
-        assert_eq!(own.cluster_key().unwrap(), new);
+        let node = Files::with_key_file(store, path, KeyFileAccess::ReadWrite);
+        assert_eq!(node.cluster_key().unwrap(), keys[1]);
+        assert_eq!(own.cluster_key().unwrap(), keys[0]);
     }
 
     #[test]

@@ -255,7 +255,7 @@ fn a_node_that_has_lost_its_store_rejoins_until_the_key_is_new() {
     lost.cluster().sync_with(a.address(), LIMIT).unwrap_err();
 }
 
-/// Remotes use the copy, so a rotation that leaves it behind excludes nobody.
+/// Remotes encrypt with the store's copy of the key, so a key change must replace that copy too.
 #[test]
 #[ignore = "needs root"]
 fn a_read_only_copy_of_the_key_fails_a_key_change_without_effect() {

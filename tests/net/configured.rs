@@ -310,6 +310,8 @@ fn a_new_key_reaches_the_store_once_a_full_disk_has_space() {
             servers.peers.clear();
         }
 
+        // The index can free space at any time, so it needs a separate disk.
+        let _index = Mount::small_disk(&store.join("index"), "16m");
         servers.set_key("2");
         let node = Node(Store::open(&store).unwrap());
         let filler = store.join("filler");

@@ -17,6 +17,7 @@ mod windows;
 
 use std::fs::{self, File};
 use std::io;
+use std::ops::Deref;
 use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
@@ -43,6 +44,41 @@ pub const CAN_DIAL_FROM_LISTEN_PORT: bool = cfg!(unix);
 const REPLACEMENT_PREFIX: &str = ".tmp-consilience-unfinished-";
 /// The number of random letters and digits that follow the prefix.
 const RANDOM_CHARS: usize = 6;
+
+/// An open file that is unlocked when it is dropped.
+///
+/// Closing a file does not always release its lock at once. On Unix, a child process that any
+/// thread has started shares the lock until the child calls `exec`. Windows may release it late.
+///
+/// A drop also unlocks all clones of the file, so the child of a fork must not drop this guard.
+#[derive(Debug)]
+pub struct LockFile(File);
+
+impl LockFile {
+    /// Wraps an open file without locking it.
+    pub fn new(file: File) -> Self {
+        Self(file)
+    }
+
+    /// Takes a lock without waiting. Returns `false` if a conflicting lock is held.
+    pub fn try_lock(&self, lock: Lock) -> io::Result<bool> {
+        try_lock(&self.0, lock)
+    }
+}
+
+impl Deref for LockFile {
+    type Target = File;
+
+    fn deref(&self) -> &File {
+        &self.0
+    }
+}
+
+impl Drop for LockFile {
+    fn drop(&mut self) {
+        unlock(&self.0);
+    }
+}
 
 /// Fills `buffer` from a position of the file.
 pub fn read_exact_at(file: &File, mut buffer: &mut [u8], mut position: u64) -> io::Result<()> {
@@ -129,8 +165,8 @@ fn leftovers(directory: &Path) -> Vec<PathBuf> {
             return Ok(false);
         }
         // The writer of an empty file may be about to lock it.
-        let file = File::open(entry.path())?;
-        Ok(file.metadata()?.len() > 0 && try_lock(&file, Lock::Shared)?)
+        let file = LockFile::new(File::open(entry.path())?);
+        Ok(file.metadata()?.len() > 0 && file.try_lock(Lock::Shared)?)
     };
 
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();

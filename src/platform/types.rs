@@ -9,8 +9,8 @@ pub enum Visibility {
     Default,
 }
 
-/// The kind of a file lock. Locks are held by an open file, and end when it is closed. They do not
-/// keep anyone from reading or writing the file.
+/// The kind of a file lock. Locks are held by an open file: use a `LockFile` if one must end
+/// promptly. They do not keep anyone from reading or writing the file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lock {
     /// Can be held through several open files at once.

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use crate::platform::{self, Lock, is_suspended, locking_process};
+use crate::platform::{Lock, LockFile, is_suspended, locking_process};
 use crate::writer::{Error, Result};
 
 /// Shorter suspensions are ignored, because CPU limiters stop and resume a process repeatedly.
@@ -44,13 +44,12 @@ fn check_process(find: impl Fn() -> Option<u32>) -> Result<()> {
 /// Reads the lock holder's PID from the lock file. A lock holder that has only just taken the lock
 /// has not written it yet.
 fn recorded_pid(file: &Path) -> Option<u32> {
-    let mut file = File::open(file).ok()?;
+    let file = LockFile::new(File::open(file).ok()?);
     // The PID remains after an exit or a handover, so it only counts while the lock is held.
-    if platform::try_lock(&file, Lock::Shared).unwrap_or(false) {
-        platform::unlock(&file);
+    if file.try_lock(Lock::Shared).unwrap_or(false) {
         return None;
     }
-    io::read_to_string(&mut file).ok()?.trim().parse().ok()
+    io::read_to_string(&*file).ok()?.trim().parse().ok()
 }
 
 #[cfg(test)]
@@ -63,12 +62,12 @@ mod tests {
     fn the_recorded_pid_counts_only_while_the_lock_is_held() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("LOCK");
-        let lock = File::create(&path).unwrap();
-        assert!(platform::try_lock(&lock, Lock::Exclusive).unwrap());
-        write!(&lock, "1234").unwrap();
+        let lock = LockFile::new(File::create(&path).unwrap());
+        assert!(lock.try_lock(Lock::Exclusive).unwrap());
+        write!(&*lock, "1234").unwrap();
         assert_eq!(recorded_pid(&path), Some(1234));
 
-        platform::unlock(&lock);
+        drop(lock);
         assert_eq!(recorded_pid(&path), None);
     }
 }

@@ -13,7 +13,7 @@
 //! `control.rs` and `net/persist.rs` add files of their own.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, ErrorKind as Io, Read, Write};
+use std::io::{self, ErrorKind as Io, Write};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::ReplicaId;
 use crate::model::codec::digest;
-use crate::platform::{self, FileInfo, Lock, Visibility, boot_id};
+use crate::platform::{self, FileInfo, Lock, LockFile, Visibility, boot_id};
 use crate::storage::{DROPS_FORMAT, FormatScan, has_write_before_format};
 use crate::writer::{
     Error, ErrorKind, ErrorReason, Identity, Result, lock as lock_state, milliseconds, random,
@@ -48,7 +48,7 @@ const INCARNATIONS_MAX: usize = 16;
 /// The directory of an open store. The lock is held until this is dropped.
 pub struct StoreDir {
     directory: PathBuf,
-    lock: File,
+    lock: LockFile,
     state: Mutex<State>,
     is_read_only: bool,
 }
@@ -223,7 +223,7 @@ impl StoreDir {
     pub fn record_pid(&self) {
         if !self.is_read_only {
             // Best effort: the disk may be full.
-            let _ = write!(&self.lock, "{}", std::process::id());
+            let _ = write!(&*self.lock, "{}", std::process::id());
         }
     }
 
@@ -244,12 +244,6 @@ impl StoreDir {
         write_format(&self.directory, &new)?;
         *state = new;
         Ok(())
-    }
-}
-
-impl Drop for StoreDir {
-    fn drop(&mut self) {
-        platform::unlock(&self.lock);
     }
 }
 
@@ -464,11 +458,11 @@ fn parent(path: &Path) -> &Path {
 }
 
 /// Locks the store for this process. Returns the locked file and whether the store is read-only.
-pub fn lock(directory: &Path) -> Result<(File, bool)> {
+pub fn lock(directory: &Path) -> Result<(LockFile, bool)> {
     let path = directory.join("LOCK");
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false);
-    let (mut file, is_read_only) = match platform::open(&options, &path) {
+    let (file, is_read_only) = match platform::open(&options, &path) {
         Err(error) if matches!(error.kind(), Io::PermissionDenied | Io::ReadOnlyFilesystem) => {
             // A read-only copy may have no `LOCK` file.
             (
@@ -485,10 +479,9 @@ pub fn lock(directory: &Path) -> Result<(File, bool)> {
     } else {
         Lock::Exclusive
     };
-    if !platform::try_lock(&file, kind)? {
-        let mut process = String::new();
-        file.read_to_string(&mut process)?;
-        let process = match process.trim() {
+    let file = LockFile::new(file);
+    if !file.try_lock(kind)? {
+        let process = match io::read_to_string(&*file)?.trim() {
             "" => "another process".into(),
             id => format!("process {id}"),
         };
@@ -631,6 +624,17 @@ mod tests {
                 && !is_same_file("7:0", "8:0")
         );
         assert!(!is_same_file("", "7:100"));
+    }
+
+    #[test]
+    fn an_inherited_file_does_not_keep_the_store_locked() {
+        let directory = tempfile::tempdir().unwrap();
+        let (held, _) = lock(directory.path()).unwrap();
+        let _inherited = held.try_clone().unwrap();
+        assert!(lock(directory.path()).is_err());
+
+        drop(held);
+        lock(directory.path()).unwrap();
     }
 
     fn format_file(directory: &Path) -> PathBuf {

@@ -16,7 +16,7 @@ mod record;
 mod rows;
 mod space;
 
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, ErrorKind as Io};
 use std::iter;
 use std::path::{Path, PathBuf};
@@ -25,7 +25,7 @@ use self::files::if_found;
 use self::rows::Rows;
 use super::handle::{Mode, Store};
 use crate::model::ReplicaId;
-use crate::platform::{self, sync_directory};
+use crate::platform::{self, LockFile, sync_directory};
 use crate::process::{self, Access, Local, NETWORK_KEY, StoreDir};
 use crate::writer::{Error, ErrorKind, Result};
 
@@ -57,16 +57,12 @@ pub fn migrate(folder: &Path) -> Result<()> {
     if !is_old && !needs_cleanup(folder) {
         return Ok(());
     }
-    let lock = match lock(folder) {
+    let _lock = match lock(folder) {
         // Only the cleanup remains, and it can wait until the directory is writable.
         Err(_) if !is_old => return Ok(()),
         lock => lock?,
     };
-    let result = migrate_locked(folder);
-    // Unlock explicitly: a child process being spawned by another thread may have inherited the
-    // file, which would keep it locked.
-    platform::unlock(&lock);
-    result
+    migrate_locked(folder)
 }
 
 /// Fails if the store in `folder` is in format 0. For read-only handles, which must not migrate it.
@@ -138,7 +134,7 @@ fn database_dir(folder: &Path) -> io::Result<PathBuf> {
 }
 
 /// Locks the directory against other processes, including those of the old version.
-fn lock(folder: &Path) -> Result<File> {
+fn lock(folder: &Path) -> Result<LockFile> {
     let (lock, is_read_only) = process::lock(folder)?;
     if is_read_only {
         let message = format!(

@@ -1,10 +1,12 @@
 //! Tests sharing a store between processes, and closing it.
 
+use std::process::Command;
 use std::sync::mpsc;
-use std::thread;
+use std::thread::{self, ScopedJoinHandle};
 use std::time::Duration;
+use std::{env, fs};
 
-use consilience::{ErrorKind, Store};
+use consilience::{ErrorKind, Maintenance, Store};
 
 use super::{dump, ids, load, rain};
 
@@ -141,4 +143,33 @@ fn closing_a_store_stops_everything_that_uses_it() {
         store.close();
         assert_eq!(watcher.join().unwrap(), 0);
     }
+}
+
+/// On Unix, a child process shares its parent's open files, and their locks, until it calls `exec`.
+#[test]
+fn a_repair_releases_its_lock_while_other_threads_start_processes() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = Store::open(folder.path()).unwrap();
+    store.space("s").unwrap().observe(rain(0)).unwrap();
+    drop(store);
+
+    let start_processes = || {
+        for _ in 0..20 {
+            let mut command = Command::new(env::current_exe().unwrap());
+            assert!(command.arg("--help").output().unwrap().status.success());
+        }
+    };
+    thread::scope(|scope| {
+        let parents = [(); 4].map(|()| scope.spawn(start_processes));
+        loop {
+            fs::remove_file(folder.path().join("FORMAT")).unwrap();
+            Maintenance::repair_directory(folder.path()).unwrap();
+            if parents.iter().all(ScopedJoinHandle::is_finished) {
+                break;
+            }
+        }
+    });
+
+    let space = Store::open(folder.path()).unwrap().space("s").unwrap();
+    assert!(space.get("rain-0").unwrap().is_some());
 }

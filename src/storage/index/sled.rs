@@ -20,7 +20,7 @@ use std::time::Duration;
 use self::database::Database;
 use self::table::Table;
 use super::{Batch, Index, Visit};
-use crate::platform::{self, Lock};
+use crate::platform::{self, Lock, LockFile};
 use crate::storage::sharing::copy_error;
 
 /// The index is synced after this many bytes of batches, so that a crash costs a replay of the log
@@ -73,19 +73,17 @@ impl SledIndex {
     /// Waits for sled to release its file lock after this process has closed the index, so that
     /// other processes can open it.
     pub fn wait_until_unlocked(directory: &Path) {
-        let Ok(file) = File::open(directory.join("db")) else {
+        let Ok(file) = File::open(directory.join("db")).map(LockFile::new) else {
             return;
         };
 
         for _ in 0..LOCK_TRIES {
-            if platform::try_lock(&file, Lock::Exclusive).unwrap_or(false) {
+            if file.try_lock(Lock::Exclusive).unwrap_or(false) {
                 break;
             }
 
             sleep(LOCK_RETRY_DELAY);
         }
-
-        platform::unlock(&file);
     }
 
     /// The current table. A read that is in progress keeps it open after [`Index::clear`].

@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::Duration;
 
-use consilience::platform::{self, Lock, Visibility};
+use consilience::platform::{self, Lock, LockFile, Visibility};
 use foldhash::{HashMap, HashSet};
 
 use crate::search::catalog::ContentKey as Key;
@@ -141,9 +141,7 @@ impl Cache {
                 return Ok(());
             };
             wait_for_lock(&file)?;
-            let written = self.write(&file, &live);
-            platform::unlock(&file);
-            written
+            self.write(&file, &live)
         });
         if let Err(error) = saved {
             tracing::debug!(%error, "cannot write the embedding cache");
@@ -152,9 +150,9 @@ impl Cache {
 
     /// Elects one background embedder among the processes that share the cache, until the result is
     /// dropped. Returns `None` if there already is one, or if the cache cannot be written.
-    pub fn try_claim(&self) -> Option<File> {
+    pub fn try_claim(&self) -> Option<LockFile> {
         let file = open_private(&self.path.as_ref()?.with_extension("lock")).ok()?;
-        let is_locked = platform::try_lock(&file, Lock::Exclusive).ok()?;
+        let is_locked = file.try_lock(Lock::Exclusive).ok()?;
         is_locked.then_some(file)
     }
 
@@ -235,19 +233,20 @@ impl Cache {
 }
 
 /// Opens a file for writing. Creates it and its directory, for the owner only, if they are missing.
-fn open_private(path: &Path) -> io::Result<File> {
+fn open_private(path: &Path) -> io::Result<LockFile> {
     path.parent().map_or(Ok(()), ensure_private_directory)?;
-    match platform::create_file(path, Visibility::Private) {
+    let file = match platform::create_file(path, Visibility::Private) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-            platform::open(OpenOptions::new().read(true).write(true), path)
+            platform::open(OpenOptions::new().read(true).write(true), path)?
         }
-        result => result,
-    }
+        result => result?,
+    };
+    Ok(LockFile::new(file))
 }
 
-fn wait_for_lock(file: &File) -> io::Result<()> {
+fn wait_for_lock(file: &LockFile) -> io::Result<()> {
     for _ in 0..LOCK_TRIES {
-        if platform::try_lock(file, Lock::Exclusive)? {
+        if file.try_lock(Lock::Exclusive)? {
             return Ok(());
         }
         sleep(LOCK_RETRY_DELAY);
@@ -422,6 +421,18 @@ mod tests {
     }
 
     #[test]
+    fn an_inherited_file_does_not_prolong_a_claim() {
+        let directory = tempfile::tempdir().unwrap();
+        let cache = open(&directory);
+        let claim = cache.try_claim().unwrap();
+        let _inherited = claim.try_clone().unwrap();
+        assert!(cache.try_claim().is_none());
+
+        drop(claim);
+        assert!(cache.try_claim().is_some());
+    }
+
+    #[test]
     fn a_held_lock_postpones_the_save() {
         let directory = tempfile::tempdir().unwrap();
         let holder = open_private(&path(&directory)).unwrap();
@@ -429,7 +440,7 @@ mod tests {
         let mut cache = open(&directory);
         add(&mut cache, 0..1, 0..1);
         assert!(saved(&directory).is_empty());
-        platform::unlock(&holder);
+        drop(holder);
         add(&mut cache, 0..0, 0..1);
         assert_eq!(saved(&directory), [0]);
     }

@@ -4,11 +4,11 @@
 //! the manifest is replaced. An installation that fails before that leaves the previous model in
 //! use. Only files that an installation has created are ever deleted.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use consilience::platform::{self, Lock};
+use consilience::platform::{self, Lock, LockFile};
 use tempfile::TempDir;
 
 use super::embedder::Embedder;
@@ -29,7 +29,7 @@ const STAGING_PREFIX: &str = ".consilience-staging-";
 pub struct Installation {
     directory: ModelDirectory,
     staging: TempDir,
-    _lock: File,
+    _lock: LockFile,
 }
 
 impl ModelDirectory {
@@ -73,14 +73,15 @@ impl ModelDirectory {
         Ok(was_installed)
     }
 
-    fn lock(&self) -> Result<File> {
+    fn lock(&self) -> Result<LockFile> {
         let path = self.path().display();
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false);
         let file = platform::open(&options, &self.path().join(LOCK))
+            .map(LockFile::new)
             .context(format_args!("cannot write to {path}"))?;
         ensure(
-            platform::try_lock(&file, Lock::Exclusive)?,
+            file.try_lock(Lock::Exclusive)?,
             format!("another process is changing the model in {path}"),
         )?;
         Ok(file)

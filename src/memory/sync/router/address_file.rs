@@ -10,7 +10,7 @@ use std::time::Duration;
 use std::{io, thread};
 
 use consilience::Store;
-use consilience::platform::{self, Lock};
+use consilience::platform::{self, Lock, LockFile};
 
 use super::upnp::LEASE;
 
@@ -20,7 +20,7 @@ const LOCK_FILE: &str = "router.lock";
 /// The publishing side. Dropping it withdraws the address.
 pub struct AddressFile {
     directory: PathBuf,
-    _lock: File,
+    _lock: LockFile,
 }
 
 impl AddressFile {
@@ -31,13 +31,14 @@ impl AddressFile {
             .write(true)
             .truncate(false)
             .create(true)
-            .open(directory.join(LOCK_FILE))?;
+            .open(directory.join(LOCK_FILE))
+            .map(LockFile::new)?;
         if !is_locked(&lock) {
             let _ = fs::remove_file(directory.join(ADDRESS_FILE));
         }
         // Another process may hold the exclusive lock for a moment, to test for a publisher.
         platform::unlock(&lock);
-        while !platform::try_lock(&lock, Lock::Shared)? {
+        while !lock.try_lock(Lock::Shared)? {
             thread::sleep(Duration::from_millis(1));
         }
         Ok(Self {
@@ -73,7 +74,7 @@ pub fn public_address(store: &Store, directory: &Path) -> Option<String> {
     if !store.is_attached() {
         return None;
     }
-    if File::open(directory.join(LOCK_FILE)).is_ok_and(|lock| !is_locked(&lock)) {
+    if File::open(directory.join(LOCK_FILE)).is_ok_and(|file| !is_locked(&LockFile::new(file))) {
         return None;
     }
 
@@ -93,7 +94,7 @@ pub fn public_address(store: &Store, directory: &Path) -> Option<String> {
         .filter(|address| !address.is_empty())
 }
 
-/// Whether another process has locked the file. If not, `file` holds the lock until it is closed.
-fn is_locked(file: &File) -> bool {
-    !platform::try_lock(file, Lock::Exclusive).unwrap_or(false)
+/// Whether another process has locked the file. If not, `file` now holds the exclusive lock.
+fn is_locked(file: &LockFile) -> bool {
+    !file.try_lock(Lock::Exclusive).unwrap_or(false)
 }

@@ -37,6 +37,8 @@ use std::io::{self, ErrorKind::InvalidData, ErrorKind::UnexpectedEof};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
+use crate::storage::SledIndex;
+
 /// The length of the checksum at the end of each row.
 const CHECKSUM_LEN: usize = 8;
 /// The size of sled's cache, in on-disk bytes. Each row is read only a few times.
@@ -62,6 +64,7 @@ impl Rows {
                     fs::remove_file(path)?;
                 }
             }
+            SledIndex::wait_until_unlocked(folder);
             db = catch_damage(|| config.open())?;
         }
         let message = "the old database is damaged and cannot be opened";

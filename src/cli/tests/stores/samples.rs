@@ -15,9 +15,15 @@ use crate::json;
 use crate::shim::library;
 use crate::web_ui::editing::is_on_disk;
 
-const SAMPLES: [&str; 3] = ["v3/7f22dcd", "v4/45157eb", "v4/02e208a9"];
+/// All samples, oldest first. Each has every kind of data that the one before it has.
+const SAMPLES: &[&str] = &["v3/7f22dcd", "v4/45157eb", "v4/02e208a9", "v4/2de6791d"];
 /// Part of the text of a pattern that each sample has erased.
 const ERASED_TEXT: &str = "zq7xw41";
+
+/// Returns the name of a sample, and those of all later ones.
+fn samples_since(first: &str) -> &'static [&'static str] {
+    &SAMPLES[SAMPLES.iter().position(|name| *name == first).unwrap()..]
+}
 
 /// The unpacked home directory of a sample.
 struct Sample {
@@ -241,7 +247,7 @@ fn a_new_machine_reads_the_shared_folder() {
 
 #[test]
 fn a_dropped_space_stays_dropped() {
-    for name in ["v4/45157eb", "v4/02e208a9"] {
+    for name in samples_since("v4/45157eb") {
         let sample = Sample::upgraded(name);
         let write = ["--space", "dropped", "cite", "old", "ep-11"];
         let message = crate::fails(&sample.path("store"), 15, &write);
@@ -251,26 +257,28 @@ fn a_dropped_space_stays_dropped() {
 
 #[test]
 fn personal_and_shared_facts_stay_pinned() {
-    let sample = Sample::upgraded("v4/02e208a9");
-    let assert_pinned = || {
-        let start = sample.ok("recall");
-        let (pinned, _) = start.split_once("Saved facts").unwrap();
-        for text in ["Pinned", "Prefers metric units", "Meets on Mondays"] {
-            assert!(pinned.contains(text), "{start}");
-        }
-    };
+    for name in samples_since("v4/02e208a9") {
+        let sample = Sample::upgraded(name);
+        let assert_pinned = || {
+            let start = sample.ok("recall");
+            let (pinned, _) = start.split_once("Saved facts").unwrap();
+            for text in ["Pinned", "Prefers metric units", "Meets on Mondays"] {
+                assert!(pinned.contains(text), "{start}");
+            }
+        };
 
-    assert_pinned();
-    sample.ok("compact");
-    fs::remove_dir_all(sample.path("store/index")).unwrap();
-    assert_pinned();
+        assert_pinned();
+        sample.ok("compact");
+        fs::remove_dir_all(sample.path("store/index")).unwrap();
+        assert_pinned();
+    }
 }
 
 #[test]
 #[ignore = "needs root"]
 fn imports_bindings_and_remotes_keep_working() {
     crate::assert_can_unshare();
-    for name in ["v4/45157eb", "v4/02e208a9"] {
+    for name in samples_since("v4/45157eb") {
         let sample = Sample::at_original_path(name);
         fs::remove_file(sample.path("notes/shop.md")).unwrap();
         fs::write(sample.path("notes/garden.md"), "Has a pond").unwrap();
@@ -281,15 +289,17 @@ fn imports_bindings_and_remotes_keep_working() {
         assert!(sample.ok("--memory team ls").contains("Builds with make"));
     }
 
-    let sample = Sample::at_original_path("v4/02e208a9");
-    let note = ".claude/projects/-srv-sample-project/memory/style.md";
-    fs::write(sample.path(note), "Wants long answers").unwrap();
-    sample.ok("mcp");
-    let facts = sample.ok("--space default ls");
-    assert!(facts.contains("long answers"), "{facts}");
-    assert!(!facts.contains("short answers"), "{facts}");
+    for name in samples_since("v4/02e208a9") {
+        let sample = Sample::at_original_path(name);
+        let note = ".claude/projects/-srv-sample-project/memory/style.md";
+        fs::write(sample.path(note), "Wants long answers").unwrap();
+        sample.ok("mcp");
+        let facts = sample.ok("--space default ls");
+        assert!(facts.contains("long answers"), "{facts}");
+        assert!(!facts.contains("short answers"), "{facts}");
 
-    sample.ok("sync");
-    sample.ok("--store new exchange folder --cluster-key store/cluster.key --yes");
-    assert_eq!(sample.ok("--store new --space default ls"), facts);
+        sample.ok("sync");
+        sample.ok("--store new exchange folder --cluster-key store/cluster.key --yes");
+        assert_eq!(sample.ok("--store new --space default ls"), facts);
+    }
 }

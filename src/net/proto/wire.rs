@@ -33,7 +33,7 @@ pub const OFFERED_MAX: usize = SPACES_MAX + HIDDEN_MAX + 1;
 pub const EARLIER_OFFERED_MAX: usize = 1024;
 /// The most requests in a [`StreamMessage::Batch`], which one job of the writer thread handles.
 pub const BATCH_SPACES_MAX: usize = 256;
-/// A [`StreamMessage::Batch`] is answered until the responses have reached this total
+/// A [`StreamMessage::Batch`] is answered at most until the responses have reached this total
 /// [`response_size`]. Both nodes hold them in memory.
 pub const BATCH_BYTES: usize = 1024 * 1024;
 /// The memory that a decoded response takes in addition to its data, rounded up.
@@ -74,7 +74,7 @@ pub enum StreamMessage {
     ///
     /// The other node answers one or more of the requests, in order, and ignores the rest. It sends
     /// a list with the number of [`Response`]s to each, and then those responses. If it has stopped
-    /// at [`BATCH_BYTES`], the remaining responses to the last answered request follow uncounted.
+    /// within a request, the remaining responses to that request follow uncounted.
     #[serde(rename = "b")]
     Batch(Vec<(SpaceName, Request)>),
     /// Asks which spaces have changed since they were last pulled on this stream. The other node

@@ -31,6 +31,9 @@ use crate::writer::{self, Replicas, SpaceReplica, Writer, lock};
 pub const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most multi-frame messages that are reassembled at once. Each takes up to 4.3 MiB.
 const LONG_MESSAGES_MAX: usize = 4;
+/// The most batches that are answered in full at once. Each answer takes up to 1 MiB more than that
+/// to a single request, until the peer has read it.
+const FULL_BATCHES_MAX: usize = 8;
 /// The most jobs from all peers that await the writer thread or a commit. Each result takes up to
 /// 5.3 MiB, and a job cannot be cancelled when its stream ends.
 const JOBS_MAX: usize = 8;
@@ -89,6 +92,7 @@ pub struct Shared {
     pub journal: Arc<Mutex<Journal>>,
     pub arrivals: UnreportedArrivals,
     pub long_messages: Arc<Semaphore>,
+    pub full_batches: Arc<Semaphore>,
     /// Allows one catch-up at a time, because a large pattern can make it take 52 MiB.
     pub catch_up: Arc<Semaphore>,
     /// Signals that a pull ended early, possibly because another holds the catch-up permit.
@@ -119,6 +123,7 @@ impl Shared {
             journal,
             arrivals: UnreportedArrivals::default(),
             long_messages: semaphore(LONG_MESSAGES_MAX),
+            full_batches: semaphore(FULL_BATCHES_MAX),
             catch_up: semaphore(1),
             busy: watch::Sender::default(),
             rows: semaphore(ROWS_MAX),

@@ -2,7 +2,7 @@
 //!
 //! Greetings and control messages go to the state machine. Requests go to a sync [`Server`] on the
 //! writer thread, which produces each response only after the previous one has been sent. The
-//! exception is a batch, whose first [`BATCH_BYTES`] come from one job.
+//! exception is a batch, whose first responses, up to [`BATCH_BYTES`], come from one job.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -29,6 +29,9 @@ use crate::writer::{Replicas, lock};
 const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
 /// A budget in bytes that any response uses up.
 const FIRST_RESPONSE: usize = 1;
+/// The budget of a batch while other peers have yet to read many full answers. It covers a whole
+/// batch of spaces that are up to date.
+const SHORT_BATCH_BYTES: usize = BATCH_BYTES / 15;
 
 /// Forwards the streams that peers open with one version of the protocol.
 ///
@@ -168,7 +171,14 @@ impl Responder {
             return Err(Fault::Peer("it sent an invalid batch of requests".into()));
         }
 
-        let answers = self.receive(requests, BATCH_BYTES).await?;
+        // Waiting for a permit would let peers that do not read hold up all others.
+        let permit = self.channel.shared.full_batches.clone().try_acquire_owned();
+        let budget = match permit {
+            Ok(_) => BATCH_BYTES,
+            Err(_) => SHORT_BATCH_BYTES,
+        };
+
+        let answers = self.receive(requests, budget).await?;
         let counts: Vec<_> = answers
             .iter()
             .map(|answer| answer.responses.len())

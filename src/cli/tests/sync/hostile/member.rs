@@ -17,17 +17,17 @@ use serde_bytes::ByteBuf;
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 
-use super::wire::{Request, decode, hello, requested, subscription};
+use super::wire::{Protocol, Request, decode, hello_with, requested, subscription};
 use super::{LIMIT, SPACE};
 
-const SYNC: &str = "/consilience/sync/1";
-const GOSSIP: &str = "/meshsub/1.1.0";
+const GOSSIP: StreamProtocol = StreamProtocol::new("/meshsub/1.1.0");
 
-/// The contents of a ticket.
+/// The contents of a ticket, and the version of the sync protocol to use.
 #[derive(Clone)]
 pub struct Target {
     pub key: Vec<u8>,
     pub address: Multiaddr,
+    pub protocol: Protocol,
 }
 
 impl Target {
@@ -95,8 +95,8 @@ impl Target {
             .with_swarm_config(|swarm| swarm.with_idle_connection_timeout(LIMIT))
             .build();
         let mut control = swarm.behaviour().streams.new_control();
-        let pulls = control.accept(StreamProtocol::new(SYNC)).unwrap();
-        let mut gossip = control.accept(StreamProtocol::new(GOSSIP)).unwrap();
+        let pulls = control.accept(self.protocol.name()).unwrap();
+        let mut gossip = control.accept(GOSSIP).unwrap();
         swarm.dial(self.address.clone()).unwrap();
         let victim = loop {
             match swarm.select_next_some().await {
@@ -123,6 +123,7 @@ impl Target {
         gossip.write_all(&subscription(&self.topic())).await?;
         Ok(Member {
             victim,
+            protocol: self.protocol,
             control,
             pulls,
             gossip,
@@ -142,6 +143,7 @@ struct Protocols {
 /// A connected peer that has the cluster key and can send arbitrary messages.
 pub struct Member {
     victim: PeerId,
+    pub protocol: Protocol,
     control: Control,
     /// Streams that the victim opens to pull.
     pulls: IncomingStreams,
@@ -154,7 +156,7 @@ pub struct Member {
 impl Member {
     /// Opens a stream on which the victim answers requests.
     pub async fn open(&mut self) -> io::Result<Stream> {
-        open(&mut self.control, self.victim, SYNC).await
+        open(&mut self.control, self.victim, self.protocol.name()).await
     }
 
     /// Sends bytes, and waits until the victim ends the stream.
@@ -167,8 +169,13 @@ impl Member {
 
     /// Waits until the victim pulls.
     pub async fn pulled(&mut self) -> io::Result<(Stream, Stream)> {
+        self.offer(&[SPACE]).await
+    }
+
+    /// Offers spaces. Returns this member's stream, and the one on which the victim pulls.
+    pub async fn offer(&mut self, spaces: &[&str]) -> io::Result<(Stream, Stream)> {
         let mut own = self.open().await?;
-        own.write_all(&hello()).await?;
+        own.write_all(&hello_with(spaces)).await?;
         own.flush().await?;
         let (_, stream) = self.pulls.next().await.ok_or(io::ErrorKind::NotConnected)?;
         Ok((own, stream))
@@ -178,7 +185,7 @@ impl Member {
     pub async fn versions(&mut self) -> io::Result<Vec<(u64, u64, u32)>> {
         type Pull = (ByteBuf, Vec<(u64, u64, u32)>);
         let (_own, mut stream) = self.pulled().await?;
-        let (_, message) = requested(&mut stream).await?;
+        let (_, message) = requested(&mut stream, self.protocol).await?;
         Ok(decode::<Request<Pull>>(&message)
             .remove("r")
             .unwrap()
@@ -196,16 +203,16 @@ impl Member {
     ) -> io::Result<()> {
         let (_own, mut stream) = self.pulled().await?;
         loop {
-            let (name, request) = requested(&mut stream).await?;
+            let (name, request) = requested(&mut stream, self.protocol).await?;
             stream.write_all(&answer(&name, &request)).await?;
             stream.flush().await?;
         }
     }
 }
 
-async fn open(control: &mut Control, peer: PeerId, protocol: &'static str) -> io::Result<Stream> {
+async fn open(control: &mut Control, peer: PeerId, protocol: StreamProtocol) -> io::Result<Stream> {
     control
-        .open_stream(peer, StreamProtocol::new(protocol))
+        .open_stream(peer, protocol)
         .await
         .map_err(io::Error::other)
 }

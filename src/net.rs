@@ -31,3 +31,5 @@ pub use libp2p::PeerId;
 
 pub use self::api::Config;
 pub use self::connection_settings::ConnectionSettings;
+#[cfg(feature = "internals")]
+pub use self::transport::{PROTOCOLS, Version};

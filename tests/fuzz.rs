@@ -1,11 +1,15 @@
 //! Invariants that must hold for any untrusted input. Each public function is the body of one fuzz
 //! target, and panics if an invariant is violated.
 
+#[cfg(feature = "net")]
+#[path = "fuzz/overlay.rs"]
+mod overlay;
+
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use consilience::model::codec::{
-    self, Assembler, HEADER, MESSAGE_MAX, Sequence, content_digest, encode,
+    self, Assembler, Compression, HEADER, MESSAGE_MAX, Sequence, content_digest, encode,
 };
 use consilience::model::{
     Change, Content, Digest, Embedding, EpisodeId, Event, Label, NewDescription, Observation,
@@ -25,8 +29,10 @@ const EVENTS_MAX: u64 = 1 << 16;
 #[test]
 fn fuzz_targets_accept_their_corpora() {
     type Target = fn(&[u8]);
-    let targets: [(&str, Target); 4] = [
+    let targets: &[(&str, Target)] = &[
         ("frames", frames),
+        #[cfg(feature = "net")]
+        ("streams", streams),
         ("events", events),
         ("log", log),
         ("dumps", dumps),
@@ -55,7 +61,7 @@ pub fn frames(mut input: &[u8]) {
         match requests.push::<Request>(&frame) {
             Ok(None) => {}
             Ok(Some(request)) => {
-                assert_eq!(round_trip(&request), request);
+                assert_eq!(round_trip(&request, Compression::LZ4), request);
                 if answer(&mut server, replica, request).is_err() {
                     server = Server::default();
                 }
@@ -66,7 +72,7 @@ pub fn frames(mut input: &[u8]) {
         match responses.push::<Response>(&frame) {
             Ok(None) => {}
             Ok(Some(response)) => {
-                assert_eq!(round_trip(&response), response);
+                assert_eq!(round_trip(&response, Compression::LZ4), response);
                 if client.is_idle() {
                     client.pull(replica).unwrap();
                 }
@@ -86,6 +92,58 @@ pub fn frames(mut input: &[u8]) {
     node.check();
 }
 
+/// Treats the input as a sync stream of the newest protocol, with its compression, batches and
+/// control messages. Requests go to a replica, and all other messages to the state machine of a
+/// node. Both must handle or reject each message.
+#[cfg(feature = "net")]
+pub fn streams(mut input: &[u8]) {
+    use consilience::net::PROTOCOLS;
+    use consilience::net::proto::wire::StreamMessage;
+
+    let compression = Compression {
+        decompress: |block, length| {
+            let bytes = (PROTOCOLS[0].1.compression().decompress)(block, length)?;
+            assert!(bytes.len() <= codec::FRAME_MAX, "{} bytes", bytes.len());
+            Some(bytes)
+        },
+        ..PROTOCOLS[0].1.compression()
+    };
+    let mut node = Node::with_patterns(1);
+    let mut overlay = overlay::Overlay::start();
+    let mut assembler = Assembler::new(compression);
+    let mut server = Server::default();
+
+    while let Some(frame) = next_frame(&mut input) {
+        let message = match assembler.push::<StreamMessage>(&frame) {
+            Ok(Some(message)) => message,
+            Ok(None) => continue,
+            Err(_) => {
+                assembler = Assembler::new(compression);
+                continue;
+            }
+        };
+        assert_eq!(round_trip(&message, compression), message);
+
+        let mut requests = Vec::new();
+        match message {
+            StreamMessage::Hello(hello) => overlay.receive_hello(hello),
+            StreamMessage::Control(message) => overlay.receive(message),
+            StreamMessage::Request(space, request) => requests.push((space, request)),
+            StreamMessage::Batch(batch) => requests = batch,
+            // A poll has no content, so it serves to let time pass.
+            StreamMessage::Poll => overlay.wait(1),
+        }
+        for (_, request) in requests {
+            if answer(&mut server, &mut node.replicas[0], request).is_err() {
+                server = Server::default();
+            }
+        }
+    }
+
+    overlay.check();
+    node.check();
+}
+
 /// Splits off the next frame. Clamps its length to the remaining input, so that a mutation
 /// elsewhere does not discard its body.
 fn next_frame(input: &mut &[u8]) -> Option<Vec<u8>> {
@@ -98,9 +156,9 @@ fn next_frame(input: &mut &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Encodes and decodes a message.
-fn round_trip<T: Serialize + for<'a> Deserialize<'a>>(message: &T) -> T {
-    let mut assembler = Assembler::default();
-    codec::frames(message)
+fn round_trip<T: Serialize + for<'a> Deserialize<'a>>(message: &T, compression: Compression) -> T {
+    let mut assembler = Assembler::new(compression);
+    codec::frames_with(message, compression)
         .iter()
         .find_map(|frame| assembler.push(frame).unwrap())
         .unwrap()

@@ -50,6 +50,8 @@ pub use self::listen::{DEFAULT_PORT, Ports, unsupported_address};
 use self::meter::Meter;
 use self::outbound::Work;
 use self::swarm::{Behaviour, BehaviourEvent};
+#[cfg(feature = "internals")]
+pub use self::sync::{PROTOCOLS, Version};
 use self::tasks::Tasks;
 use super::error::cannot_start;
 use super::proto::links::address::port;

@@ -94,6 +94,7 @@ impl Version {
         Ok(())
     }
 
+    /// The algorithm for its compressed frames.
     pub fn compression(self) -> Compression {
         if self.0 >= 6 { ZSTD } else { Compression::LZ4 }
     }

@@ -30,7 +30,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use consilience::tombstone::space_of;
-use consilience::{Config, ErrorKind, Observation, PeerId, PeerState, PeerStatus, Store, Ticket};
+use consilience::{
+    Arrivals, Config, ErrorKind, Observation, PeerId, PeerState, PeerStatus, Store, Ticket,
+};
 
 /// Timeout for reaching any state, long enough for a busy machine.
 const LIMIT: Duration = Duration::from_secs(180);
@@ -254,42 +256,63 @@ fn a_ticket_needs_addresses_that_others_can_dial() {
 }
 
 /// Has two connected nodes write alternately, each waiting for the previous write to arrive.
+/// `expected` selects the counter that all of these writes must increase.
 ///
 /// The time limit shows that writes are pushed: with timers alone, each would take a second.
-fn write_in_turns(write: impl Fn(&Node, &str)) {
+fn write_in_turns(expected: fn(&Arrivals) -> u64, write: impl Fn(&Node, &str)) {
+    const WRITES: u64 = 10;
     let a = new(config());
     let b = new(config());
     a.write("default", "first");
     b.join(&a);
     b.cluster().wait(LIMIT).unwrap();
 
-    until("10 writes arrive within 2 s", || {
+    let arrivals = || {
+        let mut total = a.status(&b).arrivals;
+        total += b.status(&a).arrivals;
+        total
+    };
+    let events = |arrivals: &Arrivals| arrivals.gossip_events + arrivals.pull_events;
+
+    until("10 writes arrive in the expected way within 2 s", || {
+        let before = arrivals();
         let start = Instant::now();
-        for turn in 0..10 {
+        for turn in 0..WRITES {
             let pattern = format!("{turn} {start:?}");
             let (from, to) = if turn % 2 == 0 { (&a, &b) } else { (&b, &a) };
             write(from, &pattern);
             until("the write arrives", || to.has("default", &pattern));
         }
-        start.elapsed() < Duration::from_secs(2)
+        let is_fast = start.elapsed() < Duration::from_secs(2);
+
+        until("the writes are counted", || {
+            events(&arrivals()) >= events(&before) + WRITES
+        });
+        is_fast && expected(&arrivals()) >= expected(&before) + WRITES
     });
 }
 
 #[test]
 fn live_writes_arrive_by_gossip() {
-    write_in_turns(|store, pattern| store.write("default", pattern));
+    write_in_turns(
+        |arrivals| arrivals.gossip_events,
+        |node, pattern| node.write("default", pattern),
+    );
 }
 
 #[test]
 fn large_writes_are_announced_and_pulled() {
-    write_in_turns(|node, pattern| {
-        // Too large for a gossip message.
-        let episodes = (0..200).map(|number| format!("{number:0250}"));
-        node.space("default")
-            .unwrap()
-            .cite(pattern, episodes)
-            .unwrap();
-    });
+    write_in_turns(
+        |arrivals| arrivals.pull_events,
+        |node, pattern| {
+            // Too large for a gossip message.
+            let episodes = (0..200).map(|number| format!("{number:0250}"));
+            node.space("default")
+                .unwrap()
+                .cite(pattern, episodes)
+                .unwrap();
+        },
+    );
 }
 
 #[test]

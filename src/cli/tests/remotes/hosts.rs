@@ -5,6 +5,7 @@ use std::process::Command;
 use std::{env, fs};
 
 use super::{Machine, Repository, URL, World};
+use crate::location_of;
 
 const SSH_URL: &str = "git@git.example.invalid:memory.git";
 
@@ -176,7 +177,10 @@ fn without_force_pushes_writes_are_sent_until_something_is_erased() {
 
 /// Git ignores these settings before 2.54.
 #[test]
+#[ignore = "needs git 2.54"]
 fn hooks_in_the_global_configuration_do_not_run() {
+    let directory = location_of("the directory of git 2.54 or later", "CONSILIENCE_TEST_GIT");
+    let path = format!("{}:{}", directory.display(), env::var("PATH").unwrap());
     let world = World::new();
     let laptop = laptop_with_ssh(&world, "export GIT_CONFIG_GLOBAL=/dev/null");
     shell(
@@ -185,8 +189,26 @@ fn hooks_in_the_global_configuration_do_not_run() {
          git config --global --add hook.lint.event pre-push
          git config --global --add hook.lint.event reference-transaction",
     );
+
+    let mut git = Command::new("git");
+    git.args([
+        "update-ref",
+        "refs/heads/probe",
+        "refs/consilience/personal",
+    ])
+    .current_dir(&world.repository.0)
+    .env("PATH", &path)
+    .env("HOME", &laptop.home);
+    let output = git.output().unwrap();
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("hook"),
+        "this test needs a git that runs configured hooks: {output:?}"
+    );
+
+    let before = world.repository.git("show-ref");
     laptop.ok("cite tea chat");
-    laptop.ok("sync");
+    messages(0, laptop.command("sync").env("PATH", &path));
+    assert_ne!(world.repository.git("show-ref"), before);
 }
 
 #[test]

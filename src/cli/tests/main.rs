@@ -11,6 +11,7 @@ mod deprecated;
 mod documentation;
 mod machines;
 mod memories;
+mod mixed_versions;
 mod monitoring;
 #[path = "../../../tests/support/mount.rs"]
 mod mount;
@@ -40,7 +41,12 @@ use serde_json::Value;
 const LIMIT: Duration = Duration::from_mins(3);
 
 fn consilience(store: &Path) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_consilience"));
+    command_of(Path::new(env!("CARGO_BIN_EXE_consilience")), store)
+}
+
+/// Like [`consilience`], for any version of the program.
+fn command_of(program: &Path, store: &Path) -> Command {
+    let mut command = Command::new(program);
     command
         .env_remove("CONSILIENCE_SPACE")
         .env("CONSILIENCE_STORE", store)
@@ -101,7 +107,7 @@ fn poll_until(what: &str, condition: &mut dyn FnMut() -> bool) {
 fn location_of(what: &str, variable: &str) -> OsString {
     match std::env::var_os(variable) {
         Some(location) if !location.is_empty() => location,
-        _ => panic!("this test needs {what}: set {variable}, as `.ci/run` does"),
+        _ => panic!("this test needs {what}: set {variable}, as `.ci/full` does"),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Tests with the official TypeScript and Python clients, over stdio and HTTP. `.ci/run` installs
+//! Tests with the official TypeScript and Python clients, over stdio and HTTP. `.ci/full` installs
 //! both clients.
 
 use std::path::{Path, PathBuf};

@@ -1,0 +1,359 @@
+//! Runs this version together with the command of an earlier one, which `.ci/full versions` builds.
+//!
+//! Each test runs twice, so that both versions play both roles.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+use consilience::{Arrivals, Store};
+use itertools::Itertools;
+use serde_json::Value;
+
+use crate::sync::cluster::contains;
+use crate::{SERVE, Served, command_of, json, location_of, until};
+
+/// A store, and the version of the command that uses it.
+struct Node {
+    program: PathBuf,
+    store: PathBuf,
+}
+
+/// Runs a test with a node of each version, in both orders.
+fn in_both_orders(test: fn(&Node, &Node)) {
+    let current = PathBuf::from(env!("CARGO_BIN_EXE_consilience"));
+    let earlier = location_of("an earlier command", "CONSILIENCE_EARLIER_VERSION").into();
+
+    for [first, second] in [[&current, &earlier], [&earlier, &current]] {
+        println!("first: {}", first.display());
+        let folder = tempfile::tempdir().unwrap();
+        let node = |program: &PathBuf, name| Node {
+            program: program.clone(),
+            store: folder.path().join(name),
+        };
+        test(&node(first, "first"), &node(second, "second"));
+    }
+}
+
+impl Node {
+    /// This version of the command, with the store of `other`.
+    fn on_store_of(&self, other: &Self) -> Self {
+        Self {
+            program: self.program.clone(),
+            store: other.store.clone(),
+        }
+    }
+
+    /// `line` is split at spaces.
+    fn command(&self, line: &str) -> Command {
+        let mut command = command_of(&self.program, &self.store);
+        command.args(line.split(' '));
+        command
+    }
+
+    fn run(&self, line: &str) -> Output {
+        self.command(line).output().unwrap()
+    }
+
+    /// Runs a command that must succeed, and returns its stdout.
+    fn ok(&self, line: &str) -> String {
+        let output = self.run(line);
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn serve(&self) -> Served {
+        let log = File::create(self.store.with_extension("log")).unwrap();
+        Served::run(&mut self.command(&SERVE.join(" ")), log.into())
+    }
+
+    fn has(&self, pattern: &str) -> bool {
+        self.run(&format!("get {pattern}")).status.success()
+    }
+
+    /// The sorted ids of the patterns that a command lists.
+    fn patterns(&self, line: &str) -> Vec<String> {
+        let id = |row: &str| json(row)["pattern"].as_str().unwrap().to_owned();
+        let rows = self.ok(&format!("--json {line}"));
+        let mut ids: Vec<_> = rows.lines().map(id).collect();
+        ids.sort();
+        ids
+    }
+
+    /// What has arrived from the only peer of this node, which must be served.
+    fn arrivals(&self) -> Arrivals {
+        let store = Store::options().attached().open(&self.store).unwrap();
+        store.cluster().peers().unwrap()[0].arrivals
+    }
+
+    /// Loads enough patterns to be kept in the index, and not only in the log.
+    fn load_many(&self, prefix: &str) {
+        let line = |number| {
+            let row = serde_json::json!({
+                "pattern": format!("{prefix}-{number}"),
+                "episodes": [format!("{prefix}-episode-{number}")],
+                "text": format!("filler {number} {}", "of many words ".repeat(50)),
+            });
+            format!("{row}\n")
+        };
+        let file = self.store.with_extension("jsonl");
+        fs::write(&file, (0..MANY).map(line).collect::<String>()).unwrap();
+        self.ok(&format!("load --as-observations {}", file.display()));
+    }
+}
+
+const MANY: usize = 2_000;
+
+/// Serves both stores, and has `second` join the cluster of `first`.
+fn connect(first: &Node, second: &Node) -> [Served; 2] {
+    let served = [first.serve(), second.serve()];
+    let ticket = first.ok(&format!("invite --address {}", served[0].address()));
+    second.ok(&format!("join {} --yes", ticket.trim()));
+    served
+}
+
+/// Waits until both nodes report that they are in sync, and asserts that they are.
+fn assert_in_sync(first: &Node, second: &Node) {
+    for node in [first, second] {
+        until("the node is in sync", || node.run("wait").status.success());
+    }
+    assert_equal(first, second);
+}
+
+fn assert_equal(first: &Node, second: &Node) {
+    for space in ["default", "engine"] {
+        let root = |node: &Node| -> Value {
+            json(&node.ok(&format!("--space {space} --json root")))["root"].clone()
+        };
+        assert!(root(first).is_string());
+        assert_eq!(root(first), root(second), "{space}");
+    }
+    let diff = |left: &Path, right: &Path| format!("diff {} {}", left.display(), right.display());
+    first.ok(&diff(&first.store, &second.store));
+}
+
+/// Writes every kind of field in two spaces, some of it to patterns that both nodes write.
+fn write_samples(node: &Node, name: &str) {
+    node.ok(&format!(
+        "observe tea ep-{name} --confidence 0.7 --label {name} --embedding 0.1,0.9"
+    ));
+    node.ok(&format!(
+        r#"observe {name} ep-1 ep-2 --text text-of-{name} --metadata {{"year":2026}}"#
+    ));
+    node.ok(&format!("retract {name} ep-2"));
+    node.ok(&format!("cite removed-{name} ep-1"));
+    node.ok(&format!("remove removed-{name}"));
+    node.ok(&format!("--space engine cite rain ep-{name}"));
+}
+
+#[test]
+#[ignore = "needs an earlier version"]
+fn nodes_sync_by_pulls_and_gossip() {
+    in_both_orders(|first, second| {
+        write_samples(first, "a");
+        write_samples(second, "b");
+        let _served = connect(first, second);
+        assert_in_sync(first, second);
+
+        for (from, to) in [(first, second), (second, first)] {
+            assert_eq!(to.patterns("ls"), ["a", "b", "tea"]);
+            until("pulled events are counted", || {
+                to.arrivals().pull_events > 0
+            });
+            assert_eq!(to.arrivals().catch_ups, 0);
+
+            let before = to.arrivals().gossip_events;
+            let mut episode = 0;
+            until("a write arrives by gossip", || {
+                episode += 1;
+                from.ok(&format!("cite tea live-{episode}"));
+                to.arrivals().gossip_events > before
+            });
+        }
+        assert_in_sync(first, second);
+    });
+}
+
+#[test]
+#[ignore = "needs an earlier version"]
+fn nodes_catch_up_after_a_compaction() {
+    in_both_orders(|first, second| {
+        write_samples(first, "a");
+        write_samples(second, "b");
+        let [_first, served] = connect(first, second);
+        assert_in_sync(first, second);
+        served.kill();
+
+        for (node, name, removed) in [(first, "c", "b"), (second, "d", "a")] {
+            write_samples(node, name);
+            node.ok(&format!("remove {removed}"));
+            node.ok("compact");
+        }
+        let _second = second.serve();
+        until("each node has the other's pattern", || {
+            first.has("d") && second.has("c")
+        });
+        assert_in_sync(first, second);
+
+        for node in [first, second] {
+            assert_eq!(node.patterns("ls"), ["c", "d", "tea"]);
+            until("a catch-up is counted", || node.arrivals().catch_ups > 0);
+            node.ok("verify");
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs an earlier version"]
+fn an_erasure_reaches_a_node_that_is_online_or_returns_later() {
+    in_both_orders(|first, second| {
+        write_samples(first, "a");
+        first.ok("observe door ep-1 --text code-4711");
+        second.ok("observe safe ep-1 --text code-0815");
+        let [_first, served] = connect(first, second);
+        assert_in_sync(first, second);
+        let is_stored = |text| [first, second].map(|node| contains(&node.store, text));
+
+        assert_eq!(is_stored("code-4711"), [true; 2]);
+        first.ok("erase door");
+        assert_eq!(is_stored("code-4711"), [false; 2]);
+
+        served.kill();
+        let unconfirmed = first.run("erase safe --timeout 1");
+        assert!(!unconfirmed.status.success(), "{unconfirmed:?}");
+        assert_eq!(is_stored("code-0815"), [false, true]);
+        write_samples(second, "b");
+        let _second = second.serve();
+        until("the returning node has erased the text", || {
+            first.has("b") && is_stored("code-0815") == [false; 2]
+        });
+
+        write_samples(first, "c");
+        assert_in_sync(first, second);
+        assert_eq!(second.patterns("ls"), ["a", "b", "c", "tea"]);
+    });
+}
+
+#[test]
+#[ignore = "needs an earlier version"]
+fn nodes_sync_and_erase_through_a_folder() {
+    in_both_orders(|first, second| {
+        let folder = first.store.with_file_name("folder");
+        fs::create_dir(&folder).unwrap();
+        let key = first.store.join("cluster.key");
+        let (folder, key) = (folder.display(), key.display());
+        let exchange = || {
+            for _ in 0..2 {
+                first.ok(&format!("exchange {folder} --yes"));
+                second.ok(&format!("exchange {folder} --cluster-key {key} --yes"));
+            }
+        };
+
+        write_samples(first, "a");
+        write_samples(second, "b");
+        exchange();
+        assert_equal(first, second);
+        assert!(contains(&second.store, "text-of-a"));
+
+        // The exit code depends on whether the other node has confirmed the erasure.
+        first.run("erase a --timeout 1");
+        exchange();
+        assert_equal(first, second);
+        assert_eq!(second.patterns("ls"), ["b", "tea"]);
+        assert!(!contains(&second.store, "text-of-a"));
+    });
+}
+
+/// Asserts that each kind of read finds exactly the patterns of these turns. Only the library can
+/// search by vector and by episode.
+fn assert_reads(nodes: [&Node; 2], turns: &[usize]) {
+    let expected: Vec<_> = turns.iter().map(|turn| format!("turn-{turn:02}")).collect();
+    for node in nodes {
+        assert_eq!(node.patterns("ls turn-"), expected);
+        assert_eq!(node.patterns("search zebra --count 100"), expected);
+    }
+    assert_eq!(nodes[0].ok("--json root"), nodes[1].ok("--json root"));
+
+    let store = Store::options().shared().open(&nodes[0].store).unwrap();
+    let space = store.space("default").unwrap();
+    for query in [
+        space.query().vector(&[1.0, 0.0]),
+        space.query().citing("shared"),
+    ] {
+        let mut ids: Vec<_> = query
+            .ids()
+            .unwrap()
+            .iter()
+            .map(ToString::to_string)
+            .collect();
+        ids.sort();
+        assert_eq!(ids, expected);
+    }
+}
+
+#[test]
+#[ignore = "needs an earlier version"]
+fn versions_take_turns_with_one_store() {
+    in_both_orders(|first, second| {
+        let versions = [first, &second.on_store_of(first)];
+        let mut turns = Vec::new();
+        // The index stores additions to a large pattern differently.
+        first.ok(&format!("cite large {}", (0..MANY).format(" ")));
+
+        // Each version does each step once, after the other has read the store and its indexes.
+        let steps = ["write", "load", "remove", "compact", "erase", "crash"];
+        for (turn, step) in steps.iter().flat_map(|step| [*step; 2]).enumerate() {
+            println!("turn {turn}: {step}");
+            let (writer, reader) = (versions[turn % 2], versions[1 - turn % 2]);
+            let holder = (step == "crash").then(|| writer.serve());
+            writer.ok(&format!(
+                "observe turn-{turn:02} shared --label zebra --text secret{turn:02} --embedding 1,0"
+            ));
+            writer.ok(&format!("cite large turn-{turn}"));
+            turns.push(turn);
+
+            match step {
+                "load" => writer.load_many(&format!("load{turn}")),
+                "remove" => drop(writer.ok(&format!("remove turn-{:02}", turns.remove(0)))),
+                "compact" => drop(writer.ok("compact")),
+                "erase" => {
+                    // The other version has written this pattern.
+                    let erased = turns.remove(turns.len() - 2);
+                    assert!(contains(&writer.store, &format!("secret{erased:02}")));
+                    writer.ok(&format!("erase turn-{erased:02}"));
+                    assert!(!contains(&writer.store, &format!("secret{erased:02}")));
+                }
+                _ => {}
+            }
+            if let Some(holder) = holder {
+                holder.kill();
+            }
+
+            let large = json(&reader.ok("--json get large"));
+            assert_eq!(large["episodes"].as_array().unwrap().len(), MANY + turn + 1);
+            assert_reads([reader, writer], &turns);
+        }
+
+        for node in versions {
+            assert_eq!(node.patterns("ls").len(), 2 * MANY + turns.len() + 1);
+            node.ok("verify");
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs an earlier version"]
+fn commands_work_while_the_other_version_has_the_store_open() {
+    in_both_orders(|first, second| {
+        let second = second.on_store_of(first);
+        let _holder = first.serve();
+
+        write_samples(&second, "a");
+        second.ok("observe turn-01 shared --label zebra --embedding 1,0");
+        second.ok("erase tea");
+        second.ok("compact");
+        second.ok("verify");
+        assert_eq!(first.patterns("ls"), ["a", "turn-01"]);
+        assert_reads([first, &second], &[1]);
+    });
+}

@@ -18,6 +18,10 @@ jobs:
         env:
           TAG: ${{ github.ref_type == 'tag' && github.ref_name || '' }}
 
+  full:
+    needs: version
+    uses: ./.github/workflows/full.yml
+
   sources:
     needs: version
     runs-on: ubuntu-24.04
@@ -76,7 +80,7 @@ jobs:
             ${{ runner.temp }}/files/*.whl
 
   collect:
-    needs: [sources, cross, macos]
+    needs: [full, sources, cross, macos]
     runs-on: ubuntu-24.04
     steps:
       - uses: actions/checkout@v4

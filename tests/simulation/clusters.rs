@@ -126,8 +126,12 @@ fn clones_that_write_the_same_event_agree_with_the_oracle() {
 #[test]
 fn stored_clusters_agree_with_the_oracle() {
     let clusters = size("CONSILIENCE_CLUSTERS", 30, 500).div_ceil(10);
-    let totals = assert_all_pass("stored", clusters, Plan::random, run_on::<Stored>);
-    assert!(totals.counts.contains_key("writes to a full disk"));
+    // With some seeds, a few clusters never fill a disk.
+    let has_filled_a_disk = [1, 4, 16].into_iter().any(|factor| {
+        let totals = assert_all_pass("stored", factor * clusters, Plan::random, run_on::<Stored>);
+        totals.counts.contains_key("writes to a full disk")
+    });
+    assert!(has_filled_a_disk);
 }
 
 #[test]

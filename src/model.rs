@@ -27,6 +27,7 @@ mod pattern;
 mod planned;
 mod policy;
 pub mod similarity;
+mod size;
 
 pub use additions::{drop_excess_episodes, without_opinion};
 pub use change::Change;
@@ -48,3 +49,4 @@ pub use pattern::{Pattern, Snapshot};
 pub use planned::Planned;
 #[cfg(any(feature = "net", feature = "exchange"))]
 pub use policy::{Channel, SPACES_MAX, SavedSpaces};
+pub use size::{Size, TotalSize};

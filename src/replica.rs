@@ -32,7 +32,6 @@ mod rules;
 mod sim;
 mod state;
 mod storage;
-mod truncate;
 mod write;
 
 pub use apply::Applied;
@@ -57,7 +56,7 @@ pub use state::Random;
 pub use state::{AnyReplica, Replica};
 pub use storage::{
     CacheLimits, Delta, EventHashes, IndexChange, Loaded, Place, Places, Position, Record, State,
-    Storage, Stored, Theirs, check_content,
+    Storage, Stored, Theirs, check_content, pattern_size,
 };
 #[cfg(feature = "internals")]
 pub use storage::{CatchUp, Fetched, Lost, Merge};

@@ -16,7 +16,7 @@ mod sharing;
 mod sim;
 mod space;
 
-pub use disk::Disk;
+pub use disk::{Disk, RewriteCursor};
 pub use drops::DroppedSpace;
 pub use format::{FormatScan, has_write_before_format};
 #[cfg(feature = "internals")]

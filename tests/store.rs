@@ -1,6 +1,7 @@
 //! Tests the public API on real directories: writes are durable, batches are atomic, and stores of
 //! every format open.
 
+mod bounds;
 mod changes;
 mod damage;
 mod descriptions;

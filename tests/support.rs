@@ -31,9 +31,14 @@ pub const IDENTITY: Identity = Identity {
 
 /// Creates an empty replica whose id is also its random seed.
 pub fn replica(id: u64) -> Replica<Memory> {
+    replica_of("space", id)
+}
+
+/// Like [`replica`], for any space.
+pub fn replica_of(space: &str, id: u64) -> Replica<Memory> {
     let mut random = Random::new(id);
     let random = Box::new(move || random.number());
-    Replica::open("space", ReplicaId(id), Memory::default(), random).unwrap()
+    Replica::open(space, ReplicaId(id), Memory::default(), random).unwrap()
 }
 
 /// Simulates a second process that resumes from a memory snapshot of `replica`.

@@ -305,7 +305,12 @@ pub fn content_digest(pattern: &PatternId, content: &Content) -> Digest {
 
 /// Returns the digest of a pattern's state: its entries, their dots and their content digests.
 pub fn entries_digest(entries: &Entries) -> Digest {
-    with_encoding(entries, digest)
+    entries_digest_and_length(entries).0
+}
+
+/// Like [`entries_digest`], but also returns the length of their encoding.
+pub fn entries_digest_and_length(entries: &Entries) -> (Digest, usize) {
+    with_encoding(entries, |bytes| (digest(bytes), bytes.len()))
 }
 
 /// Returns an event's hash in its actor's hash chain. The hash covers the previous event and the

@@ -6,12 +6,16 @@
 //! can compare any node.
 //!
 //! A smaller fan-out would take more round trips, and a larger one would send more equal digests.
+//!
+//! The tree is the only structure with an item for every pattern in memory, so it also keeps their
+//! sizes. No digest covers those.
 
 use std::sync::{Arc, OnceLock};
 
 use serde::{Deserialize, Serialize};
 
 use super::ids::{Digest, Key};
+use super::size::{Size, TotalSize};
 use crate::model::codec::digest;
 
 pub const LEAF_MAX: usize = 16;
@@ -64,39 +68,45 @@ fn nibble_at(key: &Key, level: usize) -> usize {
     })
 }
 
-/// A Merkle tree or subtree that maps keys to pattern digests. Clones share nodes copy-on-write.
-#[derive(Clone, Debug)]
+/// A Merkle tree that maps keys to pattern digests. Clones share nodes copy-on-write.
+#[derive(Clone, Debug, Default)]
 pub struct Tree {
+    root: Node,
+    total_size: TotalSize,
+}
+
+#[derive(Clone, Debug)]
+struct Node {
     content: Content,
     /// The cached digest of this node, computed lazily and cleared on every update.
-    root: OnceLock<Digest>,
+    digest: OnceLock<Digest>,
 }
 
 #[derive(Clone, Debug)]
 enum Content {
     /// Sorted by key.
-    Leaf(Vec<(Key, Digest)>),
+    Leaf(Vec<(Key, Item)>),
     Inner {
-        children: Arc<[Tree; 16]>,
+        children: Arc<[Node; 16]>,
         len: usize,
     },
 }
 
-impl Default for Tree {
+/// The digest and the size of a pattern.
+type Item = (Digest, Size);
+
+impl Default for Node {
     fn default() -> Self {
         Self {
             content: Content::Leaf(Vec::new()),
-            root: OnceLock::new(),
+            digest: OnceLock::new(),
         }
     }
 }
 
 impl Tree {
     pub fn len(&self) -> usize {
-        match &self.content {
-            Content::Leaf(keys) => keys.len(),
-            Content::Inner { len, .. } => *len,
-        }
+        self.root.len()
     }
 
     #[cfg(feature = "internals")]
@@ -105,43 +115,42 @@ impl Tree {
     }
 
     pub fn root(&self) -> Digest {
-        *self.root.get_or_init(|| match &self.content {
-            Content::Leaf(keys) => leaf_digest(keys),
-            Content::Inner { children, .. } => digest(
-                children
-                    .each_ref()
-                    .map(|child| child.root().0)
-                    .as_flattened(),
-            ),
-        })
+        self.root.digest()
     }
 
     /// Returns the digest stored under `key`.
     pub fn get(&self, key: &Key) -> Option<Digest> {
-        let mut node = self;
-        for level in 0.. {
-            match &node.content {
-                Content::Leaf(keys) => {
-                    let at = keys.binary_search_by_key(key, |(key, _)| *key).ok()?;
-                    return Some(keys[at].1);
-                }
-                Content::Inner { children, .. } => node = &children[nibble_at(key, level)],
-            }
-        }
-        None
+        self.root.get(key).map(|(digest, _)| digest)
     }
 
-    /// Sets the digest of a pattern, or removes the pattern.
+    /// Returns the size stored under `key`, which is zero for a missing pattern.
+    pub fn size(&self, key: &Key) -> Size {
+        self.root.get(key).unwrap_or_default().1
+    }
+
+    /// The sum of the sizes of all patterns.
+    pub fn total_size(&self) -> TotalSize {
+        self.total_size
+    }
+
+    /// Sets the digest of a pattern whose size is of no interest, or removes the pattern.
     pub fn set(&mut self, key: Key, digest: Option<Digest>) {
-        self.set_at(0, key, digest);
+        self.set_sized(key, digest.map(|digest| (digest, Size::default())));
+    }
+
+    /// Sets the digest and the size of a pattern, or removes the pattern.
+    pub fn set_sized(&mut self, key: Key, item: Option<(Digest, Size)>) {
+        let (_, old) = self.root.replace(0, key, item).unwrap_or_default();
+        let (_, new) = item.unwrap_or_default();
+        self.total_size = self.total_size + new.into() - old.into();
     }
 
     /// Returns the digest of the node at `prefix`. A peer with more keys may ask about a prefix
     /// that lies inside a local leaf. In that case, the digest covers the leaf's matching keys.
     pub fn digest(&self, prefix: &Prefix) -> Digest {
         match self.find(prefix) {
-            (node, true) => node.root(),
-            (_, false) => leaf_digest(&self.below(prefix)),
+            (node, true) => node.digest(),
+            (_, false) => leaf_digest(self.below(prefix).into_iter()),
         }
     }
 
@@ -154,14 +163,17 @@ impl Tree {
     /// Returns the keys under `prefix` with their digests, in key order.
     pub fn below(&self, prefix: &Prefix) -> Vec<(Key, Digest)> {
         let mut keys = Vec::new();
-        self.find(prefix).0.collect(&mut keys);
-        keys.retain(|(key, _)| prefix.contains(key));
+        self.find(prefix).0.visit(&mut |key, (digest, _)| {
+            if prefix.contains(&key) {
+                keys.push((key, digest));
+            }
+        });
         keys
     }
 
     /// Returns the node at `prefix` and `true`, or the leaf that contains the prefix and `false`.
-    fn find(&self, prefix: &Prefix) -> (&Self, bool) {
-        let mut node = self;
+    fn find(&self, prefix: &Prefix) -> (&Node, bool) {
+        let mut node = &self.root;
         for nibble in &prefix.0 {
             let Content::Inner { children, .. } = &node.content else {
                 return (node, false);
@@ -170,68 +182,109 @@ impl Tree {
         }
         (node, true)
     }
+}
 
-    fn collect(&self, keys: &mut Vec<(Key, Digest)>) {
+impl Node {
+    fn len(&self) -> usize {
         match &self.content {
-            Content::Leaf(own) => keys.extend(own),
-            Content::Inner { children, .. } => {
-                for child in children.iter() {
-                    child.collect(keys);
-                }
-            }
+            Content::Leaf(items) => items.len(),
+            Content::Inner { len, .. } => *len,
         }
     }
 
-    fn set_at(&mut self, level: usize, key: Key, digest: Option<Digest>) {
-        self.root.take();
-        match &mut self.content {
-            Content::Leaf(keys) => {
-                match (keys.binary_search_by_key(&key, |(key, _)| *key), digest) {
-                    (Ok(at), Some(digest)) => keys[at].1 = digest,
-                    (Ok(at), None) => drop(keys.remove(at)),
-                    (Err(at), Some(digest)) => {
-                        // After a split, most leaves have one or two keys, but `Vec` reserves four.
-                        if keys.len() < 2 {
-                            keys.reserve_exact(1);
-                        }
-                        keys.insert(at, (key, digest));
-                    }
-                    (Err(_), None) => {}
-                }
+    fn digest(&self) -> Digest {
+        *self.digest.get_or_init(|| match &self.content {
+            Content::Leaf(items) => {
+                leaf_digest(items.iter().map(|(key, (digest, _))| (*key, *digest)))
+            }
+            Content::Inner { children, .. } => digest(
+                children
+                    .each_ref()
+                    .map(|child| child.digest().0)
+                    .as_flattened(),
+            ),
+        })
+    }
 
-                let len = keys.len();
+    fn get(&self, key: &Key) -> Option<Item> {
+        let mut node = self;
+        for level in 0.. {
+            match &node.content {
+                Content::Leaf(items) => {
+                    let at = items.binary_search_by_key(key, |(key, _)| *key).ok()?;
+                    return Some(items[at].1);
+                }
+                Content::Inner { children, .. } => node = &children[nibble_at(key, level)],
+            }
+        }
+        None
+    }
+
+    /// Visits all items in key order.
+    fn visit(&self, visit: &mut impl FnMut(Key, Item)) {
+        match &self.content {
+            Content::Leaf(items) => items.iter().for_each(|(key, item)| visit(*key, *item)),
+            Content::Inner { children, .. } => children.iter().for_each(|child| child.visit(visit)),
+        }
+    }
+
+    /// Sets or removes an item of this node, which is at `level`. Returns the previous item.
+    fn replace(&mut self, level: usize, key: Key, item: Option<Item>) -> Option<Item> {
+        self.digest.take();
+        match &mut self.content {
+            Content::Leaf(items) => {
+                let old = match (items.binary_search_by_key(&key, |(key, _)| *key), item) {
+                    (Ok(at), Some(item)) => Some(std::mem::replace(&mut items[at].1, item)),
+                    (Ok(at), None) => Some(items.remove(at).1),
+                    (Err(at), Some(item)) => {
+                        // After a split, most leaves have one or two keys, but `Vec` reserves four.
+                        if items.len() < 2 {
+                            items.reserve_exact(1);
+                        }
+                        items.insert(at, (key, item));
+                        None
+                    }
+                    (Err(_), None) => None,
+                };
+
+                let len = items.len();
                 if len > LEAF_MAX {
                     let mut children: [Self; 16] = Default::default();
-                    for (key, digest) in keys {
-                        children[nibble_at(key, level)].set_at(level + 1, *key, Some(*digest));
+                    for (key, item) in items {
+                        children[nibble_at(key, level)].replace(level + 1, *key, Some(*item));
                     }
                     self.content = Content::Inner {
                         children: Arc::new(children),
                         len,
                     };
                 }
+                old
             }
             Content::Inner { children, len } => {
                 let child = &mut Arc::make_mut(children)[nibble_at(&key, level)];
                 *len -= child.len();
-                child.set_at(level + 1, key, digest);
+                let old = child.replace(level + 1, key, item);
                 *len += child.len();
 
                 if *len <= LEAF_MAX {
-                    self.content = Content::Leaf(self.below(&Prefix::default()));
+                    let mut items = Vec::new();
+                    self.visit(&mut |key, item| items.push((key, item)));
+                    self.content = Content::Leaf(items);
                 }
+                old
             }
         }
     }
 }
 
 /// Hashes at most [`LEAF_MAX`] keys with their digests.
-fn leaf_digest(keys: &[(Key, Digest)]) -> Digest {
+fn leaf_digest(keys: impl ExactSizeIterator<Item = (Key, Digest)>) -> Digest {
+    let count = keys.len();
     let mut pairs = [[[0; size_of::<Digest>()]; 2]; LEAF_MAX];
     for (pair, (key, digest)) in pairs.iter_mut().zip(keys) {
         *pair = [key.0, digest.0];
     }
-    digest(pairs[..keys.len()].as_flattened().as_flattened())
+    digest(pairs[..count].as_flattened().as_flattened())
 }
 
 #[cfg(test)]
@@ -286,11 +339,18 @@ mod tests {
                 tree.set(key, None);
                 map.remove(&key);
             } else {
-                tree.set(key, Some(key));
+                let size = Size {
+                    entries: 1,
+                    contents: step,
+                };
+                tree.set_sized(key, Some((key, size)));
                 map.insert(key, key);
+                assert_eq!(tree.size(&key), size);
             }
             assert_eq!(tree.get(&key), map.get(&key).copied());
         }
+        let sizes = map.keys().map(|key| tree.size(key).into());
+        assert_eq!(tree.total_size(), sizes.sum());
         assert_eq!(
             tree.below(&Prefix::default()),
             map.into_iter().collect::<Vec<_>>()

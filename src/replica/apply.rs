@@ -310,7 +310,6 @@ impl<S: Storage + ?Sized> Replica<S> {
                 };
                 delta.event.contents.clear();
                 if self.cache.apply(key, &delta, position) {
-                    self.snapshots.remove(&key);
                     rows.push(IndexChange::Delta(key, delta));
                 } else {
                     self.set_pattern(key, None, rows);

@@ -10,9 +10,9 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::storage::{CacheLimits, Delta, Places, Position, Stored};
-use crate::model::codec::entries_digest;
-use crate::model::{Digest, IndexedEntries, Key, PatternId};
+use super::storage::{CacheLimits, Delta, Places, Position, Stored, pattern_size};
+use crate::model::codec::entries_digest_and_length;
+use crate::model::{Digest, IndexedEntries, Key, PatternId, Size};
 
 /// The cached patterns of one replica.
 #[derive(Clone, Default)]
@@ -92,10 +92,18 @@ impl Cache {
         !self.stale.borrow().is_empty()
     }
 
-    /// Hashes the patterns whose digests are stale. The caller must put all results into the tree.
-    pub fn refresh_digests(&self) -> impl Iterator<Item = (Key, Digest)> {
-        let stale = self.stale.take().into_iter();
-        stale.map(|key| (key, entries_digest(self.patterns[&key].entries.entries())))
+    /// Hashes and measures the patterns whose digests are stale. The caller must put all results
+    /// into the tree.
+    pub fn refresh_digests(&self) -> impl Iterator<Item = (Key, (Digest, Size))> {
+        self.stale.take().into_iter().map(|key| {
+            let cached = &self.patterns[&key];
+            let (digest, length) = entries_digest_and_length(cached.entries.entries());
+            let length = length + cached.pattern.as_str().len();
+            (
+                key,
+                (digest, pattern_size(length, cached.contents.values())),
+            )
+        })
     }
 
     pub fn bytes(&self) -> usize {

@@ -15,7 +15,7 @@ use super::state::Replica;
 use super::storage::{
     EventHashes, IndexChange, Loaded, Place, Position, Record, State, Storage, Stored,
 };
-use crate::model::{Actor, Content, Digest, Dot, Hash4, Key, ReplicaId, Versions};
+use crate::model::{Actor, Content, Digest, Dot, Hash4, Key, ReplicaId, Size, Versions};
 
 /// A log and an index in memory.
 #[derive(Clone, Debug, Default)]
@@ -207,11 +207,11 @@ impl Storage for Memory {
             .index
             .patterns
             .iter()
-            .map(|(key, stored)| (*key, stored.digest));
+            .map(|(key, stored)| (*key, stored.digest, stored.size()));
         let archived = self
             .archived
             .iter()
-            .map(|(key, (_, digest))| (*key, *digest));
+            .map(|(key, (_, digest))| (*key, *digest, Size::default()));
         Ok(Loaded {
             digests: digests.chain(archived).collect(),
             ..self.index.rest.clone()

@@ -187,8 +187,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         !self.is_catching_up() && fetched.all(|fetched| fetched.position < position)
     }
 
-    /// Whether compaction may drop all records before `until`. It must keep the states fetched by
-    /// an unfinished catch-up, and must not run during a merge.
+    /// Whether neither a merge nor an unfinished catch-up needs the records before `until`.
     pub fn can_truncate(&self, until: Position) -> bool {
         self.merge.is_none()
             && self
@@ -204,6 +203,12 @@ impl<S: Storage + ?Sized> Replica<S> {
         }
         let change = self.take_fetched();
         self.change_index(vec![change])
+    }
+
+    /// Discards one fetched state. A catch-up that is running has to fetch it again.
+    pub(super) fn drop_fetched_state(&mut self, key: Key) -> Result<()> {
+        self.fetched.remove(&key);
+        self.change_index(vec![IndexChange::ForgetFetched(vec![key])])
     }
 
     /// Clears the fetched states in memory, and returns the matching index change.

@@ -49,7 +49,6 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// Marks a pattern as lost, or as restored.
     pub(super) fn set_lost(&mut self, key: Key, lost: Option<Lost>, rows: &mut Batch) {
-        self.snapshots.remove(&key);
         match &lost {
             Some(lost) => {
                 self.cache.remove(&key);

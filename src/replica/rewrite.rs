@@ -1,61 +1,157 @@
-//! Compacts the whole log of a replica in small steps, while the replica stays in use.
+//! Compacts the log of a replica in small steps, while the replica stays in use.
 //!
-//! A rewrite begins at a **cut**, the start of a new log file. It appends the same records as
-//! `truncate.rs`, but takes them from the index, so it also works if the old files are damaged.
+//! A rewrite makes the records before a position, the **cut**, unnecessary. It appends the data that
+//! may exist only in them: event hashes, the markers for forks and foreign events, fetched states,
+//! and a snapshot of each pattern. All of that comes from the index, so a rewrite also works if the
+//! old records are damaged.
 //!
-//! Every pattern that existed at the cut gets a snapshot of its state at some later time. A replay
-//! from the cut may compute a wrong state before that snapshot, which the snapshot then replaces.
-//! All other patterns have only records after the cut. So the work is fixed at the cut, and later
-//! writes cannot prolong it. A snapshot changes no pattern, so a rewrite can be abandoned at any
-//! step.
+//! Every pattern that existed at the beginning gets one snapshot of its state at some later time. A
+//! replay from the cut may compute a wrong state before that snapshot, which the snapshot then
+//! replaces. For any other pattern, a replay computes a subset of its entries, and so nothing for
+//! one that has been removed. The work is therefore fixed at the beginning, and later writes cannot
+//! prolong it. A snapshot changes no pattern, so a rewrite can be abandoned at any step.
+//!
+//! A rewrite has two phases. The **preparation** copies everything but ordinary patterns. After it,
+//! a key is enough to resume the rewrite.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::error::Result;
+use super::clones::foreign;
+use super::error::{Result, unless_damaged};
+use super::rules::Rule;
 use super::state::{DAMAGED_LOG, Replica};
-use super::storage::{Position, Record, Storage};
-use crate::model::{Actor, Key};
+use super::storage::{
+    EventHashes, Fetched, Position, Record, State, Storage, Theirs, pattern_size,
+};
+use crate::model::{Actor, Key, TotalSize};
 
 /// The number of event hashes that one step copies, which take about as long as a few patterns.
 const HASHES_PER_STEP: u64 = 64;
+/// The bytes that a rewrite copies for each event, which are its hash.
+const EVENT_BYTES: u64 = 5;
+/// The bytes that it copies for each actor or marker, and that the actor takes in start records.
+const ACTOR_BYTES: u64 = 64;
+/// The bytes of one row of a version vector.
+const VERSION_BYTES: u64 = 12;
 
-/// What remains to be copied. It stays valid if the replica is reopened after the last step has
-/// been committed, but not if the index is rebuilt: a replay brings back discarded fetched states.
+/// What remains to be copied. It is only valid until its replica is reopened.
 #[derive(Clone, Debug)]
 pub struct Rewrite {
-    /// In descending order, so that the index is updated in key order.
-    keys: Vec<Key>,
+    cut: Position,
     /// For each actor, the events with counters in `start + 1..=end`.
     hashes: Vec<(Actor, Range<u64>)>,
+    /// The patterns to copy next. Key order makes the updates of the index sequential.
+    selected: BTreeSet<Key>,
+    /// The patterns to copy once they are selected.
+    unselected: BTreeSet<Key>,
+}
+
+impl Rewrite {
+    /// The position before which the rewrite makes all records unnecessary.
+    #[cfg(feature = "internals")]
+    pub fn cut(&self) -> Position {
+        self.cut
+    }
+
+    /// The lowest key that has yet to be copied. Once the preparation is complete, this is where
+    /// [`Replica::resume_rewrite`] can continue.
+    pub fn next_key(&self) -> Option<Key> {
+        let firsts = [self.selected.first(), self.unselected.first()];
+        firsts.into_iter().flatten().min().copied()
+    }
 }
 
 impl<S: Storage + ?Sized> Replica<S> {
-    /// Begins a rewrite at the current end of the log. No merge may be in progress, and a catch-up
-    /// that is in progress has to start again.
-    pub fn begin_rewrite(&mut self) -> Result<Rewrite> {
+    /// About how many bytes a rewrite would append, apart from fetched states. Takes time in
+    /// proportion to the actors and the lost patterns.
+    pub fn live_size(&self) -> TotalSize {
+        self.tree.borrow().total_size() + self.history_size()
+    }
+
+    /// The part of [`Replica::live_size`] that hashes and markers take.
+    pub fn history_size(&self) -> TotalSize {
+        let actors = self.versions.dots.len() + self.forks.len() + self.foreign.len();
+        let events: u64 = self.versions.dots.values().sum();
+        let lost = self.lost.values();
+        let lost = lost.map(|lost| ACTOR_BYTES + VERSION_BYTES * lost.versions.dots.len() as u64);
+
+        TotalSize {
+            entries: ACTOR_BYTES * actors as u64 + EVENT_BYTES * events + lost.sum::<u64>(),
+            contents: 0,
+        }
+    }
+
+    /// A lower bound for the bytes that a rewrite would append for the fetched states.
+    pub fn fetched_size(&self) -> TotalSize {
+        let size = |fetched: &Fetched| {
+            let places = fetched.contents.iter().map(|(_, place)| place);
+            pattern_size(0, places).into()
+        };
+        self.fetched.values().map(size).sum()
+    }
+
+    /// About how many bytes the patterns take that a rewrite has selected.
+    pub fn selected_size(&self, rewrite: &Rewrite) -> TotalSize {
+        let tree = self.tree.borrow();
+        let sizes = rewrite.selected.iter().map(|key| tree.size(key).into());
+        sizes.sum()
+    }
+
+    /// Begins a rewrite, and selects the work of its preparation. No merge may be in progress.
+    ///
+    /// A catch-up that began before the cut has to compare the trees again, but keeps its states.
+    pub fn begin_rewrite(&mut self, cut: Position) -> Result<Rewrite> {
         debug_assert!(!self.is_merging());
-        // Fetched states may hold data that is being erased.
-        self.drop_fetched()?;
-        self.set_cut(self.storage.log_end());
-        // The marker changes how every pattern is merged, so a replay needs it from the cut on.
-        if self.lost.contains_key(&DAMAGED_LOG) {
+        let mut rewrite = self.resume_rewrite(cut, Some(Key::default()));
+
+        // The marker changes how every pattern is merged, so a replay needs it before any snapshot.
+        if rewrite.unselected.remove(&DAMAGED_LOG) {
             self.write_snapshot(DAMAGED_LOG)?;
         }
+        self.copy_markers()?;
 
-        let mut keys: Vec<Key> = self.keys().collect();
-        keys.reverse();
         // An empty list of hashes would mark its actor as foreign.
         let dots = self.versions.iter().filter(|dot| dot.counter > 0);
-        let hashes = dots.map(|dot| (*dot.actor, 0..dot.counter));
-        Ok(Rewrite {
-            keys,
-            hashes: hashes.collect(),
-        })
+        rewrite.hashes = dots.map(|dot| (*dot.actor, 0..dot.counter)).collect();
+
+        // A replay cannot repeat a merge whose states are gone, so it could keep removed entries.
+        // These patterns need a snapshot even if they do not exist.
+        rewrite.selected.extend(self.fetched.keys());
+        for record in self.records(cut, self.storage.log_end()) {
+            if let Some(Record::CatchUp(catch_up)) = record?.as_deref() {
+                for (key, theirs) in &catch_up.patterns {
+                    if matches!(theirs, Theirs::Fetched(position) if *position < cut) {
+                        rewrite.selected.insert(*key);
+                    }
+                }
+            }
+        }
+        for key in &rewrite.selected {
+            rewrite.unselected.remove(key);
+        }
+        Ok(rewrite)
+    }
+
+    /// Continues a rewrite whose preparation was complete, and which had this
+    /// [`Rewrite::next_key`]. Selects nothing.
+    pub fn resume_rewrite(&mut self, cut: Position, next_key: Option<Key>) -> Rewrite {
+        self.set_cut(cut);
+        let unselected = match next_key {
+            Some(next_key) => self.keys().filter(|key| *key >= next_key).collect(),
+            None => BTreeSet::new(),
+        };
+        Rewrite {
+            cut,
+            hashes: Vec::new(),
+            selected: BTreeSet::new(),
+            unselected,
+        }
     }
 
     /// Tells a reopened replica the cut of the last rewrite.
     pub fn set_cut(&mut self, cut: Position) {
-        self.cut = cut;
+        self.cut = self.cut.max(cut);
     }
 
     /// The first log position that new records may refer to.
@@ -63,19 +159,36 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.storage.log_start().max(self.cut)
     }
 
-    /// Copies one pattern or one list of hashes, and returns whether work remains. If none does,
-    /// the replica no longer needs the records before the cut.
+    /// Selects the patterns that need the records before `until`. Unless that is the cut, this
+    /// reads those records.
+    pub fn select_until(&self, rewrite: &mut Rewrite, until: Position) -> Result<()> {
+        if until >= rewrite.cut {
+            rewrite.selected.append(&mut rewrite.unselected);
+            return Ok(());
+        }
+
+        for record in self.records(self.storage.log_start(), until) {
+            let Some(record) = record? else {
+                // A damaged record may refer to any pattern.
+                return self.select_until(rewrite, rewrite.cut);
+            };
+            // The merge of a fetched state may stay in the log: see `begin_rewrite`.
+            let is_fetched = matches!(*record, Record::Fetched(_));
+            for key in record.referenced_keys(&self.space) {
+                if rewrite.unselected.remove(&key) || is_fetched {
+                    rewrite.selected.insert(key);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Copies one list of hashes or one selected pattern. Returns `false` if there was none.
     ///
     /// Data that exists only in damaged records is lost until a peer restores it.
     pub fn rewrite_next(&mut self, rewrite: &mut Rewrite) -> Result<bool> {
         // A replay completes a merge before the next record, so a snapshot would undo it.
         if self.merge_next(1)? {
-            return Ok(true);
-        }
-
-        if let Some(key) = rewrite.keys.pop() {
-            self.write_snapshot(key)?;
-            self.copy_fetched_contents(&key)?;
             return Ok(true);
         }
 
@@ -89,7 +202,74 @@ impl<S: Storage + ?Sized> Replica<S> {
             return Ok(true);
         }
 
-        self.copy_markers()?;
-        Ok(false)
+        let Some(key) = rewrite.selected.pop_first() else {
+            return Ok(false);
+        };
+        if Rule::Snapshot.holds() {
+            self.write_snapshot(key)?;
+        }
+        self.copy_fetched(key, rewrite.cut)?;
+        Ok(true)
+    }
+
+    /// Appends a snapshot of a pattern. If any part is unreadable, such as the embedding, the whole
+    /// pattern is marked as lost. Its digest stays in the Merkle tree so that a peer can restore it.
+    fn write_snapshot(&mut self, key: Key) -> Result<()> {
+        // An error here means that the index is damaged. The log is intact, so nothing is marked as
+        // lost.
+        let stored = self.stored(&key)?;
+        let is_stored = stored.is_some();
+        let state = stored.map(|stored| self.read_contents(stored)).transpose();
+        let is_complete = |state: &State| state.contents.len() == state.entries.contents().len();
+        let state = unless_damaged(state)?.flatten().filter(is_complete);
+        if state.is_none() && (is_stored || !self.lost.contains_key(&key)) {
+            self.lose(key)?;
+        }
+        let lost = self.lost.get(&key).cloned();
+        self.record(Record::Snapshot { key, state, lost }).map(drop)
+    }
+
+    /// Appends what the fetched state of a pattern, if it has one, may need from before the cut.
+    fn copy_fetched(&mut self, key: Key, cut: Position) -> Result<()> {
+        let Some(fetched) = self.fetched.get(&key) else {
+            return Ok(());
+        };
+        let is_before_cut = fetched.position < cut;
+        let places = fetched.contents.iter().copied().collect();
+
+        let Some(state) = self.fetched_state(&key)? else {
+            return self.drop_fetched_state(key);
+        };
+        let Some(contents) = unless_damaged(self.contents(&state.pattern, &places))? else {
+            return self.drop_fetched_state(key);
+        };
+        let contents = contents.into_values().collect();
+
+        if !is_before_cut {
+            // The state may share these with older records of the pattern.
+            self.record(Record::Contents(state.pattern, contents))?;
+        } else if self.without_removed(state.clone())?.entries == state.entries {
+            self.record(Record::Fetched(State { contents, ..state }))?;
+        } else {
+            // The copy would keep data that has been removed since.
+            self.drop_fetched_state(key)?;
+        }
+        Ok(())
+    }
+
+    /// Appends the markers for forks and foreign events again.
+    fn copy_markers(&mut self) -> Result<()> {
+        for actor in self.forks.clone() {
+            // The events have their new dots already.
+            self.record(Record::Fork(EventHashes {
+                actor,
+                after: 0,
+                hashes: Vec::new(),
+            }))?;
+        }
+        for (actor, counter) in self.foreign.clone() {
+            self.record(foreign(actor, counter))?;
+        }
+        Ok(())
     }
 }

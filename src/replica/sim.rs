@@ -39,27 +39,46 @@ impl<S: Storage> Replica<S> {
         if self.is_merging() || until <= self.storage.log_start() {
             return Ok(());
         }
-        self.copy_live_data(until)?;
+
+        // On disk, a position can lie inside a record.
+        let mut cut = self.storage.log_start();
+        while cut < until {
+            (_, cut) = self.read_record(cut)?;
+        }
+        let mut rewrite = self.begin_rewrite(cut)?;
+        self.truncate_during(&mut rewrite, cut)
+    }
+
+    /// Advances a rewrite of a log that no other replica shares, until it can drop the records
+    /// before `until`, which must not exceed its cut.
+    pub fn truncate_during(&mut self, rewrite: &mut Rewrite, until: Position) -> Result<()> {
+        self.select_until(rewrite, until)?;
+        while self.rewrite_next(rewrite)? {}
         self.drop_records(until)
     }
 
     /// Rewrites a log that no other replica shares, all at once.
     pub fn rewrite_log(&mut self) -> Result<()> {
         let mut rewrite = self.cut_log()?;
-        while self.rewrite_next(&mut rewrite)? {}
-        self.finish_rewrite()
+        self.truncate_during(&mut rewrite, self.cut)
     }
 
-    /// Starts a new file of a log that no other replica shares, and begins a rewrite there.
+    /// Starts a new file of a log that no other replica shares, and begins a rewrite there. The
+    /// rewrite has selected no ordinary pattern yet.
     pub fn cut_log(&mut self) -> Result<Rewrite> {
         self.merge_all()?;
         self.storage.start_file()?;
-        self.begin_rewrite()
+        self.begin_rewrite(self.storage.log_end())
     }
 
-    /// Drops the records before the cut.
-    pub fn finish_rewrite(&mut self) -> Result<()> {
-        self.drop_records(self.cut)
+    /// Runs one step of a rewrite from [`Replica::cut_log`], and returns whether work remains. The
+    /// last step drops the records before the cut.
+    pub fn step_rewrite(&mut self, rewrite: &mut Rewrite) -> Result<bool> {
+        self.select_until(rewrite, rewrite.cut())?;
+        if self.rewrite_next(rewrite)? {
+            return Ok(true);
+        }
+        self.drop_records(rewrite.cut()).map(|()| false)
     }
 
     fn drop_records(&mut self, until: Position) -> Result<()> {
@@ -125,7 +144,6 @@ impl<S: Storage> Replica<S> {
             merge: self.merge,
             merge_record: None,
             fetched: self.fetched.clone(),
-            snapshots: self.snapshots.clone(),
             cut: self.cut,
             forks: self.forks.clone(),
             foreign: self.foreign.clone(),

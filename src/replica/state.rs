@@ -56,9 +56,7 @@ pub struct Replica<S: ?Sized> {
     pub(super) merge_record: Option<Arc<Record>>,
     /// States that an unfinished catch-up has fetched.
     pub(super) fetched: BTreeMap<Key, Fetched>,
-    /// Log position of the latest snapshot of each pattern that has not changed since.
-    pub(super) snapshots: BTreeMap<Key, Position>,
-    /// Where the last rewrite of the log began: see `rewrite.rs`.
+    /// The cut of the last rewrite of the log: see `rewrite.rs`.
     pub(super) cut: Position,
     pub(super) forks: BTreeSet<Actor>,
     /// For each actor with foreign events, the counter of its last event that is not foreign. See
@@ -96,8 +94,8 @@ impl<S: Storage> Replica<S> {
     ) -> Result<Self> {
         let loaded = storage.load()?;
         let mut tree = Tree::default();
-        for (key, digest) in &loaded.digests {
-            tree.set(*key, Some(*digest));
+        for (key, digest, size) in &loaded.digests {
+            tree.set_sized(*key, Some((*digest, *size)));
         }
         for (key, lost) in &loaded.lost {
             tree.set(*key, Some(lost.digest));
@@ -117,7 +115,6 @@ impl<S: Storage> Replica<S> {
             merge: loaded.merge,
             merge_record: None,
             fetched: loaded.fetched,
-            snapshots: BTreeMap::new(),
             cut: 0,
             forks: loaded.forks,
             foreign: loaded.foreign,
@@ -235,8 +232,8 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// The Merkle tree, with current digests.
     pub(super) fn tree(&self) -> Ref<'_, Tree> {
         // Digests only become stale through `&mut self`, so the tree cannot be borrowed here.
-        for (key, digest) in self.cache.refresh_digests() {
-            self.tree.borrow_mut().set(key, Some(digest));
+        for (key, item) in self.cache.refresh_digests() {
+            self.tree.borrow_mut().set_sized(key, Some(item));
         }
         self.tree.borrow()
     }
@@ -487,11 +484,9 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// Updates a pattern's digest in the Merkle tree and adds its index change to `rows`.
     pub(super) fn set_pattern(&mut self, key: Key, stored: Option<Stored>, rows: &mut Batch) {
-        self.snapshots.remove(&key);
         self.cache.remove(&key);
-        self.tree
-            .get_mut()
-            .set(key, stored.as_ref().map(|stored| stored.digest));
+        let item = stored.as_ref().map(|stored| (stored.digest, stored.size()));
+        self.tree.get_mut().set_sized(key, item);
         rows.push(IndexChange::Pattern(key, stored));
     }
 }

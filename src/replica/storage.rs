@@ -12,8 +12,12 @@ use std::sync::Arc;
 use crdts::CmRDT;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::model::codec::{content_digest, entries_digest, key, unique_dot, with_encoding};
-use crate::model::{Actor, Content, Digest, Dot, Entries, Event, Hash4, Key, PatternId, Versions};
+use crate::model::codec::{
+    content_digest, encoded_length, entries_digest, key, unique_dot, with_encoding,
+};
+use crate::model::{
+    Actor, Content, Digest, Dot, Entries, Event, Hash4, Key, PatternId, Size, Versions,
+};
 
 /// A log position. Positions increase monotonically, and stay valid until compaction passes them.
 pub type Position = u64;
@@ -261,6 +265,18 @@ pub(super) fn places(pattern: &PatternId, contents: &[Content], record: Position
     (0..).zip(contents).map(place).collect()
 }
 
+/// The size of a pattern whose id and entries take `length` bytes when encoded.
+pub fn pattern_size<'a>(length: usize, places: impl IntoIterator<Item = &'a Place>) -> Size {
+    /// The record header, key and tags of a snapshot. An index row has about as much.
+    const OVERHEAD: usize = 48;
+    Size {
+        entries: u32::try_from(OVERHEAD + length).unwrap_or(u32::MAX),
+        contents: places
+            .into_iter()
+            .fold(0, |sum, place| place.size.saturating_add(sum)),
+    }
+}
+
 /// Returns `content` if it matches `digest`.
 ///
 /// A record's checksum only proves that the record is intact, not that the index points at the
@@ -306,6 +322,12 @@ impl Stored {
             contents,
             digest,
         })
+    }
+
+    /// About how many bytes the pattern takes.
+    pub fn size(&self) -> Size {
+        let length = encoded_length(&(&self.pattern, &self.entries));
+        pattern_size(length, self.contents.values())
     }
 
     /// Applies deltas in order. Returns `None` if no entry remains.
@@ -410,8 +432,8 @@ fn from_map<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Box<[(Digest, Pl
 pub struct Loaded {
     /// Every event that has been applied.
     pub versions: Versions,
-    /// The digest of each pattern that is not lost.
-    pub digests: Vec<(Key, Digest)>,
+    /// The digest and the size of each pattern that is not lost.
+    pub digests: Vec<(Key, Digest, Size)>,
     /// Set on the fast open path, which skips the slow read of the digests. The replica then
     /// supports only writes.
     pub is_fast_path: bool,

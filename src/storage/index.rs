@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use self::rows::{ACTIVE_CHECKSUM, Kind, POSITION, SEALED_CHECKSUMS};
+use self::rows::{ACTIVE_CHECKSUM, Kind, POSITION, REWRITE, SEALED_CHECKSUMS};
 use super::sharing::lock;
 
 /// Index updates by key. A `None` value deletes the row.
@@ -107,8 +107,10 @@ fn can_coalesce(batch: &Batch) -> bool {
     batch.iter().all(|(key, value)| {
         let is_kind = |kind: Kind| key.first() == Some(&(kind as u8));
         // Removing the position invalidates the index, so that has to precede later rows.
-        let is_progress =
-            || value.is_some() && [POSITION, ACTIVE_CHECKSUM, SEALED_CHECKSUMS].contains(&&**key);
+        let is_progress = || {
+            value.is_some()
+                && [POSITION, REWRITE, ACTIVE_CHECKSUM, SEALED_CHECKSUMS].contains(&&**key)
+        };
         is_kind(Kind::Pattern) || is_kind(Kind::Events) || is_progress()
     })
 }

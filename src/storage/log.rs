@@ -215,6 +215,11 @@ impl Log {
         self.starts.iter().nth(1).copied()
     }
 
+    /// The start of the first file that begins at or after `at`.
+    pub fn next_file_start(&self, at: Position) -> Option<Position> {
+        self.starts.range(at..).next().copied()
+    }
+
     /// Drops all records since the last [`Log::sync`].
     pub fn undo(&mut self) {
         self.buffer.clear();

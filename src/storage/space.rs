@@ -335,7 +335,11 @@ impl Storage for SpaceStorage {
         if !disk.is_fast_path() {
             let index = disk.checkpoint.as_deref().unwrap_or(&*disk.reader.index);
             index.scan(&self.key(Kind::Pattern, &[]), &[], &mut |key, row| {
-                digests.push((digest_of(key)?, rows::pattern_digest(row)?));
+                digests.push((
+                    digest_of(key)?,
+                    rows::pattern_digest(row)?,
+                    rows::pattern_size(row)?,
+                ));
                 Ok(true)
             })?;
         }

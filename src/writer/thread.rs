@@ -19,12 +19,13 @@ use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 use itertools::Itertools;
 
 use self::index_source::IndexSource;
+use super::compaction::Compaction;
 use super::error::{Error, ErrorKind, Result, closed};
 use super::shared::{Commit, Shared, View};
 use crate::model::codec::{encode, read};
 use crate::model::{Author, Dot, SpaceName};
 use crate::platform::boot_id;
-use crate::replica::{CacheLimits, Position, Replica, eviction_cutoff};
+use crate::replica::{CacheLimits, Replica, eviction_cutoff};
 use crate::storage::{
     Checkpoint, Disk, Files, Index, MemoryIndex, Reader, SpaceReplica, SpaceStorage, lock,
 };
@@ -39,19 +40,6 @@ const DEFERRED_ROOT_PATTERNS: usize = 64;
 
 /// Delivers a job's result to its caller, given the outcome of the commit.
 pub type Completion = Box<dyn FnOnce(Result<()>) + Send>;
-
-/// The state of incremental compaction.
-pub enum Compaction {
-    /// Idle until the log exceeds this size in bytes.
-    IdleUpTo(u64),
-    /// Estimating the live size, a few spaces after each job.
-    Measuring {
-        remaining: Vec<SpaceName>,
-        live: u64,
-    },
-    /// Dropping the files that end at or before this position, one after each job.
-    DroppingUntil(Position),
-}
 
 /// The state owned by the writer thread.
 pub struct WriterThread {
@@ -74,12 +62,8 @@ pub struct WriterThread {
     pub pending_commits: Vec<Commit>,
     pub shared: Arc<Shared>,
     pub compaction: Compaction,
-    /// Where the last rewrite of the log began.
-    pub cut: Position,
-    /// Whether the log has been replayed since then, which forces a rewrite to start again.
-    pub has_replayed: bool,
-    /// Whether compaction is reclaiming a dropped space, and so continues without waiting for jobs.
-    pub is_reclaiming: bool,
+    /// How often the index has been rebuilt from the log since the store was opened.
+    pub rebuilds: usize,
     /// The error from the last recovery, if it failed.
     pub failure: Option<Error>,
 }
@@ -303,6 +287,7 @@ impl WriterThread {
         }
 
         self.index = index;
+        self.rebuilds += 1;
         Ok(())
     }
 
@@ -324,7 +309,7 @@ impl WriterThread {
             .spaces()
             .map(|(number, name)| (number, name.clone()))
             .collect();
-        self.has_replayed |= !lock(&self.disk).is_index_complete()?;
+        self.compaction.interrupt();
         lock(&self.disk).start_replay()?;
         for (number, name) in names {
             self.open_replica(&name, SpaceStorage::existing(self.disk.clone(), number))?;
@@ -332,6 +317,15 @@ impl WriterThread {
         }
 
         lock(&self.disk).end_replay()?;
+        // A replay brings back fetched states that a pass has discarded instead of copying them.
+        let cut = self.compaction.cut();
+        if !self
+            .replicas
+            .values()
+            .all(|replica| replica.can_truncate(cut))
+        {
+            self.compaction.forget_cursor();
+        }
         self.publish();
         self.publish_drops();
         Ok(())
@@ -340,7 +334,7 @@ impl WriterThread {
     fn open_replica(&mut self, name: &SpaceName, storage: SpaceStorage) -> Result<()> {
         let random = Box::new(|| getrandom::u64().expect("the OS random number generator failed"));
         let mut replica = Replica::open(name.as_str(), self.author, storage, random)?;
-        replica.set_cut(self.cut);
+        replica.set_cut(self.compaction.cut());
         self.replicas.insert(name.clone(), replica);
         Ok(())
     }

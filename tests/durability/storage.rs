@@ -850,8 +850,7 @@ fn patterns_that_a_peer_restores_during_a_repair_survive_a_replay() {
     let mut store = Store::open(folder.path(), MemoryIndex::default(), 3);
     let mut rewrite = store.replica.cut_log().unwrap();
     store.replica.pull_from(&mut peer).unwrap();
-    while store.replica.rewrite_next(&mut rewrite).unwrap() {}
-    store.replica.finish_rewrite().unwrap();
+    while store.replica.step_rewrite(&mut rewrite).unwrap() {}
     assert_eq!(store.replica.root(), peer.root());
     drop(store);
 

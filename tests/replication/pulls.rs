@@ -247,6 +247,8 @@ fn a_catch_up_that_begins_during_a_rewrite_finishes_without_restarting() {
         peer.truncate(u64::MAX).unwrap();
 
         let mut rewrite = local.cut_log().unwrap();
+        let cut = rewrite.cut();
+        local.select_until(&mut rewrite, cut).unwrap();
         let mut client = Client::default();
         let mut server = Server::default();
         let mut next = client.pull(&local).unwrap();
@@ -257,8 +259,7 @@ fn a_catch_up_that_begins_during_a_rewrite_finishes_without_restarting() {
             let response = ask(&mut server, &mut peer, next);
             next = client.receive(&mut local, response).unwrap();
         }
-        while local.rewrite_next(&mut rewrite).unwrap() {}
-        local.finish_rewrite().unwrap();
+        local.truncate_during(&mut rewrite, cut).unwrap();
 
         assert_eq!(local.root(), peer.root());
         for key in peer.keys() {

@@ -20,7 +20,7 @@ use super::request::{ALL_PATTERNS, Erasure, ErasureIo, RETENTION_SECS, WHOLE_SPA
 use super::stored::{Episodes, Held, cite, read_held, space, values, write};
 use super::whole;
 use crate::model::codec::{digest, encode, unique_dot};
-use crate::model::{Change, Digest, Dot, Key, PatternId};
+use crate::model::{Change, Digest, Dot, Key, PatternId, SpaceName};
 use crate::replica::error;
 use crate::replica::rules::Rule;
 use crate::replica::state::AnyReplica;
@@ -136,6 +136,13 @@ impl Review {
     /// Whether [`Review::carry_out`] would clean up the files.
     pub fn is_due(&self) -> bool {
         self.requests.iter().any(Reviewed::is_due)
+    }
+
+    /// Returns a function that tells whether a request that is due may concern a space.
+    pub fn erased_spaces(&self) -> impl Fn(&SpaceName) -> bool + use<> {
+        let due = self.requests.iter().filter(|request| request.is_due());
+        let due: Vec<_> = due.map(|request| request.held.erasure.clone()).collect();
+        move |space| !Erasure::keys_in(&due, space).is_empty()
     }
 
     /// Whether a request is waiting for its events to arrive.

@@ -137,9 +137,16 @@ impl<M: Medium> Cluster<M> {
                 Some((_, rewrite)) => rewrite,
                 None => replica.cut_log()?,
             };
+            // On a tight disk, a rewrite drops the oldest records before it has copied the others.
+            if steps.is_multiple_of(3) {
+                let until = replica.storage().log_start().midpoint(rewrite.cut());
+                let until = until.min(rewrite.cut());
+                replica.truncate_during(&mut rewrite, until)?;
+                return Ok(Some(rewrite));
+            }
             for _ in 0..steps {
-                if !replica.rewrite_next(&mut rewrite)? {
-                    return replica.finish_rewrite().map(|()| None);
+                if !replica.step_rewrite(&mut rewrite)? {
+                    return Ok(None);
                 }
             }
             Ok(Some(rewrite))

@@ -106,6 +106,8 @@ impl Node {
         for (space, mut replica) in std::mem::take(&mut self.replicas) {
             if is_rewriting {
                 let mut rewrite = replica.cut_log()?;
+                let cut = rewrite.cut();
+                replica.select_until(&mut rewrite, cut)?;
                 for _ in 0..self.random.below(4) {
                     replica.rewrite_next(&mut rewrite)?;
                 }
@@ -147,12 +149,17 @@ impl Node {
         }
 
         self.share()?;
-        Review::of_stored(self)?.carry_out(self, |node, cleanup| {
+        let review = Review::of_stored(self)?;
+        let is_erased = review.erased_spaces();
+        review.carry_out(self, |node, cleanup| {
             node.derived.clear();
             if cleanup == Cleanup::RewriteLog {
                 node.rewrites += 1;
                 node.dropped.clear();
-                for replica in node.replicas.values_mut() {
+                for (space, replica) in &mut node.replicas {
+                    if is_erased(space) {
+                        replica.drop_fetched()?;
+                    }
                     replica.rewrite_log()?;
                 }
             }

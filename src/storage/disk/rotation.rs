@@ -6,20 +6,28 @@
 use std::io;
 
 use crdts::CvRDT;
+use serde::{Deserialize, Serialize};
 
 use super::{Disk, StartRecord};
-use crate::model::codec::read;
+use crate::model::Key;
+use crate::model::codec::{encode, read};
 use crate::replica::Position;
-use crate::storage::index::Index;
-use crate::storage::index::rows::{self, Kind, damaged};
+use crate::storage::index::rows::{REWRITE, damaged};
 use crate::storage::sharing::lock;
 
 /// A file grows to at least this multiple of its start records, however many spaces and actors
 /// those describe.
 const FILE_PER_START_RECORDS: u64 = 8;
-/// The size of a space is estimated from this many patterns or bytes of rows.
-const SAMPLE_PATTERNS: usize = 256;
-const SAMPLE_BYTES: usize = 16 * 1024 * 1024;
+
+/// How far a rewrite of the log has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RewriteCursor {
+    /// The position before which the rewrite deletes all files.
+    pub cut: Position,
+    /// The space number and the key of the first pattern that may not have been copied. `None` if
+    /// all have been.
+    pub next: Option<(u16, Key)>,
+}
 
 impl Disk {
     /// Describes all spaces and drops if the current file is empty.
@@ -78,14 +86,17 @@ impl Disk {
     }
 
     /// Deletes the files that end at or before `until`. No space may need their records.
+    #[cfg(feature = "internals")]
     pub fn truncate(&mut self, until: Position) -> io::Result<()> {
+        use crate::storage::index::Index;
+
         self.prepare_truncation()?;
         self.reader.index.sync()?;
         while self.delete_oldest_file(until)? {}
         Ok(())
     }
 
-    /// The first step of [`Disk::truncate`], which commits. Sync the index next.
+    /// Commits, so that the files that no space needs can be deleted. Sync the index before that.
     pub fn prepare_truncation(&mut self) -> io::Result<()> {
         // The remaining files must describe all spaces, and contain the position of the index.
         self.append_start_records()?;
@@ -100,7 +111,7 @@ impl Disk {
         self.mark_end()
     }
 
-    /// The last step of [`Disk::truncate`]. Returns `false` if no file ends at or before `until`.
+    /// Call [`Disk::prepare_truncation`] first. Returns `false` if no file ends at or before `until`.
     pub fn delete_oldest_file(&mut self, until: Position) -> io::Result<bool> {
         let Some(end) = self.log.oldest_file_end().filter(|end| *end <= until) else {
             return Ok(false);
@@ -119,29 +130,15 @@ impl Disk {
         deleted.map(|()| true)
     }
 
-    /// Estimates the compacted log size in bytes of a space that has `patterns` patterns.
-    pub fn live_size(&self, number: u16, patterns: usize) -> io::Result<u64> {
-        let Some(space) = self.spaces.get(&number) else {
-            return Ok(0);
-        };
+    /// The saved progress of the last rewrite, which may have finished since.
+    pub fn rewrite_cursor(&mut self) -> io::Result<Option<RewriteCursor>> {
+        let row = self.get(REWRITE)?;
+        row.map(|row| read(&row).map_err(damaged)).transpose()
+    }
 
-        // The keys are hashes, so the first patterns are a random sample.
-        let mut count = 0;
-        let mut row_bytes = 0;
-        let mut content_bytes = 0;
-        let prefix = rows::key(Kind::Pattern, number, &[]);
-        self.reader.index.scan(&prefix, &[], &mut |_, row| {
-            let places = rows::pattern_places(row)?.into_values();
-            content_bytes += places.map(|place| u64::from(place.size)).sum::<u64>();
-            row_bytes += row.len();
-            count += 1;
-            Ok(count < SAMPLE_PATTERNS && row_bytes < SAMPLE_BYTES)
-        })?;
-        let size = (row_bytes as u64 + content_bytes) * patterns as u64 / count.max(1) as u64;
-
-        // Compaction keeps about 5 bytes for each event, its hash. An actor takes about 32, in the
-        // start records and the list of its hashes.
-        let history: u64 = space.versions.iter().map(|dot| 32 + 5 * dot.counter).sum();
-        Ok(size + history)
+    /// Saves the progress of a rewrite with the next commit.
+    pub fn stage_rewrite_cursor(&mut self, cursor: &RewriteCursor) {
+        self.stage_position(self.log.end());
+        self.stage(REWRITE.into(), Some(encode(cursor)));
     }
 }

@@ -2,12 +2,11 @@
 
 use std::io;
 
-use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use crate::model::codec::{read, with_encoding};
-use crate::model::{Actor, Digest, Hash4};
-use crate::replica::{Places, Position, Stored};
+use crate::model::codec::{read, split_value, with_encoding};
+use crate::model::{Actor, Digest, Hash4, Size};
+use crate::replica::{self, Places, Position, Stored};
 
 /// Row kinds, in the order in which a commit writes them.
 ///
@@ -59,6 +58,9 @@ const EVENTS: u64 = 32;
 const PREFIX: usize = 3;
 /// The keys of the rows that belong to no space.
 pub const POSITION: &[u8] = &[Kind::Position as u8, 0, 0];
+/// The progress of a rewrite of the log. It sorts after the position, so an index that has this row
+/// never replays the records before the cut.
+pub const REWRITE: &[u8] = &[Kind::Position as u8, 0, 1];
 pub const LAST_FULL_POSITION: &[u8] = &[Kind::LastFullPosition as u8, 0, 0];
 /// The two parts of the log's fingerprint: see `storage/binding.rs`. These keys sort before all
 /// others, so a commit writes them first. They are too short to match any space, so earlier
@@ -145,11 +147,16 @@ pub fn decode_pattern(row: &[u8]) -> io::Result<Stored> {
     })
 }
 
-/// Decodes only the log locations of a pattern's embeddings and texts.
-pub fn pattern_places(row: &[u8]) -> io::Result<Places> {
-    pattern_digest(row)?;
-    let (IgnoredAny, IgnoredAny, places) = read(&row[16..]).map_err(damaged)?;
-    Ok(places)
+/// Measures a pattern without decoding its entries.
+pub fn pattern_size(row: &[u8]) -> io::Result<Size> {
+    // The digest and the marker of an array precede the id, the entries and the places.
+    let fields = row.get(17..).unwrap_or_default();
+    let places = split_value(fields).and_then(|(_, rest)| split_value(rest));
+    let (_, places) = places.ok_or_else(|| damaged("a row is truncated"))?;
+
+    let length = fields.len() - places.len();
+    let places: Places = read(places).map_err(damaged)?;
+    Ok(replica::pattern_size(length, places.values()))
 }
 
 pub fn pattern_digest(row: &[u8]) -> io::Result<Digest> {

@@ -19,7 +19,7 @@ const GROUP_JOBS: usize = 1024;
 const GROUP_BYTES: u64 = 1024 * 1024;
 /// Number of patterns that a merge processes between groups of jobs.
 const MERGE_STEP: usize = 64;
-/// Delay before a failed merge is retried, or compaction that waits for a rewrite.
+/// Delay before a failed merge is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl WriterThread {
@@ -29,14 +29,11 @@ impl WriterThread {
         let mut fallback = Fallback::new();
         loop {
             let idle_time = sweep.time_left().min(self.fallback_time_left(&fallback));
+            let idle_time = idle_time.min(self.compaction_time_left());
             let is_merging = !self.merging_spaces.is_empty();
             let first = match next.take() {
                 Some(job) => Ok(job),
                 None if is_merging => queue.recv_timeout(Duration::ZERO),
-                None if self.is_reclaiming && self.is_in_maintenance() => {
-                    queue.recv_timeout(RETRY_DELAY)
-                }
-                None if self.is_reclaiming => queue.recv_timeout(Duration::ZERO),
                 None => queue.recv_timeout(idle_time),
             };
 
@@ -45,6 +42,7 @@ impl WriterThread {
                 self.recover();
             }
 
+            let is_idle = matches!(first, Err(RecvTimeoutError::Timeout));
             let mut completions = Vec::new();
             match first {
                 Ok(Job { run, kind }) => {
@@ -63,13 +61,8 @@ impl WriterThread {
             let committed = self.merge_next().and_then(|()| self.commit());
             self.notify(completions, &committed);
             match committed {
-                Ok(()) if self.is_in_maintenance() => {}
-                Ok(()) => {
-                    let has_advanced = self.compact_oldest_file();
-                    self.is_reclaiming &= has_advanced;
-                }
+                Ok(()) => self.compact_in_background(is_idle),
                 Err(error) => {
-                    self.is_reclaiming = false;
                     self.recover();
                     if is_merging {
                         // The merge is retried, and no caller sees this error, so log it.

@@ -13,12 +13,12 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
+use super::WriterThread;
 use super::index_source::IndexSource;
 use super::job::Job;
-use super::{Compaction, WriterThread};
 use crate::model::Author;
 use crate::storage::{Checkpoint, Disk, FILE_MAX, Files, Index, MemoryIndex, lock};
-use crate::writer::compaction::LOG_SLACK;
+use crate::writer::compaction::Compaction;
 use crate::writer::error::Result;
 use crate::writer::shared::{Identity, Shared};
 
@@ -133,10 +133,8 @@ impl WriterThread {
             cached_bytes: 0,
             pending_commits: Vec::new(),
             shared,
-            compaction: Compaction::IdleUpTo(LOG_SLACK),
-            cut: 0,
-            has_replayed: false,
-            is_reclaiming: false,
+            compaction: Compaction::default(),
+            rebuilds: 0,
             failure: None,
         };
 

@@ -1,0 +1,238 @@
+//! Starts a pass when most of the log is obsolete, and keeps it ahead of writes.
+//!
+//! A pass starts once the log exceeds twice its live size plus two files. It runs whenever no job is
+//! waiting, and otherwise copies [`PACE`] bytes for each byte that writes append. The log therefore
+//! peaks at 3.25 times its live size, plus those files and one write.
+//!
+//! The exception is a catch-up. Its fetched states are not live yet, and copying them again and
+//! again would slow it down, so no pass starts that would have to.
+
+use std::time::{Duration, Instant};
+
+use tracing::Span;
+
+use super::pass::Origin;
+use crate::replica::Position;
+use crate::storage::lock;
+use crate::writer::error::{ErrorReason, Result};
+use crate::writer::thread::WriterThread;
+
+/// The files by which the log may exceed twice its live size.
+const SLACK_FILES: u64 = 2;
+/// The bytes that a pass copies for each byte that writes append.
+const PACE: u64 = 4;
+/// A process copies at most this many files' worth of data at shutdown. The next one continues.
+const SHUTDOWN_FILES_MAX: u64 = 16;
+/// The longest time from a change, such as a removal, until the size of the log is checked.
+const CHECK_DELAY: Duration = Duration::from_secs(1);
+/// The delay after a failure doubles up to this, because recovering reopens all replicas.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(600);
+
+/// When to check whether a pass is due. A check takes time in proportion to the spaces and actors.
+pub struct Schedule {
+    /// The end of the log at the last check that found nothing to do.
+    checked_end: Position,
+    /// Whether the result of that check may be outdated, although nothing was appended.
+    is_outdated: bool,
+    next_check: Instant,
+    /// The delay after the last failure, unless a step has succeeded since.
+    retry_delay: Option<Duration>,
+}
+
+impl Default for Schedule {
+    fn default() -> Self {
+        Self {
+            checked_end: 0,
+            is_outdated: true,
+            next_check: Instant::now(),
+            retry_delay: None,
+        }
+    }
+}
+
+impl Schedule {
+    pub fn reconsider(&mut self) {
+        self.is_outdated = true;
+    }
+
+    fn time_left(&self) -> Duration {
+        self.next_check.saturating_duration_since(Instant::now())
+    }
+
+    fn is_backing_off(&self) -> bool {
+        self.retry_delay.is_some() && !self.time_left().is_zero()
+    }
+}
+
+fn span() -> Span {
+    tracing::debug_span!("compaction", kind = %"incremental")
+}
+
+impl WriterThread {
+    /// Time until [`WriterThread::compact_in_background`] has work to do, if no job arrives.
+    pub fn compaction_time_left(&self) -> Duration {
+        let schedule = &self.compaction.schedule;
+        if self.failure.is_some() {
+            Duration::MAX
+        } else if self.is_in_maintenance() {
+            CHECK_DELAY
+        } else if self.compaction.pass.is_some() && !schedule.is_backing_off() {
+            Duration::ZERO
+        } else if schedule.is_outdated || schedule.checked_end != self.log_end() {
+            schedule.time_left()
+        } else {
+            Duration::MAX
+        }
+    }
+
+    /// Starts a pass if one is due, and runs the steps that it needs to stay ahead. Call it after a
+    /// commit. `is_idle` says that no job was waiting.
+    pub fn compact_in_background(&mut self, is_idle: bool) {
+        let schedule = &self.compaction.schedule;
+        if self.failure.is_some() || schedule.is_backing_off() {
+            return;
+        }
+
+        // A request runs the steps of its pass, unless writes outpace it.
+        let is_requested = self.is_in_maintenance();
+        let has_grown = self.log_end() >= schedule.checked_end + self.step_bytes();
+        if !is_requested && (has_grown || schedule.time_left().is_zero()) {
+            self.run_and_commit(Self::start_if_due);
+        }
+
+        let mut has_time = is_idle && !is_requested;
+        while (has_time || self.is_pass_behind()) && self.step_in_background() {
+            has_time = false;
+        }
+    }
+
+    /// Works off the backlog that short-lived processes have left.
+    pub fn compact_at_shutdown(&mut self) {
+        if self.failure.is_some() {
+            return;
+        }
+        self.run_and_commit(Self::start_if_due);
+        let end = self.log_end() + SHUTDOWN_FILES_MAX * self.file_bytes();
+        while self.log_end() < end && self.step_in_background() {}
+    }
+
+    fn log_end(&self) -> Position {
+        lock(&self.disk).log().end()
+    }
+
+    fn is_pass_behind(&self) -> bool {
+        let Some(pass) = &self.compaction.pass else {
+            return false;
+        };
+        PACE * pass.written_by_others(self.log_end()) > pass.copied() + self.step_bytes()
+    }
+
+    /// Runs one step of the pass in progress, and returns whether another one can follow.
+    fn step_in_background(&mut self) -> bool {
+        let Some(pass) = &self.compaction.pass else {
+            return false;
+        };
+        let (origin, span) = (pass.origin(), pass.span.clone());
+
+        let ok = self.run_and_commit(Self::step_pass);
+        if self.compaction.pass.is_none() {
+            self.compaction.schedule.reconsider();
+            if origin == Origin::Background {
+                span.in_scope(|| tracing::debug!(ok, "compaction ended"));
+            }
+        }
+        ok && self.compaction.pass.is_some()
+    }
+
+    /// Returns whether `run` and its commit have succeeded, and backs off otherwise.
+    fn run_and_commit(&mut self, run: fn(&mut Self) -> Result<()>) -> bool {
+        let end = self.log_end();
+        let error = match run(self).and_then(|()| self.commit()) {
+            Ok(()) => {
+                self.notify(Vec::new(), &Ok(()));
+                if self.log_end() > end {
+                    self.compaction.schedule.retry_delay = None;
+                }
+                return true;
+            }
+            Err(error) => error,
+        };
+
+        let last_delay = self.compaction.schedule.retry_delay;
+        let mut delay = CHECK_DELAY;
+        let has_written = lock(&self.disk).ensure_writable().is_err();
+        if error.reason() != Some(ErrorReason::DiskFull) || has_written {
+            delay = last_delay.map_or(delay, |last| RETRY_DELAY_MAX.min(2 * last));
+            self.recover();
+        }
+        if last_delay != Some(delay) {
+            tracing::warn!(%error, "cannot compact the log");
+        }
+
+        let schedule = &mut self.compaction.schedule;
+        schedule.retry_delay = Some(delay);
+        schedule.next_check = Instant::now() + delay;
+        schedule.reconsider();
+        false
+    }
+
+    /// Resumes an interrupted pass, or begins one if most of the log is obsolete.
+    fn start_if_due(&mut self) -> Result<()> {
+        let (size, end) = {
+            let disk = lock(&self.disk);
+            (disk.log().size(), disk.log().end())
+        };
+        let schedule = &mut self.compaction.schedule;
+        schedule.checked_end = end;
+        schedule.next_check = Instant::now() + CHECK_DELAY;
+        schedule.is_outdated = false;
+
+        // A read-only store has no free space.
+        if self.compaction.pass.is_some() || self.files.free().unwrap_or(0) == 0 {
+            return Ok(());
+        }
+        self.resume_pass(Origin::Background, span)?;
+        let slack = SLACK_FILES * self.file_bytes();
+        if self.compaction.pass.is_some() || size <= 2 * self.live_size().bytes() + slack {
+            return Ok(());
+        }
+
+        // Keep the newest history, so that a peer that is seconds behind can still pull.
+        let history = slack * 3 / 4;
+        let cut = lock(&self.disk).log().next_file_start(end - history);
+        if !self.make_way(cut.unwrap_or(end), end - slack)? {
+            self.compaction.schedule.reconsider();
+            return Ok(());
+        }
+
+        self.check_room(self.preparation_size())?;
+        let cut = match cut {
+            Some(cut) => cut,
+            None => lock(&self.disk).seal_files()?,
+        };
+        self.begin_pass(cut, Origin::Background, span())
+    }
+
+    /// Returns whether no merge or catch-up needs the records before `cut`. First discards the
+    /// fetched states if no catch-up is running, and none has fetched a state since `recent`.
+    fn make_way(&mut self, cut: Position, recent: Position) -> Result<bool> {
+        if self
+            .replicas
+            .values()
+            .all(|replica| replica.can_truncate(cut))
+        {
+            return Ok(true);
+        }
+
+        // While one space is catching up, the others may just be waiting for their turn.
+        let mut replicas = self.replicas.values();
+        if replicas.any(|replica| replica.is_merging() || !replica.is_catch_up_abandoned(recent)) {
+            return Ok(false);
+        }
+        for (name, replica) in &mut self.replicas {
+            self.touched_spaces.insert(name.clone());
+            replica.drop_fetched()?;
+        }
+        Ok(true)
+    }
+}

@@ -1,0 +1,164 @@
+//! Compacts the whole log on request, for an erasure, a repair or `compact`.
+//!
+//! The pass cuts at the end of the log, so no earlier record survives it. A pass that is already in
+//! progress has an earlier cut, and is finished first. The caller's thread submits one step at a
+//! time, and does the waiting for the index, so that the writer thread does not have to.
+
+use std::sync::Arc;
+
+use tracing::Span;
+
+use super::pass::{Origin, Pass};
+use crate::model::SpaceName;
+use crate::replica::Position;
+use crate::storage::{Index, lock};
+use crate::writer::error::{Error, ErrorKind, Result};
+use crate::writer::handle::Writer;
+use crate::writer::thread::WriterThread;
+use crate::writer::thread::job::OWN_COMMIT;
+
+/// How often a request lets the index fail. The writer thread then rebuilds it, in memory if it
+/// cannot be written.
+const REBUILDS_MAX: usize = 2;
+
+/// Tells whether a space may hold data that is being erased.
+pub type IsErased = Arc<dyn Fn(&SpaceName) -> bool + Send + Sync>;
+
+/// What a step of a request has left to do.
+struct Progress {
+    /// The cut of the request's own pass, once that has begun.
+    cut: Option<Position>,
+    is_finished: bool,
+    /// The index, and whether the next step syncs it.
+    index: Arc<dyn Index>,
+    is_syncing: bool,
+}
+
+impl Writer {
+    /// Rewrites the log without outdated records and expired text. Fails if the log has damaged
+    /// records: rewriting it could lose patterns, so that is left to an explicit repair.
+    pub fn compact(&self) -> Result<()> {
+        self.compact_for_erasure(Arc::new(|_| false))
+    }
+
+    /// Like [`Writer::compact`], but also discards what catch-ups have fetched for some spaces.
+    pub fn compact_for_erasure(&self, is_erased: IsErased) -> Result<()> {
+        self.check_no_damaged_records()?;
+        self.expire_all()?;
+        self.rewrite_and_renew(&is_erased)
+    }
+
+    /// Deletes the files that are derived from the log, and renews the index. Fails if the log has
+    /// damaged records, because only the index shows which patterns they affect.
+    pub fn purge_derived_files(&self) -> Result<()> {
+        self.check_no_damaged_records()?;
+        let _maintenance = lock(&self.shared.maintenance);
+        self.renew_index()
+    }
+
+    fn check_no_damaged_records(&self) -> Result<()> {
+        let records = self.damaged_records()?;
+        if records > 0 {
+            let message =
+                format!("the log has damaged records ({records}): repair the store first");
+            return Err(Error::new(ErrorKind::Damaged, message));
+        }
+        Ok(())
+    }
+
+    /// Copies all readable data to new log files and deletes the old ones. Fails if there is not
+    /// enough free disk space.
+    pub fn rewrite(&self) -> Result<()> {
+        self.rewrite_and_renew(&(Arc::new(|_: &SpaceName| false) as IsErased))
+    }
+
+    fn rewrite_and_renew(&self, is_erased: &IsErased) -> Result<()> {
+        let _maintenance = lock(&self.shared.maintenance);
+        let _span = tracing::debug_span!("compaction", kind = %"rewrite").entered();
+        let result = self.rewrite_log(is_erased);
+        let result = result.and_then(|()| self.renew_index());
+        tracing::debug!(ok = result.is_ok(), "compaction ended");
+        result
+    }
+
+    fn rewrite_log(&self, is_erased: &IsErased) -> Result<()> {
+        let rebuilds = || self.inspect_store(|writer| Ok(writer.rebuilds));
+        let first = rebuilds()?;
+        let mut known = first;
+        let mut cut = None;
+        loop {
+            let (is_erased, span) = (is_erased.clone(), Span::current());
+            let step = move |writer: &mut WriterThread| writer.step_request(cut, &is_erased, &span);
+            let progress = match self.wait(OWN_COMMIT, step) {
+                Ok(progress) => progress,
+                Err(error) => {
+                    let before = std::mem::replace(&mut known, rebuilds()?);
+                    if known == before || known > first + REBUILDS_MAX {
+                        return Err(error);
+                    }
+                    continue;
+                }
+            };
+            if progress.is_finished {
+                return Ok(());
+            }
+
+            cut = progress.cut;
+            // The writer thread handles a failure.
+            drop(progress.index.drain());
+            if progress.is_syncing {
+                drop(progress.index.sync());
+            }
+        }
+    }
+}
+
+impl WriterThread {
+    /// Runs one step for a request. `cut` is that of the previous step.
+    fn step_request(
+        &mut self,
+        mut cut: Option<Position>,
+        is_erased: &IsErased,
+        span: &Span,
+    ) -> Result<Progress> {
+        self.check_open()?;
+        self.resume_pass(Origin::Request, || span.clone())?;
+        let is_finished = self.compaction.pass.is_none()
+            && cut.is_some_and(|cut| cut <= lock(&self.disk).log().start());
+
+        if self.compaction.pass.is_some() {
+            self.step_pass()?;
+        } else if !is_finished && self.merging_spaces.is_empty() {
+            // Otherwise the commit after this job advances the merges.
+            cut = Some(self.begin_request(is_erased, span.clone())?);
+        }
+        Ok(Progress {
+            cut,
+            is_finished,
+            index: self.index.clone(),
+            is_syncing: self.compaction.pass.as_ref().is_some_and(Pass::is_syncing),
+        })
+    }
+
+    /// Begins a pass at the end of the log, and returns its cut. Fails without writing anything
+    /// unless the disk has room for all of it.
+    fn begin_request(&mut self, is_erased: &IsErased, span: Span) -> Result<Position> {
+        let mut size = self.live_size();
+        for (name, replica) in &self.replicas {
+            if !is_erased(name) {
+                size = size + replica.fetched_size();
+            }
+        }
+        self.check_room(size)?;
+
+        for (name, replica) in &mut self.replicas {
+            if is_erased(name) {
+                self.touched_spaces.insert(name.clone());
+                replica.drop_fetched()?;
+            }
+        }
+        let cut = lock(&self.disk).seal_files()?;
+        self.begin_pass(cut, Origin::Request, span)?;
+        Ok(cut)
+    }
+}

@@ -3,6 +3,9 @@
 //! A cursor is a log id and a position in that log. Changes are found by scanning the durable log
 //! from that position. If the cursor belongs to another log or to a dropped replica, or its records
 //! are compacted or damaged, the result says that the changes are unknown rather than omitting any.
+//!
+//! A merge holds the feed back until it is complete. If a local write has returned since the merge
+//! began, readers wait for the merge, so that every kind of read shows that write.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -106,7 +109,7 @@ impl Changes {
 
 impl Writer {
     /// Returns the patterns that changed after `cursor`, blocking for up to `timeout` if there are
-    /// none yet.
+    /// none yet. Waiting for a merge that hides a local write can take longer.
     pub fn changes(
         &self,
         space: &SpaceName,
@@ -117,7 +120,7 @@ impl Writer {
         loop {
             let is_fast_path = timeout.is_zero() && self.is_fast_path();
             let commits = if is_fast_path { 0 } else { self.commits()? };
-            let view = self.existing(space)?;
+            let view = self.view_with_own_writes(space)?;
             let changes = self.next_changes(&view, cursor)?;
 
             let is_at_end = changes.cursor.position >= view.end;
@@ -131,6 +134,19 @@ impl Writer {
             }
             cursor = Some(changes.cursor);
         }
+    }
+
+    /// Returns a view whose end is past all local writes that have returned. Fails if that takes a
+    /// merge which cannot be committed.
+    pub(super) fn view_with_own_writes(&self, space: &SpaceName) -> Result<View> {
+        let mut view = self.existing(space)?;
+        let written_until = view.written_until;
+        while view.end < written_until {
+            // Each commit advances the merge.
+            self.run(space, |_| Ok(()))?;
+            view = self.existing(space)?;
+        }
+        Ok(view)
     }
 
     /// Returns the changes in one batch of records after `cursor`, which can be none although more

@@ -68,7 +68,7 @@ impl Writer {
     ) -> Result<Vec<PastChange>> {
         let log_start = |replica: &mut SpaceReplica| Ok(replica.storage().log_start());
         let mut position = self.inspect(space, log_start)?;
-        let view = self.existing(space)?;
+        let view = self.view_with_own_writes(space)?;
         let mut history = History::default();
         let reader = self.reader().clone();
         while position < view.end {

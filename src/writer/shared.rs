@@ -57,6 +57,9 @@ pub struct View {
     pub lost: Arc<BTreeSet<Key>>,
     /// The position up to which watchers may read the log.
     pub end: Position,
+    /// The end of the log after the last local write during a merge. Until `end` reaches it, the
+    /// merge hides that write from watchers.
+    pub written_until: Position,
     /// No pattern of the space has changed between this position and the end.
     pub unchanged_since: Position,
     /// Earlier positions belong to a dropped replica of the space.

@@ -56,6 +56,8 @@ pub struct WriterThread {
     pub touched_spaces: BTreeSet<SpaceName>,
     /// The spaces that had a merge in progress at their last commit.
     pub merging_spaces: BTreeSet<SpaceName>,
+    /// The spaces that the current group has written to locally during a merge.
+    pub written_during_merge: BTreeSet<SpaceName>,
     /// An upper bound for the size of the cached patterns of all replicas.
     pub cached_bytes: usize,
     /// Notifications to send to listeners after the commit.
@@ -374,7 +376,8 @@ impl WriterThread {
             return;
         }
 
-        let end = lock(&self.disk).log().durable_end();
+        let log_end = lock(&self.disk).log().durable_end();
+        let written = std::mem::take(&mut self.written_during_merge);
         let pending = self
             .pending_commits
             .iter()
@@ -398,7 +401,8 @@ impl WriterThread {
 
             // Hide a catch-up from watchers until it is fully merged, because its record names
             // patterns that are not in the index yet.
-            let end = replica.merge_start().unwrap_or(end);
+            let end = replica.merge_start().unwrap_or(log_end);
+            let written_until = written.contains(&name).then_some(log_end);
             let number = replica.storage().number();
             let known = lock(&self.shared.spaces)
                 .get(&name)
@@ -434,6 +438,7 @@ impl WriterThread {
                 is_unused,
                 lost,
                 end,
+                written_until: written_until.unwrap_or(view.written_until),
                 unchanged_since,
                 valid_from,
             };

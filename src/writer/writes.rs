@@ -425,6 +425,10 @@ impl WriterThread {
         mut write: impl FnMut(&mut SpaceReplica, T) -> Result<Vec<Event>, E>,
     ) -> Result<usize> {
         self.check_not_fenced(space)?;
+        if self.replica(space)?.is_merging() {
+            self.written_during_merge.insert(space.clone());
+        }
+
         let replica = self.replica(space)?;
         let is_batch = changes.len() > 1;
         let mut events = Vec::with_capacity(changes.len());
@@ -475,6 +479,9 @@ impl WriterThread {
 
             self.touched_spaces.insert(name.clone());
             let events = rewrite(name, replica)?;
+            if replica.is_merging() && !events.is_empty() {
+                self.written_during_merge.insert(name.clone());
+            }
             if !events.is_empty() {
                 self.pending_commits.push(Commit {
                     space: name.clone(),

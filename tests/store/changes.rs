@@ -304,3 +304,39 @@ fn snapshots_terminate_while_the_log_id_changes() {
     });
     assert_eq!(ended.recv_timeout(Duration::from_secs(60)), Ok(Ok(())));
 }
+
+#[test]
+fn every_kind_of_read_shows_a_write_that_was_made_during_a_merge() {
+    let source = Store::in_memory().unwrap();
+    let notes = (0..3000).map(|number| Observation::new(format!("p{number}")).episodes(["e"]));
+    source.space("s").unwrap().observe_all(notes).unwrap();
+    let mut dump = Vec::new();
+    source.dump(&mut dump).unwrap();
+
+    let reads: [fn(&Space, &str, consilience::Cursor) -> bool; 5] = [
+        |space, id, _| space.query().text(id).ids().unwrap() == [id],
+        |space, id, _| space.query().citing(id).ids().unwrap() == [id],
+        |space, _, _| !space.query().vector(&[1.0]).ids().unwrap().is_empty(),
+        |space, id, _| !space.history(id).unwrap().is_empty(),
+        |space, id, cursor| {
+            let mut watch = space.watch(Some(cursor));
+            let mut changes = std::iter::from_fn(|| watch.next_within(Duration::ZERO).unwrap());
+            changes.any(|change| matches!(change, Change::Updated(pattern) if pattern.id == id))
+        },
+    ];
+    for (number, read) in reads.into_iter().enumerate() {
+        let store = Store::in_memory().unwrap();
+        let space = store.space("s").unwrap();
+        let cursor = space.cursor().unwrap();
+        thread::scope(|scope| {
+            let loading = scope.spawn(|| store.load(&mut dump.as_slice(), None).unwrap());
+            // The first patterns appear when the merge begins.
+            while space.is_empty().unwrap() && !loading.is_finished() {
+                thread::yield_now();
+            }
+            let own = Observation::new("own").text("own").episodes(["own"]);
+            space.observe(own.vector(&[1.0])).unwrap();
+            assert!(read(&space, "own", cursor), "read {number}");
+        });
+    }
+}

@@ -56,8 +56,8 @@ impl Indexes {
         indexes
     }
 
-    /// Brings the index of `space` up to date and runs `search` on it. While a catch-up is being
-    /// merged, new changes are not visible.
+    /// Brings the index of `space` up to date and runs `search` on it. The result of a catch-up is
+    /// not visible until all of it has been merged.
     pub fn search<T>(
         &self,
         space: &SpaceName,

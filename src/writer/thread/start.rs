@@ -130,6 +130,7 @@ impl WriterThread {
             replicas: BTreeMap::new(),
             touched_spaces: BTreeSet::new(),
             merging_spaces: BTreeSet::new(),
+            written_during_merge: BTreeSet::new(),
             cached_bytes: 0,
             pending_commits: Vec::new(),
             shared,

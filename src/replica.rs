@@ -27,6 +27,7 @@ mod merge;
 mod pull;
 mod repair;
 mod rewrite;
+mod rollback;
 mod rules;
 #[cfg(feature = "internals")]
 mod sim;

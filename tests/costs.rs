@@ -12,6 +12,8 @@ mod large_patterns;
 mod log;
 #[path = "costs/opinions.rs"]
 mod opinions;
+#[path = "costs/pauses.rs"]
+mod pauses;
 #[path = "costs/scans.rs"]
 mod scans;
 #[path = "costs/shared_log.rs"]

@@ -606,6 +606,12 @@ impl Disk {
         }
     }
 
+    /// Whether the disk works, and has staged no rows but those that events change.
+    pub fn has_only_events_staged(&self) -> bool {
+        let is_pattern = |key: &Arc<[u8]>| key.first() == Some(&(Kind::Pattern as u8));
+        self.write_failure.is_none() && !self.must_rebuild() && self.staged.keys().all(is_pattern)
+    }
+
     /// Drops the records and rows since the last commit, but not their effect on the spaces.
     pub fn discard_staged(&mut self) {
         self.staged.clear();

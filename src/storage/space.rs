@@ -75,6 +75,13 @@ impl SpaceStorage {
         self.space(&mut lock(&self.disk), take).unwrap_or(false)
     }
 
+    /// Sets the version vector, after staged events have been discarded.
+    pub fn reset_versions(&self, versions: &Versions) {
+        self.space(&mut lock(&self.disk), |space| {
+            space.versions = versions.clone()
+        });
+    }
+
     fn key(&self, kind: Kind, rest: &[u8]) -> Vec<u8> {
         rows::key(kind, self.number, rest)
     }

@@ -9,6 +9,7 @@ mod fallback;
 pub(super) mod index_source;
 pub(super) mod job;
 mod main_loop;
+mod rollback;
 mod start;
 
 use std::collections::{BTreeMap, BTreeSet};

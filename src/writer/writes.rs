@@ -441,7 +441,7 @@ impl WriterThread {
                 }
                 Err(error) => {
                     if is_batch {
-                        self.recover();
+                        self.roll_back();
                     }
 
                     let is_storage = error.kind() == ErrorKind::Storage;

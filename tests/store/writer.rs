@@ -130,6 +130,50 @@ fn all_spaces_survive_crashes() {
     }
 }
 
+/// A store that has rejected batches ends up like one that never saw them.
+#[test]
+fn a_rejected_batch_leaves_no_trace() {
+    let name = SpaceName::new("s").unwrap();
+    let files = TemporaryFiles::default();
+    let writer = support::writer(files.clone(), MemoryIndex::default());
+    writer.create_space(&name).unwrap();
+    let cite = |id: &str, episodes: std::ops::Range<usize>| {
+        let episodes = episodes.map(|number| EpisodeId::new(&number.to_string()).unwrap());
+        model::Change::Cite(PatternId::new(id).unwrap(), episodes.collect())
+    };
+    let state = |writer: &Writer| {
+        let read = |replica: &mut SpaceReplica| {
+            let states: Result<Vec<_>, _> = replica.keys().map(|key| replica.state(&key)).collect();
+            Ok((replica.root(), replica.versions().clone(), states?))
+        };
+        writer.run(&name, read).unwrap()
+    };
+    let too_large = cite("too large", 0..model::EPISODES_MAX + 1);
+
+    let mut random = Random::new(support::budget("CONSILIENCE_SEED", 1));
+    for round in 0..8 {
+        let mut changes: Vec<_> = (0..5).map(|_| crdt_laws::change(&mut random)).collect();
+        // This pattern is cached, and changed by deltas.
+        changes.push(cite("large", 200 * round..200 * (round + 1)));
+        let changes: Vec<_> = changes.into_iter().map(|change| (change, 1)).collect();
+
+        let before = state(&writer);
+        let rejected = [changes.clone(), vec![(too_large.clone(), 1)]].concat();
+        writer.write(&name, rejected).unwrap_err();
+        assert_eq!(state(&writer), before);
+        writer.write(&name, changes).unwrap();
+    }
+
+    assert_eq!(writer.check_index().unwrap().mismatches, 0);
+    let expected = state(&writer);
+    writer.compact().unwrap();
+    drop(writer);
+    assert_eq!(
+        state(&support::writer(files, MemoryIndex::default())),
+        expected
+    );
+}
+
 /// Such a commit tells the network to offer the event to other peers, even if its author is gone.
 #[test]
 fn received_events_produce_a_commit_notification_without_events() {

@@ -1,0 +1,35 @@
+//! Calls that must not make other writes wait in proportion to the store.
+
+use consilience::model::{Change, EPISODES_MAX, EpisodeId, PatternId};
+use consilience::writer::Writer;
+
+use crate::log::{CountingLog, cite, space};
+use crate::{allocated, assert_growth, exclusive};
+
+fn store_with(patterns: usize) -> (CountingLog, Writer) {
+    let log = CountingLog::default();
+    let writer = log.open();
+    writer.create_space(&space(0)).unwrap();
+    let changes: Vec<_> = (0..patterns).map(|pattern| cite(pattern, 0)).collect();
+    writer.write(&space(0), changes).unwrap();
+    (log, writer)
+}
+
+#[test]
+fn a_rejected_batch_costs_the_same_in_a_large_space() {
+    let _guard = exclusive();
+    let episodes = (0..EPISODES_MAX).map(|number| EpisodeId::new(&number.to_string()).unwrap());
+    let full = PatternId::new("full").unwrap();
+    let fill = Change::Cite(full.clone(), episodes.collect());
+    let overflow = Change::Cite(full, [EpisodeId::new("one too many").unwrap()].into());
+
+    assert_growth(300, 2, |patterns| {
+        let (_log, writer) = store_with(patterns);
+        writer.write(&space(0), vec![(fill.clone(), 1)]).unwrap();
+        let batch = vec![cite(0, 1), cite(patterns, 0), (overflow.clone(), 1)];
+        let reject = || drop(writer.write(&space(0), batch.clone()).unwrap_err());
+        // The first attempt decodes the full pattern.
+        reject();
+        allocated(reject)
+    });
+}

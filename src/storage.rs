@@ -16,7 +16,7 @@ mod sharing;
 mod sim;
 mod space;
 
-pub use disk::{Disk, RewriteCursor};
+pub use disk::Disk;
 pub use drops::DroppedSpace;
 pub use format::{FormatScan, has_write_before_format};
 #[cfg(feature = "internals")]
@@ -24,6 +24,7 @@ pub use index::Batch;
 pub use index::buffered::BufferedIndex;
 pub use index::checkpoint::Checkpoint;
 pub use index::interim::InterimIndex;
+pub use index::rows::RewriteCursor;
 pub use index::sled::SledIndex;
 pub use index::sorted::{SortedFile, SortedWriter, key_prefix};
 pub use index::{Index, MemoryIndex, Visit, copy_rows};

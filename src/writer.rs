@@ -10,6 +10,7 @@
 mod awaited;
 mod batch;
 mod changes;
+mod clock;
 mod compaction;
 mod drops;
 mod erasures;

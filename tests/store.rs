@@ -3,6 +3,7 @@
 
 mod bounds;
 mod changes;
+mod clock;
 mod damage;
 mod descriptions;
 mod drops;

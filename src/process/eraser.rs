@@ -139,9 +139,7 @@ impl Files {
         review.carry_out(&mut &self.writer, |writer, cleanup| {
             match cleanup {
                 Cleanup::PurgeDerived => writer.purge_derived_files()?,
-                Cleanup::RewriteLog => {
-                    writer.compact_for_erasure(Arc::new(review.erased_spaces()))?
-                }
+                Cleanup::RewriteLog => writer.compact_for_erasure(review.erased_spaces())?,
             }
             self.search.clear();
             Ok(())

@@ -354,6 +354,11 @@ impl<S: Storage + ?Sized> Replica<S> {
         ids.into_iter().map(state).collect()
     }
 
+    /// The patterns that the records from `position` on refer to.
+    pub fn keys_referenced_since(&self, position: Position) -> Result<BTreeSet<Key>> {
+        self.keys_between(position, self.storage.log_end(), Record::referenced_keys)
+    }
+
     /// The keys that `keys_of` extracts from the records in `position..until`.
     pub(super) fn keys_between(
         &self,

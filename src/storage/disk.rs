@@ -13,7 +13,6 @@ use std::sync::Arc;
 
 use crdts::CmRDT;
 
-pub use self::rotation::RewriteCursor;
 use super::binding::{Binder, Binding};
 use super::drops::{self, DroppedSpace, Drops};
 use super::index::deferred::{DeferredIndex, Deltas, merge_deltas};

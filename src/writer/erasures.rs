@@ -1,5 +1,6 @@
 //! Gives the erasure protocol of `replica/erasure.rs` access to the spaces of a store.
 
+use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use super::error::{Error, Result};
@@ -27,6 +28,10 @@ impl ErasureIo for &Writer {
 
     fn now(&self) -> u64 {
         now()
+    }
+
+    fn confirmed_time(&self) -> u64 {
+        self.shared.confirmed_time.load(Ordering::Relaxed) / 1000
     }
 
     fn spaces(&self) -> Vec<SpaceName> {

@@ -2,22 +2,24 @@
 //! undone.
 //!
 //! The writer thread of a long-running process sweeps all tombstones periodically, in small steps
-//! between other jobs. Log compaction sweeps them first, so that it never copies expired text.
+//! between other jobs. A rewrite of the log on request sweeps them first. The removals reach every
+//! node, so a sweep goes by the confirmed time (`clock.rs`). Only a user's `compact` trusts the clock.
 //!
 //! A sweep writes ordinary events that only remove. It does not compact the log, because that drops
 //! the history of every pattern. Readers check for expiry themselves, so what they return does not
 //! depend on when a sweep ran.
 
-use std::time::{Duration, Instant, SystemTime};
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
+use super::clock::Clock;
 use super::error::Result;
 use super::handle::Writer;
-use super::system::milliseconds;
 use super::thread::WriterThread;
 use super::thread::index_source::IndexSource;
 use super::thread::job::OWN_COMMIT;
 use crate::model::{Key, SpaceName};
-use crate::replica::Storage;
+use crate::replica::{Storage, erasure};
 use crate::tombstone::expire;
 
 /// Delay before the first sweep. Most commands exit sooner, and so do not pay for one.
@@ -33,6 +35,9 @@ pub struct Sweep {
     next_step: Instant,
     /// Batches that the current sweep has not checked yet. Empty between sweeps.
     remaining: Vec<Batch>,
+    /// The confirmed time at which the current sweep began.
+    time: u64,
+    clock: Clock,
 }
 
 /// Up to [`STEP`] tombstones, of any spaces.
@@ -48,6 +53,8 @@ impl Sweep {
         Self {
             next_step: Instant::now() + delay,
             remaining: Vec::new(),
+            time: 0,
+            clock: Clock::new(index_source.writable_store()),
         }
     }
 
@@ -58,10 +65,11 @@ impl Sweep {
 }
 
 impl Writer {
-    /// Removes expired text from all tombstones. Its bytes stay in the log until compaction.
-    pub(super) fn expire_all(&self) -> Result<()> {
+    /// Removes the text from all tombstones that had expired at `time`, in milliseconds since the
+    /// Unix epoch. Its bytes stay in the log until compaction.
+    pub(super) fn expire_all(&self, time: u64) -> Result<()> {
         for batch in self.wait(OWN_COMMIT, |writer| Ok(writer.tombstone_batches()))? {
-            self.wait(OWN_COMMIT, move |writer| writer.expire(&batch))?;
+            self.wait(OWN_COMMIT, move |writer| writer.expire(&batch, time))?;
         }
         Ok(())
     }
@@ -82,12 +90,19 @@ impl WriterThread {
                 ..
             }
         );
-        if sweep.remaining.is_empty() && !is_read_only {
+        if sweep.remaining.is_empty() && !is_read_only && self.files.check_not_replaced().is_ok() {
             sweep.remaining = self.tombstone_batches();
+            // Erasure requests expire by the confirmed time too.
+            if !sweep.remaining.is_empty() || self.replicas.contains_key(&erasure::space()) {
+                sweep.time = sweep.clock.confirm();
+                self.shared
+                    .confirmed_time
+                    .store(sweep.time, Ordering::Relaxed);
+            }
         }
 
         if let Some(batch) = sweep.remaining.pop() {
-            match self.expire(&batch).and_then(|()| self.commit()) {
+            match self.expire(&batch, sweep.time).and_then(|()| self.commit()) {
                 Ok(()) => self.notify(Vec::new(), &Ok(())),
                 Err(error) => {
                     tracing::warn!(%error, "cannot expire the text of deleted patterns");
@@ -113,8 +128,7 @@ impl WriterThread {
         tombstones.chunks(STEP).map(Batch::from).collect()
     }
 
-    fn expire(&mut self, batch: &Batch) -> Result<()> {
-        let now = milliseconds(SystemTime::now());
+    fn expire(&mut self, batch: &Batch, time: u64) -> Result<()> {
         for (space, key) in batch {
             if self.failure.is_none() && !self.accepts_writes(space) {
                 continue;
@@ -123,7 +137,7 @@ impl WriterThread {
             // The index row is enough. Texts and embeddings would be read from the log.
             if !tombstones.lost().contains_key(key)
                 && let Some(stored) = tombstones.storage().pattern(key)?
-                && let Some(plan) = expire(&stored.entries, now)
+                && let Some(plan) = expire(&stored.entries, time)
             {
                 match self.write_plan(space, &stored.pattern, plan) {
                     // One bad tombstone must not block the others, or log compaction.

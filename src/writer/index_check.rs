@@ -1,18 +1,27 @@
 //! Compares the index with the log, by replaying the log into a second index in memory.
 //!
 //! This finds what checksums cannot: rows that are intact, but missing or out of date.
+//!
+//! The caller's thread does the work, while writes continue. It replays the log up to a fixed
+//! position, and skips the patterns that have changed since then.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use super::error::Result;
+use super::error::{Error, ErrorKind, Result};
 use super::handle::Writer;
 use super::thread::WriterThread;
 use super::thread::job::OWN_COMMIT;
-use crate::model::{Dot, Key};
-use crate::replica::{Replica, Storage, Stored};
-use crate::storage::{Disk, MemoryIndex, ReadOnlyFiles, Reader, SpaceReplica, SpaceStorage, lock};
+use crate::model::{Author, Dot, Key, SpaceName};
+use crate::replica::{Position, Replica, Storage, Stored};
+use crate::storage::{
+    Disk, Files, MemoryIndex, ReadOnlyFiles, Reader, SpaceReplica, SpaceStorage, lock,
+};
+
+/// A comparison starts over if the log is compacted or the index rebuilt under it. Compaction can
+/// only finish the pass that was in progress.
+const ATTEMPTS: usize = 4;
 
 /// The differences between the index and the log.
 #[derive(Clone, Copy, Debug, Default)]
@@ -24,15 +33,103 @@ pub struct IndexCheck {
     pub log_is_incomplete: bool,
 }
 
+/// What a comparison needs to know about the store as of one commit.
+struct Baseline {
+    files: Arc<dyn Files>,
+    reader: Reader,
+    author: Author,
+    log_start: Position,
+    log_end: Position,
+    rebuilds: usize,
+    spaces: Vec<SpaceBaseline>,
+}
+
+#[derive(Clone)]
+struct SpaceBaseline {
+    name: SpaceName,
+    number: u16,
+    /// The index had the effect of all records before this position.
+    settled_until: Position,
+    forks: usize,
+}
+
+/// The patterns of a space that differ, each with whether the log has an entry that the index does
+/// not have.
+type Differences = BTreeMap<Key, bool>;
+
 impl Writer {
-    /// Compares every pattern in the index with a replay of the log. Blocks writes until done.
+    /// Compares every pattern in the index with a replay of the log.
     ///
     /// Reports no differences if the log is damaged, because its replay would be unreliable.
     pub fn check_index(&self) -> Result<IndexCheck> {
         if self.damaged_records()? > 0 {
             return Ok(IndexCheck::default());
         }
-        self.inspect_store(WriterThread::check_index)
+
+        // No pass of compaction starts meanwhile, and the index keeps its files.
+        let _maintenance = lock(&self.shared.maintenance);
+        for _ in 0..ATTEMPTS {
+            self.finish_pass();
+            let baseline = self.inspect_store(WriterThread::baseline)?;
+            let result = self.compare(&baseline);
+
+            let rebuilds = self.inspect_store(|writer| Ok(writer.rebuilds))?;
+            let log_start = self.inspect_store(|writer| Ok(lock(&writer.disk).log().start()))?;
+            if (rebuilds, log_start) == (baseline.rebuilds, baseline.log_start)
+                && let Some(check) = result?
+            {
+                return Ok(check);
+            }
+        }
+        let message = "the store keeps changing as a whole, so its index cannot be checked";
+        Err(Error::new(ErrorKind::Busy, message))
+    }
+
+    /// Returns `None` if the comparison has to start over.
+    fn compare(&self, baseline: &Baseline) -> Result<Option<IndexCheck>> {
+        let files = Arc::new(ReadOnlyFiles {
+            files: baseline.files.clone(),
+            end: baseline.log_end,
+        });
+        let mut disk = Disk::open(files, Arc::new(MemoryIndex::default()))?;
+        disk.start_replay()?;
+        let disk = Arc::new(Mutex::new(disk));
+
+        let mut comparison = Comparison {
+            log_start: baseline.log_start,
+            ..Comparison::default()
+        };
+        for space in &baseline.spaces {
+            let storage = SpaceStorage::open(disk.clone(), &space.name)?;
+            // The replay writes nothing, so it needs no random actor.
+            let random = Box::new(|| 0);
+            let mut replayed =
+                Replica::open(space.name.as_str(), baseline.author, storage, random)?;
+            replayed.merge_all()?;
+
+            let differences = match comparison.compare_space(&baseline.reader, space, &replayed) {
+                // As on any other read, an index with an unreadable row is rebuilt right away.
+                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                    return self.rebuild_index().map(|()| None);
+                }
+                result => result?,
+            };
+            if !differences.is_empty() {
+                let space = space.clone();
+                let confirm =
+                    move |writer: &mut WriterThread| writer.unexplained(&space, &differences);
+                let Some(confirmed) = self.inspect_store(confirm)? else {
+                    return Ok(None);
+                };
+                comparison.mismatches += confirmed.len();
+                comparison.index_is_behind |= confirmed.values().any(|is_behind| *is_behind);
+            }
+
+            // Keep one space at a time, to limit memory.
+            lock(&disk).discard_staged();
+            lock(&disk).delete_rows(&[replayed.storage().number()]);
+        }
+        Ok(Some(comparison.result()))
     }
 
     /// Discards the index, and rebuilds it from the log.
@@ -46,41 +143,50 @@ impl Writer {
 }
 
 impl WriterThread {
-    fn check_index(&mut self) -> Result<IndexCheck> {
-        for (name, replica) in &mut self.replicas {
-            self.touched_spaces.insert(name.clone());
-            replica.merge_all()?;
-        }
-        self.commit()?;
+    fn baseline(&mut self) -> Result<Baseline> {
+        self.check_open()?;
+        let disk = lock(&self.disk);
+        let log_end = disk.log().durable_end();
+        let spaces = self.replicas.iter().map(|(name, replica)| SpaceBaseline {
+            name: name.clone(),
+            number: replica.storage().number(),
+            settled_until: replica.merge_start().unwrap_or(log_end),
+            forks: replica.forks().len(),
+        });
 
-        let reader = lock(&self.disk).reader();
-        let mut comparison = Comparison {
-            log_start: lock(&self.disk).log().start(),
-            ..Comparison::default()
+        Ok(Baseline {
+            files: self.files.clone(),
+            reader: disk.reader(),
+            author: self.author,
+            log_start: disk.log().start(),
+            log_end,
+            rebuilds: self.rebuilds,
+            spaces: spaces.collect(),
+        })
+    }
+
+    /// Returns the differences that no later change explains, or `None` if a fork may have changed
+    /// any pattern.
+    fn unexplained(
+        &self,
+        space: &SpaceBaseline,
+        differences: &Differences,
+    ) -> Result<Option<Differences>> {
+        let replica = self.replicas.get(&space.name);
+        let Some(replica) = replica.filter(|replica| replica.storage().number() == space.number)
+        else {
+            // The space has been dropped.
+            return Ok(Some(Differences::new()));
         };
-        let files = Arc::new(ReadOnlyFiles(self.files.clone()));
-        let mut disk = Disk::open(files, Arc::new(MemoryIndex::default()))?;
-        disk.start_replay()?;
-        let disk = Arc::new(Mutex::new(disk));
-        for (name, replica) in &self.replicas {
-            let storage = SpaceStorage::open(disk.clone(), name)?;
-            // The replay writes nothing, so it needs no random actor.
-            let mut replayed = Replica::open(name.as_str(), self.author, storage, Box::new(|| 0))?;
-            replayed.merge_all()?;
-
-            match comparison.compare_space(&reader, replica, &replayed) {
-                // As on any other read, an index with an unreadable row is rebuilt right away.
-                Err(error) if error.kind() == io::ErrorKind::InvalidData => {
-                    lock(&self.disk).invalidate_index();
-                    return Ok(IndexCheck::default());
-                }
-                result => result?,
-            }
-            // Keep one space at a time, to limit memory.
-            lock(&disk).discard_staged();
-            lock(&disk).delete_rows(&[replayed.storage().number()]);
+        if replica.forks().len() != space.forks {
+            return Ok(None);
         }
-        Ok(comparison.result())
+
+        let changed = replica.keys_referenced_since(space.settled_until)?;
+        let mut confirmed = differences.clone();
+        // Lost patterns are reported separately.
+        confirmed.retain(|key, _| !changed.contains(key) && !replica.lost().contains_key(key));
+        Ok(Some(confirmed))
     }
 }
 
@@ -98,35 +204,28 @@ impl Comparison {
     fn compare_space(
         &mut self,
         reader: &Reader,
-        replica: &SpaceReplica,
+        space: &SpaceBaseline,
         replayed: &SpaceReplica,
-    ) -> io::Result<()> {
-        // Lost patterns are reported separately.
-        let is_lost =
-            |key: &Key| replica.lost().contains_key(key) || replayed.lost().contains_key(key);
+    ) -> io::Result<Differences> {
         let mut expected = replayed.digests();
+        let mut differences = Differences::new();
 
-        reader.patterns(
-            replica.storage().number(),
-            &Key::default(),
-            |key, stored| {
-                let mut places = stored.contents.values();
-                self.log_file_is_missing |= places.any(|place| place.record < self.log_start);
+        reader.patterns(space.number, &Key::default(), |key, stored| {
+            let mut places = stored.contents.values();
+            self.log_file_is_missing |= places.any(|place| place.record < self.log_start);
 
-                if expected.remove(&key) != Some(stored.digest) && !is_lost(&key) {
-                    let from_log = replayed.storage().pattern(&key)?;
-                    self.mismatches += 1;
-                    self.index_is_behind |=
-                        from_log.is_some_and(|from_log| !dots(&from_log).is_subset(&dots(&stored)));
-                }
-                Ok(true)
-            },
-        )?;
+            if expected.remove(&key) != Some(stored.digest) {
+                let from_log = replayed.storage().pattern(&key)?;
+                let is_behind =
+                    from_log.is_some_and(|from_log| !dots(&from_log).is_subset(&dots(&stored)));
+                differences.insert(key, is_behind);
+            }
+            Ok(true)
+        })?;
 
-        let missing = expected.keys().filter(|key| !is_lost(key)).count();
-        self.mismatches += missing;
-        self.index_is_behind |= missing > 0;
-        Ok(())
+        differences.extend(expected.into_keys().map(|key| (key, true)));
+        differences.retain(|key, _| !replayed.lost().contains_key(key));
+        Ok(differences)
     }
 
     fn result(&self) -> IndexCheck {

@@ -76,6 +76,8 @@ pub struct Shared {
     pub restrictions: Mutex<Restrictions>,
     /// See [`Writer::spaces_version`](super::Writer::spaces_version).
     pub spaces_version: AtomicU64,
+    /// The last confirmed reading of the clock, or 0: see `clock.rs`.
+    pub confirmed_time: AtomicU64,
     /// The number of commits: 0 while the replicas are being opened, and `None` once the thread has
     /// exited or is about to.
     pub commits: Mutex<Option<u64>>,

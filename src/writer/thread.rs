@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 use itertools::Itertools;
 
 use self::index_source::IndexSource;
-use super::compaction::Compaction;
+use super::compaction::state::Compaction;
 use super::error::{Error, ErrorKind, Result, closed};
 use super::shared::{Commit, Shared, View};
 use crate::model::codec::{encode, read};

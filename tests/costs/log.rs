@@ -17,6 +17,8 @@ pub struct CountingLog {
 #[derive(Default)]
 pub struct Counts {
     pub reads: usize,
+    /// Those of the reads for which writes had to wait.
+    pub reads_by_writer: usize,
     /// The size of each write, which ends with a file sync.
     pub writes: Vec<usize>,
 }
@@ -47,7 +49,10 @@ pub fn cite(pattern: usize, episode: usize) -> (Change, u64) {
 
 impl Files for CountingLog {
     fn read(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize> {
-        self.counts.lock().unwrap().reads += 1;
+        let is_writer = std::thread::current().name() == Some("consilience-writer");
+        let mut counts = self.counts.lock().unwrap();
+        counts.reads += 1;
+        counts.reads_by_writer += usize::from(is_writer);
         self.files.read(at, buffer)
     }
 

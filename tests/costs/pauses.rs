@@ -33,3 +33,18 @@ fn a_rejected_batch_costs_the_same_in_a_large_space() {
         allocated(reject)
     });
 }
+
+#[test]
+fn the_writer_thread_replays_nothing_for_a_check_of_the_index() {
+    const RECORDS: usize = 1000;
+    let _guard = exclusive();
+    let (log, writer) = store_with(RECORDS);
+    let counts = log.count(|| assert_eq!(writer.check_index().unwrap().mismatches, 0));
+    // A check begins with a scan for damage, which takes one short job at a time.
+    assert!(
+        counts.reads_by_writer < RECORDS * 3 / 2,
+        "{}",
+        counts.reads_by_writer
+    );
+    assert!(counts.reads > 2 * RECORDS);
+}

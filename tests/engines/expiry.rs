@@ -86,9 +86,13 @@ fn compaction_deletes_expired_text_and_keeps_recent_text() {
 fn an_open_store_expires_text_automatically() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open(directory.path()).unwrap();
-    forget_days_ago(&store, "s", "old", 91, None);
+    forget_days_ago(&store, "s", "old", 99, None);
+    forget_days_ago(&store, "s", "unconfirmed", 91, None);
     forget_days_ago(&store, "s", "recent", 89, None);
     store.close();
+    // The last sweep was 8 days ago.
+    let read_at = milliseconds(SystemTime::now() - Duration::from_secs(8 * 24 * 3600));
+    fs::write(directory.path().join("clock"), format!("0 {read_at}\n")).unwrap();
 
     let store = Store::open(directory.path()).unwrap();
     let tombstones = tombstones(&store, "s");
@@ -104,7 +108,9 @@ fn an_open_store_expires_text_automatically() {
         (old.label, old.metadata, old.confidence),
         (None, None, None)
     );
-    assert!(tombstones.get("recent").unwrap().unwrap().text.is_some());
+    for id in ["unconfirmed", "recent"] {
+        assert!(tombstones.get(id).unwrap().unwrap().text.is_some());
+    }
 }
 
 #[test]
@@ -247,5 +253,6 @@ fn expiry_and_erasure_cover_conflicting_texts() {
 
     space.erase(["erased"], Duration::ZERO).unwrap();
     assert!(!has_secret_on_disk(directory.path(), "erased"));
+    here.maintenance().compact().unwrap();
     assert!(!has_secret_on_disk(directory.path(), "old"));
 }

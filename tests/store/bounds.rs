@@ -401,7 +401,7 @@ fn an_erasure_keeps_what_other_spaces_have_fetched() {
     let [erased, other] = fetch_both(&node);
     assert!(erased > 0 && other > 0);
 
-    let is_erased = std::sync::Arc::new(|name: &SpaceName| *name == space(0));
+    let is_erased = |name: &SpaceName| *name == space(0);
     node.writer.compact_for_erasure(is_erased).unwrap();
     for node in [&Node::open(node.copy().without_index()), &node] {
         assert_eq!(fetch_both(node), [erased, 0]);

@@ -317,7 +317,7 @@ fn every_kind_of_read_shows_a_write_that_was_made_during_a_merge() {
         |space, id, _| space.query().text(id).ids().unwrap() == [id],
         |space, id, _| space.query().citing(id).ids().unwrap() == [id],
         |space, _, _| !space.query().vector(&[1.0]).ids().unwrap().is_empty(),
-        |space, id, _| !space.history(id).unwrap().is_empty(),
+        |space, id, _| !space.inspect().logged_history(id).unwrap().is_empty(),
         |space, id, cursor| {
             let mut watch = space.watch(Some(cursor));
             let mut changes = std::iter::from_fn(|| watch.next_within(Duration::ZERO).unwrap());

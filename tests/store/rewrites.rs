@@ -92,6 +92,26 @@ fn an_erasure_finishes_under_steady_writes_and_loses_none() {
     assert_eq!(roots(&Store::open(directory.path()).unwrap()), expected);
 }
 
+#[test]
+fn a_check_of_the_index_reports_nothing_under_steady_writes() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::open(directory.path()).unwrap();
+    let space = store.space("busy").unwrap();
+    let notes = (0..PATTERNS).map(|number| note(number, 0));
+    space.observe_all(notes).unwrap();
+
+    thread::scope(|scope| {
+        let checker = scope.spawn(|| {
+            for _ in 0..3 {
+                assert!(store.maintenance().verify().unwrap().is_empty());
+            }
+        });
+        for round in (1..=1000).take_while(|_| !checker.is_finished()) {
+            write_and_read(&space, round);
+        }
+    });
+}
+
 /// An index that rejects one batch, when the counter reaches zero.
 struct FailsOnce(MemoryIndex, Arc<AtomicUsize>);
 

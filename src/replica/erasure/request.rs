@@ -132,6 +132,10 @@ pub trait ErasureIo {
 
     /// The current time, in seconds since the Unix epoch.
     fn now(&self) -> u64;
+    /// A time that has certainly passed, even if the clock is ahead at the moment.
+    fn confirmed_time(&self) -> u64 {
+        self.now()
+    }
     fn spaces(&self) -> Vec<SpaceName>;
     /// Reads the replica of a space. Returns `None` if the store does not have the space.
     fn read<T: Send + 'static>(

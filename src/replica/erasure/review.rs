@@ -102,9 +102,9 @@ impl Reviewed {
     }
 
     /// An expired request is kept for another period, because other nodes can have a later time for
-    /// it and send it again.
-    fn is_obsolete(&self) -> bool {
-        let now = self.now.saturating_sub(RETENTION_SECS);
+    /// it and send it again. Deleting it cannot be undone, so that takes a confirmed time.
+    fn is_obsolete(&self, confirmed_time: u64) -> bool {
+        let now = confirmed_time.min(self.now).saturating_sub(RETENTION_SECS);
         self.held.erasure.is_expired(now)
     }
 }
@@ -199,7 +199,7 @@ impl Review {
         let mut changes = Vec::new();
         for request in &self.requests {
             let Held { erasure, marks } = &request.held;
-            if request.is_obsolete() {
+            if request.is_obsolete(io.confirmed_time()) {
                 changes.push(Change::Remove(erasure.id.clone()));
             } else if request.is_due() {
                 let stamp = request.stamp.unwrap_or_default();

@@ -6,28 +6,16 @@
 use std::io;
 
 use crdts::CvRDT;
-use serde::{Deserialize, Serialize};
 
 use super::{Disk, StartRecord};
-use crate::model::Key;
 use crate::model::codec::{encode, read};
 use crate::replica::Position;
-use crate::storage::index::rows::{REWRITE, damaged};
+use crate::storage::index::rows::{REWRITE, RewriteCursor, damaged};
 use crate::storage::sharing::lock;
 
 /// A file grows to at least this multiple of its start records, however many spaces and actors
 /// those describe.
 const FILE_PER_START_RECORDS: u64 = 8;
-
-/// How far a rewrite of the log has come.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct RewriteCursor {
-    /// The position before which the rewrite deletes all files.
-    pub cut: Position,
-    /// The space number and the key of the first pattern that may not have been copied. `None` if
-    /// all have been.
-    pub next: Option<(u16, Key)>,
-}
 
 impl Disk {
     /// Describes all spaces and drops if the current file is empty.

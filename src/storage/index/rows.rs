@@ -5,7 +5,7 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 use crate::model::codec::{read, split_value, with_encoding};
-use crate::model::{Actor, Digest, Hash4, Size};
+use crate::model::{Actor, Digest, Hash4, Key, Size};
 use crate::replica::{self, Places, Position, Stored};
 
 /// Row kinds, in the order in which a commit writes them.
@@ -126,6 +126,16 @@ impl Events {
         let last = row * EVENTS + u64::from(self.applied);
         Ok((self.applied > 0).then_some(last))
     }
+}
+
+/// How far a rewrite of the log has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RewriteCursor {
+    /// The position before which the rewrite deletes all files.
+    pub cut: Position,
+    /// The space number and the key of the first pattern that may not have been copied. `None` if
+    /// all have been.
+    pub next: Option<(u16, Key)>,
 }
 
 /// The offset of an event within its row.

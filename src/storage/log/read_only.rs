@@ -8,19 +8,28 @@ use super::files::Files;
 use crate::replica::Position;
 
 /// Forwards reads to the wrapped files, and never changes them.
-pub struct ReadOnlyFiles(pub Arc<dyn Files>);
+pub struct ReadOnlyFiles {
+    pub files: Arc<dyn Files>,
+    /// A committed position, at which the log appears to end.
+    pub end: Position,
+}
 
 impl Files for ReadOnlyFiles {
     fn list(&self) -> io::Result<BTreeMap<Position, u64>> {
-        self.0.list()
+        let mut files = self.files.list()?;
+        files.retain(|start, _| *start <= self.end);
+        for (start, length) in &mut files {
+            *length = (self.end - start).min(*length);
+        }
+        Ok(files)
     }
 
     fn read(&self, at: Position, buffer: &mut [u8]) -> io::Result<usize> {
-        self.0.read(at, buffer)
+        self.files.read(at, buffer)
     }
 
     fn format(&self) -> u32 {
-        self.0.format()
+        self.files.format()
     }
 
     fn free(&self) -> io::Result<u64> {

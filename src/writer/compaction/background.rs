@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use tracing::Span;
 
-use super::pass::Origin;
+use super::state::Origin;
 use crate::replica::Position;
 use crate::storage::lock;
 use crate::writer::error::{ErrorReason, Result};
@@ -27,42 +27,6 @@ const SHUTDOWN_FILES_MAX: u64 = 16;
 const CHECK_DELAY: Duration = Duration::from_secs(1);
 /// The delay after a failure doubles up to this, because recovering reopens all replicas.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(600);
-
-/// When to check whether a pass is due. A check takes time in proportion to the spaces and actors.
-pub struct Schedule {
-    /// The end of the log at the last check that found nothing to do.
-    checked_end: Position,
-    /// Whether the result of that check may be outdated, although nothing was appended.
-    is_outdated: bool,
-    next_check: Instant,
-    /// The delay after the last failure, unless a step has succeeded since.
-    retry_delay: Option<Duration>,
-}
-
-impl Default for Schedule {
-    fn default() -> Self {
-        Self {
-            checked_end: 0,
-            is_outdated: true,
-            next_check: Instant::now(),
-            retry_delay: None,
-        }
-    }
-}
-
-impl Schedule {
-    pub fn reconsider(&mut self) {
-        self.is_outdated = true;
-    }
-
-    fn time_left(&self) -> Duration {
-        self.next_check.saturating_duration_since(Instant::now())
-    }
-
-    fn is_backing_off(&self) -> bool {
-        self.retry_delay.is_some() && !self.time_left().is_zero()
-    }
-}
 
 fn span() -> Span {
     tracing::debug_span!("compaction", kind = %"incremental")
@@ -124,15 +88,15 @@ impl WriterThread {
         let Some(pass) = &self.compaction.pass else {
             return false;
         };
-        PACE * pass.written_by_others(self.log_end()) > pass.copied() + self.step_bytes()
+        PACE * pass.written_by_others(self.log_end()) > pass.copied + self.step_bytes()
     }
 
     /// Runs one step of the pass in progress, and returns whether another one can follow.
-    fn step_in_background(&mut self) -> bool {
+    pub(super) fn step_in_background(&mut self) -> bool {
         let Some(pass) = &self.compaction.pass else {
             return false;
         };
-        let (origin, span) = (pass.origin(), pass.span.clone());
+        let (origin, span) = (pass.origin, pass.span.clone());
 
         let ok = self.run_and_commit(Self::step_pass);
         if self.compaction.pass.is_none() {

@@ -11,7 +11,8 @@
 
 use tracing::Span;
 
-use crate::model::{Key, SpaceName, TotalSize};
+use super::state::{Origin, Pass, Pending, Stage};
+use crate::model::{Key, TotalSize};
 use crate::replica::{Position, Replica, Rewrite};
 use crate::storage::{FILE_MAX, RewriteCursor, SpaceReplica, lock};
 use crate::writer::error::{Error, ErrorKind, ErrorReason, Result};
@@ -24,83 +25,6 @@ const STEPS_PER_FILE: u64 = 8;
 /// A copy also replaces the index row of its pattern, for which sled needs up to this multiple of
 /// the row.
 const INDEX_GROWTH: u64 = 2;
-
-pub struct Pass {
-    cut: Position,
-    /// In the order of their numbers.
-    spaces: Vec<Pending>,
-    /// How many of `spaces` have copied what the current stage has selected.
-    finished_spaces: usize,
-    stage: Stage,
-    /// The progress after the last step, which the writer thread has yet to commit.
-    cursor: Option<RewriteCursor>,
-    /// The end of the log when the pass began or resumed, and the bytes that it has appended since.
-    began_at: Position,
-    copied: u64,
-    origin: Origin,
-    pub span: Span,
-}
-
-/// Why a pass runs.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Origin {
-    Background,
-    Request,
-}
-
-/// A space that existed when the pass began or resumed.
-struct Pending {
-    name: SpaceName,
-    /// The space number, which changes if the space is dropped and added again.
-    number: u16,
-    rewrite: Rewrite,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Stage {
-    /// Copying everything but ordinary patterns. A pass that is interrupted here starts over.
-    Preparing,
-    /// Choosing the files to delete next.
-    Selecting,
-    /// Waiting until the disk has room for the patterns that need the records before a position.
-    Selected(Position),
-    /// Copying those patterns.
-    Copying(Position),
-    /// Making the index durable, so that it needs none of those records either.
-    Syncing(Position),
-    /// Deleting the files before that position.
-    Deleting(Position),
-    Finished,
-}
-
-impl Pass {
-    /// The bytes that this pass has appended to the log.
-    pub fn copied(&self) -> u64 {
-        self.copied
-    }
-
-    /// The bytes that writes have appended during this pass, if the log now ends at `end`.
-    pub fn written_by_others(&self, end: Position) -> u64 {
-        end - self.began_at - self.copied
-    }
-
-    pub fn origin(&self) -> Origin {
-        self.origin
-    }
-
-    /// Whether the next step syncs the index.
-    pub fn is_syncing(&self) -> bool {
-        matches!(self.stage, Stage::Syncing(_))
-    }
-
-    fn progress(&self) -> RewriteCursor {
-        let mut remaining = self.spaces.iter();
-        RewriteCursor {
-            cut: self.cut,
-            next: remaining.find_map(|space| Some((space.number, space.rewrite.next_key()?))),
-        }
-    }
-}
 
 impl WriterThread {
     /// About how large the log would be after a pass.

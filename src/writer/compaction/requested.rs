@@ -5,15 +5,18 @@
 //! time, and does the waiting for the index, so that the writer thread does not have to.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::SystemTime;
 
 use tracing::Span;
 
-use super::pass::{Origin, Pass};
+use super::state::{Origin, Pass};
 use crate::model::SpaceName;
 use crate::replica::Position;
 use crate::storage::{Index, lock};
 use crate::writer::error::{Error, ErrorKind, Result};
 use crate::writer::handle::Writer;
+use crate::writer::system::milliseconds;
 use crate::writer::thread::WriterThread;
 use crate::writer::thread::job::OWN_COMMIT;
 
@@ -22,7 +25,7 @@ use crate::writer::thread::job::OWN_COMMIT;
 const REBUILDS_MAX: usize = 2;
 
 /// Tells whether a space may hold data that is being erased.
-pub type IsErased = Arc<dyn Fn(&SpaceName) -> bool + Send + Sync>;
+type IsErased = Arc<dyn Fn(&SpaceName) -> bool + Send + Sync>;
 
 /// What a step of a request has left to do.
 struct Progress {
@@ -38,14 +41,20 @@ impl Writer {
     /// Rewrites the log without outdated records and expired text. Fails if the log has damaged
     /// records: rewriting it could lose patterns, so that is left to an explicit repair.
     pub fn compact(&self) -> Result<()> {
-        self.compact_for_erasure(Arc::new(|_| false))
+        self.check_no_damaged_records()?;
+        self.expire_all(milliseconds(SystemTime::now()))?;
+        self.rewrite()
     }
 
-    /// Like [`Writer::compact`], but also discards what catch-ups have fetched for some spaces.
-    pub fn compact_for_erasure(&self, is_erased: IsErased) -> Result<()> {
+    /// Like [`Writer::compact`], but also discards what catch-ups have fetched for some spaces. Any
+    /// peer can cause an erasure at any time, so this keeps text whose expiry is not confirmed.
+    pub fn compact_for_erasure(
+        &self,
+        is_erased: impl Fn(&SpaceName) -> bool + Send + Sync + 'static,
+    ) -> Result<()> {
         self.check_no_damaged_records()?;
-        self.expire_all()?;
-        self.rewrite_and_renew(&is_erased)
+        self.expire_all(self.shared.confirmed_time.load(Ordering::Relaxed))?;
+        self.rewrite_and_renew(is_erased)
     }
 
     /// Deletes the files that are derived from the log, and renews the index. Fails if the log has
@@ -69,13 +78,23 @@ impl Writer {
     /// Copies all readable data to new log files and deletes the old ones. Fails if there is not
     /// enough free disk space.
     pub fn rewrite(&self) -> Result<()> {
-        self.rewrite_and_renew(&(Arc::new(|_: &SpaceName| false) as IsErased))
+        self.rewrite_and_renew(|_| false)
     }
 
-    fn rewrite_and_renew(&self, is_erased: &IsErased) -> Result<()> {
+    /// Runs the pass in progress, if there is one, until it ends or cannot go on.
+    pub(in crate::writer) fn finish_pass(&self) {
+        let step = |writer: &mut WriterThread| Ok(writer.step_in_background());
+        while let Ok(true) = self.wait(OWN_COMMIT, step) {}
+    }
+
+    fn rewrite_and_renew(
+        &self,
+        is_erased: impl Fn(&SpaceName) -> bool + Send + Sync + 'static,
+    ) -> Result<()> {
+        let is_erased: IsErased = Arc::new(is_erased);
         let _maintenance = lock(&self.shared.maintenance);
         let _span = tracing::debug_span!("compaction", kind = %"rewrite").entered();
-        let result = self.rewrite_log(is_erased);
+        let result = self.rewrite_log(&is_erased);
         let result = result.and_then(|()| self.renew_index());
         tracing::debug!(ok = result.is_ok(), "compaction ended");
         result

@@ -1,6 +1,6 @@
 //! Where the writer thread finds the index of a store.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::storage::{BufferedIndex, Checkpoint, Index, MemoryIndex, SledIndex};
@@ -17,6 +17,18 @@ pub enum IndexSource {
 }
 
 impl IndexSource {
+    /// The directory of the store, unless it is in memory or read-only.
+    pub(in crate::writer) fn writable_store(&self) -> Option<&Path> {
+        match self {
+            Self::Directory {
+                path,
+                is_read_only: false,
+                ..
+            } => path.parent(),
+            _ => None,
+        }
+    }
+
     /// Deletes an unusable checkpoint, so that the next long-running process writes a new one on
     /// exit.
     pub(in crate::writer) fn delete_checkpoint(&self) {

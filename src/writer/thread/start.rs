@@ -18,7 +18,7 @@ use super::index_source::IndexSource;
 use super::job::Job;
 use crate::model::Author;
 use crate::storage::{Checkpoint, Disk, FILE_MAX, Files, Index, MemoryIndex, lock};
-use crate::writer::compaction::Compaction;
+use crate::writer::compaction::state::Compaction;
 use crate::writer::error::Result;
 use crate::writer::shared::{Identity, Shared};
 
@@ -105,6 +105,7 @@ impl WriterThread {
             spaces: Mutex::default(),
             restrictions: Mutex::default(),
             spaces_version: AtomicU64::new(0),
+            confirmed_time: AtomicU64::new(0),
             commits: Mutex::new(Some(0)),
             committed: Condvar::new(),
             is_fast_path: AtomicBool::new(disk.is_fast_path()),

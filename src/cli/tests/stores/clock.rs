@@ -1,0 +1,39 @@
+//! A clock that is far ahead for a moment deletes nothing.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use crate::shim::library;
+use crate::{SERVE, Served, consilience, ok, until};
+
+fn a_year_ahead(store: &Path) -> Command {
+    let offset = store.with_extension("offset");
+    fs::write(&offset, (365 * 24 * 3600).to_string()).unwrap();
+    let mut command = consilience(store);
+    command
+        .env("LD_PRELOAD", library())
+        .env("SHIM_CLOCK", offset);
+    command
+}
+
+#[test]
+fn the_trash_survives_a_clock_that_is_a_year_ahead() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("store");
+    ok(
+        &store,
+        &["remember", "--about", "Anna", "Is allergic to penicillin"],
+    );
+    ok(&store, &["remove", "--about", "Anna", "--yes"]);
+    ok(&store, &["observe", "safe", "--text", "4711"]);
+
+    let served = Served::run(a_year_ahead(&store).args(SERVE), Stdio::null());
+    until("a sweep has begun", || store.join("clock").exists());
+    // This waits for the sweep, and runs another one.
+    ok(&store, &["erase", "safe"]);
+    served.kill();
+
+    ok(&store, &["removed", "Anna", "--bring-back", "--yes"]);
+    assert!(ok(&store, &["ls"]).contains("penicillin"));
+}

@@ -1,0 +1,149 @@
+//! What the writer thread knows about compaction between its steps.
+
+use std::time::{Duration, Instant};
+
+use tracing::Span;
+
+use crate::model::SpaceName;
+use crate::replica::{Position, Rewrite};
+use crate::storage::RewriteCursor;
+
+/// The compaction state of the writer thread.
+#[derive(Default)]
+pub struct Compaction {
+    pub(super) pass: Option<Pass>,
+    /// The last committed progress of a pass. The index has it too, unless it has been rebuilt.
+    pub(super) cursor: Option<RewriteCursor>,
+    /// The cut of the last pass.
+    pub(super) cut: Position,
+    pub(super) schedule: Schedule,
+}
+
+impl Compaction {
+    /// The cut of the last pass, which a reopened replica has to be told.
+    pub fn cut(&self) -> Position {
+        self.cut
+    }
+
+    /// Discards the pass in progress, whose last step may not have been committed. It resumes from
+    /// its cursor.
+    pub fn interrupt(&mut self) {
+        self.pass = None;
+        self.schedule.reconsider();
+    }
+
+    /// Makes an interrupted pass start over, unless the index has its cursor.
+    pub fn forget_cursor(&mut self) {
+        self.cursor = None;
+    }
+
+    /// Has the size of the log checked again, although nothing may have been appended.
+    pub fn reconsider(&mut self) {
+        self.schedule.reconsider();
+    }
+}
+
+/// A pass in progress: see `pass.rs`.
+pub(super) struct Pass {
+    pub(super) cut: Position,
+    /// In the order of their numbers.
+    pub(super) spaces: Vec<Pending>,
+    /// How many of `spaces` have copied what the current stage has selected.
+    pub(super) finished_spaces: usize,
+    pub(super) stage: Stage,
+    /// The progress after the last step, which the writer thread has yet to commit.
+    pub(super) cursor: Option<RewriteCursor>,
+    /// The end of the log when the pass began or resumed, and the bytes that it has appended since.
+    pub(super) began_at: Position,
+    pub(super) copied: u64,
+    pub(super) origin: Origin,
+    pub(super) span: Span,
+}
+
+/// Why a pass runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    Background,
+    Request,
+}
+
+/// A space that existed when the pass began or resumed.
+pub(super) struct Pending {
+    pub(super) name: SpaceName,
+    /// The space number, which changes if the space is dropped and added again.
+    pub(super) number: u16,
+    pub(super) rewrite: Rewrite,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// Copying everything but ordinary patterns. A pass that is interrupted here starts over.
+    Preparing,
+    /// Choosing the files to delete next.
+    Selecting,
+    /// Waiting until the disk has room for the patterns that need the records before a position.
+    Selected(Position),
+    /// Copying those patterns.
+    Copying(Position),
+    /// Making the index durable, so that it needs none of those records either.
+    Syncing(Position),
+    /// Deleting the files before that position.
+    Deleting(Position),
+    Finished,
+}
+
+impl Pass {
+    /// The bytes that writes have appended during this pass, if the log now ends at `end`.
+    pub fn written_by_others(&self, end: Position) -> u64 {
+        end - self.began_at - self.copied
+    }
+
+    /// Whether the next step syncs the index.
+    pub fn is_syncing(&self) -> bool {
+        matches!(self.stage, Stage::Syncing(_))
+    }
+
+    pub fn progress(&self) -> RewriteCursor {
+        let mut remaining = self.spaces.iter();
+        RewriteCursor {
+            cut: self.cut,
+            next: remaining.find_map(|space| Some((space.number, space.rewrite.next_key()?))),
+        }
+    }
+}
+
+/// When to check whether a pass is due. A check takes time in proportion to the spaces and actors.
+pub(super) struct Schedule {
+    /// The end of the log at the last check that found nothing to do.
+    pub(super) checked_end: Position,
+    /// Whether the result of that check may be outdated, although nothing was appended.
+    pub(super) is_outdated: bool,
+    pub(super) next_check: Instant,
+    /// The delay after the last failure, unless a step has succeeded since.
+    pub(super) retry_delay: Option<Duration>,
+}
+
+impl Default for Schedule {
+    fn default() -> Self {
+        Self {
+            checked_end: 0,
+            is_outdated: true,
+            next_check: Instant::now(),
+            retry_delay: None,
+        }
+    }
+}
+
+impl Schedule {
+    pub fn reconsider(&mut self) {
+        self.is_outdated = true;
+    }
+
+    pub fn time_left(&self) -> Duration {
+        self.next_check.saturating_duration_since(Instant::now())
+    }
+
+    pub fn is_backing_off(&self) -> bool {
+        self.retry_delay.is_some() && !self.time_left().is_zero()
+    }
+}

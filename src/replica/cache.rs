@@ -30,8 +30,6 @@ pub(super) struct Cached {
     pattern: PatternId,
     pub entries: IndexedEntries,
     pub contents: Places,
-    /// Whether an event has been applied since the pattern was decoded.
-    is_changed: bool,
     used_at: Position,
 }
 
@@ -49,7 +47,6 @@ impl Cache {
             pattern: stored.pattern,
             entries: IndexedEntries::new(stored.entries),
             contents: stored.contents,
-            is_changed: false,
             used_at,
         };
         self.bytes += cached.entries.memory_size();
@@ -78,7 +75,6 @@ impl Cache {
                 .contents
                 .retain(|digest, _| referenced.contains(digest));
         }
-        cached.is_changed = true;
         cached.used_at = position;
 
         let after = cached.entries.memory_size();
@@ -95,15 +91,8 @@ impl Cache {
     /// Hashes and measures the patterns whose digests are stale. The caller must put all results
     /// into the tree.
     pub fn refresh_digests(&self) -> impl Iterator<Item = (Key, (Digest, Size))> {
-        self.stale.take().into_iter().map(|key| {
-            let cached = &self.patterns[&key];
-            let (digest, length) = entries_digest_and_length(cached.entries.entries());
-            let length = length + cached.pattern.as_str().len();
-            (
-                key,
-                (digest, pattern_size(length, cached.contents.values())),
-            )
-        })
+        let stale = self.stale.take().into_iter();
+        stale.map(|key| (key, self.patterns[&key].digest_and_size()))
     }
 
     pub fn bytes(&self) -> usize {
@@ -119,17 +108,25 @@ impl Cache {
         patterns.map(|cached| (cached.used_at, cached.entries.memory_size()))
     }
 
-    /// Removes the patterns last used before `cutoff`, and returns those that have changed.
-    pub fn evict(&mut self, cutoff: Position) -> Vec<(Key, Cached)> {
+    /// Removes the patterns last used before `cutoff`. Returns the digests and sizes of those that
+    /// were stale, which the caller must put into the tree.
+    pub fn evict(&mut self, cutoff: Position) -> Vec<(Key, (Digest, Size))> {
         let old = self
             .patterns
             .iter()
             .filter(|(_, cached)| cached.used_at < cutoff);
         let keys: Vec<Key> = old.map(|(key, _)| *key).collect();
-        let evicted = keys
-            .into_iter()
-            .filter_map(|key| Some((key, self.remove(&key)?)));
-        evicted.filter(|(_, cached)| cached.is_changed).collect()
+
+        let mut refreshed = Vec::new();
+        for key in keys {
+            let is_stale = self.stale.get_mut().contains(&key);
+            if let Some(cached) = self.remove(&key)
+                && is_stale
+            {
+                refreshed.push((key, cached.digest_and_size()));
+            }
+        }
+        refreshed
     }
 }
 
@@ -142,8 +139,10 @@ impl Cached {
         )
     }
 
-    pub fn into_stored(self) -> Option<Stored> {
-        Stored::new(&self.pattern, self.entries.into_entries(), self.contents)
+    fn digest_and_size(&self) -> (Digest, Size) {
+        let (digest, length) = entries_digest_and_length(self.entries.entries());
+        let length = length + self.pattern.as_str().len();
+        (digest, pattern_size(length, self.contents.values()))
     }
 }
 

@@ -125,7 +125,7 @@ impl<S: Storage> Replica<S> {
 
         replica.replay(loaded.position)?;
         // A store opens all of its replicas before it can bound the sum of their caches.
-        replica.evict_cached(Position::MAX)?;
+        replica.evict_cached(Position::MAX);
         replica.finish_interrupted_repair()?;
         Ok(replica)
     }
@@ -183,7 +183,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     pub(super) fn load_for_write(&mut self, key: Key) -> Result<Writable> {
         let limits = self.storage.cache_limits();
         if self.cache.bytes() > limits.total_max {
-            self.evict_cached(eviction_cutoff(self.cache.uses(), limits))?;
+            self.evict_cached(eviction_cutoff(self.cache.uses(), limits));
         }
         if self.cache.get(&key).is_some() {
             return Ok(Writable::Cached);
@@ -199,14 +199,12 @@ impl<S: Storage + ?Sized> Replica<S> {
         Ok(Writable::Cached)
     }
 
-    /// Evicts the cached patterns that were last used before `cutoff`, and writes their index rows.
-    pub fn evict_cached(&mut self, cutoff: Position) -> Result<()> {
-        for (key, cached) in self.cache.evict(cutoff) {
-            let mut rows = Vec::new();
-            self.set_pattern(key, cached.into_stored(), &mut rows);
-            self.change_index(rows)?;
+    /// Evicts the cached patterns that were last used before `cutoff`. The index has their deltas,
+    /// so this writes nothing.
+    pub fn evict_cached(&mut self, cutoff: Position) {
+        for (key, item) in self.cache.evict(cutoff) {
+            self.tree.get_mut().set_sized(key, Some(item));
         }
-        Ok(())
     }
 
     /// The last use and the size of each cached pattern.

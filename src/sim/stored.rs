@@ -80,11 +80,6 @@ impl Medium for Stored {
 
 impl Clone for Stored {
     fn clone(&self) -> Self {
-        // A snapshot of a process includes the rows in its memory.
-        self.disk
-            .lock()
-            .expect("mutex is not poisoned")
-            .write_back();
         Self::open(self.files.copy(), self.index.copy())
     }
 }

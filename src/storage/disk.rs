@@ -9,13 +9,15 @@ mod rotation;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 use crdts::CmRDT;
 
 use super::binding::{Binder, Binding};
 use super::drops::{self, DroppedSpace, Drops};
-use super::index::deferred::{DeferredIndex, Deltas, merge_deltas};
+use super::index::checkpoint::Checkpoint;
+use super::index::deltas::{DeltaIndex, Deltas, Unfolded};
 use super::index::rows::{self, DROPS, Events, Kind, POSITION, actor_of, damaged, events_key};
 use super::index::{Batch, Index, Visit};
 use super::log::files::Files;
@@ -153,10 +155,14 @@ impl Disk {
         index: Arc<dyn Index>,
         binding: &Binding,
     ) -> io::Result<Self> {
+        let index = DeltaIndex::open(index.clone()).or_else(|error| {
+            tracing::warn!(%error, "cannot load the index; it will be rebuilt");
+            index.clear().and_then(|()| DeltaIndex::open(index))
+        })?;
         let mut disk = Self {
             log: Log::open(files.clone())?,
             reader: Reader {
-                index: Arc::new(DeferredIndex::new(index)),
+                index: Arc::new(index),
                 files,
                 runs: Arc::default(),
             },
@@ -595,14 +601,22 @@ impl Disk {
         Ok(())
     }
 
-    /// Writes the deferred rows of large patterns to the index that this disk was opened with. If
-    /// that fails, marks the index for a rebuild.
-    pub fn write_back(&mut self) {
-        if self.index_failure.is_none()
-            && let Err(error) = self.reader.index.write_back()
-        {
-            self.fail_index(error);
-        }
+    /// Applies the changes since `checkpoint` was written, which this disk was opened with, to
+    /// `index`. Returns whether both now have the same patterns.
+    pub fn apply_changes_to(
+        &self,
+        checkpoint: &Checkpoint,
+        index: Arc<dyn Index>,
+    ) -> io::Result<bool> {
+        // The chains of the two indexes differ, so only whole rows carry over.
+        self.check_index()?;
+        self.reader.index.fold_all()?;
+        checkpoint.apply_overlay_to(&DeltaIndex::open(index)?, self.log.files())
+    }
+
+    /// Writes a checkpoint of the index. It has no delta rows, so earlier versions can read it.
+    pub fn write_checkpoint(&self, directory: &Path) -> io::Result<()> {
+        Checkpoint::write(directory, &*self.reader.index)
     }
 
     /// Whether the disk works, and has staged no rows but those that events change.
@@ -626,8 +640,6 @@ impl Disk {
         self.discard_staged();
         self.write_failure = None;
 
-        // The reopened replicas have empty caches, so they would never evict these rows.
-        self.write_back();
         // Reload the spaces, because their in-memory state still reflects the discarded changes.
         if let Err(error) = self.load() {
             self.index_failure.get_or_insert(error);
@@ -808,7 +820,7 @@ impl Disk {
     /// Stages a change to the row of a pattern.
     pub(super) fn stage_delta(&mut self, key: Vec<u8>, delta: &Delta) {
         let deltas = self.staged_deltas.entry(key.into()).or_default();
-        deltas.push(with_encoding(delta, |bytes| bytes.into()));
+        with_encoding(delta, |bytes| deltas.extend_from_slice(bytes));
         self.staged_delta_count += 1;
     }
 
@@ -849,24 +861,32 @@ impl Disk {
         Ok(())
     }
 
-    /// Reads a row, including staged changes. For rows of events, use [`Disk::read_events`].
-    pub(super) fn get(&mut self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        match (self.get_without_deltas(key)?, self.staged_deltas.get(key)) {
-            (Some(row), Some(deltas)) => merge_deltas(&row, deltas).map(Some),
-            (row, _) => Ok(row),
+    /// Reads the row of a pattern, including staged changes.
+    pub(super) fn get_pattern(&mut self, key: &[u8]) -> io::Result<Option<Unfolded>> {
+        let mut row = match self.staged.get(key) {
+            Some(staged) => staged.as_ref().map(|base| Unfolded {
+                base: base.to_vec(),
+                deltas: Vec::new(),
+            }),
+            None => self.read_index(|index| index.get_unfolded(key))?,
+        };
+        if let (Some(row), Some(deltas)) = (&mut row, self.staged_deltas.get(key)) {
+            row.deltas.extend(deltas);
         }
+        Ok(row)
     }
 
-    fn get_without_deltas(&mut self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        if let Some(staged) = self.staged.get(key) {
-            return Ok(staged.as_ref().map(|value| value.to_vec()));
-        }
+    /// Reads a row that is neither a pattern nor staged.
+    pub(super) fn get(&mut self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.read_index(|index| index.get(key))
+    }
 
+    fn read_index<T>(&mut self, read: impl FnOnce(&DeltaIndex) -> io::Result<T>) -> io::Result<T> {
         if let Some(error) = &self.index_failure {
             return Err(copy_error(error));
         }
 
-        let result = self.reader.index.get(key);
+        let result = read(&self.reader.index);
         self.invalidate_on_error(result)
     }
 

@@ -3,7 +3,7 @@
 
 pub(super) mod buffered;
 pub(super) mod checkpoint;
-pub(super) mod deferred;
+pub(super) mod deltas;
 pub(super) mod interim;
 mod overlay;
 mod packed;

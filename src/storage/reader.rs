@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde::de::IgnoredAny as Skipped;
 
 use super::index::Index;
-use super::index::deferred::DeferredIndex;
+use super::index::deltas::DeltaIndex;
 use super::index::rows;
 use super::index::rows::{Kind, damaged, decode_pattern, digest_of};
 use super::log::files::Files;
@@ -31,7 +31,7 @@ const EVENT_PREFIX: &[u8] = b"\x81\xa5Event\x92";
 /// A read handle to the durable state of a store. A read blocks for at most one index batch.
 #[derive(Clone)]
 pub struct Reader {
-    pub(super) index: Arc<DeferredIndex>,
+    pub(super) index: Arc<DeltaIndex>,
     pub(super) files: Arc<dyn Files>,
     pub(super) runs: Arc<Mutex<Runs>>,
 }
@@ -58,8 +58,10 @@ impl Reader {
     }
 
     pub fn pattern(&self, space: u16, key: &Key) -> io::Result<Option<Stored>> {
-        let row = self.index.get(&rows::key(Kind::Pattern, space, &key.0))?;
-        row.map(|row| decode_pattern(&row)).transpose()
+        let row = self
+            .index
+            .get_unfolded(&rows::key(Kind::Pattern, space, &key.0))?;
+        row.map(|row| row.decode()).transpose()
     }
 
     /// Visits all patterns from this key on, as long as `visit` returns `true`.

@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use super::disk::{Disk, Space};
 use super::index::Index;
 use super::index::rows::{
-    self, Events, Kind, actor_of, damaged, decode_pattern, digest_of, encode_pattern, events_key,
+    self, Events, Kind, actor_of, damaged, digest_of, encode_pattern, events_key,
 };
 use super::log::ReadAhead;
 use super::reader::{content, record};
@@ -78,7 +78,7 @@ impl SpaceStorage {
     /// Sets the version vector, after staged events have been discarded.
     pub fn reset_versions(&self, versions: &Versions) {
         self.space(&mut lock(&self.disk), |space| {
-            space.versions = versions.clone()
+            space.versions = versions.clone();
         });
     }
 
@@ -381,8 +381,8 @@ impl Storage for SpaceStorage {
     }
 
     fn pattern(&self, key: &Key) -> io::Result<Option<Stored>> {
-        let row = lock(&self.disk).get(&self.key(Kind::Pattern, &key.0))?;
-        row.map(|row| decode_pattern(&row)).transpose()
+        let row = lock(&self.disk).get_pattern(&self.key(Kind::Pattern, &key.0))?;
+        row.map(|row| row.decode()).transpose()
     }
 
     fn apply(&mut self, changes: Vec<IndexChange>) -> io::Result<()> {

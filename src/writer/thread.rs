@@ -86,7 +86,6 @@ impl WriterThread {
             tracing::debug!(%error, "cannot write the clean-shutdown marker; the next process will use new actors");
         }
 
-        lock(&self.disk).write_back();
         // The checkpoint is written while the index writes back its buffer.
         self.index.start_drain();
         self.save_checkpoint();
@@ -180,7 +179,8 @@ impl WriterThread {
         let span = (bytes > 0)
             .then(|| tracing::debug_span!("commit", spaces = %self.changed_spaces()).entered());
 
-        let result = self.limit_caches().and_then(|()| self.commit_log());
+        self.limit_caches();
+        let result = self.commit_log();
         if span.is_some() {
             tracing::debug!(ok = result.is_ok(), bytes, "commit ended");
         }
@@ -204,24 +204,23 @@ impl WriterThread {
     }
 
     /// Evicts the least recently written patterns if all caches together exceed their limit.
-    fn limit_caches(&mut self) -> Result<()> {
+    fn limit_caches(&mut self) {
         for name in &self.touched_spaces {
             if let Some(replica) = self.replicas.get_mut(name) {
                 self.cached_bytes += replica.take_cache_growth();
             }
         }
         if self.cached_bytes <= CacheLimits::DEFAULT.total_max {
-            return Ok(());
+            return;
         }
 
         let uses = self.replicas.values().flat_map(Replica::cache_uses);
         let cutoff = eviction_cutoff(uses, CacheLimits::DEFAULT);
         self.cached_bytes = 0;
         for replica in self.replicas.values_mut() {
-            replica.evict_cached(cutoff)?;
+            replica.evict_cached(cutoff);
             self.cached_bytes += replica.cache_uses().map(|(_, bytes)| bytes).sum::<usize>();
         }
-        Ok(())
     }
 
     /// Writes the staged records, unless one of the changes has failed halfway.

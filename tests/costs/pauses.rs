@@ -20,12 +20,12 @@ fn a_rejected_batch_costs_the_same_in_a_large_space() {
     let _guard = exclusive();
     let episodes = (0..EPISODES_MAX).map(|number| EpisodeId::new(&number.to_string()).unwrap());
     let full = PatternId::new("full").unwrap();
-    let fill = Change::Cite(full.clone(), episodes.collect());
+    let filling = Change::Cite(full.clone(), episodes.collect());
     let overflow = Change::Cite(full, [EpisodeId::new("one too many").unwrap()].into());
 
     assert_growth(300, 2, |patterns| {
         let (_log, writer) = store_with(patterns);
-        writer.write(&space(0), vec![(fill.clone(), 1)]).unwrap();
+        writer.write(&space(0), vec![(filling.clone(), 1)]).unwrap();
         let batch = vec![cite(0, 1), cite(patterns, 0), (overflow.clone(), 1)];
         let reject = || drop(writer.write(&space(0), batch.clone()).unwrap_err());
         // The first attempt decodes the full pattern.

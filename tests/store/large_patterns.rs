@@ -1,10 +1,15 @@
-//! Large patterns, which stay decoded and whose index rows are deferred.
+//! Large patterns, which stay decoded and whose changes the index stores as deltas.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::{io, thread};
+
+use consilience::Store;
 use consilience::model::{Change, EpisodeId, SpaceName};
 use consilience::replica::CacheLimits;
 use consilience::sim::CrashingIndex;
-use consilience::storage::{MemoryIndex, TemporaryFiles};
-use consilience::writer::Writer;
+use consilience::storage::{Batch, Index, MemoryIndex, TemporaryFiles, Visit};
+use consilience::writer::{SpaceReplica, Writer};
 
 use crate::support::{self, pattern};
 
@@ -86,4 +91,152 @@ fn the_cached_patterns_of_all_spaces_share_one_limit() {
     assert!(sizes.iter().sum::<usize>() <= CacheLimits::DEFAULT.total_max);
     assert!(sizes[0] == 0 && sizes[40] > 0);
     assert_eq!(count(&writer, &spaces[0]), 3_001);
+}
+
+/// An index that counts the bytes that are written to it.
+#[derive(Clone, Default)]
+struct CountingIndex(MemoryIndex, Arc<AtomicUsize>);
+
+impl Index for CountingIndex {
+    fn apply(&self, batch: &Batch) -> io::Result<()> {
+        let size = |(key, row): (&Arc<[u8]>, &Option<Arc<[u8]>>)| {
+            key.len() + row.as_ref().map_or(0, |row| row.len())
+        };
+        self.1
+            .fetch_add(batch.iter().map(size).sum(), Ordering::Relaxed);
+        self.0.apply(batch)
+    }
+
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.0.get(key)
+    }
+
+    fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
+        self.0.scan(prefix, from, visit)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn clear(&self) -> io::Result<()> {
+        self.0.clear()
+    }
+}
+
+#[test]
+fn one_more_episode_writes_little_although_the_pattern_is_evicted_each_time() {
+    const WRITES: usize = 300;
+    let index = CountingIndex::default();
+    let writer = support::writer(TemporaryFiles::default(), index.clone());
+    let space = SpaceName::new("s").unwrap();
+    writer.create_space(&space).unwrap();
+    assert!(cite(&writer, &space, "large", 0..200));
+
+    index.1.store(0, Ordering::Relaxed);
+    for number in 200..200 + WRITES {
+        assert!(cite(&writer, &space, "large", [number]));
+        let evict = |replica: &mut SpaceReplica| {
+            replica.evict_cached(u64::MAX);
+            Ok(())
+        };
+        writer.run(&space, evict).unwrap();
+    }
+
+    let mean = index.1.load(Ordering::Relaxed) / WRITES;
+    assert!(mean < 2_000, "{mean} bytes");
+    assert_eq!(count(&writer, &space), 200 + WRITES);
+    assert_eq!(writer.check_index().unwrap().mismatches, 0);
+}
+
+/// Covers a crash between a new base and the deletion of its old chain.
+#[test]
+fn a_crash_after_any_row_restores_a_large_pattern() {
+    let files = TemporaryFiles::default();
+    let index = CrashingIndex::default();
+    let writer = support::writer(files.clone(), index.clone());
+    let space = SpaceName::new("s").unwrap();
+    writer.create_space(&space).unwrap();
+
+    let episode = |number: usize| EpisodeId::new(&format!("{number:<250}.")).unwrap();
+    for round in 0..2 {
+        assert!(cite(&writer, &space, "large", 0..30));
+        for number in 30..55 {
+            assert!(cite(&writer, &space, "large", [number]));
+            let retract = Change::Retract(pattern("large"), [episode(number - 3)].into());
+            writer.write(&space, vec![(retract, 1)]).unwrap();
+        }
+        if round == 0 {
+            let remove = Change::Remove(pattern("large"));
+            writer.write(&space, vec![(remove, 1)]).unwrap();
+        }
+    }
+
+    let state = |writer: &Writer| {
+        let root = writer.run(&space, |replica| Ok(replica.root())).unwrap();
+        (root, writer.get(&space, &pattern("large")).unwrap())
+    };
+    let expected = state(&writer);
+    for rows in (0..550).step_by(
+        support::size("CONSILIENCE_STRIDE", 7, 1)
+            .try_into()
+            .unwrap(),
+    ) {
+        let recovered = support::writer(files.copy(), index.after_crash(rows));
+        assert_eq!(state(&recovered), expected, "after {rows} rows");
+    }
+}
+
+#[test]
+fn a_reader_sees_every_write_while_chains_are_folded() {
+    let writer = support::writer(TemporaryFiles::default(), MemoryIndex::default());
+    let space = SpaceName::new("s").unwrap();
+    writer.create_space(&space).unwrap();
+    assert!(cite(&writer, &space, "large", 0..30));
+
+    let written = AtomicUsize::new(30);
+    thread::scope(|scope| {
+        let writing = scope.spawn(|| {
+            for number in 30..400 {
+                assert!(cite(&writer, &space, "large", [number]));
+                written.store(number + 1, Ordering::SeqCst);
+            }
+        });
+        while !writing.is_finished() {
+            let before = written.load(Ordering::SeqCst);
+            assert!(count(&writer, &space) >= before);
+        }
+    });
+}
+
+/// A short-lived process changes the pattern on top of the checkpoint, and then opens sled, which
+/// has a different chain.
+#[test]
+fn short_and_long_processes_take_turns_with_a_large_pattern() {
+    let directory = tempfile::tempdir().unwrap();
+    let episode = |number: usize| format!("{number:<250}.");
+    let mut episodes = 0;
+    for turn in 0..12 {
+        let store = Store::open(directory.path()).unwrap();
+        let space = store.space("s").unwrap();
+        for is_long_running in [false, turn % 3 != 1] {
+            if is_long_running {
+                space.replication().root().unwrap();
+            }
+            let count = if episodes == 0 { 40 } else { 1 };
+            for _ in 0..3 {
+                space
+                    .cite("large", (episodes..episodes + count).map(episode))
+                    .unwrap();
+                episodes += count;
+            }
+            assert_eq!(
+                space.get("large").unwrap().unwrap().episodes.len(),
+                episodes
+            );
+        }
+        if turn % 3 == 2 {
+            assert!(store.maintenance().verify().unwrap().is_empty());
+        }
+    }
 }

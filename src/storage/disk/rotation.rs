@@ -90,7 +90,6 @@ impl Disk {
         self.append_start_records()?;
         self.stage_position(self.log.end());
         self.commit()?;
-        self.write_back();
 
         // Append an end marker, so that damage in the last write is never mistaken for a torn
         // write. Once the old files are deleted, that write holds the only copy of the re-appended

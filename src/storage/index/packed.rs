@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use super::Update;
 
-/// The maximum length of a key in bytes, which is that of the rows of patterns and events.
-pub const KEY_MAX: usize = 19;
+/// The maximum length of a key in bytes, which is that of a delta row.
+pub const KEY_MAX: usize = 23;
 /// Estimated bytes of memory per row in the B-tree, whose nodes are about two thirds full.
-const ROW_OVERHEAD: usize = 72;
+const ROW_OVERHEAD: usize = 78;
 
 /// Index updates by key. A later update of a key replaces the earlier one.
 #[derive(Default)]
@@ -25,7 +25,7 @@ pub struct PackedRows {
 
 /// A zero-padded key followed by its length, as big-endian words. Sorts like the key itself.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct PackedKey([u32; 5]);
+struct PackedKey([u32; 6]);
 
 impl PackedRows {
     /// Sets a row, or deletes it if `value` is `None`. Panics if the key exceeds [`KEY_MAX`].
@@ -85,7 +85,7 @@ impl PackedKey {
     /// Packs the first [`KEY_MAX`] bytes of `key`.
     fn truncating(key: &[u8]) -> Self {
         let length = key.len().min(KEY_MAX);
-        let mut words = [[0; 4]; 5];
+        let mut words = [[0; 4]; 6];
         let bytes = words.as_flattened_mut();
         bytes[..length].copy_from_slice(&key[..length]);
         bytes[KEY_MAX] = u8::try_from(length).unwrap_or(u8::MAX);

@@ -242,14 +242,13 @@ impl WriterThread {
         self.replicas.clear();
         self.pending_commits.clear();
         let index = self.index_source.open();
-        lock(&self.disk).write_back();
         let checkpoint = self.checkpoint.take();
 
         // Bring the index up to date from the checkpoint. If that fails, the replicas replay the
         // log instead.
         let checkpoint = checkpoint.filter(|checkpoint| {
-            checkpoint
-                .apply_overlay_to(&*index, &*self.files)
+            lock(&self.disk)
+                .apply_changes_to(checkpoint, index.clone())
                 .unwrap_or(false)
         });
         let (mut disk, index) = open_disk(&self.files, index)?;
@@ -302,7 +301,7 @@ impl WriterThread {
             None => Checkpoint::open(path).is_ok_and(|checkpoint| is_recent(&checkpoint)),
         };
 
-        if !is_recent && let Err(error) = Checkpoint::write(path, &*self.index) {
+        if !is_recent && let Err(error) = disk.write_checkpoint(path) {
             tracing::debug!(%error, "cannot write the index checkpoint; the next process will open the full index");
         }
     }

@@ -42,6 +42,7 @@ PROGRAMS = {
     "engram/adapter.rs": "",
     "engram/beliefs.rs": "",
     "engram/year.rs": "",
+    "engram/tenants.py": "",
 }
 
 

@@ -441,8 +441,9 @@ fn the_log_does_not_grow_with_updates() {
                 .observe_all((100 * batch..100 * (batch + 1)).map(observation))
                 .unwrap();
             let size = store.status().unwrap().log_bytes;
+            // 3.25 times the live size, two log files and one batch.
             assert!(
-                size < 68_000_000,
+                size < 85_000_000,
                 "the log has {size} bytes for 20 MB of patterns"
             );
         }

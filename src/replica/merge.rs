@@ -234,8 +234,12 @@ impl<S: Storage + ?Sized> Replica<S> {
             Theirs::Nothing if key == DAMAGED_LOG && catch_up.has_lost_records => return Ok(()),
             Theirs::Nothing => None,
             Theirs::Lost => return self.merge_lost(key, catch_up, rows),
-            // The state was compacted away, and a later snapshot in the log replaces it.
-            Theirs::Fetched(position) if position < self.storage.log_start() => return Ok(()),
+            // The state was compacted away, so a replay cannot tell which entries the merge has
+            // kept. If the pattern still exists, a later snapshot in the log has them.
+            Theirs::Fetched(position) if position < self.storage.log_start() => {
+                self.set_pattern(key, None, rows);
+                return Ok(());
+            }
             Theirs::Fetched(position) => {
                 let Some(state) = self.state_at(position)? else {
                     self.mark_log_damaged(rows);

@@ -115,13 +115,16 @@ impl<S: Storage + ?Sized> Replica<S> {
         let dots = self.versions.iter().filter(|dot| dot.counter > 0);
         rewrite.hashes = dots.map(|dot| (*dot.actor, 0..dot.counter)).collect();
 
-        // A replay cannot repeat a merge whose states are gone, so it could keep removed entries.
-        // These patterns need a snapshot even if they do not exist.
-        rewrite.selected.extend(self.fetched.keys());
+        let fetched = self.fetched.iter();
+        let fetched = fetched.filter(|(_, fetched)| fetched.position < cut);
+        rewrite.selected.extend(fetched.map(|(key, _)| key));
+
+        // Earlier versions replay a merge whose state is gone by skipping it, which can keep removed
+        // entries. For them, such a pattern needs a snapshot even if it does not exist.
         for record in self.records(cut, self.storage.log_end()) {
             if let Some(Record::CatchUp(catch_up)) = record?.as_deref() {
                 for (key, theirs) in &catch_up.patterns {
-                    if matches!(theirs, Theirs::Fetched(position) if *position < cut) {
+                    if matches!(theirs, Theirs::Fetched(at) if *at < cut) && !self.has(key) {
                         rewrite.selected.insert(*key);
                     }
                 }
@@ -137,8 +140,10 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// [`Rewrite::next_key`]. Selects nothing.
     pub fn resume_rewrite(&mut self, cut: Position, next_key: Option<Key>) -> Rewrite {
         self.set_cut(cut);
+        // A fetched state can share contents with a pattern that has been removed since.
+        let keys = self.keys().chain(self.fetched.keys().copied());
         let unselected = match next_key {
-            Some(next_key) => self.keys().filter(|key| *key >= next_key).collect(),
+            Some(next_key) => keys.filter(|key| *key >= next_key).collect(),
             None => BTreeSet::new(),
         };
         Rewrite {

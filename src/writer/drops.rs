@@ -259,7 +259,7 @@ impl WriterThread {
         self.publish_drops();
         self.discard_caches(&names);
         lock(&self.disk).delete_rows(&numbers);
-        self.compaction.reconsider();
+        self.reclaim_dropped();
         Ok(())
     }
 

@@ -1,7 +1,7 @@
 //! Calls that must not make other writes wait in proportion to the store.
 
-use consilience::model::{Change, EPISODES_MAX, EpisodeId, PatternId};
-use consilience::writer::Writer;
+use consilience::model::{Change, PatternId};
+use consilience::writer::{SpaceReplica, Writer};
 
 use crate::log::{CountingLog, cite, space};
 use crate::{allocated, assert_growth, exclusive};
@@ -18,19 +18,16 @@ fn store_with(patterns: usize) -> (CountingLog, Writer) {
 #[test]
 fn a_rejected_batch_costs_the_same_in_a_large_space() {
     let _guard = exclusive();
-    let episodes = (0..EPISODES_MAX).map(|number| EpisodeId::new(&number.to_string()).unwrap());
-    let full = PatternId::new("full").unwrap();
-    let filling = Change::Cite(full.clone(), episodes.collect());
-    let overflow = Change::Cite(full, [EpisodeId::new("one too many").unwrap()].into());
-
     assert_growth(300, 2, |patterns| {
         let (_log, writer) = store_with(patterns);
-        writer.write(&space(0), vec![(filling.clone(), 1)]).unwrap();
-        let batch = vec![cite(0, 1), cite(patterns, 0), (overflow.clone(), 1)];
-        let reject = || drop(writer.write(&space(0), batch.clone()).unwrap_err());
-        // The first attempt decodes the full pattern.
-        reject();
-        allocated(reject)
+        // A lost pattern cannot be removed.
+        let lost = PatternId::new("p1").unwrap();
+        let removal = Change::Remove(lost.clone());
+        let lose = move |replica: &mut SpaceReplica| replica.lose(replica.key(&lost));
+        writer.run(&space(0), lose).unwrap();
+
+        let batch = vec![cite(0, 1), cite(patterns, 0), (removal, 1)];
+        allocated(|| drop(writer.write(&space(0), batch).unwrap_err()))
     });
 }
 

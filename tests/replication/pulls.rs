@@ -1,8 +1,8 @@
 //! Edge cases of the sync protocol: concurrent writes, interrupted catch-ups, forks and backups.
 
-use consilience::model::{Change, Content, Dot, Embedding, Hash4};
+use consilience::model::{Change, Content, Dot, Embedding, Hash4, ReplicaId};
 use consilience::replica::{
-    Client, Memory, Next, Outcome, Replica, Request, Response, Server, State,
+    Client, Memory, Next, Outcome, Replica, Request, Response, Server, State, Storage,
 };
 
 use crate::support::{ask, copy, episodes, observe, pattern, replica, resume};
@@ -266,4 +266,71 @@ fn a_catch_up_that_begins_during_a_rewrite_finishes_without_restarting() {
             assert_eq!(local.state(&key).unwrap(), peer.state(&key).unwrap());
         }
     }
+}
+
+#[test]
+fn a_crash_while_a_rewrite_deletes_its_files_brings_no_removed_pattern_back() {
+    let cite = |episode| Change::Cite(pattern("p"), episodes(&[episode]));
+    let [mut local, mut peer] = [1, 2].map(replica);
+    let mut stale = replica(3);
+    let events = stale.write(&cite("removed by the merge"), 1).unwrap();
+    peer.pull_from(&mut stale).unwrap();
+    peer.write(&Change::Remove(pattern("p")), 1).unwrap();
+    peer.write(&cite("removed later"), 1).unwrap();
+    peer.truncate(u64::MAX).unwrap();
+
+    // The entry that the merge removes arrives after the state has been fetched.
+    let (mut client, mut server) = (Client::default(), Server::default());
+    let mut next = client.pull(&local).unwrap();
+    while !matches!(next, Next::Done(_)) {
+        let response = ask(&mut server, &mut peer, next);
+        if matches!(response, Response::Finished { .. }) {
+            local.apply(&events[0]).unwrap();
+        }
+        next = client.receive(&mut local, response).unwrap();
+    }
+    local.merge_all().unwrap();
+    local.write(&Change::Remove(pattern("p")), 1).unwrap();
+
+    let mut rewrite = local.cut_log().unwrap();
+    let cut = rewrite.cut();
+    local.select_until(&mut rewrite, cut).unwrap();
+    while local.rewrite_next(&mut rewrite).unwrap() {}
+    for until in 0..=cut {
+        let mut storage = local.storage().clone();
+        storage.truncate(until).unwrap();
+        storage.set_index(None);
+        let mut replayed = Replica::open("space", ReplicaId(1), storage, Box::new(|| 4)).unwrap();
+        replayed.merge_all().unwrap();
+        assert!(replayed.is_empty(), "after {until} records");
+    }
+}
+
+#[test]
+fn a_resumed_rewrite_keeps_what_a_fetched_state_shares_with_a_removed_pattern() {
+    let mut peer = with_patterns(1, 1);
+    let mut local = copy(&peer, 2);
+    let cite = Change::Cite(pattern("0"), episodes(&["new"]));
+    peer.write(&cite, 1).unwrap();
+    peer.truncate(u64::MAX).unwrap();
+
+    let mut rewrite = local.cut_log().unwrap();
+    while local.rewrite_next(&mut rewrite).unwrap() {}
+    let (mut client, mut server) = (Client::default(), Server::default());
+    let mut next = client.pull(&local).unwrap();
+    while local.can_truncate(u64::MAX) {
+        let response = ask(&mut server, &mut peer, next);
+        next = client.receive(&mut local, response).unwrap();
+    }
+    drop(client);
+    local.write(&Change::Remove(pattern("0")), 1).unwrap();
+
+    let cut = rewrite.cut();
+    let mut resumed = local.resume_rewrite(cut, rewrite.next_key());
+    local.truncate_during(&mut resumed, cut).unwrap();
+    let has_embedding = |position| {
+        let (record, _) = local.storage().read(position).unwrap();
+        !record.contents().is_empty()
+    };
+    assert!((cut..local.storage().log_end()).any(has_embedding));
 }

@@ -273,20 +273,18 @@ fn a_few_large_patterns_among_many_small_ones_cause_no_needless_pass() {
 
 #[test]
 fn a_peer_that_is_slightly_behind_can_still_pull_after_a_pass() {
-    let node = nearly_due();
-    let live = node.compacted_size();
-    for version in 0..200 {
-        let versions = |replica: &mut SpaceReplica| Ok(replica.versions().clone());
-        let behind = node.writer.run(&space(0), versions).unwrap();
-        node.write(0, texts(1000..1001, version, 1000));
-
-        // The pass that this write may have started must keep it.
-        let events = move |replica: &mut SpaceReplica| replica.events_since(&behind);
-        node.shrinks_to(2 * live + 3 * FILE);
-        let events = node.writer.run(&space(0), events).unwrap();
-        assert!(events.is_some(), "write {version} is gone");
+    let node = Node::open(SmallDisk::default());
+    for first in (0..100).step_by(4) {
+        node.write(0, embeddings(first..first + 4));
     }
-    assert!(node.disk.start() > 0, "nothing was compacted");
+    // This fills a file. The next writes begin a new one, and the removals make a pass due.
+    node.write(2, [text(0, 0, 20_000)]);
+    node.write(1, texts(0..5, 0, 100));
+    node.write(0, removals(0..100));
+    node.shrinks_to(4 * FILE);
+
+    let events = |replica: &mut SpaceReplica| replica.events_since(&Versions::new());
+    assert!(node.writer.run(&space(1), events).unwrap().is_some());
 }
 
 #[test]
@@ -359,6 +357,8 @@ fn a_pass_resumes_by_itself_after_an_error() {
 
     node.disk.state().writes_until_error = Some(100);
     node.writer.compact().unwrap_err();
+    // The background fails once too.
+    node.disk.state().writes_until_error = Some(10);
     node.shrinks_to(live * 11 / 10);
     assert!(node.disk.state().written - before < live * 11 / 10);
     assert_eq!(node.state(), expected);

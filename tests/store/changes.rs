@@ -308,7 +308,7 @@ fn snapshots_terminate_while_the_log_id_changes() {
 #[test]
 fn every_kind_of_read_shows_a_write_that_was_made_during_a_merge() {
     let source = Store::in_memory().unwrap();
-    let notes = (0..3000).map(|number| Observation::new(format!("p{number}")).episodes(["e"]));
+    let notes = (0..6000).map(|number| Observation::new(format!("p{number}")).episodes(["e"]));
     source.space("s").unwrap().observe_all(notes).unwrap();
     let mut dump = Vec::new();
     source.dump(&mut dump).unwrap();
@@ -328,6 +328,8 @@ fn every_kind_of_read_shows_a_write_that_was_made_during_a_merge() {
         let store = Store::in_memory().unwrap();
         let space = store.space("s").unwrap();
         let cursor = space.cursor().unwrap();
+        // This builds the search index, which afterwards only follows the changes.
+        assert!(!read(&space, "own", cursor));
         thread::scope(|scope| {
             let loading = scope.spawn(|| store.load(&mut dump.as_slice(), None).unwrap());
             // The first patterns appear when the merge begins.

@@ -11,7 +11,7 @@ use itertools::Itertools;
 use serde_json::Value;
 
 use crate::sync::cluster::contains;
-use crate::{SERVE, Served, command_of, json, location_of, until};
+use crate::{SERVE, Served, command_of, json, location_of, signal, until};
 
 /// A store, and the version of the command that uses it.
 struct Node {
@@ -301,11 +301,17 @@ fn versions_take_turns_with_one_store() {
         first.ok(&format!("cite large {}", (0..MANY).format(" ")));
 
         // Each version does each step once, after the other has read the store and its indexes.
-        let steps = ["write", "load", "remove", "compact", "erase", "crash"];
+        let steps = [
+            "write", "load", "remove", "compact", "erase", "serve", "crash",
+        ];
         for (turn, step) in steps.iter().flat_map(|step| [*step; 2]).enumerate() {
             println!("turn {turn}: {step}");
             let (writer, reader) = (versions[turn % 2], versions[1 - turn % 2]);
-            let holder = (step == "crash").then(|| writer.serve());
+            let holder = matches!(step, "serve" | "crash").then(|| writer.serve());
+            if holder.is_some() {
+                // The following writes go to sled, and not to the checkpoint of the index.
+                writer.ok("verify");
+            }
             writer.ok(&format!(
                 "observe turn-{turn:02} shared --label zebra --text secret{turn:02} --embedding 1,0"
             ));
@@ -325,8 +331,13 @@ fn versions_take_turns_with_one_store() {
                 }
                 _ => {}
             }
-            if let Some(holder) = holder {
-                holder.kill();
+            if let Some(mut holder) = holder {
+                signal(
+                    &holder.process,
+                    if step == "crash" { "-KILL" } else { "-TERM" },
+                );
+                holder.process.wait().unwrap();
+                reader.ok("verify");
             }
 
             let large = json(&reader.ok("--json get large"));

@@ -49,6 +49,11 @@ impl Disk {
         Ok(())
     }
 
+    /// The bytes at the start of each file that describe all spaces and drops.
+    pub fn start_records_size(&self) -> u64 {
+        self.start_records_size
+    }
+
     pub(super) fn should_rotate(&self) -> bool {
         self.log.is_file_full()
             && self.log.file_size() > FILE_PER_START_RECORDS * self.start_records_size

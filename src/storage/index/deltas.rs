@@ -16,14 +16,13 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, RwLock, Weak};
 
 use itertools::Itertools;
 
 use super::rows::{Kind, damaged, decode_pattern, encode_pattern};
 use super::{Batch, Index, Visit, scan_with_changes};
-use crate::model::Digest;
-use crate::model::codec::{digest, read, split_value};
+use crate::model::codec::{read, split_value};
 use crate::replica::{Delta, Stored};
 use crate::storage::sharing::lock;
 
@@ -42,7 +41,11 @@ const ROW_OVERHEAD: usize = 32;
 pub type Deltas = BTreeMap<Arc<[u8]>, Vec<u8>>;
 
 /// An index that accepts deltas for pattern rows. Any thread may read, but only one may write.
-pub struct DeltaIndex(Mutex<State>);
+pub struct DeltaIndex {
+    state: Mutex<State>,
+    /// Keeps a base from being replaced while it is read together with its chain.
+    replacing: RwLock<()>,
+}
 
 struct State {
     below: Arc<Below>,
@@ -58,8 +61,6 @@ struct Below(Arc<dyn Index>);
 
 #[derive(Clone, Copy)]
 struct Chain {
-    /// The hash of the base, by which a reader notices that the base has been replaced.
-    base: Digest,
     /// The bytes that can be appended before the chain is folded.
     room: usize,
     /// The number of the last row, or zero if there is none yet.
@@ -69,7 +70,6 @@ struct Chain {
 impl Chain {
     fn new(base: &[u8]) -> Self {
         Self {
-            base: digest(base),
             room: base.len(),
             last: 0,
         }
@@ -78,7 +78,6 @@ impl Chain {
     /// Returns the chain with one more row, or `None` if it should be folded instead.
     fn extended(self, deltas: &[u8]) -> Option<Self> {
         Some(Self {
-            base: self.base,
             room: self.room.checked_sub(ROW_OVERHEAD + deltas.len())?,
             last: self.last.checked_add(1)?,
         })
@@ -166,15 +165,7 @@ fn load_chains(index: &dyn Index) -> io::Result<BTreeMap<Arc<[u8]>, Chain>> {
             continue;
         };
         let room = base.len().saturating_sub(bytes);
-        let chain = Chain::new(&base);
-        chains.insert(
-            key,
-            Chain {
-                room,
-                last,
-                ..chain
-            },
-        );
+        chains.insert(key, Chain { room, last });
     }
     if !orphans.is_empty() {
         index.apply(&orphans)?;
@@ -185,48 +176,46 @@ fn load_chains(index: &dyn Index) -> io::Result<BTreeMap<Arc<[u8]>, Chain>> {
 impl DeltaIndex {
     /// Reads the chains in `below`, which takes time in proportion to their patterns.
     pub fn open(below: Arc<dyn Index>) -> io::Result<Self> {
-        Ok(Self(Mutex::new(State {
+        let state = State {
             chains: load_chains(&*below)?,
             is_marked: below.get(HAS_DELTAS)?.is_some(),
             below: Arc::new(Below(below)),
             former: Weak::new(),
-        })))
+        };
+        Ok(Self {
+            state: Mutex::new(state),
+            replacing: RwLock::default(),
+        })
     }
 
     /// Switches to an index that has the same rows as the one below.
     pub fn replace_below(&self, below: Arc<dyn Index>) {
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         state.former = Arc::downgrade(&state.below);
         state.below = Arc::new(Below(below));
     }
 
     /// Whether a read that began before the last [`DeltaIndex::replace_below`] is in progress.
     pub fn uses_former(&self) -> bool {
-        lock(&self.0).former.strong_count() > 0
+        lock(&self.state).former.strong_count() > 0
     }
 
     fn below(&self) -> Arc<Below> {
-        lock(&self.0).below.clone()
+        lock(&self.state).below.clone()
     }
 
     /// Like [`Index::get`], for a caller that decodes the pattern anyway.
     pub fn get_unfolded(&self, key: &[u8]) -> io::Result<Option<Unfolded>> {
-        let state = lock(&self.0);
-        let (below, chain) = (state.below.clone(), state.chains.get(key).copied());
+        let state = lock(&self.state);
+        let (below, has_chain) = (state.below.clone(), state.chains.contains_key(key));
         drop(state);
 
-        // A chain is deleted only after its base has been replaced, so read them in this order.
+        let _reading = has_chain.then(|| self.replacing.read());
         let mut deltas = Vec::new();
-        if chain.is_some() {
+        if has_chain {
             deltas = read_chain(&*below.0, key)?;
         }
-        let Some(base) = below.0.get(key)? else {
-            return Ok(None);
-        };
-        if chain.is_some_and(|chain| digest(&base) != chain.base) {
-            deltas.clear();
-        }
-        Ok(Some(Unfolded { base, deltas }))
+        Ok(below.0.get(key)?.map(|base| Unfolded { base, deltas }))
     }
 
     /// Applies `batch`, and then `deltas`.
@@ -250,7 +239,7 @@ impl DeltaIndex {
             }
         }
 
-        let state = lock(&self.0);
+        let state = lock(&self.state);
         let replaced = batch.keys().filter(|key| state.chains.contains_key(*key));
         let replaced: Vec<_> = replaced.cloned().collect();
         let needs_mark = !state.is_marked && !extended.is_empty();
@@ -262,9 +251,11 @@ impl DeltaIndex {
         if needs_mark {
             below.apply(&Batch::from([(HAS_DELTAS.into(), Some([].into()))]))?;
         }
+        let replacing = (!replaced.is_empty()).then(|| self.replacing.write());
         below.apply(&batch)?;
+        drop(replacing);
 
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         state.is_marked |= needs_mark;
         for key in &replaced {
             state.chains.remove(key);
@@ -275,7 +266,7 @@ impl DeltaIndex {
 
     /// Returns the chain of a pattern, which may be empty.
     fn chain_of(&self, key: &[u8]) -> io::Result<Chain> {
-        if let Some(chain) = lock(&self.0).chains.get(key) {
+        if let Some(chain) = lock(&self.state).chains.get(key) {
             return Ok(*chain);
         }
         let base = self.below().0.get(key)?.ok_or_else(missing_base)?;
@@ -284,7 +275,7 @@ impl DeltaIndex {
 
     /// Folds every chain into its base, so that the index below can be read without this layer.
     pub fn fold_all(&self) -> io::Result<()> {
-        let keys: Vec<_> = lock(&self.0).chains.keys().cloned().collect();
+        let keys: Vec<_> = lock(&self.state).chains.keys().cloned().collect();
         for key in keys {
             let row = self.get(&key)?.ok_or_else(missing_base)?;
             self.commit(Batch::from([(key, Some(row.into()))]), Deltas::new())?;
@@ -309,7 +300,7 @@ impl Index for DeltaIndex {
 
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
         let bounds = (Bound::Included(from.max(prefix)), Bound::Unbounded);
-        let state = lock(&self.0);
+        let state = lock(&self.state);
         let keys = state.chains.range::<[u8], _>(bounds).map(|(key, _)| key);
         let keys = keys.take_while(|key| key.starts_with(prefix));
         let keys: Vec<_> = keys.cloned().collect();
@@ -345,7 +336,7 @@ impl Index for DeltaIndex {
 
     fn clear(&self) -> io::Result<()> {
         self.below().0.clear()?;
-        let mut state = lock(&self.0);
+        let mut state = lock(&self.state);
         state.chains.clear();
         state.is_marked = false;
         Ok(())

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use tracing::Span;
 
-use super::state::Origin;
+use super::state::{Origin, Retry};
 use crate::replica::Position;
 use crate::storage::lock;
 use crate::writer::error::{ErrorReason, Result};
@@ -40,10 +40,10 @@ impl WriterThread {
             Duration::MAX
         } else if self.is_in_maintenance() {
             CHECK_DELAY
-        } else if self.compaction.pass.is_some() && !schedule.is_backing_off() {
-            Duration::ZERO
+        } else if self.compaction.pass.is_some() {
+            schedule.backoff_left()
         } else if schedule.is_outdated || schedule.checked_end != self.log_end() {
-            schedule.time_left()
+            schedule.time_left().max(schedule.backoff_left())
         } else {
             Duration::MAX
         }
@@ -52,22 +52,48 @@ impl WriterThread {
     /// Starts a pass if one is due, and runs the steps that it needs to stay ahead. Call it after a
     /// commit. `is_idle` says that no job was waiting.
     pub fn compact_in_background(&mut self, is_idle: bool) {
-        let schedule = &self.compaction.schedule;
-        if self.failure.is_some() || schedule.is_backing_off() {
-            return;
+        let end = self.log_end();
+        let appended = end.saturating_sub(self.compaction.schedule.paced_end);
+        if self.failure.is_none() && self.compaction.schedule.backoff_left().is_zero() {
+            // A request runs the steps of its pass, unless writes outpace it.
+            let is_requested = self.is_in_maintenance();
+            let schedule = &self.compaction.schedule;
+            let has_grown = end >= schedule.checked_end + self.step_bytes();
+            if !is_requested && (has_grown || schedule.time_left().is_zero()) {
+                self.run_and_commit(Self::start_if_due);
+            }
+            if is_idle && !is_requested {
+                self.step_in_background();
+            } else {
+                self.keep_pace(appended);
+            }
         }
+        self.compaction.schedule.paced_end = self.log_end();
+    }
 
-        // A request runs the steps of its pass, unless writes outpace it.
-        let is_requested = self.is_in_maintenance();
-        let has_grown = self.log_end() >= schedule.checked_end + self.step_bytes();
-        if !is_requested && (has_grown || schedule.time_left().is_zero()) {
-            self.run_and_commit(Self::start_if_due);
+    /// Runs steps while the pass is behind. The next write waits for them, so they are limited in
+    /// proportion to what the last commit has `appended`, however far behind the pass is.
+    fn keep_pace(&mut self, appended: u64) {
+        let mut work = 0;
+        while work <= 2 * PACE * appended && self.is_pass_behind() {
+            let start = self.log_end();
+            if !self.step_in_background() {
+                return;
+            }
+            work += match self.log_end() - start {
+                // The step has advanced a merge, or deleted a file.
+                0 => self.step_bytes(),
+                copied => copied,
+            };
         }
+    }
 
-        let mut has_time = is_idle && !is_requested;
-        while (has_time || self.is_pass_behind()) && self.step_in_background() {
-            has_time = false;
-        }
+    /// Has the size of the log checked after a space was dropped. Of the records so far, a pass
+    /// then keeps only the current file.
+    pub fn reclaim_dropped(&mut self) {
+        let history_start = self.log_end().saturating_sub(self.file_bytes());
+        self.compaction.schedule.history_start = history_start;
+        self.compaction.schedule.reconsider();
     }
 
     /// Works off the backlog that short-lived processes have left.
@@ -115,14 +141,14 @@ impl WriterThread {
             Ok(()) => {
                 self.notify(Vec::new(), &Ok(()));
                 if self.log_end() > end {
-                    self.compaction.schedule.retry_delay = None;
+                    self.compaction.schedule.retry = None;
                 }
                 return true;
             }
             Err(error) => error,
         };
 
-        let last_delay = self.compaction.schedule.retry_delay;
+        let last_delay = self.compaction.schedule.retry.map(|retry| retry.delay);
         let mut delay = CHECK_DELAY;
         let has_written = lock(&self.disk).ensure_writable().is_err();
         if error.reason() != Some(ErrorReason::DiskFull) || has_written {
@@ -134,8 +160,8 @@ impl WriterThread {
         }
 
         let schedule = &mut self.compaction.schedule;
-        schedule.retry_delay = Some(delay);
-        schedule.next_check = Instant::now() + delay;
+        let at = Instant::now() + delay;
+        schedule.retry = Some(Retry { at, delay });
         schedule.reconsider();
         false
     }
@@ -144,7 +170,12 @@ impl WriterThread {
     fn start_if_due(&mut self) -> Result<()> {
         let (size, end) = {
             let disk = lock(&self.disk);
-            (disk.log().size(), disk.log().end())
+            // The files that a pass leaves describe all spaces and drops again.
+            let size = disk
+                .log()
+                .size()
+                .saturating_sub(2 * disk.start_records_size());
+            (size, disk.log().end())
         };
         let schedule = &mut self.compaction.schedule;
         schedule.checked_end = end;
@@ -162,8 +193,8 @@ impl WriterThread {
         }
 
         // Keep the newest history, so that a peer that is seconds behind can still pull.
-        let history = slack * 3 / 4;
-        let cut = lock(&self.disk).log().next_file_start(end - history);
+        let history_start = (end - slack * 3 / 4).max(self.compaction.schedule.history_start);
+        let cut = lock(&self.disk).log().next_file_start(history_start);
         if !self.make_way(cut.unwrap_or(end), end - slack)? {
             self.compaction.schedule.reconsider();
             return Ok(());

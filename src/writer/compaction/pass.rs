@@ -7,7 +7,8 @@
 //!
 //! If the disk has no room for the rest of the copy, the pass takes the files one by one: it copies
 //! the patterns that the oldest file refers to, and deletes that file. It never begins to copy what
-//! does not fit.
+//! does not fit. Those patterns are not in key order, so if such a pass is interrupted, it copies
+//! some of them again.
 
 use tracing::Span;
 

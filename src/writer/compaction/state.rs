@@ -36,11 +36,6 @@ impl Compaction {
     pub fn forget_cursor(&mut self) {
         self.cursor = None;
     }
-
-    /// Has the size of the log checked again, although nothing may have been appended.
-    pub fn reconsider(&mut self) {
-        self.schedule.reconsider();
-    }
 }
 
 /// A pass in progress: see `pass.rs`.
@@ -119,8 +114,19 @@ pub(super) struct Schedule {
     /// Whether the result of that check may be outdated, although nothing was appended.
     pub(super) is_outdated: bool,
     pub(super) next_check: Instant,
-    /// The delay after the last failure, unless a step has succeeded since.
-    pub(super) retry_delay: Option<Duration>,
+    /// The last failure, unless a step has copied something since.
+    pub(super) retry: Option<Retry>,
+    /// The end of the log after the last steps that followed a commit.
+    pub(super) paced_end: Position,
+    /// A pass keeps no older records as history, because they include those of a dropped space.
+    pub(super) history_start: Position,
+}
+
+/// When to try again after a failure.
+#[derive(Clone, Copy)]
+pub(super) struct Retry {
+    pub(super) at: Instant,
+    pub(super) delay: Duration,
 }
 
 impl Default for Schedule {
@@ -129,7 +135,9 @@ impl Default for Schedule {
             checked_end: 0,
             is_outdated: true,
             next_check: Instant::now(),
-            retry_delay: None,
+            retry: None,
+            paced_end: 0,
+            history_start: 0,
         }
     }
 }
@@ -143,7 +151,11 @@ impl Schedule {
         self.next_check.saturating_duration_since(Instant::now())
     }
 
-    pub fn is_backing_off(&self) -> bool {
-        self.retry_delay.is_some() && !self.time_left().is_zero()
+    /// Time until compaction may go on after a failure.
+    pub fn backoff_left(&self) -> Duration {
+        match self.retry {
+            Some(retry) => retry.at.saturating_duration_since(Instant::now()),
+            None => Duration::ZERO,
+        }
     }
 }

@@ -31,7 +31,11 @@ fn the_trash_survives_a_clock_that_is_a_year_ahead() {
     let served = Served::run(a_year_ahead(&store).args(SERVE), Stdio::null());
     until("a sweep has begun", || store.join("clock").exists());
     // This waits for the sweep, and runs another one.
-    ok(&store, &["erase", "safe"]);
+    let erased = a_year_ahead(&store)
+        .args(["erase", "safe"])
+        .output()
+        .unwrap();
+    assert!(erased.status.success(), "{erased:?}");
     served.kill();
 
     ok(&store, &["removed", "Anna", "--bring-back", "--yes"]);

@@ -67,10 +67,6 @@ impl IndexedEntries {
         &self.entries
     }
 
-    pub fn into_entries(self) -> Entries {
-        self.entries
-    }
-
     /// Estimates the memory of the entries and their indexes in bytes.
     pub fn memory_size(&self) -> usize {
         let Citations { pairs, bytes, .. } = &self.citations;

@@ -23,8 +23,8 @@ fn a_rejected_batch_costs_the_same_in_a_large_space() {
         // A lost pattern cannot be removed.
         let lost = PatternId::new("p1").unwrap();
         let removal = Change::Remove(lost.clone());
-        let lose = move |replica: &mut SpaceReplica| replica.lose(replica.key(&lost));
-        writer.run(&space(0), lose).unwrap();
+        let damage = move |replica: &mut SpaceReplica| replica.lose(replica.key(&lost));
+        writer.run(&space(0), damage).unwrap();
 
         let batch = vec![cite(0, 1), cite(patterns, 0), (removal, 1)];
         allocated(|| drop(writer.write(&space(0), batch).unwrap_err()))

@@ -337,7 +337,12 @@ fn versions_take_turns_with_one_store() {
                     if step == "crash" { "-KILL" } else { "-TERM" },
                 );
                 holder.process.wait().unwrap();
-                reader.ok("verify");
+                if step == "serve" {
+                    // Without the checkpoint, the reader has to use the rows in sled.
+                    fs::remove_file(writer.store.join("index/table")).unwrap();
+                } else {
+                    reader.ok("verify");
+                }
             }
 
             let large = json(&reader.ok("--json get large"));

@@ -22,7 +22,6 @@ pub use self::filter::Filter;
 pub use self::filter::selection::Selection;
 use self::index::SearchIndex;
 use self::index::background::Background;
-pub use self::index::files::cache_directory;
 use self::index::indexes::Indexes;
 pub use self::over_fetch::over_fetch;
 pub use self::text::excerpt::excerpt;
@@ -73,8 +72,8 @@ impl Search {
     }
 
     /// See [`Indexes::clear`].
-    pub fn clear(&self) {
-        self.indexes.clear();
+    pub fn clear(&self, is_erased: impl Fn(&SpaceName) -> bool) {
+        self.indexes.clear(is_erased);
     }
 
     /// See [`Indexes::search`].

@@ -21,13 +21,13 @@ pub use drops::DroppedSpace;
 pub use format::{FormatScan, has_write_before_format};
 #[cfg(feature = "internals")]
 pub use index::Batch;
-pub use index::buffered::BufferedIndex;
 pub use index::checkpoint::Checkpoint;
-pub use index::interim::InterimIndex;
+pub use index::directory::{cache_directory, limit_search_indexes, search_index_path};
+pub use index::memtable::Memtable;
 pub use index::rows::RewriteCursor;
 pub use index::sled::SledIndex;
 pub use index::sorted::{SortedFile, SortedWriter, key_prefix};
-pub use index::{Index, MemoryIndex, Visit, copy_rows};
+pub use index::{Index, MemoryIndex, Visit};
 #[cfg(feature = "internals")]
 pub use log::Log;
 pub use log::files::{DROPS_FORMAT, FILE_MAX, Files, LogDirectory, TemporaryFiles};

@@ -575,11 +575,7 @@ fn compacting_deletes_an_index_that_could_not_be_opened() {
         .unwrap();
     drop(store);
 
-    let has_secret = || {
-        let files = fs::read_dir(&index).into_iter().flatten();
-        let mut files = files.filter_map(|file| fs::read(file.unwrap().path()).ok());
-        files.any(|bytes| bytes.windows(10).any(|part| part == b"the-secret"))
-    };
+    let has_secret = || drops::contains(&index, "the-secret");
     let _locked = consilience::storage::SledIndex::open(&index).unwrap();
     assert!(has_secret());
 

@@ -138,10 +138,10 @@ impl Files {
     fn carry_out(&self, review: &Review) -> Result<()> {
         review.carry_out(&mut &self.writer, |writer, cleanup| {
             match cleanup {
-                Cleanup::PurgeDerived => writer.purge_derived_files()?,
+                Cleanup::PurgeDerived => writer.purge_derived_files(review.erased_spaces())?,
                 Cleanup::RewriteLog => writer.compact_for_erasure(review.erased_spaces())?,
             }
-            self.search.clear();
+            self.search.clear(review.erased_spaces());
             Ok(())
         })
     }

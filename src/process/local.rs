@@ -208,7 +208,7 @@ impl Local {
     /// Compacts the log, and deletes the search indexes, which may contain removed terms.
     pub fn compact(&self) -> Result<()> {
         self.writer.compact()?;
-        self.search.clear();
+        self.search.clear(|_| true);
         Ok(())
     }
 

@@ -16,7 +16,7 @@ use super::storage::{
     CatchUp, Fetched, IndexChange, Lost, Merge, Position, Record, State, Storage, Stored, Theirs,
     places,
 };
-use crate::model::codec::entries_digest;
+use crate::model::codec::entries_digest_and_length;
 use crate::model::{Actor, Dot, Entries, Key};
 
 /// Patterns that [`Replica::merge_all`] merges in one batch.
@@ -47,8 +47,9 @@ impl<S: Storage + ?Sized> Replica<S> {
 
         let referenced = state.entries.contents();
         contents.retain(|digest, _| referenced.contains(digest));
-        let digest = entries_digest(&state.entries);
+        let (digest, length) = entries_digest_and_length(&state.entries);
         let fetched = Fetched {
+            length: length + state.pattern.as_str().len(),
             position,
             digest,
             contents: contents.into_iter().collect(),

@@ -86,7 +86,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     pub fn fetched_size(&self) -> TotalSize {
         let size = |fetched: &Fetched| {
             let places = fetched.contents.iter().map(|(_, place)| place);
-            pattern_size(0, places).into()
+            pattern_size(fetched.length, places).into()
         };
         self.fetched.values().map(size).sum()
     }

@@ -416,6 +416,9 @@ pub struct Fetched {
     /// differing pattern, and [`Places`] would take three times as much memory.
     #[serde(serialize_with = "to_map", deserialize_with = "from_map")]
     pub contents: Box<[(Digest, Place)]>,
+    /// The encoded length of its id and entries, or 0 if an earlier process has fetched it.
+    #[serde(skip)]
+    pub length: usize,
 }
 
 /// Serializes the list as a map, which is its format in the index.

@@ -42,9 +42,7 @@ use super::text::words::Term;
 use super::vectors::Vectors;
 use crate::model::codec::{encode, read};
 use crate::model::{Digest, PatternId};
-use crate::storage::{
-    Checkpoint, Fingerprint, Index, MemoryIndex, Reader, SortedFile, SortedWriter, Visit,
-};
+use crate::storage::{Fingerprint, Index, MemoryIndex, Reader, SortedFile, SortedWriter, Visit};
 use crate::writer::{Cursor, lock};
 
 /// Version of the index file. Increment it when the tokenizer or the encoding of any row changes,
@@ -503,7 +501,7 @@ impl SearchIndex {
 
 fn open_file(path: &Path) -> io::Result<Box<dyn Index>> {
     let file = SortedFile::open(path)?.with_cache();
-    Ok(Box::new(Checkpoint::new(file)))
+    Ok(Box::new(file))
 }
 
 fn damaged(what: impl std::fmt::Display) -> io::Error {

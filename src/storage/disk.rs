@@ -611,7 +611,7 @@ impl Disk {
         // The chains of the two indexes differ, so only whole rows carry over.
         self.check_index()?;
         self.reader.index.fold_all()?;
-        checkpoint.apply_overlay_to(&DeltaIndex::open(index)?, self.log.files())
+        checkpoint.flush_to(&DeltaIndex::open(index)?, self.log.files())
     }
 
     /// Writes a checkpoint of the index. It has no delta rows, so earlier versions can read it.
@@ -708,11 +708,6 @@ impl Disk {
     /// Whether [`Disk::check_index`] fails.
     pub fn must_rebuild(&self) -> bool {
         self.check_index().is_err()
-    }
-
-    /// Switches all readers to an index that has the same rows as the current one.
-    pub fn replace_index(&mut self, index: Arc<dyn Index>) {
-        self.reader.index.replace_below(index);
     }
 
     pub fn log(&self) -> &Log {

@@ -1,11 +1,10 @@
 //! The index interface, an ordered key-value store of small rows, and its in-memory implementation.
 //! The index can always be rebuilt from the log.
 
-pub(super) mod buffered;
 pub(super) mod checkpoint;
 pub(super) mod deltas;
-pub(super) mod interim;
-mod overlay;
+pub(super) mod directory;
+pub(super) mod memtable;
 mod packed;
 pub(super) mod rows;
 pub(super) mod sled;
@@ -115,12 +114,10 @@ fn can_coalesce(batch: &Batch) -> bool {
     })
 }
 
-/// Adds all rows of `from` to `to`, in key order.
-pub fn copy_rows(from: &dyn Index, to: &dyn Index) -> io::Result<()> {
-    from.scan(&[], &[], &mut |key, value| {
-        to.apply(&Batch::from([(key.into(), Some(value.into()))]))?;
-        Ok(true)
-    })
+/// The total length of the keys and values in a batch.
+fn batch_bytes(batch: &Batch) -> usize {
+    let values = batch.values().flatten();
+    batch.keys().chain(values).map(|bytes| bytes.len()).sum()
 }
 
 /// An in-memory index. Clones share the same rows.

@@ -52,11 +52,6 @@ impl Reader {
         fingerprint.matches(&*self.files)
     }
 
-    /// Whether any thread is still reading the index that was last replaced.
-    pub fn uses_former_index(&self) -> bool {
-        self.index.uses_former()
-    }
-
     pub fn pattern(&self, space: u16, key: &Key) -> io::Result<Option<Stored>> {
         let row = self
             .index

@@ -75,6 +75,11 @@ impl SpaceStorage {
         self.space(&mut lock(&self.disk), take).unwrap_or(false)
     }
 
+    /// Makes the space count as changed, so that older watch cursors need the log again.
+    pub fn mark_changed(&self) {
+        self.space(&mut lock(&self.disk), |space| space.is_changed = true);
+    }
+
     /// Sets the version vector, after staged events have been discarded.
     pub fn reset_versions(&self, versions: &Versions) {
         self.space(&mut lock(&self.disk), |space| {

@@ -11,7 +11,7 @@ use crate::model::codec::key;
 use crate::model::{DIMENSIONS_MAX, Key, Pattern, PatternId};
 use crate::process::Call;
 use crate::replica::erasure::{ALL_PATTERNS, Erasure, Progress};
-use crate::search::cache_directory;
+use crate::storage::cache_directory;
 use crate::writer::{EmbeddingMatrix, PastChange, Result};
 
 /// Diagnostics for a space, and its belief threshold. Returned by [`Space::inspect`]. Most
@@ -193,7 +193,7 @@ impl Inspector<'_> {
     /// you need it.
     ///
     /// The directory is neither replicated nor verified, and may be deleted at any time. It is
-    /// always deleted by [`Space::erase`] on any node, by
+    /// always deleted by [`Space::erase`] in this space on any node, by
     /// [`Maintenance::compact`](crate::Maintenance::compact), and when the space is dropped.
     ///
     /// To keep a concurrent erasure from missing a file, first open the file, then check that the

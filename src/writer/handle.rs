@@ -298,7 +298,7 @@ mod tests {
 
     use super::*;
     use crate::model::{Change, PatternId};
-    use crate::storage::{Batch, BufferedIndex, Index, MemoryIndex, TemporaryFiles, Visit};
+    use crate::storage::{Batch, Index, MemoryIndex, Memtable, TemporaryFiles, Visit};
 
     /// An index on a disk that can fail.
     #[derive(Default)]
@@ -399,10 +399,10 @@ mod tests {
     #[test]
     fn a_buffered_index_on_a_full_disk_is_rebuilt_only_once() {
         let clears = Arc::new(AtomicUsize::new(0));
-        let index = BufferedIndex::new(FullIndex {
+        let index = Memtable::new(Arc::new(FullIndex {
             rows: MemoryIndex::default(),
             clears: clears.clone(),
-        });
+        }));
         let files = Arc::new(TemporaryFiles::default());
         let index = IndexSource::Open(Arc::new(index));
         let writer = Writer::open(files, index, Identity::new().unwrap(), 0).unwrap();

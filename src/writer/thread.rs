@@ -5,7 +5,6 @@
 //! Readers, listeners and callers learn of a change only after its commit. After a failed commit,
 //! the replicas are reopened from the durable state.
 
-mod fallback;
 pub(super) mod index_source;
 pub(super) mod job;
 mod main_loop;
@@ -19,7 +18,7 @@ use std::sync::{Arc, Mutex, PoisonError, TryLockError};
 
 use itertools::Itertools;
 
-use self::index_source::IndexSource;
+use self::index_source::{IndexSource, fall_back_to_memory};
 use super::compaction::state::Compaction;
 use super::error::{Error, ErrorKind, Result, closed};
 use super::shared::{Commit, Shared, View};
@@ -28,7 +27,7 @@ use crate::model::{Author, Dot, SpaceName};
 use crate::platform::boot_id;
 use crate::replica::{CacheLimits, Replica, eviction_cutoff};
 use crate::storage::{
-    Checkpoint, Disk, Files, Index, MemoryIndex, Reader, SpaceReplica, SpaceStorage, lock,
+    Checkpoint, Disk, Files, Index, Reader, SledIndex, SpaceReplica, SpaceStorage, lock,
 };
 use crate::tombstone;
 
@@ -47,8 +46,10 @@ pub struct WriterThread {
     pub files: Arc<dyn Files>,
     pub index_source: IndexSource,
     pub index: Arc<dyn Index>,
+    /// The base of `index`, unless the store is in memory, read-only or on the fast open path.
+    pub sled: Option<Arc<SledIndex>>,
     /// The index checkpoint, while on the fast open path.
-    pub checkpoint: Option<Arc<Checkpoint>>,
+    pub checkpoint: Option<Checkpoint>,
     pub author: Author,
     pub disk: Arc<Mutex<Disk>>,
     pub replicas: BTreeMap<SpaceName, SpaceReplica>,
@@ -132,12 +133,6 @@ impl WriterThread {
             self.shared.maintenance.try_lock(),
             Err(TryLockError::WouldBlock)
         )
-    }
-
-    /// Switches to an index that has the same rows as the current one.
-    pub fn use_index(&mut self, index: Arc<dyn Index>) {
-        lock(&self.disk).replace_index(index.clone());
-        self.index = index;
     }
 
     pub fn replica(&mut self, name: &SpaceName) -> Result<&mut SpaceReplica> {
@@ -262,7 +257,7 @@ impl WriterThread {
     }
 
     /// Reopens the replicas, rebuilding the index if necessary. Falls back to an in-memory index if
-    /// the one on disk cannot be written: see `fallback.rs`.
+    /// the one on disk cannot be written: see `compaction/renewal.rs`.
     pub fn reopen(&mut self) -> Result<()> {
         if self.is_fast_path() {
             return self.open_trees();
@@ -282,7 +277,7 @@ impl WriterThread {
         if index.clear().is_err() || self.open_with(&index, &mut reader).is_err() {
             // Leave the space of a partial rebuild to the log.
             drop(index.clear());
-            index = Arc::new(MemoryIndex::default());
+            index = fall_back_to_memory(self.sled.as_ref());
             // If this fails too, the problem is not the index.
             self.open_with(&index, &mut reader)?;
             tracing::error!("cannot write the index; keeping it in memory until it can be written");

@@ -298,8 +298,9 @@ fn the_index_returns_to_disk_once_there_is_space() {
     fill(&disk.filler(), 0);
 
     let is_on_disk = || {
-        let bytes = fs::read(index.join("db")).unwrap_or_default();
-        bytes.windows(9).any(|part| part == b"the-ferry")
+        let generations = fs::read_dir(&index).into_iter().flatten().flatten();
+        let mut files = generations.flat_map(|entry| fs::read(entry.path().join("db")));
+        files.any(|bytes| bytes.windows(9).any(|part| part == b"the-ferry"))
     };
     let space = open();
     assert_eq!(space.len().unwrap(), 1);

@@ -240,7 +240,7 @@ fn sled_is_not_used_with_the_snapshot_file_of_a_clone() {
         "an index with its own snapshot is trusted"
     );
 
-    let is_snapshot = |file: &PathBuf| file.to_str().unwrap().starts_with("index/snap.");
+    let is_snapshot = |file: &PathBuf| file.to_str().unwrap().contains("snap.");
     for file in files(&desk).into_iter().filter(is_snapshot) {
         fs::remove_file(desk.join(file)).unwrap();
     }

@@ -288,9 +288,9 @@ fn a_short_lived_process_writes_little() {
     drop(open(folder.path()).create_space(&name));
 
     let index = || {
-        let files = fs::read_dir(folder.path().join("index"))
-            .unwrap()
-            .map(Result::unwrap);
+        let entries = |path| fs::read_dir(path).into_iter().flatten().map(Result::unwrap);
+        let files = entries(folder.path().join("index"));
+        let files = files.flat_map(|entry| entries(entry.path()).chain([entry]));
         let mut files: Vec<_> = files
             .map(|file| (file.path(), file.metadata().unwrap().modified().unwrap()))
             .collect();

@@ -271,6 +271,12 @@ fn a_crashed_index_holds_a_prefix_of_its_changes() {
     }
 }
 
+/// The directory of the only generation in an index directory.
+fn sled_directory(index: &Path) -> std::path::PathBuf {
+    let mut entries = std::fs::read_dir(index).unwrap();
+    entries.next().unwrap().unwrap().path()
+}
+
 /// The log restores every pattern, whatever happens to sled's files.
 #[test]
 #[ignore = "slow"]
@@ -309,7 +315,7 @@ fn sled_files_can_be_missing_empty_or_stale() {
     let mut store = open(1);
     write(&mut store, 1);
     drop(store);
-    copy_files(&index, &old);
+    copy_files(&sled_directory(&index), &old);
 
     let mut store = open(2);
     write(&mut store, 2);
@@ -325,7 +331,7 @@ fn sled_files_can_be_missing_empty_or_stale() {
     let damages: [&dyn Fn(); 4] = [
         &|| fs::remove_dir_all(&index).unwrap(),
         &|| {
-            for entry in fs::read_dir(&index)
+            for entry in fs::read_dir(sled_directory(&index))
                 .unwrap()
                 .map(|entry| entry.unwrap().path())
             {
@@ -338,7 +344,7 @@ fn sled_files_can_be_missing_empty_or_stale() {
             fs::remove_dir_all(&index).unwrap();
             copy_files(&old, &index);
         },
-        &|| fs::write(index.join("db"), vec![7; 100_000]).unwrap(),
+        &|| fs::write(sled_directory(&index).join("db"), vec![7; 100_000]).unwrap(),
     ];
 
     for (number, damage) in damages.iter().enumerate() {
@@ -472,7 +478,7 @@ fn a_bit_flip_in_sled_loses_nothing() {
 
     let mut random = Random::new(1);
     for place in 0..size("CONSILIENCE_CASES", 40, 1_000).div_ceil(20) {
-        let path = index.join("db");
+        let path = sled_directory(&index).join("db");
         let mut bytes = std::fs::read(&path).unwrap();
         // Most of the file is zeros, so choose a bit in the used part.
         let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);

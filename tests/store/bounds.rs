@@ -3,6 +3,7 @@
 //! `CONSILIENCE_LOG_HISTORIES` sets the number of random histories, and `CONSILIENCE_SEED` the first.
 
 mod disk;
+mod whole_store;
 
 use std::ops::Range;
 use std::thread::sleep;
@@ -411,4 +412,29 @@ fn an_erasure_keeps_what_other_spaces_have_fetched() {
         node.writer.run(&space(1), pull).unwrap();
         assert_eq!(node.state()[1].0, peers[1].root());
     }
+}
+
+#[test]
+fn the_log_keeps_its_bound_during_a_slow_catch_up() {
+    let node = Node::open(SmallDisk::default());
+    let mut peer = support::replica_of(SPACES[0], 2);
+    for round in 0..40 {
+        for change in embeddings(round..round + 1) {
+            peer.write(&change, 1).unwrap();
+        }
+        peer.truncate(u64::MAX).unwrap();
+        // Only the new pattern is fetched, because compaction has kept the others.
+        assert!(fetch(&node, 0, &peer) < 3000);
+        for version in 0..20 {
+            node.write(1, [text(0, 100 * round + version, 1000)]);
+        }
+    }
+
+    let peak = node.disk.state().peak;
+    assert!(peak <= bound(node.compacted_size()), "{peak}");
+    let root = peer.root();
+    let pull = move |replica: &mut SpaceReplica| replica.pull_from(&mut peer);
+    node.writer.run(&space(0), pull).unwrap();
+    assert_eq!(node.state()[0].0, root);
+    node.assert_log_is_whole();
 }

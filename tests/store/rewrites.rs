@@ -93,6 +93,29 @@ fn an_erasure_finishes_under_steady_writes_and_loses_none() {
 }
 
 #[test]
+fn an_erasure_keeps_the_caches_and_cursors_of_other_spaces() {
+    let directory = tempfile::tempdir().unwrap();
+    let store = Store::open(directory.path()).unwrap();
+    let [erased, other] = ["erased", "other"].map(|name| store.space(name).unwrap());
+    let cache = |space: &Space| space.inspect().cache_directory().unwrap();
+    let search = |space: &Space| space.query().text("version").ids().unwrap().len();
+    for space in [&erased, &other] {
+        space.observe(note(0, 0)).unwrap();
+        fs::create_dir(cache(space)).unwrap();
+        assert_eq!(search(space), 1);
+    }
+    let mut watch = other.watch(Some(other.cursor().unwrap()));
+
+    erased.erase(["note-0"], Duration::ZERO).unwrap();
+    assert!(!cache(&erased).exists() && cache(&other).exists());
+    assert!(watch.next_within(Duration::ZERO).unwrap().is_none());
+    assert_eq!([&erased, &other].map(search), [0, 1]);
+
+    store.maintenance().compact().unwrap();
+    assert!(!cache(&other).exists());
+}
+
+#[test]
 fn a_check_of_the_index_reports_nothing_under_steady_writes() {
     let directory = tempfile::tempdir().unwrap();
     let store = Store::open(directory.path()).unwrap();

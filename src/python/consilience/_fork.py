@@ -20,7 +20,8 @@ def _close_inherited() -> None:
     folders += [shared for folder in folders for shared in folder.glob("shared/*/")]
     locks = set()
     for folder in folders:
-        for path in (folder / "LOCK", folder / "index/db", *folder.glob("remotes/*/LOCK")):
+        databases = (folder / "index/db", *folder.glob("index/sled-*/db"))
+        for path in (folder / "LOCK", *databases, *folder.glob("remotes/*/LOCK")):
             try:
                 info = path.stat()
             except OSError:

@@ -10,9 +10,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use super::SearchIndex;
-use super::files::{delete_cache, delete_index, index_path};
+use super::files::{delete_cache, delete_index};
 use super::update::{Occasion, Update, end_of};
 use crate::model::SpaceName;
+use crate::storage::search_index_path;
 use crate::writer::{Cursor, ErrorKind, Result, Writer, lock};
 
 /// The search indexes of all spaces of a store.
@@ -145,13 +146,21 @@ impl Indexes {
         *lock(&slot.progress)
     }
 
-    /// Clears all indexes and deletes their files, which may contain terms of erased patterns.
+    /// Clears the indexes that may contain terms of erased patterns. Call it after the writer has
+    /// deleted the files of all indexes, because a search may have saved one again since.
     ///
-    /// Log compaction usually deletes the whole directory, but a search may have saved an index
-    /// since.
-    pub fn clear(&self) {
+    /// The open indexes of other spaces stay in use, and are saved at the next opportunity.
+    pub fn clear(&self, is_erased: impl Fn(&SpaceName) -> bool) {
         let slots = lock(&self.slots).clone();
         for (space, slot) in &slots {
+            if !is_erased(space) {
+                // Do not wait for a build, which saves its result anyway.
+                if let Ok(mut index) = slot.index.try_write() {
+                    index.unsaved.changes += index.count;
+                }
+                continue;
+            }
+
             slot.clears.fetch_add(1, Ordering::Relaxed);
             let mut index = slot.write();
             *index = SearchIndex::default();
@@ -192,7 +201,7 @@ impl Indexes {
     }
 
     fn open(&self, space: &SpaceName) -> Option<SearchIndex> {
-        let path = index_path(self.directory.as_ref()?, space);
+        let path = search_index_path(self.directory.as_ref()?, space);
         SearchIndex::open(&path, &self.writer.reader()).ok()
     }
 
@@ -287,7 +296,7 @@ mod tests {
 
         store.close();
         let name = SpaceName::new("s").unwrap();
-        assert!(index_path(&directory.path().join("index"), &name).exists());
+        assert!(search_index_path(&directory.path().join("index"), &name).exists());
     }
 
     #[test]
@@ -300,7 +309,7 @@ mod tests {
 
         let space = SpaceName::new("s").unwrap();
         let directory = directory.path().join("index");
-        let path = index_path(&directory, &space);
+        let path = search_index_path(&directory, &space);
         let indexes = Indexes::new(store.local().unwrap().writer.clone(), Some(directory));
         let prepare = |stop| indexes.prepare(&space, Occasion::Idle, &AtomicBool::new(stop));
 

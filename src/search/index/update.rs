@@ -8,12 +8,12 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use super::files::{delete_index, index_path};
+use super::files::delete_index;
 use super::runs::{Runs, Sorter};
 use super::scan::{Batch, read_all, read_by_id};
 use super::{SearchIndex, Unsaved};
 use crate::model::{PatternId, SpaceName};
-use crate::storage::SortedWriter;
+use crate::storage::{SortedWriter, search_index_path};
 use crate::writer::{Cursor, Result, Writer};
 
 /// The memory limit for unsaved rows, in bytes. Unit tests use a small one, so that they spill.
@@ -213,12 +213,12 @@ impl Update<'_> {
         directory: &Path,
         cursor: Cursor,
     ) -> io::Result<()> {
-        // The order matters. An erasure deletes the log up to its end, and then the directory. So
-        // either the fingerprint fails, or the temporary file is deleted with the directory.
+        // The order matters. An erasure deletes the log up to its end, and then the derived files.
+        // So either the fingerprint fails, or the temporary file is deleted with them.
         let file = SortedWriter::new(directory)?;
         let fingerprint = self.writer.reader().fingerprint(cursor.position())?;
 
-        let path = index_path(directory, self.space);
+        let path = search_index_path(directory, self.space);
         let report = |fraction| (self.report)(SCAN_SHARE + (1.0 - SCAN_SHARE) * fraction);
         let saved = index.save(runs, file, &path, &fingerprint, report);
 
@@ -314,7 +314,7 @@ mod tests {
         }
 
         fn path(&self) -> PathBuf {
-            index_path(&self.index_directory, &self.name)
+            search_index_path(&self.index_directory, &self.name)
         }
 
         /// Compares lookups by word and by episode with a scan of the space.

@@ -1,41 +1,40 @@
 //! The index checkpoint: all index rows in one sorted file, for short-lived processes.
 //!
 //! Opening sled takes longer than most commands, and writes to disk. The checkpoint is read block
-//! by block instead, and later log records are replayed into an in-memory overlay. Like the index,
-//! it can be deleted at any time.
+//! by block instead, and later log records are replayed into a memtable. Like the index, it can
+//! be deleted at any time.
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
-use super::overlay::Overlay;
-use super::rows::{Kind, LAST_FULL_POSITION, POSITION, damaged, position};
+use super::Index;
+use super::directory::CHECKPOINT;
+use super::memtable::Memtable;
+use super::rows::{Kind, LAST_FULL_POSITION, POSITION, position};
 use super::sorted::{SortedFile, SortedWriter};
-use super::{Batch, Index, Visit};
 use crate::platform;
 use crate::replica::Position;
 use crate::storage::binding::Binding;
 use crate::storage::log::files::Files;
 
-/// File name of the checkpoint, in the index directory.
-const NAME: &str = "table";
-
-/// A checkpoint file, with an in-memory overlay of the changes since it was written.
+/// A checkpoint file, and the changes since it was written.
 pub struct Checkpoint {
-    file: SortedFile,
-    overlay: Overlay,
+    file: Arc<SortedFile>,
+    memtable: Arc<Memtable>,
 }
 
 impl Checkpoint {
     /// Opens the checkpoint in an index directory.
     pub fn open(directory: &Path) -> io::Result<Self> {
-        SortedFile::open(&directory.join(NAME)).map(Self::new)
+        let file = Arc::new(SortedFile::open(&directory.join(CHECKPOINT))?);
+        let memtable = Arc::new(Memtable::new(file.clone()));
+        Ok(Self { file, memtable })
     }
 
-    pub fn new(file: SortedFile) -> Self {
-        Self {
-            file,
-            overlay: Overlay::default(),
-        }
+    /// The rows of the file, as an index that keeps its changes in memory.
+    pub fn index(&self) -> Arc<dyn Index> {
+        self.memtable.clone()
     }
 
     /// Writes all rows of `index` to a new checkpoint. If the index has rows that only a
@@ -64,11 +63,11 @@ impl Checkpoint {
             blocks.add(LAST_FULL_POSITION, &position)?;
         }
 
-        blocks.finish(&directory.join(NAME))
+        blocks.finish(&directory.join(CHECKPOINT))
     }
 
     pub fn delete(directory: &Path) -> io::Result<()> {
-        match platform::remove_file(&directory.join(NAME)) {
+        match platform::remove_file(&directory.join(CHECKPOINT)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
@@ -84,51 +83,19 @@ impl Checkpoint {
         self.file.blocks()
     }
 
-    /// Applies the overlay to `index`, and returns whether both now have the same rows. Does
+    /// Writes the changes to `index`, and returns whether both now have the same rows. Does
     /// nothing unless `index` was built from the same log, and is neither behind the checkpoint
-    /// file nor ahead of the overlay.
-    pub fn apply_overlay_to(&self, index: &dyn Index, files: &dyn Files) -> io::Result<bool> {
-        let covered = position(self.file.get(POSITION)?)?..=position(self.get(POSITION)?)?;
+    /// file nor ahead of the changes.
+    pub fn flush_to(&self, index: &dyn Index, files: &dyn Files) -> io::Result<bool> {
+        let covered = position(self.file.get(POSITION)?)?..=position(self.memtable.get(POSITION)?)?;
         let can_apply = position(index.get(POSITION)?)?
             .is_some_and(|at| covered.contains(&Some(at)))
             && Binding::check(index, files)?.matches();
         if can_apply {
-            index.apply(&self.overlay.changes())?;
+            self.memtable.flush_to(index)?;
         }
 
         Ok(can_apply)
-    }
-}
-
-impl Index for Checkpoint {
-    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.overlay.get(key, || self.file.get(key))
-    }
-
-    fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
-        let scan_file = |visit: &mut Visit<'_>| {
-            self.file.scan(from.max(prefix), &mut |key, value| {
-                Ok(key.starts_with(prefix) && visit(key, value)?)
-            })
-        };
-        self.overlay.scan(prefix, from, scan_file, visit)
-    }
-
-    fn apply(&self, batch: &Batch) -> io::Result<()> {
-        self.overlay.apply(batch);
-        Ok(())
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn clear(&self) -> io::Result<()> {
-        Err(damaged("the checkpoint does not match the log"))
-    }
-
-    fn is_fast_path(&self) -> bool {
-        true
     }
 }
 
@@ -136,10 +103,8 @@ impl Index for Checkpoint {
 mod tests {
     use std::fs;
 
-    use std::sync::Arc;
-
     use super::*;
-    use crate::storage::index::MemoryIndex;
+    use crate::storage::index::{Batch, MemoryIndex};
 
     fn scan_rows(index: &dyn Index, prefix: &[u8], from: &[u8]) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut rows = Vec::new();
@@ -153,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_with_its_overlay_matches_the_index() {
+    fn a_checkpoint_with_its_changes_matches_the_index() {
         let directory = tempfile::tempdir().unwrap();
         let index = MemoryIndex::default();
         let row = |number: u32, value: Option<usize>| {
@@ -171,6 +136,7 @@ mod tests {
         Checkpoint::write(directory.path(), &index).unwrap();
         let checkpoint = Checkpoint::open(directory.path()).unwrap();
         assert!(checkpoint.blocks() > 50);
+        let checkpoint = checkpoint.index();
 
         // Changed, removed and new rows.
         let changes = (0..6000)
@@ -188,7 +154,7 @@ mod tests {
             for from in (0..6000).step_by(500) {
                 let from = row(from, None).0;
                 for prefix in [&[][..], &from[..4], &from] {
-                    let actual = scan_rows(&checkpoint, prefix, &from);
+                    let actual = scan_rows(&*checkpoint, prefix, &from);
                     let expected = scan_rows(&index, prefix, &from);
                     assert!(actual == expected && !(prefix.is_empty() && expected.is_empty()));
                 }
@@ -200,7 +166,7 @@ mod tests {
     fn a_damaged_checkpoint_is_rejected() {
         let directory = tempfile::tempdir().unwrap();
         let index = MemoryIndex::default();
-        let path = directory.path().join(NAME);
+        let path = directory.path().join(CHECKPOINT);
         assert!(Checkpoint::open(directory.path()).is_err());
         index
             .apply(&Batch::from([([7; 9].into(), Some([1; 99].into()))]))
@@ -213,14 +179,14 @@ mod tests {
             fs::write(&path, &damaged).unwrap();
             assert!(
                 Checkpoint::open(directory.path())
-                    .and_then(|checkpoint| checkpoint.get(&[7; 9]))
+                    .and_then(|checkpoint| checkpoint.index().get(&[7; 9]))
                     .is_err(),
                 "{at}"
             );
             fs::write(&path, &intact[..at]).unwrap();
             assert!(
                 Checkpoint::open(directory.path())
-                    .and_then(|checkpoint| checkpoint.get(&[7; 9]))
+                    .and_then(|checkpoint| checkpoint.index().get(&[7; 9]))
                     .is_err(),
                 "{at}"
             );

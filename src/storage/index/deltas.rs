@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, RwLock, Weak};
+use std::sync::{Arc, Mutex, RwLock};
 
 use itertools::Itertools;
 
@@ -31,8 +31,8 @@ const RESERVED: [u8; 2] = [0xff; 2];
 /// The key of a delta row has this prefix, the space number and key of its pattern, and its number
 /// in the chain. It sorts after all bases, and before all other rows that a commit changes later.
 const DELTAS: &[u8] = &[Kind::Pattern as u8, RESERVED[0], RESERVED[1]];
-/// An empty row that precedes the first delta row. Earlier versions would read the bases alone. They
-/// fail to decode this row as a space, and so rebuild the index.
+/// An empty row that precedes the first delta row. Earlier versions would read the bases alone.
+/// They fail to decode this row as a space, and so rebuild the index.
 const HAS_DELTAS: &[u8] = &[Kind::Space as u8, RESERVED[0], RESERVED[1]];
 /// What a delta row costs besides its value: its key, its checksum and sled's lengths.
 const ROW_OVERHEAD: usize = 32;
@@ -42,27 +42,23 @@ pub type Deltas = BTreeMap<Arc<[u8]>, Vec<u8>>;
 
 /// An index that accepts deltas for pattern rows. Any thread may read, but only one may write.
 pub struct DeltaIndex {
+    below: Arc<dyn Index>,
     state: Mutex<State>,
     /// Keeps a base from being replaced while it is read together with its chain.
     replacing: RwLock<()>,
 }
 
 struct State {
-    below: Arc<Below>,
-    former: Weak<Below>,
     /// By the key of the base.
     chains: BTreeMap<Arc<[u8]>, Chain>,
     /// Whether the index has the row [`HAS_DELTAS`].
     is_marked: bool,
 }
 
-/// The index below. Each read in progress holds a reference.
-struct Below(Arc<dyn Index>);
-
 #[derive(Clone, Copy)]
 struct Chain {
     /// The bytes that can be appended before the chain is folded.
-    room: usize,
+    capacity: usize,
     /// The number of the last row, or zero if there is none yet.
     last: u16,
 }
@@ -70,7 +66,7 @@ struct Chain {
 impl Chain {
     fn new(base: &[u8]) -> Self {
         Self {
-            room: base.len(),
+            capacity: base.len(),
             last: 0,
         }
     }
@@ -78,7 +74,7 @@ impl Chain {
     /// Returns the chain with one more row, or `None` if it should be folded instead.
     fn extended(self, deltas: &[u8]) -> Option<Self> {
         Some(Self {
-            room: self.room.checked_sub(ROW_OVERHEAD + deltas.len())?,
+            capacity: self.capacity.checked_sub(ROW_OVERHEAD + deltas.len())?,
             last: self.last.checked_add(1)?,
         })
     }
@@ -164,8 +160,8 @@ fn load_chains(index: &dyn Index) -> io::Result<BTreeMap<Arc<[u8]>, Chain>> {
             delete_chain(index, &key, &mut orphans)?;
             continue;
         };
-        let room = base.len().saturating_sub(bytes);
-        chains.insert(key, Chain { room, last });
+        let capacity = base.len().saturating_sub(bytes);
+        chains.insert(key, Chain { capacity, last });
     }
     if !orphans.is_empty() {
         index.apply(&orphans)?;
@@ -179,49 +175,28 @@ impl DeltaIndex {
         let state = State {
             chains: load_chains(&*below)?,
             is_marked: below.get(HAS_DELTAS)?.is_some(),
-            below: Arc::new(Below(below)),
-            former: Weak::new(),
         };
         Ok(Self {
+            below,
             state: Mutex::new(state),
             replacing: RwLock::default(),
         })
     }
 
-    /// Switches to an index that has the same rows as the one below.
-    pub fn replace_below(&self, below: Arc<dyn Index>) {
-        let mut state = lock(&self.state);
-        state.former = Arc::downgrade(&state.below);
-        state.below = Arc::new(Below(below));
-    }
-
-    /// Whether a read that began before the last [`DeltaIndex::replace_below`] is in progress.
-    pub fn uses_former(&self) -> bool {
-        lock(&self.state).former.strong_count() > 0
-    }
-
-    fn below(&self) -> Arc<Below> {
-        lock(&self.state).below.clone()
-    }
-
     /// Like [`Index::get`], for a caller that decodes the pattern anyway.
     pub fn get_unfolded(&self, key: &[u8]) -> io::Result<Option<Unfolded>> {
-        let state = lock(&self.state);
-        let (below, has_chain) = (state.below.clone(), state.chains.contains_key(key));
-        drop(state);
-
+        let has_chain = lock(&self.state).chains.contains_key(key);
         let _reading = has_chain.then(|| self.replacing.read());
         let mut deltas = Vec::new();
         if has_chain {
-            deltas = read_chain(&*below.0, key)?;
+            deltas = read_chain(&*self.below, key)?;
         }
-        Ok(below.0.get(key)?.map(|base| Unfolded { base, deltas }))
+        Ok(self.below.get(key)?.map(|base| Unfolded { base, deltas }))
     }
 
     /// Applies `batch`, and then `deltas`.
     pub fn commit(&self, mut batch: Batch, deltas: Deltas) -> io::Result<()> {
-        let below = self.below();
-        let below = &*below.0;
+        let below = &*self.below;
 
         let mut extended = Vec::new();
         for (key, deltas) in deltas {
@@ -269,7 +244,7 @@ impl DeltaIndex {
         if let Some(chain) = lock(&self.state).chains.get(key) {
             return Ok(*chain);
         }
-        let base = self.below().0.get(key)?.ok_or_else(missing_base)?;
+        let base = self.below.get(key)?.ok_or_else(missing_base)?;
         Ok(Chain::new(&base))
     }
 
@@ -304,7 +279,6 @@ impl Index for DeltaIndex {
         let keys = state.chains.range::<[u8], _>(bounds).map(|(key, _)| key);
         let keys = keys.take_while(|key| key.starts_with(prefix));
         let keys: Vec<_> = keys.cloned().collect();
-        let below = state.below.clone();
         drop(state);
 
         let folded = keys.into_iter().map(|key| {
@@ -312,7 +286,7 @@ impl Index for DeltaIndex {
             row.map(|row| (key, row.map(Into::into)))
         });
         let scan_bases = |visit: &mut Visit<'_>| {
-            below.0.scan(prefix, from, &mut |key, row| {
+            self.below.scan(prefix, from, &mut |key, row| {
                 Ok(is_own_row(key) || visit(key, row)?)
             })
         };
@@ -327,15 +301,15 @@ impl Index for DeltaIndex {
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.below().0.sync()
+        self.below.sync()
     }
 
     fn check(&self) -> io::Result<()> {
-        self.below().0.check()
+        self.below.check()
     }
 
     fn clear(&self) -> io::Result<()> {
-        self.below().0.clear()?;
+        self.below.clear()?;
         let mut state = lock(&self.state);
         state.chains.clear();
         state.is_marked = false;
@@ -343,6 +317,6 @@ impl Index for DeltaIndex {
     }
 
     fn is_fast_path(&self) -> bool {
-        self.below().0.is_fast_path()
+        self.below.is_fast_path()
     }
 }

@@ -1,4 +1,4 @@
-//! A compact, sorted set of index updates with short keys, for the write-back buffer.
+//! A compact, sorted set of index updates with short keys, for the memtable.
 //!
 //! Keys are stored inline and values share one allocation. With an allocation for each, a buffer of
 //! this size would miss the CPU cache on every comparison, and fragment the heap.

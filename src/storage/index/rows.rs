@@ -67,7 +67,7 @@ pub const LAST_FULL_POSITION: &[u8] = &[Kind::LastFullPosition as u8, 0, 0];
 /// versions skip them.
 pub const SEALED_CHECKSUMS: &[u8] = &[0];
 pub const ACTIVE_CHECKSUM: &[u8] = &[0, 0];
-/// The hash of sled's snapshot file: see `sled.rs`.
+/// The hash of sled's snapshot file: see `sled/table.rs`.
 pub const SLED_SNAPSHOT: &[u8] = &[0, 1];
 /// The dropped spaces and retired space numbers: see `storage/drops.rs`.
 pub const DROPS: &[u8] = &[0, 2];

@@ -3,354 +3,339 @@
 //! sled loses data on power loss, and panics on some damaged files. Both are tolerable here: every
 //! row carries a checksum, panics are caught, and a database that fails to open is deleted and
 //! rebuilt from the log.
+//!
+//! sled's file keeps the bytes of removed rows, hardly ever shrinks, and cannot be moved while it is
+//! open. So the index has **generations**, each a database in a numbered directory. A **renewal**
+//! fills the next generation while the current one stays in use (`successor.rs`), marks it as
+//! complete, and deletes the old one. A process opens the newest complete generation, so a crash at
+//! any step leaves a valid index.
+//!
+//! While the disk cannot hold a generation, the rows are in memory. A renewal brings them back.
 
 mod database;
+mod generation;
 mod parts;
+mod successor;
 mod table;
+#[cfg(test)]
+mod tests;
 
-use std::fs::{self, File};
-use std::io;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::process;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
 use std::thread::sleep;
 use std::time::Duration;
+use std::{io, mem, process};
 
-use self::database::Database;
-use self::table::Table;
-use super::{Batch, Index, Visit};
-use crate::platform::{self, Lock, LockFile};
-use crate::storage::sharing::copy_error;
+use self::generation::Generation;
+use self::successor::Successor;
+use super::checkpoint::Checkpoint;
+use super::directory::{self, generation_of, generation_path, is_temporary};
+use super::{Batch, Index, MemoryIndex, Visit};
+use crate::storage::sharing::lock;
 
-/// The index is synced after this many bytes of batches, so that a crash costs a replay of the log
-/// tail rather than a full rebuild.
-const UNSYNCED_MAX: usize = 2 * 1024 * 1024;
-/// sled's segment size in bytes. Kept small because sled pads its current segment on every open.
-const SEGMENT_SIZE: usize = 512 * 1024;
-/// Cache capacity, in on-disk bytes: the rows of about 100,000 short patterns. They take two to
-/// four times as much in memory.
-const CACHE_BYTES: u64 = 16 * 1024 * 1024;
-/// After sled is closed, its files stay locked for up to about 100 ms.
-const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
-const LOCK_TRIES: u32 = 100;
+/// How often a renewal checks whether the old generation is still being read.
+const READER_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The id of the first process that used sled. In a forked child, sled would wait forever for
 /// threads that only exist in the parent.
 static PROCESS: OnceLock<u32> = OnceLock::new();
 
+/// The index in the index directory of a store.
 pub struct SledIndex {
     directory: PathBuf,
-    /// An error if reopening sled has failed.
-    table: RwLock<io::Result<Arc<Table>>>,
-    /// Bytes of batches that a power cut could undo.
-    unsynced: AtomicUsize,
+    /// Only replaced while `writes` is locked.
+    current: RwLock<Arc<Current>>,
+    writes: Mutex<Writes>,
+    /// Held while waiting for `writes`, so that a renewal and a writer take turns.
+    next_turn: Mutex<()>,
+    /// Held throughout a renewal.
+    renewing: Mutex<()>,
+}
+
+/// Where the rows are. Each read in progress holds a reference.
+enum Current {
+    Disk(Box<Generation>),
+    Memory(MemoryIndex),
+}
+
+struct Writes {
+    /// The generation that a renewal is filling, or the reason why there is none.
+    successor: io::Result<Successor>,
+    /// The highest generation that this process has used. A number is never reused, because sled
+    /// writes to its directory until the last reader is gone.
+    last_number: u64,
+}
+
+impl Current {
+    fn index(&self) -> &dyn Index {
+        match self {
+            Self::Disk(generation) => &**generation,
+            Self::Memory(rows) => rows,
+        }
+    }
+}
+
+impl Writes {
+    /// Ends the renewal in progress, and returns the generation that it was filling.
+    fn take_successor(&mut self) -> io::Result<Successor> {
+        mem::replace(&mut self.successor, Err(no_successor()))
+    }
+}
+
+fn no_successor() -> io::Error {
+    io::Error::other("index: it has failed while being copied")
+}
+
+fn check_not_forked() -> io::Result<()> {
+    if *PROCESS.get_or_init(process::id) == process::id() {
+        return Ok(());
+    }
+    Err(io::Error::other(
+        "this process was forked from one that has used a store",
+    ))
 }
 
 impl SledIndex {
     /// Opens the index in this directory, replacing a damaged index with an empty one.
     pub fn open(directory: &Path) -> io::Result<Self> {
-        if *PROCESS.get_or_init(process::id) != process::id() {
-            return Err(io::Error::other(
-                "this process was forked from one that has used a store",
-            ));
-        }
+        check_not_forked()?;
+        let index = Self::in_memory(directory);
+        let newest = Generation::newest(directory)?;
+        let mut writes = index.lock_writes();
+        writes.last_number = newest.unwrap_or(0);
 
-        let table = match open_with_retry(directory) {
-            Ok(table) => table,
+        match newest.map(|number| Generation::open(directory, number)) {
+            Some(Ok(generation)) => {
+                index.replace_current(Current::Disk(generation.into()));
+                index.delete_other_generations(&writes)?;
+                directory::delete(directory, is_temporary)?;
+            }
             // Another process has it open.
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Err(error),
-            Err(_) => open_empty(directory)?,
-        };
+            Some(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => return Err(error),
+            Some(Err(_)) | None => index.start_over(&mut writes)?,
+        }
+        drop(writes);
+        Ok(index)
+    }
 
-        Ok(Self {
+    /// Creates an empty index that leaves `directory` alone until it is renewed or purged.
+    pub fn in_memory(directory: &Path) -> Self {
+        Self {
             directory: directory.into(),
-            table: RwLock::new(Ok(Arc::new(table))),
-            unsynced: AtomicUsize::new(0),
-        })
+            current: RwLock::new(Arc::new(Current::Memory(MemoryIndex::default()))),
+            writes: Mutex::new(Writes {
+                successor: Err(no_successor()),
+                last_number: 0,
+            }),
+            next_turn: Mutex::default(),
+            renewing: Mutex::default(),
+        }
     }
 
     /// Waits for sled to release its file lock after this process has closed the index, so that
     /// other processes can open it.
     pub fn wait_until_unlocked(directory: &Path) {
-        let Ok(file) = File::open(directory.join("db")).map(LockFile::new) else {
-            return;
+        if let Ok(Some(number)) = Generation::newest(directory) {
+            generation::wait_until_unlocked(&generation_path(directory, number));
+        }
+    }
+
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// The bytes that the current generation takes on disk.
+    pub fn size(&self) -> io::Result<u64> {
+        match &*self.current() {
+            Current::Disk(generation) => generation.size(),
+            Current::Memory(_) => Ok(0),
+        }
+    }
+
+    /// Discards all rows, and keeps further ones in memory until the next renewal.
+    pub fn fall_back_to_memory(&self) {
+        let mut writes = self.lock_writes();
+        drop(writes.take_successor());
+        self.replace_current(Current::Memory(MemoryIndex::default()));
+    }
+
+    /// Copies the rows to a new generation, and deletes the old one and the checkpoint. Takes time
+    /// in proportion to the rows, while reads and writes continue. An error loses no row.
+    pub fn renew(&self) -> io::Result<()> {
+        check_not_forked()?;
+        let _renewing = lock(&self.renewing);
+        let old = match self.begin_renewal().and_then(|()| self.copy_and_switch()) {
+            Ok(old) => old,
+            Err(error) => {
+                let mut writes = self.lock_writes();
+                drop(writes.take_successor());
+                self.delete_other_generations(&writes)?;
+                return Err(error);
+            }
         };
 
-        for _ in 0..LOCK_TRIES {
-            if file.try_lock(Lock::Exclusive).unwrap_or(false) {
-                break;
+        while Arc::strong_count(&old) > 1 {
+            sleep(READER_POLL_INTERVAL);
+        }
+        if let Some(Current::Disk(generation)) = Arc::into_inner(old) {
+            // Deleting a large file is slow, so writes go on meanwhile.
+            let number = Some(generation.number);
+            drop(generation);
+            directory::delete(&self.directory, |entry| generation_of(entry) == number)?;
+        }
+        Checkpoint::delete(&self.directory)
+    }
+
+    /// Leaves no bytes of removed rows in the directory: renews the index unless it is in memory,
+    /// and deletes all other entries except for `kept`.
+    pub fn purge(&self, kept: &BTreeSet<PathBuf>) -> io::Result<()> {
+        // A renewal in progress may have copied the removed rows.
+        drop(lock(&self.renewing));
+        if !self.is_in_memory() {
+            self.renew()?;
+        }
+        self.delete_unused(kept)
+    }
+
+    /// Deletes all entries of the directory except for the current generation and `kept`.
+    pub fn delete_unused(&self, kept: &BTreeSet<PathBuf>) -> io::Result<()> {
+        let _renewing = lock(&self.renewing);
+        self.delete_other_generations(&self.lock_writes())?;
+        directory::delete(&self.directory, |entry| {
+            generation_of(entry).is_none() && !kept.contains(entry)
+        })
+    }
+
+    fn begin_renewal(&self) -> io::Result<()> {
+        let mut writes = self.lock_writes();
+        let generation = if self.is_in_memory() {
+            // As after any rebuild, the other files may have been derived from a different log.
+            self.create_alone(&mut writes)?
+        } else {
+            self.create(&mut writes)?
+        };
+        writes.successor = Ok(Successor::new(generation));
+        Ok(())
+    }
+
+    /// Fills the successor, makes it current, and returns its predecessor.
+    fn copy_and_switch(&self) -> io::Result<Arc<Current>> {
+        loop {
+            if let Some(old) = self.step_renewal()? {
+                return Ok(old);
             }
-
-            sleep(LOCK_RETRY_DELAY);
         }
     }
 
-    /// The current table. A read that is in progress keeps it open after [`Index::clear`].
-    fn table(&self) -> io::Result<Arc<Table>> {
-        let table = self.table.read().unwrap_or_else(PoisonError::into_inner);
-        table.as_ref().cloned().map_err(copy_error)
-    }
-}
-
-/// Opens sled, retrying while an earlier handle in this process still holds the lock.
-fn open_with_retry(directory: &Path) -> io::Result<Table> {
-    for _ in 1..LOCK_TRIES {
-        match open(directory) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => sleep(LOCK_RETRY_DELAY),
-            result => return result,
+    fn step_renewal(&self) -> io::Result<Option<Arc<Current>>> {
+        let mut writes = self.lock_writes();
+        let mut successor = writes.take_successor()?;
+        if successor.copy_next(self.current().index())? {
+            writes.successor = Ok(successor);
+            return Ok(None);
         }
+
+        let generation = successor.finish()?;
+        Ok(Some(self.replace_current(Current::Disk(generation.into()))))
     }
 
-    open(directory)
-}
-
-fn open_empty(directory: &Path) -> io::Result<Table> {
-    match platform::remove_dir_all(directory) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => open_with_retry(directory),
-    }
-}
-
-fn open(directory: &Path) -> io::Result<Table> {
-    fs::create_dir_all(directory)?;
-    for entry in fs::read_dir(directory)? {
-        let path = entry?.path();
-        // Remove temporary files left by a crash. A `.generating` file would keep sled from ever
-        // opening again.
-        let is_temporary = path
-            .file_name()
-            .is_some_and(|name| name.as_encoded_bytes().starts_with(b".tmp"));
-        if path
-            .extension()
-            .is_some_and(|extension| extension == "generating")
-            || is_temporary
-        {
-            platform::remove_file(&path)?;
-        }
+    /// Replaces everything in the directory with an empty generation. After an error, the index is
+    /// empty and in memory.
+    fn start_over(&self, writes: &mut Writes) -> io::Result<()> {
+        self.replace_current(Current::Memory(MemoryIndex::default()));
+        let generation = self.create_alone(writes)?;
+        generation.mark_complete()?;
+        self.replace_current(Current::Disk(generation.into()));
+        Ok(())
     }
 
-    let config = sled::Config::new()
-        .path(directory)
-        .segment_size(SEGMENT_SIZE)
-        .cache_capacity(CACHE_BYTES);
-    // Only flush in `sync`. More frequent flushes would stall log writes.
-    let config = config.flush_every_ms(None);
-    let old_snapshot = snapshot_hash(directory)?;
-    let database = Database::open(&config)?;
-    Table::open(database, old_snapshot, snapshot_hash(directory)?)
-}
-
-/// The hash of sled's snapshot files. Normally there is exactly one.
-fn snapshot_hash(directory: &Path) -> io::Result<blake3::Hash> {
-    let mut snapshots = Vec::new();
-    for entry in fs::read_dir(directory)? {
-        let entry = entry?;
-        if entry.file_name().as_encoded_bytes().starts_with(b"snap.") {
-            snapshots.push(entry.path());
-        }
+    /// Empties the directory, and creates the next generation.
+    fn create_alone(&self, writes: &mut Writes) -> io::Result<Generation> {
+        let newest = Generation::newest(&self.directory)?.unwrap_or(0);
+        writes.last_number = writes.last_number.max(newest);
+        directory::delete(&self.directory, |_| true)?;
+        self.create(writes)
     }
 
-    snapshots.sort();
-
-    let mut hasher = blake3::Hasher::new();
-    for path in snapshots {
-        hasher.update_reader(File::open(path)?)?;
+    fn create(&self, writes: &mut Writes) -> io::Result<Generation> {
+        self.delete_other_generations(writes)?;
+        writes.last_number += 1;
+        Generation::open(&self.directory, writes.last_number)
     }
 
-    Ok(hasher.finalize())
+    fn delete_other_generations(&self, writes: &Writes) -> io::Result<()> {
+        debug_assert!(writes.successor.is_err());
+        let current = match &*self.current() {
+            Current::Disk(generation) => Some(generation.number),
+            Current::Memory(_) => None,
+        };
+        directory::delete(&self.directory, |entry| {
+            generation_of(entry).is_some_and(|number| Some(number) != current)
+        })
+    }
+
+    fn current(&self) -> Arc<Current> {
+        self.current
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    fn replace_current(&self, new: Current) -> Arc<Current> {
+        let mut current = self.current.write().unwrap_or_else(PoisonError::into_inner);
+        mem::replace(&mut current, Arc::new(new))
+    }
+
+    fn lock_writes(&self) -> MutexGuard<'_, Writes> {
+        let _next_turn = lock(&self.next_turn);
+        lock(&self.writes)
+    }
 }
 
 impl Index for SledIndex {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.table()?.get(key)
+        self.current().index().get(key)
     }
 
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
-        self.table()?.scan(prefix, from, visit)
+        self.current().index().scan(prefix, from, visit)
     }
 
     fn apply(&self, batch: &Batch) -> io::Result<()> {
-        // Write rows individually, because sled flushes each of its own batches immediately and
-        // blocks readers until that is done.
-        let table = self.table()?;
-        let mut size = 0;
-        for (key, value) in batch {
-            table.set(key, value.as_deref())?;
-            size += key.len() + value.as_ref().map_or(0, |value| value.len());
+        let mut writes = self.lock_writes();
+        if let Err(error) = self.current().index().apply(batch) {
+            drop(writes.take_successor());
+            return Err(error);
         }
 
-        let unsynced = self.unsynced.fetch_add(size, Ordering::Relaxed) + size;
-        if unsynced > UNSYNCED_MAX {
-            self.sync()
-        } else {
-            Ok(())
+        // A failure of the successor only fails its renewal.
+        if let Ok(successor) = &mut writes.successor
+            && let Err(error) = successor.mirror(batch)
+        {
+            writes.successor = Err(error);
         }
+        Ok(())
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.unsynced.store(0, Ordering::Relaxed);
-        self.table()?.database.run(|db| db.flush())?;
-
-        // On Linux, sled's flush does not wait for the disk, so sync its files here. Earlier
-        // versions have left large pages in `blobs`.
-        for directory in [&self.directory, &self.directory.join("blobs")] {
-            for entry in fs::read_dir(directory)? {
-                match platform::sync_path(&entry?.path()) {
-                    // Other threads rename temporary files in this directory.
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-                    result => result?,
-                }
-            }
-        }
-
-        platform::sync_directory(&self.directory)
+        self.current().index().sync()
     }
 
     fn check(&self) -> io::Result<()> {
-        self.table()?.database.check()
+        self.current().index().check()
     }
 
     fn clear(&self) -> io::Result<()> {
-        let mut table = self.table.write().unwrap_or_else(PoisonError::into_inner);
-        *table = Err(io::Error::other("index: closed"));
-        *table = open_empty(&self.directory).map(Arc::new);
-        table.as_ref().map(drop).map_err(copy_error)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::mpsc::channel;
-    use std::thread;
-
-    use super::*;
-    use crate::storage::index::rows::{ACTIVE_CHECKSUM, SLED_SNAPSHOT};
-
-    /// Opens sled as earlier versions do, which store every value in one piece.
-    fn open_raw(directory: &Path) -> Database {
-        SledIndex::wait_until_unlocked(directory);
-        let config = sled::Config::new().path(directory).flush_every_ms(None);
-        Database::open(&config).unwrap()
-    }
-
-    /// Encodes a row as earlier versions do.
-    fn whole_row(key: &[u8], value: &[u8]) -> Vec<u8> {
-        let checksum = crc32fast::hash(&[key, value].concat());
-        [value, &checksum.to_le_bytes()].concat()
-    }
-
-    fn value(seed: u8, length: usize) -> Vec<u8> {
-        (seed..251).cycle().take(length).collect()
-    }
-
-    #[test]
-    fn large_values_need_no_blobs_and_leave_no_parts_behind() {
-        let directory = tempfile::tempdir().unwrap();
-        let table = open(directory.path()).unwrap();
-        let lengths = [0, 4096, 4097, 30_000, 30_000, 200_000, 20];
-        for length in lengths {
-            for key in 0..20 {
-                table.set(&[2, key], Some(&value(key, length))).unwrap();
-            }
-
-            let mut count = 0;
-            let mut visit = |key: &[u8], actual: &[u8]| {
-                count += usize::from(actual == value(key[1], length));
-                Ok(true)
-            };
-            table.scan(&[2], &[], &mut visit).unwrap();
-            assert_eq!(count, 20, "{length}");
-            let blobs = fs::read_dir(directory.path().join("blobs")).unwrap();
-            assert_eq!(blobs.count(), 0, "{length}");
+        let mut writes = self.lock_writes();
+        drop(writes.take_successor());
+        if self.is_in_memory() {
+            return self.current().index().clear();
         }
-
-        table.set(&[2, 0], Some(&value(0, 9000))).unwrap();
-        table.set(&[2, 0], None).unwrap();
-        let parts = table.database.run(|db| db.open_tree("parts")).unwrap();
-        assert_eq!(parts.scan_prefix([2]).count(), 0);
+        self.start_over(&mut writes)
     }
 
-    #[test]
-    fn a_large_value_is_readable_while_it_is_replaced() {
-        let directory = tempfile::tempdir().unwrap();
-        let table = open(directory.path()).unwrap();
-        let values = [value(0, 20_000), value(1, 30_000)];
-        table.set(&[2], Some(&values[0])).unwrap();
-        thread::scope(|scope| {
-            let writer = scope.spawn(|| {
-                for value in values.iter().cycle().take(200) {
-                    table.set(&[2], Some(value)).unwrap();
-                }
-            });
-            while !writer.is_finished() {
-                assert!(values.contains(&table.get(&[2]).unwrap().unwrap()));
-            }
-        });
-    }
-
-    #[test]
-    fn an_index_of_an_earlier_version_is_kept_unless_it_has_a_large_value() {
-        for (length, is_kept) in [(100, true), (30_000, false)] {
-            let directory = tempfile::tempdir().unwrap();
-            drop(open(directory.path()).unwrap());
-
-            let database = open_raw(directory.path());
-            let snapshot = snapshot_hash(directory.path()).unwrap();
-            for (key, value) in [
-                (SLED_SNAPSHOT, snapshot.as_bytes().to_vec()),
-                (ACTIVE_CHECKSUM, vec![1]),
-                (&[2], value(0, length)),
-            ] {
-                let row = whole_row(key, &value);
-                database.run(|db| db.insert(key, row)).unwrap();
-            }
-            drop(database);
-
-            let table = open_with_retry(directory.path()).unwrap();
-            assert_eq!(table.get(ACTIVE_CHECKSUM).unwrap().is_some(), is_kept);
-            assert_eq!(table.get(&[2]).unwrap(), Some(value(0, length)));
-        }
-    }
-
-    #[test]
-    fn only_earlier_versions_rebuild_an_index_that_has_parts() {
-        for (length, is_usable) in [(100, true), (30_000, false)] {
-            let directory = tempfile::tempdir().unwrap();
-            let table = open(directory.path()).unwrap();
-            table.set(ACTIVE_CHECKSUM, Some(&[1])).unwrap();
-            table.set(&[2], Some(&value(0, length))).unwrap();
-            drop(table);
-
-            let table = open_with_retry(directory.path()).unwrap();
-            assert!(table.get(ACTIVE_CHECKSUM).unwrap().is_some());
-            let snapshot = snapshot_hash(directory.path()).unwrap();
-            let recorded = table.get(SLED_SNAPSHOT).unwrap().unwrap();
-            assert_eq!(recorded == snapshot.as_bytes(), is_usable);
-        }
-    }
-
-    #[test]
-    fn no_call_waits_for_a_blob_that_could_not_be_written() {
-        let (sender, outcome) = channel();
-        thread::spawn(move || {
-            let directory = tempfile::tempdir().unwrap();
-            let database = open_raw(directory.path());
-            fs::remove_dir(directory.path().join("blobs")).unwrap();
-            let inserted = database.run(|db| db.insert([2], value(0, 200_000)));
-            let flushed = database.run(|db| db.flush());
-            let has_failed = inserted.is_err() && flushed.is_err() && database.check().is_err();
-            drop(database);
-            sender.send(has_failed)
-        });
-        assert_eq!(outcome.recv_timeout(Duration::from_secs(120)), Ok(true));
-    }
-
-    #[test]
-    fn a_locked_index_is_not_mistaken_for_a_damaged_one() {
-        let directory = tempfile::tempdir().unwrap();
-        let _first = open(directory.path()).unwrap();
-        let error = open(directory.path()).err().unwrap();
-        assert_eq!(error.kind(), io::ErrorKind::WouldBlock, "{error}");
+    fn is_in_memory(&self) -> bool {
+        matches!(*self.current(), Current::Memory(_))
     }
 }

@@ -17,12 +17,13 @@ use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
 use serde_bytes::ByteBuf;
+use tempfile::NamedTempFile;
 
 pub use self::block::key_prefix;
 use self::block::{HashedBlock, rows_of};
 use self::cache::BlockCache;
-use super::Visit;
 use super::rows::damaged;
+use super::{Batch, Index, Visit};
 use crate::model::codec::{encode, read};
 use crate::platform::{self, Visibility};
 
@@ -47,28 +48,7 @@ type Directory = Vec<(ByteBuf, u64)>;
 
 impl SortedFile {
     pub fn open(path: &Path) -> io::Result<Self> {
-        Self::from_file(File::open(path)?)
-    }
-
-    /// Writes the rows of `scan` to a file in `directory` that has no name, so that not even a
-    /// crash leaves the rows behind.
-    pub fn temporary(
-        directory: &Path,
-        scan: impl FnOnce(&mut Visit<'_>) -> io::Result<()>,
-    ) -> io::Result<Self> {
-        let named =
-            platform::temporary_file(&tempfile::Builder::new(), directory, Visibility::Private)?;
-        let readable = File::open(named.path())?;
-        let (file, path) = named.into_parts();
-        path.close()?;
-
-        let mut writer = SortedWriter::with_file(file);
-        scan(&mut |key, value| writer.add(key, value).map(|()| true))?;
-        writer.into_file()?;
-        Self::from_file(readable)
-    }
-
-    fn from_file(file: File) -> io::Result<Self> {
+        let file = File::open(path)?;
         let length = file.metadata()?.len();
         let footer_start = length
             .checked_sub(FOOTER as u64)
@@ -154,6 +134,35 @@ impl SortedFile {
     }
 }
 
+/// A sorted file is an index that cannot be changed.
+impl Index for SortedFile {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        Self::get(self, key)
+    }
+
+    fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
+        Self::scan(self, from.max(prefix), &mut |key, value| {
+            Ok(key.starts_with(prefix) && visit(key, value)?)
+        })
+    }
+
+    fn apply(&self, _: &Batch) -> io::Result<()> {
+        Err(damaged("a sorted file cannot be changed"))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn clear(&self) -> io::Result<()> {
+        Err(damaged("the checkpoint does not match the log"))
+    }
+
+    fn is_fast_path(&self) -> bool {
+        true
+    }
+}
+
 /// Reads the range `start..end`, and verifies and strips its trailing checksum. `end` must be
 /// within the size that the file had when it was opened.
 fn read_part(file: &File, start: u64, end: u64) -> io::Result<Vec<u8>> {
@@ -180,8 +189,8 @@ fn read_part(file: &File, start: u64, end: u64) -> io::Result<Vec<u8>> {
 }
 
 /// Builds a sorted file. Rows must be added in key order.
-pub struct SortedWriter<F: Write = tempfile::NamedTempFile> {
-    file: BufWriter<F>,
+pub struct SortedWriter {
+    file: BufWriter<NamedTempFile>,
     directory: Directory,
     end: u64,
     block: Vec<u8>,
@@ -193,25 +202,19 @@ impl SortedWriter {
     pub fn new(directory: &Path) -> io::Result<Self> {
         let file =
             platform::temporary_file(&tempfile::Builder::new(), directory, Visibility::Private)?;
-        Ok(Self::with_file(file))
+        Ok(Self {
+            file: BufWriter::new(file),
+            directory: Vec::new(),
+            end: 0,
+            block: Vec::new(),
+            block_bytes: BLOCK,
+        })
     }
 
     /// Finishes the file and renames it to `path`. It is not synced, so a power loss can damage it,
     /// which readers detect by the checksums.
     pub fn finish(self, path: &Path) -> io::Result<()> {
         platform::persist_derived(self.into_file()?, path)
-    }
-}
-
-impl<F: Write> SortedWriter<F> {
-    fn with_file(file: F) -> Self {
-        Self {
-            file: BufWriter::new(file),
-            directory: Vec::new(),
-            end: 0,
-            block: Vec::new(),
-            block_bytes: BLOCK,
-        }
     }
 
     /// Sets the size of further blocks. Smaller ones make lookups faster, and the directory larger.
@@ -253,7 +256,7 @@ impl<F: Write> SortedWriter<F> {
     }
 
     /// Writes the directory and the footer.
-    fn into_file(mut self) -> io::Result<F> {
+    fn into_file(mut self) -> io::Result<NamedTempFile> {
         if !self.block.is_empty() {
             self.finish_block()?;
         }

@@ -4,8 +4,9 @@
 //! waiting, and otherwise copies [`PACE`] bytes for each byte that writes append. The log therefore
 //! peaks at 3.25 times its live size, plus those files and one write.
 //!
-//! The exception is a catch-up. Its fetched states are not live yet, and copying them again and
-//! again would slow it down, so no pass starts that would have to.
+//! The states that a catch-up has fetched count as live. A pass keeps them, but the catch-up has to
+//! compare the trees again. So that it ends eventually, the next pass waits until it has fetched
+//! more.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +14,7 @@ use tracing::Span;
 
 use super::state::{Origin, Retry};
 use crate::replica::Position;
-use crate::storage::lock;
+use crate::storage::{limit_search_indexes, lock};
 use crate::writer::error::{ErrorReason, Result};
 use crate::writer::thread::WriterThread;
 
@@ -25,6 +26,8 @@ const PACE: u64 = 4;
 const SHUTDOWN_FILES_MAX: u64 = 16;
 /// The longest time from a change, such as a removal, until the size of the log is checked.
 const CHECK_DELAY: Duration = Duration::from_secs(1);
+/// Measuring the fetched states is slow, so the log grows by this share of them between checks.
+const CHECKS_PER_FETCHED: u64 = 8;
 /// The delay after a failure doubles up to this, because recovering reopens all replicas.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(600);
 
@@ -58,7 +61,10 @@ impl WriterThread {
             // A request runs the steps of its pass, unless writes outpace it.
             let is_requested = self.is_in_maintenance();
             let schedule = &self.compaction.schedule;
-            let has_grown = end >= schedule.checked_end + self.step_bytes();
+            let interval = self
+                .step_bytes()
+                .max(schedule.fetched_bytes / CHECKS_PER_FETCHED);
+            let has_grown = end >= schedule.checked_end + interval;
             if !is_requested && (has_grown || schedule.time_left().is_zero()) {
                 self.run_and_commit(Self::start_if_due);
             }
@@ -106,7 +112,7 @@ impl WriterThread {
         while self.log_end() < end && self.step_in_background() {}
     }
 
-    fn log_end(&self) -> Position {
+    pub(super) fn log_end(&self) -> Position {
         lock(&self.disk).log().end()
     }
 
@@ -122,11 +128,15 @@ impl WriterThread {
         let Some(pass) = &self.compaction.pass else {
             return false;
         };
-        let (origin, span) = (pass.origin, pass.span.clone());
+        let origin = pass.origin;
+        let span = pass.span.clone();
 
         let ok = self.run_and_commit(Self::step_pass);
         if self.compaction.pass.is_none() {
             self.compaction.schedule.reconsider();
+            if ok {
+                self.delete_outdated_search_indexes();
+            }
             if origin == Origin::Background {
                 span.in_scope(|| tracing::debug!(ok, "compaction ended"));
             }
@@ -181,6 +191,7 @@ impl WriterThread {
         schedule.checked_end = end;
         schedule.next_check = Instant::now() + CHECK_DELAY;
         schedule.is_outdated = false;
+        schedule.fetched_bytes = 0;
 
         // A read-only store has no free space.
         if self.compaction.pass.is_some() || self.files.free().unwrap_or(0) == 0 {
@@ -188,19 +199,30 @@ impl WriterThread {
         }
         self.resume_pass(Origin::Background, span)?;
         let slack = SLACK_FILES * self.file_bytes();
-        if self.compaction.pass.is_some() || size <= 2 * self.live_size().bytes() + slack {
+        let limit = 2 * self.live_size().bytes() + slack;
+        if self.compaction.pass.is_some() || size <= limit {
             return Ok(());
         }
-
-        // Keep the newest history, so that a peer that is seconds behind can still pull.
-        let history_start = (end - slack * 3 / 4).max(self.compaction.schedule.history_start);
-        let cut = lock(&self.disk).log().next_file_start(history_start);
-        if !self.make_way(cut.unwrap_or(end), end - slack)? {
+        if lock(&self.disk).is_merging() {
             self.compaction.schedule.reconsider();
             return Ok(());
         }
 
-        self.check_room(self.preparation_size())?;
+        self.drop_abandoned_states(end - slack)?;
+        let fetched = self.fetched_size();
+        let schedule = &mut self.compaction.schedule;
+        schedule.fetched_bytes = fetched.bytes();
+        let is_unchanged = fetched.bytes() > 0 && fetched.bytes() == schedule.fetched_at_last_pass;
+        if is_unchanged || size <= limit + 2 * fetched.bytes() {
+            schedule.reconsider();
+            return Ok(());
+        }
+        self.check_space_for(self.preparation_size() + fetched)?;
+        self.compaction.schedule.fetched_at_last_pass = fetched.bytes();
+
+        // Keep the newest history, so that a peer that is seconds behind can still pull.
+        let history_start = (end - slack * 3 / 4).max(self.compaction.schedule.history_start);
+        let cut = lock(&self.disk).log().next_file_start(history_start);
         let cut = match cut {
             Some(cut) => cut,
             None => lock(&self.disk).seal_files()?,
@@ -208,26 +230,29 @@ impl WriterThread {
         self.begin_pass(cut, Origin::Background, span())
     }
 
-    /// Returns whether no merge or catch-up needs the records before `cut`. First discards the
-    /// fetched states if no catch-up is running, and none has fetched a state since `recent`.
-    fn make_way(&mut self, cut: Position, recent: Position) -> Result<bool> {
-        if self
-            .replicas
-            .values()
-            .all(|replica| replica.can_truncate(cut))
-        {
-            return Ok(true);
-        }
-
+    /// Discards the fetched states if no catch-up is running, and none has fetched a state since
+    /// `recent`.
+    fn drop_abandoned_states(&mut self, recent: Position) -> Result<()> {
         // While one space is catching up, the others may just be waiting for their turn.
         let mut replicas = self.replicas.values();
-        if replicas.any(|replica| replica.is_merging() || !replica.is_catch_up_abandoned(recent)) {
-            return Ok(false);
+        if !replicas.all(|replica| replica.is_catch_up_abandoned(recent)) {
+            return Ok(());
         }
         for (name, replica) in &mut self.replicas {
             self.touched_spaces.insert(name.clone());
             replica.drop_fetched()?;
         }
-        Ok(true)
+        Ok(())
+    }
+
+    /// Deletes search indexes that are larger than the data. They were saved before a large
+    /// removal, and a pass has deleted the records that would update them.
+    fn delete_outdated_search_indexes(&self) {
+        let limit = self.live_size().bytes() + self.step_bytes();
+        if let Some(sled) = &self.sled
+            && let Err(error) = limit_search_indexes(sled.directory(), limit)
+        {
+            tracing::warn!(%error, "cannot delete outdated search indexes");
+        }
     }
 }

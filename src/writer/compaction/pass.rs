@@ -5,7 +5,7 @@
 //! It copies each pattern once. Each step saves a cursor in the index, so after a crash or an error
 //! the pass resumes with the same cut, and the log never holds more than one extra copy.
 //!
-//! If the disk has no room for the rest of the copy, the pass takes the files one by one: it copies
+//! If the disk has no space for the rest of the copy, the pass takes the files one by one: it copies
 //! the patterns that the oldest file refers to, and deletes that file. It never begins to copy what
 //! does not fit. Those patterns are not in key order, so if such a pass is interrupted, it copies
 //! some of them again.
@@ -33,6 +33,11 @@ impl WriterThread {
         self.replicas.values().map(Replica::live_size).sum()
     }
 
+    /// About how much catch-ups have fetched and not merged. Takes time in proportion to that.
+    pub(super) fn fetched_size(&self) -> TotalSize {
+        self.replicas.values().map(Replica::fetched_size).sum()
+    }
+
     /// About how much a pass copies before it selects any pattern.
     pub(super) fn preparation_size(&self) -> TotalSize {
         self.replicas.values().map(Replica::history_size).sum()
@@ -49,21 +54,27 @@ impl WriterThread {
     }
 
     /// The free disk space that copying this much data takes, in the log and in the index.
-    fn room_for(&self, size: TotalSize) -> u64 {
+    fn space_for(&self, size: TotalSize) -> u64 {
         if self.index.is_in_memory() {
             return size.bytes();
         }
         size.bytes() + INDEX_GROWTH * size.entries
     }
 
-    /// Fails unless the disk has room for a copy of this much data.
-    pub(super) fn check_room(&self, size: TotalSize) -> Result<()> {
-        let (needed, free) = (self.room_for(size), self.files.free()?);
+    /// Fails unless the disk has space for a copy of this much data.
+    pub(super) fn check_space_for(&self, size: TotalSize) -> Result<()> {
+        self.check_free_space(self.space_for(size))
+    }
+
+    /// Fails unless the disk has this many free bytes.
+    pub(super) fn check_free_space(&self, needed: u64) -> Result<()> {
+        let free = self.files.free()?;
         if needed <= free {
             return Ok(());
         }
 
-        let (needed, free) = (needed.div_ceil(1_000_000), free / 1_000_000);
+        let needed = needed.div_ceil(1_000_000);
+        let free = free / 1_000_000;
         let message =
             format!("this needs about {needed} MB of disk space, but only {free} MB are free");
         let error = Error::new(ErrorKind::Storage, message).context(NOTHING_WRITTEN);
@@ -122,7 +133,7 @@ impl WriterThread {
             spaces.push(Pending {
                 name: name.clone(),
                 number: replica.storage().number(),
-                rewrite: copy(replica, origin, &start)?,
+                rewrite: copy(replica, &start)?,
             });
         }
         spaces.sort_by_key(|space| space.number);
@@ -142,7 +153,7 @@ impl WriterThread {
     }
 
     /// Runs one step of the pass in progress, which the caller must commit. Nothing may be
-    /// uncommitted before. If the disk has no room, the step fails and can be repeated. Any other
+    /// uncommitted before. If the disk has no space, the step fails and can be repeated. Any other
     /// error interrupts the pass.
     pub(super) fn step_pass(&mut self) -> Result<()> {
         self.check_open()?;
@@ -154,7 +165,7 @@ impl WriterThread {
         let _span = pass.span.clone().entered();
 
         if let Stage::Selected(until) = pass.stage {
-            if let Err(error) = self.check_room(self.selected_size(&pass)) {
+            if let Err(error) = self.check_space_for(self.selected_size(&pass)) {
                 self.compaction.pass = Some(pass);
                 return Err(error);
             }
@@ -202,7 +213,7 @@ impl WriterThread {
     /// Selects the patterns to copy next, and returns the position before which the log is no
     /// longer needed after that.
     fn select(&mut self, pass: &mut Pass) -> Result<Position> {
-        let rest = self.room_for(self.live_size()).saturating_sub(pass.copied);
+        let rest = self.space_for(self.live_size()).saturating_sub(pass.copied);
         let until = match lock(&self.disk).log().oldest_file_end() {
             Some(end) if rest > self.files.free()? => end.min(pass.cut),
             _ => pass.cut,
@@ -237,7 +248,7 @@ impl WriterThread {
 
             let mut has_copied = false;
             if self.replica_of(space).is_some() {
-                has_copied = copy(self.replica(&space.name)?, pass.origin, |replica| {
+                has_copied = copy(self.replica(&space.name)?, |replica| {
                     Ok(replica.rewrite_next(&mut space.rewrite)?)
                 })?;
             }
@@ -255,17 +266,16 @@ impl WriterThread {
     }
 }
 
-/// Runs a function that copies data of a replica. In the background, that does not count as a
-/// change, so that the watch cursors of an idle space stay valid.
+/// Runs a function that copies data of a replica. That does not count as a change, so that the
+/// watch cursors of an idle space stay valid.
 fn copy<T>(
     replica: &mut SpaceReplica,
-    origin: Origin,
     run: impl FnOnce(&mut SpaceReplica) -> Result<T>,
 ) -> Result<T> {
     let is_idle = !replica.is_merging() && !replica.storage().is_changed();
     let lost = replica.lost().len();
     let result = run(replica)?;
-    if origin == Origin::Background && is_idle && replica.lost().len() == lost {
+    if is_idle && replica.lost().len() == lost {
         replica.storage().take_changed();
     }
     Ok(result)

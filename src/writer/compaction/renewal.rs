@@ -1,152 +1,232 @@
-//! Replaces the files of the index, which keep the bytes of removed rows, without stopping writes.
+//! Decides when the index is renewed. `storage/index/sled.rs` explains how.
 //!
-//! sled cannot be moved while it is open, and opening it takes long. So the live rows are copied to
-//! a temporary file beside it, which serves reads while a new database is filled in the old place.
-//! Writes collect in an [`InterimIndex`] meanwhile. The caller's thread does the copying, and the
-//! writer thread only switches from one index to the next.
+//! An erasure, a repair or `compact` renews the index on the caller's thread, because its files keep
+//! the bytes of removed rows. A renewal also starts by itself, on a thread of its own, if most of
+//! sled's file is obsolete, or if a full disk has forced the index into memory.
 //!
-//! The log has all data throughout. After an error, the writer thread rebuilds the index from it.
+//! No renewal begins unless the disk has space for the copy.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
-use std::sync::mpsc::sync_channel;
-use std::thread::sleep;
-use std::time::Duration;
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
 
-use crate::platform;
-use crate::storage::{Index, InterimIndex, lock};
-use crate::writer::error::{Error, ErrorKind, Result, closed};
+use crate::model::SpaceName;
+use crate::replica::Position;
+use crate::storage::{Index, SledIndex, cache_directory, lock};
+use crate::writer::error::Result;
 use crate::writer::handle::Writer;
 use crate::writer::thread::WriterThread;
-use crate::writer::thread::index_source::IndexSource;
-use crate::writer::thread::job::self_committing;
 
-/// The new index takes over once a round of copying has found at most this many changed rows.
-const LAST_ROUND_ROWS: usize = 1024;
-/// The new index also takes over after this many rounds, so that steady writes cannot prevent it.
-const ROUNDS_MAX: usize = 8;
-const READER_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// The bytes of a new generation for each byte of live entries, in percent. sled writes each page
+/// several times as it fills.
+const RENEWED_PERCENT: u64 = 250;
+/// The bytes by which the index may exceed twice its renewed size.
+const SLACK_BYTES: u64 = 8 * 1024 * 1024;
+/// The bytes that sled may take in addition to its rows, in segments that it has begun.
+const BASE_BYTES: u64 = 2 * 1024 * 1024;
+/// How often the size of the index is checked, and the delay after the first failure.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The checks pause once this many have seen no change. The memtable is written back before that.
+const QUIET_CHECKS: u32 = 3;
+/// The delay doubles with each failure, up to this.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(600);
 
-/// A renewal that has begun.
-struct Renewal {
-    /// The index on disk, which the writer thread has stopped changing.
-    index: Arc<dyn Index>,
-    interim: Arc<InterimIndex>,
-    /// The directory of the store.
-    directory: PathBuf,
+/// The state of the renewals that start by themselves.
+pub struct Renewals {
+    /// Returns the size of the new generation.
+    running: Option<JoinHandle<io::Result<u64>>>,
+    next_check: Instant,
+    /// The delay after the next failure.
+    retry_delay: Duration,
+    /// The end of the log and the size of the index at the last check.
+    checked: (Position, u64),
+    /// The number of consecutive checks that found no change and nothing to do.
+    quiet_checks: u32,
+    /// The bytes of live entries when the last renewal began.
+    last_entries: u64,
+    /// The bytes by which its result exceeded the estimate. Allowing for them keeps a wrong
+    /// estimate from causing one renewal after another.
+    last_excess: u64,
 }
 
-impl Writer {
-    /// Deletes the index directory, and writes the live rows to new files. The caller must hold
-    /// [`Shared::maintenance`](crate::writer::shared::Shared::maintenance).
-    pub(super) fn renew_index(&self) -> Result<()> {
-        let Some(renewal) = self.switch(WriterThread::begin_renewal)? else {
-            return Ok(());
-        };
-        let Err(error) = self.copy_index(&renewal) else {
-            return Ok(());
-        };
-
-        tracing::warn!(%error, "cannot copy the index; it will be rebuilt");
-        self.switch(move |writer| {
-            writer.index = renewal.index;
-            lock(&writer.disk).invalidate_index();
-            writer.recover();
-            writer.check_open()?;
-            writer.delete_unused_index()
-        })
-    }
-
-    fn copy_index(&self, renewal: &Renewal) -> Result<()> {
-        let in_file = Arc::new(renewal.interim.copy_to_file(&renewal.directory)?);
-        self.switch_between(&renewal.interim, &in_file)?;
-
-        let index = renewal.index.clone();
-        index.clear()?;
-        let renewed = Arc::new(in_file.copy_to(index.clone())?);
-        self.switch_between(&in_file, &renewed)?;
-        drop(in_file);
-
-        for _ in 0..ROUNDS_MAX {
-            if renewed.write_changes()? <= LAST_ROUND_ROWS {
-                break;
-            }
+impl Renewals {
+    pub fn new() -> Self {
+        Self {
+            running: None,
+            next_check: Instant::now() + CHECK_INTERVAL,
+            retry_delay: CHECK_INTERVAL,
+            checked: (0, 0),
+            quiet_checks: 0,
+            last_entries: 0,
+            last_excess: 0,
         }
-        self.switch(move |writer| {
-            writer.check_uses(&renewed)?;
-            renewed.finish()?;
-            writer.use_index(index);
-            Ok(())
-        })?;
-        Ok(renewal.index.sync()?)
     }
 
-    fn switch_between(&self, from: &Arc<InterimIndex>, to: &Arc<InterimIndex>) -> Result<()> {
-        let (from, to) = (from.clone(), to.clone());
-        self.switch(move |writer| {
-            writer.check_uses(&from)?;
-            writer.use_index(to);
-            Ok(())
-        })
+    /// The size above which an index with this many bytes of live entries is renewed.
+    fn limit(&self, entries: u64) -> u64 {
+        let is_similar = entries >= self.last_entries / 2;
+        let excess = if is_similar { self.last_excess } else { 0 };
+        2 * renewed_size(entries) + excess + SLACK_BYTES
     }
 
-    /// Runs a job that switches the index, and waits until no read uses an earlier one.
-    fn switch<T: Send + 'static>(
-        &self,
-        run: impl FnOnce(&mut WriterThread) -> Result<T> + Send + 'static,
-    ) -> Result<T> {
-        // The switch stands even if the commit after it fails.
-        let (sender, receiver) = sync_channel(1);
-        self.send(self_committing(run, move |result| {
-            drop(sender.send(result));
-        }));
-        let value = receiver.recv().map_err(|_| closed())??;
-        while self.reader().uses_former_index() {
-            sleep(READER_POLL_INTERVAL);
+    fn back_off(&mut self, error: &io::Error) {
+        if self.retry_delay == CHECK_INTERVAL {
+            tracing::warn!(%error, "cannot write a new copy of the index");
         }
-        Ok(value)
+        self.next_check = Instant::now() + self.retry_delay;
+        self.retry_delay = RETRY_DELAY_MAX.min(2 * self.retry_delay);
     }
+}
+
+fn renewed_size(entries: u64) -> u64 {
+    entries * RENEWED_PERCENT / 100
+}
+
+/// The free disk space that a renewal needs. Delta rows make the copy larger than usual.
+fn space_for_renewal(entries: u64) -> u64 {
+    BASE_BYTES + renewed_size(entries) * 3 / 2
 }
 
 impl WriterThread {
-    /// Returns `None` if the index has no files.
-    fn begin_renewal(&mut self) -> Result<Option<Renewal>> {
-        self.check_open()?;
-        let IndexSource::Directory { path, .. } = &self.index_source else {
-            return Ok(None);
-        };
-        if self.index.is_in_memory() {
-            return self.delete_unused_index().map(|()| None);
+    /// Time until [`WriterThread::renew_in_background`] has work to do, if no job arrives.
+    pub fn renewal_time_left(&self, renewals: &Renewals) -> Duration {
+        let (checked_end, _) = renewals.checked;
+        let is_quiet = renewals.quiet_checks >= QUIET_CHECKS && checked_end == self.log_end();
+        if is_quiet || self.sled.is_none() || self.failure.is_some() {
+            return Duration::MAX;
         }
-
-        let renewal = Renewal {
-            index: self.index.clone(),
-            interim: Arc::new(InterimIndex::over(self.index.clone())?),
-            directory: path.parent().unwrap_or(Path::new(".")).into(),
-        };
-        self.use_index(renewal.interim.clone());
-        Ok(Some(renewal))
+        renewals
+            .next_check
+            .saturating_duration_since(Instant::now())
     }
 
-    /// Empties the index directory if this process could not open it, for example after `fork(2)`.
-    fn delete_unused_index(&self) -> Result<()> {
-        if let IndexSource::Directory { path, .. } = &self.index_source
-            && self.index.is_in_memory()
-            && path.exists()
+    /// Starts a renewal if one is due. Call it after a commit.
+    pub fn renew_in_background(&self, renewals: &mut Renewals) {
+        if Instant::now() < renewals.next_check {
+            return;
+        }
+        renewals.next_check = Instant::now() + CHECK_INTERVAL;
+
+        match &renewals.running {
+            Some(thread) if thread.is_finished() => self.finish_renewal(renewals),
+            Some(_) => {}
+            None => self.renew_if_due(renewals),
+        }
+    }
+
+    /// Completes a renewal that is running or due, because the next process may be too short-lived.
+    pub fn renew_at_shutdown(&self, renewals: &mut Renewals) {
+        self.finish_renewal(renewals);
+        if !self.index.is_in_memory() {
+            self.renew_if_due(renewals);
+            self.finish_renewal(renewals);
+        }
+    }
+
+    /// Waits for the running renewal, if there is one.
+    fn finish_renewal(&self, renewals: &mut Renewals) {
+        match renewals.running.take().map(JoinHandle::join) {
+            None => {}
+            Some(Ok(Ok(size))) => {
+                renewals.last_excess = size.saturating_sub(renewed_size(renewals.last_entries));
+                renewals.retry_delay = CHECK_INTERVAL;
+            }
+            Some(Ok(Err(error))) => {
+                // As on any other read, an index with an unreadable row is rebuilt.
+                if error.kind() == io::ErrorKind::InvalidData {
+                    lock(&self.disk).invalidate_index();
+                }
+                renewals.back_off(&error);
+            }
+            Some(Err(_)) => renewals.back_off(&io::Error::other("the thread panicked")),
+        }
+    }
+
+    fn renew_if_due(&self, renewals: &mut Renewals) {
+        let Some(sled) = &self.sled else { return };
+        let size = sled.size().unwrap_or(0);
+        let entries = self.indexed_entries();
+        let is_due = sled.is_in_memory() || size > renewals.limit(entries);
+
+        let before = std::mem::replace(&mut renewals.checked, (self.log_end(), size));
+        if !is_due && before == renewals.checked {
+            renewals.quiet_checks = renewals.quiet_checks.saturating_add(1);
+            return;
+        }
+        renewals.quiet_checks = 0;
+        if !is_due || self.failure.is_some() || self.is_in_maintenance() {
+            return;
+        }
+
+        // Leave some space, so that the next few writes do not fill the disk again.
+        if let Err(error) = self.check_free_space(space_for_renewal(entries) + BASE_BYTES) {
+            return tracing::debug!(%error, "cannot renew the index yet");
+        }
+        renewals.last_entries = entries;
+        match self
+            .files
+            .check_not_replaced()
+            .and_then(|()| self.spawn_renewal(sled.clone()))
         {
-            platform::remove_dir_all(path).and_then(|()| fs::create_dir(path))?;
+            Ok(thread) => renewals.running = Some(thread),
+            Err(error) => renewals.back_off(&error),
         }
-        Ok(())
     }
 
-    /// Fails if the thread has given up on `interim` after an error.
-    fn check_uses(&self, interim: &Arc<InterimIndex>) -> Result<()> {
-        self.check_open()?;
-        if std::ptr::addr_eq(Arc::as_ptr(&self.index), Arc::as_ptr(interim)) {
-            Ok(())
-        } else {
-            Err(Error::new(ErrorKind::Storage, "the index has failed"))
+    fn spawn_renewal(&self, sled: Arc<SledIndex>) -> io::Result<JoinHandle<io::Result<u64>>> {
+        let index = self.index.clone();
+        let builder = thread::Builder::new().name("consilience-renew".into());
+        builder.spawn(move || {
+            // Rows whose deletion is still buffered would be copied.
+            index.drain()?;
+            let was_in_memory = sled.is_in_memory();
+            sled.renew()?;
+
+            let bytes = sled.size()?;
+            tracing::debug!(bytes, "renewed the index");
+            if was_in_memory {
+                tracing::info!("the index is on disk again");
+            }
+            Ok(bytes)
+        })
+    }
+
+    /// About how many bytes the live rows of the index have.
+    fn indexed_entries(&self) -> u64 {
+        self.live_size().entries + self.fetched_size().entries
+    }
+}
+
+impl Writer {
+    /// Renews the index, and deletes the other derived files except for the caches of the spaces
+    /// that are not erased. The caller must hold
+    /// [`Shared::maintenance`](crate::writer::shared::Shared::maintenance).
+    pub(super) fn purge_index(&self, is_erased: &dyn Fn(&SpaceName) -> bool) -> Result<()> {
+        let (index, sled, has_space) = self.inspect_store(|writer| {
+            writer.check_open()?;
+            let mut has_space = Ok(());
+            if !writer.index.is_in_memory() {
+                has_space = writer.check_free_space(space_for_renewal(writer.indexed_entries()));
+            }
+            Ok((writer.index.clone(), writer.sled.clone(), has_space))
+        })?;
+        let Some(sled) = sled else { return Ok(()) };
+
+        let mut kept = BTreeSet::new();
+        for space in self.spaces().iter().filter(|space| !is_erased(space)) {
+            kept.insert(cache_directory(sled.directory(), space));
         }
+        let purge = || index.drain().and_then(|()| sled.purge(&kept));
+        let Err(error) = has_space.and_then(|()| Ok(purge()?)) else {
+            return Ok(());
+        };
+
+        // A rebuild deletes the old files first, and can do without the disk.
+        tracing::warn!(%error, "cannot copy the index; it will be rebuilt");
+        self.rebuild_index()?;
+        self.inspect_store(|writer| writer.check_open())?;
+        Ok(sled.delete_unused(&kept)?)
     }
 }

@@ -24,10 +24,27 @@ use crate::writer::thread::job::OWN_COMMIT;
 /// cannot be written.
 const REBUILDS_MAX: usize = 2;
 
-/// Tells whether a space may hold data that is being erased.
-type IsErased = Arc<dyn Fn(&SpaceName) -> bool + Send + Sync>;
+/// Why the log is rewritten.
+#[derive(Clone)]
+enum Request {
+    Compaction,
+    /// The function tells whether a space may hold data that is being erased.
+    Erasure(Arc<dyn Fn(&SpaceName) -> bool + Send + Sync>),
+}
 
-/// What a step of a request has left to do.
+impl Request {
+    /// Whether the states that a catch-up of this space has fetched must be discarded.
+    fn erases(&self, space: &SpaceName) -> bool {
+        matches!(self, Self::Erasure(is_erased) if is_erased(space))
+    }
+
+    /// Whether the data that readers have derived from this space must be discarded.
+    fn resets(&self, space: &SpaceName) -> bool {
+        matches!(self, Self::Compaction) || self.erases(space)
+    }
+}
+
+/// The state of a request after one of its steps.
 struct Progress {
     /// The cut of the request's own pass, once that has begun.
     cut: Option<Position>,
@@ -54,15 +71,15 @@ impl Writer {
     ) -> Result<()> {
         self.check_no_damaged_records()?;
         self.expire_all(self.shared.confirmed_time.load(Ordering::Relaxed))?;
-        self.rewrite_and_renew(is_erased)
+        self.rewrite_and_renew(&Request::Erasure(Arc::new(is_erased)))
     }
 
-    /// Deletes the files that are derived from the log, and renews the index. Fails if the log has
-    /// damaged records, because only the index shows which patterns they affect.
-    pub fn purge_derived_files(&self) -> Result<()> {
+    /// Renews the index, and deletes the other files that may have data of the erased spaces. Fails
+    /// if the log has damaged records, because only the index shows which patterns they affect.
+    pub fn purge_derived_files(&self, is_erased: impl Fn(&SpaceName) -> bool) -> Result<()> {
         self.check_no_damaged_records()?;
         let _maintenance = lock(&self.shared.maintenance);
-        self.renew_index()
+        self.purge_index(&is_erased)
     }
 
     fn check_no_damaged_records(&self) -> Result<()> {
@@ -78,7 +95,7 @@ impl Writer {
     /// Copies all readable data to new log files and deletes the old ones. Fails if there is not
     /// enough free disk space.
     pub fn rewrite(&self) -> Result<()> {
-        self.rewrite_and_renew(|_| false)
+        self.rewrite_and_renew(&Request::Compaction)
     }
 
     /// Runs the pass in progress, if there is one, until it ends or cannot go on.
@@ -87,27 +104,24 @@ impl Writer {
         while let Ok(true) = self.wait(OWN_COMMIT, step) {}
     }
 
-    fn rewrite_and_renew(
-        &self,
-        is_erased: impl Fn(&SpaceName) -> bool + Send + Sync + 'static,
-    ) -> Result<()> {
-        let is_erased: IsErased = Arc::new(is_erased);
+    fn rewrite_and_renew(&self, request: &Request) -> Result<()> {
         let _maintenance = lock(&self.shared.maintenance);
         let _span = tracing::debug_span!("compaction", kind = %"rewrite").entered();
-        let result = self.rewrite_log(&is_erased);
-        let result = result.and_then(|()| self.renew_index());
+        let result = self.rewrite_log(request);
+        let result = result.and_then(|()| self.purge_index(&|space| request.resets(space)));
         tracing::debug!(ok = result.is_ok(), "compaction ended");
         result
     }
 
-    fn rewrite_log(&self, is_erased: &IsErased) -> Result<()> {
+    fn rewrite_log(&self, request: &Request) -> Result<()> {
         let rebuilds = || self.inspect_store(|writer| Ok(writer.rebuilds));
         let first = rebuilds()?;
         let mut known = first;
         let mut cut = None;
         loop {
-            let (is_erased, span) = (is_erased.clone(), Span::current());
-            let step = move |writer: &mut WriterThread| writer.step_request(cut, &is_erased, &span);
+            let request = request.clone();
+            let span = Span::current();
+            let step = move |writer: &mut WriterThread| writer.step_request(cut, &request, &span);
             let progress = match self.wait(OWN_COMMIT, step) {
                 Ok(progress) => progress,
                 Err(error) => {
@@ -137,7 +151,7 @@ impl WriterThread {
     fn step_request(
         &mut self,
         mut cut: Option<Position>,
-        is_erased: &IsErased,
+        request: &Request,
         span: &Span,
     ) -> Result<Progress> {
         self.check_open()?;
@@ -149,7 +163,7 @@ impl WriterThread {
             self.step_pass()?;
         } else if !is_finished && self.merging_spaces.is_empty() {
             // Otherwise the commit after this job advances the merges.
-            cut = Some(self.begin_request(is_erased, span.clone())?);
+            cut = Some(self.begin_request(request, span.clone())?);
         }
         Ok(Progress {
             cut,
@@ -160,20 +174,23 @@ impl WriterThread {
     }
 
     /// Begins a pass at the end of the log, and returns its cut. Fails without writing anything
-    /// unless the disk has room for all of it.
-    fn begin_request(&mut self, is_erased: &IsErased, span: Span) -> Result<Position> {
+    /// unless the disk has space for all of it.
+    fn begin_request(&mut self, request: &Request, span: Span) -> Result<Position> {
         let mut size = self.live_size();
         for (name, replica) in &self.replicas {
-            if !is_erased(name) {
+            if !request.erases(name) {
                 size = size + replica.fetched_size();
             }
         }
-        self.check_room(size)?;
+        self.check_space_for(size)?;
 
         for (name, replica) in &mut self.replicas {
-            if is_erased(name) {
-                self.touched_spaces.insert(name.clone());
+            if request.erases(name) {
                 replica.drop_fetched()?;
+            }
+            if request.resets(name) {
+                self.touched_spaces.insert(name.clone());
+                replica.storage().mark_changed();
             }
         }
         let cut = lock(&self.disk).seal_files()?;

@@ -1,4 +1,4 @@
-//! What the writer thread knows about compaction between its steps.
+//! The state of compaction between its steps.
 
 use std::time::{Duration, Instant};
 
@@ -76,7 +76,7 @@ pub(super) enum Stage {
     Preparing,
     /// Choosing the files to delete next.
     Selecting,
-    /// Waiting until the disk has room for the patterns that need the records before a position.
+    /// Waiting until the disk has space for the patterns that need the records before a position.
     Selected(Position),
     /// Copying those patterns.
     Copying(Position),
@@ -120,6 +120,10 @@ pub(super) struct Schedule {
     pub(super) paced_end: Position,
     /// A pass keeps no older records as history, because they include those of a dropped space.
     pub(super) history_start: Position,
+    /// The size of the fetched states, if the last check has measured it.
+    pub(super) fetched_bytes: u64,
+    /// Their size when the last background pass began.
+    pub(super) fetched_at_last_pass: u64,
 }
 
 /// When to try again after a failure.
@@ -138,6 +142,8 @@ impl Default for Schedule {
             retry: None,
             paced_end: 0,
             history_start: 0,
+            fetched_bytes: 0,
+            fetched_at_last_pass: 0,
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::storage::{BufferedIndex, Checkpoint, Index, MemoryIndex, SledIndex};
+use crate::storage::{Checkpoint, Index, MemoryIndex, Memtable, SledIndex};
 
 /// Where the index of a store comes from: an open index, or a directory to open it in.
 pub enum IndexSource {
@@ -43,26 +43,34 @@ impl IndexSource {
         }
     }
 
-    pub(super) fn open(&self) -> Arc<dyn Index> {
+    /// Opens the full index. If its files can be replaced, also returns the layer that does so.
+    pub(super) fn open(&self) -> (Arc<dyn Index>, Option<Arc<SledIndex>>) {
         match self {
-            Self::Open(index) => index.clone(),
+            Self::Open(index) => (index.clone(), None),
             Self::Directory {
                 is_read_only: true, ..
-            } => Arc::new(MemoryIndex::default()),
+            } => (Arc::new(MemoryIndex::default()), None),
             Self::Directory {
                 path,
                 on_long_running,
                 ..
             } => {
                 on_long_running();
-                match SledIndex::open(path) {
-                    Ok(index) => Arc::new(BufferedIndex::new(index)),
-                    Err(error) => {
-                        tracing::warn!(%error, "cannot write the index; keeping it in memory until it can be written");
-                        Arc::new(MemoryIndex::default())
-                    }
-                }
+                let sled = Arc::new(SledIndex::open(path).unwrap_or_else(|error| {
+                    tracing::warn!(%error, "cannot write the index; keeping it in memory until it can be written");
+                    SledIndex::in_memory(path)
+                }));
+                (Arc::new(Memtable::new(sled.clone())), Some(sled))
             }
         }
     }
+}
+
+/// Returns an empty index in memory, to use in place of one that has failed and buffers no rows.
+pub(super) fn fall_back_to_memory(sled: Option<&Arc<SledIndex>>) -> Arc<dyn Index> {
+    let Some(sled) = sled else {
+        return Arc::new(MemoryIndex::default());
+    };
+    sled.fall_back_to_memory();
+    Arc::new(Memtable::new(sled.clone()))
 }

@@ -7,10 +7,10 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
-use super::fallback::Fallback;
 use super::job::Job;
 use super::{Completion, WriterThread};
 use crate::storage::lock;
+use crate::writer::compaction::renewal::Renewals;
 use crate::writer::error::Result;
 use crate::writer::expiry::Sweep;
 
@@ -26,9 +26,9 @@ impl WriterThread {
     /// Runs `next`, if given, and then jobs from `queue` until all handles are dropped.
     pub fn run(mut self, mut next: Option<Job>, queue: &Receiver<Job>) {
         let mut sweep = Sweep::new(&self.index_source);
-        let mut fallback = Fallback::new();
+        let mut renewals = Renewals::new();
         loop {
-            let idle_time = sweep.time_left().min(self.fallback_time_left(&fallback));
+            let idle_time = sweep.time_left().min(self.renewal_time_left(&renewals));
             let idle_time = idle_time.min(self.compaction_time_left());
             let is_merging = !self.merging_spaces.is_empty();
             let first = match next.take() {
@@ -53,6 +53,7 @@ impl WriterThread {
                 }
                 Err(RecvTimeoutError::Disconnected) => {
                     self.compact_at_shutdown();
+                    self.renew_at_shutdown(&mut renewals);
                     return self.shut_down();
                 }
                 Err(RecvTimeoutError::Timeout) => {}
@@ -73,7 +74,7 @@ impl WriterThread {
             }
 
             self.continue_sweep(&mut sweep);
-            self.leave_fallback(&mut fallback);
+            self.renew_in_background(&mut renewals);
         }
     }
 

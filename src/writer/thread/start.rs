@@ -14,10 +14,10 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use super::WriterThread;
-use super::index_source::IndexSource;
+use super::index_source::{IndexSource, fall_back_to_memory};
 use super::job::Job;
 use crate::model::Author;
-use crate::storage::{Checkpoint, Disk, FILE_MAX, Files, Index, MemoryIndex, lock};
+use crate::storage::{Checkpoint, Disk, FILE_MAX, Files, Index, SledIndex, lock};
 use crate::writer::compaction::state::Compaction;
 use crate::writer::error::Result;
 use crate::writer::shared::{Identity, Shared};
@@ -32,12 +32,17 @@ const UNINDEXED_BASE: usize = 1000;
 
 /// Opens the log with `index`. A failure could be damage in either, so it is retried with an empty
 /// in-memory index.
-fn open_disk(files: &Arc<dyn Files>, index: Arc<dyn Index>) -> Result<(Disk, Arc<dyn Index>)> {
+fn open_disk(
+    files: &Arc<dyn Files>,
+    index: Arc<dyn Index>,
+    sled: Option<&Arc<SledIndex>>,
+) -> Result<(Disk, Arc<dyn Index>)> {
     if let Ok(disk) = Disk::open(files.clone(), index.clone()) {
         return Ok((disk, index));
     }
 
-    let index: Arc<dyn Index> = Arc::new(MemoryIndex::default());
+    drop(index);
+    let index = fall_back_to_memory(sled);
     Ok((Disk::open(files.clone(), index.clone())?, index))
 }
 
@@ -50,7 +55,7 @@ fn max_unindexed(checkpoint: &Checkpoint) -> usize {
 fn open_checkpoint(
     files: &Arc<dyn Files>,
     index_source: &IndexSource,
-) -> Option<(Disk, Arc<Checkpoint>)> {
+) -> Option<(Disk, Checkpoint)> {
     let IndexSource::Directory { path, .. } = index_source else {
         return None;
     };
@@ -58,8 +63,8 @@ fn open_checkpoint(
     // Require a clean shutdown. After a crash the checkpoint may be far behind the log, and after
     // the log is restored from a backup the two may not match.
     files.read_shutdown_marker()?;
-    let checkpoint = Arc::new(Checkpoint::open(path).ok()?);
-    let disk = Disk::open_matching(files.clone(), checkpoint.clone()).ok();
+    let checkpoint = Checkpoint::open(path).ok()?;
+    let disk = Disk::open_matching(files.clone(), checkpoint.index()).ok();
 
     // Only long-running processes compact the log, so leave the fast path if the log has grown by a
     // whole file since such a process wrote the checkpoint.
@@ -91,12 +96,13 @@ impl WriterThread {
         identity: Identity,
         since: u64,
     ) -> Result<Self> {
-        let (disk, index, checkpoint) =
+        let (disk, index, sled, checkpoint) =
             if let Some((disk, checkpoint)) = open_checkpoint(&files, &index_source) {
-                (disk, checkpoint.clone() as Arc<dyn Index>, Some(checkpoint))
+                (disk, checkpoint.index(), None, Some(checkpoint))
             } else {
-                let (disk, index) = open_disk(&files, index_source.open())?;
-                (disk, index, None)
+                let (index, sled) = index_source.open();
+                let (disk, index) = open_disk(&files, index, sled.as_ref())?;
+                (disk, index, sled, None)
             };
 
         let shared = Arc::new(Shared {
@@ -122,6 +128,7 @@ impl WriterThread {
             files,
             index_source,
             index,
+            sled,
             checkpoint,
             author: Author {
                 since,
@@ -241,7 +248,7 @@ impl WriterThread {
     fn switch_to_full_index(&mut self) -> Result<()> {
         self.replicas.clear();
         self.pending_commits.clear();
-        let index = self.index_source.open();
+        let (index, sled) = self.index_source.open();
         let checkpoint = self.checkpoint.take();
 
         // Bring the index up to date from the checkpoint. If that fails, the replicas replay the
@@ -251,17 +258,18 @@ impl WriterThread {
                 .apply_changes_to(checkpoint, index.clone())
                 .unwrap_or(false)
         });
-        let (mut disk, index) = open_disk(&self.files, index)?;
+        let (mut disk, index) = open_disk(&self.files, index, sled.as_ref())?;
         if !lock(&self.disk).is_end_marked() {
             disk.unmark_end();
         }
 
         if disk.is_index_complete().unwrap_or(false) {
-            disk.replace_checkpoint(checkpoint.map(|checkpoint| checkpoint as Arc<dyn Index>));
+            disk.replace_checkpoint(checkpoint.map(|checkpoint| checkpoint.index()));
         }
 
         *lock(&self.disk) = disk;
         self.index = index;
+        self.sled = sled;
         Ok(())
     }
 
@@ -292,7 +300,7 @@ impl WriterThread {
         }
 
         let is_recent = |checkpoint: &Checkpoint| {
-            disk.is_behind_by_at_most(checkpoint, max_unindexed(checkpoint) / 2)
+            disk.is_behind_by_at_most(&*checkpoint.index(), max_unindexed(checkpoint) / 2)
         };
         let is_recent = match &self.checkpoint {
             // Use a lower threshold, because every short-lived process replays the records after

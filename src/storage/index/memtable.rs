@@ -1,4 +1,5 @@
-//! A write-back buffer in front of the index, for bulk writes.
+//! The changes to the index that are only in memory, on top of a **base** that has the other rows.
+//! Over sled, the memtable is a write-back buffer for bulk writes.
 //!
 //! Pattern keys are hashes, so each row of a commit lands on a different page of sled. Once the
 //! index outgrows sled's cache, every insert reads one page and rewrites another. The buffer
@@ -9,6 +10,9 @@
 //! events produce are buffered. Coalescing them has the same effect as one large group commit: the
 //! position is written last, so a crash only lengthens the replay of the log. Any other batch may
 //! depend on the order of commits, so it drains the buffer and is written through.
+//!
+//! A checkpoint cannot be written to, so over that base the memtable holds every change until the
+//! process opens sled.
 
 use std::io;
 use std::mem::take;
@@ -35,14 +39,14 @@ const SCAN_PAGE: usize = 256;
 
 /// An index whose bulk updates are applied in the background. A failed write-back is reported by
 /// the next update or sync, and by all later ones until the index is cleared.
-pub struct BufferedIndex {
+pub struct Memtable {
     shared: Arc<Shared>,
     /// The most recent write-back thread.
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
 struct Shared {
-    index: Box<dyn Index>,
+    base: Arc<dyn Index>,
     capacity: usize,
     idle_delay: Duration,
     buffer: Mutex<Buffer>,
@@ -62,7 +66,7 @@ struct Buffer {
 
 #[derive(Default)]
 enum State {
-    /// Nothing is buffered, and no thread runs.
+    /// No thread runs. Nothing is buffered, unless the base is a checkpoint.
     #[default]
     WriteThrough,
     /// The thread writes back the active rows at this time, or earlier if the buffer is full.
@@ -71,14 +75,14 @@ enum State {
     Failed(io::Error),
 }
 
-impl BufferedIndex {
-    pub fn new(index: impl Index + 'static) -> Self {
-        Self::with_limits(index, CAPACITY, IDLE_DELAY)
+impl Memtable {
+    pub fn new(base: Arc<dyn Index>) -> Self {
+        Self::with_limits(base, CAPACITY, IDLE_DELAY)
     }
 
-    fn with_limits(index: impl Index + 'static, capacity: usize, idle_delay: Duration) -> Self {
+    fn with_limits(base: Arc<dyn Index>, capacity: usize, idle_delay: Duration) -> Self {
         let shared = Shared {
-            index: Box::new(index),
+            base,
             capacity,
             idle_delay,
             buffer: Mutex::default(),
@@ -90,14 +94,29 @@ impl BufferedIndex {
         }
     }
 
+    /// Writes the changes that are held over a checkpoint to `index`. They stay readable here. Call
+    /// it at most once.
+    pub fn flush_to(&self, index: &dyn Index) -> io::Result<()> {
+        debug_assert!(self.is_fast_path());
+        let rows = lock(&self.shared.buffer).freeze();
+        flush(&rows, index)
+    }
+
     /// Adds `batch` to the buffer, waiting while that is full. Returns `false` if the batch must be
     /// written through instead.
     fn try_buffer(&self, batch: &Batch) -> bool {
-        if !can_coalesce(batch) || batch.keys().any(|key| key.len() > KEY_MAX) {
+        let shared = &self.shared;
+        if batch.keys().any(|key| key.len() > KEY_MAX) {
+            return false;
+        }
+        if self.is_fast_path() {
+            lock(&shared.buffer).insert(batch);
+            return true;
+        }
+        if self.is_in_memory() || !can_coalesce(batch) {
             return false;
         }
 
-        let shared = &self.shared;
         let mut buffer = shared.wait_while(lock(&shared.buffer), |buffer| {
             buffer.is_buffering() && buffer.active.size() >= shared.capacity
         });
@@ -112,9 +131,7 @@ impl BufferedIndex {
             let due = Instant::now() + shared.idle_delay;
             buffer.state = State::Buffering { due };
         }
-        for (key, value) in batch {
-            buffer.active.insert(key, value.as_deref());
-        }
+        buffer.insert(batch);
         if buffer.active.size() >= shared.capacity {
             shared.changed.notify_all();
         }
@@ -139,11 +156,20 @@ impl BufferedIndex {
     }
 }
 
+/// Applies `rows` in key order, which writes the position last.
+fn flush(rows: &PackedRows, index: &dyn Index) -> io::Result<()> {
+    let mut updates = rows.updates(&[], &[]).peekable();
+    while updates.peek().is_some() {
+        index.apply(&updates.by_ref().take(WRITE_BACK_ROWS).collect())?;
+    }
+    Ok(())
+}
+
 impl Shared {
     /// The write-back thread. Returns when nothing is left to write, or after an error.
     fn write_back(&self) {
         while let Some(rows) = self.freeze_when_due() {
-            let result = self.apply_in_order(&rows);
+            let result = flush(&rows, &*self.base);
             let mut buffer = lock(&self.buffer);
             if let Err(error) = result {
                 buffer.state = State::Failed(error);
@@ -156,15 +182,6 @@ impl Shared {
             buffer.write_backs += 1;
             self.changed.notify_all();
         }
-    }
-
-    fn apply_in_order(&self, rows: &PackedRows) -> io::Result<()> {
-        let mut updates = rows.updates(&[], &[]).peekable();
-        while updates.peek().is_some() {
-            let batch = updates.by_ref().take(WRITE_BACK_ROWS).collect();
-            self.index.apply(&batch)?;
-        }
-        Ok(())
     }
 
     /// Waits until the active rows are due, and freezes them. If there are none, ends buffering.
@@ -184,8 +201,7 @@ impl Shared {
             return None;
         }
 
-        buffer.frozen = Arc::new(take(&mut buffer.active));
-        Some(buffer.frozen.clone())
+        Some(buffer.freeze())
     }
 
     /// Writes back all rows now, and returns the buffer once its thread has stopped.
@@ -217,6 +233,18 @@ impl Shared {
 }
 
 impl Buffer {
+    fn insert(&mut self, batch: &Batch) {
+        for (key, value) in batch {
+            self.active.insert(key, value.as_deref());
+        }
+    }
+
+    fn freeze(&mut self) -> Arc<PackedRows> {
+        debug_assert!(self.frozen.is_empty());
+        self.frozen = Arc::new(take(&mut self.active));
+        self.frozen.clone()
+    }
+
     fn is_buffering(&self) -> bool {
         matches!(self.state, State::Buffering { .. })
     }
@@ -240,7 +268,7 @@ impl Buffer {
     }
 }
 
-impl Index for BufferedIndex {
+impl Index for Memtable {
     fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
         let buffer = lock(&self.shared.buffer);
         if let Some(change) = buffer.active.get(key).or_else(|| buffer.frozen.get(key)) {
@@ -248,11 +276,11 @@ impl Index for BufferedIndex {
         }
 
         drop(buffer);
-        self.shared.index.get(key)
+        self.shared.base.get(key)
     }
 
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
-        let index = &self.shared.index;
+        let index = &self.shared.base;
         let mut from = from.max(prefix).to_vec();
         loop {
             // Rows move from the buffer to the index, so reading them in this order misses none.
@@ -279,7 +307,7 @@ impl Index for BufferedIndex {
         }
 
         self.drain()?;
-        self.shared.index.apply(batch)
+        self.shared.base.apply(batch)
     }
 
     fn start_drain(&self) {
@@ -300,22 +328,33 @@ impl Index for BufferedIndex {
 
     fn check(&self) -> io::Result<()> {
         lock(&self.shared.buffer).check()?;
-        self.shared.index.check()
+        self.shared.base.check()
     }
 
     fn sync(&self) -> io::Result<()> {
         self.drain()?;
-        self.shared.index.sync()
+        self.shared.base.sync()
     }
 
     fn clear(&self) -> io::Result<()> {
-        lock(&self.shared.buffer).active = PackedRows::default();
-        *self.shared.stop() = Buffer::default();
-        self.shared.index.clear()
+        // A checkpoint cannot be cleared, and its readers still need the changes.
+        if !self.is_fast_path() {
+            lock(&self.shared.buffer).active = PackedRows::default();
+            *self.shared.stop() = Buffer::default();
+        }
+        self.shared.base.clear()
+    }
+
+    fn is_fast_path(&self) -> bool {
+        self.shared.base.is_fast_path()
+    }
+
+    fn is_in_memory(&self) -> bool {
+        self.shared.base.is_in_memory()
     }
 }
 
-impl Drop for BufferedIndex {
+impl Drop for Memtable {
     fn drop(&mut self) {
         // If the write-back fails, the next process replays the log.
         drop(self.shared.stop());
@@ -398,7 +437,7 @@ mod tests {
         for capacity in [1, 60_000, usize::MAX] {
             let expected = MemoryIndex::default();
             let inner = MemoryIndex::default();
-            let buffered = BufferedIndex::with_limits(inner.clone(), capacity, NEVER);
+            let buffered = Memtable::with_limits(Arc::new(inner.clone()), capacity, NEVER);
             for round in 0..40 {
                 let first = u32::from(round) * 211;
                 let length = if round % 3 == 2 { 5 } else { 400 };
@@ -428,7 +467,7 @@ mod tests {
         let invalidation = Batch::from([(POSITION.into(), None)]);
         for barrier in [merge, invalidation] {
             let inner = Recorder::default();
-            let buffered = BufferedIndex::with_limits(inner.clone(), usize::MAX, NEVER);
+            let buffered = Memtable::with_limits(Arc::new(inner.clone()), usize::MAX, NEVER);
             buffered.apply(&commit(0..3, 1)).unwrap();
             buffered.apply(&commit(0..100, 2)).unwrap();
             buffered.apply(&commit(50..53, 3)).unwrap();
@@ -444,7 +483,7 @@ mod tests {
     #[test]
     fn an_idle_buffer_is_written_back() {
         let inner = MemoryIndex::default();
-        let buffered = BufferedIndex::with_limits(inner.clone(), usize::MAX, Duration::ZERO);
+        let buffered = Memtable::with_limits(Arc::new(inner.clone()), usize::MAX, Duration::ZERO);
         buffered.apply(&commit(0..100, 1)).unwrap();
         buffered.join();
         assert_eq!(inner.get(POSITION).unwrap(), Some(vec![1]));
@@ -453,7 +492,7 @@ mod tests {
     #[test]
     fn a_failed_write_back_keeps_its_rows_and_fails_updates_until_cleared() {
         let inner = Recorder::default();
-        let buffered = BufferedIndex::with_limits(inner.clone(), usize::MAX, NEVER);
+        let buffered = Memtable::with_limits(Arc::new(inner.clone()), usize::MAX, NEVER);
         buffered.apply(&commit(0..100, 1)).unwrap();
         inner.is_full.store(true, Ordering::Relaxed);
         let error = buffered.sync().unwrap_err();

@@ -1,0 +1,106 @@
+//! The files in the index directory of a store, all of which are derived from the log.
+//!
+//! ```text
+//! sled-N/        generation N of the index: see `sled.rs`
+//! table          the checkpoint
+//! search-HASH    the search index of a space
+//! cache-HASH/    an application's caches of a space
+//! ```
+//!
+//! Earlier versions keep sled's files in the directory itself, which counts as generation 0. They
+//! delete the whole directory when they erase, or find no sled of their own.
+
+use std::num::NonZeroU32;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use crate::model::SpaceName;
+use crate::model::codec::digest;
+use crate::platform;
+
+pub(super) const CHECKPOINT: &str = "table";
+const GENERATION: &str = "sled-";
+const SEARCH_INDEX: &str = "search-";
+
+/// Returns the path of a space's search index.
+pub fn search_index_path(directory: &Path, space: &SpaceName) -> PathBuf {
+    let hash = digest(space.as_str().as_bytes());
+    directory.join(format!("{SEARCH_INDEX}{hash}"))
+}
+
+/// Returns the directory for an application's caches of a space.
+pub fn cache_directory(directory: &Path, space: &SpaceName) -> PathBuf {
+    directory.join(format!("cache-{}", digest(space.as_str().as_bytes())))
+}
+
+/// Returns the directory with sled's files for a generation.
+pub(super) fn generation_path(directory: &Path, number: u64) -> PathBuf {
+    match number {
+        0 => directory.into(),
+        _ => directory.join(format!("{GENERATION}{number}")),
+    }
+}
+
+/// Returns the generation that an entry of the index directory belongs to, if any.
+pub(super) fn generation_of(entry: &Path) -> Option<u64> {
+    let name = name(entry);
+    if matches!(name, "db" | "conf" | "blobs") || name.starts_with("snap.") {
+        return Some(0);
+    }
+    let digits = name.strip_prefix(GENERATION)?;
+    let number: NonZeroU32 = digits.parse().ok()?;
+    (number.to_string() == digits).then_some(number.get().into())
+}
+
+/// Whether an entry is still being written, or was left unfinished by a crash.
+pub(super) fn is_temporary(entry: &Path) -> bool {
+    name(entry).starts_with(".tmp")
+}
+
+fn name(entry: &Path) -> &str {
+    let name = entry.file_name().unwrap_or_default();
+    name.to_str().unwrap_or_default()
+}
+
+/// Lists a directory, which may be missing.
+pub(super) fn entries(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    match fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        entries => entries?.map(|entry| Ok(entry?.path())).collect(),
+    }
+}
+
+/// Deletes the selected files and subdirectories.
+pub(super) fn delete(directory: &Path, is_selected: impl Fn(&Path) -> bool) -> io::Result<()> {
+    // Another thread can rename a temporary file after it was listed. The second round finds it.
+    for _ in 0..2 {
+        for entry in entries(directory)?
+            .iter()
+            .filter(|entry| is_selected(entry))
+        {
+            let deleted = if entry.is_dir() {
+                platform::remove_dir_all(entry)
+            } else {
+                platform::remove_file(entry)
+            };
+            match deleted {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                result => result?,
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Deletes the search indexes if they take more than `limit` bytes together.
+pub fn limit_search_indexes(directory: &Path, limit: u64) -> io::Result<()> {
+    let is_search_index = |entry: &Path| name(entry).starts_with(SEARCH_INDEX);
+    let mut files = entries(directory)?;
+    files.retain(|entry| is_search_index(entry));
+
+    let lengths = files.iter().flat_map(fs::metadata).map(|file| file.len());
+    if lengths.sum::<u64>() > limit {
+        delete(directory, is_search_index)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,328 @@
+//! One sled database in its directory: opening it, and making it durable.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::thread::sleep;
+use std::time::Duration;
+
+use super::database::Database;
+use super::table::Table;
+use crate::platform::{self, Lock, LockFile, Visibility};
+use crate::storage::index::directory::{self, generation_of, generation_path};
+use crate::storage::index::{Batch, Index, Visit, batch_bytes};
+
+/// An empty file that marks a generation as having all rows of its predecessor.
+const COMPLETE: &str = "complete";
+/// The file that has sled's pages, and its lock.
+const PAGES: &str = "db";
+/// The index is synced after this many bytes of batches, so that a crash costs a replay of the log
+/// tail rather than a full rebuild.
+const UNSYNCED_MAX: usize = 2 * 1024 * 1024;
+/// sled's segment size in bytes. Kept small because sled pads its current segment on every open.
+const SEGMENT_SIZE: usize = 512 * 1024;
+/// Cache capacity, in on-disk bytes: the rows of about 100,000 short patterns. They take two to
+/// four times as much in memory.
+const CACHE_BYTES: u64 = 16 * 1024 * 1024;
+/// After sled is closed, its files stay locked for up to about 100 ms.
+const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
+const LOCK_TRIES: u32 = 100;
+
+/// An open sled database.
+pub struct Generation {
+    pub number: u64,
+    directory: PathBuf,
+    table: Table,
+    /// Bytes of batches that a power cut could undo.
+    unsynced: AtomicUsize,
+}
+
+impl Generation {
+    /// Returns the number of the newest complete generation in an index directory.
+    pub fn newest(index: &Path) -> io::Result<Option<u64>> {
+        let is_complete =
+            |number: &u64| *number == 0 || generation_path(index, *number).join(COMPLETE).exists();
+        let entries = directory::entries(index)?;
+        let numbers = entries.iter().filter_map(|entry| generation_of(entry));
+        Ok(numbers.filter(is_complete).max())
+    }
+
+    /// Opens or creates a generation in an index directory.
+    pub fn open(index: &Path, number: u64) -> io::Result<Self> {
+        let directory = generation_path(index, number);
+        Ok(Self {
+            number,
+            table: open_with_retry(&directory)?,
+            directory,
+            unsynced: AtomicUsize::new(0),
+        })
+    }
+
+    /// Makes the next process open this generation. That is durable after the next sync.
+    pub fn mark_complete(&self) -> io::Result<()> {
+        platform::create_file(&self.directory.join(COMPLETE), Visibility::Private).map(drop)
+    }
+
+    /// The bytes that the pages take on disk, including obsolete ones.
+    pub fn size(&self) -> io::Result<u64> {
+        Ok(fs::metadata(self.directory.join(PAGES))?.len())
+    }
+}
+
+/// Waits for sled to release its file lock after this process has closed the database.
+pub fn wait_until_unlocked(directory: &Path) {
+    let Ok(file) = File::open(directory.join(PAGES)).map(LockFile::new) else {
+        return;
+    };
+
+    for _ in 0..LOCK_TRIES {
+        if file.try_lock(Lock::Exclusive).unwrap_or(false) {
+            break;
+        }
+
+        sleep(LOCK_RETRY_DELAY);
+    }
+}
+
+/// Opens sled, retrying while an earlier handle in this process still holds the lock.
+fn open_with_retry(directory: &Path) -> io::Result<Table> {
+    for _ in 1..LOCK_TRIES {
+        match open(directory) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => sleep(LOCK_RETRY_DELAY),
+            result => return result,
+        }
+    }
+
+    open(directory)
+}
+
+fn open(directory: &Path) -> io::Result<Table> {
+    fs::create_dir_all(directory)?;
+    // Left by a crash, such a file would keep sled from ever opening again.
+    directory::delete(directory, |entry| {
+        entry.extension() == Some("generating".as_ref())
+    })?;
+
+    let config = sled::Config::new()
+        .path(directory)
+        .segment_size(SEGMENT_SIZE)
+        .cache_capacity(CACHE_BYTES);
+    // Only flush in `sync`. More frequent flushes would stall log writes.
+    let config = config.flush_every_ms(None);
+    let old_snapshot = snapshot_hash(directory)?;
+    let database = Database::open(&config)?;
+    Table::open(database, old_snapshot, snapshot_hash(directory)?)
+}
+
+/// The hash of sled's snapshot files. Normally there is exactly one.
+fn snapshot_hash(directory: &Path) -> io::Result<blake3::Hash> {
+    let mut snapshots = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_name().as_encoded_bytes().starts_with(b"snap.") {
+            snapshots.push(entry.path());
+        }
+    }
+
+    snapshots.sort();
+
+    let mut hasher = blake3::Hasher::new();
+    for path in snapshots {
+        hasher.update_reader(File::open(path)?)?;
+    }
+
+    Ok(hasher.finalize())
+}
+
+impl Index for Generation {
+    fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        self.table.get(key)
+    }
+
+    fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
+        self.table.scan(prefix, from, visit)
+    }
+
+    fn apply(&self, batch: &Batch) -> io::Result<()> {
+        // Write rows individually, because sled flushes each of its own batches immediately and
+        // blocks readers until that is done.
+        let size = batch_bytes(batch);
+        for (key, value) in batch {
+            self.table.set(key, value.as_deref())?;
+        }
+
+        let unsynced = self.unsynced.fetch_add(size, Ordering::Relaxed) + size;
+        if unsynced > UNSYNCED_MAX {
+            self.sync()
+        } else {
+            Ok(())
+        }
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.unsynced.store(0, Ordering::Relaxed);
+        self.table.database.run(|db| db.flush())?;
+
+        // On Linux, sled's flush does not wait for the disk, so sync its files here. Earlier
+        // versions have left large pages in `blobs`.
+        for directory in [&self.directory, &self.directory.join("blobs")] {
+            for entry in fs::read_dir(directory)? {
+                match platform::sync_path(&entry?.path()) {
+                    // Other threads rename temporary files in this directory.
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                    result => result?,
+                }
+            }
+        }
+
+        platform::sync_directory(&self.directory)?;
+        self.directory
+            .parent()
+            .map_or(Ok(()), platform::sync_directory)
+    }
+
+    fn check(&self) -> io::Result<()> {
+        self.table.database.check()
+    }
+
+    fn clear(&self) -> io::Result<()> {
+        Err(io::Error::other("index: a generation can only be replaced"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+    use std::thread;
+
+    use super::*;
+    use crate::storage::index::rows::{ACTIVE_CHECKSUM, SLED_SNAPSHOT};
+
+    /// Opens sled as earlier versions do, which store every value in one piece.
+    fn open_raw(directory: &Path) -> Database {
+        wait_until_unlocked(directory);
+        let config = sled::Config::new().path(directory).flush_every_ms(None);
+        Database::open(&config).unwrap()
+    }
+
+    /// Encodes a row as earlier versions do.
+    fn whole_row(key: &[u8], value: &[u8]) -> Vec<u8> {
+        let checksum = crc32fast::hash(&[key, value].concat());
+        [value, &checksum.to_le_bytes()].concat()
+    }
+
+    fn value(seed: u8, length: usize) -> Vec<u8> {
+        (seed..251).cycle().take(length).collect()
+    }
+
+    #[test]
+    fn large_values_need_no_blobs_and_leave_no_parts_behind() {
+        let directory = tempfile::tempdir().unwrap();
+        let table = open(directory.path()).unwrap();
+        let lengths = [0, 4096, 4097, 30_000, 30_000, 200_000, 20];
+        for length in lengths {
+            for key in 0..20 {
+                table.set(&[2, key], Some(&value(key, length))).unwrap();
+            }
+
+            let mut count = 0;
+            let mut visit = |key: &[u8], actual: &[u8]| {
+                count += usize::from(actual == value(key[1], length));
+                Ok(true)
+            };
+            table.scan(&[2], &[], &mut visit).unwrap();
+            assert_eq!(count, 20, "{length}");
+            let blobs = fs::read_dir(directory.path().join("blobs")).unwrap();
+            assert_eq!(blobs.count(), 0, "{length}");
+        }
+
+        table.set(&[2, 0], Some(&value(0, 9000))).unwrap();
+        table.set(&[2, 0], None).unwrap();
+        let parts = table.database.run(|db| db.open_tree("parts")).unwrap();
+        assert_eq!(parts.scan_prefix([2]).count(), 0);
+    }
+
+    #[test]
+    fn a_large_value_is_readable_while_it_is_replaced() {
+        let directory = tempfile::tempdir().unwrap();
+        let table = open(directory.path()).unwrap();
+        let values = [value(0, 20_000), value(1, 30_000)];
+        table.set(&[2], Some(&values[0])).unwrap();
+        thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                for value in values.iter().cycle().take(200) {
+                    table.set(&[2], Some(value)).unwrap();
+                }
+            });
+            while !writer.is_finished() {
+                assert!(values.contains(&table.get(&[2]).unwrap().unwrap()));
+            }
+        });
+    }
+
+    #[test]
+    fn an_index_of_an_earlier_version_is_kept_unless_it_has_a_large_value() {
+        for (length, is_kept) in [(100, true), (30_000, false)] {
+            let directory = tempfile::tempdir().unwrap();
+            drop(open(directory.path()).unwrap());
+
+            let database = open_raw(directory.path());
+            let snapshot = snapshot_hash(directory.path()).unwrap();
+            for (key, value) in [
+                (SLED_SNAPSHOT, snapshot.as_bytes().to_vec()),
+                (ACTIVE_CHECKSUM, vec![1]),
+                (&[2], value(0, length)),
+            ] {
+                let row = whole_row(key, &value);
+                database.run(|db| db.insert(key, row)).unwrap();
+            }
+            drop(database);
+
+            let table = open_with_retry(directory.path()).unwrap();
+            assert_eq!(table.get(ACTIVE_CHECKSUM).unwrap().is_some(), is_kept);
+            assert_eq!(table.get(&[2]).unwrap(), Some(value(0, length)));
+        }
+    }
+
+    #[test]
+    fn only_earlier_versions_rebuild_an_index_that_has_parts() {
+        for (length, is_usable) in [(100, true), (30_000, false)] {
+            let directory = tempfile::tempdir().unwrap();
+            let table = open(directory.path()).unwrap();
+            table.set(ACTIVE_CHECKSUM, Some(&[1])).unwrap();
+            table.set(&[2], Some(&value(0, length))).unwrap();
+            drop(table);
+
+            let table = open_with_retry(directory.path()).unwrap();
+            assert!(table.get(ACTIVE_CHECKSUM).unwrap().is_some());
+            let snapshot = snapshot_hash(directory.path()).unwrap();
+            let recorded = table.get(SLED_SNAPSHOT).unwrap().unwrap();
+            assert_eq!(recorded == snapshot.as_bytes(), is_usable);
+        }
+    }
+
+    #[test]
+    fn no_call_waits_for_a_blob_that_could_not_be_written() {
+        let (sender, outcome) = channel();
+        thread::spawn(move || {
+            let directory = tempfile::tempdir().unwrap();
+            let database = open_raw(directory.path());
+            fs::remove_dir(directory.path().join("blobs")).unwrap();
+            let inserted = database.run(|db| db.insert([2], value(0, 200_000)));
+            let flushed = database.run(|db| db.flush());
+            let has_failed = inserted.is_err() && flushed.is_err() && database.check().is_err();
+            drop(database);
+            sender.send(has_failed)
+        });
+        assert_eq!(outcome.recv_timeout(Duration::from_secs(120)), Ok(true));
+    }
+
+    #[test]
+    fn a_locked_index_is_not_mistaken_for_a_damaged_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let _first = open(directory.path()).unwrap();
+        let error = open(directory.path()).err().unwrap();
+        assert_eq!(error.kind(), io::ErrorKind::WouldBlock, "{error}");
+    }
+}

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use consilience::platform::Visibility;
 use consilience::{Damage, ErrorKind, Loaded, Maintenance, Store};
 use consilience_memory::backup::{self, Backup};
+use consilience_memory::semantic::preserving_embeddings;
 use consilience_memory::sharing::{self, SharedMemories, SharedMemory};
 use consilience_memory::support::files::{display_name, replace_with};
 use consilience_memory::support::text::{bytes, unknown_fields_warning};
@@ -381,7 +382,14 @@ fn report(damage: &Damage, files: &BTreeMap<PathBuf, String>, cli: &Cli) -> Resu
 pub fn compact(cli: &Cli) -> Result<()> {
     let store = open(cli)?;
     let before = store.status()?.log_bytes;
-    with_progress("compacting the log", || store.maintenance().compact())?;
+    let names = store.spaces()?;
+    let spaces: Vec<_> = names
+        .iter()
+        .flat_map(|name| store.existing_space(name))
+        .collect();
+    with_progress("compacting the log", || {
+        preserving_embeddings(&spaces, || store.maintenance().compact())
+    })?;
     let after = store.status()?.log_bytes;
     let text = format!("log: {} before, {} after", bytes(before), bytes(after));
     cli.line(

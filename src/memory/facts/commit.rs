@@ -6,6 +6,7 @@
 //! live or restorable, and repeating the request finishes it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::slice;
 use std::time::{Duration, SystemTime};
 
 use consilience::{
@@ -17,6 +18,7 @@ use crate::error::{Context, Result};
 use crate::graph::deleter::Deleter;
 use crate::graph::pattern::{Kind, text};
 use crate::graph::pins::{check_pinnable, pin_id, revision};
+use crate::search::semantic::preserving_embeddings;
 use crate::support::store::{default_if, default_if_too_old};
 
 /// The writes of a batch, in the order in which they are made.
@@ -210,7 +212,8 @@ impl Erasure {
             tombstones.remove_all(&self.shadowed)?;
         }
         step("erase");
-        Ok(space.erase_with_history(&self.ids, self.timeout)?)
+        let erase = || space.erase_with_history(&self.ids, self.timeout);
+        Ok(preserving_embeddings(slice::from_ref(space), erase)?)
     }
 }
 
@@ -221,7 +224,8 @@ pub fn erase_other_patterns(
     timeout: Duration,
 ) -> Result<Vec<ErasedNode>> {
     debug_assert!(ids.iter().all(|id| Kind::of_id(id).is_none()));
-    Ok(space.erase(ids, timeout)?)
+    let erase = || space.erase(ids, timeout);
+    Ok(preserving_embeddings(slice::from_ref(space), erase)?)
 }
 
 /// Writes the pins of a backup.

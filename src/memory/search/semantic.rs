@@ -3,7 +3,7 @@
 //! [`ModelDirectory::install`] downloads or copies the user's one ONNX model. [`Embeddings`] runs
 //! it in this process, and caches the vectors of a space's facts in the store directory. The
 //! cache is derived data: it is not replicated, is never on the write path, and is deleted by an
-//! erasure.
+//! erasure in its space.
 //!
 //! Without the `semantic` feature, the API is the same but no model is ever found.
 
@@ -20,6 +20,7 @@ mod encoder;
 mod install;
 mod model;
 mod passages;
+mod preserve;
 mod settings;
 mod source;
 #[cfg(feature = "semantic")]
@@ -32,6 +33,7 @@ pub(crate) use embeddings::Caller;
 pub use embeddings::Embeddings;
 pub use install::Installation;
 pub use model::{InstalledModel, ModelDirectory};
+pub use preserve::preserving_embeddings;
 pub use settings::Pooling;
 pub use source::{InstallProgress, ModelSource};
 

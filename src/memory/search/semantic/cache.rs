@@ -157,7 +157,7 @@ impl Cache {
     }
 
     /// Moves the values of a file that is deleted or obsolete into memory, and closes it.
-    fn detach(&mut self) {
+    pub fn detach(&mut self) {
         if let Some(saved) = self.saved.take() {
             read_records(
                 &saved.file,

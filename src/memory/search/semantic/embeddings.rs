@@ -23,7 +23,7 @@ use crate::search::catalog::{Catalog, Entry, Table, content_key};
 use crate::support::sync::lock;
 
 /// Starts the name of the cache file. Change it when tokenization, passages or pooling change.
-const CACHE_NAME: &str = "passages-1";
+pub(super) const CACHE_NAME: &str = "passages-1";
 /// The bytes of text that are embedded between two checks of the time limit. More text makes
 /// better batches.
 const STEP_BYTES: usize = 4000;
@@ -322,9 +322,14 @@ impl ModelEmbeddings {
     }
 
     fn save(&self) {
-        lock(&self.cache).save(|| {
-            let table = self.catalog.current().map_err(io::Error::other)?;
-            Ok(table.entries().map(Entry::key).collect())
-        });
+        save_live(&mut lock(&self.cache), &self.catalog);
     }
+}
+
+/// Saves the vectors of the facts that still exist.
+pub(super) fn save_live(cache: &mut Cache, catalog: &Catalog) {
+    cache.save(|| {
+        let table = catalog.current().map_err(io::Error::other)?;
+        Ok(table.entries().map(Entry::key).collect())
+    });
 }

@@ -156,7 +156,7 @@ fn embeddings_stay_in_memory_if_the_cache_cannot_be_written() {
 }
 
 #[test]
-fn erase_and_compact_delete_vectors_and_an_older_snapshot_does_not_restore_them() {
+fn erase_and_compact_delete_only_removed_vectors_and_an_older_snapshot_does_not_restore_them() {
     let user = User::with_tiny_model();
     let store = user.path("store");
     let space = open_space(&store);
@@ -169,7 +169,7 @@ fn erase_and_compact_delete_vectors_and_an_older_snapshot_does_not_restore_them(
     assert_eq!(vectors_on_disk(&store), 3);
 
     ok(&store, &["erase", "code"]);
-    assert_eq!(vectors_on_disk(&store), 0);
+    assert_eq!(vectors_on_disk(&store), 2);
     for embeddings in [&embeddings, &open(&space, &user.models())] {
         embeddings.update(&before, None, &mut |_, _| {}).unwrap();
         assert_eq!(vectors_on_disk(&store), 2);
@@ -179,7 +179,7 @@ fn erase_and_compact_delete_vectors_and_an_older_snapshot_does_not_restore_them(
     drop((embeddings, space));
     ok(&store, &["remove", "tea"]);
     ok(&store, &["compact"]);
-    assert_eq!(vectors_on_disk(&store), 0);
+    assert_eq!(vectors_on_disk(&store), 1);
 }
 
 #[test]

@@ -22,7 +22,9 @@ pub use format::{FormatScan, has_write_before_format};
 #[cfg(feature = "internals")]
 pub use index::Batch;
 pub use index::checkpoint::Checkpoint;
-pub use index::directory::{cache_directory, limit_search_indexes, search_index_path};
+pub use index::directory::{
+    SEARCH_FINGERPRINT, cache_directory, delete_outdated_search_indexes, search_index_path,
+};
 pub use index::memtable::Memtable;
 pub use index::rows::RewriteCursor;
 pub use index::sled::SledIndex;

@@ -30,7 +30,8 @@ pub(super) struct Cached {
     pattern: PatternId,
     pub entries: IndexedEntries,
     pub contents: Places,
-    used_at: Position,
+    pub loaded_at: Position,
+    pub used_at: Position,
 }
 
 /// The log position at which a cached pattern was last used, and its size in bytes.
@@ -47,6 +48,7 @@ impl Cache {
             pattern: stored.pattern,
             entries: IndexedEntries::new(stored.entries),
             contents: stored.contents,
+            loaded_at: used_at,
             used_at,
         };
         self.bytes += cached.entries.memory_size();
@@ -108,13 +110,13 @@ impl Cache {
         patterns.map(|cached| (cached.used_at, cached.entries.memory_size()))
     }
 
-    /// Removes the patterns last used before `cutoff`. Returns the digests and sizes of those that
+    /// Removes the patterns that `is_evicted` selects. Returns the digests and sizes of those that
     /// were stale, which the caller must put into the tree.
-    pub fn evict(&mut self, cutoff: Position) -> Vec<(Key, (Digest, Size))> {
+    pub fn evict(&mut self, is_evicted: impl Fn(&Cached) -> bool) -> Vec<(Key, (Digest, Size))> {
         let old = self
             .patterns
             .iter()
-            .filter(|(_, cached)| cached.used_at < cutoff);
+            .filter(|(_, cached)| is_evicted(cached));
         let keys: Vec<Key> = old.map(|(key, _)| *key).collect();
 
         let mut refreshed = Vec::new();

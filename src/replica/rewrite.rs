@@ -1,9 +1,9 @@
 //! Compacts the log of a replica in small steps, while the replica stays in use.
 //!
-//! A rewrite makes the records before a position, the **cut**, unnecessary. It appends the data that
-//! may exist only in them: event hashes, the markers for forks and foreign events, fetched states,
-//! and a snapshot of each pattern. All of that comes from the index, so a rewrite also works if the
-//! old records are damaged.
+//! A rewrite makes the records before a position, the **cut**, unnecessary. It appends the data
+//! that may exist only in them: event hashes, the markers for forks and foreign events, fetched
+//! states, and a snapshot of each pattern. All of that comes from the index, so a rewrite also
+//! works if the old records are damaged.
 //!
 //! Every pattern that existed at the beginning gets one snapshot of its state at some later time. A
 //! replay from the cut may compute a wrong state before that snapshot, which the snapshot then
@@ -119,8 +119,8 @@ impl<S: Storage + ?Sized> Replica<S> {
         let fetched = fetched.filter(|(_, fetched)| fetched.position < cut);
         rewrite.selected.extend(fetched.map(|(key, _)| key));
 
-        // Earlier versions replay a merge whose state is gone by skipping it, which can keep removed
-        // entries. For them, such a pattern needs a snapshot even if it does not exist.
+        // Earlier versions replay a merge whose state is gone by skipping it, which can keep
+        // removed entries. For them, such a pattern needs a snapshot even if it does not exist.
         for record in self.records(cut, self.storage.log_end()) {
             if let Some(Record::CatchUp(catch_up)) = record?.as_deref() {
                 for (key, theirs) in &catch_up.patterns {
@@ -218,7 +218,8 @@ impl<S: Storage + ?Sized> Replica<S> {
     }
 
     /// Appends a snapshot of a pattern. If any part is unreadable, such as the embedding, the whole
-    /// pattern is marked as lost. Its digest stays in the Merkle tree so that a peer can restore it.
+    /// pattern is marked as lost. Its digest stays in the Merkle tree so that a peer can restore
+    /// it.
     fn write_snapshot(&mut self, key: Key) -> Result<()> {
         // An error here means that the index is damaged. The log is intact, so nothing is marked as
         // lost.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Weak};
 
-use super::cache::{Cache, CacheUse, eviction_cutoff};
+use super::cache::{Cache, CacheUse, Cached, eviction_cutoff};
 use super::error::{Error, Result, unless_damaged};
 use super::pull::message::VersionRow;
 use super::rules::Rule;
@@ -202,7 +202,21 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// Evicts the cached patterns that were last used before `cutoff`. The index has their deltas,
     /// so this writes nothing.
     pub fn evict_cached(&mut self, cutoff: Position) {
-        for (key, item) in self.cache.evict(cutoff) {
+        self.evict(|cached| cached.used_at < cutoff);
+    }
+
+    /// Evicts the patterns of at most `bytes_max` that were cached at `position` or later. Returns
+    /// their total size.
+    pub fn evict_cached_since(&mut self, position: Position, bytes_max: usize) -> usize {
+        let before = self.cache.bytes();
+        self.evict(|cached| {
+            cached.loaded_at >= position && cached.entries.memory_size() <= bytes_max
+        });
+        before - self.cache.bytes()
+    }
+
+    fn evict(&mut self, is_evicted: impl Fn(&Cached) -> bool) {
+        for (key, item) in self.cache.evict(is_evicted) {
             self.tree.get_mut().set_sized(key, Some(item));
         }
     }

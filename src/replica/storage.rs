@@ -416,8 +416,9 @@ pub struct Fetched {
     /// differing pattern, and [`Places`] would take three times as much memory.
     #[serde(serialize_with = "to_map", deserialize_with = "from_map")]
     pub contents: Box<[(Digest, Place)]>,
-    /// The encoded length of its id and entries, or 0 if an earlier process has fetched it.
-    #[serde(skip)]
+    /// The encoded length of its id and entries, or 0 if an earlier version has fetched it. Such a
+    /// version cannot decode a row with this field, and rebuilds the index.
+    #[serde(default)]
     pub length: usize,
 }
 

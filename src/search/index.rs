@@ -42,7 +42,9 @@ use super::text::words::Term;
 use super::vectors::Vectors;
 use crate::model::codec::{encode, read};
 use crate::model::{Digest, PatternId};
-use crate::storage::{Fingerprint, Index, MemoryIndex, Reader, SortedFile, SortedWriter, Visit};
+use crate::storage::{
+    Fingerprint, Index, MemoryIndex, Reader, SEARCH_FINGERPRINT, SortedFile, SortedWriter, Visit,
+};
 use crate::writer::{Cursor, lock};
 
 /// Version of the index file. Increment it when the tokenizer or the encoding of any row changes,
@@ -60,8 +62,8 @@ const ROWS_PER_LOOKUP: usize = 32;
 /// Progress is reported once per this many rows that are saved.
 const ROWS_PER_REPORT: usize = 4096;
 
-/// The key of the row with the [`Fingerprint`] of the log that the file was built from.
-const FINGERPRINT: &[u8] = &[kind::HEAD, 0];
+// The fingerprint follows the head, and precedes all other rows.
+const _: () = assert!(matches!(SEARCH_FINGERPRINT, [kind::HEAD, _]));
 
 pub struct SearchIndex {
     /// Position in the space's changes up to which the index is current.
@@ -130,8 +132,9 @@ impl SearchIndex {
         let head = head.filter(|head| head.format == FORMAT);
         let head = head.ok_or_else(|| damaged("written by another version"))?;
 
-        let fingerprint: Option<Fingerprint> =
-            saved.get(FINGERPRINT)?.and_then(|row| read(&row).ok());
+        let fingerprint: Option<Fingerprint> = saved
+            .get(SEARCH_FINGERPRINT)?
+            .and_then(|row| read(&row).ok());
         if !fingerprint.is_some_and(|fingerprint| reader.has_fingerprint(&fingerprint)) {
             return Err(damaged("built from a different log"));
         }
@@ -189,7 +192,7 @@ impl SearchIndex {
         };
         file.set_block_bytes(BLOCK_BYTES);
         file.add(&[kind::HEAD], &encode(&head))?;
-        file.add(FINGERPRINT, &encode(fingerprint))?;
+        file.add(SEARCH_FINGERPRINT, &encode(fingerprint))?;
         self.write_rows(runs, &mut file, &report)?;
 
         for (dimensions, vectors) in &mut self.vectors {

@@ -1,11 +1,13 @@
 //! A time that is safe to delete data by, although the system clock can be wrong.
 //!
 //! A reading of the clock is **confirmed** once the clock has shown a time a week after it, and no
-//! time before it. A clock that jumps ahead, and is corrected within a week, therefore confirms none
-//! of its wrong readings. In a store that is in use, the confirmed time is one to two weeks behind.
+//! time before it. A clock that jumps ahead, and is corrected within a week, therefore confirms
+//! none of its wrong readings. In a store that is in use, the confirmed time is one to two weeks
+//! behind.
 //!
 //! The file `clock` in the store directory has the confirmed reading and the one that awaits its
-//! confirmation, as decimal milliseconds since the Unix epoch. Losing the file only delays deletions.
+//! confirmation, as decimal milliseconds since the Unix epoch. Losing the file only delays
+//! deletions.
 
 use std::fs;
 use std::io::{self, Write};

@@ -47,8 +47,16 @@ impl Writer {
         unused.map(|(name, _)| name.clone()).collect()
     }
 
-    /// A counter that changes whenever [`Writer::spaces`], [`Writer::unused_spaces`] or
-    /// [`Writer::dropped_spaces`] does, before any caller or commit listener is notified.
+    /// The spaces without patterns. Only correct once [`Writer::commits`] has returned.
+    pub fn empty_spaces(&self) -> Vec<SpaceName> {
+        let views = lock(&self.shared.spaces);
+        let empty = views.iter().filter(|(_, view)| view.patterns == 0);
+        empty.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// A counter that changes whenever [`Writer::spaces`], [`Writer::unused_spaces`],
+    /// [`Writer::empty_spaces`] or [`Writer::dropped_spaces`] does, before any caller or commit
+    /// listener is notified.
     pub fn spaces_version(&self) -> u64 {
         self.shared.spaces_version.load(Ordering::Acquire)
     }

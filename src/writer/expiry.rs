@@ -3,7 +3,8 @@
 //!
 //! The writer thread of a long-running process sweeps all tombstones periodically, in small steps
 //! between other jobs. A rewrite of the log on request sweeps them first. The removals reach every
-//! node, so a sweep goes by the confirmed time (`clock.rs`). Only a user's `compact` trusts the clock.
+//! node, so a sweep goes by the confirmed time (`clock.rs`). Only a user's `compact` trusts the
+//! clock.
 //!
 //! A sweep writes ordinary events that only remove. It does not compact the log, because that drops
 //! the history of every pattern. Readers check for expiry themselves, so what they return does not

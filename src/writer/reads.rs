@@ -450,6 +450,10 @@ impl Writer {
         let index = self.check_index()?;
         if index.mismatches > 0 && !index.log_is_incomplete {
             self.rebuild_index()?;
+            // Caches may have been derived from the wrong rows.
+            if let Some(sled) = self.inspect_store(|writer| Ok(writer.sled.clone()))? {
+                sled.delete_unused(&[].into())?;
+            }
         }
 
         let mut damage = self.verify()?;

@@ -5,6 +5,7 @@
 //! Readers, listeners and callers learn of a change only after its commit. After a failed commit,
 //! the replicas are reopened from the durable state.
 
+mod caches;
 pub(super) mod index_source;
 pub(super) mod job;
 mod main_loop;
@@ -25,7 +26,7 @@ use super::shared::{Commit, Shared, View};
 use crate::model::codec::{encode, read};
 use crate::model::{Author, Dot, SpaceName};
 use crate::platform::boot_id;
-use crate::replica::{CacheLimits, Replica, eviction_cutoff};
+use crate::replica::Replica;
 use crate::storage::{
     Checkpoint, Disk, Files, Index, Reader, SledIndex, SpaceReplica, SpaceStorage, lock,
 };
@@ -62,6 +63,8 @@ pub struct WriterThread {
     pub written_during_merge: BTreeSet<SpaceName>,
     /// An upper bound for the size of the cached patterns of all replicas.
     pub cached_bytes: usize,
+    /// The commits that have exceeded the limit of the caches since the last admission.
+    pub cache_overflows: u32,
     /// Notifications to send to listeners after the commit.
     pub pending_commits: Vec<Commit>,
     pub shared: Arc<Shared>,
@@ -196,26 +199,6 @@ impl WriterThread {
             None => false,
         };
         self.touched_spaces.iter().filter(is_changed).join(",")
-    }
-
-    /// Evicts the least recently written patterns if all caches together exceed their limit.
-    fn limit_caches(&mut self) {
-        for name in &self.touched_spaces {
-            if let Some(replica) = self.replicas.get_mut(name) {
-                self.cached_bytes += replica.take_cache_growth();
-            }
-        }
-        if self.cached_bytes <= CacheLimits::DEFAULT.total_max {
-            return;
-        }
-
-        let uses = self.replicas.values().flat_map(Replica::cache_uses);
-        let cutoff = eviction_cutoff(uses, CacheLimits::DEFAULT);
-        self.cached_bytes = 0;
-        for replica in self.replicas.values_mut() {
-            replica.evict_cached(cutoff);
-            self.cached_bytes += replica.cache_uses().map(|(_, bytes)| bytes).sum::<usize>();
-        }
     }
 
     /// Writes the staged records, unless one of the changes has failed halfway.
@@ -415,7 +398,8 @@ impl WriterThread {
                 View::default()
             });
 
-            if is_unused != view.is_unused {
+            let patterns = replica.len();
+            if is_unused != view.is_unused || (patterns == 0) != (view.patterns == 0) {
                 self.shared.spaces_version.fetch_add(1, Ordering::AcqRel);
             }
 
@@ -429,7 +413,7 @@ impl WriterThread {
             *view = View {
                 number,
                 root,
-                patterns: replica.len(),
+                patterns,
                 is_unused,
                 lost,
                 end,

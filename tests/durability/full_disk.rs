@@ -335,3 +335,21 @@ fn a_format_that_cannot_be_raised_is_reported_as_a_full_disk() {
     let failure = store.status().unwrap().write_failure;
     assert!(failure.is_some_and(|failure| !failure.contains("damage")));
 }
+
+#[test]
+#[ignore = "needs root"]
+fn an_erasure_without_space_for_a_second_index_keeps_the_caches_of_other_spaces() {
+    let disk = Tmpfs::mount();
+    let store = Store::open(disk.store()).unwrap();
+    let [erased, other] = ["erased", "other"].map(|name| store.space(name).unwrap());
+    let cache = |space: &Space| space.inspect().cache_directory().unwrap();
+    for space in [&erased, &other] {
+        space.cite("ferry", ["e"]).unwrap();
+        fs::create_dir(cache(space)).unwrap();
+    }
+
+    fill(&disk.filler(), 1_000_000);
+    erased.erase(["ferry"], Duration::ZERO).unwrap();
+    assert!(!cache(&erased).exists() && cache(&other).exists());
+    assert!(other.get("ferry").unwrap().is_some());
+}

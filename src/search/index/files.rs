@@ -11,6 +11,7 @@ use crate::storage::{cache_directory, search_index_path};
 pub fn delete_index(directory: Option<&Path>, space: &SpaceName) {
     if let Some(directory) = directory
         && let Err(error) = platform::remove_file(&search_index_path(directory, space))
+            .and_then(|()| platform::sync_directory(directory))
         && error.kind() != io::ErrorKind::NotFound
     {
         tracing::error!(

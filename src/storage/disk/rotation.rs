@@ -103,7 +103,8 @@ impl Disk {
         self.mark_end()
     }
 
-    /// Call [`Disk::prepare_truncation`] first. Returns `false` if no file ends at or before `until`.
+    /// Call [`Disk::prepare_truncation`] first. Returns `false` if no file ends at or before
+    /// `until`.
     pub fn delete_oldest_file(&mut self, until: Position) -> io::Result<bool> {
         let Some(end) = self.log.oldest_file_end().filter(|end| *end <= until) else {
             return Ok(false);

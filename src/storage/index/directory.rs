@@ -14,13 +14,19 @@ use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use super::sorted::SortedFile;
 use crate::model::SpaceName;
-use crate::model::codec::digest;
+use crate::model::codec::{digest, read};
 use crate::platform;
+use crate::replica::Position;
+use crate::storage::log::fingerprint::Fingerprint;
 
 pub(super) const CHECKPOINT: &str = "table";
+const CACHE: &str = "cache-";
 const GENERATION: &str = "sled-";
 const SEARCH_INDEX: &str = "search-";
+/// The key of the row in a search index with the [`Fingerprint`] of the log that it was built from.
+pub const SEARCH_FINGERPRINT: &[u8] = &[0, 0];
 
 /// Returns the path of a space's search index.
 pub fn search_index_path(directory: &Path, space: &SpaceName) -> PathBuf {
@@ -30,7 +36,7 @@ pub fn search_index_path(directory: &Path, space: &SpaceName) -> PathBuf {
 
 /// Returns the directory for an application's caches of a space.
 pub fn cache_directory(directory: &Path, space: &SpaceName) -> PathBuf {
-    directory.join(format!("cache-{}", digest(space.as_str().as_bytes())))
+    directory.join(format!("{CACHE}{}", digest(space.as_str().as_bytes())))
 }
 
 /// Returns the directory with sled's files for a generation.
@@ -55,6 +61,10 @@ pub(super) fn generation_of(entry: &Path) -> Option<u64> {
 /// Whether an entry is still being written, or was left unfinished by a crash.
 pub(super) fn is_temporary(entry: &Path) -> bool {
     name(entry).starts_with(".tmp")
+}
+
+pub(super) fn is_cache(entry: &Path) -> bool {
+    name(entry).starts_with(CACHE)
 }
 
 fn name(entry: &Path) -> &str {
@@ -92,15 +102,15 @@ pub(super) fn delete(directory: &Path, is_selected: impl Fn(&Path) -> bool) -> i
     Ok(())
 }
 
-/// Deletes the search indexes if they take more than `limit` bytes together.
-pub fn limit_search_indexes(directory: &Path, limit: u64) -> io::Result<()> {
-    let is_search_index = |entry: &Path| name(entry).starts_with(SEARCH_INDEX);
-    let mut files = entries(directory)?;
-    files.retain(|entry| is_search_index(entry));
-
-    let lengths = files.iter().flat_map(fs::metadata).map(|file| file.len());
-    if lengths.sum::<u64>() > limit {
-        delete(directory, is_search_index)?;
-    }
-    Ok(())
+/// Deletes the search indexes that no process can open any more, because the log now starts after
+/// their fingerprints.
+pub fn delete_outdated_search_indexes(directory: &Path, log_start: Position) -> io::Result<()> {
+    let fingerprint = |entry: &Path| -> Option<Fingerprint> {
+        let file = SortedFile::open(entry).ok()?;
+        read(&file.get(SEARCH_FINGERPRINT).ok()??).ok()
+    };
+    delete(directory, |entry| {
+        name(entry).starts_with(SEARCH_INDEX)
+            && fingerprint(entry).is_some_and(|fingerprint| fingerprint.active.start < log_start)
+    })
 }

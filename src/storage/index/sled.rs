@@ -4,11 +4,11 @@
 //! row carries a checksum, panics are caught, and a database that fails to open is deleted and
 //! rebuilt from the log.
 //!
-//! sled's file keeps the bytes of removed rows, hardly ever shrinks, and cannot be moved while it is
-//! open. So the index has **generations**, each a database in a numbered directory. A **renewal**
-//! fills the next generation while the current one stays in use (`successor.rs`), marks it as
-//! complete, and deletes the old one. A process opens the newest complete generation, so a crash at
-//! any step leaves a valid index.
+//! sled's file keeps the bytes of removed rows, hardly ever shrinks, and cannot be moved while it
+//! is open. So the index has **generations**, each a database in a numbered directory. A
+//! **renewal** fills the next generation while the current one stays in use (`successor.rs`), marks
+//! it as complete, and deletes the old one. A process opens the newest complete generation, so a
+//! crash at any step leaves a valid index.
 //!
 //! While the disk cannot hold a generation, the rows are in memory. A renewal brings them back.
 
@@ -30,8 +30,9 @@ use std::{io, mem, process};
 use self::generation::Generation;
 use self::successor::Successor;
 use super::checkpoint::Checkpoint;
-use super::directory::{self, generation_of, generation_path, is_temporary};
+use super::directory::{self, generation_of, generation_path, is_cache, is_temporary};
 use super::{Batch, Index, MemoryIndex, Visit};
+use crate::platform;
 use crate::storage::sharing::lock;
 
 /// How often a renewal checks whether the old generation is still being read.
@@ -65,6 +66,8 @@ struct Writes {
     /// The highest generation that this process has used. A number is never reused, because sled
     /// writes to its directory until the last reader is gone.
     last_number: u64,
+    /// See [`SledIndex::keep_caches`].
+    keeps_caches: bool,
 }
 
 impl Current {
@@ -127,6 +130,7 @@ impl SledIndex {
             writes: Mutex::new(Writes {
                 successor: Err(no_successor()),
                 last_number: 0,
+                keeps_caches: false,
             }),
             next_turn: Mutex::default(),
             renewing: Mutex::default(),
@@ -151,6 +155,12 @@ impl SledIndex {
             Current::Disk(generation) => generation.size(),
             Current::Memory(_) => Ok(0),
         }
+    }
+
+    /// Makes later rebuilds keep the caches of applications. Call it once the directory is known to
+    /// belong to the log: until then, a rebuild can mean that the log was replaced.
+    pub fn keep_caches(&self) {
+        self.lock_writes().keeps_caches = true;
     }
 
     /// Discards all rows, and keeps further ones in memory until the next renewal.
@@ -198,13 +208,17 @@ impl SledIndex {
         self.delete_unused(kept)
     }
 
-    /// Deletes all entries of the directory except for the current generation and `kept`.
+    /// Durably deletes all entries of the directory except for the current generation and `kept`.
     pub fn delete_unused(&self, kept: &BTreeSet<PathBuf>) -> io::Result<()> {
         let _renewing = lock(&self.renewing);
         self.delete_other_generations(&self.lock_writes())?;
         directory::delete(&self.directory, |entry| {
             generation_of(entry).is_none() && !kept.contains(entry)
-        })
+        })?;
+        match platform::sync_directory(&self.directory) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            result => result,
+        }
     }
 
     fn begin_renewal(&self) -> io::Result<()> {
@@ -240,8 +254,8 @@ impl SledIndex {
         Ok(Some(self.replace_current(Current::Disk(generation.into()))))
     }
 
-    /// Replaces everything in the directory with an empty generation. After an error, the index is
-    /// empty and in memory.
+    /// Replaces the index and the files that depend on it with an empty generation. After an error,
+    /// the index is empty and in memory.
     fn start_over(&self, writes: &mut Writes) -> io::Result<()> {
         self.replace_current(Current::Memory(MemoryIndex::default()));
         let generation = self.create_alone(writes)?;
@@ -250,11 +264,13 @@ impl SledIndex {
         Ok(())
     }
 
-    /// Empties the directory, and creates the next generation.
+    /// Deletes the files that depend on the index, and creates the next generation.
     fn create_alone(&self, writes: &mut Writes) -> io::Result<Generation> {
         let newest = Generation::newest(&self.directory)?.unwrap_or(0);
         writes.last_number = writes.last_number.max(newest);
-        directory::delete(&self.directory, |_| true)?;
+        directory::delete(&self.directory, |entry| {
+            !(writes.keeps_caches && is_cache(entry))
+        })?;
         self.create(writes)
     }
 

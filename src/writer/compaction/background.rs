@@ -1,20 +1,20 @@
 //! Starts a pass when most of the log is obsolete, and keeps it ahead of writes.
 //!
-//! A pass starts once the log exceeds twice its live size plus two files. It runs whenever no job is
-//! waiting, and otherwise copies [`PACE`] bytes for each byte that writes append. The log therefore
-//! peaks at 3.25 times its live size, plus those files and one write.
+//! A pass starts once the log exceeds twice its live size plus two files. It runs whenever no job
+//! is waiting, and otherwise copies [`PACE`] bytes for each byte that writes append. The log
+//! therefore peaks at 3.25 times its live size, plus those files and one write.
 //!
 //! The states that a catch-up has fetched count as live. A pass keeps them, but the catch-up has to
-//! compare the trees again. So that it ends eventually, the next pass waits until it has fetched
-//! more.
+//! compare the trees again. If it has fetched nothing since the previous pass, the slack doubles,
+//! so that it ends eventually.
 
 use std::time::{Duration, Instant};
 
 use tracing::Span;
 
 use super::state::{Origin, Retry};
-use crate::replica::Position;
-use crate::storage::{limit_search_indexes, lock};
+use crate::replica::{Position, Replica};
+use crate::storage::{delete_outdated_search_indexes, lock};
 use crate::writer::error::{ErrorReason, Result};
 use crate::writer::thread::WriterThread;
 
@@ -210,15 +210,18 @@ impl WriterThread {
 
         self.drop_abandoned_states(end - slack)?;
         let fetched = self.fetched_size();
+        let is_catching_up =
+            fetched.bytes() > 0 || self.replicas.values().any(Replica::is_catching_up);
         let schedule = &mut self.compaction.schedule;
         schedule.fetched_bytes = fetched.bytes();
-        let is_unchanged = fetched.bytes() > 0 && fetched.bytes() == schedule.fetched_at_last_pass;
-        if is_unchanged || size <= limit + 2 * fetched.bytes() {
+        if !is_catching_up || fetched.bytes() > schedule.fetched_at_last_pass {
+            schedule.extra_slack = 0;
+        }
+        if size <= limit + 2 * fetched.bytes() + schedule.extra_slack {
             schedule.reconsider();
             return Ok(());
         }
         self.check_space_for(self.preparation_size() + fetched)?;
-        self.compaction.schedule.fetched_at_last_pass = fetched.bytes();
 
         // Keep the newest history, so that a peer that is seconds behind can still pull.
         let history_start = (end - slack * 3 / 4).max(self.compaction.schedule.history_start);
@@ -227,7 +230,14 @@ impl WriterThread {
             Some(cut) => cut,
             None => lock(&self.disk).seal_files()?,
         };
-        self.begin_pass(cut, Origin::Background, span())
+        self.begin_pass(cut, Origin::Background, span())?;
+
+        let schedule = &mut self.compaction.schedule;
+        schedule.fetched_at_last_pass = fetched.bytes();
+        if is_catching_up {
+            schedule.extra_slack = 2 * schedule.extra_slack + slack;
+        }
+        Ok(())
     }
 
     /// Discards the fetched states if no catch-up is running, and none has fetched a state since
@@ -245,12 +255,11 @@ impl WriterThread {
         Ok(())
     }
 
-    /// Deletes search indexes that are larger than the data. They were saved before a large
-    /// removal, and a pass has deleted the records that would update them.
+    /// A search index can be far larger than the data that remains after removals.
     fn delete_outdated_search_indexes(&self) {
-        let limit = self.live_size().bytes() + self.step_bytes();
+        let log_start = lock(&self.disk).log().start();
         if let Some(sled) = &self.sled
-            && let Err(error) = limit_search_indexes(sled.directory(), limit)
+            && let Err(error) = delete_outdated_search_indexes(sled.directory(), log_start)
         {
             tracing::warn!(%error, "cannot delete outdated search indexes");
         }

@@ -5,10 +5,10 @@
 //! It copies each pattern once. Each step saves a cursor in the index, so after a crash or an error
 //! the pass resumes with the same cut, and the log never holds more than one extra copy.
 //!
-//! If the disk has no space for the rest of the copy, the pass takes the files one by one: it copies
-//! the patterns that the oldest file refers to, and deletes that file. It never begins to copy what
-//! does not fit. Those patterns are not in key order, so if such a pass is interrupted, it copies
-//! some of them again.
+//! If the disk has no space for the rest of the copy, the pass takes the files one by one: it
+//! copies the patterns that the oldest file refers to, and deletes that file. It never begins to
+//! copy what does not fit. Those patterns are not in key order, so if such a pass is interrupted,
+//! it copies some of them again.
 
 use tracing::Span;
 

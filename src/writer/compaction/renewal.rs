@@ -1,8 +1,8 @@
 //! Decides when the index is renewed. `storage/index/sled.rs` explains how.
 //!
-//! An erasure, a repair or `compact` renews the index on the caller's thread, because its files keep
-//! the bytes of removed rows. A renewal also starts by itself, on a thread of its own, if most of
-//! sled's file is obsolete, or if a full disk has forced the index into memory.
+//! An erasure, a repair or `compact` renews the index on the caller's thread, because its files
+//! keep the bytes of removed rows. A renewal also starts by itself, on a thread of its own, if most
+//! of sled's file is obsolete, or if a full disk has forced the index into memory.
 //!
 //! No renewal begins unless the disk has space for the copy.
 
@@ -206,10 +206,8 @@ impl Writer {
     pub(super) fn purge_index(&self, is_erased: &dyn Fn(&SpaceName) -> bool) -> Result<()> {
         let (index, sled, has_space) = self.inspect_store(|writer| {
             writer.check_open()?;
-            let mut has_space = Ok(());
-            if !writer.index.is_in_memory() {
-                has_space = writer.check_free_space(space_for_renewal(writer.indexed_entries()));
-            }
+            let needed = space_for_renewal(writer.indexed_entries());
+            let has_space = writer.index.is_in_memory() || writer.files.free()? >= needed;
             Ok((writer.index.clone(), writer.sled.clone(), has_space))
         })?;
         let Some(sled) = sled else { return Ok(()) };
@@ -218,13 +216,16 @@ impl Writer {
         for space in self.spaces().iter().filter(|space| !is_erased(space)) {
             kept.insert(cache_directory(sled.directory(), space));
         }
-        let purge = || index.drain().and_then(|()| sled.purge(&kept));
-        let Err(error) = has_space.and_then(|()| Ok(purge()?)) else {
-            return Ok(());
-        };
+        if has_space {
+            match index.drain().and_then(|()| sled.purge(&kept)) {
+                Ok(()) => return Ok(()),
+                Err(error) => tracing::warn!(%error, "cannot copy the index; it will be rebuilt"),
+            }
+        } else {
+            tracing::info!("the disk has no space for a copy of the index; it will be rebuilt");
+        }
 
         // A rebuild deletes the old files first, and can do without the disk.
-        tracing::warn!(%error, "cannot copy the index; it will be rebuilt");
         self.rebuild_index()?;
         self.inspect_store(|writer| writer.check_open())?;
         Ok(sled.delete_unused(&kept)?)

@@ -124,6 +124,8 @@ pub(super) struct Schedule {
     pub(super) fetched_bytes: u64,
     /// Their size when the last background pass began.
     pub(super) fetched_at_last_pass: u64,
+    /// The bytes by which the next pass is put off, unless a catch-up fetches more or ends.
+    pub(super) extra_slack: u64,
 }
 
 /// When to try again after a failure.
@@ -144,6 +146,7 @@ impl Default for Schedule {
             history_start: 0,
             fetched_bytes: 0,
             fetched_at_last_pass: 0,
+            extra_slack: 0,
         }
     }
 }

@@ -25,6 +25,12 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 impl WriterThread {
     /// Runs `next`, if given, and then jobs from `queue` until all handles are dropped.
     pub fn run(mut self, mut next: Option<Job>, queue: &Receiver<Job>) {
+        if let Some(sled) = &self.sled
+            && !self.index.is_in_memory()
+        {
+            sled.keep_caches();
+        }
+
         let mut sweep = Sweep::new(&self.index_source);
         let mut renewals = Renewals::new();
         loop {

@@ -140,6 +140,7 @@ impl WriterThread {
             merging_spaces: BTreeSet::new(),
             written_during_merge: BTreeSet::new(),
             cached_bytes: 0,
+            cache_overflows: 0,
             pending_commits: Vec::new(),
             shared,
             compaction: Compaction::default(),

@@ -1,8 +1,8 @@
 //! Fills the next generation of the index while the current one changes.
 //!
 //! Rows are copied in key order, a few at a time, and never during a write. The successor has the
-//! same rows as the current generation before its cursor, and none from there on. A write keeps that
-//! true by repeating its updates before the cursor, so no change has to wait in memory.
+//! same rows as the current generation before its cursor, and none from there on. A write keeps
+//! that true by repeating its updates before the cursor, so no change has to wait in memory.
 
 use std::io;
 use std::ops::Bound;

@@ -17,6 +17,7 @@ mod handle;
 mod jobs;
 mod key_history;
 mod launcher;
+mod log_filter;
 pub(crate) mod member_list;
 mod persist;
 pub mod proto;

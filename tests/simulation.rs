@@ -9,4 +9,6 @@ mod networks;
 #[cfg(feature = "net")]
 mod scale;
 #[cfg(feature = "net")]
+mod traffic;
+#[cfg(feature = "net")]
 mod zones;

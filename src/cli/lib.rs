@@ -111,10 +111,8 @@ pub fn main(program: &[OsString], arguments: impl IntoIterator<Item = OsString>)
 
 /// Logs to stderr. Shows warnings and errors unless `CONSILIENCE_LOG` sets another filter.
 pub fn log_to_stderr() {
-    // The default filter hides two sources of noise: mDNS logs an error for each IPv6 address added
-    // within the last second, and gossipsub warns when a peer reconnects quickly.
     let filter = EnvFilter::try_from_env("CONSILIENCE_LOG");
-    let filter = filter.unwrap_or_else(|_| "warn,libp2p_mdns=off,libp2p_gossipsub=error".into());
+    let filter = filter.unwrap_or_else(|_| "warn".into());
 
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)

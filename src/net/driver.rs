@@ -15,6 +15,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::error::cannot_start;
 use super::jobs::Jobs;
+use super::log_filter::LogFilter;
 use super::persist::Files;
 use super::proto::links::address::{is_dialable, remember};
 use super::proto::{
@@ -48,6 +49,8 @@ pub async fn run(
     mut requests: UnboundedReceiver<(Request, Reply)>,
     ready: &SyncSender<Result<()>>,
 ) {
+    let mut log_filter = LogFilter::default();
+    log_filter.update();
     while !requests.is_closed() {
         let driver = match Box::pin(Driver::start(resources)).await {
             Ok(driver) => driver,
@@ -63,7 +66,7 @@ pub async fn run(
         // exited, every call reports that.
         let _ = resources.writer.commits();
 
-        let Some(separation) = Box::pin(driver.run(&mut requests)).await else {
+        let Some(separation) = Box::pin(driver.run(&mut requests, &mut log_filter)).await else {
             return;
         };
         // Requests that arrive now wait for the next driver.
@@ -157,7 +160,10 @@ impl Driver {
         };
         driver.perform_all(outputs);
 
-        let inputs = driver.transport.listen(settings, ports).await?;
+        let inputs = driver
+            .transport
+            .listen(settings, ports, &driver.state)
+            .await?;
         driver.handle_all(inputs);
         Ok(driver)
     }
@@ -166,6 +172,7 @@ impl Driver {
     async fn run(
         mut self,
         requests: &mut UnboundedReceiver<(Request, Reply)>,
+        log_filter: &mut LogFilter,
     ) -> Option<Separation> {
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -182,6 +189,7 @@ impl Driver {
                 }
                 result = self.jobs.next_result() => self.handle_all([Input::JobDone(result)]),
                 _ = ticks.tick() => {
+                    log_filter.update();
                     self.update_traffic();
                     self.handle_all([Input::Tick]);
                 }
@@ -345,6 +353,7 @@ fn stored_spaces(writer: &Writer) -> StoredSpaces {
     StoredSpaces {
         existing: writer.spaces(),
         unused: writer.unused_spaces(),
+        empty: writer.empty_spaces().into_iter().collect(),
         dropped: writer.dropped_spaces().into_iter().collect(),
     }
 }

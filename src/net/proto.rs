@@ -38,7 +38,7 @@ pub use self::context::Safeguard;
 pub use self::ids::{CallId, ConnectionId, DialId};
 pub use self::input::{
     Attempt, Command, Connected, ControlLevel, Counterpart, Encounter, Input, JobResult,
-    MemberList, Polled, PullResult, Pulled, StoredSpaces,
+    MemberList, Polled, PullResult, Pulled, StoredSpaces, Transfer,
 };
 pub use self::membership::key::{ClusterKey, Keys};
 pub use self::membership::members::MEMBERS_MAX;

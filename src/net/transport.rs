@@ -143,7 +143,12 @@ impl Transport {
     }
 
     /// Starts listening and discovery. `saved_port` is the port of the previous run, or 0.
-    pub async fn listen(&mut self, settings: &Settings, ports: Ports) -> Result<Vec<Input>> {
+    pub async fn listen(
+        &mut self,
+        settings: &Settings,
+        ports: Ports,
+        state: &State,
+    ) -> Result<Vec<Input>> {
         if settings.is_offline {
             return Ok(Vec::new());
         }
@@ -155,7 +160,7 @@ impl Transport {
         let mut deadline = Instant::now() + LISTEN_TIMEOUT;
         while let Ok(event) = timeout_at(deadline.into(), self.swarm.select_next_some()).await {
             let is_address = matches!(event, SwarmEvent::NewListenAddr { .. });
-            inputs.extend(self.on_swarm_event(event));
+            inputs.extend(self.on_swarm_event(event, state));
             if is_address {
                 deadline = Instant::now() + NEXT_ADDRESS_TIMEOUT;
             }
@@ -201,7 +206,7 @@ impl Transport {
                 self.gossip.publish(gossipsub, state)
             }
             event = self.swarm.select_next_some() => {
-                let mut inputs = self.on_swarm_event(event);
+                let mut inputs = self.on_swarm_event(event, state);
                 // A sync can start here, and its result must not include the handshake's traffic.
                 if let [Input::Accepted { .. }] = inputs[..] {
                     inputs.splice(..0, self.traffic());
@@ -221,6 +226,7 @@ impl Transport {
     /// Reports the connections that have carried data since the last call, and what has arrived.
     pub fn traffic(&mut self) -> Vec<Input> {
         let mut inputs = self.connections.traffic();
+        inputs.extend(self.links.transfers());
         inputs.extend(self.shared.arrivals.take());
         inputs
     }
@@ -251,6 +257,7 @@ impl Transport {
             Action::SetKeys(keys) => drop(self.keys.send_replace(keys)),
             Action::SetRules(rules) => swarm.behaviour_mut().gate.rules = rules,
             Action::SetHello(hello) => drop(self.shared.hello.send_replace(hello)),
+            Action::AllowPulls(spaces) => drop(self.shared.unlisted.send_replace(spaces)),
             Action::Subscribe(spaces) => {
                 let gossipsub = swarm.behaviour_mut().gossip.as_mut();
                 self.gossip
@@ -267,6 +274,7 @@ impl Transport {
                     .spawn(self.handshakes.clone().initiate(peer, control));
             }
             Action::Pull(peer, spaces) => return self.links.start(peer, Work::Pull(spaces)),
+            Action::AbortPull(peer) => self.links.abort_pull(&peer),
             Action::Poll(peer) => return self.links.start(peer, Work::Poll),
             Action::Send(peer, message) => return self.links.send(peer, message),
             Action::RequireSubscriptions(peers) => {
@@ -288,7 +296,13 @@ impl Transport {
 
     fn on_event(&mut self, event: Event, state: &State) -> Vec<Input> {
         match event {
-            Event::Input(input) => return vec![input],
+            Event::Input(input) => {
+                // This precedes the next pull, which would fetch the same events.
+                if let Input::Pulled(pulled) = &input {
+                    self.gossip.on_pulled(pulled);
+                }
+                return vec![input];
+            }
             Event::SyncStream {
                 peer,
                 stream,
@@ -317,9 +331,11 @@ impl Transport {
         Vec::new()
     }
 
-    fn on_swarm_event(&mut self, event: SwarmEvent<BehaviourEvent>) -> Vec<Input> {
+    fn on_swarm_event(&mut self, event: SwarmEvent<BehaviourEvent>, state: &State) -> Vec<Input> {
         match event {
-            SwarmEvent::Behaviour(event) => return Vec::from_iter(self.on_behaviour_event(event)),
+            SwarmEvent::Behaviour(event) => {
+                return Vec::from_iter(self.on_behaviour_event(event, state));
+            }
             SwarmEvent::ConnectionEstablished {
                 peer_id,
                 connection_id,
@@ -370,7 +386,7 @@ impl Transport {
         Vec::new()
     }
 
-    fn on_behaviour_event(&mut self, event: BehaviourEvent) -> Option<Input> {
+    fn on_behaviour_event(&mut self, event: BehaviourEvent, state: &State) -> Option<Input> {
         let addresses = |records: Vec<(PeerId, Multiaddr)>| {
             records.into_iter().map(|(_, address)| address).collect()
         };
@@ -397,7 +413,7 @@ impl Transport {
             }) => {
                 let gossipsub = self.swarm.behaviour_mut().gossip.as_mut()?;
                 self.gossip
-                    .receive(gossipsub, propagation_source, &message_id, &message)
+                    .receive(gossipsub, propagation_source, &message_id, message, state)
             }
             BehaviourEvent::Gossip(gossipsub::Event::GossipsubNotSupported { peer_id }) => {
                 Some(Input::GossipUnsupported(peer_id))

@@ -29,6 +29,8 @@ mod traces;
 mod whole;
 
 pub use list::{acknowledgements, share};
+#[cfg(feature = "net")]
+pub use request::ErasedSpaces;
 #[cfg(feature = "internals")]
 pub use request::RETENTION_SECS;
 pub use request::{ALL_PATTERNS, EVENTS_MAX, Erasure, ErasureIo, PATTERNS_MAX};

@@ -25,6 +25,7 @@ mod rebalancing;
 mod store;
 mod streams;
 mod timeline;
+mod traffic;
 mod writer;
 
 use std::collections::BTreeMap;
@@ -37,6 +38,7 @@ use self::ledger::Ledger;
 use self::machine::{Machine, Process};
 pub use self::rebalancing::{PlantedBug, Rebalancing, Report};
 use self::timeline::Timeline;
+pub use self::traffic::{Cost, Workload};
 use super::{Failure, Random, Totals};
 use crate::net::proto::{CallId, Safeguard};
 
@@ -89,6 +91,7 @@ struct Simulation {
     ledger: Ledger,
     /// The most connections that any node has had.
     highest_degree: usize,
+    cost: Cost,
     last_id: u64,
     totals: Totals,
     /// The first violation.
@@ -109,6 +112,7 @@ impl Simulation {
             banned: Vec::new(),
             ledger: Ledger::default(),
             highest_degree: 0,
+            cost: Cost::default(),
             last_id: 0,
             totals: Totals::default(),
             failure: None,

@@ -1,7 +1,7 @@
 //! The state machines of two honest nodes, one of which is linked to a hostile peer.
 //!
-//! Whatever the peer sends, its neighbor must not panic, and must not pass on anything for which the
-//! second honest node would reject it.
+//! Whatever the peer sends, its neighbor must not panic, and must not pass on anything for which
+//! the second honest node would reject it.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant, UNIX_EPOCH};

@@ -1,5 +1,7 @@
 //! Nodes with many spaces: what idle ones cost, and what happens at the limit.
 
+use consilience::model::{Actor, Dot, Entry, Event, Hash4};
+use consilience::writer::SpaceReplica;
 use consilience::{PlacementState, Space};
 
 use super::*;
@@ -123,6 +125,126 @@ fn a_space_beyond_the_limit_is_reported_and_revocations_still_spread() {
             .unwrap()
             .is_up_to_date
     );
+}
+
+fn left_out(node: &Node) -> Vec<String> {
+    let spaces = node.cluster().placement().unwrap().into_iter();
+    let left_out = spaces.filter(|space| space.state != PlacementState::Replicated);
+    left_out.map(|space| space.space.to_string()).collect()
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_tenant_keeps_its_slot_until_it_is_erased() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = Store::open(folder.path()).unwrap();
+    store.space("a-typo").unwrap();
+    for tenant in 0..1024 {
+        cite(&store.space(name(tenant)).unwrap());
+    }
+    let [a, b] = pair(Node(store));
+    a.cluster().wait(LIMIT).unwrap();
+    a.space(name(0)).unwrap().remove("first").unwrap();
+    a.write("anna", "first");
+    assert_eq!(left_out(&a), ["anna"]);
+    a.close();
+
+    // This tenant signs up while the network is down.
+    Node(Store::open(folder.path()).unwrap()).write("bert", "first");
+    let a = open(folder.path());
+    assert_eq!(left_out(&a), ["anna", "bert"]);
+    until("the nodes reconnect", || a.is_connected(&b));
+
+    for tenant in [0, 1023] {
+        let nodes = a.maintenance().erase_space(name(tenant), LIMIT).unwrap();
+        assert!(nodes.iter().all(|node| node.is_done), "{nodes:?}");
+    }
+    a.cluster().wait(LIMIT).unwrap();
+    assert!(b.has("anna", "first") && b.has("bert", "first"));
+    assert!(left_out(&a).is_empty() && left_out(&b).is_empty());
+}
+
+#[test]
+#[ignore = "slow"]
+fn removals_reach_every_node_when_a_hello_cannot_list_all_spaces() {
+    const TENANTS: usize = 1200;
+    const REMOVED: usize = TENANTS - 1024;
+    let a = tenants(TENANTS, |space| {
+        report("belief", space);
+        space.remove("belief").unwrap();
+    });
+    for tenant in REMOVED..TENANTS {
+        a.write(&name(tenant), "first");
+    }
+    let assert_equal = |a: &Node, b: &Node| {
+        for tenant in 0..TENANTS {
+            let space = name(tenant).as_str().try_into().unwrap();
+            for space in [space_of(&space), space] {
+                let versions = |node: &Node| node.space(&space).unwrap().replication().versions();
+                assert_eq!(versions(a), versions(b), "{space}");
+            }
+        }
+    };
+
+    let [a, b] = pair(a);
+    b.cluster().wait(LIMIT).unwrap();
+    assert_equal(&a, &b);
+    let c = new(config());
+    c.join(&b);
+    c.cluster().wait(LIMIT).unwrap();
+    assert_equal(&a, &c);
+
+    // The turn of this space is long over.
+    let nodes = a.maintenance().erase_space(name(0), LIMIT).unwrap();
+    assert!(nodes.iter().all(|node| node.is_done), "{nodes:?}");
+    a.cluster().wait(LIMIT).unwrap();
+    assert_equal(&a, &c);
+    c.cluster().drop_space(&name(1), LIMIT).unwrap();
+    until("the turns end", || {
+        let before = a.status(&b).traffic;
+        std::thread::sleep(Duration::from_secs(2));
+        (a.status(&b).traffic - before).sent < 1000
+    });
+}
+
+/// Each restart adds an actor to every space that the node then writes.
+#[test]
+#[ignore = "slow"]
+fn a_node_joins_a_cluster_whose_version_vectors_exceed_its_budget() {
+    const TENANTS: usize = 1000;
+    const RESTARTS: u64 = 1100;
+    let a = tenants(TENANTS, |space| {
+        let mut random = fastrand::Rng::with_seed(space.name()[1..].parse().unwrap());
+        let write = move |replica: &mut SpaceReplica| {
+            for _ in 0..RESTARTS {
+                replica.apply(&Event {
+                    dot: Dot {
+                        actor: Actor(random.u64(..)),
+                        counter: 1,
+                    },
+                    previous: Hash4::UNKNOWN,
+                    pattern: "first".try_into().unwrap(),
+                    writes: Entry::default(),
+                    removes: [].into(),
+                    contents: Vec::new(),
+                })?;
+            }
+            Ok(())
+        };
+        let writer = space.store().writer().unwrap();
+        writer
+            .run(&space.name().try_into().unwrap(), write)
+            .unwrap();
+        cite(space);
+    });
+
+    let [a, b] = pair(a);
+    b.cluster().wait(4 * LIMIT).unwrap();
+    b.write(&name(TENANTS - 1), "second");
+    a.cluster().wait(4 * LIMIT).unwrap();
+    assert!(a.has(&name(TENANTS - 1), "second"));
+    assert!((0..TENANTS).all(|tenant| b.has(&name(tenant), "first")));
+    println!("{:?}", a.status(&b).traffic);
 }
 
 /// Stores texts that start with `secret` in every place where a space can hold them.

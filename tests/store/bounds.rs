@@ -1,6 +1,8 @@
-//! The bounds on the size of the log, checked with the real writer thread on a disk with small files.
+//! The bounds on the size of the log, checked with the real writer thread on a disk with small
+//! files.
 //!
-//! `CONSILIENCE_LOG_HISTORIES` sets the number of random histories, and `CONSILIENCE_SEED` the first.
+//! `CONSILIENCE_LOG_HISTORIES` sets the number of random histories, and `CONSILIENCE_SEED` the
+//! first.
 
 mod disk;
 mod whole_store;

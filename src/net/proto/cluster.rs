@@ -85,6 +85,16 @@ impl Cluster {
         self.peers.count().max(self.roster.size()).max(announced)
     }
 
+    /// Whether each neighbor reports links to exactly this node and its other neighbors. Nodes that
+    /// none of them can reach make no difference.
+    pub fn is_full_mesh(&self) -> bool {
+        let neighbors = || self.peers.iter().filter(|(_, peer)| peer.is_linked());
+        let count = neighbors().count();
+        let is_in_mesh = |id| id == self.own_id() || self.peers.is_linked(&id);
+        neighbors()
+            .all(|(_, peer)| peer.neighbors().count() == count && peer.neighbors().all(is_in_mesh))
+    }
+
     /// Whether the cluster is small enough for a full mesh.
     pub fn is_small(&self) -> bool {
         overlay::is_small(self.size())

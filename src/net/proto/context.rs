@@ -30,6 +30,8 @@ pub enum Safeguard {
     /// Sync streams are reopened when a dropped space is added again. Otherwise neighbors would
     /// assume that this node still has its former events.
     RestartStreams,
+    /// A long pull ends when another one takes over. Otherwise both would download the same events.
+    PreemptPulls,
 }
 
 /// Passed to every method that needs the time or a random number, or has an effect.

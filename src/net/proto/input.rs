@@ -14,6 +14,7 @@ use super::wire::{ControlMessage, Hello};
 use crate::model::{ReplicaId, SpaceName};
 use crate::process::{Admission, Arrivals, Decision, Traffic};
 use crate::replica::Outcome;
+use crate::replica::erasure::ErasedSpaces;
 use crate::writer::{ReplicaCheck, Result, SpaceVersions};
 
 /// An event for [`State::handle`](super::State::handle).
@@ -88,6 +89,8 @@ pub enum Input {
         at: Instant,
         comparison: Comparison,
     },
+    /// Bytes have moved on the stream on which this node pulls from the peer.
+    Transferred(PeerId, Transfer),
     /// Pulls by this node have ended.
     Pulled(Pulled),
     /// A poll by this node has ended.
@@ -104,7 +107,12 @@ pub enum Input {
     /// The spaces in the store. After a change, this must arrive before any other input.
     StoredSpaces(StoredSpaces),
     /// The store has committed changes to a space, of which `local_events` were written here.
-    Committed { space: SpaceName, local_events: u64 },
+    /// `is_gossip` says that gossip has carried all of the changes, to or from this node.
+    Committed {
+        space: SpaceName,
+        local_events: u64,
+        is_gossip: bool,
+    },
     /// A [`Job`](super::Job) has ended.
     JobDone(JobResult),
     /// The result of [`Save`](super::Output::Save) or of saving a key.
@@ -129,6 +137,8 @@ pub struct StoredSpaces {
     pub existing: Vec<SpaceName>,
     /// The existing spaces without any event.
     pub unused: Vec<SpaceName>,
+    /// The existing spaces without any pattern.
+    pub empty: BTreeSet<SpaceName>,
     /// The application spaces that have been dropped.
     pub dropped: BTreeSet<SpaceName>,
 }
@@ -200,6 +210,15 @@ pub struct Attempt {
     pub address: Multiaddr,
     /// What went wrong, and what the user can do about it.
     pub reason: String,
+}
+
+/// The activity of an outbound sync stream since its last report.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Transfer {
+    /// The bytes that have arrived. Zero if the stream has only sent some.
+    pub received: u64,
+    /// Whether the stream runs the one catch-up that a node allows at a time.
+    pub is_catching_up: bool,
 }
 
 /// Pulls of one batch that have ended.
@@ -302,7 +321,7 @@ pub enum JobResult {
         /// The peer ids of the nodes that have completed the request.
         done: Result<BTreeSet<String>>,
     },
-    ShareErasures(Result<()>),
+    ShareErasures(Result<ErasedSpaces>),
     AddSpace(CallId, Result<()>),
     BeginDrop(SpaceName, Result<SpaceVersions>),
     FinishDrop(SpaceName, Result<()>),

@@ -28,7 +28,7 @@ use super::sync::barrier::{Barriers, Need};
 use super::sync::spaces::Spaces;
 use super::wire::{Contact, Hello, NAME_MAX, NodeInfo};
 use crate::model::{ReplicaId, SpaceName};
-use crate::replica::erasure;
+use crate::replica::erasure::{self, ErasedSpaces};
 
 /// How often partners are chosen when no placement has changed, to follow failures and recoveries.
 /// A choice visits every known node, so the interval grows with the cluster, within these bounds.
@@ -86,7 +86,7 @@ impl Node {
     pub fn start(setup: Setup, cx: &mut Context) -> Self {
         let saved = setup.saved;
         let selection = Selection::new(setup.space_filter, saved.spaces);
-        let spaces = Spaces::new(selection, setup.stored_spaces);
+        let spaces = Spaces::new(selection, setup.stored_spaces, saved.slots);
         let list = setup.key.member_list();
         let has_list = spaces.is_stored(&list);
         let membership = Membership::restore(list, has_list, &saved.peers);
@@ -207,7 +207,7 @@ impl Node {
         self.spaces
             .refresh(self.membership.list(), &self.cluster, cx);
         self.heartbeats
-            .set_spaces(self.spaces.offered(), &mut self.cluster);
+            .set_spaces(self.spaces.replicated(), &mut self.cluster);
 
         let group = self.spaces.selection().group();
         if mem::replace(&mut self.cluster.own.spaces, group) != group {
@@ -222,6 +222,12 @@ impl Node {
     /// Stops receiving the spaces that are being dropped, and resumes those that no longer are.
     pub fn update_draining(&mut self, cx: &mut Context) {
         if self.spaces.set_draining(self.handoffs.spaces()) {
+            self.refresh_spaces(cx);
+        }
+    }
+
+    pub fn on_erased_spaces(&mut self, erased: ErasedSpaces, cx: &mut Context) {
+        if self.spaces.set_erased(erased) {
             self.refresh_spaces(cx);
         }
     }
@@ -255,6 +261,7 @@ impl Node {
     /// Call this when the spaces of any node may have changed.
     pub fn on_placement_changed(&mut self) {
         self.partners_chosen = None;
+        self.spaces.on_placement_changed();
     }
 
     /// Chooses the partner groups again, unless the last choice is still current.
@@ -280,7 +287,13 @@ impl Node {
             || self.spaces.replicates(space) && !self.spaces.is_over_limit(space)
     }
 
-    pub fn on_committed(&mut self, space: SpaceName, local_events: u64, cx: &mut Context) {
+    pub fn on_committed(
+        &mut self,
+        space: SpaceName,
+        local_events: u64,
+        is_gossip: bool,
+        cx: &mut Context,
+    ) {
         if space == *self.membership.list() {
             self.membership.read(cx);
         }
@@ -289,7 +302,8 @@ impl Node {
         }
 
         if self.shares(&space) {
-            self.spaces.on_committed(&space, local_events, cx);
+            self.spaces
+                .on_committed(&space, local_events, is_gossip, &self.cluster, cx);
             self.heartbeats.on_space_changed(space);
         }
     }
@@ -391,11 +405,7 @@ impl Node {
         let has_new_addresses = peer.accept(connection, listen_addresses, cx.now);
         if !was_linked {
             tracing::info!(peer = %id, "connected");
-            // A hello lists all neighbors and goes to each of them, so a node with many leaves this
-            // to the update that runs every second.
-            if self.cluster.peers.select(Peer::is_linked).len() <= DEGREE_MAX {
-                self.spaces.update_hello(&self.cluster, cx);
-            }
+            self.on_neighbors_changed(cx);
             cx.network(Action::OpenLink(id));
             self.spaces.start_pulls(&self.cluster, cx);
             // Only the node with the greater peer id starts the clone handshake.
@@ -409,6 +419,16 @@ impl Node {
             self.save(None, cx);
         }
         true
+    }
+
+    /// Tells the neighbors at once, because they forward gossip only if they know of a missing
+    /// link.
+    fn on_neighbors_changed(&mut self, cx: &mut Context) {
+        // A hello lists all neighbors and goes to each of them, so a node with many leaves this to
+        // the update that runs every second.
+        if self.cluster.peers.select(Peer::is_linked).len() <= DEGREE_MAX {
+            self.spaces.update_hello(&self.cluster, cx);
+        }
     }
 
     pub fn on_hello(&mut self, id: PeerId, mut hello: Hello, cx: &mut Context) {
@@ -480,6 +500,7 @@ impl Node {
         if !is_known && !self.cluster.peers.rules().singles_out(&id, cx.now.instant) {
             self.cluster.peers.forget(id);
         }
+        self.on_neighbors_changed(cx);
         cx.save_soon();
     }
 
@@ -529,6 +550,7 @@ impl Node {
             peers: peers.collect(),
             zone: cluster.own.zone.clone(),
             forgotten: forgotten.collect(),
+            slots: self.spaces.slots().clone(),
             spaces: self.spaces.selection().overrides().clone(),
         };
         cx.emit(Output::Save(call, saved));

@@ -40,6 +40,8 @@ pub enum Action {
     SetRules(Rules),
     /// Replaces this node's description, and sends it over all links.
     SetHello(Hello),
+    /// Replaces the spaces that peers may pull even while the description does not list them.
+    AllowPulls(BTreeSet<SpaceName>),
     /// Subscribes to the gossip of exactly these spaces, under the current key.
     Subscribe(BTreeSet<SpaceName>),
     /// Opens a connection.
@@ -56,6 +58,8 @@ pub enum Action {
     Greet(PeerId),
     /// Pulls a batch of spaces over a link. There is at most one batch per link at a time.
     Pull(PeerId, Vec<SpaceName>),
+    /// Resets the stream of the running batch, whose unfinished pulls then fail.
+    AbortPull(PeerId),
     /// Finds out which spaces have changed since they were pulled over a link. There is at most one
     /// poll per link at a time. Polls and batches must run, and be reported, one after another.
     Poll(PeerId),

@@ -1,12 +1,13 @@
 //! The state that survives a restart. Field names are the keys of `peers.json`.
 
+use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use libp2p::{Multiaddr, PeerId};
 use serde::{Deserialize, Serialize};
 
 use super::links::overlay::NodeKey;
-use super::wire::peer_id_as_text;
+use super::wire::{SpaceKey, peer_id_as_text};
 use crate::model::{ReplicaId, SavedSpaces, SpaceName};
 use crate::process::{Admission, Decision};
 
@@ -26,6 +27,9 @@ pub struct Saved {
     /// Nodes that the operator has forgotten, and when.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub forgotten: Vec<(NodeKey, SystemTime)>,
+    /// The spaces that count toward the limit on replicated spaces, and keep their place in it.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub slots: BTreeSet<SpaceKey>,
     /// The run-time changes to the configured set of spaces. They have a file of their own.
     #[serde(skip)]
     pub spaces: SavedSpaces,

@@ -127,6 +127,12 @@ impl State {
         self.node.shares(space)
     }
 
+    /// Whether any neighbor may be missing a gossip message that another one has sent. In a full
+    /// mesh, its author has sent it to all of them.
+    pub fn forwards_gossip(&self) -> bool {
+        !self.node.cluster.is_full_mesh()
+    }
+
     /// Whether `peer` has a connection with a valid key, and so may pull from this node.
     pub fn is_connected(&self, peer: &PeerId) -> bool {
         self.node.cluster.peers.is_connected(peer)
@@ -245,10 +251,15 @@ impl State {
                 at,
                 comparison,
             } => {
-                node.spaces
-                    .on_compared(peer, &space, at, comparison, cx.now.instant);
+                node.spaces.on_compared(peer, &space, at, comparison, cx);
             }
-            Input::Pulled(pulled) => node.spaces.on_pulled(&pulled, &mut node.cluster, cx),
+            Input::Transferred(peer, transfer) => node.spaces.on_transferred(peer, transfer, cx),
+            Input::Pulled(pulled) => {
+                node.spaces.on_pulled(&pulled, &mut node.cluster, cx);
+                if node.spaces.confirm_provisional(&pulled) {
+                    node.refresh_spaces(cx);
+                }
+            }
             Input::Polled(polled) => node.spaces.on_polled(polled, &mut node.cluster, cx),
             Input::Arrived(peer, arrivals) => {
                 if let Some(peer) = peers.get_mut(&peer) {
@@ -273,7 +284,8 @@ impl State {
             Input::Committed {
                 space,
                 local_events,
-            } => node.on_committed(space, local_events, cx),
+                is_gossip,
+            } => node.on_committed(space, local_events, is_gossip, cx),
             Input::JobDone(result) => self.on_job_done(result),
             Input::Saved(Some(call), result) => {
                 self.is_save_failing |= result.is_err();
@@ -304,6 +316,7 @@ impl State {
             .on_tick(node.spaces.announced(), &node.cluster, cx);
         node.handoffs.on_tick(&node.cluster, &node.spaces, cx);
         node.update_draining(cx);
+        node.spaces.rotate(&node.cluster, cx);
         node.advance_sync_and_request_pulls(cx);
 
         if self.ticks.is_multiple_of(TICKS_PER_SECOND) {
@@ -456,7 +469,10 @@ impl State {
             JobResult::CountEvents(space, events) => {
                 node.heartbeats.on_counted(&space, events.ok(), cluster, cx);
             }
-            JobResult::ShareErasures(result) => node.erasures.on_run_ended(result, cx),
+            JobResult::ShareErasures(result) => {
+                let result = result.map(|erased| node.on_erased_spaces(erased, cx));
+                node.erasures.on_run_ended(result, cx);
+            }
             JobResult::ReadErasure { list, call, done } => {
                 self.commands.on_erasure_read(call, &list, done, node, cx);
             }
@@ -478,7 +494,7 @@ impl State {
                 space,
                 result,
             } => {
-                let check = if node.spaces.offered().contains(&space) {
+                let check = if node.spaces.replicated().contains(&space) {
                     result.unwrap_or(ReplicaCheck::Damaged)
                 } else {
                     ReplicaCheck::NotReplicated

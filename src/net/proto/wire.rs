@@ -99,8 +99,9 @@ pub struct Hello {
     pub all_spaces: bool,
     /// The node's neighbors.
     pub peers: Vec<Contact>,
-    /// Those of `spaces` that a neighbor should not create, because they have no events. Sent only
-    /// with version 6 of the sync protocol or later.
+    /// Those of `spaces` that a neighbor should not create, because they have no events or are
+    /// listed only for a neighbor that has them. Sent only with version 6 of the sync protocol or
+    /// later.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub unused: BTreeSet<SpaceName>,
 }

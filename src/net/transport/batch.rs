@@ -213,9 +213,14 @@ impl Batch {
         self.results.push((space, result));
     }
 
+    /// When the batch has used up its time.
+    pub fn deadline(&self) -> Instant {
+        self.started + BATCH_TIME
+    }
+
     /// Defers the pulls that have had no answer, if the batch has used up its time.
     pub fn defer_if_late(&mut self) {
-        if self.started.elapsed() < BATCH_TIME {
+        if Instant::now() < self.deadline() {
             return;
         }
         for pull in take(&mut self.ready) {

@@ -3,6 +3,7 @@
 //! Frames are read and written with a timeout, so a stalled peer cannot hold resources forever.
 //! Semaphores in [`Shared`] bound the memory that all peers together can make this node use.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -17,6 +18,8 @@ use tokio::time::{sleep, timeout};
 
 use super::event::{Event, EventSender};
 use super::sync::Version;
+use super::tap::Tapped;
+use super::tap::activity::Activity;
 use super::trace::UnreportedArrivals;
 use crate::model::SpaceName;
 use crate::model::codec::{self, Assembler, FRAME_MAX, HEADER};
@@ -43,7 +46,7 @@ pub const DECODED_FRAMES_MAX: usize = 4;
 /// The most gossip messages that await the writer thread. Together they take up to 10 MiB.
 const GOSSIP_JOBS_MAX: usize = 64;
 /// The most rows by which the version vectors of all peers may exceed this node's, about 23 MB.
-const ROWS_MAX: usize = 1 << 19;
+pub const ROWS_MAX: usize = 1 << 19;
 
 /// Why a stream has ended.
 #[derive(Debug, thiserror::Error)]
@@ -89,14 +92,14 @@ pub struct Shared {
     pub reports: mpsc::Sender<Event>,
     /// This node's current greeting, which lists the spaces that peers may pull, in order.
     pub hello: watch::Sender<Hello>,
+    /// The spaces that peers may pull in addition.
+    pub unlisted: watch::Sender<BTreeSet<SpaceName>>,
     pub journal: Arc<Mutex<Journal>>,
     pub arrivals: UnreportedArrivals,
     pub long_messages: Arc<Semaphore>,
     pub full_batches: Arc<Semaphore>,
     /// Allows one catch-up at a time, because a large pattern can make it take 52 MiB.
     pub catch_up: Arc<Semaphore>,
-    /// Signals that a pull ended early, possibly because another holds the catch-up permit.
-    pub busy: watch::Sender<()>,
     pub rows: Arc<Semaphore>,
     pub jobs: Arc<Semaphore>,
     pub decoded_frames: Arc<Semaphore>,
@@ -120,12 +123,12 @@ impl Shared {
             events,
             reports,
             hello: watch::Sender::default(),
+            unlisted: watch::Sender::default(),
             journal,
             arrivals: UnreportedArrivals::default(),
             long_messages: semaphore(LONG_MESSAGES_MAX),
             full_batches: semaphore(FULL_BATCHES_MAX),
             catch_up: semaphore(1),
-            busy: watch::Sender::default(),
             rows: semaphore(ROWS_MAX),
             jobs: semaphore(JOBS_MAX),
             decoded_frames: semaphore(DECODED_FRAMES_MAX),
@@ -199,7 +202,7 @@ impl Shared {
 
 /// A sync stream to one peer.
 pub struct Channel {
-    pub stream: Stream,
+    pub stream: Tapped<Stream, Arc<Activity>>,
     pub shared: Shared,
     pub version: Version,
 }

@@ -6,6 +6,8 @@
 //! Messages have no sender, sequence number or signature. The topic is [`ClusterKey::topic`], and
 //! the data is a [`Message`] in the encoding of `model/codec.rs`.
 
+mod early;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 use std::sync::{Arc, Mutex};
@@ -17,13 +19,14 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
 
+use self::early::EarlyMessages;
 use super::channel::Shared;
 use super::event::Event as TransportEvent;
 use super::swarm::{GOSSIP_MESSAGE_MAX as MESSAGE_MAX, Gossipsub};
 use super::sync::PROTOCOLS;
 use crate::model::codec::{self, Malformed, Sequence};
 use crate::model::{Dot, Event, SpaceName};
-use crate::net::proto::{ClusterKey, Input, State};
+use crate::net::proto::{ClusterKey, Input, PullResult, Pulled, State};
 use crate::process::Arrivals;
 use crate::replica::{Applied, Error};
 use crate::writer::{Commit, SpaceReplica, lock};
@@ -82,6 +85,7 @@ fn decode(message: &[u8]) -> Result<Payload, Malformed> {
 pub struct Gossip {
     shared: Shared,
     outbox: Arc<Outbox>,
+    early: Arc<Mutex<EarlyMessages>>,
     last_published: Option<Instant>,
     /// The subscribed spaces, and the key from which their topics were derived.
     spaces: BTreeSet<SpaceName>,
@@ -132,6 +136,7 @@ impl Gossip {
         Self {
             shared,
             outbox,
+            early: Arc::default(),
             last_published: None,
             spaces: BTreeSet::new(),
             key: None,
@@ -156,6 +161,7 @@ impl Gossip {
         }
         let mut kept = mem::replace(&mut self.spaces, spaces.clone());
         kept.retain(|space| is_same_key && spaces.contains(space));
+        lock(&self.early).retain(&kept);
 
         self.topics.retain(|topic, space| {
             let is_kept = kept.contains(space);
@@ -194,6 +200,8 @@ impl Gossip {
         let mut inputs = Vec::new();
         for (space, batch) in spaces {
             let local_events = batch.count;
+            let mut is_gossip = !batch.has_other_changes && !batch.is_too_long();
+            let mut is_published = false;
             if state.shares(&space)
                 && let Some(message) = batch.message()
                 && let Some(gossipsub) = &mut gossipsub
@@ -201,14 +209,17 @@ impl Gossip {
                 let format = self.shared.writer.format();
                 let topic = TopicHash::from_raw(state.cluster_key().topic(&space, format));
                 self.last_published = Some(Instant::now());
-                if let Err(error) = gossipsub.publish(topic, message) {
+                match gossipsub.publish(topic, message) {
+                    Ok(_) => is_published = true,
                     // Pulls will deliver the events.
-                    tracing::trace!(%error, "not published");
+                    Err(error) => tracing::trace!(%error, "not published"),
                 }
             }
+            is_gossip &= is_published || local_events == 0;
             inputs.push(Input::Committed {
                 space,
                 local_events,
+                is_gossip,
             });
         }
         inputs
@@ -220,13 +231,16 @@ impl Gossip {
         gossipsub: &mut Gossipsub,
         peer: PeerId,
         id: &MessageId,
-        message: &gossipsub::Message,
+        message: gossipsub::Message,
+        state: &State,
     ) -> Option<Input> {
         let payload = decode(&message.data);
         let bytes = self.received_bytes.current();
         *bytes += message.data.len();
         let acceptance = match &payload {
-            Ok(Payload::Events(_)) if *bytes <= FORWARDED_BYTES_MAX => MessageAcceptance::Accept,
+            Ok(Payload::Events(_)) if *bytes <= FORWARDED_BYTES_MAX && state.forwards_gossip() => {
+                MessageAcceptance::Accept
+            }
             // An announcement is not forwarded, because only its author is sure to have the events.
             Ok(_) => MessageAcceptance::Ignore,
             Err(_) => MessageAcceptance::Reject,
@@ -242,13 +256,19 @@ impl Gossip {
 
         let space = self.topics.get(&message.topic)?.clone();
         match payload {
-            Ok(payload) => self.apply(peer, space, payload),
+            Ok(payload) => self.apply(peer, space, payload, message.data),
             Err(error) => misbehaved(error.to_string()),
         }
     }
 
     /// Falls back to a pull if the writer thread is backlogged or earlier events are missing.
-    fn apply(&self, peer: PeerId, space: SpaceName, payload: Payload) -> Option<Input> {
+    fn apply(
+        &self,
+        peer: PeerId,
+        space: SpaceName,
+        payload: Payload,
+        encoded: Vec<u8>,
+    ) -> Option<Input> {
         let Ok(permit) = self.shared.gossip.clone().try_acquire_owned() else {
             return Some(Input::GossipDropped(peer, space));
         };
@@ -271,9 +291,50 @@ impl Gossip {
                 Err(error) => tracing::warn!(space = %name, %error, "cannot apply events"),
             }
         };
-        let writer = &self.shared.writer;
-        writer.submit(&space, move |replica| apply_payload(replica, payload), done);
+
+        let outbox = self.outbox.clone();
+        let early = self.early.clone();
+        let name = space.clone();
+        let apply = move |replica: &mut SpaceReplica| {
+            let has_events = matches!(payload, Payload::Events(_));
+            let delivery = apply_payload(replica, payload)?;
+            if delivery.has_gap && has_events {
+                lock(&early).push(name, peer, encoded);
+            } else if delivery.arrivals.gossip_events > 0 {
+                lock(&outbox.received).insert(name);
+            }
+            Ok(delivery)
+        };
+        self.shared.writer.submit(&space, apply, done);
         None
+    }
+
+    /// Applies the messages that have arrived ahead of the events that these pulls have fetched.
+    pub fn on_pulled(&self, pulled: &Pulled) {
+        for (space, result) in &pulled.results {
+            let has_ended = matches!(result, PullResult::Ended(_));
+            if !has_ended || !self.spaces.contains(space) || !lock(&self.early).contains(space) {
+                continue;
+            }
+
+            let early = self.early.clone();
+            let name = space.clone();
+            let apply = move |replica: &mut SpaceReplica| {
+                let messages = lock(&early).take(&name);
+                let mut arrivals = Vec::new();
+                for (peer, message) in messages {
+                    // Any gap that remains was reported when the message arrived.
+                    arrivals.push((peer, apply_payload(replica, decode(&message)?)?.arrivals));
+                }
+                Ok(arrivals)
+            };
+            let unreported = self.shared.arrivals.clone();
+            self.shared.writer.submit(space, apply, move |result| {
+                for (peer, arrivals) in result.unwrap_or_default() {
+                    unreported.add(peer, arrivals);
+                }
+            });
+        }
     }
 }
 
@@ -295,6 +356,8 @@ pub fn unsubscribed(gossipsub: Option<&Gossipsub>, mut peers: Vec<PeerId>) -> Ve
 #[derive(Default)]
 struct Outbox {
     spaces: Mutex<BTreeMap<SpaceName, Batch>>,
+    /// The spaces that gossip has changed since their last commit.
+    received: Mutex<BTreeSet<SpaceName>>,
     changed: Notify,
 }
 
@@ -305,6 +368,8 @@ struct Batch {
     /// The encoded events. Stops growing once it exceeds the message limit.
     events: Vec<u8>,
     newest: Option<Dot>,
+    /// Whether a commit came neither from local writes nor from gossip.
+    has_other_changes: bool,
 }
 
 impl Batch {
@@ -329,6 +394,8 @@ impl Outbox {
     fn add(&self, commit: &Commit) {
         let mut spaces = lock(&self.spaces);
         let batch = spaces.entry(commit.space.clone()).or_default();
+        let is_received = lock(&self.received).remove(&commit.space);
+        batch.has_other_changes |= commit.events.is_empty() && !is_received;
         for event in &commit.events {
             batch.count += 1;
             batch.newest = Some(event.dot.clone());

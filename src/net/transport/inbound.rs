@@ -4,6 +4,8 @@
 //! writer thread, which produces each response only after the previous one has been sent. The
 //! exception is a batch, whose first responses, up to [`BATCH_BYTES`], come from one job.
 
+mod rows;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::io;
@@ -14,8 +16,8 @@ use futures::StreamExt;
 use itertools::Itertools;
 use libp2p::PeerId;
 use libp2p_stream::IncomingStreams;
-use tokio::sync::OwnedSemaphorePermit;
 
+use self::rows::{RowBudget, Rows};
 use super::channel::{Channel, Fault, Shared};
 use super::event::Event;
 use super::sync::Version;
@@ -55,6 +57,7 @@ pub async fn accept(mut incoming: IncomingStreams, shared: Shared, version: Vers
 pub async fn serve(peer: PeerId, channel: Channel) {
     let mut responder = Responder {
         peer,
+        rows: RowBudget::new(channel.shared.rows.clone()),
         channel,
         spaces: BTreeMap::new(),
         offered_there: Vec::new(),
@@ -69,46 +72,13 @@ struct Responder {
     peer: PeerId,
     channel: Channel,
     spaces: Servers,
+    rows: RowBudget,
     /// The spaces in the peer's last greeting, sorted.
     offered_there: Vec<SpaceName>,
     tracker: Tracker,
 }
 
-type Servers = BTreeMap<SpaceName, ServedSpace>;
-
-/// The state of one space between requests.
-#[derive(Default)]
-struct ServedSpace {
-    server: Server,
-    /// One permit for each row by which the peer's version vector exceeds this node's.
-    rows: Option<OwnedSemaphorePermit>,
-}
-
-impl ServedSpace {
-    /// Grows the reservation in the shared row budget to at least `rows`.
-    ///
-    /// Fails if the budget is exhausted. This node still pulls from the peer, and the rows need no
-    /// reservation once its own version vector has them.
-    fn reserve_rows(&mut self, rows: usize, shared: &Shared) -> io::Result<()> {
-        let reserved = self
-            .rows
-            .as_ref()
-            .map_or(0, OwnedSemaphorePermit::num_permits);
-        if rows <= reserved {
-            return Ok(());
-        }
-
-        let additional = u32::try_from(rows - reserved).unwrap_or(u32::MAX);
-        let Ok(mut permit) = shared.rows.clone().try_acquire_many_owned(additional) else {
-            return Err(io::Error::other("too many unknown version vector rows"));
-        };
-        if let Some(earlier) = self.rows.take() {
-            permit.merge(earlier);
-        }
-        self.rows = Some(permit);
-        Ok(())
-    }
-}
+type Servers = BTreeMap<SpaceName, Server>;
 
 /// The result of handling a request on the writer thread.
 struct Answer {
@@ -117,7 +87,18 @@ struct Answer {
     /// Whether the server is known to have no further response.
     is_complete: bool,
     comparison: Option<Comparison>,
-    unknown_rows: usize,
+    rows: Rows,
+}
+
+impl Answer {
+    /// Replaces the answer for a postponed space.
+    fn postpone(&mut self) {
+        // Rows without a request have no response.
+        if !self.responses.is_empty() {
+            self.responses = vec![Response::Busy];
+        }
+        self.is_complete = true;
+    }
 }
 
 impl Responder {
@@ -196,7 +177,9 @@ impl Responder {
         let shared = &self.channel.shared;
         let at = Instant::now();
         for (space, request) in &requests {
-            if shared.hello.borrow().spaces.binary_search(space).is_err() {
+            if shared.hello.borrow().spaces.binary_search(space).is_err()
+                && !shared.unlisted.borrow().contains(space)
+            {
                 let reason = "the peer asks for a space that is not replicated";
                 return Err(io::Error::other(reason).into());
             }
@@ -205,18 +188,33 @@ impl Responder {
             }
         }
 
+        let spaces = requests.iter().map(|(space, _)| space);
+        let postponed = spaces
+            .filter(|space| self.rows.is_postponed(space))
+            .cloned()
+            .collect();
         let version = self.channel.version;
         let mut servers = take(&mut self.spaces);
         let job = shared.run_batch(move |replicas| {
-            let answers = answer(replicas, &mut servers, version, requests, budget)?;
+            let answers = answer(
+                replicas,
+                &mut servers,
+                &postponed,
+                version,
+                requests,
+                budget,
+            )?;
             Ok((answers, servers))
         });
         let (mut answers, servers) = job.await?;
         self.spaces = servers;
 
         for answer in &mut answers {
-            let state = self.spaces.entry(answer.space.clone()).or_default();
-            state.reserve_rows(answer.unknown_rows, shared)?;
+            self.rows.update(&answer.space, answer.rows);
+            if self.rows.is_postponed(&answer.space) {
+                self.spaces.remove(&answer.space);
+                answer.postpone();
+            }
             if let Some(comparison) = answer.comparison.take() {
                 let input = Input::Compared {
                     peer: self.peer,
@@ -226,6 +224,9 @@ impl Responder {
                 };
                 shared.report(input).await;
             }
+        }
+        if self.rows.should_reset() {
+            return Err(io::Error::other("the peer has to send its version vectors again").into());
         }
         Ok(answers)
     }
@@ -245,14 +246,14 @@ impl Responder {
         let state = self.spaces.entry(last.space.clone()).or_default();
         loop {
             let space = last.space.clone();
-            let mut server = take(&mut state.server);
+            let mut server = take(state);
             let job = self.channel.shared.run_batch(move |replicas| {
                 let replica = replicas.get(&space)?;
                 version.check_format(replica)?;
                 Ok((server.next(replica)?, server))
             });
             let (response, server) = job.await?;
-            state.server = server;
+            *state = server;
 
             match response {
                 Some(response) => self.channel.send(response).await?,
@@ -266,6 +267,7 @@ impl Responder {
 fn answer(
     replicas: &mut Replicas<'_>,
     servers: &mut Servers,
+    postponed: &BTreeSet<SpaceName>,
     version: Version,
     requests: Vec<(SpaceName, Request)>,
     budget: usize,
@@ -273,9 +275,28 @@ fn answer(
     let mut answers = Vec::new();
     let mut bytes = 0;
     for (space, request) in requests {
+        if bytes >= budget {
+            break;
+        }
         let replica = replicas.get(&space)?;
         version.check_format(replica)?;
-        let server = &mut servers.entry(space.clone()).or_default().server;
+        if postponed.contains(&space) {
+            let has_response = !matches!(request, Request::Versions(_));
+            bytes += response_size(&Response::Busy);
+            answers.push(Answer {
+                space,
+                responses: Vec::from_iter(has_response.then_some(Response::Busy)),
+                is_complete: true,
+                comparison: None,
+                rows: Rows {
+                    ours: replica.versions().dots.len(),
+                    theirs: 0,
+                },
+            });
+            continue;
+        }
+
+        let server = servers.entry(space.clone()).or_default();
         let is_pull = matches!(request, Request::Pull { .. });
         server.receive(replica, request)?;
 
@@ -297,11 +318,11 @@ fn answer(
             responses,
             is_complete: bytes < budget,
             comparison: is_pull.then(|| Comparison::new(ours, theirs)),
-            unknown_rows: theirs.dots.len().saturating_sub(ours.dots.len()),
+            rows: Rows {
+                ours: ours.dots.len(),
+                theirs: theirs.dots.len(),
+            },
         });
-        if bytes >= budget {
-            break;
-        }
     }
     Ok(answers)
 }

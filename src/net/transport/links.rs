@@ -1,16 +1,19 @@
 //! The tasks that run the two sync streams of each link.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Instant;
 
 use libp2p::{PeerId, Stream};
 use libp2p_stream::Control;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::channel::{Channel, Shared};
 use super::inbound;
 use super::outbound::{self, Inbox, Work};
 use super::sync::Version;
+use super::tap::Tapped;
+use super::tap::activity::Activity;
 use super::tasks::Tasks;
 use crate::net::proto::wire::ControlMessage;
 use crate::net::proto::{Input, Polled, Pulled};
@@ -32,6 +35,8 @@ pub struct Links {
 struct Outbound {
     work: mpsc::Sender<Work>,
     messages: mpsc::Sender<ControlMessage>,
+    activity: Arc<Activity>,
+    is_aborted: watch::Sender<bool>,
     _task: Tasks,
 }
 
@@ -48,12 +53,26 @@ impl Links {
     pub fn open(&mut self, peer: PeerId) {
         let (work_sender, work) = mpsc::channel(WORK_QUEUE);
         let (message_sender, messages) = mpsc::channel(CONTROL_QUEUE);
-        let inbox = Inbox { work, messages };
-        let task = outbound::run(self.shared.clone(), peer, self.control.clone(), inbox);
+        let (abort_sender, is_aborted) = watch::channel(false);
+        let activity = Arc::<Activity>::default();
+        let inbox = Inbox {
+            work,
+            messages,
+            is_aborted,
+        };
+        let task = outbound::run(
+            self.shared.clone(),
+            peer,
+            self.control.clone(),
+            inbox,
+            activity.clone(),
+        );
 
         let outbound = Outbound {
             work: work_sender,
             messages: message_sender,
+            activity,
+            is_aborted: abort_sender,
             _task: Tasks::with(task),
         };
         self.outbound.insert(peer, outbound);
@@ -62,7 +81,7 @@ impl Links {
     /// Answers the requests on a stream that `peer` has opened, and drops its previous one.
     pub fn serve(&mut self, peer: PeerId, stream: Stream, version: Version) {
         let channel = Channel {
-            stream,
+            stream: Tapped(stream, Arc::default()),
             shared: self.shared.clone(),
             version,
         };
@@ -78,13 +97,31 @@ impl Links {
     /// Queues pulls or a poll. Returns their failure if that is impossible.
     pub fn start(&self, peer: PeerId, work: Work) -> Option<Input> {
         let rejected = match self.outbound.get(&peer) {
-            Some(link) => link.work.try_send(work).err()?.into_inner(),
+            Some(link) => {
+                if let Work::Pull(_) = work {
+                    link.is_aborted.send_replace(false);
+                }
+                link.work.try_send(work).err()?.into_inner()
+            }
             None => work,
         };
         Some(match rejected {
             Work::Pull(spaces) => Input::Pulled(Pulled::failed(peer, spaces, Instant::now())),
             Work::Poll => Input::Polled(Polled::unanswered(peer, Instant::now())),
         })
+    }
+
+    /// Makes the running batch fail the next time that it waits for the peer.
+    pub fn abort_pull(&self, peer: &PeerId) {
+        if let Some(link) = self.outbound.get(peer) {
+            link.is_aborted.send_replace(true);
+        }
+    }
+
+    /// Reports the outbound streams that have carried data since the last call.
+    pub fn transfers(&self) -> impl Iterator<Item = Input> {
+        let links = self.outbound.iter();
+        links.filter_map(|(peer, link)| Some(Input::Transferred(*peer, link.activity.take()?)))
     }
 
     /// Queues a control message. Returns it if the queue is full.

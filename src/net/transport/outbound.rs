@@ -5,9 +5,10 @@
 //! exponential backoff.
 
 use std::collections::BTreeMap;
-use std::future::pending;
 use std::io;
 use std::mem::take;
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures::future::try_join;
@@ -18,13 +19,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, watch};
 use tokio::task::yield_now;
-use tokio::time::{sleep_until, timeout};
+use tokio::time::{timeout, timeout_at};
 
 use super::batch::{Batch, Pull, Received, invalid_answer};
 use super::channel::{
     Channel, DECODED_FRAMES_MAX, FRAME_TIMEOUT, Fault, Shared, sleep_after_failures,
 };
 use super::sync::PROTOCOLS;
+use super::tap::Tapped;
+use super::tap::activity::Activity;
 use crate::model::SpaceName;
 use crate::net::proto::wire::{
     BATCH_BYTES, BATCH_SPACES_MAX, ControlMessage, Hello, OFFERED_MAX, StreamMessage, response_size,
@@ -36,15 +39,13 @@ use crate::writer::{Replicas, lock};
 
 /// The timeout for opening a stream, because libp2p can lose one without reporting an error.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a catch-up may run before a waiting one preempts it. The next attempt gets twice as
-/// long and reuses the data received so far, so a slow peer finishes without starving the others.
-const CATCH_UP_TURN: Duration = Duration::from_secs(10);
-const CATCH_UP_TURN_MAX: Duration = Duration::from_secs(80);
 
 /// The work that is queued for the outbound stream to one peer.
 pub struct Inbox {
     pub work: mpsc::Receiver<Work>,
     pub messages: mpsc::Receiver<ControlMessage>,
+    /// Whether the current batch has been preempted.
+    pub is_aborted: watch::Receiver<bool>,
 }
 
 /// An exchange that occupies the stream until the peer has answered.
@@ -54,12 +55,17 @@ pub enum Work {
 }
 
 /// Runs the outbound stream to one peer, and reopens it after failures, until the task is aborted.
-pub async fn run(shared: Shared, peer: PeerId, mut control: Control, mut inbox: Inbox) {
+pub async fn run(
+    shared: Shared,
+    peer: PeerId,
+    mut control: Control,
+    mut inbox: Inbox,
+    activity: Arc<Activity>,
+) {
     let mut failures = 0;
-    let mut turn = CATCH_UP_TURN;
     loop {
         failures += 1;
-        if let Some(channel) = open(&shared, peer, &mut control).await {
+        if let Some(channel) = open(&shared, peer, &mut control, &activity).await {
             let mut hello = shared.hello.subscribe();
             hello.mark_changed();
 
@@ -69,7 +75,8 @@ pub async fn run(shared: Shared, peer: PeerId, mut control: Control, mut inbox: 
                 clients: BTreeMap::new(),
                 hello,
                 failures,
-                turn,
+                activity: activity.clone(),
+                is_aborted: inbox.is_aborted.clone(),
                 tracker: Tracker::default(),
                 catch_up: None,
             };
@@ -78,14 +85,18 @@ pub async fn run(shared: Shared, peer: PeerId, mut control: Control, mut inbox: 
                 shared.report_fault(peer, fault).await;
             }
             failures = puller.failures;
-            turn = puller.turn;
         }
         sleep_after_failures(failures).await;
     }
 }
 
 /// Opens a stream with the newest protocol that the peer supports.
-async fn open(shared: &Shared, peer: PeerId, control: &mut Control) -> Option<Channel> {
+async fn open(
+    shared: &Shared,
+    peer: PeerId,
+    control: &mut Control,
+    activity: &Arc<Activity>,
+) -> Option<Channel> {
     for (protocol, version) in PROTOCOLS {
         if shared.writer.format() > version.format() {
             break;
@@ -96,7 +107,7 @@ async fn open(shared: &Shared, peer: PeerId, control: &mut Control) -> Option<Ch
                     shared.report(Input::ControlStream(peer, level)).await;
                 }
                 return Some(Channel {
-                    stream,
+                    stream: Tapped(stream, activity.clone()),
                     shared: shared.clone(),
                     version,
                 });
@@ -118,20 +129,13 @@ struct Puller {
     hello: watch::Receiver<Hello>,
     /// Consecutive failed streams, counting this one in advance. A successful pull resets it to 1.
     failures: u32,
-    /// How long a catch-up may keep others waiting.
-    turn: Duration,
+    activity: Arc<Activity>,
+    is_aborted: watch::Receiver<bool>,
     tracker: Tracker,
-    /// Held until the pulls that are running have ended.
-    catch_up: Option<CatchUpTurn>,
-}
-
-/// The exclusive right to fetch whole patterns, which takes much memory. Required for catch-ups,
-/// and for fetching missing embeddings and lost patterns.
-struct CatchUpTurn {
-    _permit: OwnedSemaphorePermit,
-    /// After this time, a signal on `busy` preempts the catch-up.
-    end: Instant,
-    busy: watch::Receiver<()>,
+    /// The exclusive right to fetch whole patterns, which takes much memory. Required for
+    /// catch-ups, and for fetching missing embeddings and lost patterns. Held until the running
+    /// pulls end.
+    catch_up: Option<OwnedSemaphorePermit>,
 }
 
 impl Puller {
@@ -209,6 +213,7 @@ impl Puller {
             }
             if !batch.has_requests() {
                 self.catch_up = None;
+                self.activity.set_catching_up(false);
             }
             if let Some(pulled) = batch.take_report(self.peer) {
                 self.channel.shared.report(Input::Pulled(pulled)).await;
@@ -240,23 +245,53 @@ impl Puller {
         let compares = requests
             .any(|request| matches!(request, Request::Pull { .. } | Request::Compare { .. }));
         let sent_at = Instant::now();
-        let responses = self.exchange(&mut pulls).await?;
+        let mut responses = Vec::new();
+        if let Err(fault) = self.exchange(&mut pulls, &mut responses).await {
+            // On a slow link, the answer to a batch can take longer than a turn.
+            if matches!(fault, Fault::Connection(_)) && !responses.is_empty() {
+                apply(&self.channel.shared, self.peer, pulls, responses).await?;
+            }
+            return Err(fault);
+        }
         if compares {
             batch.comparing += sent_at.elapsed();
         }
 
         let unanswered = pulls.split_off(responses.len());
         let mut pulls = apply(&self.channel.shared, self.peer, pulls, responses).await?;
-        while let Some(last) = pulls.pop_if(|last| last.next == Next::Wait) {
-            pulls.extend(self.receive_more(last).await?);
-        }
+        let mut unfinished = pulls.pop_if(|last| last.next == Next::Wait);
         if pulls.iter().any(|pull| pull.next == Next::Wait) {
             return Err(invalid_answer());
         }
-
         pulls.extend(unanswered);
-        self.sort_out(pulls, batch);
+        // These take the turn for catch-ups, which must not sit idle during a long answer.
+        let (fetching, others) = pulls.into_iter().partition(Pull::fetches_patterns);
+        self.sort_out(others, batch);
+
+        while let Some(pull) = unfinished {
+            let mut pulls = self.receive_rest(pull, batch).await?;
+            unfinished = pulls.pop_if(|pull| pull.next == Next::Wait);
+            self.sort_out(pulls, batch);
+        }
+        self.sort_out(fetching, batch);
         Ok(())
+    }
+
+    /// Receives the rest of a long answer. If that makes the batch late, the spaces that are
+    /// waiting behind it are released to other neighbors.
+    async fn receive_rest(&mut self, pull: Pull, batch: &mut Batch) -> Result<Vec<Pull>, Fault> {
+        let shared = self.channel.shared.clone();
+        let peer = self.peer;
+        let mut receiving = pin!(self.receive_more(pull));
+        if let Ok(result) = timeout_at(batch.deadline().into(), &mut receiving).await {
+            return result;
+        }
+
+        batch.defer_if_late();
+        if let Some(pulled) = batch.take_report(peer) {
+            shared.report(Input::Pulled(pulled)).await;
+        }
+        receiving.await
     }
 
     /// Starts as many pulls as the peer's version can run together.
@@ -286,8 +321,12 @@ impl Puller {
         job.await
     }
 
-    /// Sends the requests of `pulls`. Returns the first responses for one or more of them.
-    async fn exchange(&mut self, pulls: &mut [Pull]) -> Result<Vec<Vec<Received>>, Fault> {
+    /// Sends the requests of `pulls`. Collects the first responses for one or more of them.
+    async fn exchange(
+        &mut self,
+        pulls: &mut [Pull],
+        answers: &mut Vec<Vec<Received>>,
+    ) -> Result<(), Fault> {
         let mut requests = Vec::new();
         for Pull { space, next, .. } in pulls.iter_mut() {
             let Next::Send(unsent) = next else { continue };
@@ -308,7 +347,8 @@ impl Puller {
             self.channel
                 .send(StreamMessage::Request(space, request))
                 .await?;
-            return Ok(vec![vec![Received::Response(self.receive().await?)]]);
+            answers.push(vec![Received::Response(self.receive().await?)]);
+            return Ok(());
         }
 
         self.channel.send(StreamMessage::Batch(requests)).await?;
@@ -317,21 +357,19 @@ impl Puller {
             return Err(invalid_answer());
         }
 
-        let mut answers = Vec::new();
         let mut bytes = 0;
-        for count in counts {
-            let mut responses = Vec::new();
+        for (index, count) in counts.into_iter().enumerate() {
+            answers.push(Vec::new());
             for _ in 0..count {
                 if bytes >= BATCH_BYTES {
                     return Err(invalid_answer());
                 }
                 let response = self.receive().await?;
                 bytes += response_size(&response);
-                responses.push(Received::Response(response));
+                answers[index].push(Received::Response(response));
             }
-            answers.push(responses);
         }
-        Ok(answers)
+        Ok(())
     }
 
     /// Receives and applies responses until one is not a valid frame of events. This thread
@@ -383,10 +421,6 @@ impl Puller {
                 continue;
             };
 
-            // A stream must not preempt its own catch-ups.
-            if outcome == Outcome::Busy && self.catch_up.is_none() {
-                self.channel.shared.busy.send_replace(());
-            }
             if pull.is_damaged {
                 self.tracker.mark_changed(pull.space.clone());
             }
@@ -399,29 +433,20 @@ impl Puller {
     fn take_turn(&mut self) -> bool {
         let shared = &self.channel.shared;
         if let Ok(permit) = shared.catch_up.clone().try_acquire_owned() {
-            self.catch_up = Some(CatchUpTurn {
-                _permit: permit,
-                end: Instant::now() + self.turn,
-                busy: shared.busy.subscribe(),
-            });
+            self.catch_up = Some(permit);
+            self.activity.set_catching_up(true);
         }
         self.catch_up.is_some()
     }
 
-    /// Receives the next message. Fails if the catch-up is preempted first.
+    /// Receives the next message. Fails if the batch is preempted first.
     async fn receive<T: Serialize + DeserializeOwned>(&mut self) -> Result<T, Fault> {
-        let preempted = async {
-            let Some(CatchUpTurn { end, busy, .. }) = &mut self.catch_up else {
-                return pending().await;
-            };
-            sleep_until((*end).into()).await;
-            let _ = busy.changed().await;
-        };
         tokio::select! {
             response = self.channel.receive(FRAME_TIMEOUT) => response,
-            () = preempted => {
-                self.turn = CATCH_UP_TURN_MAX.min(self.turn * 2);
-                Err(io::Error::other("the catch-up was preempted by another pull").into())
+            _ = self.is_aborted.wait_for(|is_aborted| *is_aborted) => {
+                // The stream has worked, so the next one need not back off further.
+                self.failures = 1;
+                Err(io::Error::other("the pull was preempted by another one").into())
             }
         }
     }

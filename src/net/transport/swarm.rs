@@ -298,10 +298,15 @@ fn build_gossipsub() -> Result<Gossipsub, Box<dyn std::error::Error>> {
             gossipsub::MessageId::new(&hasher.finalize().as_bytes()[..MESSAGE_ID_LENGTH])
         })
         // A small mesh limits the number of duplicates that each node receives.
-        .mesh_n(4)
-        .mesh_n_low(3)
-        .mesh_n_high(8)
+        .mesh_n(2)
+        .mesh_n_low(2)
+        .mesh_n_high(5)
         .mesh_outbound_min(1)
+        // The few nodes that such a mesh misses hear of a message once from several neighbors.
+        .history_gossip(1)
+        .gossip_lazy(3)
+        // IDONTWANT would go to the same peers as the message, at the same time.
+        .idontwant_message_size_threshold(TRANSMIT_SIZE)
         .heartbeat_interval(Duration::from_millis(700))
         .heartbeat_initial_delay(Duration::from_millis(100))
         .duplicate_cache_time(DUPLICATE_CACHE_TIME)

@@ -1,5 +1,7 @@
 //! A stream wrapper that lets a [`Tap`] observe or replace the result of each read and write.
 
+pub mod activity;
+
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};

@@ -121,6 +121,39 @@ impl Erasure {
     }
 }
 
+/// The spaces that a set of requests names.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ErasedSpaces {
+    named: BTreeSet<Digest>,
+    whole: BTreeSet<Digest>,
+}
+
+impl ErasedSpaces {
+    /// Collects the spaces of these requests.
+    pub fn of(requests: &[Erasure]) -> Self {
+        let mut spaces = Self::default();
+        for request in requests {
+            spaces
+                .named
+                .extend(request.events.iter().map(|(space, _)| space));
+            if request.is_whole() {
+                spaces.whole.extend(&request.keys);
+            }
+        }
+        spaces
+    }
+
+    /// Whether a request depends on events of this space.
+    pub fn contains(&self, space: &SpaceName) -> bool {
+        self.named.contains(&Erasure::space_digest(space))
+    }
+
+    /// Whether a request is for everything that this space has held.
+    pub fn contains_whole(&self, space: &SpaceName) -> bool {
+        self.whole.contains(&Erasure::space_digest(space))
+    }
+}
+
 /// Access to the spaces of one store, including its hidden ones.
 pub trait ErasureIo {
     /// A failure of the store.

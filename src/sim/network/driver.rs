@@ -11,9 +11,9 @@ use super::checks::DECISION_DELAY_MAX;
 use super::clones::Separation;
 use super::connections::Packet;
 use super::dials::Dial;
+use super::gossip::Source;
 use super::machine::{Files, PORT, Process, ProcessId};
-use super::store::Delta;
-use super::streams::Work;
+use super::streams::{Answer, Stream, Work};
 use super::writer::{Task, Writer};
 use crate::model::{Actor, SpaceName};
 use crate::net::proto::membership::admission::Rules;
@@ -36,10 +36,12 @@ pub enum Event {
     Close(ConnectionId),
     /// A timer of the link to a peer has expired. Holds the timer's id.
     LinkTimer(PeerId, u64),
+    /// The link to a peer can take the next frame of a long answer.
+    SendAnswers(PeerId, Stream, Vec<(SpaceName, Answer)>),
     /// The writer thread has reached a task.
     Task(Task),
-    /// The driver learns of a commit. Holds the events if they were written here.
-    Committed(SpaceName, Option<Delta>),
+    /// The driver learns of a commit.
+    Committed(SpaceName, Source),
     /// A clone handshake with a peer is attempted, after this many failures.
     Greet(PeerId, u32),
     /// A clone handshake has ended, and this node must take new ids.
@@ -174,8 +176,11 @@ impl Simulation {
             Event::Ping(connection) => self.ping(node, connection),
             Event::Close(connection) => self.close(node, connection),
             Event::LinkTimer(peer, timer) => self.on_link_timer(node, peer, timer),
+            Event::SendAnswers(peer, stream, answers) => {
+                self.send_answers(node, peer, stream, answers);
+            }
             Event::Task(task) => self.run_task(node, task),
-            Event::Committed(space, written) => self.on_committed(node, space, written),
+            Event::Committed(space, source) => self.on_committed(node, space, source),
             Event::Greet(peer, failures) => self.greet(node, peer, failures),
             Event::Yield(separation) => self.separate(node, separation),
             Event::Stop(exit) => {
@@ -255,9 +260,11 @@ impl Simulation {
                 self.schedule(node, delay, Event::Greet(peer, 0));
             }
             Action::Pull(peer, spaces) => return self.queue_work(node, peer, Work::Pull(spaces)),
+            Action::AbortPull(peer) => self.abort_pull(node, peer),
             Action::Poll(peer) => return self.queue_work(node, peer, Work::Poll),
             Action::Send(peer, message) => return self.queue_message(node, peer, message),
-            Action::RequireSubscriptions(_)
+            Action::AllowPulls(_)
+            | Action::RequireSubscriptions(_)
             | Action::ThrottleDiscovery(_)
             | Action::StopDiscovery => {}
         }

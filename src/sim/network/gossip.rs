@@ -1,4 +1,5 @@
-//! Gossip: each node forwards a new message to a few random peers, and some messages are lost.
+//! Gossip: the author sends a message to all of its peers, and each node that forwards it to a few
+//! random ones. Some messages are lost.
 
 use libp2p::PeerId;
 
@@ -11,7 +12,14 @@ use crate::model::SpaceName;
 use crate::net::proto::{ClusterKey, ConnectionId, Input};
 
 /// The size of a gossipsub mesh.
-const FANOUT: usize = 4;
+const FANOUT: usize = 2;
+
+/// Where the changes of a commit come from.
+pub enum Source {
+    Local(Delta),
+    Gossip,
+    Other,
+}
 
 #[derive(Clone)]
 pub struct Gossip {
@@ -23,10 +31,14 @@ pub struct Gossip {
 }
 
 impl Simulation {
-    /// Publishes the events that were `written` here, and reports the commit.
-    pub(super) fn on_committed(&mut self, node: usize, space: SpaceName, written: Option<Delta>) {
-        let local_events = written.as_ref().map_or(0, Delta::event_count);
-        if let Some(delta) = written
+    /// Publishes the events that were written here, and reports the commit.
+    pub(super) fn on_committed(&mut self, node: usize, space: SpaceName, source: Source) {
+        let local_events = match &source {
+            Source::Local(delta) => delta.event_count(),
+            Source::Gossip | Source::Other => 0,
+        };
+        let is_gossip = self.faults.has_gossip && !matches!(source, Source::Other);
+        if let Source::Local(delta) = source
             && self.faults.has_gossip
             && self.process(node).state.shares(&space)
         {
@@ -37,7 +49,7 @@ impl Simulation {
                 delta,
             };
             self.process(node).seen_gossip.insert(gossip.id);
-            self.forward(node, &gossip);
+            self.forward(node, &gossip, usize::MAX);
         }
 
         self.handle(
@@ -45,6 +57,7 @@ impl Simulation {
             Input::Committed {
                 space,
                 local_events,
+                is_gossip,
             },
         );
     }
@@ -54,8 +67,12 @@ impl Simulation {
         let is_subscribed =
             gossip.key == process.keys.current && process.topics.contains(&gossip.space);
         if is_subscribed && process.seen_gossip.insert(gossip.id) {
-            self.forward(node, &gossip);
+            if process.state.forwards_gossip() {
+                self.forward(node, &gossip, FANOUT);
+            }
             self.submit(node, Task::Gossip(from, gossip));
+        } else {
+            self.count_discarded(&gossip.delta);
         }
     }
 
@@ -72,9 +89,9 @@ impl Simulation {
             .collect()
     }
 
-    fn forward(&mut self, node: usize, gossip: &Gossip) {
+    fn forward(&mut self, node: usize, gossip: &Gossip, fanout: usize) {
         let mut connections = self.subscribers(node, &gossip.space);
-        for _ in 0..FANOUT.min(connections.len()) {
+        for _ in 0..fanout.min(connections.len()) {
             let connection = connections.swap_remove(self.random.below(connections.len()));
             if !self.injects(self.faults.lost_gossip, "gossip lost") {
                 self.send(node, connection, Packet::Gossip(gossip.clone()));

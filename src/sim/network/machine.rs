@@ -20,6 +20,8 @@ use crate::sim::Random;
 use crate::writer::SpaceVersions;
 
 pub const PORT: u16 = 4747;
+/// The default of [`Machine::frame_time`], which is about 8 Mbit/s.
+pub const FRAME_TIME: Duration = Duration::from_millis(30);
 
 /// A host with one store.
 pub struct Machine {
@@ -28,6 +30,8 @@ pub struct Machine {
     pub is_dialable: bool,
     /// While a machine is off, dials time out instead of being refused.
     pub is_powered: bool,
+    /// The time that its link takes to send one frame of a long answer.
+    pub frame_time: Duration,
     pub files: Files,
     pub store: Store,
     pub process: Option<Process>,
@@ -96,6 +100,7 @@ impl Machine {
             address: tcp(Ipv4Addr::new(198, 18, high, low).into(), PORT),
             is_dialable: true,
             is_powered: true,
+            frame_time: FRAME_TIME,
             files,
             store,
             process: None,

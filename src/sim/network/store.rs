@@ -60,6 +60,7 @@ impl Store {
         StoredSpaces {
             existing: self.names(),
             unused: self.unused().cloned().collect(),
+            empty: self.unused().cloned().collect(),
             dropped: self.dropped.clone(),
         }
     }
@@ -229,6 +230,32 @@ impl Space {
 }
 
 impl Delta {
+    /// The number of its events that a replica with these versions is missing.
+    pub fn new_events(&self, versions: &Versions) -> u64 {
+        let mut known = self.base.clone();
+        known.merge(versions.clone());
+        Comparison::new(&known, &self.target).missing_here
+    }
+
+    /// Splits off the first `count` events, unless there are no more than that.
+    pub fn split_first(&mut self, mut count: u64) -> Option<Self> {
+        if self.event_count() <= count || !self.encoded.is_empty() {
+            return None;
+        }
+        let base = self.base.clone();
+        for dot in self.target.iter() {
+            let known = base.get(dot.actor);
+            let taken = dot.counter.saturating_sub(known).min(count);
+            self.base.apply(Dot::new(*dot.actor, known + taken));
+            count -= taken;
+        }
+        Some(Self {
+            base,
+            target: self.base.clone(),
+            encoded: Vec::new(),
+        })
+    }
+
     pub fn event_count(&self) -> u64 {
         Comparison::new(&self.base, &self.target).missing_here
     }

@@ -2,8 +2,9 @@
 //!
 //! Each node opens one stream to each neighbor, and reopens it after a failure. The stream carries
 //! the node's description, control messages, polls and batches of pulls. A poll or a batch takes
-//! one round trip, during which messages wait. Some batches are answered only in part, and some
-//! streams have no polls, like those to an earlier version.
+//! one round trip, during which messages wait. A long answer takes several frames, at the rate of
+//! the link. Some batches are answered only in part, and some streams have
+//! no polls, like those to an earlier version.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -15,13 +16,16 @@ use libp2p::PeerId;
 use super::Simulation;
 use super::connections::Packet;
 use super::driver::Event;
+use super::gossip::Source;
 use super::store::Delta;
+use super::traffic::{EVENT_BYTES, FRAME_EVENTS};
 use super::writer::Task;
 use crate::model::{SpaceName, Versions};
 use crate::net::proto::backoff::back_off;
 use crate::net::proto::wire::{ControlMessage, Hello};
 use crate::net::proto::{
     Comparison, ConnectionId, ControlLevel, Input, Journal, Polled, PullResult, Pulled, Tracker,
+    Transfer,
 };
 use crate::replica::Outcome;
 
@@ -50,6 +54,8 @@ pub enum Frame {
     Poll,
     // From the other node.
     Opened,
+    /// Events that precede the rest of the answers.
+    Events(SpaceName, Delta),
     Answers(Vec<Answer>),
     Changed(Vec<SpaceName>),
     // From either.
@@ -240,6 +246,16 @@ impl Simulation {
                 self.flush(node, peer);
             }
             Frame::Changed(changed) if is_outbound => self.end_poll(node, peer, changed),
+            Frame::Events(space, delta) if is_outbound => {
+                self.set_link_timer(node, peer, PULL_TIMEOUT);
+                self.apply(node, &space, &delta, Source::Other);
+                let transfer = Transfer {
+                    received: EVENT_BYTES * delta.event_count(),
+                    is_catching_up: false,
+                };
+                self.handle(node, Input::Transferred(peer, transfer));
+            }
+            Frame::Events(_, delta) => self.count_discarded(&delta),
             Frame::Answers(answers) if is_outbound => {
                 self.link(node, peer).timer = None;
                 let response = Response {
@@ -281,10 +297,13 @@ impl Simulation {
                 return self.fail_inbound(node, peer);
             };
             let comparison = Comparison::new(replica.versions(), &versions);
-            answers.push(Answer {
-                has_all: comparison.missing_here == 0,
-                delta: replica.since(versions),
-            });
+            answers.push((
+                space.clone(),
+                Answer {
+                    has_all: comparison.missing_here == 0,
+                    delta: replica.since(versions),
+                },
+            ));
             inputs.push(Input::Compared {
                 peer,
                 space,
@@ -293,10 +312,41 @@ impl Simulation {
             });
         }
 
-        self.send_frame(node, stream, Frame::Answers(answers));
+        self.send_answers(node, peer, stream, answers);
         for input in inputs {
             self.handle(node, input);
         }
+    }
+
+    /// Sends the next frame of the answers to a batch.
+    pub(super) fn send_answers(
+        &mut self,
+        node: usize,
+        peer: PeerId,
+        stream: Stream,
+        mut answers: Vec<(SpaceName, Answer)>,
+    ) {
+        if !self.is_inbound(node, peer, stream) {
+            return;
+        }
+        let frame = answers.iter_mut().find_map(|(space, answer)| {
+            let events = answer.delta.split_first(FRAME_EVENTS)?;
+            Some(Frame::Events(space.clone(), events))
+        });
+        let Some(frame) = frame else {
+            let answers = answers.into_iter().map(|(_, answer)| answer);
+            return self.send_frame(node, stream, Frame::Answers(answers.collect()));
+        };
+
+        self.send_frame(node, stream, frame);
+        let delay = self.machines[node].frame_time;
+        self.schedule(node, delay, Event::SendAnswers(peer, stream, answers));
+    }
+
+    pub(super) fn abort_pull(&mut self, node: usize, peer: PeerId) {
+        self.totals.count("pulls preempted");
+        self.link(node, peer).failures = 0;
+        self.set_link_timer(node, peer, Duration::ZERO);
     }
 
     /// Applies the answers to a batch, on the writer thread.
@@ -316,7 +366,7 @@ impl Simulation {
         let mut results: Vec<_> = spaces.into_iter().map(deferred).collect();
         for ((space, result), Answer { delta, has_all }) in results.iter_mut().zip(response.answers)
         {
-            if self.apply(node, space, &delta).is_none() {
+            if self.apply(node, space, &delta, Source::Other).is_none() {
                 return self.fail_outbound(node, peer);
             }
             *result = PullResult::Ended(Outcome::UpToDate { has_all });

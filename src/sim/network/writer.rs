@@ -13,10 +13,12 @@ use super::Simulation;
 use super::checks::{DECISION_DELAY_MAX, RETRY_INTERVAL};
 use super::driver::Event;
 use super::gossip::Gossip;
+use super::gossip::Source;
 use super::store::{Applied, Delta, Space};
 use super::streams::{Request, Response};
 use crate::model::{Actor, SpaceName};
 use crate::net::proto::{Input, Job, JobResult};
+use crate::replica::erasure::ErasedSpaces;
 use crate::sim::Random;
 use crate::writer::Result;
 
@@ -74,7 +76,8 @@ impl Simulation {
             Task::Merge(response) => self.merge(node, response),
             Task::Gossip(from, gossip) => {
                 if self.access_disk().is_ok()
-                    && let Some(Applied::Gap) = self.apply(node, &gossip.space, &gossip.delta)
+                    && let Some(Applied::Gap) =
+                        self.apply(node, &gossip.space, &gossip.delta, Source::Gossip)
                 {
                     self.handle(node, Input::GossipGap(from, gossip.space));
                 }
@@ -90,7 +93,7 @@ impl Simulation {
 
     pub(super) fn write_as(&mut self, node: usize, space: SpaceName, actor: Actor) {
         let delta = self.machines[node].store.create(space.clone()).write(actor);
-        self.commit(node, space, Some(delta));
+        self.commit(node, space, Source::Local(delta));
     }
 
     /// Applies the events of another node. Returns `None` if the space is missing.
@@ -99,10 +102,12 @@ impl Simulation {
         node: usize,
         space: &SpaceName,
         delta: &Delta,
+        source: Source,
     ) -> Option<Applied> {
+        self.count_received(node, space, delta);
         let applied = self.machines[node].store.get_mut(space)?.apply(delta);
         if applied == Applied::New {
-            self.commit(node, space.clone(), None);
+            self.commit(node, space.clone(), source);
         }
         Some(applied)
     }
@@ -163,7 +168,7 @@ impl Simulation {
                 let written = space.map(|space| space.write_members(&changes, is_retry, random));
                 match &written {
                     Ok(delta) if delta.event_count() == 0 => {}
-                    Ok(delta) => self.commit(node, list.clone(), Some(delta.clone())),
+                    Ok(delta) => self.commit(node, list.clone(), Source::Local(delta.clone())),
                     Err(_) => self.expect_decisions(node, RETRY_INTERVAL),
                 }
                 let result = written.map(drop);
@@ -178,7 +183,7 @@ impl Simulation {
                 list,
                 call,
             },
-            Job::ShareErasures(_) => JobResult::ShareErasures(Ok(())),
+            Job::ShareErasures(_) => JobResult::ShareErasures(Ok(ErasedSpaces::default())),
             Job::AddSpace(call, space) => JobResult::AddSpace(call, self.add_space(node, space)),
             Job::BeginDrop(space) => {
                 let result = self.begin_drop(node, &space);
@@ -207,12 +212,12 @@ impl Simulation {
         })
     }
 
-    fn commit(&mut self, node: usize, space: SpaceName, written: Option<Delta>) {
+    fn commit(&mut self, node: usize, space: SpaceName, source: Source) {
         if space.is_membership_space() {
             self.expect_decisions(node, Duration::ZERO);
         }
         self.process(node).journal.record(&space);
-        let event = Event::Committed(space, written);
+        let event = Event::Committed(space, source);
         self.notify(node, event, COLLECT_MS, |writer| &mut writer.commits);
     }
 

@@ -484,7 +484,8 @@ fn a_slow_connection_buffers_little() {
             target.address = relay(&target.address, Duration::from_millis(400), |_| {}).0;
             let mut member = target.connect().await?;
             let mut stream = member.open().await?;
-            // The victim reads these rows quickly, until it has to send a response that is never read.
+            // The victim reads these rows quickly, until it has to send a response that is never
+            // read.
             let rows = request("v", vec![(u64::MAX, u64::MAX, 1); 8_000]);
             let start = Instant::now();
             while start.elapsed() < Duration::from_secs(8) {

@@ -24,7 +24,6 @@ use crate::net::proto::membership::ticket::Ticket;
 use crate::net::proto::node::Node;
 use crate::net::proto::output::{Action, DialTarget, Job, Output, Response};
 use crate::net::proto::placement::directory::Directory;
-use crate::net::proto::sync::offer::Room;
 use crate::net::proto::wire::{SPACES_MAX, check_zone, node_key};
 use crate::process::{Decision, Joined};
 use crate::writer::{Error, ErrorKind, Result};
@@ -517,8 +516,7 @@ fn check_may_change(space: &SpaceName, node: &Node) -> Result<()> {
 fn check_may_add(space: &SpaceName, node: &Node) -> Result<()> {
     check_may_change(space, node)?;
 
-    let offered = node.spaces.offered();
-    if !offered.contains(space) && Room::beside(offered).is_full() {
+    if !node.spaces.replicated().contains(space) && node.spaces.slots().len() >= SPACES_MAX {
         return Err(invalid(format!(
             "cannot add space \"{space}\": a node replicates at most {SPACES_MAX} spaces"
         )));
@@ -539,7 +537,7 @@ fn check_may_pause(space: &SpaceName, node: &Node) -> Result<()> {
 fn check_may_drop(space: &SpaceName, node: &Node) -> Result<()> {
     check_may_change(space, node)?;
     check_is_stored(space, node)?;
-    if !node.spaces.offered().contains(space) {
+    if !node.spaces.replicated().contains(space) {
         return Err(invalid(format!(
             "cannot drop space \"{space}\": it is not replicated, so no other node can take it over; \
              add it first"

@@ -390,7 +390,7 @@ impl Barrier {
         }
 
         let linked = cluster.linked_groups();
-        let keys = spaces.offered_keys();
+        let keys = spaces.replicated_keys();
         let indirect: BTreeSet<_> = keys
             .filter(|key| cluster.partners.is_indirect(*key, &linked))
             .collect();
@@ -425,7 +425,7 @@ impl Barrier {
                 });
                 needs.extend(self.needs(id, spaces).map(|need| (*id, need)));
             } else if peer.accepts_control()
-                && (relays && has_other_neighbors(peer, cluster) || spaces.is_full(id))
+                && (relays && has_other_neighbors(peer, cluster) || spaces.may_have_more(id))
             {
                 self.send_request(*id, cluster, spaces, cx);
                 awaits_reply |= self.round.requests.get(id) != Some(&true);
@@ -486,7 +486,7 @@ impl Barrier {
             // The parent cannot see the spaces that this node has no room to offer.
             Scope::Relay { parent, .. } if *id == parent => {
                 let mut absent = spaces.absent(&cluster.node(parent));
-                absent.any(|space| spaces.is_over_limit(space))
+                absent.any(|space| spaces.is_over_limit(space) || spaces.awaits_turn(space))
             }
             Scope::Relay { .. } => {
                 let is_excluded =

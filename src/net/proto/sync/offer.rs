@@ -1,14 +1,23 @@
-//! The limit on replicated spaces: which spaces fit, and which are left out.
+//! The limit on replicated spaces: which spaces count toward it, and which are left out.
 //!
-//! Only application spaces count toward [`SPACES_MAX`]. A tombstone space is left out together with
-//! its application space, and the member list is never left out.
+//! A node has [`SPACES_MAX`] **slots**. An application space takes one with its first pattern, and
+//! keeps it until it is erased as a whole, paused or dropped. A space with patterns that finds no
+//! free slot is **over the limit**, and stays on this node.
+//!
+//! A space with neither patterns nor a slot is **dormant**. It still has removals to deliver, so it
+//! is offered as far as there is capacity: see `rotation.rs`. So is a space without a slot that an
+//! erasure request names. A tombstone space is treated like its application space.
+//!
+//! A space that was created for a neighbor is **provisional** until its first pull has ended. Its
+//! patterns may be removed by later events, so it is never over the limit, and keeps no slot while
+//! it is empty.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use crate::model::SpaceName;
-use crate::net::proto::wire::{EARLIER_OFFERED_MAX, HIDDEN_MAX, SPACES_MAX};
-use crate::tombstone;
+use crate::net::proto::wire::{EARLIER_OFFERED_MAX, SPACES_MAX, SpaceKey};
+use crate::replica::erasure::ErasedSpaces;
 
 static SETTINGS: LazyLock<SpaceName> = LazyLock::new(SpaceName::settings);
 
@@ -33,59 +42,59 @@ pub fn precedence(space: &SpaceName) -> Precedence {
     }
 }
 
-/// The number of further spaces that a node can replicate.
-#[derive(Clone, Copy)]
-pub struct Room {
-    application: usize,
-    hidden: usize,
+/// How the stored and selected spaces stand to the limit.
+#[derive(Default)]
+pub struct Allocation {
+    /// The keys of the spaces that have a slot.
+    pub slots: BTreeSet<SpaceKey>,
+    /// The spaces that are always offered.
+    pub permanent: BTreeSet<SpaceName>,
+    pub dormant: BTreeSet<SpaceName>,
+    pub over_limit: BTreeSet<SpaceName>,
 }
 
-impl Room {
-    /// The room of a node that offers these spaces.
-    pub fn beside<'a>(offered: impl IntoIterator<Item = &'a SpaceName>) -> Self {
-        let mut room = Self {
-            application: SPACES_MAX,
-            hidden: HIDDEN_MAX,
-        };
-        for space in offered {
-            room.take(space);
-        }
-        room
-    }
+impl Allocation {
+    /// Divides `spaces`, given who has `held` a slot so far, and which spaces have no patterns.
+    pub fn new(
+        spaces: &BTreeMap<SpaceName, SpaceKey>,
+        held: &BTreeSet<SpaceKey>,
+        empty: &BTreeSet<SpaceName>,
+        provisional: &BTreeSet<SpaceName>,
+        erased: &ErasedSpaces,
+    ) -> Self {
+        let mut applications: Vec<_> = spaces
+            .iter()
+            .filter(|(space, _)| !space.is_local())
+            .collect();
+        applications.sort_by_key(|(_, key)| !held.contains(key));
 
-    /// Whether no further application space fits.
-    pub fn is_full(self) -> bool {
-        self.application == 0
-    }
-
-    /// Splits `spaces` into those that fit and those that do not. Earlier ones are preferred.
-    pub fn fit(mut self, mut spaces: Vec<SpaceName>) -> (Vec<SpaceName>, BTreeSet<SpaceName>) {
-        spaces.sort_by_cached_key(precedence);
-
-        let mut fitting = Vec::new();
-        let mut excess = BTreeSet::new();
-        let mut excess_tombstones = BTreeSet::new();
-        for space in spaces {
-            if !excess_tombstones.contains(&space) && self.take(&space) {
-                fitting.push(space);
-            } else {
-                excess_tombstones.insert(tombstone::space_of(&space));
-                excess.insert(space);
+        let mut allocation = Self::default();
+        let mut left_out = BTreeSet::new();
+        for (space, key) in applications {
+            let is_provisional = provisional.contains(space);
+            let keeps_slot =
+                || held.contains(key) && !is_provisional && !erased.contains_whole(space);
+            if empty.contains(space) && !keeps_slot() {
+                continue;
+            }
+            if allocation.slots.len() < SPACES_MAX {
+                allocation.slots.insert(*key);
+            } else if !is_provisional && !erased.contains(space) {
+                left_out.insert(*key);
             }
         }
-        (fitting, excess)
-    }
 
-    /// Takes the room for a space. Returns false if there is none.
-    fn take(&mut self, space: &SpaceName) -> bool {
-        let free = match precedence(space) {
-            Precedence::MemberList => return true,
-            Precedence::Application => &mut self.application,
-            Precedence::Settings | Precedence::Tombstones => &mut self.hidden,
-        };
-        let fits = *free > 0;
-        *free -= usize::from(fits);
-        fits
+        for (space, key) in spaces {
+            let group = if allocation.slots.contains(key) || *space == *SETTINGS {
+                &mut allocation.permanent
+            } else if left_out.contains(key) {
+                &mut allocation.over_limit
+            } else {
+                &mut allocation.dormant
+            };
+            group.insert(space.clone());
+        }
+        allocation
     }
 }
 

@@ -4,19 +4,21 @@
 //! after a change, repeated until both replicas are equal. An idle node polls one neighbor at a
 //! time for changes to any space, at intervals that double.
 //!
-//! At most one batch of pulls runs per neighbor. Pulls of the same space run one after another, so
-//! that no event is transferred twice, unless one of them is slow.
+//! At most one batch of pulls runs per neighbor. Pulls of the same space take turns: see
+//! `turns.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use libp2p::PeerId;
 
-use super::session::{CHANGE_DELAY, Session};
+use super::session::{CHANGE_DELAY, Session, Urgency};
+use super::turns::Turns;
 use crate::model::SpaceName;
 use crate::net::proto::backoff::jitter;
-use crate::net::proto::input::{Polled, Pulled};
+use crate::net::proto::input::{Polled, PullResult, Pulled, Transfer};
 use crate::net::proto::output::Action;
+use crate::replica::Outcome;
 
 /// Bounds on the polling interval of an idle node.
 const IDLE_INTERVAL_MIN: Duration = Duration::from_secs(2);
@@ -24,14 +26,11 @@ pub const IDLE_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// Each pull that a poll calls for delays the next idle poll by this much. Polling a neighbor that
 /// cannot name its changes pulls every space, which happens once a minute for 1,000 spaces.
 const IDLE_PAUSE_PER_PULL: Duration = Duration::from_millis(60);
-/// How long a running pull keeps other pulls of the same space from starting.
-const EXCLUSIVE_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub struct Schedule {
     sessions: BTreeMap<PeerId, Session>,
-    /// The latest running pull of each space: its neighbor and its start.
-    running: BTreeMap<SpaceName, (PeerId, Instant)>,
+    turns: Turns,
     /// `None` until there has been a neighbor.
     idle: Option<IdlePoll>,
 }
@@ -65,11 +64,12 @@ impl Schedule {
     pub fn set(&mut self, peer: PeerId, spaces: &BTreeSet<SpaceName>, now: Instant) {
         let session = self.sessions.entry(peer).or_default();
         session.set_spaces(spaces, now);
+        self.turns.set_spaces(&peer, spaces);
         self.idle.get_or_insert_with(|| IdlePoll::new(now));
     }
 
     pub fn remove(&mut self, peer: &PeerId) -> Option<Session> {
-        self.running.retain(|_, (other, _)| other != peer);
+        self.turns.on_disconnected(peer);
         self.sessions.remove(peer)
     }
 
@@ -90,11 +90,17 @@ impl Schedule {
             .collect()
     }
 
-    /// Schedules a pull of `space` from every neighbor within `delay`, and resets the polling
-    /// interval. The commit has `events` local writes.
-    pub fn on_committed(&mut self, space: &SpaceName, events: u64, delay: Duration, now: Instant) {
-        for session in self.sessions.values_mut() {
-            session.on_committed(space, events, delay, now);
+    /// Schedules a pull of `space` from every neighbor, and resets the polling interval. The commit
+    /// has `events` local writes.
+    pub fn on_committed(
+        &mut self,
+        space: &SpaceName,
+        events: u64,
+        mut urgency: impl FnMut(&PeerId) -> Urgency,
+        now: Instant,
+    ) {
+        for (peer, session) in &mut self.sessions {
+            session.on_committed(space, events, urgency(peer), now);
         }
         if let Some(idle) = &mut self.idle {
             *idle = IdlePoll {
@@ -147,13 +153,11 @@ impl Schedule {
 
         let mut actions = Vec::new();
         for (_, peer, session) in sessions {
-            let spaces = session.start_pulls(now, |space| match self.running.get(space) {
-                Some((_, started)) if *started + EXCLUSIVE_MAX > now => false,
-                _ => !draining.contains(space),
-            });
+            let may_start =
+                |space: &_| !draining.contains(space) && self.turns.may_start(space, now);
+            let spaces = session.start_pulls(now, may_start);
             if !spaces.is_empty() {
-                let started = spaces.iter().map(|space| (space.clone(), (peer, now)));
-                self.running.extend(started);
+                self.turns.on_started(peer, &spaces, now);
                 actions.push(Action::Pull(peer, spaces));
             }
             if session.start_poll() {
@@ -163,16 +167,36 @@ impl Schedule {
         actions
     }
 
-    /// Records the results of pulls. `random` supplies the jitter for retries.
-    pub fn on_pulled(&mut self, pulled: &Pulled, now: Instant, random: u32) {
+    /// Returns the neighbors whose batches must be aborted.
+    pub fn on_transferred(
+        &mut self,
+        peer: PeerId,
+        transfer: Transfer,
+        now: Instant,
+    ) -> Vec<PeerId> {
+        self.turns.on_transferred(peer, transfer, now)
+    }
+
+    /// Records the results of pulls, and returns the neighbors whose batches must be aborted.
+    /// `random` supplies the jitter for retries.
+    pub fn on_pulled(&mut self, pulled: &Pulled, now: Instant, random: u32) -> Vec<PeerId> {
         let Some(session) = self.sessions.get_mut(&pulled.peer) else {
-            return;
+            return Vec::new();
         };
+        let mut is_busy = false;
         for (space, result) in &pulled.results {
-            if matches!(self.running.get(space), Some((peer, _)) if *peer == pulled.peer) {
-                self.running.remove(space);
+            is_busy |= *result == PullResult::Ended(Outcome::Busy);
+            if self.turns.on_ended(pulled.peer, space, *result, now) {
+                session.on_preempted(space, now);
+            } else {
+                session.on_pulled(space, *result, pulled.started, now, random);
             }
-            session.on_pulled(space, *result, pulled.started, now, random);
+        }
+
+        if is_busy {
+            self.turns.on_busy(&pulled.peer, now)
+        } else {
+            Vec::new()
         }
     }
 
@@ -189,8 +213,8 @@ impl Schedule {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::proto::{Comparison, PullResult};
-    use crate::replica::Outcome;
+    use crate::net::proto::Comparison;
+    use crate::net::proto::sync::session::CHECK_INTERVAL;
 
     const EQUAL: PullResult = PullResult::Ended(Outcome::UpToDate { has_all: true });
 
@@ -278,8 +302,12 @@ mod tests {
         }
 
         fn commit(&mut self, second: u64) {
-            self.schedule
-                .on_committed(&self.space, 1, CHANGE_DELAY, self.at(second));
+            self.schedule.on_committed(
+                &self.space,
+                1,
+                |_| Urgency::Within(CHANGE_DELAY),
+                self.at(second),
+            );
         }
 
         fn request(&mut self, second: u64) {
@@ -323,11 +351,43 @@ mod tests {
     }
 
     #[test]
-    fn peers_take_turns_unless_one_is_slow() {
+    fn peers_take_turns_unless_one_is_silent() {
         let mut test = new(2);
         assert_eq!(test.start(0).len(), 1);
-        assert_eq!(test.next(0), 5, "the first one is slow");
+        assert_eq!(test.next(0), 1, "the first one is silent");
         assert_eq!(new(2).run(0, EQUAL), 2);
+    }
+
+    #[test]
+    fn steady_gossip_checks_each_peer_once_per_interval() {
+        let mut test = new(5);
+        test.run(0, EQUAL);
+        let mut pulls = 0;
+        for second in 0..=20 {
+            pulls += test.run(second, EQUAL);
+            let urgency = |_: &_| Urgency::Check(CHECK_INTERVAL);
+            test.schedule
+                .on_committed(&test.space, 0, urgency, test.at(second));
+        }
+        assert_eq!(pulls, 5 * 5);
+    }
+
+    #[test]
+    fn a_peer_that_is_ahead_of_gossip_is_pulled_at_once_only_if_it_insists() {
+        let mut test = new(1);
+        test.run(0, EQUAL);
+        let urgency = |_: &_| Urgency::Check(CHECK_INTERVAL);
+        test.schedule
+            .on_committed(&test.space, 0, urgency, test.start);
+        for pulls in [0, 2] {
+            let ahead = Comparison {
+                missing_here: 1,
+                ..Comparison::default()
+            };
+            let session = test.schedule.session_mut(&test.peers[0]).unwrap();
+            session.on_compared(&test.space, test.start, ahead, test.start, 0);
+            assert_eq!(test.run(0, EQUAL), pulls);
+        }
     }
 
     #[test]
@@ -400,7 +460,7 @@ mod tests {
             ..Comparison::default()
         };
         let session = test.schedule.session_mut(&test.peers[0]).unwrap();
-        session.on_compared(&test.space, test.start, ahead, test.start);
+        session.on_compared(&test.space, test.start, ahead, test.start, 0);
         assert_eq!(test.run(0, EQUAL), 2);
     }
 }

@@ -22,8 +22,24 @@ use crate::replica::Outcome;
 /// The delay between a change and a pull. Gossip takes a few milliseconds, so the pull rarely has
 /// events to transfer.
 pub const CHANGE_DELAY: Duration = Duration::from_secs(1);
+/// How often a neighbor is checked while gossip carries all changes. Less than the grace period in
+/// `progress.rs`, so that the neighbor does not appear to be behind.
+pub const CHECK_INTERVAL: Duration = Duration::from_secs(4);
+/// How long gossip gets to deliver the events by which a neighbor is ahead.
+const IN_FLIGHT_DELAY: Duration = Duration::from_millis(500);
+/// A preempted pull waits for its stream to reopen, and for the retry of a pull that was busy.
+const PREEMPTED_DELAY: Duration = Duration::from_secs(2);
 /// A pull that fails takes its batch with it, so a space is pulled alone after this many failures.
 const BATCH_FAILURES_MAX: u32 = 2;
+
+/// How soon a commit calls for a pull.
+#[derive(Clone, Copy)]
+pub enum Urgency {
+    /// The neighbor learns of the change through the pull.
+    Within(Duration),
+    /// Gossip has probably delivered the change, which a pull checks at about this interval.
+    Check(Duration),
+}
 
 #[derive(Default)]
 pub struct Session {
@@ -44,6 +60,8 @@ struct Pending {
     progress: Progress,
     /// `None` while a pull is running, unless another one must follow.
     due: Option<Instant>,
+    /// Like `due`, for a pull that only checks on gossip. The neighbor's own check postpones it.
+    check_due: Option<Instant>,
     /// Consecutive failed pulls.
     failures: u32,
     /// The end of the backoff after a failure.
@@ -54,8 +72,12 @@ struct Pending {
 }
 
 impl Pending {
+    fn next_pull(&self) -> Option<Instant> {
+        self.due.into_iter().chain(self.check_due).min()
+    }
+
     fn is_due(&self, now: Instant) -> bool {
-        self.due.is_some() && self.due.max(self.blocked_until) <= Some(now)
+        self.next_pull().is_some() && self.next_pull().max(self.blocked_until) <= Some(now)
     }
 
     fn pull_by(&mut self, latest: Instant) {
@@ -81,6 +103,14 @@ impl Session {
 
     pub fn contains(&self, space: &SpaceName) -> bool {
         self.settled.contains_key(space) || self.pending.contains_key(space)
+    }
+
+    /// Whether a pull by either node has found both replicas equal since the last local commit.
+    pub fn is_equal(&self, space: &SpaceName) -> bool {
+        match self.pending.get(space) {
+            Some(pending) => pending.progress.is_equal(),
+            None => self.settled.contains_key(space),
+        }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -138,12 +168,23 @@ impl Session {
         spaces.len()
     }
 
-    /// Records a commit with `events` local writes, and makes a pull due within `delay`.
-    pub fn on_committed(&mut self, space: &SpaceName, events: u64, delay: Duration, now: Instant) {
-        if let Some(pending) = self.unsettle(space) {
-            pending.progress.changed(events, now);
-            pending.pull_by(now + delay);
+    /// Records a commit with `events` local writes, and schedules a pull.
+    pub fn on_committed(&mut self, space: &SpaceName, events: u64, urgency: Urgency, now: Instant) {
+        let Some(pending) = self.unsettle(space) else {
+            return;
+        };
+        pending.progress.changed(events, now);
+
+        let interval = match urgency {
+            Urgency::Within(delay) => return pending.pull_by(now + delay),
+            Urgency::Check(interval) => interval,
+        };
+        let mut due = *pending.check_due.get_or_insert(now + interval);
+        // After a pause, the author checks early, because a neighbor may have left the topic.
+        if events > 0 && !pending.progress.is_complete_within(CHECK_INTERVAL, now) {
+            due = due.min(now + CHANGE_DELAY);
         }
+        pending.check_due = Some(due);
     }
 
     /// Records the version vector of a pull by the neighbor, which was compared just after `at`.
@@ -153,6 +194,7 @@ impl Session {
         at: Instant,
         comparison: Comparison,
         now: Instant,
+        random: u32,
     ) {
         if self.settled.contains_key(space) && comparison != Comparison::default() {
             self.request_pull(space, now + CHANGE_DELAY);
@@ -161,9 +203,17 @@ impl Session {
             return;
         };
 
+        let has_gossip = pending.check_due.is_some();
         if comparison.missing_here > 0 {
-            pending.pull_by(now);
-            pending.must_confirm = true;
+            // A neighbor that waits at a barrier reports its lead again within a tick.
+            if has_gossip && !pending.progress.is_missing_events() {
+                pending.pull_by(now + IN_FLIGHT_DELAY);
+            } else {
+                pending.pull_by(now);
+                pending.must_confirm = true;
+            }
+        } else if has_gossip && comparison == Comparison::default() {
+            pending.check_due = Some(at + jitter(CHECK_INTERVAL, random));
         }
         pending.progress.reported(comparison, at);
     }
@@ -175,7 +225,7 @@ impl Session {
             return poll;
         }
         let pulls = self.pending.values().filter(|pending| pending.is_due(now));
-        pulls.filter_map(|pending| pending.due).min().or(poll)
+        pulls.filter_map(Pending::next_pull).min().or(poll)
     }
 
     /// Returns whether a poll is due. If so, the caller must start it.
@@ -230,7 +280,7 @@ impl Session {
             .iter_mut()
             .filter(|(space, pending)| pending.is_due(now) && may_start(space))
             .collect();
-        batch.sort_by_key(|(_, pending)| pending.due);
+        batch.sort_by_key(|(_, pending)| pending.next_pull());
 
         let runs_alone = |(_, pending): &(_, &mut Pending)| pending.failures >= BATCH_FAILURES_MAX;
         if batch.first().is_some_and(runs_alone) {
@@ -243,7 +293,9 @@ impl Session {
         self.batch_started = Some(now);
         let mut spaces = Vec::new();
         for (space, pending) in batch {
-            let due = pending.due.take().unwrap_or(now);
+            let due = pending.next_pull().unwrap_or(now);
+            pending.due = None;
+            pending.check_due = None;
             self.running.insert(space.clone(), due);
             spaces.push(space.clone());
         }
@@ -281,15 +333,27 @@ impl Session {
             if mem::take(&mut pending.must_confirm) {
                 pending.pull_by(now);
             }
-            if has_all && pending.due.is_none() {
-                self.pending.remove(space);
-                self.settled.insert(space.clone(), started);
+            if has_all {
+                if pending.next_pull().is_none() {
+                    self.pending.remove(space);
+                    self.settled.insert(space.clone(), started);
+                }
                 return;
             }
         }
         pending
             .due
             .get_or_insert(now + jitter(CHANGE_DELAY, random));
+    }
+
+    /// Puts a preempted pull behind those of the other neighbors.
+    pub fn on_preempted(&mut self, space: &SpaceName, now: Instant) {
+        self.running.remove(space);
+        if let Some(pending) = self.unsettle(space) {
+            pending.due = Some(now);
+            pending.check_due = None;
+            pending.blocked_until = Some(now + PREEMPTED_DELAY);
+        }
     }
 
     /// Makes a common space pending. The caller must schedule its pull.

@@ -2,7 +2,10 @@
 //!
 //! Neighbors list their spaces in a [`Hello`]. This node creates those that it is missing, unless
 //! its [`Selection`] excludes them or they have no events yet. It pulls every space that both have
-//! according to the [`Schedule`].
+//! according to the [`Schedule`]. `spaces/matching.rs` handles the spaces that only one of them
+//! offers.
+
+mod matching;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -10,22 +13,24 @@ use std::time::{Duration, Instant};
 
 use libp2p::PeerId;
 
-use super::offer::{Room, withhold_from_earlier};
+use super::offer::{Allocation, withhold_from_earlier};
 use super::progress::Comparison;
+use super::rotation::Rotation;
 use super::schedule::{IDLE_INTERVAL_MAX, Schedule};
-use super::session::{CHANGE_DELAY, Session};
+use super::session::{CHANGE_DELAY, CHECK_INTERVAL, Session, Urgency};
 use super::topics::Topics;
 use crate::model::{SavedSpaces, SpaceName};
-use crate::net::proto::cluster::{Cluster, KnownNode};
-use crate::net::proto::context::Context;
-use crate::net::proto::input::{Polled, PullResult, Pulled, StoredSpaces};
-use crate::net::proto::output::{Action, Job};
+use crate::net::proto::backoff::jitter;
+use crate::net::proto::cluster::Cluster;
+use crate::net::proto::context::{Context, Safeguard};
+use crate::net::proto::input::{Polled, PullResult, Pulled, StoredSpaces, Transfer};
+use crate::net::proto::output::Action;
 use crate::net::proto::placement::selection::Selection;
 use crate::net::proto::wire::{
-    CONTACTS_MAX, Contact, EARLIER_OFFERED_MAX, Hello, SET_KEYS_MAX, SPACES_MAX, SpaceKey,
-    SpaceSet, space_key,
+    CONTACTS_MAX, Contact, Hello, OFFERED_MAX, SPACES_MAX, SpaceKey, SpaceSet, space_key,
 };
 use crate::replica::Outcome;
+use crate::replica::erasure::ErasedSpaces;
 use crate::tombstone;
 
 /// A neighbor announces its gossip topics within this time.
@@ -45,20 +50,28 @@ pub struct Spaces {
     /// The application spaces without events, and their tombstone spaces. A mistyped name must not
     /// spread through the cluster.
     unused: BTreeSet<SpaceName>,
-    /// The stored spaces that are offered to peers, including the member list.
+    /// The stored spaces without patterns.
+    empty: BTreeSet<SpaceName>,
+    erased: ErasedSpaces,
+    allocation: Allocation,
+    /// The stored and selected spaces that are not over the limit, including the member list.
+    replicated: BTreeSet<SpaceName>,
+    /// Those of them that the hello lists.
     offered: BTreeSet<SpaceName>,
-    /// The room for spaces in addition to the offered ones.
-    room: Room,
-    /// The stored and selected spaces that are not offered, because there are too many.
-    over_limit: BTreeSet<SpaceName>,
+    /// `None` while the hello can list all of them.
+    rotation: Option<Rotation>,
+    /// Whether the rotation may have anything to do.
+    is_rotation_due: bool,
     /// The offered spaces that peers with the earlier limit are not told about.
     withheld: BTreeSet<SpaceName>,
-    /// The keys of the offered spaces, apart from the member list.
+    /// The keys of the stored and selected spaces.
     keys: BTreeMap<SpaceName, SpaceKey>,
     /// The spaces that are being dropped, and their tombstone spaces. Peers can pull them, but this
     /// node receives none of their events.
     draining: BTreeSet<SpaceName>,
     is_creating: bool,
+    /// The application spaces that were created for a neighbor, and have yet to be pulled.
+    provisional: BTreeSet<SpaceName>,
     /// The description that neighbors last received.
     hello: Hello,
     schedule: Schedule,
@@ -68,26 +81,41 @@ pub struct Spaces {
 }
 
 /// The selected spaces with events that this node and a neighbor do not both offer.
+#[derive(Default)]
 struct Unmatched {
     /// Those that this node stores, whether or not the neighbor wants them.
     here: Vec<(SpaceName, SpaceKey)>,
-    /// Those that the neighbor offers.
+    /// Those that the neighbor offers, and this node does not replicate.
     there: Vec<SpaceName>,
-    /// The neighbor's room for further spaces.
-    room_there: Room,
+    /// The spaces that are dormant here, and that the neighbor offers on its own account.
+    proposed: BTreeSet<SpaceName>,
+    /// The dormant spaces that a pull has found equal, since the last commit here.
+    delivered: BTreeSet<SpaceName>,
+    /// Whether the neighbor offers as many application spaces as it has slots.
+    is_full: bool,
+    /// Whether its hello suggests that further spaces are waiting for their turn.
+    may_rotate: bool,
 }
 
 impl Spaces {
     /// Nothing is offered until [`Self::refresh`] is called.
-    pub fn new(selection: Selection, stored: StoredSpaces) -> Self {
+    pub fn new(selection: Selection, stored: StoredSpaces, slots: BTreeSet<SpaceKey>) -> Self {
         let mut spaces = Self {
             announced: selection.to_set(),
             selection,
             stored: Vec::new(),
             unused: BTreeSet::new(),
             offered: BTreeSet::new(),
-            room: Room::beside([]),
-            over_limit: BTreeSet::new(),
+            empty: BTreeSet::new(),
+            erased: ErasedSpaces::default(),
+            allocation: Allocation {
+                slots,
+                ..Allocation::default()
+            },
+            replicated: BTreeSet::new(),
+            rotation: None,
+            is_rotation_due: false,
+            provisional: BTreeSet::new(),
             withheld: BTreeSet::new(),
             keys: BTreeMap::new(),
             draining: BTreeSet::new(),
@@ -115,13 +143,22 @@ impl Spaces {
         &self.announced
     }
 
-    pub fn offered(&self) -> &BTreeSet<SpaceName> {
-        &self.offered
+    /// The spaces that are offered to peers, always or in turns.
+    pub fn replicated(&self) -> &BTreeSet<SpaceName> {
+        &self.replicated
     }
 
-    /// The keys of the offered spaces, apart from the member list.
-    pub fn offered_keys(&self) -> impl Iterator<Item = SpaceKey> {
-        self.keys.values().copied()
+    /// The keys of the replicated spaces, apart from the member list.
+    pub fn replicated_keys(&self) -> impl Iterator<Item = SpaceKey> {
+        self.replicated
+            .iter()
+            .filter_map(|space| self.keys.get(space))
+            .copied()
+    }
+
+    /// The keys of the spaces that count toward the limit.
+    pub fn slots(&self) -> &BTreeSet<SpaceKey> {
+        &self.allocation.slots
     }
 
     pub fn key(&self, space: &SpaceName) -> SpaceKey {
@@ -140,6 +177,7 @@ impl Spaces {
     /// Call [`Self::refresh`] afterwards.
     pub fn set_stored(&mut self, stored: StoredSpaces) {
         self.stored = stored.existing;
+        self.empty = stored.empty;
         let unused = stored
             .unused
             .into_iter()
@@ -148,6 +186,11 @@ impl Spaces {
             .flat_map(|space| [tombstone::space_of(&space), space])
             .collect();
         self.selection.set_dropped(stored.dropped);
+    }
+
+    /// Returns whether the spaces have changed, in which case [`Self::refresh`] must be called.
+    pub fn set_erased(&mut self, erased: ErasedSpaces) -> bool {
+        mem::replace(&mut self.erased, erased) != self.erased
     }
 
     /// Sets the application spaces that are being dropped. Returns whether that has changed, in
@@ -165,69 +208,7 @@ impl Spaces {
 
     /// Whether a space stays on this node only because there are too many.
     pub fn is_over_limit(&self, space: &SpaceName) -> bool {
-        self.over_limit.contains(space)
-    }
-
-    /// The spaces that this node and a neighbor should both offer, but one of them does not.
-    pub fn absent<'a>(
-        &'a self,
-        node: &KnownNode<'a>,
-    ) -> impl Iterator<Item = &'a SpaceName> + use<'a> {
-        // The neighbor may not have created a space yet. An announcement is stale if the neighbor
-        // has since gone back to a version that makes none. A full list may have been truncated.
-        let announcement = node.announcement.filter(|entry| {
-            node.peer.accepts_placement() && entry.spaces.listed().len() < SET_KEYS_MAX
-        });
-        let wants_all = node.peer.hello().is_some_and(|hello| hello.all_spaces);
-        let is_wanted =
-            move |key| wants_all || announcement.is_some_and(|entry| entry.spaces.contains(key));
-
-        let unmatched = self.unmatched.get(&node.id).into_iter();
-        unmatched.flat_map(move |Unmatched { here, there, .. }| {
-            let wanted = here.iter().filter(move |(_, key)| is_wanted(*key));
-            wanted.map(|(space, _)| space).chain(there)
-        })
-    }
-
-    /// Explains which limit keeps spaces from syncing with a neighbor, if any does.
-    pub fn limit_problem(&self, node: &KnownNode<'_>) -> Option<String> {
-        if node.peer.has_earlier_limit() {
-            let is_full = node.peer.hello()?.spaces.len() >= EARLIER_OFFERED_MAX;
-            let is_withheld = |space| self.withheld.contains(space);
-            let is_refused = |space| is_full && self.offered.contains(space);
-            let mut pending = self.session(&node.id)?.pending();
-            if self
-                .absent(node)
-                .any(|space| is_withheld(space) || is_refused(space))
-                || pending.any(|(space, progress)| progress.behind() > 0 && is_withheld(space))
-            {
-                return Some(format!(
-                    "some spaces do not sync until the peer is upgraded: its version replicates \
-                     at most {EARLIER_OFFERED_MAX} spaces, including hidden ones"
-                ));
-            }
-        }
-
-        if !self.room.is_full() && !self.is_full(&node.id) {
-            return None;
-        }
-        let is_left_out = |space: &SpaceName| {
-            if self.offered.contains(space) {
-                self.is_full(&node.id)
-            } else {
-                self.room.is_full()
-            }
-        };
-        // The text names no space, because barriers relay it to other nodes.
-        self.absent(node)
-            .any(|space| !space.is_local() && is_left_out(space))
-            .then(|| format!("some spaces do not sync: a node replicates at most {SPACES_MAX}"))
-    }
-
-    /// Whether a neighbor has reached the limit, and so may have spaces that it does not offer.
-    pub fn is_full(&self, peer: &PeerId) -> bool {
-        let unmatched = self.unmatched.get(peer);
-        unmatched.is_some_and(|unmatched| unmatched.room_there.is_full())
+        self.allocation.over_limit.contains(space)
     }
 
     /// The neighbors that offer a space which this node offers too.
@@ -242,28 +223,65 @@ impl Spaces {
 
     /// Recomputes the offered spaces, after the store, the selection or the key has changed.
     pub fn refresh(&mut self, member_list: &SpaceName, cluster: &Cluster, cx: &mut Context) {
-        let mut spaces = self.stored.clone();
-        spaces.retain(|space| self.replicates(space));
+        let selected = self.stored.iter().filter(|space| self.replicates(space));
+        self.keys = selected
+            .map(|space| (space.clone(), self.key(space)))
+            .collect();
+        self.announced = self.selection.to_set();
 
-        let (mut spaces, over_limit) = Room::beside([]).fit(spaces);
-        if over_limit.len() > self.over_limit.len() {
-            let count = over_limit.len();
+        let mut allocation = Allocation::new(
+            &self.keys,
+            self.slots(),
+            &self.empty,
+            &self.provisional,
+            &self.erased,
+        );
+        if self.is_stored(member_list) {
+            allocation.permanent.insert(member_list.clone());
+        }
+        let count = allocation.over_limit.len();
+        if count > self.allocation.over_limit.len() {
             tracing::warn!(
                 "{count} spaces stay on this node, which replicates at most {SPACES_MAX}"
             );
         }
-        self.over_limit = over_limit;
-        self.announced = self.selection.to_set();
-        self.keys = spaces
-            .iter()
-            .map(|space| (space.clone(), self.key(space)))
-            .collect();
-
-        if self.is_stored(member_list) {
-            spaces.push(member_list.clone());
+        if allocation.slots != self.allocation.slots {
+            cx.save_soon();
         }
-        self.offered = spaces.iter().cloned().collect();
-        self.room = Room::beside(&spaces);
+        if allocation.dormant != self.allocation.dormant {
+            // A pull can cross the hello that ends the turn of its space.
+            cx.network(Action::AllowPulls(allocation.dormant.clone()));
+        }
+
+        self.replicated = &allocation.permanent | &allocation.dormant;
+        self.allocation = allocation;
+        if self.replicated.len() > OFFERED_MAX {
+            self.rotation.get_or_insert_default();
+        } else {
+            self.rotation = None;
+        }
+        self.advance_rotation(cluster, cx.now.instant);
+        self.update_offer(cluster, cx);
+    }
+
+    /// Gives the next dormant spaces their turn. Call this on every tick.
+    pub fn rotate(&mut self, cluster: &Cluster, cx: &mut Context) {
+        if self.is_rotation_due && self.advance_rotation(cluster, cx.now.instant) {
+            self.update_offer(cluster, cx);
+        }
+    }
+
+    /// Tells the neighbors which spaces are offered now, and starts to sync those.
+    fn update_offer(&mut self, cluster: &Cluster, cx: &mut Context) {
+        self.offered = match &self.rotation {
+            None => self.replicated.clone(),
+            Some(Rotation { proposed, accepted }) => {
+                let in_turn = proposed.chosen().chain(accepted.chosen());
+                in_turn.chain(&self.allocation.permanent).cloned().collect()
+            }
+        };
+        debug_assert!(self.offered.len() <= OFFERED_MAX);
+        let mut spaces = self.offered.iter().cloned().collect();
         self.withheld = withhold_from_earlier(&mut spaces).into_iter().collect();
 
         self.topics
@@ -285,69 +303,27 @@ impl Spaces {
     }
 
     fn set_hello(&mut self, cluster: &Cluster, cx: &mut Context) {
+        let mut unused = &self.unused & &self.offered;
+        if let Some(Rotation { proposed, accepted }) = &self.rotation {
+            unused.extend(
+                accepted
+                    .chosen()
+                    .filter(|space| !proposed.is_chosen(space))
+                    .cloned(),
+            );
+        }
         let hello = Hello {
             name: cluster.own.name.clone(),
             spaces: self.offered.iter().cloned().collect(),
             all_spaces: self.selection.is_everything(),
             peers: contacts(cluster),
-            unused: &self.unused & &self.offered,
+            unused,
         };
 
         if hello != self.hello {
             self.hello = hello.clone();
             cx.network(Action::SetHello(hello));
         }
-    }
-
-    /// Creates the spaces that peers offer and this node is missing, one batch at a time.
-    pub fn create_missing(&mut self, cx: &mut Context) {
-        if self.is_creating {
-            return;
-        }
-
-        let unmatched = self.unmatched.values();
-        let missing: BTreeSet<_> = unmatched.flat_map(|spaces| &spaces.there).collect();
-        let (mut batch, _) = self.room.fit(missing.into_iter().cloned().collect());
-        batch.retain(|space| !self.is_over_limit(space));
-
-        if !batch.is_empty() {
-            self.is_creating = true;
-            cx.store(Job::CreateSpaces(batch));
-        }
-    }
-
-    /// After a failure, the next attempt waits for a periodic [`Self::create_missing`].
-    pub fn on_created(&mut self, all_created: bool, cx: &mut Context) {
-        self.is_creating = false;
-        if all_created {
-            self.create_missing(cx);
-        }
-    }
-
-    /// Schedules pulls of exactly those spaces that both this node and `peer` offer.
-    pub fn reschedule(&mut self, peer: PeerId, cluster: &Cluster, cx: &Context) {
-        let Some(hello) = cluster.peers.get(&peer).and_then(|peer| peer.hello()) else {
-            return;
-        };
-
-        let theirs: BTreeSet<_> = hello.spaces.iter().cloned().collect();
-        let here = self
-            .offered
-            .difference(&theirs)
-            .chain(&self.over_limit)
-            .filter(|space| self.replicates(space) && !self.unused.contains(*space));
-        let there = theirs
-            .difference(&self.offered)
-            .filter(|space| self.replicates(space) && !hello.unused.contains(*space));
-        let unmatched = Unmatched {
-            here: here.map(|space| (space.clone(), self.key(space))).collect(),
-            there: there.cloned().collect(),
-            room_there: Room::beside(&theirs),
-        };
-
-        self.unmatched.insert(peer, unmatched);
-        self.schedule
-            .set(peer, &(&theirs & &self.offered), cx.now.instant);
     }
 
     /// Stops syncing with a peer. Returns how many events were missing on either side.
@@ -365,14 +341,34 @@ impl Spaces {
         }
     }
 
-    pub fn on_committed(&mut self, space: &SpaceName, local_events: u64, cx: &mut Context) {
+    /// See [`Input::Committed`](crate::net::proto::Input::Committed).
+    pub fn on_committed(
+        &mut self,
+        space: &SpaceName,
+        local_events: u64,
+        is_gossip: bool,
+        cluster: &Cluster,
+        cx: &mut Context,
+    ) {
         let now = cx.now.instant;
-        let delay = if self.topics.contains(space) {
-            CHANGE_DELAY
-        } else {
-            UNSUBSCRIBED_DELAY
+        let has_gossip = |id: &_| {
+            cluster
+                .peers
+                .get(id)
+                .is_some_and(|peer| !peer.is_without_gossip)
         };
-        self.schedule.on_committed(space, local_events, delay, now);
+        let urgency = |peer: &_| {
+            if !self.topics.contains(space) {
+                Urgency::Within(UNSUBSCRIBED_DELAY)
+            } else if is_gossip && has_gossip(peer) {
+                Urgency::Check(jitter(CHECK_INTERVAL, cx.jitter()))
+            } else {
+                Urgency::Within(CHANGE_DELAY)
+            }
+        };
+        self.schedule
+            .on_committed(space, local_events, urgency, now);
+        self.mark_undelivered(space);
 
         let is_received = self.offered.contains(space) && !self.draining.contains(space);
         if is_received && !self.unused.contains(space) && self.topics.on_changed(space, now) {
@@ -400,11 +396,18 @@ impl Spaces {
         space: &SpaceName,
         at: Instant,
         comparison: Comparison,
-        now: Instant,
+        cx: &mut Context,
     ) {
         if let Some(session) = self.schedule.session_mut(&peer) {
-            session.on_compared(space, at, comparison, now);
+            session.on_compared(space, at, comparison, cx.now.instant, cx.jitter());
         }
+    }
+
+    pub fn on_transferred(&mut self, peer: PeerId, transfer: Transfer, cx: &mut Context) {
+        abort_pulls(
+            self.schedule.on_transferred(peer, transfer, cx.now.instant),
+            cx,
+        );
     }
 
     pub fn on_pulled(&mut self, pulled: &Pulled, cluster: &mut Cluster, cx: &mut Context) {
@@ -425,7 +428,8 @@ impl Spaces {
                 }
             }
         }
-        self.schedule.on_pulled(pulled, cx.now.instant, cx.jitter());
+        let preempted = self.schedule.on_pulled(pulled, cx.now.instant, cx.jitter());
+        abort_pulls(preempted, cx);
 
         let Some(state) = cluster.peers.connected_mut(&peer) else {
             return;
@@ -484,6 +488,14 @@ impl Spaces {
 
         if !expected.is_empty() {
             cx.network(Action::RequireSubscriptions(expected));
+        }
+    }
+}
+
+fn abort_pulls(peers: Vec<PeerId>, cx: &mut Context) {
+    if cx.is_enabled(Safeguard::PreemptPulls) {
+        for peer in peers {
+            cx.network(Action::AbortPull(peer));
         }
     }
 }

@@ -5,11 +5,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::*;
-use crate::model::{Content, Digest, Event, Text, Versions};
+use crate::model::{Actor, Content, Digest, Event, Hash4, Text, Versions};
 use crate::net::proto::wire::{BATCH_SPACES_MAX, EARLIER_OFFERED_MAX};
-use crate::net::transport::channel::receive_frame;
+use crate::net::transport::channel::{ROWS_MAX, receive_frame};
 use crate::net::transport::sync::Version;
-use crate::replica::Response;
+use crate::replica::{Response, VersionRow};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -259,5 +259,63 @@ fn an_earlier_version_is_offered_1024_spaces_and_pulled_space_by_space() {
             wire.send(Response::Equal).await;
         }
         expect_failure(&store, "until the peer is upgraded").await;
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn too_many_unknown_rows_postpone_a_space_until_this_node_has_caught_up() {
+    const ROWS: usize = 4096;
+    let store = Store::in_memory().unwrap();
+    let spaces = names(ROWS_MAX / ROWS + 1);
+    for space in &spaces {
+        store.space(space).unwrap();
+    }
+    let ticket = connect(&store);
+    let pull = |space: &SpaceName, rows| {
+        let row = |actor| VersionRow {
+            actor: Actor(actor),
+            events: 1,
+            hash: Hash4::UNKNOWN,
+        };
+        let versions = (0..).take(rows).map(row).collect();
+        StreamMessage::Request(
+            space.clone(),
+            Request::Pull {
+                root: Digest::default(),
+                versions,
+            },
+        )
+    };
+
+    runtime().block_on(async {
+        let (mut wire, _inbound) = link(&ticket, 7).await;
+        for space in &spaces {
+            wire.send(pull(space, ROWS)).await;
+            let is_busy = wire.receive::<Response>().await == Response::Busy;
+            assert_eq!(is_busy, Some(space) == spaces.last());
+        }
+        wire.send(pull(&spaces[0], 0)).await;
+        assert_eq!(
+            wire.receive::<Response>().await,
+            Response::Done { has_all: false }
+        );
+
+        let caught_up = store.writer().unwrap().run(&spaces[0], |replica| {
+            for actor in (0..).take(ROWS).map(Actor) {
+                replica.apply(&Event {
+                    dot: crate::model::Dot { actor, counter: 1 },
+                    previous: Hash4::UNKNOWN,
+                    pattern: "p".try_into().unwrap(),
+                    writes: crate::model::Entry::default(),
+                    removes: [].into(),
+                    contents: Vec::new(),
+                })?;
+            }
+            Ok(())
+        });
+        caught_up.unwrap();
+        wire.send(pull(&spaces[0], 0)).await;
+        assert!(receive_frame(&mut wire.0, LIMIT, LIMIT).await.is_err());
     });
 }

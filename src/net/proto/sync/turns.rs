@@ -1,0 +1,239 @@
+//! Lets one neighbor at a time send the events of a space, so that none is downloaded twice.
+//!
+//! A running pull keeps other pulls of its space from starting until it stalls or its turn is over.
+//! Another one may then begin, because its neighbor may be faster, or the only one to have some
+//! event. If both turn out to be long, the older one is **preempted**. That wastes the bytes in
+//! flight, so the turns of a space double each time. A short pull never preempts, and is never
+//! preempted.
+//!
+//! A node runs one catch-up at a time. A pull that ends as busy preempts a catch-up whose turn is
+//! over.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use libp2p::PeerId;
+
+use crate::model::SpaceName;
+use crate::net::proto::input::{PullResult, Transfer};
+use crate::replica::Outcome;
+
+/// The first turn of a space.
+const TURN: Duration = Duration::from_secs(10);
+/// The first turn of a neighbor that is [`SLOW_FACTOR`] times slower than one that was preempted.
+/// It must outlast TCP's slow start, and the bytes that were in flight.
+const SLOW_TURN: Duration = Duration::from_secs(3);
+const SLOW_FACTOR: u64 = 4;
+/// A pull has stalled if no byte has moved for this long. It doubles when the pull is preempted.
+const STALL: Duration = Duration::from_secs(1);
+/// The longest turn exceeds the time that a peer has to send one frame.
+const DOUBLINGS_MAX: u32 = 4;
+/// A batch is long once it has received this much. Answers without events take far less.
+const LONG_BYTES: u64 = 32 * 1024;
+
+/// The running pulls of all neighbors.
+#[derive(Default)]
+pub struct Turns {
+    batches: BTreeMap<PeerId, Batch>,
+    /// The neighbors that were preempted, and have not completed a pull of the space since.
+    preempted: BTreeMap<SpaceName, BTreeMap<PeerId, Preempted>>,
+}
+
+struct Batch {
+    peer: PeerId,
+    /// The unfinished pulls.
+    spaces: BTreeSet<SpaceName>,
+    /// Those of them that a newer, long batch has taken over.
+    superseded: BTreeSet<SpaceName>,
+    started: Instant,
+    last_transfer: Instant,
+    received: u64,
+    is_catching_up: bool,
+    is_preempted: bool,
+}
+
+#[derive(Default)]
+struct Preempted {
+    times: u32,
+    /// Bytes per second in the last turn.
+    rate: u64,
+}
+
+impl Batch {
+    fn is_long(&self) -> bool {
+        self.received >= LONG_BYTES
+    }
+
+    fn rate(&self, now: Instant) -> u64 {
+        self.received / (now - self.started).as_secs().max(1)
+    }
+}
+
+fn doubled(duration: Duration, times: u32) -> Duration {
+    duration * (1 << times.min(DOUBLINGS_MAX))
+}
+
+impl Turns {
+    /// Whether another pull of `space` may start.
+    pub fn may_start(&self, space: &SpaceName, now: Instant) -> bool {
+        self.batches.values().all(|batch| {
+            !batch.spaces.contains(space)
+                || batch.last_transfer + doubled(STALL, self.times_preempted(batch, space)) <= now
+                || self.is_turn_over(batch, space, now)
+        })
+    }
+
+    pub fn on_started(&mut self, peer: PeerId, spaces: &[SpaceName], now: Instant) {
+        let batch = Batch {
+            peer,
+            spaces: spaces.iter().cloned().collect(),
+            superseded: BTreeSet::new(),
+            started: now,
+            last_transfer: now,
+            received: 0,
+            is_catching_up: false,
+            is_preempted: false,
+        };
+        let running = self.batches.insert(peer, batch);
+        debug_assert!(running.is_none(), "a link runs one batch at a time");
+    }
+
+    /// Records the activity of a stream, and returns the neighbors whose batches must be aborted.
+    pub fn on_transferred(
+        &mut self,
+        peer: PeerId,
+        transfer: Transfer,
+        now: Instant,
+    ) -> Vec<PeerId> {
+        let Some(batch) = self.batches.get_mut(&peer) else {
+            return Vec::new();
+        };
+        let was_long = batch.is_long();
+        batch.received += transfer.received;
+        batch.last_transfer = now;
+        batch.is_catching_up = transfer.is_catching_up;
+        if was_long || !batch.is_long() {
+            return Vec::new();
+        }
+
+        let started = batch.started;
+        let spaces = batch.spaces.clone();
+        for older in self
+            .batches
+            .values_mut()
+            .filter(|other| other.started < started)
+        {
+            older.superseded.append(&mut (&older.spaces & &spaces));
+        }
+        self.preempt(
+            |_, batch| batch.is_long() && !batch.superseded.is_empty(),
+            now,
+        )
+    }
+
+    /// Call this when a pull from `peer` has ended as busy. Returns the neighbors whose batches
+    /// must be aborted.
+    pub fn on_busy(&mut self, peer: &PeerId, now: Instant) -> Vec<PeerId> {
+        // A stream must not preempt its own catch-ups.
+        if self.batches.get(peer).is_some_and(|own| own.is_catching_up) {
+            return Vec::new();
+        }
+        let is_overdue = |turns: &Self, batch: &Batch| {
+            let mut spaces = batch.spaces.iter();
+            batch.is_catching_up && spaces.all(|space| turns.is_turn_over(batch, space, now))
+        };
+        self.preempt(is_overdue, now)
+    }
+
+    /// Records the result of a pull. Returns whether it has only failed because it was preempted.
+    pub fn on_ended(
+        &mut self,
+        peer: PeerId,
+        space: &SpaceName,
+        result: PullResult,
+        now: Instant,
+    ) -> bool {
+        let Some(batch) = self.batches.get_mut(&peer) else {
+            return false;
+        };
+        let is_preempted = batch.is_preempted && result == PullResult::Failed;
+        let rate = batch.rate(now);
+        batch.spaces.remove(space);
+        batch.superseded.remove(space);
+        if batch.spaces.is_empty() {
+            self.batches.remove(&peer);
+        }
+
+        if is_preempted {
+            let peers = self.preempted.entry(space.clone()).or_default();
+            let preempted = peers.entry(peer).or_default();
+            preempted.times += 1;
+            preempted.rate = rate;
+        } else if !matches!(
+            result,
+            PullResult::Deferred | PullResult::Ended(Outcome::Busy)
+        ) && let Some(peers) = self.preempted.get_mut(space)
+        {
+            peers.remove(&peer);
+            if peers.is_empty() {
+                self.preempted.remove(space);
+            }
+        }
+        is_preempted
+    }
+
+    pub fn on_disconnected(&mut self, peer: &PeerId) {
+        self.batches.remove(peer);
+        self.set_spaces(peer, &BTreeSet::new());
+    }
+
+    /// Forgets the earlier turns of a neighbor in all other spaces.
+    pub fn set_spaces(&mut self, peer: &PeerId, spaces: &BTreeSet<SpaceName>) {
+        self.preempted.retain(|space, peers| {
+            if !spaces.contains(space) {
+                peers.remove(peer);
+            }
+            !peers.is_empty()
+        });
+    }
+
+    fn preempt(
+        &mut self,
+        is_selected: impl Fn(&Self, &Batch) -> bool,
+        now: Instant,
+    ) -> Vec<PeerId> {
+        let running = self.batches.iter().filter(|(_, batch)| !batch.is_preempted);
+        let selected = running.filter(|(_, batch)| is_selected(self, batch));
+        let peers: Vec<_> = selected.map(|(peer, _)| *peer).collect();
+        for peer in &peers {
+            if let Some(batch) = self.batches.get_mut(peer) {
+                tracing::debug!(%peer, bytes_per_second = batch.rate(now), "preempting a pull");
+                batch.is_preempted = true;
+            }
+        }
+        peers
+    }
+
+    fn times_preempted(&self, batch: &Batch, space: &SpaceName) -> u32 {
+        let preempted = self
+            .preempted
+            .get(space)
+            .and_then(|peers| peers.get(&batch.peer));
+        preempted.map_or(0, |preempted| preempted.times)
+    }
+
+    fn is_turn_over(&self, batch: &Batch, space: &SpaceName, now: Instant) -> bool {
+        let preempted = self
+            .preempted
+            .get(space)
+            .into_iter()
+            .flat_map(BTreeMap::values);
+        let best_rate = preempted.clone().map(|peer| peer.rate).max().unwrap_or(0);
+        let turn = if SLOW_FACTOR * batch.rate(now) < best_rate {
+            doubled(SLOW_TURN, self.times_preempted(batch, space))
+        } else {
+            doubled(TURN, preempted.map(|peer| peer.times).sum())
+        };
+        batch.started + turn <= now
+    }
+}

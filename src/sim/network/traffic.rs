@@ -1,0 +1,162 @@
+//! Counts the bytes that nodes receive more than once, in workloads without random faults.
+
+use std::time::Duration;
+
+use super::driver::Exit;
+use super::history::data_spaces;
+use super::machine::FRAME_TIME;
+use super::store::Delta;
+use super::{FOUNDER, Scenario, Simulation};
+use crate::model::{Actor, SpaceName};
+use crate::sim::Failure;
+
+/// The size of an event with an embedding.
+pub const EVENT_BYTES: u64 = 3000;
+/// The events in one frame of a long answer.
+pub const FRAME_EVENTS: u64 = 10;
+/// The time in which a new cluster forms, and its first pulls end.
+const SETTLE: Duration = Duration::from_secs(30);
+/// The time between two writes, and between two checks for convergence.
+const STEP: Duration = Duration::from_millis(100);
+const CONVERGENCE_MAX: Duration = Duration::from_secs(3600);
+/// A slow link takes this many times as long as the others.
+const SLOW_FACTOR: u32 = 20;
+
+/// The work of a cluster that has formed.
+#[derive(Clone, Copy, Debug)]
+pub enum Workload {
+    /// Random nodes write ten times a second.
+    SteadyWrites,
+    /// The link between two nodes goes silent, and one of them writes.
+    SilentLink,
+    /// A node returns, and lacks what one link can carry in `download`.
+    LongSync {
+        /// The time that a single peer needs.
+        download: Duration,
+        /// How many of the peers have a slow link.
+        slow_peers: usize,
+    },
+}
+
+/// The cost of a [`Workload`].
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Cost {
+    /// The bytes of all events that nodes have received.
+    pub received_bytes: u64,
+    /// Those that the receiver already had, or has discarded.
+    pub duplicate_bytes: u64,
+    /// The time from the last write, or the return of the node, until all nodes have all events.
+    pub time: Duration,
+}
+
+impl Scenario {
+    /// Runs a workload in place of the random history.
+    pub fn measure(self, workload: Workload) -> Result<Cost, Failure> {
+        Simulation::new(self).measure(workload)
+    }
+}
+
+impl Simulation {
+    /// Call this before a node applies the events of a peer.
+    pub(super) fn count_received(&mut self, node: usize, space: &SpaceName, delta: &Delta) {
+        let events = delta.event_count();
+        if events > 0 {
+            let new = delta.new_events(&self.machines[node].store.versions(space));
+            self.cost.received_bytes += EVENT_BYTES * events;
+            self.cost.duplicate_bytes += EVENT_BYTES * (events - new);
+        }
+    }
+
+    pub(super) fn count_discarded(&mut self, delta: &Delta) {
+        let bytes = EVENT_BYTES * delta.event_count();
+        self.cost.received_bytes += bytes;
+        self.cost.duplicate_bytes += bytes;
+    }
+
+    fn measure(&mut self, workload: Workload) -> Result<Cost, Failure> {
+        let [space, _] = data_spaces();
+        self.faults.has_gossip = true;
+        self.faults.lost_gossip = 0;
+        self.faults.lost_dials = 0;
+        self.faults.failed_tasks = 0;
+        self.faults.failed_saves = 0;
+        self.create_cluster();
+        for machine in &mut self.machines {
+            machine.is_dialable = true;
+        }
+        self.write(FOUNDER, space.clone());
+        self.advance(SETTLE)?;
+        self.cost = Cost::default();
+
+        match workload {
+            Workload::SteadyWrites => self.write_steadily(&space)?,
+            Workload::SilentLink => {
+                self.write_steadily(&space)?;
+                self.silence_link(FOUNDER, FOUNDER + 1);
+                self.write(FOUNDER, space.clone());
+            }
+            Workload::LongSync {
+                download,
+                slow_peers,
+            } => self.miss_events(&space, download, slow_peers)?,
+        }
+
+        let start = self.now();
+        while !self.all_agree_on(&space) && self.now() < start + CONVERGENCE_MAX {
+            self.advance(STEP)?;
+        }
+        self.cost.time = self.now().saturating_sub(start);
+        self.advance(SETTLE)?;
+        Ok(self.cost)
+    }
+
+    fn write_steadily(&mut self, space: &SpaceName) -> Result<(), Failure> {
+        for _ in 0..100 {
+            self.advance(STEP)?;
+            let node = self.random.below(self.machines.len());
+            self.write(node, space.clone());
+        }
+        Ok(())
+    }
+
+    fn silence_link(&mut self, a: usize, b: usize) {
+        for (node, other) in [(a, b), (b, a)] {
+            for connection in self.process(node).connections.values_mut() {
+                connection.is_broken |= connection.remote.node == other;
+            }
+        }
+    }
+
+    /// Restarts the last node, after giving all others the same new events.
+    fn miss_events(
+        &mut self,
+        space: &SpaceName,
+        download: Duration,
+        slow_peers: usize,
+    ) -> Result<(), Failure> {
+        let last = self.machines.len() - 1;
+        self.stop(last, Exit::Clean);
+        self.advance(STEP)?;
+
+        let actor = Actor(self.new_id());
+        let events = download.as_millis() / FRAME_TIME.as_millis() * u128::from(FRAME_EVENTS);
+        for machine in &mut self.machines[..last] {
+            let replica = machine.store.create(space.clone());
+            for _ in 0..events {
+                replica.write(actor);
+            }
+        }
+        for machine in &mut self.machines[..slow_peers] {
+            machine.frame_time *= SLOW_FACTOR;
+        }
+        self.start(last);
+        Ok(())
+    }
+
+    fn all_agree_on(&self, space: &SpaceName) -> bool {
+        let first = self.machines[FOUNDER].store.versions(space);
+        self.machines
+            .iter()
+            .all(|machine| machine.store.versions(space) == first)
+    }
+}

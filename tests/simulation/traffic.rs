@@ -1,0 +1,74 @@
+//! Bounds on the bytes that simulated nodes receive twice, and on the time until they converge.
+
+use std::time::Duration;
+
+use consilience::net::proto::Safeguard;
+use consilience::sim::network::{Cost, Scenario, Workload};
+
+use crate::support::size;
+
+const DOWNLOAD: Duration = Duration::from_secs(60);
+
+fn costs(
+    nodes: usize,
+    disabled: Option<Safeguard>,
+    workload: Workload,
+) -> impl Iterator<Item = Cost> {
+    (0..size("CONSILIENCE_WORKLOADS", 2, 40)).map(move |seed| {
+        let cost = Scenario {
+            seed,
+            nodes,
+            disabled,
+        }
+        .measure(workload)
+        .unwrap();
+        println!("seed {seed}: {cost:?}");
+        cost
+    })
+}
+
+fn duplicate_percent(cost: Cost) -> u64 {
+    100 * cost.duplicate_bytes / (cost.received_bytes - cost.duplicate_bytes)
+}
+
+fn long_sync(slow_peers: usize) -> Workload {
+    Workload::LongSync {
+        download: DOWNLOAD,
+        slow_peers,
+    }
+}
+
+#[test]
+fn a_full_mesh_delivers_a_write_about_once() {
+    for cost in costs(6, None, Workload::SteadyWrites) {
+        assert!(duplicate_percent(cost) <= 25 && cost.time <= Duration::from_secs(1));
+    }
+}
+
+#[test]
+fn a_write_gets_around_a_silent_link_within_six_seconds() {
+    for cost in costs(3, None, Workload::SilentLink) {
+        assert!(cost.time <= Duration::from_secs(6));
+    }
+}
+
+#[test]
+fn a_long_pull_is_not_repeated() {
+    for cost in costs(7, None, long_sync(0)) {
+        assert!(duplicate_percent(cost) <= 2 && cost.time <= DOWNLOAD * 21 / 20);
+    }
+}
+
+#[test]
+fn without_preemption_a_long_pull_is_repeated() {
+    for cost in costs(7, Some(Safeguard::PreemptPulls), long_sync(0)) {
+        assert!(duplicate_percent(cost) >= 100);
+    }
+}
+
+#[test]
+fn a_slow_peer_costs_a_long_sync_one_full_turn_and_a_short_one() {
+    for cost in costs(3, None, long_sync(1)) {
+        assert!(duplicate_percent(cost) <= 2 && cost.time <= DOWNLOAD + Duration::from_secs(20));
+    }
+}

@@ -23,6 +23,7 @@ PEERS += ["--target-dir", "target/peers", "--"]
 # The arguments of each program. A word in braces stands for the option of that name.
 PROGRAMS = {
     "peers/replication": "--runs 3",
+    "peers/cluster": "cluster --runs 3",
     "peers/large-set": "large-set --runs 3",
     "sync/initial.py": "--beam={beam}",
     "sync/remotes.py": "",
@@ -62,6 +63,10 @@ RATIOS = {
         Ratio("replicated store: sync of 1%", "1 % update: seconds"),
         Ratio("replicated store: latency", "one write until the other node reads it, ms"),
         Ratio("replicated store: disk space", "disk use of the writer, MB"),
+    ],
+    "peers/cluster": [
+        Ratio("ten nodes: traffic", "bytes received per byte written"),
+        Ratio("ten nodes: latency", "until all nodes read a write: median, ms"),
     ],
     "peers/large-set": [Ratio("one addition to a large set", "one durable addition, µs")],
     "sync/remotes.py": [

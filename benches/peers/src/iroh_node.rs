@@ -126,6 +126,11 @@ impl Node for IrohNode {
         })
     }
 
+    fn watch(&mut self) -> Result<()> {
+        self.events = self.runtime.block_on(self.doc.subscribe())?.boxed();
+        Ok(())
+    }
+
     fn join(&mut self, invitation: &str) -> Result<()> {
         let ticket: DocTicket = invitation.parse()?;
         self.runtime.block_on(async {

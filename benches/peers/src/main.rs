@@ -1,10 +1,12 @@
 //! Runs the same workload on consilience, iroh-docs and Automerge, and prints a comparison table.
 //!
-//! `cargo run --release --manifest-path benches/peers/Cargo.toml -- [large-set] [--runs N]`
+//! `cargo run --release --manifest-path benches/peers/Cargo.toml -- [large-set | cluster] [--runs
+//! N]`
 //!
-//! `large-set` runs the comparison in `large_set.rs` instead.
+//! `large-set` and `cluster` run the comparisons in `large_set.rs` and `cluster.rs` instead.
 
 mod automerge_node;
+mod cluster;
 mod consilience_node;
 mod iroh_node;
 mod large_set;
@@ -31,12 +33,11 @@ fn main() -> Result<()> {
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [NODE, system, folder] => node::serve(system, Path::new(folder)),
         ["large-set", ref rest @ ..] => large_set::compare(runs(rest)?),
-        [ISOLATED, ref rest @ ..] => compare(runs(rest)?),
+        [ISOLATED, ref rest @ ..] => compare_networks(rest),
         ref rest => {
-            let runs = runs(rest)?;
             if !is_root()? {
                 eprintln!("not running as root: unrelated loopback traffic is counted too");
-                return compare(runs);
+                return compare_networks(rest);
             }
             let program = std::env::current_exe()?;
             let mut command = Command::new("unshare");
@@ -50,11 +51,18 @@ fn main() -> Result<()> {
     }
 }
 
+fn compare_networks(arguments: &[&str]) -> Result<()> {
+    match arguments {
+        ["cluster", rest @ ..] => cluster::compare(runs(rest)?),
+        _ => compare(runs(arguments)?),
+    }
+}
+
 fn runs(arguments: &[&str]) -> Result<usize> {
     let runs = match arguments {
         [] => 5,
         ["--runs", runs] => runs.parse().context("--runs must be a number")?,
-        _ => bail!("usage: peers [large-set] [--runs N]"),
+        _ => bail!("usage: peers [large-set | cluster] [--runs N]"),
     };
     ensure!(runs > 0, "--runs must be at least 1");
     Ok(runs)

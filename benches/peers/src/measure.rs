@@ -3,6 +3,7 @@
 use std::fs::read_dir;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::slice;
 use std::thread::sleep;
 use std::time::{Duration, SystemTime};
 
@@ -64,7 +65,7 @@ pub fn run(system: &str) -> Result<Results> {
     };
     let newer_payload = size(&newer);
     let before = traffic()?;
-    let newer_time = send(&mut writer, &mut reader, newer)?;
+    let newer_time = send(&mut writer, slice::from_mut(&mut reader), newer)?;
     sleep(SETTLE);
     let newer_bytes = traffic()? - before;
 
@@ -74,7 +75,7 @@ pub fn run(system: &str) -> Result<Results> {
             numbers: number..number + 1,
             version: 1,
         };
-        live.push(send(&mut writer, &mut reader, one)? * 1e3);
+        live.push(send(&mut writer, slice::from_mut(&mut reader), one)? * 1e3);
         sleep(PAUSE);
     }
     Ok(vec![
@@ -113,12 +114,19 @@ pub fn speedups(ours: &Results, peers: &[&Results]) -> Results {
     ours.iter().enumerate().filter_map(speedup).collect()
 }
 
-/// Writes patterns on `writer`, and returns the seconds until `reader` can read them.
-fn send(writer: &mut Process, reader: &mut Process, patterns: Patterns) -> Result<f64> {
-    reader.call(&Call::Expect(patterns.clone()))?;
-    reader.send(&Call::WaitFor(patterns.clone()))?;
-    let written = writer.call(&Call::Write(patterns))?;
-    seconds(written.started, reader.receive()?.ended)
+/// Writes patterns on `writer`, and returns the seconds until all `readers` can read them.
+pub fn send(writer: &mut Process, readers: &mut [Process], patterns: Patterns) -> Result<f64> {
+    for reader in &mut *readers {
+        reader.call(&Call::Expect(patterns.clone()))?;
+        reader.send(&Call::WaitFor(patterns.clone()))?;
+    }
+    let started = writer.call(&Call::Write(patterns))?.started;
+
+    let mut ended = started;
+    for reader in readers {
+        ended = ended.max(reader.receive()?.ended);
+    }
+    seconds(started, ended)
 }
 
 /// The payload size of these patterns, in bytes.
@@ -136,7 +144,7 @@ fn seconds(from: SystemTime, to: SystemTime) -> Result<f64> {
 }
 
 /// The total bytes sent over the loopback interface so far, including headers.
-fn traffic() -> Result<f64> {
+pub fn traffic() -> Result<f64> {
     let interfaces = std::fs::read_to_string("/proc/net/dev")?;
     let loopback = interfaces
         .lines()
@@ -162,15 +170,15 @@ fn disk_use(folder: &Path) -> Result<f64> {
 }
 
 /// The range and median of one measurement over several runs.
-struct Spread {
+pub struct Spread {
     lowest: f64,
-    median: f64,
-    highest: f64,
+    pub median: f64,
+    pub highest: f64,
 }
 
 impl Spread {
     /// There must be at least one value.
-    fn new(mut values: Vec<f64>) -> Self {
+    pub fn new(mut values: Vec<f64>) -> Self {
         values.sort_by(f64::total_cmp);
         let highest = values[values.len() - 1];
         Self {

@@ -34,6 +34,10 @@ pub trait Node {
     }
     /// Creates an invitation with which another node can join this one.
     fn invite(&mut self) -> Result<String>;
+    /// Makes the node that has invited the others notice their writes, if it does not already.
+    fn watch(&mut self) -> Result<()> {
+        Ok(())
+    }
     /// Connects to the node that has created the invitation, and stays in sync with it.
     fn join(&mut self, invitation: &str) -> Result<()>;
     /// Computes what identifies these versions of the patterns, before the clock starts.
@@ -51,6 +55,7 @@ pub enum Call {
     /// Writes patterns as one batch, with the system's default durability.
     Write(Patterns),
     Invite,
+    Watch,
     Join(String),
     Expect(Patterns),
     /// Waits for the expected patterns, and then verifies a sample of them.
@@ -102,6 +107,7 @@ fn answer(node: &mut dyn Node, call: &Call) -> Result<Answer> {
         }
         Call::Write(patterns) => node.write(generate(&mut patterns.iter()))?,
         Call::Invite => text = node.invite()?,
+        Call::Watch => node.watch()?,
         Call::Join(invitation) => node.join(invitation)?,
         Call::Expect(patterns) => node.expect(patterns)?,
         Call::WaitFor(patterns) => {

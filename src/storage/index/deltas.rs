@@ -30,7 +30,7 @@ use crate::storage::sharing::lock;
 const RESERVED: [u8; 2] = [0xff; 2];
 /// The key of a delta row has this prefix, the space number and key of its pattern, and its number
 /// in the chain. It sorts after all bases, and before all other rows that a commit changes later.
-const DELTAS: &[u8] = &[Kind::Pattern as u8, RESERVED[0], RESERVED[1]];
+pub(super) const DELTAS: &[u8] = &[Kind::Pattern as u8, RESERVED[0], RESERVED[1]];
 /// An empty row that precedes the first delta row. Earlier versions would read the bases alone.
 /// They fail to decode this row as a space, and so rebuild the index.
 const HAS_DELTAS: &[u8] = &[Kind::Space as u8, RESERVED[0], RESERVED[1]];

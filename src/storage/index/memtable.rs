@@ -20,6 +20,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use super::deltas::DELTAS;
 use super::packed::{KEY_MAX, PackedRows};
 use super::{Batch, Index, Visit, can_coalesce, scan_with_changes};
 use crate::storage::sharing::{copy_error, lock};
@@ -120,7 +121,7 @@ impl Memtable {
         let mut buffer = shared.wait_while(lock(&shared.buffer), |buffer| {
             buffer.is_buffering() && buffer.active.size() >= shared.capacity
         });
-        let is_bulk = batch.len() >= BULK_ROWS_MIN;
+        let is_bulk = is_bulk(batch);
         match buffer.state {
             State::Buffering { .. } => {}
             State::WriteThrough if is_bulk && self.spawn().is_ok() => {}
@@ -154,6 +155,15 @@ impl Memtable {
             let _ = thread.join();
         }
     }
+}
+
+/// Whether a batch changes enough pages to start buffering. The deltas that a fold deletes are
+/// adjacent, and buffering its large rows would only take memory.
+fn is_bulk(batch: &Batch) -> bool {
+    let scattered = batch
+        .iter()
+        .filter(|(key, value)| value.is_some() || !key.starts_with(DELTAS));
+    scattered.take(BULK_ROWS_MIN).count() == BULK_ROWS_MIN
 }
 
 /// Applies `rows` in key order, which writes the position last.

@@ -301,7 +301,7 @@ fn build_gossipsub() -> Result<Gossipsub, Box<dyn std::error::Error>> {
         .mesh_n(2)
         .mesh_n_low(2)
         .mesh_n_high(5)
-        .mesh_outbound_min(1)
+        .mesh_outbound_min(0)
         // The few nodes that such a mesh misses hear of a message once from several neighbors.
         .history_gossip(1)
         .gossip_lazy(3)

@@ -7,6 +7,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
@@ -23,7 +24,7 @@ use crate::search::catalog::{Catalog, Entry, Table, content_key};
 use crate::support::sync::lock;
 
 /// Starts the name of the cache file. Change it when tokenization, passages or pooling change.
-pub(super) const CACHE_NAME: &str = "passages-1";
+const CACHE_NAME: &str = "passages-1";
 /// The bytes of text that are embedded between two checks of the time limit. More text makes
 /// better batches.
 const STEP_BYTES: usize = 4000;
@@ -181,13 +182,7 @@ impl Embeddings {
 
 impl ModelEmbeddings {
     fn new(catalog: Arc<Catalog>, model: InstalledModel) -> Self {
-        let directory = catalog.space().inspect().cache_directory();
-        let name = format!(
-            "{CACHE_NAME}-{}{}",
-            model.fingerprint(),
-            model.interface().suffix()
-        );
-        let cache = Cache::new(directory.map(|directory| directory.join(name)));
+        let cache = Cache::new(cache_path(catalog.space(), &model));
         Self {
             catalog,
             model,
@@ -324,6 +319,16 @@ impl ModelEmbeddings {
     fn save(&self) {
         save_live(&mut lock(&self.cache), &self.catalog);
     }
+}
+
+/// Returns `None` if the store has no directory.
+pub(super) fn cache_path(space: &Space, model: &InstalledModel) -> Option<PathBuf> {
+    let name = format!(
+        "{CACHE_NAME}-{}{}",
+        model.fingerprint(),
+        model.interface().suffix()
+    );
+    Some(space.inspect().cache_directory()?.join(name))
 }
 
 /// Saves the vectors of the facts that still exist.

@@ -156,7 +156,7 @@ fn embeddings_stay_in_memory_if_the_cache_cannot_be_written() {
 }
 
 #[test]
-fn erase_and_compact_delete_only_removed_vectors_and_an_older_snapshot_does_not_restore_them() {
+fn erase_and_compact_delete_vectors_and_an_older_snapshot_does_not_restore_them() {
     let user = User::with_tiny_model();
     let store = user.path("store");
     let space = open_space(&store);
@@ -169,7 +169,7 @@ fn erase_and_compact_delete_only_removed_vectors_and_an_older_snapshot_does_not_
     assert_eq!(vectors_on_disk(&store), 3);
 
     ok(&store, &["erase", "code"]);
-    assert_eq!(vectors_on_disk(&store), 2);
+    assert_eq!(vectors_on_disk(&store), 0);
     for embeddings in [&embeddings, &open(&space, &user.models())] {
         embeddings.update(&before, None, &mut |_, _| {}).unwrap();
         assert_eq!(vectors_on_disk(&store), 2);
@@ -179,7 +179,26 @@ fn erase_and_compact_delete_only_removed_vectors_and_an_older_snapshot_does_not_
     drop((embeddings, space));
     ok(&store, &["remove", "tea"]);
     ok(&store, &["compact"]);
-    assert_eq!(vectors_on_disk(&store), 1);
+    assert_eq!(vectors_on_disk(&store), 0);
+}
+
+#[test]
+fn erase_and_compact_keep_the_other_vectors_of_the_installed_model() {
+    let user = User::with_tiny_model();
+    let store = user.path("store");
+    let space = open_space(&store);
+    for word in ["code", "tea", "cat"] {
+        observe(&space, word, word);
+    }
+    update(&open(&space, &user.models()), &space);
+    drop(space);
+
+    for (line, vectors) in [("erase code", 2), ("remove tea", 2), ("compact", 1)] {
+        let mut command = consilience(&store);
+        command.env("CONSILIENCE_MODEL_DIR", user.models().path());
+        succeeds(command.args(line.split(' ')));
+        assert_eq!(vectors_on_disk(&store), vectors, "{line}");
+    }
 }
 
 #[test]

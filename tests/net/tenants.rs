@@ -186,7 +186,11 @@ fn removals_reach_every_node_when_a_hello_cannot_list_all_spaces() {
         }
     };
 
-    let [a, b] = pair(a);
+    // Only a store on disk can take over a dropped space.
+    let folder = tempfile::tempdir().unwrap();
+    let b = open(folder.path());
+    a.cluster().connect(config()).unwrap();
+    b.join(&a);
     b.cluster().wait(LIMIT).unwrap();
     assert_equal(&a, &b);
     let c = new(config());

@@ -72,7 +72,8 @@ fn deferred_rows_survive_a_crash_and_hide_a_failed_write() {
 #[ignore = "slow"]
 fn the_cached_patterns_of_all_spaces_share_one_limit() {
     let writer = support::writer(TemporaryFiles::default(), MemoryIndex::default());
-    let spaces: Vec<_> = (0..80)
+    // Enough for the full cache to admit new patterns at least once.
+    let spaces: Vec<_> = (0..160)
         .map(|number| SpaceName::new(&format!("s{number}")).unwrap())
         .collect();
     for space in &spaces {

@@ -7,13 +7,14 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use automerge::sync::{Message, State, SyncDoc};
 use automerge::transaction::Transactable;
 use automerge::{AutoCommit, ObjType, ROOT, ReadDoc, Value};
 
-use crate::node::{Node, TIMEOUT};
+use crate::node::Node;
 use crate::pattern::{Pattern, Patterns};
 
 pub struct AutomergeNode {
@@ -187,16 +188,16 @@ impl Node for AutomergeNode {
         Ok(())
     }
 
-    fn wait(&mut self) -> Result<()> {
+    fn wait(&mut self, limit: Duration) -> Result<()> {
         let last = self.last_expected.take();
         let is_missing = |replica: &mut Replica| {
             let found = last.as_ref().map(|last| replica.read(&last.id));
             !matches!(found, Some(Ok(found)) if found == last)
         };
-        let waited =
-            self.shared
-                .received
-                .wait_timeout_while(self.shared.lock(), TIMEOUT, is_missing);
+        let waited = self
+            .shared
+            .received
+            .wait_timeout_while(self.shared.lock(), limit, is_missing);
         let is_late = waited.unwrap_or_else(PoisonError::into_inner).1.timed_out();
         ensure!(!is_late, "timed out");
         Ok(())

@@ -14,6 +14,8 @@ const SYSTEMS: [&str; 2] = ["consilience", "iroh-docs"];
 const NODES: usize = 10;
 const WRITES: usize = 200;
 const INTERVAL: Duration = Duration::from_millis(100);
+/// iroh-docs sometimes does not report the content of an entry on every node, even after minutes.
+const GIVE_UP: Duration = Duration::from_millis(1200);
 /// The time for the nodes to find each other, and for the traffic after the last write to end.
 const SETTLE: Duration = Duration::from_secs(8);
 
@@ -54,7 +56,8 @@ fn run(system: &str) -> Result<Results> {
         version: 0,
     };
     let before = traffic()?;
-    let times = Spread::new(write_in_turns(&mut nodes, &patterns)?);
+    let times = write_in_turns(&mut nodes, &patterns)?;
+    let late = times.iter().filter(|seconds| **seconds > 1.0).count();
     sleep(SETTLE);
 
     let payload = as_number(patterns.size() * (NODES - 1));
@@ -65,12 +68,9 @@ fn run(system: &str) -> Result<Results> {
         ),
         (
             "until all nodes read a write: median, ms",
-            times.median * 1e3,
+            Spread::new(times).median * 1e3,
         ),
-        (
-            "until all nodes read a write: highest, ms",
-            times.highest * 1e3,
-        ),
+        ("writes that take over a second", as_number(late)),
     ])
 }
 
@@ -85,7 +85,7 @@ fn write_in_turns(nodes: &mut [Process], patterns: &Patterns) -> Result<Vec<f64>
             numbers: number..number + 1,
             version: patterns.version,
         };
-        times.push(send(writer, readers, one)?);
+        times.push(send(writer, readers, one, Some(GIVE_UP))?);
         sleep(INTERVAL.saturating_sub(start.elapsed()));
     }
     Ok(times)

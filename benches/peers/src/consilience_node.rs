@@ -2,11 +2,12 @@
 
 use std::collections::HashSet;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use consilience::{Change, Config, Observation, Space, Store, Watch};
 
-use crate::node::{Node, TIMEOUT};
+use crate::node::Node;
 use crate::pattern::{Pattern, Patterns};
 
 pub struct ConsilienceNode {
@@ -59,9 +60,9 @@ impl Node for ConsilienceNode {
         Ok(())
     }
 
-    fn wait(&mut self) -> Result<()> {
+    fn wait(&mut self, limit: Duration) -> Result<()> {
         while !self.missing.is_empty() {
-            let change = self.changes.next_within(TIMEOUT)?.context("timed out")?;
+            let change = self.changes.next_within(limit)?.context("timed out")?;
             if let Change::Updated(pattern) = change {
                 self.missing.remove(pattern.id.as_str());
             }

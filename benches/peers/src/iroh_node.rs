@@ -3,6 +3,7 @@
 
 use std::collections::HashSet;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures::future::try_join_all;
@@ -23,7 +24,7 @@ use iroh_gossip::net::Gossip;
 use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
-use crate::node::{Node, TIMEOUT};
+use crate::node::Node;
 use crate::pattern::{Pattern, Patterns};
 
 pub struct IrohNode {
@@ -146,11 +147,11 @@ impl Node for IrohNode {
         Ok(())
     }
 
-    fn wait(&mut self) -> Result<()> {
+    fn wait(&mut self, limit: Duration) -> Result<()> {
         self.runtime.block_on(async {
             while !self.missing.is_empty() {
                 // An entry arrives before its content, so wait for the content.
-                let event = timeout(TIMEOUT, self.events.next()).await?;
+                let event = timeout(limit, self.events.next()).await?;
                 if let LiveEvent::ContentReady { hash } =
                     event.context("the node has stopped")??
                 {

@@ -65,7 +65,7 @@ pub fn run(system: &str) -> Result<Results> {
     };
     let newer_payload = size(&newer);
     let before = traffic()?;
-    let newer_time = send(&mut writer, slice::from_mut(&mut reader), newer)?;
+    let newer_time = send(&mut writer, slice::from_mut(&mut reader), newer, None)?;
     sleep(SETTLE);
     let newer_bytes = traffic()? - before;
 
@@ -75,7 +75,7 @@ pub fn run(system: &str) -> Result<Results> {
             numbers: number..number + 1,
             version: 1,
         };
-        live.push(send(&mut writer, slice::from_mut(&mut reader), one)? * 1e3);
+        live.push(send(&mut writer, slice::from_mut(&mut reader), one, None)? * 1e3);
         sleep(PAUSE);
     }
     Ok(vec![
@@ -114,11 +114,20 @@ pub fn speedups(ours: &Results, peers: &[&Results]) -> Results {
     ours.iter().enumerate().filter_map(speedup).collect()
 }
 
-/// Writes patterns on `writer`, and returns the seconds until all `readers` can read them.
-pub fn send(writer: &mut Process, readers: &mut [Process], patterns: Patterns) -> Result<f64> {
+/// Writes patterns on `writer`, and returns the seconds until all `readers` can read them, or
+/// have given up after `limit`.
+pub fn send(
+    writer: &mut Process,
+    readers: &mut [Process],
+    patterns: Patterns,
+    limit: Option<Duration>,
+) -> Result<f64> {
     for reader in &mut *readers {
         reader.call(&Call::Expect(patterns.clone()))?;
-        reader.send(&Call::WaitFor(patterns.clone()))?;
+        reader.send(&match limit {
+            Some(limit) => Call::WaitAtMost(patterns.clone(), limit),
+            None => Call::WaitFor(patterns.clone()),
+        })?;
     }
     let started = writer.call(&Call::Write(patterns))?.started;
 
@@ -173,7 +182,7 @@ fn disk_use(folder: &Path) -> Result<f64> {
 pub struct Spread {
     lowest: f64,
     pub median: f64,
-    pub highest: f64,
+    highest: f64,
 }
 
 impl Spread {

@@ -16,7 +16,7 @@ use crate::pattern::{Pattern, Patterns};
 /// How many patterns are written and made durable at once.
 pub const BATCH: usize = 250;
 /// How long a node waits for patterns from its peer.
-pub const TIMEOUT: Duration = Duration::from_mins(2);
+const TIMEOUT: Duration = Duration::from_mins(2);
 /// One in this many received patterns is verified against the original.
 const CHECKED: usize = 100;
 
@@ -42,8 +42,8 @@ pub trait Node {
     fn join(&mut self, invitation: &str) -> Result<()>;
     /// Computes what identifies these versions of the patterns, before the clock starts.
     fn expect(&mut self, patterns: &Patterns) -> Result<()>;
-    /// Returns when the expected patterns can be read.
-    fn wait(&mut self) -> Result<()>;
+    /// Returns when the expected patterns can be read. Fails if nothing arrives within `limit`.
+    fn wait(&mut self, limit: Duration) -> Result<()>;
     /// Reads one pattern.
     fn read(&mut self, id: &str) -> Result<Option<Pattern>>;
 }
@@ -60,6 +60,8 @@ pub enum Call {
     Expect(Patterns),
     /// Waits for the expected patterns, and then verifies a sample of them.
     WaitFor(Patterns),
+    /// Like `WaitFor`, but gives up after this time without failing.
+    WaitAtMost(Patterns, Duration),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -110,8 +112,15 @@ fn answer(node: &mut dyn Node, call: &Call) -> Result<Answer> {
         Call::Watch => node.watch()?,
         Call::Join(invitation) => node.join(invitation)?,
         Call::Expect(patterns) => node.expect(patterns)?,
+        Call::WaitAtMost(patterns, limit) => {
+            let start = Instant::now();
+            match node.wait(*limit) {
+                Err(_) if start.elapsed() >= *limit => {}
+                waited => waited.and_then(|()| verify(node, patterns))?,
+            }
+        }
         Call::WaitFor(patterns) => {
-            node.wait()?;
+            node.wait(TIMEOUT)?;
             verify(node, patterns)?;
         }
     }

@@ -434,10 +434,24 @@ impl Exchanger {
     /// Looks for files written by a clone of this store. If this store must take a new identity,
     /// returns the time since which both have been in use.
     fn detect_clone(&self, scan: &Scan) -> Result<Option<u64>> {
-        for shared in scan.files().filter(|shared| self.folder.is_own(shared)) {
+        let own = &self.folder.own.starts;
+        let files = || scan.files().filter(|shared| self.folder.is_own(shared));
+        let is_named = self.store.incarnations()?.replica.is_named();
+        for shared in files() {
+            let writer = &shared.file.writer;
+            let diverged = if is_named && !writer.is_related(own) {
+                // A predecessor is running only if it has written since this store's last exchange.
+                let has_exchanged = files().any(|other| {
+                    other.file.space == shared.file.space && other.file.writer.is_related(own)
+                });
+                (has_exchanged && writer.precedes(own)).then_some(0)
+            } else {
+                writer.diverged_since(own)
+            };
+
             // With a wrong clock, one of this store's own old files can look like a clone's. Only
             // events that the file's writer had and this store is missing prove a clone.
-            if let Some(since) = shared.file.writer.diverged_since(&self.folder.own.starts)
+            if let Some(since) = diverged
                 && self.is_missing_events_of(shared)?
             {
                 return Ok(Some(since));

@@ -217,8 +217,9 @@ pub use monitor::Monitor;
 #[cfg(feature = "net")]
 pub use net::{Config, ConnectionSettings};
 pub use process::{
-    Admission, Arrivals, Decision, ErasedNode, Joined, PeerState, PeerStatus, PlacementState,
-    SharedKey, SpacePlacement, SpaceStatus, Status, Synced, Traffic,
+    Admission, Arrivals, ConfiguredPeer, ConfiguredState, Decision, ErasedNode, Joined, PeerState,
+    PeerStatus, PlacementState, ReplacedPeer, SharedKey, SpacePlacement, SpaceStatus, Status,
+    Synced, Traffic,
 };
 pub use search::{Filter, Keywords, excerpt};
 // Earlier versions exported this name.

@@ -30,9 +30,9 @@ pub use self::former_keys::{FolderKey, FormerKey, FormerKeys};
 pub use self::key_family::{FamilyKey, KeyId, file_names};
 pub use self::local::{Local, PreparedNetwork};
 pub use self::network::{
-    Admission, Arrivals, Decision, ErasedNode, Joined, NETWORK_KEY, Network, NetworkCall,
-    NetworkRequest, PeerState, PeerStatus, PlacementState, SpacePlacement, Synced, Traffic,
-    no_network,
+    Admission, Arrivals, ConfiguredPeer, ConfiguredState, Decision, ErasedNode, Joined,
+    NETWORK_KEY, Network, NetworkCall, NetworkRequest, PeerState, PeerStatus, PlacementState,
+    ReplacedPeer, SpacePlacement, Synced, Traffic, no_network,
 };
 pub use self::remote::older::Capability;
 pub use self::request::{Effect, decode};

@@ -323,9 +323,8 @@ pub enum Verb {
     },
     /// Forget peers that no longer exist
     Forget {
-        /// Peer names, ids, or id prefixes or suffixes. A peer that still exists will reappear
-        #[arg(required = true, value_name = "PEER")]
-        peers: Vec<String>,
+        #[command(flatten)]
+        peers: crate::commands::replication::forget::Forget,
     },
     /// Leave the cluster and keep the local patterns
     ///

@@ -98,6 +98,17 @@ pub struct Writer {
 }
 
 impl Writer {
+    /// Whether the writer is the store with the incarnations `own`, or a copy of it.
+    pub fn is_related(&self, own: &[Incarnation]) -> bool {
+        own.iter().any(|start| self.starts.contains(start))
+    }
+
+    /// Whether the writer took its replica name before the store with the incarnations `own`.
+    pub fn precedes(&self, own: &[Incarnation]) -> bool {
+        let order = |starts: &[Incarnation]| starts.first().map(Incarnation::order_under_name);
+        order(&self.starts) < order(own)
+    }
+
     /// Detects a clone by comparing the writer's incarnations with `own`, those of a local store
     /// with the same replica id. If they have diverged and the local store must take a new
     /// identity, returns the time since which both have been in use.

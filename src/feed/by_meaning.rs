@@ -8,16 +8,19 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use super::run::{BATCH_SIZE, Run};
 use super::series::Series;
-use crate::beliefs::BeliefFilter;
+use crate::beliefs::{BeliefFilter, Groups};
 use crate::model::codec::{digest, encode};
 use crate::model::similarity::Neighbor;
-use crate::model::{self, Change, NewDescription, Pattern, PatternId, ReplicaId, Snapshot};
+use crate::model::{
+    self, Change, NewDescription, Opinion, Part, Pattern, PatternId, ReplicaId, Snapshot,
+};
 use crate::store::Observation;
 use crate::tombstone::{Admission, EpisodeTimes, Evidence, TombstoneIndex};
-use crate::writer::Result;
+use crate::writer::{Result, milliseconds};
 
 /// The number of characters kept when a suffix is added to an id that is already taken. Each
 /// character takes up to four bytes.
@@ -91,7 +94,7 @@ impl Run<'_> {
                 belief_cache.dirty_leaders.extend(dirty_leaders);
             }
 
-            let changes = assignments.changes(own_replica);
+            let changes = assignments.changes(own_replica, &belief_cache.groups);
             // The groups already contain the new patterns, but the store may still reject them.
             // Mark them as changed so that the next cache update drops any that were not stored.
             belief_cache
@@ -218,7 +221,13 @@ impl Assignments<'_> {
     }
 
     /// Diffs the observations against the stored patterns. `own` is this store's replica id.
-    fn changes(self, own: ReplicaId) -> Vec<Change> {
+    fn changes(self, own: ReplicaId, groups: &Groups) -> Vec<Change> {
+        let now = milliseconds(SystemTime::now());
+        let reported: BTreeSet<_> = self
+            .by_pattern
+            .keys()
+            .map(|id| Part::of(id).series)
+            .collect();
         let mut changes = Vec::new();
         for (id, mut new) in self.by_pattern {
             let stored = self.patterns.get(&id);
@@ -237,7 +246,21 @@ impl Assignments<'_> {
                     Some(old.weight) >= new.weight
                         && Some((old.confidence, old.strength)) == new.opinion
                 });
-                new.opinion = new.opinion.filter(|_| !is_known);
+
+                // A belief counts a replica's newest opinion on any member. That may be the opinion
+                // of a predecessor, on a member to which this node never reports.
+                let counted = own
+                    .is_named()
+                    .then(|| counted_opinion(self.patterns, groups, &id, own));
+                let counted = counted.flatten();
+                let is_hidden = counted.is_some_and(|(part, counted)| {
+                    !reported.contains(&part.series)
+                        && Some((counted.confidence, counted.strength)) != new.opinion
+                });
+                new.opinion = new.opinion.filter(|_| !is_known || is_hidden);
+                if let (Some((_, counted)), Some(_)) = (counted, new.opinion) {
+                    new.at = Some(new.at.unwrap_or(now).max(counted.next_time()));
+                }
                 new.weight = new.weight.max(old.map(|old| old.weight));
                 if stored.embedding.is_some() {
                     let existing = NewDescription {
@@ -267,6 +290,21 @@ impl Assignments<'_> {
         }
         changes
     }
+}
+
+/// Returns the newest opinion of `replica` in the belief of the pattern `id`, and where it is.
+fn counted_opinion<'a>(
+    patterns: &'a Snapshot,
+    groups: &Groups,
+    id: &PatternId,
+    replica: ReplicaId,
+) -> Option<(Part, &'a Opinion)> {
+    let members = groups.members(groups.leader(id)?);
+    let opinions = members.iter().filter_map(|id| {
+        let mut opinions = patterns.get(id)?.sources.opinions.iter();
+        Some((Part::of(id), opinions.find(|old| old.replica == replica)?))
+    });
+    opinions.max_by_key(|(_, opinion)| opinion.order())
 }
 
 /// Returns the label, text and metadata of `new` that `existing` lacks, and adds those that differ

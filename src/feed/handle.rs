@@ -169,6 +169,12 @@ impl Feed {
             run.report_by_id(&mut observations)?;
         }
 
+        // A report confirms the opinions that it leaves unchanged.
+        let space = &self.spaces.patterns;
+        if space.store.incarnations()?.replica.is_named() {
+            space.call(Call::outrank_predecessors)?;
+        }
+
         warn_about_dropped_fields(&dropped);
         Ok(run.report)
     }

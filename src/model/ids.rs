@@ -55,6 +55,31 @@ impl Actor {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct ReplicaId(pub u64);
 
+/// The tag in the top 16 bits of a replica id that is derived from a name.
+const NAMED: u64 = 0x4e4d;
+
+impl ReplicaId {
+    /// Creates an id from a random number.
+    pub(crate) fn new(random: u64) -> Self {
+        if Self(random).is_named() {
+            Self(!random)
+        } else {
+            Self(random)
+        }
+    }
+
+    /// Derives the id that all stores with this replica name have.
+    pub(crate) fn from_name(name: &str) -> Self {
+        let hash = blake3::derive_key("consilience 4 replica name", name.as_bytes());
+        let bytes = hash[..6].iter();
+        Self(bytes.fold(NAMED, |id, byte| id << 8 | u64::from(*byte)))
+    }
+
+    pub(crate) fn is_named(self) -> bool {
+        self.0 >> 48 == NAMED
+    }
+}
+
 impl fmt::Display for Actor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:016x}", self.0)

@@ -13,11 +13,16 @@ use super::description::{Content, Description, NewDescription, Stamp};
 use super::entries::Entries;
 use super::event::Entry;
 use super::ids::{Digest, Dot, EpisodeId, PatternId};
-use super::opinion::{Author, Opinion, Ratio, TIME_MAX};
+use super::opinion::{Author, Opinion, Ratio};
 use super::planned::{Cited, Planned, parts_of};
 
 /// An observation backdated by more than this many milliseconds is treated as an import.
 const IMPORT_AGE: u64 = 24 * 3600 * 1000;
+/// An opinion at most this many milliseconds after a foreign one was dated to outrank it. Each
+/// incarnation can add a millisecond.
+const POSTDATED_MAX: u64 = 100;
+/// An engine's time may be this many milliseconds ahead of the store's clock.
+const CLOCK_SKEW: u64 = 60_000;
 
 /// The result of a consolidation run for one pattern.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
@@ -43,6 +48,8 @@ struct Context<'a> {
     is_own: &'a dyn Fn(&Dot, &Opinion) -> bool,
     /// The newest opinion matching `is_own`.
     newest: Option<&'a Opinion>,
+    /// Whether the time of the observation decides if it is newer than this store's opinion.
+    is_dated: bool,
     now: u64,
 }
 
@@ -82,13 +89,14 @@ impl Observation {
             author,
             is_own,
             newest,
+            is_dated: self.is_dated(entries, author, is_own, now),
             now,
         };
 
         let weight = self.weight.unwrap_or_else(|| self.evidence(cited, newest));
         let opinion = self.new_opinion(&context, weight);
         let (description, contents) = self.describe(&context, digests, weight, opinion).unzip();
-        let is_stale = self.is_stale(opinion, newest);
+        let is_stale = self.is_stale(opinion, &context);
         let opinion = opinion.filter(|_| !is_stale);
         let episodes = if is_stale || author.is_engine {
             self.episodes.difference(&cited.episodes).cloned().collect()
@@ -106,7 +114,7 @@ impl Observation {
             Cow::Owned(baseline) => episodes.is_subset(&baseline.episodes()),
         };
         if has_episodes
-            && opinion.is_none_or(|new| self.has_opinion(&context, new, &baseline))
+            && opinion.is_none_or(|new| Self::has_opinion(&context, new, &baseline))
             && description
                 .as_ref()
                 .is_none_or(|new| self.has_description(new, &baseline))
@@ -134,6 +142,27 @@ impl Observation {
         }
     }
 
+    /// Returns whether the observation has a time that can be compared with this store's opinion.
+    ///
+    /// The opinion of a clone or a predecessor must be outranked whatever its time. An opinion that
+    /// was postdated for that purpose, or by an engine's wrong clock, says nothing about the order.
+    fn is_dated(
+        &self,
+        entries: &Entries,
+        author: Author,
+        is_own: &dyn Fn(&Dot, &Opinion) -> bool,
+        now: u64,
+    ) -> bool {
+        let Some(at) = self.at else { return false };
+        let own = entries.newest_opinion(is_own).map_or(0, |own| own.at);
+        let foreign =
+            entries.newest_opinion(|dot, old| old.replica == author.id && !is_own(dot, old));
+
+        let is_postdated = foreign.is_some_and(|old| at.max(own) <= old.at + POSTDATED_MAX);
+        let is_in_future = author.is_engine && own > now + CLOCK_SKEW && at <= now + CLOCK_SKEW;
+        !is_postdated && !is_in_future
+    }
+
     /// Builds the opinion to write, if any. An engine's opinion is dropped if this node already has
     /// a manual opinion.
     fn new_opinion(&self, context: &Context, weight: u32) -> Option<Opinion> {
@@ -142,6 +171,7 @@ impl Observation {
             author,
             is_own,
             newest,
+            is_dated,
             now,
         } = *context;
         let (confidence, strength) = self.opinion?;
@@ -157,9 +187,10 @@ impl Observation {
         let retained = entries.newest_opinion(|dot, old| {
             old.replica == author.id && !(is_own(dot, old) && author.replaces(old, now))
         });
-        let at = self
-            .at
-            .unwrap_or(retained.map_or(now, |old| now.max(old.at + 1).min(TIME_MAX)));
+        let mut at = self.at.unwrap_or(now);
+        if !is_dated {
+            at = at.max(retained.map_or(0, Opinion::next_time));
+        }
         Some(Opinion {
             replica: author.id,
             confidence,
@@ -170,8 +201,8 @@ impl Observation {
     }
 
     /// Returns whether this replica has already written a later opinion.
-    fn is_stale(&self, new: Option<Opinion>, newest: Option<&Opinion>) -> bool {
-        let (Some(at), Some(old)) = (self.at, newest) else {
+    fn is_stale(&self, new: Option<Opinion>, context: &Context) -> bool {
+        let (Some(at), Some(old), true) = (self.at, context.newest, context.is_dated) else {
             return false;
         };
         new.map_or(at < old.at, |new| new.order() < old.order())
@@ -188,7 +219,6 @@ impl Observation {
         let Context {
             entries,
             author,
-            newest,
             now,
             ..
         } = *context;
@@ -209,7 +239,7 @@ impl Observation {
         if author.is_engine {
             new = new.only(entries.manual_entries().description_parts().complement())?;
         }
-        if self.is_outdated(&new, entries, self.is_stale(opinion, newest), now) {
+        if self.is_outdated(&new, entries, self.is_stale(opinion, context), now) {
             return None;
         }
 
@@ -260,21 +290,21 @@ impl Observation {
 
     /// Returns whether writing `new` would be redundant. `baseline` holds the entries that count as
     /// already written.
-    fn has_opinion(&self, context: &Context, new: Opinion, baseline: &Entries) -> bool {
+    fn has_opinion(context: &Context, new: Opinion, baseline: &Entries) -> bool {
         let Context {
             entries,
             author,
             is_own,
             newest,
+            is_dated,
             ..
         } = *context;
         // A newer timestamp only counts as a change if the application supplied it.
-        let is_current = |old: &Opinion| self.at.is_none() || new.at <= old.at;
+        let is_current = |old: &Opinion| !is_dated || new.at <= old.at;
         let is_same = |old: &Opinion| Opinion { at: new.at, ..*old } == new && is_current(old);
         let clone_opinion =
             entries.newest_opinion(|dot, old| old.replica == author.id && !is_own(dot, old));
-        let is_hidden =
-            self.at.is_none() && clone_opinion.map(Opinion::order) > newest.map(Opinion::order);
+        let is_hidden = !is_dated && clone_opinion.map(Opinion::order) > newest.map(Opinion::order);
         newest.is_some_and(is_same)
             && baseline.newest_opinion(is_own).is_some_and(is_same)
             && !is_hidden

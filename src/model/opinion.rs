@@ -119,6 +119,11 @@ pub(super) fn time<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D:
 }
 
 impl Opinion {
+    /// The earliest timestamp with which another opinion of the replica outranks this one.
+    pub(crate) fn next_time(&self) -> u64 {
+        (self.at + 1).min(TIME_MAX)
+    }
+
     /// Returns the sort key for the opinions of one replica: the timestamp, then tie-breakers.
     pub(crate) fn order(&self) -> (u64, u32, Option<Ratio>, Ratio) {
         (self.at, self.weight, self.confidence, self.strength)

@@ -6,7 +6,7 @@ use super::codec::content_digest;
 use super::description::{Content, Description, DescriptionParts, Stamp};
 use super::entries::Entries;
 use super::event::{Entry, Parts};
-use super::ids::{Dot, EpisodeId, PatternId, Text};
+use super::ids::{Dot, EpisodeId, PatternId, ReplicaId, Text};
 use super::opinion::Opinion;
 
 /// The writes and removals needed to carry out a [`Change`](super::Change).
@@ -57,6 +57,21 @@ impl Planned {
             }
         };
         texts.iter().zip(1..).map(plan).collect()
+    }
+
+    /// Plans an event that removes the opinions of `replicas`, except for the pattern's last one.
+    pub fn remove_opinions(entries: &Entries, replicas: &BTreeSet<ReplicaId>) -> Option<Self> {
+        let is_removed = |opinion: &Opinion| replicas.contains(&opinion.replica);
+        let kept = entries
+            .opinions()
+            .max_by_key(|old| (old.confidence.is_some(), !is_removed(old), old.order()))?;
+        let removes = parts_of(
+            entries,
+            &BTreeSet::new(),
+            |_, old| is_removed(old) && old.replica != kept.replica,
+            DescriptionParts::NONE,
+        );
+        (!removes.is_empty()).then(|| Self::removing(removes))
     }
 
     /// Plans an event that writes `opinion` and removes the opinions matching `is_replaced`.

@@ -25,6 +25,7 @@ use super::proto::{
 use super::request::{Query, Reply, Request};
 use super::settings::Settings;
 use super::transport::{DEFAULT_PORT, Ports, Separation, Transport, unsupported_address};
+use crate::model::ReplicaId;
 use crate::model::codec::encode_fields;
 use crate::process::Local;
 use crate::writer::{Own, Result, Writer};
@@ -41,7 +42,8 @@ pub struct Resources {
 }
 
 /// Runs the network until `requests` closes, and restarts it whenever this node separates from a
-/// clone by taking a new replica id and, if the two share one, a new peer id.
+/// clone by taking a new replica id and, if the two share one, a new peer id. A node
+/// with a replica name restarts again to take the name back, once that clone has stopped.
 ///
 /// `ready` receives the result of the first start.
 pub async fn run(
@@ -66,32 +68,41 @@ pub async fn run(
         // exited, every call reports that.
         let _ = resources.writer.commits();
 
-        let Some(separation) = Box::pin(driver.run(&mut requests, &mut log_filter)).await else {
+        let Some(restart) = Box::pin(driver.run(&mut requests, &mut log_filter)).await else {
             return;
         };
         // Requests that arrive now wait for the next driver.
-        if let Err(error) = separate(resources, separation) {
-            tracing::error!(%error, "a clone of this store is in use, but taking new ids failed");
+        if let Err(error) = change_ids(resources, restart) {
+            tracing::error!(%error, "a clone of this store was in use, but taking new ids failed");
             sleep(SEPARATION_RETRY).await;
-        } else {
-            tracing::warn!("a clone of this store is in use, so this node has taken new ids");
         }
     }
 }
 
-fn separate(resources: &Resources, separation: Separation) -> Result<()> {
+/// Why the driver must restart with other ids.
+enum Restart {
+    Separate(Box<Separation>),
+    RetakeName(ReplicaId),
+}
+
+fn change_ids(resources: &Resources, restart: Restart) -> Result<()> {
     let Some(store) = resources.store.upgrade() else {
         // The store is closing.
         return Ok(());
+    };
+    let separation = match restart {
+        Restart::Separate(separation) => separation,
+        Restart::RetakeName(replica) => return store.take_name(replica),
     };
     store.separate(separation.other, separation.own)?;
 
     // Change the peer id last. If the process crashes before this point, the clones still share a
     // peer id, so they detect each other again.
-    match separation.identity {
-        Some(identity) => resources.files.set_identity(&identity),
-        None => Ok(()),
+    if let Some(identity) = separation.identity {
+        resources.files.set_identity(&identity)?;
     }
+    tracing::warn!("a clone of this store is in use, so this node has taken new ids");
+    Ok(())
 }
 
 struct Driver {
@@ -105,8 +116,9 @@ struct Driver {
     /// The callers of unanswered commands.
     replies: BTreeMap<CallId, Reply>,
     next_call: u64,
-    /// Set when this node must restart with new ids.
-    separation: Option<Separation>,
+    /// The id of this node's replica name, while a clone has it.
+    yielded_name: Option<ReplicaId>,
+    restart: Option<Restart>,
 }
 
 impl Driver {
@@ -121,6 +133,9 @@ impl Driver {
         let key = files.cluster_key()?;
         let mut saved = files.saved()?;
         saved.zone = settings.zone.clone().unwrap_or(saved.zone);
+        if settings.is_offline {
+            saved.configured.clear();
+        }
         let ports = Ports {
             saved: saved.port,
             first: files
@@ -147,6 +162,10 @@ impl Driver {
         };
         let (state, outputs) = State::start(setup, now());
 
+        let named = resources
+            .store
+            .upgrade()
+            .and_then(|store| store.named_replica());
         let mut driver = Self {
             state,
             transport,
@@ -156,7 +175,8 @@ impl Driver {
             spaces_version,
             replies: BTreeMap::new(),
             next_call: 0,
-            separation: None,
+            yielded_name: named.filter(|replica| *replica != writer.id()),
+            restart: None,
         };
         driver.perform_all(outputs);
 
@@ -173,11 +193,11 @@ impl Driver {
         mut self,
         requests: &mut UnboundedReceiver<(Request, Reply)>,
         log_filter: &mut LogFilter,
-    ) -> Option<Separation> {
+    ) -> Option<Restart> {
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
-        while self.separation.is_none() {
+        while self.restart.is_none() {
             tokio::select! {
                 request = requests.recv() => match request {
                     Some((request, reply)) => self.on_request(request, reply),
@@ -185,13 +205,17 @@ impl Driver {
                 },
                 inputs = self.transport.next_inputs(&self.state) => {
                     self.handle_all(inputs);
-                    self.separation = self.transport.take_separation();
+                    let separation = self.transport.take_separation();
+                    self.restart = separation.map(Box::new).map(Restart::Separate);
                 }
                 result = self.jobs.next_result() => self.handle_all([Input::JobDone(result)]),
                 _ = ticks.tick() => {
                     log_filter.update();
                     self.update_traffic();
                     self.handle_all([Input::Tick]);
+                    if let Some(name) = self.yielded_name && self.state.is_released(name, now()) {
+                        self.restart = Some(Restart::RetakeName(name));
+                    }
                 }
             }
         }
@@ -199,7 +223,7 @@ impl Driver {
         let outputs = self.state.stop(now());
         self.perform_all(outputs);
         self.transport.disconnect_all().await;
-        self.separation
+        self.restart
     }
 
     fn update_traffic(&mut self) {
@@ -284,7 +308,8 @@ impl Driver {
             }
             Request::Separate(cloned_at) => {
                 let own = cloned_at.map(Own::Since);
-                self.separation = Some(Separation::unilateral(self.writer.id(), own));
+                let separation = Separation::unilateral(self.writer.id(), own);
+                self.restart = Some(Restart::Separate(separation.into()));
                 let _ = reply.send(encoded(&()));
             }
         }
@@ -308,6 +333,8 @@ impl Driver {
             Query::Addresses => encoded(&self.transport.addresses()),
             Query::Invite(addresses) => encoded(&self.ticket(addresses)?),
             Query::Peers => encoded(&state.peers(now())),
+            Query::ConfiguredPeers => encoded(&state.configured_peers(now())),
+            Query::ReplacedPeers => encoded(&state.replaced_peers()),
             Query::FindPeer(text) => encoded(&state.find_peer(&text)?),
             Query::Admission => encoded(&state.rules().admission),
             Query::Decisions => {

@@ -76,8 +76,9 @@ impl Handle {
         let peers = if is_offline {
             Vec::new()
         } else {
-            resolver::start(&self.settings.peers, sender.downgrade()).map_err(cannot_start)?
+            self.settings.peers.clone()
         };
+        resolver::start(&peers, &sender.downgrade()).map_err(cannot_start)?;
         let resources = Resources {
             store: self.store.clone(),
             writer: self.writer.clone(),
@@ -152,6 +153,8 @@ impl Handle {
             }
             NetworkCall::SettingsProblem => unreachable!("the store answers this call itself"),
             NetworkCall::Peers => query(Query::Peers),
+            NetworkCall::ConfiguredPeers => query(Query::ConfiguredPeers),
+            NetworkCall::ReplacedPeers => query(Query::ReplacedPeers),
             NetworkCall::Decisions => query(Query::Decisions),
             NetworkCall::Admission => query(Query::Admission),
             NetworkCall::FindPeer(text) => match parse_peer(&text) {

@@ -35,6 +35,8 @@ pub enum Query {
     /// Creates a ticket with these addresses, or with the announced ones if there are none.
     Invite(Vec<Multiaddr>),
     Peers,
+    ConfiguredPeers,
+    ReplacedPeers,
     FindPeer(String),
     Decisions,
     Admission,

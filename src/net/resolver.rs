@@ -1,12 +1,12 @@
 //! Turns the host names among the configured peers into addresses, for as long as a node runs.
 //!
-//! The system's resolver blocks and cannot be cancelled, so it gets a thread that nothing waits
-//! for. The state machine sees only IP addresses, and dials every address of a name.
+//! The system's resolver blocks and cannot be cancelled, so each name gets a thread that nothing
+//! waits for. The state machine dials every address of a name.
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
-use std::{io, mem, thread};
+use std::{io, thread};
 
 use libp2p::Multiaddr;
 use libp2p::multiaddr::Protocol;
@@ -25,9 +25,6 @@ pub struct Host {
     configured: Multiaddr,
     name: String,
     port: u16,
-    /// The result of the last lookup that succeeded.
-    addresses: Vec<Multiaddr>,
-    is_failing: bool,
 }
 
 impl Host {
@@ -42,21 +39,19 @@ impl Host {
                 configured: address.clone(),
                 name: name.to_string(),
                 port: *port,
-                addresses: Vec::new(),
-                is_failing: false,
             }),
             _ => None,
         }
     }
 
-    fn look_up(&mut self) {
-        let result = (self.name.as_str(), self.port).to_socket_addrs();
-        let was_failing = mem::replace(&mut self.is_failing, result.is_err());
-        match result {
-            Ok(found) => self.addresses = found.filter_map(|found| self.address(found)).collect(),
-            Err(_) if was_failing => {}
-            Err(error) => tracing::warn!(%error, "cannot resolve the peer {} yet", self.name),
+    fn look_up(&self) -> Result<Vec<Multiaddr>, String> {
+        let found = (self.name.as_str(), self.port).to_socket_addrs();
+        let found = found.map_err(|error| format!("cannot resolve {}: {error}", self.name))?;
+        let addresses: Vec<_> = found.filter_map(|found| self.address(found)).collect();
+        if addresses.is_empty() {
+            return Err(format!("{} has no address of that IP version", self.name));
         }
+        Ok(addresses)
     }
 
     /// Returns the address to dial, or `None` if the configuration asks for the other IP version.
@@ -80,41 +75,31 @@ fn is_host_name(name: &str) -> bool {
         && name.contains(|c: char| !c.is_ascii_digit() && c != '.')
 }
 
-/// Keeps a driver supplied with the addresses of `peers` until it stops. Returns the peers that
-/// need no lookup.
+/// Keeps a driver supplied with the addresses of the host names in `peers` until it stops.
 pub fn start(
     peers: &[Multiaddr],
-    driver: WeakUnboundedSender<(Request, Reply)>,
-) -> io::Result<Vec<Multiaddr>> {
-    let mut hosts = Vec::new();
-    let mut fixed = Vec::new();
-    for peer in peers {
-        match Host::new(peer) {
-            Some(host) => hosts.push(host),
-            None => fixed.push(peer.clone()),
-        }
-    }
-
-    if !hosts.is_empty() {
-        let fixed = fixed.clone();
+    driver: &WeakUnboundedSender<(Request, Reply)>,
+) -> io::Result<()> {
+    for host in peers.iter().filter_map(Host::new) {
+        let driver = driver.clone();
         thread::Builder::new()
             .name("consilience-dns".into())
-            .spawn(move || run(&mut hosts, &fixed, &driver))?;
+            .spawn(move || run(&host, &driver))?;
     }
-    Ok(fixed)
+    Ok(())
 }
 
-fn run(hosts: &mut [Host], fixed: &[Multiaddr], driver: &WeakUnboundedSender<(Request, Reply)>) {
+fn run(host: &Host, driver: &WeakUnboundedSender<(Request, Reply)>) {
+    let mut was_failing = false;
     while driver.strong_count() > 0 {
-        // Report after each name, because the next lookup may be slow.
-        for index in 0..hosts.len() {
-            hosts[index].look_up();
-            let Some(driver) = driver.upgrade() else {
-                return;
-            };
+        let result = host.look_up();
+        if !was_failing && let Err(error) = &result {
+            tracing::warn!(%error, "cannot resolve the peer {} yet", host.name);
+        }
+        was_failing = result.is_err();
 
-            let resolved = hosts.iter().flat_map(|host| &host.addresses);
-            let command = Command::SetEntryPoints(resolved.chain(fixed).cloned().collect());
+        if let Some(driver) = driver.upgrade() {
+            let command = Command::SetAddresses(host.configured.clone(), result);
             let (reply, _) = sync_channel(1);
             let _ = driver.send((Request::Command(command), reply));
         }

@@ -52,7 +52,9 @@ pub fn parse_peer_address(text: &str, default_port: u16) -> Result<Multiaddr> {
 }
 
 pub fn parse_address(text: &str) -> Result<Multiaddr> {
-    text.parse().map_err(|_| {
+    // Without a port, the fallback fails too.
+    let address = text.parse().or_else(|_| parse_peer_address(text, 0));
+    address.map_err(|_| {
         invalid(format!(
             "\"{text}\" is not an address; use one like /ip4/192.0.2.1/tcp/4747"
         ))

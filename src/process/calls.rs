@@ -7,7 +7,7 @@
 //! a call must never change. Add a new call instead. The encoder `encode_fields` includes field
 //! names, so that later versions can add fields to the result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,7 +22,8 @@ use super::status::{Incarnations, Status};
 use super::survivors::record_survivors;
 use crate::model::codec::{encode, encode_fields};
 use crate::model::{
-    Change, Digest, Dot, EpisodeId, Hash4, Key, Metadata, Pattern, PatternId, SpaceName, Versions,
+    Change, Digest, Dot, EpisodeId, Hash4, Key, Metadata, Pattern, PatternId, ReplicaId, SpaceName,
+    Versions,
 };
 use crate::replica::erasure::{self, Erasure, Progress, Review};
 use crate::replica::{BatchOutcome, Client, Next, Position, Response, State, VersionRow};
@@ -276,6 +277,13 @@ calls! {
     /// Returns whether a space has neither patterns nor tombstones.
     is_vacant = IsVacant(space: SpaceName) -> bool, Read, SHORT, encode
         => erasure::is_vacant(&mut &*writer, &space)?;
+    /// Rewrites the opinions of this store that those of its predecessors hide.
+    outrank_predecessors = OutrankPredecessors(space: SpaceName) -> (), Write, LONG, encode
+        => writer.outrank_predecessors(space)?;
+    /// Removes the opinions of some replicas, except for the last one of each pattern.
+    remove_opinions = RemoveOpinions(space: SpaceName, ids: Vec<PatternId>, of: BTreeSet<ReplicaId>)
+        -> usize, Write, LONG, encode
+        => writer.remove_opinions(space, ids, of)?;
 
     // Older forms of `SearchWhere` and `SimilarWhere`. Only `remote/older.rs` creates them.
     search = Search(space: SpaceName, words: String, count: usize)

@@ -7,7 +7,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, Sender, channel};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 use super::eraser::Eraser;
 use super::network::{NETWORK_KEY, Network, NetworkCall, no_network};
@@ -41,6 +41,8 @@ pub struct Local {
     prepared_network: Mutex<Option<Arc<dyn PreparedNetwork>>>,
     /// Held while the key of a shared store is being changed.
     key_update: Mutex<()>,
+    /// The id of the replica name with which the store was opened.
+    named_replica: OnceLock<ReplicaId>,
     /// Whether the store was opened in shared mode.
     pub allows_takeover: bool,
     pub eraser: Eraser,
@@ -112,6 +114,7 @@ impl Local {
             network: RwLock::default(),
             prepared_network: Mutex::default(),
             key_update: Mutex::default(),
+            named_replica: OnceLock::new(),
             allows_takeover: false,
             eraser: Eraser::start(writer.clone(), search.clone(), is_read_only)?,
             recent_tombstones: Mutex::default(),
@@ -164,11 +167,7 @@ impl Local {
     /// is retried when the clones next connect, provided that they still share a peer id. If they
     /// do not, the opinions that were not moved remain under the id `other`.
     pub fn separate(&self, other: ReplicaId, own: Option<Own>) -> Result<()> {
-        let last = self
-            .incarnations()
-            .starts
-            .last()
-            .map_or(0, |start| start.at);
+        let last = self.incarnation_start();
         let mut identity = self.writer.identity();
         if identity.replica == other {
             identity = Identity::new()?;
@@ -178,6 +177,48 @@ impl Local {
         }
         self.writer
             .separate(other, identity, own.unwrap_or(Own::Since(last)))
+    }
+
+    fn incarnation_start(&self) -> u64 {
+        let starts = self.incarnations().starts;
+        starts.last().map_or(0, |start| start.at)
+    }
+
+    /// Switches to the id of a replica name, and moves the store's opinions to it. The network must
+    /// not be running.
+    pub fn take_name(&self, replica: ReplicaId) -> Result<()> {
+        self.named_replica.get_or_init(|| replica);
+        let old = self.writer.identity();
+        if old.replica == replica {
+            return Ok(());
+        }
+
+        // The earlier opinions of a copy belong to the original, which may still be running.
+        let may_be_copy = old.is_moved || old.replica.is_named();
+        let since = if may_be_copy {
+            self.incarnation_start()
+        } else {
+            0
+        };
+        let new = Identity {
+            replica,
+            is_moved: false,
+            ..old
+        };
+        self.check_writable()?;
+        self.writer.separate(old.replica, new, Own::Since(since))?;
+
+        // Saved last, so that the next start repeats the move after a crash.
+        if let Some(store_dir) = &self.store_dir {
+            store_dir.set_identity(new)?;
+        }
+        Ok(())
+    }
+
+    /// The id that was passed to [`Local::take_name`]. The store may have yielded it since.
+    #[cfg(feature = "net")]
+    pub fn named_replica(&self) -> Option<ReplicaId> {
+        self.named_replica.get().copied()
     }
 
     /// See [`Maintenance::separate_since`](crate::Maintenance::separate_since).

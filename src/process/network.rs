@@ -3,6 +3,8 @@
 //! The `net` module implements [`Network`] if its feature is enabled. These types are also sent
 //! between processes of different versions, so their encoding must stay compatible.
 
+mod configured;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
@@ -11,6 +13,7 @@ use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::configured::{ConfiguredPeer, ConfiguredState};
 use super::request::Effect::{self, Control, Read};
 use super::request::{LONG, SHORT, call_enum};
 use super::shared_key::SharedKey;
@@ -94,6 +97,8 @@ network_calls! {
     join_offline = JoinOffline(ticket: String, replace: bool) -> (), Control, SHORT;
     /// Asks what is wrong with the connection settings, if anything. Needs no running network.
     settings_problem = SettingsProblem -> Option<String>, Read, SHORT;
+    configured_peers = ConfiguredPeers -> Vec<ConfiguredPeer>, Read, SHORT;
+    replaced_peers = ReplacedPeers -> Vec<ReplacedPeer>, Read, SHORT;
 }
 
 impl NetworkCall {
@@ -143,6 +148,26 @@ pub struct PeerStatus {
     /// The events and patterns received from the peer since the store was connected.
     #[serde(default)]
     pub arrivals: Arrivals,
+    /// The id under which the peer writes opinions, if known.
+    #[serde(default)]
+    pub replica: Option<String>,
+    /// How many of the events that this node has written since it was connected the peer has not
+    /// confirmed. Zero if the state was relayed.
+    #[serde(default)]
+    pub unconfirmed_events: u64,
+}
+
+/// A node whose place another one has taken: see
+/// [`Cluster::replaced_peers`](crate::Cluster::replaced_peers).
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ReplacedPeer {
+    /// The peer id that the node had.
+    pub id: String,
+    /// The name chosen by the node's operator. May be empty.
+    pub name: String,
+    /// The id under which the node wrote opinions, if known.
+    pub replica: Option<String>,
 }
 
 impl PeerStatus {
@@ -202,6 +227,7 @@ impl fmt::Display for PeerStatus {
 pub enum PeerState {
     /// The peer has every event that this node had 5 seconds ago, and this node has every event
     /// that the peer has reported. Peers report every few seconds, so this state can lag behind.
+    /// A peer whose link has gone silent must have all events.
     InSync,
     /// Events are missing on one side or the other.
     Behind {
@@ -288,7 +314,8 @@ impl fmt::Display for PlacementState {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ErasedNode {
-    /// The node's peer id. Empty for this node if no other node can have the patterns.
+    /// The node's peer id. Empty for this node if no other node can have the patterns. A
+    /// configured peer that has never answered has its address here, which starts with `/`.
     pub id: String,
     /// The name chosen by the node's operator. May be empty.
     pub name: String,

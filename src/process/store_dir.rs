@@ -44,6 +44,8 @@ const COPY_SIZE: usize = 4096;
 
 /// How many of the most recent incarnations are kept.
 const INCARNATIONS_MAX: usize = 16;
+/// The bits that follow the time in the id of the first incarnation under a replica name.
+const RANDOM_BITS: u32 = 20;
 
 /// The directory of an open store. The lock is held until this is dropped.
 pub struct StoreDir {
@@ -68,10 +70,13 @@ struct State {
 impl State {
     /// The state of a store that has just been given `identity`.
     fn new(identity: Identity, format: u32) -> Self {
-        let first = Incarnation {
-            at: 0,
-            number: identity.log,
+        // Stores with one replica name share no incarnation, so their first ones order them.
+        let number = if identity.replica.is_named() {
+            milliseconds(SystemTime::now()) << RANDOM_BITS | identity.log >> (64 - RANDOM_BITS)
+        } else {
+            identity.log
         };
+        let first = Incarnation { at: 0, number };
         Self {
             identity,
             format,
@@ -116,6 +121,17 @@ pub struct Incarnation {
     pub at: u64,
     /// A random id for the incarnation.
     pub number: u64,
+}
+
+impl Incarnation {
+    /// Orders the incarnations of all stores with one replica name by their start.
+    #[cfg(feature = "exchange")]
+    pub fn order_under_name(&self) -> (u64, u64) {
+        match self.at {
+            0 => (self.number >> RANDOM_BITS, self.number),
+            at => (at, self.number),
+        }
+    }
 }
 
 impl StoreDir {

@@ -66,9 +66,12 @@ struct Opened {
 /// Several processes can have the same store open. While any of them does, the store and its shared
 /// memories sync with their peers and remotes. With `connect=False`, this process syncs only with
 /// peers, and only after `Store.connect`.
+///
+/// `replica` is a fixed name for this node's place in the cluster. A node that returns with an empty
+/// directory and the same name replaces its predecessor. No two nodes may have the same name.
 #[pyfunction]
-#[pyo3(signature = (folder=None, *, connect=true))]
-pub fn open(folder: Option<PathBuf>, connect: bool) -> PyResult<Store> {
+#[pyo3(signature = (folder=None, *, connect=true, replica=None))]
+pub fn open(folder: Option<PathBuf>, connect: bool, replica: Option<&str>) -> PyResult<Store> {
     let folder = folder
         .map(consilience_cli::expand_home)
         .or_else(consilience_cli::memory_folder);
@@ -78,7 +81,7 @@ pub fn open(folder: Option<PathBuf>, connect: bool) -> PyResult<Store> {
     let folder = absolute(folder)?;
     lock(&FOLDERS).insert(folder.clone());
     init_logging();
-    let store = detached(|| open_shared(&folder, connect))?;
+    let store = detached(|| open_shared(&folder, connect, replica))?;
     Ok(Store::new(store, Some(folder), connect))
 }
 
@@ -96,8 +99,12 @@ pub fn in_memory() -> PyResult<Store> {
     Ok(Store::new(Opened { home: None, store }, None, false))
 }
 
-fn open_shared(folder: &Path, connect: bool) -> Result<Opened, MemoryError> {
-    let store = consilience::Store::options().shared().open(folder)?;
+fn open_shared(folder: &Path, connect: bool, replica: Option<&str>) -> Result<Opened, MemoryError> {
+    let mut options = consilience::Store::options().shared();
+    if let Some(name) = replica {
+        options = options.replica(name);
+    }
+    let store = options.open(folder)?;
     let home = Home::new(&store, folder, HomeOptions::default());
     if connect {
         home.connect_when_opened(None);
@@ -157,7 +164,7 @@ impl Store {
             let folder = self.folder.as_deref();
             let folder =
                 folder.ok_or_else(|| invalid("an in-memory store cannot be used after a fork"))?;
-            detached(|| open_shared(folder, self.connect))
+            detached(|| open_shared(folder, self.connect, None))
         })
     }
 

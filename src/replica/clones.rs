@@ -9,6 +9,10 @@
 //!
 //! When two clones meet, one takes a new id and moves to it the opinions that only it wrote: see
 //! [`Replica::separate`]. Opinions they have in common stay with the clone that keeps the id.
+//!
+//! A store with a replica name treats its predecessors as clones that it never meets.
+
+use std::collections::BTreeSet;
 
 use crdts::CmRDT;
 
@@ -17,7 +21,7 @@ use super::pull::message::VersionRow;
 use super::state::{Batch, Replica};
 use super::storage::{EventHashes, IndexChange, Record, Storage};
 use crate::model::{
-    Actor, Author, Dot, Entries, Entry, Event, Opinion, Planned, ReplicaId, TIME_MAX, Versions,
+    Actor, Author, Dot, Entries, Entry, Event, Opinion, PatternId, Planned, ReplicaId, Versions,
 };
 
 impl<S: Storage + ?Sized> Replica<S> {
@@ -152,19 +156,26 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.author = id.into();
         self.actor = None;
 
+        self.outranked_foreign = 0;
+        if id.is_named() && id != from {
+            // Whatever this replica has under the name was written by its predecessors.
+            for actor in self.own_opinions(id)?.dots.into_keys() {
+                self.record(foreign(actor, 0))?;
+            }
+        }
+
         self.rewrite_opinions(|replica, entries| {
             let is_moved = |dot: &Dot, old: &Opinion| {
                 old.replica == from && !replica.is_foreign(dot) && is_new(dot, old)
             };
             let newest = entries.newest_opinion(is_moved)?;
-            Some(Planned::replace_opinions(
-                entries,
-                Opinion {
-                    replica: id,
-                    ..*newest
-                },
-                is_moved,
-            ))
+            let rival = entries.newest_opinion(|_, old| old.replica == id);
+            let moved = Opinion {
+                replica: id,
+                at: newest.at.max(rival.map_or(0, Opinion::next_time)),
+                ..*newest
+            };
+            Some((*newest, Planned::replace_opinions(entries, moved, is_moved)))
         })
     }
 
@@ -176,32 +187,65 @@ impl<S: Storage + ?Sized> Replica<S> {
             return Ok(Vec::new());
         }
         self.merge_all()?;
+        self.outranked_foreign = self.foreign_events();
         self.rewrite_opinions(|replica, entries| {
             let Author { id, since, .. } = replica.author;
             let is_own = |dot: &Dot, old: &Opinion| old.replica == id && !replica.is_foreign(dot);
             let own = entries.newest_opinion(is_own)?;
             let newest = entries.newest_opinion(|_, old| old.replica == id)?;
             let opinion = Opinion {
-                at: (newest.at + 1).min(TIME_MAX),
+                at: newest.next_time(),
                 ..*own
             };
             let is_replaced = |dot: &Dot, old: &Opinion| is_own(dot, old) && old.at >= since;
             let is_hidden = newest.order() > own.order();
-            is_hidden.then(|| Planned::replace_opinions(entries, opinion, is_replaced))
+            is_hidden.then(|| {
+                (
+                    *own,
+                    Planned::replace_opinions(entries, opinion, is_replaced),
+                )
+            })
         })
     }
 
-    /// Calls `plan` for every pattern and writes the changes that it returns.
+    /// Whether foreign events have arrived since [`Replica::rewrite_hidden_opinions`] last ran.
+    pub fn may_have_hidden_opinions(&self) -> bool {
+        !self.is_merging() && self.foreign_events() != self.outranked_foreign
+    }
+
+    fn foreign_events(&self) -> u64 {
+        let counts = self.foreign.keys().map(|actor| self.versions.get(actor));
+        counts.fold(0, u64::wrapping_add)
+    }
+
+    /// Removes the opinions of `replicas` from a pattern. If no other would remain, the newest one
+    /// stays.
+    pub fn remove_opinions(
+        &mut self,
+        pattern: &PatternId,
+        replicas: &BTreeSet<ReplicaId>,
+    ) -> Result<Vec<Event>> {
+        match Planned::remove_opinions(&self.entries(pattern)?, replicas) {
+            Some(planned) => self.write_plan(pattern, planned, false),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    /// Calls `plan` for every pattern, which returns an opinion and the change that rewrites it.
     fn rewrite_opinions(
         &mut self,
-        plan: impl Fn(&Self, &Entries) -> Option<Planned>,
+        plan: impl Fn(&Self, &Entries) -> Option<(Opinion, Planned)>,
     ) -> Result<Vec<Event>> {
         let mut events = Vec::new();
         for key in self.keys() {
             if let Some(stored) = self.stored(&key)?
-                && let Some(planned) = plan(self, &stored.entries)
+                && let Some((original, planned)) = plan(self, &stored.entries)
             {
-                events.extend(self.write_plan(&stored.pattern, planned, false)?);
+                // As a manual opinion, that of an engine would block the engine's later ones.
+                let mut entries = stored.entries.iter();
+                let is_engine = entries
+                    .all(|(dot, entry)| entry.opinion != Some(original) || dot.actor.is_engine());
+                events.extend(self.write_plan(&stored.pattern, planned, is_engine)?);
             }
         }
         Ok(events)

@@ -148,6 +148,7 @@ impl<S: Storage> Replica<S> {
             forks: self.forks.clone(),
             foreign: self.foreign.clone(),
             clone_id: self.clone_id,
+            outranked_foreign: self.outranked_foreign,
             has_failed: self.has_failed,
             catch_up: Weak::new(),
         }

@@ -64,6 +64,8 @@ pub struct Replica<S: ?Sized> {
     pub(super) foreign: BTreeMap<Actor, u64>,
     /// The replica id of the clone that this replica is separating from.
     pub(super) clone_id: Option<ReplicaId>,
+    /// The number of foreign events when hidden opinions were last rewritten.
+    pub(super) outranked_foreign: u64,
     /// Set after a storage error, when the fields above may be ahead of the storage.
     pub(super) has_failed: bool,
     /// Weak reference to a token held by the running catch-up. Only one may run at a time, because
@@ -119,6 +121,7 @@ impl<S: Storage> Replica<S> {
             forks: loaded.forks,
             foreign: loaded.foreign,
             clone_id: None,
+            outranked_foreign: 0,
             has_failed: false,
             catch_up: Weak::new(),
         };

@@ -16,7 +16,8 @@ use super::handle::Store;
 use super::space::Space;
 use crate::model::SpaceName;
 use crate::process::{
-    Admission, Call, Decision, NetworkCall, PeerStatus, SharedKey, SpacePlacement, Synced,
+    Admission, Call, ConfiguredPeer, Decision, NetworkCall, PeerStatus, ReplacedPeer, SharedKey,
+    SpacePlacement, Synced,
 };
 use crate::writer::{ErrorKind, Result};
 
@@ -215,6 +216,21 @@ impl Cluster<'_> {
     /// Returns the status of every known peer.
     pub fn peers(&self) -> Result<Vec<PeerStatus>> {
         self.store.network(&NetworkCall::peers())
+    }
+
+    /// Returns the state of each entry in the `peers` of the node's configuration. Empty if a
+    /// process of an earlier version has the store open.
+    pub fn configured_peers(&self) -> Result<Vec<ConfiguredPeer>> {
+        self.store.network(&NetworkCall::configured_peers())
+    }
+
+    /// Returns the nodes that this node has forgotten in the last 90 days because another one has
+    /// taken their place, oldest first and at most 256. **Erasures do not wait for these nodes.**
+    ///
+    /// A successor has the same [replica name](crate::OpenOptions::replica), or the same node name
+    /// and address. A node leaves the list when it returns, or is passed to [`Cluster::forget`].
+    pub fn replaced_peers(&self) -> Result<Vec<ReplacedPeer>> {
+        self.store.network(&NetworkCall::replaced_peers())
     }
 
     /// Resolves a peer's name, or a prefix or suffix of its id (at least 4 characters), to its id.

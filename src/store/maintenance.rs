@@ -2,6 +2,9 @@
 //!
 //! `replica/clones.rs` divides the existing opinions between the original and the clone.
 
+mod opinions;
+
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -121,6 +124,21 @@ impl Maintenance<'_> {
     pub fn accept_loss(&self, space: impl AsRef<str>) -> Result<()> {
         let space = SpaceName::new(space.as_ref())?;
         self.store.call(&Call::accept_loss(space))
+    }
+
+    /// Returns, for each replica id, the number of patterns that have a confidence or a strength
+    /// from that replica. Reads all patterns of all spaces.
+    pub fn opinion_counts(&self) -> Result<BTreeMap<String, usize>> {
+        opinions::count(self.store)
+    }
+
+    /// Removes the confidences and strengths of replicas that no longer exist from all spaces of
+    /// this store, and so from all nodes. Returns the number of patterns that have changed.
+    ///
+    /// A pattern keeps its last opinion, and the opinions that this node has not received yet.
+    /// After an error, some patterns may have changed: repeat the call.
+    pub fn remove_opinions(&self, replicas: &[&str]) -> Result<usize> {
+        opinions::remove(self.store, replicas)
     }
 
     /// Turns a cloned store into a separate node, with a new replica id and a new peer id.

@@ -4,8 +4,9 @@ use std::path::Path;
 
 use super::format0;
 use super::handle::{Mode, Store};
+use crate::model::ReplicaId;
 use crate::process::Access;
-use crate::writer::Result;
+use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
 /// Options for opening a store, returned by [`Store::options`].
 ///
@@ -29,6 +30,7 @@ pub struct OpenOptions {
     sharing: Sharing,
     mode: Mode,
     create: bool,
+    replica: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -58,6 +60,7 @@ impl Store {
             sharing: Sharing::Exclusive,
             mode: Mode::ReadWrite,
             create: true,
+            replica: None,
         }
     }
 }
@@ -83,7 +86,7 @@ impl OpenOptions {
     }
 
     /// Makes every call through this handle that would change the store or its cluster fail with
-    /// [`ErrorKind::ReadOnly`](crate::ErrorKind::ReadOnly). The store is neither created nor
+    /// [`ErrorKind::ReadOnly`]. The store is neither created nor
     /// migrated from an earlier format.
     ///
     /// This restricts the handle, not the files. Other processes can still write, and the process
@@ -95,18 +98,36 @@ impl OpenOptions {
     }
 
     /// Sets whether a missing store is created. Defaults to `true`. If `false`, opening a missing
-    /// store fails with [`ErrorKind::NoStore`](crate::ErrorKind::NoStore).
+    /// store fails with [`ErrorKind::NoStore`].
     pub fn create(mut self, create: bool) -> Self {
         self.create = create;
         self
     }
 
+    /// Derives the replica id from `name`, so that a node that returns with an empty disk takes the
+    /// place of its predecessor. Its confidences then replace those of the predecessor, and its
+    /// peers [forget](crate::Cluster::replaced_peers) that node.
+    ///
+    /// **Give each node of a cluster its own name.** If two running nodes have the same one, the
+    /// node that started later uses a random id until the other has stopped.
+    ///
+    /// An existing store keeps its confidences, which takes one pass over its patterns. The name is
+    /// ignored if the store is read-only, or if another process has it open.
+    pub fn replica(mut self, name: impl Into<String>) -> Self {
+        self.replica = Some(name.into());
+        self
+    }
+
     /// Opens the store in `directory`.
     ///
-    /// Fails with [`ErrorKind::Locked`](crate::ErrorKind::Locked) if the store is already open,
+    /// Fails with [`ErrorKind::Locked`] if the store is already open,
     /// unless it is [`shared`](Self::shared) or [`attached`](Self::attached).
     pub fn open(&self, directory: impl AsRef<Path>) -> Result<Store> {
         let directory = directory.as_ref();
+        if self.replica.as_deref().map(str::trim) == Some("") {
+            return Err(Error::new(ErrorKind::Invalid, "the replica name is empty"));
+        }
+
         let must_exist = !self.create || self.mode == Mode::ReadOnly;
         let migrate = match self.mode {
             Mode::ReadWrite => format0::migrate,
@@ -118,6 +139,34 @@ impl OpenOptions {
             Sharing::Shared => Access::share(directory, must_exist, migrate),
             Sharing::Attached => Access::attach(directory),
         };
-        Ok(Store::new(access?, self.mode))
+        let store = Store::new(access?, self.mode);
+        if let (Some(name), Mode::ReadWrite) = (&self.replica, self.mode) {
+            take_name(&store, name)?;
+        }
+        Ok(store)
+    }
+}
+
+fn take_name(store: &Store, name: &str) -> Result<()> {
+    let replica = ReplicaId::from_name(name);
+    let Some(local) = store.local() else {
+        if store.incarnations()?.replica != replica {
+            tracing::warn!(
+                name,
+                "ignoring the replica name: another process has the store open"
+            );
+        }
+        return Ok(());
+    };
+
+    match local.take_name(replica) {
+        Err(error)
+            if error.kind() == ErrorKind::ReadOnly
+                || error.reason() == Some(ErrorReason::DiskFull) =>
+        {
+            tracing::warn!(name, %error, "cannot save the replica name until the next start");
+            Ok(())
+        }
+        result => result,
     }
 }

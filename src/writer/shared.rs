@@ -28,7 +28,7 @@ impl Identity {
     /// Generates the identity of a new store.
     pub fn new() -> Result<Self> {
         Ok(Self {
-            replica: ReplicaId(random()?),
+            replica: ReplicaId::new(random()?),
             log: random()?,
             is_moved: false,
         })

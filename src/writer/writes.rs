@@ -337,6 +337,32 @@ impl Writer {
         })
     }
 
+    /// Like [`Writer::rewrite_hidden_opinions`] for one space, if a predecessor's events have
+    /// arrived since. Blocks.
+    pub fn outrank_predecessors(&self, space: SpaceName) -> Result<()> {
+        self.wait(GROUP_COMMIT, move |writer| {
+            if writer.replica(&space)?.may_have_hidden_opinions() {
+                let rewrite = |replica: &mut SpaceReplica, ()| replica.rewrite_hidden_opinions();
+                writer.write_each(&space, [()].into_iter(), rewrite)?;
+            }
+            Ok(())
+        })
+    }
+
+    /// See [`SpaceReplica::remove_opinions`]. Returns the number of patterns that have changed.
+    pub fn remove_opinions(
+        &self,
+        space: SpaceName,
+        ids: Vec<PatternId>,
+        replicas: BTreeSet<ReplicaId>,
+    ) -> Result<usize> {
+        self.wait(OWN_COMMIT, move |writer| {
+            writer.write_each(&space, ids.iter(), |replica, id| {
+                replica.remove_opinions(id, &replicas)
+            })
+        })
+    }
+
     /// Queues a job that rewrites, in all spaces, this store's opinions that are shadowed by those
     /// of a clone: see [`SpaceReplica::rewrite_hidden_opinions`]. Does not block.
     pub fn rewrite_hidden_opinions(&self) {

@@ -6,6 +6,7 @@
 
 pub mod cluster;
 pub mod exchange;
+pub mod forget;
 pub mod join;
 pub mod placement;
 pub mod remote;

@@ -2,9 +2,11 @@
 //! peers. Tests that need several machines are in `machines.rs`.
 
 pub mod cluster;
+mod configured;
 mod exchange;
 mod hostile;
 pub mod oracle;
 mod placement;
+mod replacement;
 #[cfg(target_os = "linux")]
 mod scale;

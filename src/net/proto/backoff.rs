@@ -20,7 +20,7 @@ pub(super) struct Redial {
     /// Consecutive failures.
     failures: u32,
     is_dialing: bool,
-    has_succeeded: bool,
+    successes: u32,
 }
 
 impl Redial {
@@ -33,7 +33,11 @@ impl Redial {
     }
 
     pub fn has_succeeded(&self) -> bool {
-        self.has_succeeded
+        self.successes > 0
+    }
+
+    pub fn successes(&self) -> u32 {
+        self.successes
     }
 
     pub fn is_due(&self, now: Instant) -> bool {
@@ -50,7 +54,7 @@ impl Redial {
     pub fn record_success(&mut self) {
         self.is_dialing = false;
         self.failures = 0;
-        self.has_succeeded = true;
+        self.successes = self.successes.saturating_add(1);
     }
 
     pub fn record_failure(&mut self, now: Instant, random: u32) {

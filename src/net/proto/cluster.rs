@@ -20,6 +20,7 @@ use super::membership::roster::{Roster, Row};
 use super::placement::directory::Directory;
 use super::time::{Now, RosterClock};
 use super::wire::{Announcement, EVERYTHING, NodeInfo, SpaceSet, node_key};
+use crate::model::ReplicaId;
 
 /// How long a node with too many partner groups stays with one subset of them.
 const PARTNER_TURN_SECONDS: u64 = 30;
@@ -33,6 +34,10 @@ pub struct Cluster {
     pub own: NodeInfo,
     /// The number of events that this node has, over all replicated spaces.
     pub own_events: u64,
+    /// The number of events that this node has written to those spaces since it started.
+    pub own_writes: u64,
+    /// The addresses on which this node itself listens.
+    pub listeners: Vec<Multiaddr>,
     pub peers: Peers,
     pub roster: Roster<NodeInfo>,
     pub(super) directory: Directory,
@@ -59,6 +64,8 @@ impl Cluster {
         Self {
             own,
             own_events: 0,
+            own_writes: 0,
+            listeners: Vec::new(),
             peers,
             roster: Roster::default(),
             directory: Directory::default(),
@@ -268,6 +275,11 @@ impl<'a> KnownNode<'a> {
             Some(info) if self.peer.name.is_empty() => &info.name,
             _ => &self.peer.name,
         }
+    }
+
+    /// The id under which the node writes opinions, if known.
+    pub fn replica(&self) -> Option<ReplicaId> {
+        self.peer.replica.or(self.info().map(|info| info.replica))
     }
 
     /// The hash of the node's set of spaces, if known.

@@ -41,7 +41,8 @@ pub enum Input {
     /// mDNS has found this node's own peer id at these addresses.
     OwnIdDiscovered(Vec<Multiaddr>),
 
-    /// A dial has failed before a connection was established.
+    /// A dial has failed before a connection was established. There are no attempts if the
+    /// peer is already being dialed.
     DialFailed(DialId, Vec<Attempt>),
     /// A dial has reached `owner` at an address of a different peer.
     AddressReassigned { address: Multiaddr, owner: PeerId },
@@ -167,8 +168,8 @@ pub enum Command {
     Forget(PeerId),
     /// Sets the admission policy.
     SetAdmission(Admission),
-    /// Replaces the configured addresses to dial, after a host name has been looked up.
-    SetEntryPoints(Vec<Multiaddr>),
+    /// Supplies the addresses of a configured host name, or why it has none.
+    SetAddresses(Multiaddr, Result<Vec<Multiaddr>, String>),
     /// Sets this node's zone.
     SetZone(String),
     /// Refuses exactly these peers, to test a partition.

@@ -9,6 +9,7 @@ use super::cluster::Cluster;
 use super::context::{Context, Safeguard};
 use super::ids::{CallId, ConnectionId};
 use super::input::{Connected, StoredSpaces};
+use super::links::configured::Configured;
 use super::links::dialing::Dialer;
 use super::links::overlay::DEGREE_MAX;
 use super::links::peer::Peer;
@@ -19,6 +20,7 @@ use super::membership::erasure::Erasures;
 use super::membership::heartbeat::Heartbeats;
 use super::membership::key::{ClusterKey, Keys};
 use super::membership::members::{MEMBERS_MAX, Membership};
+use super::membership::replacement::Replacements;
 use super::output::{Action, Job, Output};
 use super::placement::announcements::Placement;
 use super::placement::handoff::Handoffs;
@@ -26,7 +28,7 @@ use super::placement::selection::Selection;
 use super::saved::{Saved, SavedPeer};
 use super::sync::barrier::{Barriers, Need};
 use super::sync::spaces::Spaces;
-use super::wire::{Contact, Hello, NAME_MAX, NodeInfo};
+use super::wire::{Contact, Hello, NAME_MAX, NodeInfo, node_key};
 use crate::model::{ReplicaId, SpaceName};
 use crate::replica::erasure::{self, ErasedSpaces};
 
@@ -46,7 +48,7 @@ pub struct Setup {
     pub name: String,
     /// The cluster key.
     pub key: ClusterKey,
-    /// Addresses to dial, in addition to those of the saved peers.
+    /// Addresses and host names to dial, in addition to those of the saved peers.
     pub entry_points: Vec<Multiaddr>,
     /// The spaces to replicate. `None` for all.
     pub space_filter: Option<Vec<SpaceName>>,
@@ -68,6 +70,7 @@ pub struct Node {
     pub heartbeats: Heartbeats,
     pub barriers: Barriers,
     pub clones: Clones,
+    pub replacements: Replacements,
     pub erasures: Erasures,
     pub placement: Placement,
     pub handoffs: Handoffs,
@@ -80,6 +83,8 @@ pub struct Node {
     /// The ticket's key and issuer, while this node dials it in order to join.
     invitation: Option<(ClusterKey, PeerId)>,
     port: u16,
+    /// The configured peers in the saved state.
+    saved_entries: Vec<Multiaddr>,
 }
 
 impl Node {
@@ -116,7 +121,9 @@ impl Node {
         let mut node = Self {
             cluster,
             spaces,
-            dialer: Dialer::new(setup.entry_points),
+            saved_entries: saved.configured.keys().cloned().collect(),
+            dialer: Dialer::new(Configured::new(setup.entry_points, saved.configured)),
+            replacements: Replacements::new(saved.replaced, cx.now),
             membership,
             heartbeats: Heartbeats::default(),
             barriers: Barriers::default(),
@@ -302,6 +309,7 @@ impl Node {
         }
 
         if self.shares(&space) {
+            self.cluster.own_writes += local_events;
             self.spaces
                 .on_committed(&space, local_events, is_gossip, &self.cluster, cx);
             self.heartbeats.on_space_changed(space);
@@ -405,6 +413,7 @@ impl Node {
         let has_new_addresses = peer.accept(connection, listen_addresses, cx.now);
         if !was_linked {
             tracing::info!(peer = %id, "connected");
+            self.update_configured(cx);
             self.on_neighbors_changed(cx);
             cx.network(Action::OpenLink(id));
             self.spaces.start_pulls(&self.cluster, cx);
@@ -511,6 +520,30 @@ impl Node {
         self.cluster.peers.forget(id);
     }
 
+    /// Like [`Self::forget`], and also ignores the heartbeats that the node has sent so far.
+    pub fn forget_until_heard_from(&mut self, id: PeerId, cx: &mut Context) {
+        let now = self.cluster.clock.seconds(cx.now);
+        self.cluster.roster.forget(node_key(&id), now);
+        self.forget(id, cx);
+        cx.save_soon();
+    }
+
+    pub fn forget_replaced(&mut self, cx: &mut Context) {
+        for id in self.replacements.update(&self.cluster, cx.now) {
+            self.forget_until_heard_from(id, cx);
+        }
+    }
+
+    pub fn update_configured(&mut self, cx: &mut Context) {
+        let configured = &mut self.dialer.configured;
+        configured.update(&mut self.cluster, cx);
+
+        let entries = configured.others(&self.cluster).into_keys().collect();
+        if mem::replace(&mut self.saved_entries, entries) != self.saved_entries {
+            cx.save_soon();
+        }
+    }
+
     /// Drops each component's session state for a peer. Returns the number of events that were
     /// still missing on either side.
     fn end_session(&mut self, id: PeerId, cx: &mut Context) -> u64 {
@@ -550,6 +583,8 @@ impl Node {
             peers: peers.collect(),
             zone: cluster.own.zone.clone(),
             forgotten: forgotten.collect(),
+            configured: self.dialer.configured.others(cluster),
+            replaced: self.replacements.saved(),
             slots: self.spaces.slots().clone(),
             spaces: self.spaces.selection().overrides().clone(),
         };

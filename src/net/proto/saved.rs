@@ -1,6 +1,6 @@
 //! The state that survives a restart. Field names are the keys of `peers.json`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::SystemTime;
 
 use libp2p::{Multiaddr, PeerId};
@@ -30,6 +30,12 @@ pub struct Saved {
     /// The spaces that count toward the limit on replicated spaces, and keep their place in it.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub slots: BTreeSet<SpaceKey>,
+    /// The configured peers, except for this node itself.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub configured: SavedEntries,
+    /// The nodes that were forgotten because another one has taken their place.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub replaced: Vec<Replaced>,
     /// The run-time changes to the configured set of spaces. They have a file of their own.
     #[serde(skip)]
     pub spaces: SavedSpaces,
@@ -57,4 +63,25 @@ pub struct SavedPeer {
     /// The id under which the peer writes opinions. Older versions do not report it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replica: Option<ReplicaId>,
+}
+
+/// The last answer at each configured address or host name.
+pub type SavedEntries = BTreeMap<Multiaddr, Option<Answer>>;
+
+/// The node that was found at a configured address, and when it was last reachable.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Answer {
+    #[serde(with = "peer_id_as_text")]
+    pub peer: PeerId,
+    pub at: SystemTime,
+}
+
+/// A node whose place another one has taken, and when that was noticed.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Replaced {
+    #[serde(with = "peer_id_as_text")]
+    pub id: PeerId,
+    pub name: String,
+    pub replica: Option<ReplicaId>,
+    pub at: SystemTime,
 }

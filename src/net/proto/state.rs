@@ -11,7 +11,7 @@ use libp2p::PeerId;
 use self::commands::Commands;
 use super::context::Context;
 use super::ids::{ConnectionId, DialId};
-use super::input::{Input, JobResult};
+use super::input::{Connected, Counterpart, Encounter, Input, JobResult};
 use super::links::dialing::{DialResult, Dialer};
 use super::links::peer::Peer;
 use super::membership::admission::Rules;
@@ -19,15 +19,15 @@ use super::membership::clone_detection;
 use super::membership::heartbeat::Heartbeats;
 use super::membership::key::ClusterKey;
 use super::membership::roster::BATCH;
-use super::membership::status;
+use super::membership::{replacement, status};
 use super::node::{Node, Setup};
 use super::output::{Action, Output};
 use super::placement::replicas;
 use super::sync::barrier::Reach;
 use super::time::Now;
 use super::wire::{ControlMessage, INFO_ADDRESSES_MAX};
-use crate::model::SpaceName;
-use crate::process::{PeerStatus, SpacePlacement};
+use crate::model::{ReplicaId, SpaceName};
+use crate::process::{ConfiguredPeer, PeerStatus, ReplacedPeer, SpacePlacement};
 use crate::tombstone;
 use crate::writer::{ReplicaCheck, Result, milliseconds};
 
@@ -143,6 +143,21 @@ impl State {
         status::list(&self.node.cluster, &self.node.spaces, now)
     }
 
+    /// The state of each peer in the configuration.
+    pub fn configured_peers(&self, now: Now) -> Vec<ConfiguredPeer> {
+        self.node.dialer.configured.list(&self.node.cluster, now)
+    }
+
+    /// The nodes that were forgotten because another one has taken their place.
+    pub fn replaced_peers(&self) -> Vec<ReplacedPeer> {
+        self.node.replacements.list()
+    }
+
+    /// Whether the node that had this replica id seems to have stopped.
+    pub fn is_released(&self, replica: ReplicaId, now: Now) -> bool {
+        replacement::is_released(replica, &self.node.cluster, now)
+    }
+
     /// Maps replica ids, in hexadecimal, to the names of their nodes.
     pub fn replica_names(&self) -> BTreeMap<String, String> {
         status::replica_names(&self.node.cluster)
@@ -168,6 +183,7 @@ impl State {
             Input::LocalAddresses { all, mut announced } => {
                 announced.truncate(INFO_ADDRESSES_MAX);
                 node.cluster.own.contact.addresses = announced;
+                node.cluster.listeners.clone_from(&all);
                 node.clones.set_local_addresses(all);
             }
             Input::NetworkChanged => {
@@ -183,7 +199,7 @@ impl State {
                 peers.remove_address(&address, owner);
                 node.on_addresses(owner, vec![address], cx);
             }
-            Input::Connected(connected) => node.on_connected(connected, cx),
+            Input::Connected(connected) => self.on_connected(connected),
             Input::Accepted {
                 peer,
                 connection,
@@ -270,6 +286,11 @@ impl State {
                 node.spaces.request_pull(peer, &space, cx.now.instant);
             }
             Input::Encountered(counterpart, encounter) => {
+                if let Counterpart::SamePeerId(Some(address)) = &counterpart
+                    && encounter == Encounter::Loopback
+                {
+                    node.dialer.configured.on_loopback(address);
+                }
                 let cluster = &mut node.cluster;
                 clone_detection::on_encounter(
                     counterpart,
@@ -324,12 +345,17 @@ impl State {
             node.cluster.peers.close_unneeded_connections(cx);
             node.spaces.update_hello(&node.cluster, cx);
             node.heartbeats.update(&mut node.cluster, cx);
+            node.update_configured(cx);
+            // The search visits every known node.
+            if node.cluster.is_small() || self.ticks.is_multiple_of(TICKS_PER_TEN_SECONDS) {
+                node.forget_replaced(cx);
+            }
             node.update_partners(cx);
             if may_dial {
                 node.dialer.maintain_overlay(&mut node.cluster, cx);
             }
             node.erasures.run_if_due(node.membership.list(), cx);
-            status::log_changes(&mut node.cluster, &node.spaces, cx.now);
+            status::update(&mut node.cluster, &node.spaces, cx.now);
             if cx.has_unsaved_changes() {
                 node.save(None, cx);
             }
@@ -349,6 +375,17 @@ impl State {
             node.heartbeats.gossip(&mut node.cluster, cx);
             cx.network(Action::ThrottleDiscovery(!node.cluster.is_small()));
         }
+    }
+
+    fn on_connected(&mut self, connected: Connected) {
+        if let Some(dial) = connected.dial
+            && self.node.dialer.is_probe(dial)
+            && self.node.cluster.peers.is_linked(&connected.peer)
+        {
+            self.cx.network(Action::Close(connected.connection));
+            return self.finish_dial(dial, Ok(connected.peer));
+        }
+        self.node.on_connected(connected, &mut self.cx);
     }
 
     fn on_closed(&mut self, peer: PeerId, connection: ConnectionId, reason: String) {

@@ -9,7 +9,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use futures::StreamExt;
 use libp2p::core::upgrade::NegotiationError;
@@ -54,6 +54,7 @@ type Ending = (Encounter, Option<Separation>);
 pub struct Handshakes {
     shared: Shared,
     greeter: Mutex<Greeter>,
+    started: Instant,
 }
 
 /// Forwards the handshake streams that peers open.
@@ -79,6 +80,7 @@ impl Handshakes {
         Self {
             shared,
             greeter: Mutex::new(greeter),
+            started: Instant::now(),
         }
     }
 
@@ -140,6 +142,7 @@ impl Handshakes {
         let shares_peer_id = matches!(counterpart, Counterpart::SamePeerId(_));
         let nonce = getrandom::u64().map_err(|error| Fault::Store(error.to_string()))?;
         let sent = lock(&self.greeter).greet(counterpart, nonce);
+        let sent = sent.with_uptime(self.started.elapsed());
         send(socket, sent, MESSAGE_TIMEOUT).await?;
 
         let received: Greeting = match receive(socket).await {

@@ -175,10 +175,8 @@ fn attempts(error: &DialError, first_address: Multiaddr) -> Vec<Attempt> {
              machines can reach"
                 .into(),
         ),
-        DialError::DialPeerConditionFalse(_) => (
-            first_address,
-            "another attempt to connect is still in progress".into(),
-        ),
+        // The dial that is still running will report the cause.
+        DialError::DialPeerConditionFalse(_) => return Vec::new(),
         error => (first_address, root_cause(error)),
     };
     vec![Attempt { address, reason }]

@@ -7,6 +7,7 @@
 
 use serde::de::DeserializeOwned;
 
+use crate::model::codec::encode;
 use crate::process::calls::{Call, Reply, Request};
 use crate::process::continuations::find_continuations;
 use crate::process::network::NetworkCall;
@@ -73,6 +74,8 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
             tracing::warn!(error = %rejection, "skipped checking the index against the log");
             Reply::CheckIndex(0)
         }
+        // Such a lock holder rewrites hidden opinions only when it connects.
+        Call::OutrankPredecessors(_) => Reply::OutrankPredecessors(()),
         Call::Candidates(..) => Reply::Candidates(None),
         Call::Continuations(space, ids) => {
             let mut found = Vec::new();
@@ -92,6 +95,9 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
         Call::AwaitsTombstones(_) => Reply::AwaitsTombstones(false),
         // Such a lock holder has no data that needs a later dump format.
         Call::Format => Reply::Format(1),
+        Call::Network(NetworkCall::ConfiguredPeers | NetworkCall::ReplacedPeers) => {
+            Reply::Encoded(encode(&Vec::<()>::new()))
+        }
         _ => return Err(rejection),
     })
 }
@@ -129,7 +135,6 @@ mod tests {
     use std::cell::RefCell;
 
     use super::*;
-    use crate::model::codec::encode;
     use crate::model::{Metadata, SpaceName};
     use crate::process::{Access, Local};
     use crate::search::Filter;

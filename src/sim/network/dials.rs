@@ -31,8 +31,6 @@ enum Obstacle {
     Clone,
     /// The admission rules or the connection limit of the dialing node refuse the peer.
     Denied,
-    /// The peer is already connected or being dialed.
-    Redundant,
 }
 
 impl Obstacle {
@@ -52,8 +50,7 @@ impl Simulation {
             && (process.dials.values().any(|other| other == peer)
                 || !process.connections_to(*peer).is_empty())
         {
-            let attempt = Obstacle::Redundant.at(target.first_address());
-            return Some(Input::DialFailed(id, vec![attempt]));
+            return Some(Input::DialFailed(id, Vec::new()));
         }
 
         let (expected, addresses) = match target {

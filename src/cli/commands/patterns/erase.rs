@@ -1,11 +1,14 @@
 //! `consilience erase`, and the steps that `remove --about --erase` shares with it.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use consilience::{Config, ErasedNode, Space, Store};
+use consilience_memory::support::store::default_if_offline;
 use consilience_memory::support::system::host_name;
 use consilience_memory::support::text::quoted;
 use consilience_memory::{Erased, Memory};
+use itertools::Itertools;
 use serde_json::json;
 
 use super::changes::{ask_in_terminal, describe, show_wider_selection};
@@ -240,7 +243,8 @@ pub fn report_erasure(
 ) -> Result<()> {
     let row = |node: &ErasedNode| {
         let id_suffix = &node.id[node.id.len().saturating_sub(8)..];
-        let name = match (id_suffix, cli.json) {
+        let is_address = node.id.starts_with('/');
+        let name = match (id_suffix, cli.json || is_address) {
             ("", _) => host_name(),
             (_, true) => node.name.clone(),
             (_, false) => format!("{} ({id_suffix})", node.name),
@@ -250,6 +254,7 @@ pub fn report_erasure(
             (true, _) if found == Found::Nothing => "checked",
             (true, _) => "erased",
             (false, true) => "not yet",
+            (false, false) if is_address => "never reached",
             (false, false) => "away; when it returns",
         };
         let is_erased = node.is_done && found == Found::Something;
@@ -264,6 +269,17 @@ pub fn report_erasure(
         }
     }
 
+    let replaced = default_if_offline(store.cluster().replaced_peers())?;
+    if !replaced.is_empty() {
+        let names = replaced.iter().map(|node| match node.name.as_str() {
+            "" => node.id.as_str(),
+            name => name,
+        });
+        say!(
+            "these nodes were replaced, and their former disks may still contain the data: {}",
+            names.collect::<BTreeSet<_>>().iter().join(", ")
+        );
+    }
     for message in &erased.messages {
         say!("{message}");
     }

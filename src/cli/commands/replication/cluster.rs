@@ -9,6 +9,7 @@ use consilience_memory::support::time;
 use itertools::Itertools;
 use serde_json::json;
 
+pub use super::forget::forget;
 use crate::commands::team;
 use crate::failure::{Code, Failure, Result, ensure, require};
 use crate::node::scope::{self, Filter, Scope, Selection, saved_spaces};
@@ -262,14 +263,6 @@ pub fn revoke(peers: Vec<String>, cli: &Cli) -> Result<()> {
     let why = "anyone with the cluster key can rejoin under a new peer id";
     let hint = "rotate the key with `consilience invite --rotate`";
     say!("{why}: to lock a machine out, {hint}");
-    Ok(())
-}
-
-pub fn forget(peers: Vec<String>, cli: &Cli) -> Result<()> {
-    let store = connect(cli)?;
-    for peer in resolve_peers(&store, peers)? {
-        ensure(store.cluster().forget(&peer)?, format!("no peer {peer}"))?;
-    }
     Ok(())
 }
 

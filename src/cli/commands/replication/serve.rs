@@ -38,7 +38,7 @@ pub struct Serve {
     /// 4747 or the next free one]
     #[arg(long, value_name = "ADDRESS")]
     listen: Vec<String>,
-    /// Connect to this peer, in addition to those that the store remembers
+    /// Connect to this peer, for example node-1:4747, in addition to those that the store remembers
     #[arg(long, value_name = "ADDRESS")]
     peer: Vec<String>,
     #[command(flatten)]
@@ -48,6 +48,10 @@ pub struct Serve {
     /// The display name of this node [default: the host name]
     #[arg(long)]
     name: Option<String>,
+    /// A fixed name for this node's place in the cluster. A node that returns with an empty disk
+    /// and the same name replaces its predecessor. No two nodes may have the same name
+    #[arg(long, value_name = "NAME", env = "CONSILIENCE_REPLICA")]
+    replica: Option<String>,
     /// The location of this node, for example a data centre or a home network. In a large cluster,
     /// most traffic stays within a zone. The setting is saved in the store
     #[arg(long)]
@@ -83,6 +87,7 @@ impl Serve {
             ("cluster_key", self.key.cluster_key.is_some() && !has_folder),
             ("listen", !self.listen.is_empty()),
             ("peer", !self.peer.is_empty()),
+            ("replica", self.replica.is_some()),
             ("zone", self.zone.is_some()),
             ("no_mdns", self.no_mdns),
             ("no_gossip", self.no_gossip),
@@ -179,8 +184,12 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
 /// Opens the store. With `--http`, attaches to another process that has it open.
 fn open_or_attach(options: &Serve, cli: &Cli) -> Result<Store> {
     let folder = cli.store()?;
+    let mut exclusive = Store::options();
+    if let Some(name) = &options.replica {
+        exclusive = exclusive.replica(name);
+    }
     let attached = match retry(OTHER_PROCESS_TIMEOUT, ErrorKind::Locked, || {
-        Store::open(folder)
+        exclusive.open(folder)
     }) {
         Err(failure) if options.monitoring.http.is_some() => Store::options()
             .attached()

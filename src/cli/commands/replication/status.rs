@@ -5,8 +5,8 @@ use std::io::Write;
 use std::path::Path;
 
 use consilience::{
-    Decision, ErrorKind, PeerId, PeerState, PeerStatus, PlacementState, SpacePlacement,
-    SpaceStatus, Store,
+    ConfiguredPeer, ConfiguredState, Decision, ErrorKind, PeerId, PeerState, PeerStatus,
+    PlacementState, SpacePlacement, SpaceStatus, Store,
 };
 use consilience_memory::remotes::{LinkStatus, Overdue};
 use consilience_memory::sharing::PERSONAL;
@@ -39,6 +39,7 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
         None
     };
 
+    let configured = default_if_offline(store.cluster().configured_peers())?;
     let placements = if peers.is_some() {
         default_if_offline(store.cluster().placement())?
     } else {
@@ -63,6 +64,7 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
             "revoked": revoked_id.is_some(),
             "spaces": status.spaces.iter().map(row).collect::<Value>(),
             "peers": peers.iter().flatten().map(peer_row).collect::<Value>(),
+            "configured_peers": configured.iter().map(configured_row).collect::<Value>(),
             "shared_memories": shared.iter().map(team::status::Report::to_json).collect::<Value>(),
             "remotes": links.iter().map(link_row).collect::<Value>(),
             "overdue": overdue.iter().map(overdue_row).collect::<Value>(),
@@ -104,9 +106,9 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
     }
 
     match peers {
-        Some(peers) if !peers.is_empty() => {
+        Some(peers) if !peers.is_empty() || configured.iter().any(is_unanswered) => {
             writeln!(Stdout)?;
-            show_peers(peers, cli)?;
+            show_peers(peers, configured, cli)?;
         }
         // A dump has no directory and cannot be served.
         _ if status.folder.is_none() || peers_result.is_err() => {}
@@ -223,7 +225,36 @@ fn describe_replicas(placement: &SpacePlacement) -> String {
 }
 
 pub fn peers(cli: &Cli) -> Result<()> {
-    show_peers(open(cli)?.cluster().peers()?, cli)
+    let store = open(cli)?;
+    let cluster = store.cluster();
+    show_peers(cluster.peers()?, cluster.configured_peers()?, cli)
+}
+
+fn configured_row(entry: &ConfiguredPeer) -> Value {
+    let age = entry
+        .last_answer
+        .map(|time| time.elapsed().unwrap_or_default());
+    json!({
+        "address": entry.address,
+        "state": entry.state.to_string(),
+        "peer_id": entry.peer,
+        "last_contact_seconds": age.map(|age| age.as_secs()),
+        "failure": entry.failure,
+    })
+}
+
+fn is_unanswered(entry: &ConfiguredPeer) -> bool {
+    matches!(
+        entry.state,
+        ConfiguredState::NeverReached | ConfiguredState::Unreachable
+    )
+}
+
+fn explain_unanswered(entries: &[ConfiguredPeer]) {
+    for entry in entries {
+        let why = entry.failure.as_deref().unwrap_or("no answer yet");
+        say!("configured peer {}, {}: {why}", entry.address, entry.state);
+    }
 }
 
 /// Converts a peer's status to JSON.
@@ -231,9 +262,17 @@ fn peer_row(peer: &PeerStatus) -> Value {
     serde_json::from_str(&peer.to_json()).expect("`to_json` returns valid JSON")
 }
 
-fn show_peers(mut peers: Vec<PeerStatus>, cli: &Cli) -> Result<()> {
+fn show_peers(
+    mut peers: Vec<PeerStatus>,
+    mut configured: Vec<ConfiguredPeer>,
+    cli: &Cli,
+) -> Result<()> {
     peers.sort_by(|a, b| a.name.cmp(&b.name));
+    let has_row = |id: &String| peers.iter().any(|peer| peer.id == *id);
+    configured.retain(|entry| is_unanswered(entry) && !entry.peer.iter().any(has_row));
     if cli.json {
+        // Scripts expect a peer id in every row.
+        explain_unanswered(&configured);
         return cli.rows("", peers.iter().map(peer_row));
     }
 
@@ -259,6 +298,7 @@ fn show_peers(mut peers: Vec<PeerStatus>, cli: &Cli) -> Result<()> {
             "received": bytes(peer.traffic.received),
         })
     });
+    let rows = rows.chain(configured.iter().map(configured_row));
     let zone = if peers.iter().any(|peer| !peer.zone.is_empty()) {
         " zone"
     } else {
@@ -271,6 +311,7 @@ fn show_peers(mut peers: Vec<PeerStatus>, cli: &Cli) -> Result<()> {
             say!("{peer}: {failure}");
         }
     }
+    explain_unanswered(&configured);
     if peers.iter().any(may_be_relayed) {
         say!(
             "a direct connection is not required: two nodes can also sync through a third that both can reach"

@@ -3,6 +3,9 @@
 //! In a small cluster every known peer is dialed, with exponential backoff. In a large one,
 //! `overlay.rs` decides which links to open and to prune, and configured or discovered addresses
 //! serve only as entry points.
+//!
+//! A configured address on which no neighbor itself listens may be that of a load balancer. It is
+//! *probed* about once a minute, so that groups of nodes that have met separately find each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -10,6 +13,7 @@ use std::time::{Duration, Instant};
 use libp2p::{Multiaddr, PeerId};
 
 use super::address::{peer_of, without_peer};
+use super::configured::Configured;
 use super::overlay::{self, Candidate, DEGREE_MAX, DEGREE_TARGET, Neighbor};
 use super::peer::{Link, Peer};
 use super::peers::PEERS_MAX;
@@ -32,15 +36,18 @@ const EARLY_CLOSE: Duration = Duration::from_secs(60);
 /// even if the overlay does not need it. Otherwise one failure would leave it counted as an
 /// unreachable replica until its next heartbeat arrives, which can take hours in a large cluster.
 const REPLICA_DIALS_MAX: u32 = 6;
+/// The steps of the backoff that probes skip, so that the first one follows after about 2 seconds.
+const FIRST_PROBE_STEP: u32 = 2;
 
 /// The peer that accepted the connection, or why each address failed.
 pub type DialResult = Result<PeerId, Vec<Attempt>>;
 
 pub struct Dialer {
-    /// The peer addresses from the configuration.
-    configured: Vec<Multiaddr>,
+    pub configured: Configured,
     /// Configured and discovered addresses. A node that answers at one becomes a peer.
     entry_points: BTreeMap<Multiaddr, Redial>,
+    /// The configured addresses that have led to a node that does not listen on them.
+    indirect: BTreeSet<Multiaddr>,
     dials: BTreeMap<DialId, Dial>,
     next_id: u64,
     /// Peers in a large cluster whose link has failed. They are redialed until they answer or are
@@ -52,6 +59,8 @@ pub struct Dialer {
 pub enum Purpose {
     Peer(PeerId),
     EntryPoint(Multiaddr),
+    /// To learn who else answers at an address that has led to a connected peer.
+    Probe(Multiaddr),
     /// To run a clone handshake. The dial is expected to fail afterwards, and its result is
     /// ignored.
     CloneProbe,
@@ -68,29 +77,37 @@ struct Dial {
 }
 
 impl Dialer {
-    pub fn new(configured: Vec<Multiaddr>) -> Self {
+    pub fn new(configured: Configured) -> Self {
         let entry_points = configured
-            .iter()
+            .addresses()
             .map(|address| (address.clone(), Redial::default()))
             .collect();
         Self {
             configured,
             entry_points,
+            indirect: BTreeSet::new(),
             dials: BTreeMap::new(),
             next_id: 0,
             unconfirmed: BTreeSet::new(),
         }
     }
 
-    /// Replaces the configured addresses. Those that remain keep their backoff.
-    pub fn set_configured(&mut self, configured: Vec<Multiaddr>) {
-        self.entry_points.retain(|address, _| {
-            configured.contains(address) || !self.configured.contains(address)
-        });
-        for address in &configured {
+    /// Takes the result of looking up a host name. Addresses that remain keep their backoff.
+    pub fn on_resolved(&mut self, name: &Multiaddr, result: Result<Vec<Multiaddr>, String>) {
+        let mut removed: BTreeSet<_> = self.configured.addresses().cloned().collect();
+        self.configured.on_resolved(name, result);
+        for address in self.configured.addresses() {
+            removed.remove(address);
             self.entry_points.entry(address.clone()).or_default();
         }
-        self.configured = configured;
+        self.entry_points
+            .retain(|address, _| !removed.contains(address));
+        self.indirect.retain(|address| !removed.contains(address));
+    }
+
+    pub fn is_probe(&self, id: DialId) -> bool {
+        let purpose = self.dials.get(&id).map(|dial| &dial.purpose);
+        matches!(purpose, Some(Purpose::Probe(_)))
     }
 
     pub fn dial(&mut self, target: DialTarget, purpose: Purpose, cx: &mut Context) {
@@ -154,19 +171,45 @@ impl Dialer {
     ) -> Option<CallId> {
         match self.dials.remove(&id)?.purpose {
             Purpose::Peer(peer) => self.finish_peer_dial(peer, result, cluster, cx),
-            Purpose::EntryPoint(address) => {
-                // A discovered node may belong to another cluster, and a configuration that all
-                // nodes share lists this node too.
-                let is_expected = !self.configured.contains(&address)
-                    || cluster.own.contact.addresses.contains(&address);
-                if let Some(redial) = self.entry_points.get_mut(&address) {
-                    record_result(redial, result, is_expected, cx);
-                }
+            Purpose::EntryPoint(address) | Purpose::Probe(address) => {
+                self.finish_entry_point(&address, result, cluster, cx);
             }
             Purpose::CloneProbe => {}
             Purpose::Command(call) => return Some(call),
         }
         None
+    }
+
+    fn finish_entry_point(
+        &mut self,
+        address: &Multiaddr,
+        result: &DialResult,
+        cluster: &mut Cluster,
+        cx: &mut Context,
+    ) {
+        // A discovered node may belong to another cluster, so only configured ones are reported.
+        let mut is_expected = true;
+        match result.as_ref().map_err(|attempts| attempts.first()) {
+            Ok(peer) => self.configured.on_answered(address, *peer, cluster, cx),
+            Err(Some(attempt)) => {
+                is_expected = !self.configured.on_failed(address, &attempt.reason, cluster);
+            }
+            Err(None) => {}
+        }
+
+        let Some(redial) = self.entry_points.get_mut(address) else {
+            return;
+        };
+        record_result(redial, result, is_expected, cx);
+        if let Ok(peer) = result
+            && self.configured.contains(address)
+            && peer_of(address).is_none()
+            && !cluster.node(*peer).peer.listens_at(address)
+        {
+            self.indirect.insert(address.clone());
+            let step = redial.successes().saturating_add(FIRST_PROBE_STEP);
+            redial.postpone(cx.now.instant + back_off(step, cx.jitter()));
+        }
     }
 
     fn finish_peer_dial(
@@ -187,8 +230,12 @@ impl Dialer {
         };
 
         record_result(&mut peer.redial, result, false, cx);
-        let first_attempt = result.as_ref().err().and_then(|attempts| attempts.first());
-        peer.failure = first_attempt.map(|attempt| attempt.reason.clone());
+        match result.as_ref().map_err(|attempts| attempts.first()) {
+            Ok(_) => peer.failure = None,
+            Err(Some(attempt)) => peer.failure = Some(attempt.reason.clone()),
+            // Another dial is still running.
+            Err(None) => {}
+        }
 
         // Report the peer as lost only if it is not just restarting, and this node is not the one
         // that is offline.
@@ -250,8 +297,11 @@ impl Dialer {
             .retain(|address, _| self.configured.contains(address) || !expired.contains(address));
     }
 
-    pub fn clear_entry_points(&mut self) {
-        self.entry_points.clear();
+    /// Forgets what was found in a cluster that this node has left.
+    pub fn on_moved(&mut self) {
+        self.configured.reset();
+        self.entry_points
+            .retain(|address, _| self.configured.contains(address));
     }
 
     /// Cancels the backoff of all entry points.
@@ -269,14 +319,17 @@ impl Dialer {
             }
         }
 
-        for address in self.claim_due_entry_points(cluster, cx.now.instant) {
-            let target = DialTarget::Address(address.clone());
-            self.dial(target, Purpose::EntryPoint(address), cx);
+        for (address, purpose) in self.claim_due_entry_points(cluster, cx.now.instant) {
+            self.dial(DialTarget::Address(address), purpose, cx);
         }
     }
 
     /// Selects the entry points to dial now, and marks them as being dialed.
-    fn claim_due_entry_points(&mut self, cluster: &Cluster, now: Instant) -> Vec<Multiaddr> {
+    fn claim_due_entry_points(
+        &mut self,
+        cluster: &Cluster,
+        now: Instant,
+    ) -> Vec<(Multiaddr, Purpose)> {
         let mut due = Vec::new();
         if !self.entry_points.values().any(|redial| redial.is_due(now)) {
             return due;
@@ -285,20 +338,38 @@ impl Dialer {
         let connected = cluster.peers.iter().filter(|(_, peer)| peer.is_connected());
         let peer_count = connected.clone().count();
         let needs_all = cluster.is_small() || peer_count == 0;
-        if !needs_all && self.entry_points.values().all(Redial::has_succeeded) {
+        if !needs_all
+            && self.indirect.is_empty()
+            && self.entry_points.values().all(Redial::has_succeeded)
+        {
             return due;
         }
 
-        let peer_addresses: BTreeSet<_> = connected.flat_map(|(_, peer)| &peer.addresses).collect();
+        let mut holders = BTreeMap::new();
+        for (_, peer) in connected {
+            holders.extend(peer.addresses.iter().map(|address| (address, peer)));
+        }
         for (address, redial) in &mut self.entry_points {
-            let is_connected = peer_addresses.contains(&without_peer(address))
-                || peer_of(address).is_some_and(|id| cluster.peers.is_connected(&id));
-            // mDNS may find far more nodes than a member of a large cluster needs.
-            let is_useful = peer_count < DEGREE_TARGET || self.configured.contains(address);
-            let is_needed = needs_all || (is_useful && !redial.has_succeeded());
-            if due.len() < DEGREE_MAX && !is_connected && is_needed && redial.try_start(now) {
-                due.push(address.clone());
+            let is_named_peer_connected =
+                peer_of(address).is_some_and(|id| cluster.peers.is_connected(&id));
+            if due.len() == DEGREE_MAX || !redial.is_due(now) || is_named_peer_connected {
+                continue;
             }
+
+            let is_configured = || self.configured.contains(address);
+            let purpose = match holders.get(&without_peer(address)) {
+                Some(peer) if peer.listens_at(address) || !peer.is_linked() => continue,
+                Some(_) if peer_of(address).is_some() || !is_configured() => continue,
+                Some(_) => Purpose::Probe,
+                None if self.indirect.contains(address) => Purpose::Probe,
+                None if needs_all => Purpose::EntryPoint,
+                None if redial.has_succeeded() => continue,
+                // mDNS may find far more nodes than a member of a large cluster needs.
+                None if peer_count < DEGREE_TARGET || is_configured() => Purpose::EntryPoint,
+                None => continue,
+            };
+            redial.try_start(now);
+            due.push((address.clone(), purpose(address.clone())));
         }
         due
     }

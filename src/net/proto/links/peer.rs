@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use libp2p::{Multiaddr, PeerId};
 
-use super::address::{of_peer, remember};
+use super::address::{is_local, of_peer, peer_of, port, remember};
 use super::overlay::NodeKey;
 use crate::model::ReplicaId;
 use crate::net::proto::backoff::Redial;
@@ -49,6 +49,8 @@ pub struct Peer {
     pub name: String,
     /// Starts with the address that worked last.
     pub addresses: Vec<Multiaddr>,
+    /// The peer's main address, once another node has answered there.
+    pub reassigned_address: Option<Multiaddr>,
     pub last_contact: Option<SystemTime>,
     pub replica: Option<ReplicaId>,
     pub redial: Redial,
@@ -59,6 +61,8 @@ pub struct Peer {
     /// The time that those pulls spent waiting for the peer to report differences.
     pub comparing: Duration,
     pub arrivals: Arrivals,
+    /// How many of this node's writes since its start the peer is known to have.
+    pub confirmed_writes: u64,
     pub is_without_gossip: bool,
     pub needs_upgrade: bool,
 
@@ -90,6 +94,8 @@ struct Connection {
 /// The sync session with a peer that has accepted a connection.
 pub struct Link {
     pub opened: Instant,
+    /// The addresses on which the peer itself listens.
+    listeners: Vec<Multiaddr>,
     /// The control messages that the peer's protocol version has, if any.
     pub control: Option<ControlLevel>,
     /// When either node asked to close the link because it has enough others.
@@ -169,6 +175,21 @@ impl Peer {
         self.link()?;
         let connection = self.connections.values().next()?;
         Some(&connection.remote)
+    }
+
+    /// Whether the peer is linked, and listens on `address` itself rather than behind a router or a
+    /// load balancer.
+    pub fn listens_at(&self, address: &Multiaddr) -> bool {
+        // A node with other addresses does not report its local ones.
+        let is_on_this_host = is_local(address) && self.addresses.contains(address);
+        let mut listeners = self.link.iter().flat_map(|link| &link.listeners);
+        listeners.any(|own| own == address || (is_on_this_host && port(own) == port(address)))
+    }
+
+    /// When data last arrived on an open connection.
+    pub fn last_received(&self) -> Option<Instant> {
+        let connections = self.connections.values();
+        connections.map(|connection| connection.last_received).max()
     }
 
     pub fn hello(&self) -> Option<&Hello> {
@@ -270,12 +291,18 @@ impl Peer {
         self.last_contact = Some(now.wall);
         self.failure = None;
         self.redial = Redial::default();
-        self.link.get_or_insert(Link {
+        self.reassigned_address = None;
+        let link = self.link.get_or_insert(Link {
             opened: now.instant,
+            listeners: Vec::new(),
             control: None,
             pruned: None,
             awaited_announcements: None,
         });
+        // An address with a peer id is one at which others have only observed the peer.
+        let listeners = listens.iter().filter(|address| peer_of(address).is_none());
+        link.listeners.clear();
+        remember(&mut link.listeners, listeners.cloned());
         has_changed
     }
 
@@ -351,11 +378,13 @@ impl Peer {
             return Vec::new();
         };
 
+        // A probe of a configured address closes its connection at once.
+        if now.since(newest) < SETTLE {
+            return Vec::new();
+        }
+
         let mut kept = None;
         if newest - oldest <= SIMULTANEOUS {
-            if now.since(newest) < SETTLE {
-                return Vec::new();
-            }
             kept = self
                 .connections
                 .iter()

@@ -120,6 +120,9 @@ impl Peers {
     pub fn remove_address(&mut self, address: &Multiaddr, owner: PeerId) {
         for (id, peer) in &mut self.table {
             if *id != owner {
+                if peer.addresses.first() == Some(address) {
+                    peer.reassigned_address.get_or_insert(address.clone());
+                }
                 peer.addresses.retain(|other| other != address);
             }
         }
@@ -157,9 +160,12 @@ impl Peers {
 
     /// Closes connections that have timed out, and all but one to each peer. Pings on a second
     /// connection would double the idle traffic.
-    pub fn close_unneeded_connections(&self, cx: &mut Context) {
-        for (id, peer) in &self.table {
+    pub fn close_unneeded_connections(&mut self, cx: &mut Context) {
+        for (id, peer) in &mut self.table {
             let silent = peer.silent_connections(cx.now);
+            if !silent.is_empty() && silent == peer.connection_ids() {
+                peer.failure = Some("the connection has gone silent".into());
+            }
             let redundant = peer.redundant_connections(*id > self.own_id, cx.now);
             for connection in silent.into_iter().chain(redundant) {
                 tracing::debug!(peer = %id, "closing a silent or redundant connection");

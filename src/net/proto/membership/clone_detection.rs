@@ -42,6 +42,22 @@ pub struct Greeting {
     pub replica: ReplicaId,
 }
 
+impl Greeting {
+    /// Makes the node with the shorter uptime yield a replica name, whatever the clocks say. In a
+    /// rollout that is the successor, which stays and can take the name back.
+    #[must_use]
+    pub fn with_uptime(self, uptime: Duration) -> Self {
+        if !self.replica.is_named() {
+            return self;
+        }
+        Self {
+            is_moved: false,
+            started: u64::MAX - u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX),
+            ..self
+        }
+    }
+}
+
 /// A node's role in a handshake, determined by the two greetings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Role {
@@ -163,6 +179,12 @@ pub(in crate::net::proto) fn on_encounter(
         // After the restart, this node's current id is that of the other clone.
         (Counterpart::SamePeerId(address), Encounter::Yielded) => {
             add_clone(own_id, address, None, cluster, membership, cx);
+            cluster.peers.get_or_insert(own_id).replica = Some(cluster.own.replica);
+        }
+        (Counterpart::Peer(id), Encounter::Yielded) => {
+            if let Some(peer) = cluster.peers.get_mut(&id) {
+                peer.replica = Some(cluster.own.replica);
+            }
         }
         _ => {}
     }

@@ -10,6 +10,7 @@ use crate::net::proto::backoff::back_off;
 use crate::net::proto::cluster::Cluster;
 use crate::net::proto::context::Context;
 use crate::net::proto::output::Job;
+use crate::net::proto::saved::SavedEntries;
 use crate::net::proto::time::Now;
 use crate::process::{Decision, ErasedNode};
 use crate::writer::Result;
@@ -52,8 +53,13 @@ impl Erasures {
 }
 
 /// Lists the nodes that must complete a request, starting with this one. `done` holds the peer ids
-/// of those that have.
-pub fn progress(done: &BTreeSet<String>, cluster: &Cluster, now: Now) -> Vec<ErasedNode> {
+/// of those that have. A configured peer that has never answered is listed by its address.
+pub fn progress(
+    done: &BTreeSet<String>,
+    configured: &SavedEntries,
+    cluster: &Cluster,
+    now: Now,
+) -> Vec<ErasedNode> {
     let entry = |id: String, name: &str, is_connected| ErasedNode {
         is_done: done.contains(&id),
         id,
@@ -69,6 +75,14 @@ pub fn progress(done: &BTreeSet<String>, cluster: &Cluster, now: Now) -> Vec<Era
             let is_connected = is_reachable(&node, cluster, now);
             nodes.push(entry(node.id.to_string(), node.name(), is_connected));
         }
+    }
+    for (address, _) in configured.iter().filter(|(_, answer)| answer.is_none()) {
+        nodes.push(ErasedNode {
+            id: address.to_string(),
+            name: address.to_string(),
+            is_connected: false,
+            is_done: false,
+        });
     }
     nodes
 }

@@ -99,10 +99,10 @@ impl Heartbeats {
         let size = cluster.size();
         let neighbors = cluster.peers.select(Peer::accepts_control);
         let has_fewer_links = |peer: &Peer| peer.hello().is_some_and(|h| h.peers.len() < size);
-        let is_full_mesh =
+        let has_all_links =
             size <= neighbors.len() && !cluster.peers.iter().any(|(_, p)| has_fewer_links(p));
 
-        if !is_full_mesh && let Some(peer) = cluster.partner(&neighbors, cx) {
+        if !has_all_links && let Some(peer) = cluster.partner(&neighbors, cx) {
             self.send(peer, BATCH, cluster, cx);
         }
     }
@@ -217,6 +217,12 @@ impl Heartbeats {
                 // An announcement takes precedence, but does not include the zone.
                 affects_partners |=
                     info.spaces == cluster.own.spaces || cluster.directory.get(node).is_none();
+                // A greeting has the current id of a neighbor, but that of another peer can change.
+                if let Some(peer) = cluster.peers.get_mut(&info.contact.id)
+                    && !peer.is_linked()
+                {
+                    peer.replica = Some(info.replica);
+                }
                 cluster.roster.set_info(node, info.checksum(), info);
             }
         }

@@ -11,6 +11,7 @@ use super::roster::{GONE, SILENCE};
 use crate::net::error::{invalid, own_peer};
 use crate::net::proto::cluster::{Cluster, KnownNode};
 use crate::net::proto::links::peer::Peer;
+use crate::net::proto::sync::session::Session;
 use crate::net::proto::sync::spaces::Spaces;
 use crate::net::proto::time::Now;
 use crate::process::{PeerState, PeerStatus};
@@ -18,6 +19,8 @@ use crate::writer::Result;
 
 /// A shorter prefix or suffix of an id could match a peer by chance.
 const PARTIAL_ID_MIN: usize = 4;
+/// A link is silent once nothing has arrived for this long, although a request is waiting.
+const ANSWER_DELAY_MAX: Duration = Duration::from_millis(800);
 
 /// The status of all known nodes, except for those that have been away for very long.
 pub fn list(cluster: &Cluster, spaces: &Spaces, now: Now) -> Vec<PeerStatus> {
@@ -56,6 +59,12 @@ fn describe(node: &KnownNode<'_>, cluster: &Cluster, spaces: &Spaces, now: Now) 
         pulls: peer.pulls,
         comparing: peer.comparing,
         arrivals: peer.arrivals,
+        replica: node.replica().map(|replica| replica.to_string()),
+        unconfirmed_events: if through_others {
+            0
+        } else {
+            cluster.own_writes.saturating_sub(peer.confirmed_writes)
+        },
         through_others,
         zone: node
             .info()
@@ -108,6 +117,10 @@ pub fn direct_state(
         return PeerState::Connecting;
     }
 
+    // Recent events get no grace period on a link that cannot be carrying them.
+    let is_silent = session.pulling_since().is_some_and(|asked| {
+        now.since(peer.last_received().map_or(asked, |last| last.max(asked))) > ANSWER_DELAY_MAX
+    });
     let mut missing_events = 0;
     for (_, progress) in session
         .pending()
@@ -116,7 +129,7 @@ pub fn direct_state(
         if !progress.is_known() {
             return PeerState::Connecting;
         }
-        is_in_sync &= progress.is_in_sync(now.instant);
+        is_in_sync &= progress.is_in_sync(now.instant) && !(is_silent && progress.behind() > 0);
         missing_events = progress.behind().saturating_add(missing_events);
     }
 
@@ -180,8 +193,8 @@ pub fn is_reachable(node: &KnownNode<'_>, cluster: &Cluster, now: Now) -> bool {
             .is_some_and(|(state, _)| !matches!(state, PeerState::Unreachable { .. }))
 }
 
-/// Logs each neighbor that has caught up or fallen behind since the last call.
-pub fn log_changes(cluster: &mut Cluster, spaces: &Spaces, now: Now) {
+/// Records which writes each neighbor has, and logs those that have caught up or fallen behind.
+pub fn update(cluster: &mut Cluster, spaces: &Spaces, now: Now) {
     let states: Vec<_> = cluster
         .peers
         .iter()
@@ -194,7 +207,14 @@ pub fn log_changes(cluster: &mut Cluster, spaces: &Spaces, now: Now) {
             PeerState::Behind { .. } => false,
             _ => continue,
         };
-        if cluster.peers.get_or_insert(id).set_in_sync(is_in_sync) {
+        let pending = spaces.session(&id).into_iter().flat_map(Session::pending);
+        let missing = pending.map(|(_, progress)| progress.missing_there());
+        let missing = missing.fold(0, u64::saturating_add);
+
+        let peer = cluster.peers.get_or_insert(id);
+        let confirmed = cluster.own_writes.saturating_sub(missing);
+        peer.confirmed_writes = peer.confirmed_writes.max(confirmed);
+        if peer.set_in_sync(is_in_sync) {
             tracing::info!(peer = %id, "{state}");
         }
     }
@@ -203,10 +223,9 @@ pub fn log_changes(cluster: &mut Cluster, spaces: &Spaces, now: Now) {
 /// Maps replica ids, in hexadecimal, to the names of their nodes.
 pub fn replica_names(cluster: &Cluster) -> BTreeMap<String, String> {
     let own = (cluster.own.replica, cluster.own_id(), &*cluster.own.name);
-    let others = cluster.nodes().filter_map(|node| {
-        let replica = node.peer.replica.or(node.info().map(|info| info.replica))?;
-        Some((replica, node.id, node.name()))
-    });
+    let others = cluster
+        .nodes()
+        .filter_map(|node| Some((node.replica()?, node.id, node.name())));
 
     let mut names = BTreeMap::new();
     for (replica, id, name) in [own].into_iter().chain(others) {

@@ -254,7 +254,8 @@ impl Placement {
         cluster: &'a Cluster,
     ) -> impl Iterator<Item = (NodeKey, &'a Arc<Announcement>)> {
         let own = self.own.as_ref().map(|own| (cluster.own_key(), own));
-        cluster.directory.iter().chain(own)
+        let is_current = |(node, _): &(NodeKey, _)| !cluster.roster.is_forgotten(*node);
+        cluster.directory.iter().filter(is_current).chain(own)
     }
 
     fn take_batch(

@@ -110,8 +110,9 @@ impl Commands {
                 peers.change_rules(cx, |rules| rules.admission = admission);
                 self.save_and_reply(call, Response::Done, node, cx);
             }
-            Command::SetEntryPoints(addresses) => {
-                node.dialer.set_configured(addresses);
+            Command::SetAddresses(name, result) => {
+                node.dialer.on_resolved(&name, result);
+                node.update_configured(cx);
                 cx.reply(call, Ok(Response::Done));
             }
             Command::SetZone(zone) => {
@@ -304,8 +305,10 @@ impl Commands {
             return self.read_erasure(call, id, node, cx);
         }
 
-        let result =
-            done.map(|done| Response::Erased(erasure::progress(&done, &node.cluster, cx.now)));
+        let configured = node.dialer.configured.others(&node.cluster);
+        let result = done.map(|done| {
+            Response::Erased(erasure::progress(&done, &configured, &node.cluster, cx.now))
+        });
         cx.reply(call, result);
     }
 
@@ -435,7 +438,7 @@ impl Commands {
     }
 
     fn finish_move(&mut self, call: CallId, target: Move, node: &mut Node, cx: &mut Context) {
-        node.dialer.clear_entry_points();
+        node.dialer.on_moved();
         node.cluster.roster = Roster::default();
         node.cluster.directory = Directory::default();
         for peer in node.cluster.peers.select(|_| true) {
@@ -578,13 +581,14 @@ fn wait_for_peer(call: CallId, peer: PeerId, timeout: Duration, node: &mut Node,
 fn forget(id: PeerId, node: &mut Node, cx: &mut Context) -> bool {
     let cluster = &mut node.cluster;
     let key = node_key(&id);
-    let was_known = cluster.peers.get(&id).is_some() || cluster.roster.get(key).is_some();
+    let was_known = node.replacements.dismiss(id)
+        || cluster.peers.get(&id).is_some()
+        || cluster.roster.get(key).is_some();
 
-    cluster.roster.forget(key, cluster.clock.seconds(cx.now));
     if node.membership.decisions().get(&id) == Some(&Decision::Admitted) {
         node.membership.decide(id, None, &mut cluster.peers, cx);
     }
-    node.forget(id, cx);
+    node.forget_until_heard_from(id, cx);
     was_known
 }
 

@@ -150,6 +150,11 @@ impl Progress {
         self.missing_here > 0
     }
 
+    /// The number of events that the peer has not confirmed.
+    pub fn missing_there(&self) -> u64 {
+        self.missing_there
+    }
+
     /// The number of events that are known to be missing on either side.
     pub fn behind(&self) -> u64 {
         self.missing_here.saturating_add(self.missing_there)

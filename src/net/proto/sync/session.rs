@@ -148,6 +148,11 @@ impl Session {
         self.batch_started >= Some(time) && self.running.contains_key(space)
     }
 
+    /// When the running batch of pulls started, if there is one.
+    pub fn pulling_since(&self) -> Option<Instant> {
+        self.batch_started.filter(|_| !self.running.is_empty())
+    }
+
     /// Makes a pull due at `latest` or earlier. It still waits for any backoff.
     pub fn request_pull(&mut self, space: &SpaceName, latest: Instant) {
         if let Some(pending) = self.unsettle(space) {

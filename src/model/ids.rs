@@ -57,11 +57,13 @@ pub struct ReplicaId(pub u64);
 
 /// The tag in the top 16 bits of a replica id that is derived from a name.
 const NAMED: u64 = 0x4e4d;
+/// The tag of the random id that a store uses while a clone has its name.
+const YIELDED: u64 = NAMED + 1;
 
 impl ReplicaId {
     /// Creates an id from a random number.
     pub(crate) fn new(random: u64) -> Self {
-        if Self(random).is_named() {
+        if Self(random).has_namesakes() {
             Self(!random)
         } else {
             Self(random)
@@ -73,6 +75,20 @@ impl ReplicaId {
         let hash = blake3::derive_key("consilience 4 replica name", name.as_bytes());
         let bytes = hash[..6].iter();
         Self(bytes.fold(NAMED, |id, byte| id << 8 | u64::from(*byte)))
+    }
+
+    /// Creates the id that a clone with this one takes when it separates.
+    pub(crate) fn separated(self, random: Self) -> Self {
+        if self.has_namesakes() {
+            Self(YIELDED << 48 | random.0 >> 16)
+        } else {
+            random
+        }
+    }
+
+    /// Whether the store has a replica name, or has yielded it.
+    pub(crate) fn has_namesakes(self) -> bool {
+        matches!(self.0 >> 48, NAMED | YIELDED)
     }
 
     pub(crate) fn is_named(self) -> bool {

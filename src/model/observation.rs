@@ -159,7 +159,8 @@ impl Observation {
             entries.newest_opinion(|dot, old| old.replica == author.id && !is_own(dot, old));
 
         let is_postdated = foreign.is_some_and(|old| at.max(own) <= old.at + POSTDATED_MAX);
-        let is_in_future = author.is_engine && own > now + CLOCK_SKEW && at <= now + CLOCK_SKEW;
+        let may_be_misdated = author.is_engine || author.id.has_namesakes();
+        let is_in_future = may_be_misdated && own > now + CLOCK_SKEW && at <= now + CLOCK_SKEW;
         !is_postdated && !is_in_future
     }
 

@@ -44,9 +44,9 @@ fn a_node_with_the_same_name_and_address_replaces_its_predecessor() {
     let folder = tempfile::tempdir().unwrap();
     let [a, old, new] = ["a", "b.old", "b.new"].map(|name| folder.path().join(name));
     let peers = |store: &Path| ok(store, &["peers", "--json"]).lines().count();
-    ok(&a, &["observe", "p", "--confidence", "0.1"]);
+    ok(&a, &["observe", "p", "e", "--confidence", "0.1"]);
     for pattern in ["p", "only-b", "secret"] {
-        ok(&old, &["observe", pattern, "--confidence", "0.9"]);
+        ok(&old, &["observe", pattern, "e", "--confidence", "0.9"]);
     }
     let first = serve(&a, ANY_PORT, &[]);
     let second = serve(&old, ANY_PORT, &[&first]);

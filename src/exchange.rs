@@ -30,7 +30,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use self::folder::{Folder, Name, Scan, SharedFile};
 use self::key::KeyFile;
-pub use self::key::{adopt_key, has_outdated_key};
+pub use self::key::{adopt_key, has_outdated_key, is_other_key, ordinary_key};
 use self::markers::Standing;
 pub use self::outcome::Exchanged;
 use self::space::SharedSpace;

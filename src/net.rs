@@ -15,7 +15,6 @@ mod driver;
 mod error;
 mod handle;
 mod jobs;
-mod key_history;
 mod launcher;
 mod log_filter;
 pub(crate) mod member_list;

@@ -1,105 +1,60 @@
-//! Reads and creates the cluster key file, which holds a 32-byte key as 64 hex digits, or the key
-//! of a shared store.
+//! The cluster key of an exchange, and the public functions for the key in a store's directory.
 
-use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use crate::platform::Visibility;
-use crate::process::{
-    CLUSTER_KEY, FamilyKey, FormerKey, FormerKeys, NETWORK_KEY, SharedKey, replace_file,
-};
+use crate::process::{FamilyKey, FormerKey, Keyring};
 use crate::writer::{Error, ErrorKind, Result};
 
 /// Installs the cluster key from `file` in the store directory `store`. Does nothing if the store
 /// has already joined a network. Fails if `file` does not hold a valid key, if the store has
 /// another key of the same cluster that is at least as new, or if the key cannot be written.
 pub fn adopt_key(store: &Path, file: &Path) -> Result<()> {
-    let key = read_key(file)?;
-    if SharedKey::read(store)?.is_some() {
-        return Err(other_key_for_shared_store());
-    }
+    Keyring::of(Some(store)).adopt(&Keyring::read_file(file)?)
+}
 
-    let path = store.join(CLUSTER_KEY);
-    let old = read_key(&path).ok().filter(|old| *old != key);
-    if let Some(old) = &old {
-        old.check_replacement(&key)?;
-        FormerKeys::of(store).check_not_rotated(old, &key)?;
-    }
-    if store.join(NETWORK_KEY).exists() {
-        return Ok(());
-    }
+/// Returns whether `file` holds a valid key that the store in the directory `store` does not have.
+pub fn is_other_key(store: &Path, file: &Path) -> bool {
+    Keyring::read_file(file).is_ok_and(|key| ordinary_key(store) != Ok(Some(key.bytes)))
+}
 
-    if let Some(old) = &old {
-        FormerKeys::of(store).add(old, &key)?;
-    }
-    write_key(&path, key.bytes, false)
+/// Returns the secret cluster key of the store in `directory`, or `None` if the store is a shared
+/// one or has no valid key.
+pub fn ordinary_key(directory: &Path) -> Result<Option<[u8; 32]>> {
+    let key = Keyring::of(Some(directory)).ordinary_key()?;
+    Ok(key.map(|key| key.bytes))
 }
 
 /// Returns whether an exchange has shown the store in `directory` that another node has replaced
 /// its key. The store then exchanges nothing with any folder, until it joins with a newer key or
 /// rotates its own. Returns `false` if the store has no readable key.
 pub fn has_outdated_key(directory: &Path) -> Result<bool> {
-    let key = match SharedKey::read(directory) {
-        Ok(Some(shared)) => Ok(shared.family_key()),
-        _ => read_key(&directory.join(CLUSTER_KEY)),
-    };
-    match key {
-        Ok(key) => Ok(key.saved_rival(Some(directory))?.is_some()),
-        Err(_) => Ok(false),
+    match Keyring::of(Some(directory)).stored_key() {
+        Ok(Some(key)) => Ok(key.saved_rival(Some(directory))?.is_some()),
+        _ => Ok(false),
     }
 }
 
 /// A cluster key, and where to look for a newer one.
 #[derive(Clone)]
 pub struct KeyFile {
-    source: Source,
+    keyring: Keyring,
+    /// The file with the key, unless that is the store's own.
+    file: Option<PathBuf>,
     key: FamilyKey,
-    directory: Option<PathBuf>,
-}
-
-#[derive(Clone)]
-enum Source {
-    /// A file with an ordinary key.
-    File(PathBuf),
-    /// The directory of a shared store.
-    SharedStore(PathBuf),
+    is_shared: bool,
 }
 
 impl KeyFile {
     /// Reads the cluster key from `file`, or else from the store directory, generating a key there
     /// if none exists.
     pub fn find(store: Option<&Path>, file: Option<&Path>) -> Result<Self> {
-        let directory = store.map(Into::into);
-        if let Some(store) = store
-            && let Some(shared) = SharedKey::read(store)?
-        {
-            if file.is_some() {
-                return Err(other_key_for_shared_store());
-            }
-            return Ok(Self {
-                source: Source::SharedStore(store.into()),
-                key: shared.family_key(),
-                directory,
-            });
-        }
-
-        let path = file
-            .map(Into::into)
-            .or_else(|| Some(store?.join(CLUSTER_KEY)));
-        let path: PathBuf = path.ok_or_else(|| {
-            let message = "an in-memory store needs a cluster key file";
-            Error::new(ErrorKind::Invalid, message)
-        })?;
-        if file.is_none() && !path.exists() {
-            let mut key = [0; 32];
-            getrandom::fill(&mut key).map_err(io::Error::other)?;
-            write_key(&path, key, true)?;
-        }
+        let keyring = Keyring::of(store);
         Ok(Self {
-            key: read_key(&path)?,
-            source: Source::File(path),
-            directory,
+            key: keyring.key_for_exchange(file)?,
+            is_shared: keyring.shared_key()?.is_some(),
+            file: file.map(Into::into),
+            keyring,
         })
     }
 
@@ -109,32 +64,30 @@ impl KeyFile {
 
     /// Returns the directory of the store, unless the store is in memory.
     pub fn store(&self) -> Option<&Path> {
-        self.directory.as_deref()
+        self.keyring.directory()
     }
 
     pub fn is_shared(&self) -> bool {
-        matches!(self.source, Source::SharedStore(_))
+        self.is_shared
     }
 
     /// Returns the keys that the store has replaced.
     pub fn former_keys(&self) -> io::Result<Vec<FormerKey>> {
-        self.store()
-            .map_or(Ok(Vec::new()), |store| FormerKeys::of(store).read())
+        self.keyring.former_keys()
     }
 
     /// Returns the new key if it has been rotated since it was read.
     pub fn rotated(&self) -> Result<Option<Self>> {
-        let key = match &self.source {
+        let key = match &self.file {
             // The user may have deleted a file that was only needed to pass the key.
-            Source::File(path) => read_key(path).unwrap_or_else(|_| self.key.clone()),
-            Source::SharedStore(directory) => {
+            Some(file) => self.keyring.key_for_exchange(Some(file)).ok(),
+            None if self.is_shared => {
                 let missing = || Error::new(ErrorKind::NotFound, "the store's key is missing");
-                SharedKey::read(directory)?
-                    .ok_or_else(missing)?
-                    .family_key()
+                Some(self.keyring.shared_key()?.ok_or_else(missing)?.family_key())
             }
+            None => self.keyring.ordinary_key().unwrap_or_default(),
         };
-        Ok((key != self.key).then(|| Self {
+        Ok(key.filter(|key| *key != self.key).map(|key| Self {
             key,
             ..self.clone()
         }))
@@ -163,34 +116,4 @@ impl<W: Write> Write for UntilRotated<'_, W> {
     fn flush(&mut self) -> io::Result<()> {
         self.output.flush()
     }
-}
-
-fn other_key_for_shared_store() -> Error {
-    let message = "a shared store cannot use another cluster key";
-    Error::new(ErrorKind::Invalid, message)
-}
-
-fn write_key(path: &Path, key: [u8; 32], is_new: bool) -> Result<()> {
-    let text = format!("{}\n", blake3::Hash::from(key).to_hex());
-    // The key is secret, so only the owner may read the file.
-    match replace_file(path, is_new, Visibility::Private, |_| text.into()) {
-        // Another process may have created the file concurrently.
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error.into()),
-        _ => Ok(()),
-    }
-}
-
-fn read_key(file: &Path) -> Result<FamilyKey> {
-    let with_path = |error: Error| error.context(&file.display().to_string());
-    let mut text = Vec::new();
-    let read = File::open(file).and_then(|file| file.take(1024).read_to_end(&mut text));
-    read.map_err(|error| with_path(error.into()))?;
-
-    let invalid = Error::new(
-        ErrorKind::Invalid,
-        "not a cluster key (expected 64 hexadecimal digits)",
-    );
-    blake3::Hash::from_hex(text.trim_ascii())
-        .map(|key| FamilyKey::ordinary(key.into()))
-        .map_err(|_| with_path(invalid))
 }

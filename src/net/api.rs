@@ -1,18 +1,20 @@
 //! The methods of [`Cluster`] that start the network, or that work on its files.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use super::connection_settings::ConnectionSettings;
 use super::error::invalid;
 use super::launcher::Launcher;
-use super::persist::{Files, KeyFileAccess};
+use super::persist::Files;
 use super::proto::TicketKind;
 use super::proto::links::address::port;
 use super::proto::wire::{NAME_MAX, check_zone};
 use super::settings::{Settings, parse_addresses, parse_peer_address};
 use super::transport::DEFAULT_PORT;
 use crate::model::{SavedSpaces, SpaceName};
-use crate::process::{Capability, Joined, NETWORK_KEY, NetworkCall, PreparedNetwork};
+use crate::process::{
+    Capability, Joined, KeyFileUse, Keyring, NETWORK_KEY, NetworkCall, PreparedNetwork,
+};
 use crate::store::{Cluster, Ticket};
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 
@@ -37,6 +39,7 @@ pub struct Config {
     /// Peers to connect to, in addition to those that the store remembers.
     pub peers: Vec<String>,
     /// The cluster key file, which is created if missing. Defaults to `cluster.key` in the store.
+    /// A key that has been replaced in this file needs [`Cluster::accept_key`].
     pub cluster_key: Option<PathBuf>,
     /// Whether to discover peers on the local network with mDNS.
     pub mdns: bool,
@@ -124,8 +127,16 @@ impl Cluster<'_> {
             )));
         }
 
-        if config.cluster_key.is_some() && local.shared_key()?.is_some() {
-            return Err(invalid("a shared store cannot use another cluster key"));
+        let has_peers = start == Start::FromSettings && !config.peers.is_empty();
+        let mut files = Files::new(local.folder());
+        if let Some(path) = config.cluster_key.clone() {
+            files.keyring.check_not_shared()?;
+            let usage = match start {
+                Start::FromSettings if has_peers => KeyFileUse::Read,
+                Start::FromSettings => KeyFileUse::ReadWrite,
+                Start::Now | Start::WhenNeeded => KeyFileUse::Override,
+            };
+            files.set_key_file(path, usage);
         }
 
         let names = |names: &[String]| names.iter().map(|name| SpaceName::new(name)).collect();
@@ -154,17 +165,7 @@ impl Cluster<'_> {
             return Ok(());
         }
 
-        let has_peers = start == Start::FromSettings && !config.peers.is_empty();
-        let files = match config.cluster_key.clone() {
-            Some(path) if has_peers => {
-                Files::with_key_file(local.folder(), path, KeyFileAccess::Read)
-            }
-            Some(path) if start == Start::FromSettings => {
-                Files::with_key_file(local.folder(), path, KeyFileAccess::ReadWrite)
-            }
-            path => Files::new(local.folder(), path),
-        };
-        settings.is_offline = start != Start::Now && files.has_left()?;
+        settings.is_offline = start != Start::Now && files.keyring.has_left()?;
         if settings.is_offline && has_peers {
             tracing::warn!(
                 "this node has left its cluster, and ignores `peers` until it joins again"
@@ -243,7 +244,7 @@ impl Cluster<'_> {
     pub fn has_key_of(&self, ticket: &Ticket) -> Result<bool> {
         match ticket.content().map(|content| content.kind) {
             Some(TicketKind::Ordinary(ticket)) => {
-                Ok(self.files().existing_cluster_key()? == Some(ticket.key))
+                Ok(self.files().keyring.ordinary_key()? == Some(ticket.key.family_key()))
             }
             Some(TicketKind::Shared(ticket)) => Ok(self.shared_key()? == Some(ticket.key)),
             None => Ok(false),
@@ -254,8 +255,8 @@ impl Cluster<'_> {
     pub fn has_key_family_of(&self, ticket: &Ticket) -> Result<bool> {
         let (own, other) = match ticket.content().map(|content| content.kind) {
             Some(TicketKind::Ordinary(ticket)) => {
-                let own = self.files().existing_cluster_key()?;
-                (own.map(|key| key.family_key()), ticket.key.family_key())
+                let own = self.files().keyring.ordinary_key()?;
+                (own, ticket.key.family_key())
             }
             Some(TicketKind::Shared(ticket)) => {
                 let own = self.shared_key()?;
@@ -266,8 +267,19 @@ impl Cluster<'_> {
         Ok(own.is_some_and(|own| own.family == other.family))
     }
 
+    /// Lets the node take the key in its key file, even if the store has replaced that key, has
+    /// left its cluster or is in another one. **Every node with that key gets the store's data,**
+    /// including any that a rotation has excluded. Peers and revocations are kept.
+    ///
+    /// Returns `true` if a running node has switched to the key. Otherwise a node takes it from its
+    /// key file when it starts, unless the store's key changes before then.
+    pub fn accept_key(&self, key_file: &Path) -> Result<bool> {
+        let key = Keyring::read_file(key_file)?;
+        self.store.network(&NetworkCall::accept_key(key.bytes))
+    }
+
     fn files(&self) -> Files {
-        Files::new(self.store.access().folder().as_deref(), None)
+        Files::new(self.store.access().folder().as_deref())
     }
 
     /// Joins the cluster of a ticket, and returns when a peer is connected. If that fails, the

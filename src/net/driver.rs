@@ -19,8 +19,8 @@ use super::log_filter::LogFilter;
 use super::persist::Files;
 use super::proto::links::address::{is_dialable, remember};
 use super::proto::{
-    CallId, Command, Input, Now, Output, Response, Setup, SharedTicket, State, StoredSpaces, TICK,
-    Ticket,
+    CallId, ClusterKey, Command, Input, Now, Output, Response, Setup, SharedTicket, State,
+    StoredSpaces, TICK, Ticket,
 };
 use super::request::{Query, Reply, Request};
 use super::settings::Settings;
@@ -130,7 +130,7 @@ impl Driver {
             settings,
             ..
         } = resources;
-        let key = files.cluster_key()?;
+        let key = ClusterKey(files.keyring.start()?.bytes);
         let mut saved = files.saved()?;
         saved.zone = settings.zone.clone().unwrap_or(saved.zone);
         if settings.is_offline {
@@ -139,6 +139,7 @@ impl Driver {
         let ports = Ports {
             saved: saved.port,
             first: files
+                .keyring
                 .shared_key()?
                 .map_or(DEFAULT_PORT, |key| key.default_port()),
         };
@@ -269,7 +270,9 @@ impl Driver {
             Output::Store(job) => self.jobs.start(job).map(Input::JobDone),
             Output::Save(call, saved) => Some(Input::Saved(call, self.files.save(&saved))),
             Output::SaveKey(call, key) => {
-                Some(Input::Saved(Some(call), self.files.set_cluster_key(&key)))
+                let old = self.state.cluster_key().family_key();
+                let result = self.files.keyring.replace(&old, &key.family_key());
+                Some(Input::Saved(Some(call), result))
             }
             Output::Reply(call, result) => {
                 if let Some(reply) = self.replies.remove(&call) {
@@ -288,11 +291,13 @@ impl Driver {
                 let _ = reply.send(self.answer(query));
             }
             Request::Command(command) => self.execute(command, reply),
-            Request::RotateKey => match self.files.successor_of(self.state.cluster_key()) {
-                Ok(key) => self.execute(Command::RotateKey(key), reply),
+            Request::RotateKey => match self.files.keyring.successor_of(self.state.cluster_key().0)
+            {
+                Ok(key) => self.execute(Command::RotateKey(ClusterKey(key)), reply),
                 Err(error) => drop(reply.send(Err(error))),
             },
-            Request::ReloadKey => match self.files.cluster_key() {
+            Request::ReloadKey => match self.files.keyring.start().map(|key| ClusterKey(key.bytes))
+            {
                 Ok(key) if key != *self.state.cluster_key() => {
                     self.execute(Command::RotateKey(key), reply);
                 }
@@ -358,7 +363,7 @@ impl Driver {
         }
 
         let peer = self.state.id();
-        if let Some(key) = self.files.shared_key()? {
+        if let Some(key) = self.files.keyring.shared_key()? {
             return Ok(SharedTicket {
                 key,
                 peer,

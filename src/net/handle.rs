@@ -15,7 +15,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use super::driver::{self, Resources};
 use super::error::{cannot_start, invalid};
 use super::persist::Files;
-use super::proto::{Command, SharedTicket, Ticket};
+use super::proto::{ClusterKey, Command, SharedTicket, Ticket};
 use super::request::{Query, Reply, Request};
 use super::resolver;
 use super::settings::{Settings, parse_address, parse_addresses};
@@ -110,7 +110,12 @@ impl Handle {
     /// Closes or opens the port by replacing the driver. Returns whether that was necessary.
     fn set_offline(&self, is_offline: bool) -> Result<bool> {
         let mut driver = lock(&self.driver);
-        if driver.is_offline == is_offline || driver.requests.is_none() {
+        Ok(driver.is_offline != is_offline && self.restart(&mut driver, is_offline)?)
+    }
+
+    /// Replaces the driver. Returns `false` if the network has stopped.
+    fn restart(&self, driver: &mut DriverThread, is_offline: bool) -> Result<bool> {
+        if driver.requests.is_none() {
             return Ok(false);
         }
 
@@ -127,11 +132,23 @@ impl Handle {
         Ok(true)
     }
 
+    /// Accepts `key`, and restarts the driver if the key file holds it. Returns whether it does.
+    fn accept_key(&self, key: &ClusterKey) -> Result<bool> {
+        let (keyring, key) = (&self.files.keyring, key.family_key());
+        keyring.accept(&key)?;
+        if keyring.read_key_file() != Ok(key) {
+            return Ok(false);
+        }
+        // If the key cannot be saved, the present driver goes on.
+        keyring.start()?;
+        self.restart(&mut lock(&self.driver), false)
+    }
+
     /// Executes a call. After a `leave`, an invitation or a join opens the port unless it fails.
     fn execute(&self, call: NetworkCall) -> Result<Vec<u8>> {
         let was_offline = call.enters_cluster() && self.set_offline(false)?;
         let result = self.dispatch(call);
-        if was_offline && self.files.has_left()? {
+        if was_offline && self.files.keyring.has_left()? {
             self.set_offline(true)?;
         }
         result
@@ -140,6 +157,7 @@ impl Handle {
     fn dispatch(&self, call: NetworkCall) -> Result<Vec<u8>> {
         let query = |query| self.request(Request::Query(query), CALL_TIMEOUT);
         let command = |command| self.request(Request::Command(command), CALL_TIMEOUT);
+        let keyring = &self.files.keyring;
 
         match call {
             NetworkCall::PeerId => query(Query::PeerId),
@@ -149,7 +167,7 @@ impl Handle {
             NetworkCall::Addresses => query(Query::Addresses),
             NetworkCall::Invite(addresses) => {
                 let ticket = query(Query::Invite(parse_addresses(&addresses)?))?;
-                self.files.record_invitation().map(|()| ticket)
+                keyring.record_invitation().map(|()| ticket)
             }
             NetworkCall::SettingsProblem => unreachable!("the store answers this call itself"),
             NetworkCall::Peers => query(Query::Peers),
@@ -163,14 +181,15 @@ impl Handle {
             },
 
             NetworkCall::MergeSharedKey(_) => self.request(Request::ReloadKey, CALL_TIMEOUT),
-            NetworkCall::Leave if self.files.shared_key()?.is_some() => Err(invalid(
+            NetworkCall::Leave if keyring.shared_key()?.is_some() => Err(invalid(
                 "a shared store cannot leave its cluster: delete the store instead",
             )),
             NetworkCall::Leave => {
-                let response = self.files.leave(|key| command(Command::Leave(key)))?;
-                self.set_offline(true)?;
-                self.files.forget_former_keys().map(|()| response)
+                let key = ClusterKey(keyring.key_for_leaving()?.bytes);
+                let response = command(Command::Leave(key))?;
+                self.set_offline(true).map(|_| response)
             }
+            NetworkCall::AcceptKey(key) => Ok(encode(&self.accept_key(&ClusterKey(key))?)),
             NetworkCall::RotateKey => self.request(Request::RotateKey, CALL_TIMEOUT),
             NetworkCall::Forget(id) => command(Command::Forget(parse_peer(&id)?)),
             NetworkCall::Decide(id, decision) => {
@@ -185,7 +204,7 @@ impl Handle {
             }
 
             // `Cluster::join` has checked the ticket, and merged its key.
-            NetworkCall::Join(ticket, _) if self.files.shared_key()?.is_some() => {
+            NetworkCall::Join(ticket, _) if keyring.shared_key()?.is_some() => {
                 let SharedTicket {
                     peer, addresses, ..
                 } = ticket.parse()?;
@@ -193,7 +212,7 @@ impl Handle {
             }
             NetworkCall::Join(ticket, replace) => {
                 let ticket: Ticket = ticket.parse()?;
-                self.files.check_not_rotated(&ticket.key)?;
+                keyring.check_join(&ticket.key.family_key())?;
                 let join = if replace {
                     Command::LeaveAndJoin(ticket)
                 } else {
@@ -203,7 +222,7 @@ impl Handle {
             }
             NetworkCall::JoinOffline(ticket, replace) => {
                 let Ticket { key, .. } = ticket.parse()?;
-                self.files.check_not_rotated(&key)?;
+                keyring.check_join(&key.family_key())?;
                 command(Command::JoinOffline { key, replace })
             }
             NetworkCall::Sync(address, timeout) => {

@@ -37,10 +37,10 @@ impl Launcher {
     /// Starts the network now, or else in the background once the node has a key and the disk
     /// space to store it.
     pub fn start_with_key(self: &Arc<Self>, local: &Local) -> Result<()> {
-        if let Err(error) = self.files.check_key_file() {
+        if let Err(error) = self.files.keyring.check_key_file(false) {
             tracing::warn!("{error}");
         }
-        if !self.files.awaits_key() {
+        if !self.files.keyring.awaits_key() {
             match self.start(local) {
                 Err(error) if error.reason() == Some(ErrorReason::DiskFull) => {
                     tracing::warn!(%error, "the network starts once there is disk space");
@@ -66,7 +66,7 @@ impl Launcher {
 
     /// Returns whether the network is running.
     fn try_start(&self) -> bool {
-        if self.files.awaits_key() {
+        if self.files.keyring.awaits_key() {
             return false;
         }
         let Some(local) = self.store.upgrade() else {
@@ -95,9 +95,9 @@ impl PreparedNetwork for Launcher {
 
     fn check(&self, local: &Local) -> Result<()> {
         if local.network().is_some() {
-            return self.files.check_key_file_is_in_use();
+            return self.files.keyring.check_key_file(true);
         }
-        self.files.check_key_file()?;
+        self.files.keyring.check_key_file(false)?;
         lock(&self.failure).clone().map_or(Ok(()), Err)
     }
 }

@@ -1,11 +1,18 @@
 //! Parses a public [`Ticket`], and reads and changes its parts.
 
+use std::path::Path;
 use std::str::FromStr;
 
-use super::proto::{Invitation, TicketKind};
-use crate::process::SharedKey;
+use libp2p::PeerId;
+
+use super::error::invalid;
+use super::proto::{self, ClusterKey, Invitation, TicketKind};
+use crate::process::{Keyring, SharedKey};
 use crate::store::Ticket;
 use crate::writer::{Error, Result};
+
+/// The issuer of a ticket that no node has made: an empty multihash.
+const NO_ISSUER: &[u8] = &[0, 0];
 
 impl FromStr for Ticket {
     type Err = Error;
@@ -18,6 +25,17 @@ impl FromStr for Ticket {
 }
 
 impl Ticket {
+    /// Makes a ticket for [`Cluster::join_offline`](crate::Cluster::join_offline) from a copy of
+    /// another store's `cluster.key`. The ticket has no issuer.
+    pub fn from_key_file(path: &Path) -> Result<Self> {
+        let ticket = proto::Ticket {
+            key: ClusterKey(Keyring::read_file(path)?.bytes),
+            peer: PeerId::from_bytes(NO_ISSUER).map_err(invalid)?,
+            addresses: Vec::new(),
+        };
+        Ok(Self(ticket.to_string()))
+    }
+
     /// Returns the key in a ticket of a shared store, or `None` for an ordinary ticket.
     pub fn shared_key(&self) -> Option<SharedKey> {
         match self.content()?.kind {
@@ -40,6 +58,7 @@ impl Ticket {
     /// Returns the peer id of the node that created the ticket.
     pub fn issuer(&self) -> Option<String> {
         Some(match self.content()?.kind {
+            TicketKind::Ordinary(ticket) if ticket.peer.to_bytes() == NO_ISSUER => return None,
             TicketKind::Ordinary(ticket) => ticket.peer.to_string(),
             TicketKind::Shared(ticket) => ticket.peer.to_string(),
         })

@@ -27,6 +27,9 @@ const LEAD_MAX: i32 = 10;
 /// Why a store refuses a key that precedes its own.
 pub const STALE_KEY: &str = "this store already has a newer key of that cluster: run `invite` \
     here, and join with that ticket on the other machine";
+/// Why a store refuses another key of the same generation.
+pub const CONCURRENT_KEY: &str = "this store and another one have replaced the key at the same \
+    time: run `invite --rotate` here, and join with that ticket on all other machines";
 
 /// The public name of a cluster key, which is at the start of each file in a shared folder.
 pub type KeyId = [u8; 8];
@@ -97,8 +100,7 @@ impl FamilyKey {
         let message = if self.succeeds(new) {
             STALE_KEY
         } else {
-            "this store and another one have replaced the key at the same time: run `invite \
-             --rotate` here, and join with that ticket on all other machines"
+            CONCURRENT_KEY
         };
         Err(Error::new(ErrorKind::Invalid, message))
     }

@@ -10,6 +10,8 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 use super::eraser::Eraser;
+use super::key_family::FamilyKey;
+use super::keyring::Keyring;
 use super::network::{NETWORK_KEY, Network, NetworkCall, no_network};
 use super::request::decode;
 use super::shared_key::SharedKey;
@@ -395,6 +397,15 @@ impl Local {
                 self.writer.add_space_and_wait(space.clone())?;
                 return Ok(crate::model::codec::encode(&()));
             }
+            NetworkCall::AcceptKey(key) => {
+                // The guard keeps the network from starting, which also writes the records.
+                let network = self.network.read().unwrap_or_else(PoisonError::into_inner);
+                if network.is_none() {
+                    self.check_writable()?;
+                    Keyring::of(self.folder()).accept(&FamilyKey::ordinary(*key))?;
+                    return Ok(crate::model::codec::encode(&false));
+                }
+            }
             NetworkCall::RotateKey => {
                 if let (Some(key), Some(directory)) = (self.shared_key()?, self.folder()) {
                     return self.merge_shared_key(&key.rotated_for_store(directory, "")?);
@@ -426,7 +437,7 @@ impl Local {
 
     /// The key of this store, if it is a shared one.
     pub fn shared_key(&self) -> Result<Option<SharedKey>> {
-        self.folder().map_or(Ok(None), SharedKey::read)
+        Keyring::of(self.folder()).shared_key()
     }
 
     /// Saves the merged key, and returns once a running network has switched to it.
@@ -436,7 +447,7 @@ impl Local {
             .ok_or_else(|| Error::new(ErrorKind::Invalid, "an in-memory store cannot be shared"))?;
 
         let _guard = lock(&self.key_update);
-        key.merge_into(directory)?;
+        Keyring::of(Some(directory)).merge(key)?;
         match self.network() {
             Some(network) => network.call(NetworkCall::MergeSharedKey(key.clone())),
             None => Ok(crate::model::codec::encode(&())),

@@ -99,6 +99,8 @@ network_calls! {
     settings_problem = SettingsProblem -> Option<String>, Read, SHORT;
     configured_peers = ConfiguredPeers -> Vec<ConfiguredPeer>, Read, SHORT;
     replaced_peers = ReplacedPeers -> Vec<ReplacedPeer>, Read, SHORT;
+    /// Lets a key file bring in this key, and returns whether a running node has switched to it.
+    accept_key = AcceptKey(key: [u8; 32]) -> bool, Control, SHORT;
 }
 
 impl NetworkCall {

@@ -1,26 +1,20 @@
-//! The key of a store that several people share, and the file that holds it.
+//! The key of a store that several people share.
 //!
 //! An ordinary cluster key is replaced when it is rotated, so two concurrent rotations can move a
 //! node to a key that a removed member has. A [`SharedKey`] is a grow-only set of secrets instead.
 //! `tests/simulation/member_removal.rs` models both designs.
 //!
-//! The key is stored in [`CLUSTER_KEY`] as JSON. Earlier versions expect 64 hexadecimal digits
+//! The key is stored in `cluster.key` as JSON. Earlier versions expect 64 hexadecimal digits
 //! there, so they can neither connect such a store nor create an ordinary ticket for it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::{fmt, fs, io};
+use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
 
-use super::former_keys::FormerKeys;
 use super::key_family::FamilyKey;
-use super::store_dir::replace_file;
-use crate::platform::Visibility;
 use crate::writer::{Error, ErrorKind, Result};
-
-/// The file that holds the cluster secret, which nodes that sync through a shared folder have too.
-pub const CLUSTER_KEY: &str = "cluster.key";
 
 /// The longest name, in bytes.
 const NAME_MAX: usize = 160;
@@ -198,49 +192,6 @@ impl SharedKey {
         let generation = u32::try_from(self.rotations.len()).expect("rotations are limited");
         FamilyKey::new(self.cluster_key(), &self.secret, generation)
     }
-
-    /// Reads the key of the store in `directory`. Returns `None` if it is an ordinary store.
-    pub(crate) fn read(directory: &Path) -> Result<Option<Self>> {
-        let path = directory.join(CLUSTER_KEY);
-        let bytes = match fs::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(Error::from(error).context(&path.display().to_string())),
-            Ok(bytes) => bytes,
-        };
-        if !bytes.starts_with(b"{") {
-            return Ok(None);
-        }
-
-        serde_json::from_slice(&bytes).map(Some).map_err(|error| {
-            let message = format!("{} is damaged: {error}", path.display());
-            Error::new(ErrorKind::Damaged, message)
-        })
-    }
-
-    /// Merges this key into that of the store in `directory`, or makes a store without a key a
-    /// shared one. The caller must have the store open, and must serialize these calls.
-    pub(crate) fn merge_into(&self, directory: &Path) -> Result<()> {
-        let path = directory.join(CLUSTER_KEY);
-        let merged = match Self::read(directory)? {
-            Some(stored) if stored.includes(self) => return Ok(()),
-            Some(stored) => {
-                let merged = stored.merged(self)?;
-                FormerKeys::of(directory).add(&stored.family_key(), &merged.family_key())?;
-                merged
-            }
-            None if path.exists() => {
-                return Err(invalid(format!(
-                    "{} is not the key of a shared store",
-                    path.display()
-                )));
-            }
-            None => self.clone(),
-        };
-
-        let mut bytes = serde_json::to_vec(&merged).map_err(io::Error::from)?;
-        bytes.push(b'\n');
-        Ok(replace_file(&path, false, Visibility::Private, |_| bytes)?)
-    }
 }
 
 impl fmt::Debug for SharedKey {
@@ -282,13 +233,13 @@ impl TryFrom<Fields> for SharedKey {
     }
 }
 
-fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
+pub fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     getrandom::fill(&mut bytes).map_err(io::Error::other)?;
     Ok(bytes)
 }
 
-fn invalid(message: impl Into<String>) -> Error {
+pub fn invalid(message: impl Into<String>) -> Error {
     Error::new(ErrorKind::Invalid, message.into())
 }
 
@@ -325,16 +276,5 @@ mod tests {
             key = key.rotated("dave").unwrap();
         }
         assert_eq!(key.rotated("dave").unwrap_err().kind(), ErrorKind::Invalid);
-    }
-
-    #[test]
-    fn an_ordinary_key_is_never_overwritten() {
-        let directory = tempfile::tempdir().unwrap();
-        let path = directory.path().join(CLUSTER_KEY);
-        fs::write(&path, "ab".repeat(32)).unwrap();
-
-        let key = SharedKey::generate("team").unwrap();
-        assert!(key.merge_into(directory.path()).is_err());
-        assert_eq!(fs::read_to_string(&path).unwrap(), "ab".repeat(32));
     }
 }

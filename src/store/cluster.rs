@@ -16,8 +16,8 @@ use super::handle::Store;
 use super::space::Space;
 use crate::model::SpaceName;
 use crate::process::{
-    Admission, Call, ConfiguredPeer, Decision, NetworkCall, PeerStatus, ReplacedPeer, SharedKey,
-    SpacePlacement, Synced,
+    Admission, Call, ConfiguredPeer, Decision, Keyring, NetworkCall, PeerStatus, ReplacedPeer,
+    SharedKey, SpacePlacement, Synced,
 };
 use crate::writer::{ErrorKind, Result};
 
@@ -177,7 +177,7 @@ impl Cluster<'_> {
     /// Returns the key of this store if it is a shared one. The store need not be connected.
     pub fn shared_key(&self) -> Result<Option<SharedKey>> {
         let directory = self.store.access().folder();
-        directory.as_deref().map_or(Ok(None), SharedKey::read)
+        Keyring::of(directory.as_deref()).shared_key()
     }
 
     /// Makes a store that has no cluster key yet a shared one, or adds the rotations in `key` to

@@ -493,3 +493,82 @@ fn connecting_after_a_leave_opens_the_port() {
     node.cluster().connect(config()).unwrap();
     assert!(!node.cluster().addresses().unwrap().is_empty());
 }
+
+#[test]
+fn a_wrong_key_is_corrected_on_a_running_or_a_stopped_server() {
+    for is_running in [true, false] {
+        let servers = Servers::new("127.0.0.1:");
+        let [a, b] = servers.start_connected([0, 1]);
+        b.close();
+        servers.set_key("2");
+        servers.start(1).close();
+        a.write("default", "tea");
+
+        servers.set_key("1");
+        let mut b = servers.start(1);
+        assert!(health(&b).unwrap_err().contains("join --accept-key"));
+        let accept = |store: Store| store.cluster().accept_key(&servers.key_file()).unwrap();
+        if is_running {
+            assert!(accept(
+                Store::options().attached().open(servers.store(1)).unwrap()
+            ));
+        } else {
+            b.close();
+            assert!(!accept(Store::open(servers.store(1)).unwrap()));
+            b = servers.start(1);
+        }
+        until("the pattern arrives", || b.has("default", "tea"));
+        until("the node is healthy", || health(&b).is_ok());
+    }
+}
+
+#[test]
+fn accepting_the_key_file_returns_a_node_that_has_left_or_joined_another_cluster() {
+    for joins in [false, true] {
+        let servers = Servers::new("127.0.0.1:");
+        let nodes = servers.start_connected([0, 1]);
+        nodes[1].cluster().leave().unwrap();
+        if joins {
+            nodes[1].join(&new(config()));
+        }
+        nodes[0].write("default", "tea");
+        assert!(nodes[1].cluster().accept_key(&servers.key_file()).unwrap());
+        until("the pattern arrives", || nodes[1].has("default", "tea"));
+    }
+}
+
+#[test]
+fn a_server_that_waits_for_a_key_starts_once_it_is_accepted() {
+    let mut servers = Servers::new("");
+    servers.peers.clear();
+    let node = servers.start(0);
+    node.ticket();
+    node.cluster().rotate_key().unwrap();
+    node.close();
+
+    servers.set_key("1");
+    let node = servers.start(0);
+    assert!(!node.cluster().accept_key(&servers.key_file()).unwrap());
+    until("the node listens", || servers.is_listening(0));
+}
+
+#[test]
+fn three_servers_take_a_new_key_one_after_the_other() {
+    let servers = Servers::new("127.0.0.1:");
+    let mut nodes = Vec::from(servers.start_connected([0, 1, 2]));
+    let old = nodes[0].ticket();
+    servers.set_key("2");
+    for index in 0..3 {
+        assert_key_file(&nodes[0], "holds a new key");
+        nodes[0].write("default", &index.to_string());
+        nodes.remove(0).close();
+        nodes.push(servers.start(index));
+    }
+    for node in &nodes {
+        until("all writes arrive", || {
+            ["0", "1", "2"].iter().all(|id| node.has("default", id))
+        });
+        until("the node is healthy", || health(node).is_ok());
+        assert!(!node.cluster().has_key_of(&old).unwrap());
+    }
+}

@@ -1,16 +1,15 @@
 //! `consilience exchange` and `--exchange`: sync with a folder without saving it as a remote.
 
-use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use consilience::exchange::{Exchanged, adopt_key};
+use consilience::exchange::{Exchanged, adopt_key, is_other_key};
 use consilience::{Channel, Store};
 use consilience_memory::remotes::{BackgroundSync, Remotes, UnsavedFolder};
 use consilience_memory::sharing::{PERSONAL, SharedMemories};
-use consilience_memory::support::store::CLUSTER_KEY_FILE;
-use consilience_memory::support::text::bytes;
+use consilience_memory::support::text::{bytes, quoted};
 use serde_json::json;
 
 use crate::failure::{Code, Context, Failure, Result, ensure};
@@ -20,9 +19,6 @@ use crate::options::Cli;
 use crate::stores::source::open_or_create;
 use crate::ui::output::Stdout;
 use crate::ui::terminal::say;
-
-/// Maximum number of bytes read from a key file. A key has 64 hexadecimal digits.
-const KEY_FILE_MAX: u64 = 1024;
 
 #[derive(clap::Args)]
 pub struct Exchange {
@@ -51,7 +47,8 @@ pub fn exchange(options: &Exchange, cli: &Cli) -> Result<()> {
         }
         adopt_key(cli.store()?, key)?;
         if is_key_of_other_cluster(key, cli.store()?) {
-            let join = cli.hint("join --replace TICKET");
+            let file = key.to_string_lossy();
+            let join = cli.hint(&format!("join --replace {}", quoted(&file)));
             say!(
                 "warning: the store keeps its own key, because it has used the network before, if \
                  only in a failed join. Pass --cluster-key each time, or run `{join}`"
@@ -136,9 +133,5 @@ fn print_exchange(report: &Exchanged, memory: Option<&str>, cli: &Cli) -> Result
 ///
 /// An unreadable file does not count, because the exchange then fails before it writes anything.
 pub fn is_key_of_other_cluster(file: &Path, store: &Path) -> bool {
-    let read = |path: &Path| {
-        let text = io::read_to_string(File::open(path).ok()?.take(KEY_FILE_MAX)).ok()?;
-        Some(text.trim().to_ascii_lowercase())
-    };
-    read(file).is_some_and(|key| Some(key) != read(&store.join(CLUSTER_KEY_FILE)))
+    is_other_key(store, file)
 }

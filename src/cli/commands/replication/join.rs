@@ -1,6 +1,6 @@
 //! `consilience join`: joins a cluster through the issuer of a ticket, or else through its remote.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use consilience::{Store, Ticket};
 use consilience_memory::home::{JoinOptions, JoinedCluster};
@@ -15,7 +15,7 @@ use crate::failure::{Code, Failure, Result, require};
 use crate::node::scope::{Filter, Scope, Selection, saved_spaces};
 use crate::node::{home, remotes};
 use crate::options::{Cli, ClusterKey};
-use crate::stores::source::open_or_create;
+use crate::stores::source::{open, open_or_create};
 use crate::ui::input;
 use crate::ui::terminal::{say, warn_about_options};
 
@@ -24,8 +24,15 @@ const TICKET_MAX: u64 = 16 * 1024;
 
 #[derive(clap::Args)]
 pub struct Join {
-    /// The ticket printed by `consilience invite` or `share`, or - to read it from stdin
-    ticket: String,
+    /// The ticket printed by `consilience invite` or `share`, - to read it from stdin, or the path
+    /// of a copy of another machine's cluster.key
+    #[arg(required_unless_present = "accept_key")]
+    ticket: Option<String>,
+    /// Let a server take the key in its key file, which it refuses as replaced or as that of
+    /// another cluster. This readmits every node that has the key. The server may be running
+    #[arg(long, value_name = "FILE")]
+    #[arg(conflicts_with_all = ["ticket", "replace", "member", "Selection", "cluster_key"])]
+    accept_key: Option<PathBuf>,
     /// Leave the store's current cluster. Its patterns are kept
     #[arg(long)]
     replace: bool,
@@ -59,7 +66,15 @@ pub fn describe_upload(ticket: &Ticket, cli: &Cli) -> Result<Option<String>> {
 
 /// Runs `consilience join`: lists what the store will upload, asks for confirmation, and joins.
 pub fn confirm_and_join(options: Join, cli: &Cli) -> Result<()> {
-    let mut ticket = read_ticket(options.ticket)?;
+    if let Some(file) = &options.accept_key {
+        let reason = "the server decides which spaces it replicates";
+        warn_about_options(options.selection.option_id(cli), reason);
+        return accept_key(file, options.yes, cli);
+    }
+    let mut ticket = match options.ticket.unwrap_or_default() {
+        path if path != "-" && Path::new(&path).is_file() => Ticket::from_key_file(path.as_ref())?,
+        text => read_ticket(text)?,
+    };
     if ticket.shared_key().is_some() {
         refuse_for_shared_memory(&options.selection, &options.key, cli)?;
         return team::join::confirm_and_join(&ticket, options.member.as_deref(), options.yes, cli);
@@ -96,6 +111,21 @@ pub fn confirm_and_join(options: Join, cli: &Cli) -> Result<()> {
     let confirm = || Scope::new(&store, &running, &saved)?.confirm_upload(options.yes);
     let joined = home::with_key(&store, options.key, cli)?.join(&ticket, &settings, confirm)?;
     print_joined(&store, &ticket, &joined, cli)
+}
+
+fn accept_key(file: &Path, is_confirmed: bool, cli: &Cli) -> Result<()> {
+    let why = "--accept-key cannot be used with a shared memory";
+    require(cli.shared_memory().is_none(), Code::Usage, why)?;
+    let store = open(cli)?;
+    let running = Filter::of_running_node(&store)?.unwrap_or(Filter::All);
+    Scope::new(&store, &running, &saved_spaces(&store)?)?.confirm_upload(is_confirmed)?;
+
+    if store.cluster().accept_key(file)? {
+        say!("the running node now uses the key");
+    } else {
+        say!("the node takes the key when its network next starts with that key file");
+    }
+    Ok(())
 }
 
 /// Joins a cluster or a shared memory without asking.
@@ -140,6 +170,7 @@ fn print_joined(store: &Store, ticket: &Ticket, joined: &JoinedCluster, cli: &Cl
         .iter()
         .filter(|report| report.link.memory_id() == PERSONAL);
     if issuer.is_none()
+        && ticket.issuer().is_some()
         && let Some(used) = personal.min_by_key(|report| report.result.is_err())
     {
         let location = remote.get_or_insert_with(|| used.link.remote().location.to_string());
@@ -151,11 +182,16 @@ fn print_joined(store: &Store, ticket: &Ticket, joined: &JoinedCluster, cli: &Cl
         "remote": remote,
     });
     let fields = issuer.map_or("remote", |_| "peer_id=connected_to address=at");
-    cli.block(fields, &row)?;
+    if cli.json || ticket.issuer().is_some() {
+        cli.block(fields, &row)?;
+    }
 
     let (sync, serve) = (cli.hint("sync"), cli.hint("serve"));
     if joined.remotes.iter().any(|report| report.result.is_err()) {
         say!("joined, but the initial sync is incomplete. Fix the problem above, and run `{sync}`");
+    } else if issuer.is_none() && joined.remotes.is_empty() {
+        let add = cli.hint("remote add FOLDER");
+        say!("the store has taken the key. To sync, run `{add}`");
     } else if issuer.is_none() {
         say!("joined and synced. To stay in sync, run an assistant or `{sync}`");
     }

@@ -235,3 +235,38 @@ fn rotating_another_key_than_that_of_the_store_warns() {
     fs::copy(store.join("cluster.key"), &key).unwrap();
     assert!(!warns());
 }
+
+#[test]
+fn a_key_file_that_was_rolled_back_is_refused_until_it_is_accepted() {
+    let directory = tempfile::tempdir().unwrap();
+    let [store, key] = ["store", "key"].map(|name| directory.path().join(name));
+    let path = key.to_str().unwrap();
+    for digit in ["1", "2"] {
+        fs::write(&key, digit.repeat(64)).unwrap();
+        Served::start(&store, &["--cluster-key", path]).kill();
+    }
+
+    fs::write(&key, "1".repeat(64)).unwrap();
+    let message = crate::fails(&store, 14, &["invite", "--cluster-key", path]);
+    assert!(message.contains(&format!("join --accept-key '{path}'")));
+    ok(&store, &["join", "--accept-key", path]);
+    Served::start(&store, &["--cluster-key", path]).kill();
+}
+
+#[test]
+fn a_store_that_has_been_connected_joins_with_a_copied_key() {
+    let world = World::new();
+    let [laptop, desktop] = ["laptop", "desktop"].map(|name| world.machine(name));
+    let exchange = folder(&world, "folder");
+    laptop.ok("cite tea chat");
+    laptop.ok(&exchange);
+    desktop.ok("cite coffee chat");
+    desktop.ticket("invite");
+
+    let join = format!("join {}/cluster.key", laptop.store.display());
+    desktop.ok(&join);
+    desktop.ok(&exchange);
+    desktop.ok("get tea");
+    desktop.ticket("invite --rotate");
+    desktop.says(14, &format!("{join} --replace"), "newer key");
+}

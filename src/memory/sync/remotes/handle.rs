@@ -231,6 +231,10 @@ impl Remotes {
         }
 
         let enter = || {
+            if ticket.issuer().is_none() {
+                cluster.join_offline(ticket, leave)?;
+                return Ok(None);
+            }
             let joined = if leave {
                 cluster.leave_and_join(ticket)
             } else {

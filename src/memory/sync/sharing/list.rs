@@ -13,21 +13,19 @@
 //! of shared memories, and a machine that was locked out could read them.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io;
 use std::path::Path;
 
 use chacha20poly1305::aead::Aead;
 use chacha20poly1305::{KeyInit, XChaCha20Poly1305, XNonce};
-use consilience::exchange::has_outdated_key;
+use consilience::exchange::{has_outdated_key, ordinary_key};
 use consilience::{Observation, Pattern, PatternId, Store};
 use data_encoding::{BASE64_NOPAD, HEXLOWER};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::error::{Context, Result};
+use crate::error::Result;
 use crate::graph::pattern::text;
-use crate::support::store::CLUSTER_KEY_FILE;
 
 const NONCE_LEN: usize = 24;
 
@@ -52,16 +50,11 @@ impl<T: PartialEq + Serialize + DeserializeOwned> ReplicatedList<T> {
     pub fn read(store: &Store, directory: &Path) -> Result<Option<Self>> {
         // Checked first, so that a concurrent join cannot make the old key look current.
         let has_outdated_key = has_outdated_key(directory)?;
-        let path = directory.join(CLUSTER_KEY_FILE);
-        let digits = match fs::read(&path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            digits => digits.context(path.display())?,
-        };
-        let Ok(cluster_key) = blake3::Hash::from_hex(digits.trim_ascii()) else {
+        let Some(cluster_key) = ordinary_key(directory)? else {
             return Ok(None);
         };
 
-        let derive = |context| blake3::derive_key(context, cluster_key.as_bytes());
+        let derive = |context| blake3::derive_key(context, &cluster_key);
         let mut list = Self {
             store: store.clone(),
             cipher: XChaCha20Poly1305::new(&derive("consilience 2 attached: entries").into()),

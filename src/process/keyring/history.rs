@@ -1,0 +1,67 @@
+//! Records which cluster keys a store has used, and whether it has left its cluster.
+//!
+//! A configuration outlives a rotation and a `leave`, and would undo them at the next start without
+//! this record. It cannot be part of `former-keys`, which earlier versions delete when they leave,
+//! and rewrite without the lines that they do not know.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::process::key_family::FamilyKey;
+
+/// The content of `key-history.json`. Keys appear only as fingerprints. Earlier versions know the
+/// first three fields, and drop the others when they rewrite the file.
+#[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct History {
+    /// Each key once. The last one is the current key.
+    pub used: Vec<String>,
+    /// The families of the keys that the key file of a configuration has held.
+    pub configured: BTreeSet<String>,
+    /// The key that `leave` has generated, until a ticket passes it on or the store takes another.
+    pub left_with: Option<String>,
+    /// The last key of each file that has overridden the store's key, by absolute path.
+    pub overrides: BTreeMap<String, String>,
+    /// The earlier keys of those files.
+    pub overwritten: BTreeSet<String>,
+    /// The key in the key file, while the node has yet to copy the store's key over it.
+    pub to_overwrite: Option<String>,
+    /// The key that the operator allows a key file to bring in, until the key next changes.
+    pub accepted: Option<String>,
+    pub pending: Option<Box<Pending>>,
+}
+
+/// The records of a change, which count only if `key` has reached its file.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub struct Pending {
+    pub key: String,
+    /// Whether that file is the store's own, rather than the key file.
+    pub is_in_store: bool,
+    pub history: History,
+    pub former_keys: String,
+}
+
+impl History {
+    pub fn is_current(&self, key: &FamilyKey) -> bool {
+        self.used.last() == Some(&fingerprint(key))
+    }
+
+    pub fn is_past(&self, key: &FamilyKey) -> bool {
+        self.used.contains(&fingerprint(key)) && !self.is_current(key)
+    }
+
+    pub fn set_current(&mut self, key: &FamilyKey) {
+        let key = fingerprint(key);
+        self.used.retain(|used| *used != key);
+        self.used.push(key);
+    }
+}
+
+pub fn family_fingerprint(key: &FamilyKey) -> String {
+    blake3::hash(&key.family).to_string()
+}
+
+pub fn fingerprint(key: &FamilyKey) -> String {
+    blake3::Hash::from(blake3::derive_key("consilience 1 key history", &key.bytes)).to_string()
+}

@@ -1,0 +1,290 @@
+use std::fs;
+
+use tempfile::TempDir;
+
+use super::KeyFileUse::{Override, Read, ReadWrite};
+use super::*;
+use crate::process::private_file::faults::{self, Fault};
+
+const FAULTS: [Fault; 3] = [Fault::Kill, Fault::FailedWrite, Fault::FailedSync];
+/// Each use of a key file, and whether the store has a copy of the key.
+const SETUPS: [(Option<KeyFileUse>, bool); 6] = [
+    (None, true),
+    (Some(Read), true),
+    (Some(ReadWrite), true),
+    (Some(Override), true),
+    (Some(ReadWrite), false),
+    (Some(Override), false),
+];
+
+fn key(byte: u8) -> FamilyKey {
+    FamilyKey::ordinary([byte; 32])
+}
+
+fn rotated(key: &FamilyKey) -> FamilyKey {
+    FamilyKey::ordinary(FamilyKey::rotate_ordinary(key.bytes, None).unwrap())
+}
+
+struct Node(TempDir, Option<KeyFileUse>);
+
+impl Node {
+    /// Returns a node that has started with `key(1)`.
+    fn new((usage, has_copy): (Option<KeyFileUse>, bool)) -> Self {
+        let node = Self(tempfile::tempdir().unwrap(), usage);
+        node.put("outside", &key(1));
+        if has_copy {
+            node.put("cluster.key", &key(1));
+        }
+        assert!(node.starts_with(&key(1)));
+        node
+    }
+
+    fn put(&self, file: &str, key: &FamilyKey) {
+        fs::write(self.0.path().join(file), encode(key.bytes)).unwrap();
+    }
+
+    /// The keyring of a command, which does not know the key file.
+    fn own(&self) -> Keyring {
+        Keyring::of(Some(self.0.path()))
+    }
+
+    fn with_file(&self, file: &str, usage: KeyFileUse) -> Keyring {
+        let mut keyring = self.own();
+        keyring.set_key_file(self.0.path().join(file), usage, false);
+        keyring
+    }
+
+    fn keyring(&self) -> Keyring {
+        self.1
+            .map_or(self.own(), |usage| self.with_file("outside", usage))
+    }
+
+    fn starts_with(&self, key: &FamilyKey) -> bool {
+        self.keyring().start().as_ref() == Ok(key)
+    }
+
+    fn has_stored(&self, key: &FamilyKey) -> bool {
+        self.own().stored_key().unwrap().as_ref() == Some(key)
+    }
+
+    fn refuses(&self, key: &FamilyKey) -> bool {
+        self.put("outside", key);
+        !self.starts_with(key)
+    }
+}
+
+/// Runs `test` with each fault at each step, until it returns that it has not reached the fault.
+fn at_every_step(test: impl Fn(Fault, i32) -> bool) {
+    for fault in FAULTS {
+        let steps = (0..20).take_while(|step| test(fault, *step)).count();
+        assert!((1..20).contains(&steps));
+    }
+}
+
+#[test]
+fn a_rotation_a_join_and_a_leave_happen_entirely_or_not_at_all() {
+    for (setup, change) in SETUPS
+        .into_iter()
+        .flat_map(|setup| ["rotate", "join", "leave"].map(|change| (setup, change)))
+    {
+        at_every_step(|fault, step| {
+            println!("{setup:?}, {change}: {fault:?} at {step}");
+            let node = Node::new(setup);
+            let (keyring, old) = (node.keyring(), rotated(&key(1)));
+            keyring.replace(&key(1), &old).unwrap();
+            node.put("outside", &old);
+            let former = keyring.former_keys().unwrap();
+            let new = match change {
+                "rotate" => rotated(&old),
+                "join" => key(2),
+                _ => keyring.key_for_leaving().unwrap(),
+            };
+            let (result, is_reached) = faults::with(fault, step, || keyring.replace(&old, &new));
+
+            let expected = if result.is_ok() { &new } else { &old };
+            assert!(!setup.1 || node.has_stored(expected));
+            if setup.0 == Some(Override) {
+                let for_folders = node.own().key_for_exchange(Some(keyring.key_file.path()));
+                assert!(for_folders.unwrap() == *expected);
+            }
+            // The start that recovers can be killed too.
+            let _ = faults::with(Fault::Kill, 1, || node.keyring().start());
+            assert!(node.starts_with(expected));
+            assert_eq!(keyring.has_left(), Ok(change == "leave" && result.is_ok()));
+
+            if result.is_err() {
+                assert!(node.own().former_keys().unwrap() == former);
+                keyring.check_key_file(true).unwrap();
+                keyring.replace(&old, &new).unwrap();
+            }
+            let count = if change == "leave" { 0 } else { 2 };
+            assert_eq!(node.own().former_keys().unwrap().len(), count);
+            assert!(node.starts_with(&new) && node.refuses(&old) && node.refuses(&key(1)));
+            is_reached
+        });
+    }
+}
+
+#[test]
+fn a_new_key_in_the_file_and_its_correction_survive_a_fault_at_every_step() {
+    for setup in &SETUPS[1..] {
+        for new in [key(2), rotated(&key(1))] {
+            at_every_step(|fault, step| {
+                println!("{setup:?}: {fault:?} at {step}");
+                let node = Node::new(*setup);
+                node.put("outside", &new);
+                let (has_started, in_start) = faults::with(fault, step, || node.starts_with(&new));
+                assert!(has_started || node.starts_with(&new));
+                assert!(node.refuses(&key(1)));
+
+                let correct = || node.own().accept(&key(1)).is_ok() && node.starts_with(&key(1));
+                let (is_corrected, in_correction) = faults::with(fault, step, correct);
+                assert!(is_corrected || correct());
+                assert!(node.starts_with(&key(1)) && node.has_stored(&key(1)) == setup.1);
+                assert!(node.refuses(&new));
+                in_start || in_correction
+            });
+        }
+    }
+}
+
+#[test]
+fn a_first_start_and_an_invitation_after_a_leave_survive_a_fault_at_every_step() {
+    for (usage, _) in &SETUPS[..4] {
+        at_every_step(|fault, step| {
+            let node = Node(tempfile::tempdir().unwrap(), *usage);
+            if *usage == Some(Read) {
+                node.put("outside", &key(1));
+            }
+            let keyring = node.keyring();
+            let (first, in_start) = faults::with(fault, step, || keyring.start());
+            let old = keyring.start().unwrap();
+            assert!(first.is_err() || first == Ok(old.clone()));
+
+            let new = keyring.key_for_leaving().unwrap();
+            keyring.replace(&old, &new).unwrap();
+            let (result, in_invitation) = faults::with(fault, step, || keyring.record_invitation());
+            assert!(node.starts_with(&new));
+            assert!(result.is_err() || keyring.has_left() == Ok(false));
+            in_start || in_invitation
+        });
+    }
+}
+
+#[test]
+fn an_adoption_and_a_merge_survive_a_fault_at_every_step() {
+    at_every_step(|fault, step| {
+        let node = Node::new(SETUPS[0]);
+        let (result, is_reached) = faults::with(fault, step, || node.own().adopt(&key(2)));
+        assert!(node.has_stored(&key(if result.is_ok() { 2 } else { 1 })));
+        assert_eq!(
+            node.own().former_keys().unwrap().is_empty(),
+            result.is_err()
+        );
+        is_reached
+    });
+    at_every_step(|fault, step| {
+        let node = Node(tempfile::tempdir().unwrap(), None);
+        let old = SharedKey::generate("team").unwrap();
+        let new = old.rotated("").unwrap();
+        node.own().merge(&old).unwrap();
+        let (result, is_reached) = faults::with(fault, step, || node.own().merge(&new));
+        assert!(node.starts_with(&if result.is_ok() { &new } else { &old }.family_key()));
+        node.own().merge(&new).unwrap();
+        assert_eq!(node.own().former_keys().unwrap().len(), 1);
+        is_reached
+    });
+}
+
+#[test]
+fn an_acceptance_ends_when_the_key_changes() {
+    for setup in &SETUPS[1..] {
+        for is_by_file in [false, true] {
+            let node = Node::new(*setup);
+            node.own().accept(&key(1)).unwrap();
+            if is_by_file {
+                assert!(!node.refuses(&key(2)));
+            } else {
+                node.keyring().replace(&key(1), &rotated(&key(1))).unwrap();
+            }
+            assert!(node.refuses(&key(1)), "{setup:?}");
+        }
+    }
+}
+
+#[test]
+fn a_store_recovers_from_an_earlier_version_that_recorded_a_key_and_was_killed() {
+    for setup in SETUPS {
+        let node = Node::new(setup);
+        let (mut state, lost) = (node.keyring().state().unwrap(), rotated(&key(1)));
+        state.former.add(&key(1), &lost);
+        state.history.used = vec![fingerprint(&key(1)), fingerprint(&lost)];
+        state.history.overrides.clear();
+        node.own()
+            .write_records(&state.former, &state.history)
+            .unwrap();
+
+        if !setup.1 {
+            // A rollback of the key file leaves the same files.
+            assert!(node.refuses(&key(1)));
+            node.own().accept(&key(1)).unwrap();
+        }
+        assert!(node.starts_with(&key(1)), "{setup:?}");
+        node.keyring().check_key_file(true).unwrap();
+    }
+}
+
+#[test]
+fn the_copy_of_an_outside_key_follows_a_rotation_by_another_node() {
+    for setup in &SETUPS[1..4] {
+        let (node, new) = (Node::new(*setup), rotated(&key(1)));
+        assert!(!node.refuses(&new) && node.has_stored(&new));
+    }
+}
+
+#[test]
+fn an_outside_key_that_the_store_has_rotated_is_not_used() {
+    for setup in &SETUPS[1..4] {
+        let node = Node::new(*setup);
+        node.own().replace(&key(1), &rotated(&key(1))).unwrap();
+        assert!(node.refuses(&key(1)));
+    }
+}
+
+#[test]
+fn rotating_an_outside_key_keeps_an_unrelated_key_of_the_store() {
+    for setup in &SETUPS[4..] {
+        let node = Node::new(*setup);
+        node.put("cluster.key", &key(2));
+        node.keyring().replace(&key(1), &rotated(&key(1))).unwrap();
+        assert!(node.has_stored(&key(2)));
+    }
+}
+
+#[test]
+fn a_store_can_use_its_own_key_and_those_of_several_files_in_turn() {
+    let node = Node::new(SETUPS[0]);
+    let keyrings = [
+        node.own(),
+        node.with_file("a", Override),
+        node.with_file("b", Override),
+    ];
+    let keys = keyrings.each_ref().map(|keyring| {
+        let old = keyring.start().unwrap();
+        keyring.replace(&old, &rotated(&old)).unwrap();
+        keyring.start()
+    });
+    assert!(keyrings.map(|keyring| keyring.start()) == keys);
+
+    assert!(node.with_file("b", ReadWrite).start() == keys[2]);
+    assert!(node.own().start() == keys[0]);
+}
+
+#[test]
+fn a_merge_never_overwrites_an_ordinary_key() {
+    let node = Node::new(SETUPS[0]);
+    node.own()
+        .merge(&SharedKey::generate("team").unwrap())
+        .unwrap_err();
+    assert!(node.has_stored(&key(1)));
+}

@@ -16,7 +16,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: ./.github/actions/rust
       # Root is needed for the tests that use network namespaces.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run
@@ -31,7 +31,7 @@ jobs:
     # These platforms have never been tested natively.
     continue-on-error: true
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: ./.github/actions/rust
       - run: .ci/portable
         shell: bash
@@ -39,7 +39,7 @@ jobs:
   minimum-rust:
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: |
           check() {
             version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$1")
@@ -52,18 +52,13 @@ jobs:
           check src/memory/Cargo.toml --package consilience-cli --no-default-features
 
   dependencies:
-    runs-on: ubuntu-latest
-    steps:
-      - uses: actions/checkout@v4
-      - uses: ./.github/actions/rust
-      - run: cargo install --locked cargo-deny@0.19.0
-      - run: cargo deny --locked check
+    uses: ./.github/workflows/dependencies.yml
 
   semver:
     if: github.event_name == 'pull_request'
     runs-on: ubuntu-latest
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0
       - run: cargo install --locked cargo-semver-checks

@@ -18,10 +18,14 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           # The part `versions` builds an earlier commit.
           fetch-depth: 0
       - uses: ./.github/actions/rust
       # Root is needed for the tests that use network namespaces.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/full ${{ matrix.part }}
+
+  # An advisory can appear without any change to this repository.
+  dependencies:
+    uses: ./.github/workflows/dependencies.yml

@@ -13,7 +13,7 @@ jobs:
   version:
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - run: .ci/version "${TAG:-v$(.ci/version)}"
         env:
           TAG: ${{ github.ref_type == 'tag' && github.ref_name || '' }}
@@ -26,13 +26,13 @@ jobs:
     needs: version
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: ./.github/actions/rust
       - run: .ci/release "$RUNNER_TEMP/files"
       - run: cargo publish --workspace --locked --dry-run
       # The binaries of this job need the runner's C library, so those of `cross` are published.
       - run: rm "$RUNNER_TEMP"/files/{*.whl,*-linux.tar.gz}
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: part-sources
           path: ${{ runner.temp }}/files/consilience*
@@ -47,7 +47,7 @@ jobs:
     # If a platform that has never been tested natively fails, the release goes out without it.
     continue-on-error: ${{ matrix.platform != 'x86_64-linux' }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: ./.github/actions/rust
       - if: matrix.platform == 'x86_64-windows'
         run: sudo apt-get update && sudo apt-get install --yes gcc-mingw-w64-x86-64-win32
@@ -55,7 +55,7 @@ jobs:
         timeout-minutes: 120
       - run: sudo .ci/rehearse "$RUNNER_TEMP/files" ${{ matrix.platform }}
         timeout-minutes: 30
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: part-${{ matrix.platform }}
           path: ${{ runner.temp }}/files/consilience*
@@ -65,14 +65,14 @@ jobs:
     runs-on: macos-latest
     continue-on-error: true
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: ./.github/actions/rust
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
       - run: .ci/release "$RUNNER_TEMP/files"
         timeout-minutes: 120
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: part-macos
           path: |
@@ -83,15 +83,15 @@ jobs:
     needs: [full, sources, cross, macos]
     runs-on: ubuntu-24.04
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v6
+      - uses: actions/download-artifact@v8
         with:
           pattern: part-*
           path: files
           merge-multiple: true
       - run: .ci/checksums files && cp .ci/install.sh files
       - run: pipx run twine check --strict files/*.whl "files/consilience-$(.ci/version).tar.gz"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: release
           path: files
@@ -105,8 +105,8 @@ jobs:
     permissions:
       contents: write
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/download-artifact@v4
+      - uses: actions/checkout@v6
+      - uses: actions/download-artifact@v8
         with:
           name: release
           path: files
@@ -120,7 +120,7 @@ jobs:
     runs-on: ubuntu-24.04
     environment: release
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
       - uses: ./.github/actions/rust
       # The job `sources` has verified the crates, so no build script runs with the token.
       - run: |
@@ -142,7 +142,7 @@ jobs:
     permissions:
       id-token: write
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v8
         with:
           name: release
           path: files

@@ -1,0 +1,15 @@
+name: Dependencies
+
+on: workflow_call
+
+permissions:
+  contents: read
+
+jobs:
+  deny:
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/rust
+      - run: cargo install --locked cargo-deny@0.19.0
+      - run: cargo deny --locked check

@@ -6,6 +6,7 @@
 //!
 //! The other packages of this workspace use this module too. It is not a stable API.
 
+mod interfaces;
 mod retry;
 #[cfg(test)]
 mod tests;
@@ -22,6 +23,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
+pub use self::interfaces::interface_ips;
 use self::retry::retry;
 pub use self::types::{FileInfo, Lock, Visibility};
 #[cfg(unix)]

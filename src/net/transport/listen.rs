@@ -1,5 +1,6 @@
 //! Chooses where this node listens, and which of its addresses it announces.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, UdpSocket};
 use std::{io, mem};
 
@@ -9,6 +10,7 @@ use super::swarm::Behaviour;
 use crate::net::error::{invalid, root_cause};
 use crate::net::proto::Input;
 use crate::net::proto::links::address::{alternate_families, ip_and_port, is_local, remember, tcp};
+use crate::platform::interface_ips;
 use crate::writer::{Error, ErrorKind, Result};
 
 /// The port that an ordinary store tries first.
@@ -96,14 +98,50 @@ impl LocalAddresses {
 /// Listens on the configured addresses, or on all interfaces if there are none.
 pub fn start(swarm: &mut Swarm<Behaviour>, configured: &[Multiaddr], ports: Ports) -> Result<()> {
     for address in listen_addresses(configured, ports)? {
-        swarm
-            .listen_on(address.clone())
-            .map_err(|error| match error {
-                TransportError::Other(error) => cannot_listen(&address, error),
-                TransportError::MultiaddrNotSupported(_) => unsupported_address(&address),
-            })?;
+        match swarm.listen_on(address.clone()) {
+            Ok(_) => {}
+            Err(TransportError::MultiaddrNotSupported(_)) => {
+                return Err(unsupported_address(&address));
+            }
+            Err(TransportError::Other(error)) => {
+                let Some(listening) = listen_on_each_interface(swarm, &address) else {
+                    return Err(cannot_listen(&address, error));
+                };
+                tracing::warn!(
+                    error = root_cause(&error),
+                    "cannot watch the network interfaces, so {address} covers only {listening:?}: \
+                     allow AF_NETLINK to use addresses that appear later"
+                );
+            }
+        }
     }
     Ok(())
+}
+
+/// Replaces a wildcard address, for which libp2p must watch the interfaces, with the addresses that
+/// the machine has now. Returns those, or `None` if `address` has failed for another reason.
+fn listen_on_each_interface(
+    swarm: &mut Swarm<Behaviour>,
+    address: &Multiaddr,
+) -> Option<BTreeSet<IpAddr>> {
+    let (wildcard, port) = ip_and_port(address).filter(|(ip, _)| ip.is_unspecified())?;
+    let port = match port {
+        0 => TcpListener::bind((wildcard, 0))
+            .ok()?
+            .local_addr()
+            .ok()?
+            .port(),
+        port => port,
+    };
+
+    // A sandbox may also hide the list of interfaces.
+    let mut ips = BTreeSet::from([Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()]);
+    ips.extend(interface_ips());
+    ips.extend(default_route_ips());
+    ips.retain(|ip| ip.is_ipv4() == wildcard.is_ipv4() && swarm.listen_on(tcp(*ip, port)).is_ok());
+
+    // Many containers have no IPv6 address at all.
+    (wildcard.is_ipv6() || !ips.is_empty()).then_some(ips)
 }
 
 fn listen_addresses(configured: &[Multiaddr], ports: Ports) -> Result<Vec<Multiaddr>> {

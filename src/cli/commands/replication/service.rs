@@ -1,10 +1,13 @@
 //! `consilience service`: generates a systemd unit, a launchd property list or a Windows script
 //! that runs `serve` at login.
 
+use std::any::TypeId;
 use std::env;
 use std::ffi::OsString;
+use std::path::{PathBuf, absolute};
 
 use clap::FromArgMatches;
+use consilience_memory::support::system::expand_home;
 use itertools::Itertools;
 
 use super::serve::Serve;
@@ -39,7 +42,7 @@ pub fn service(
 ) -> Result<()> {
     let mut command = cli.command(program)?;
     command.push("serve".into());
-    command.extend(options.options);
+    command.extend(with_absolute_paths(options.options, &parser)?);
 
     // Validate the options now. Otherwise an error would appear only in the system log.
     let checked = parser.try_get_matches_from(&command[program.len() - 1..]);
@@ -76,6 +79,37 @@ pub fn service(
         }
     }
     Ok(())
+}
+
+/// Makes the paths among the options of `serve` absolute, because a service starts in another
+/// directory.
+fn with_absolute_paths(mut options: Vec<String>, parser: &clap::Command) -> Result<Vec<String>> {
+    let serve = parser.find_subcommand("serve");
+    let path_options: Vec<String> = [parser]
+        .into_iter()
+        .chain(serve)
+        .flat_map(clap::Command::get_arguments)
+        .filter(|option| option.get_value_parser().type_id() == TypeId::of::<PathBuf>())
+        .filter_map(|option| Some(format!("--{}", option.get_long()?)))
+        .collect();
+    let takes_path = |name: &str| path_options.iter().any(|option| option == name);
+
+    let mut expects_path = false;
+    for word in &mut options {
+        let path_start = match word.split_once('=') {
+            _ if expects_path && !word.starts_with('-') => 0,
+            Some((name, _)) if takes_path(name) => name.len() + 1,
+            _ => word.len(),
+        };
+        expects_path = takes_path(word);
+
+        // The parser reports a missing path.
+        let path = word.split_off(path_start);
+        if !path.is_empty() {
+            word.push_str(&absolute(expand_home(path.into()))?.to_string_lossy());
+        }
+    }
+    Ok(options)
 }
 
 fn unit(command: &[String]) -> String {

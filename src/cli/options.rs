@@ -168,8 +168,9 @@ pub struct Monitoring {
     /// address and a port. /memories searches and edits facts. /mcp serves assistants, which
     /// must send the token of --http-token, or else the one in the store's file http.token.
     /// /metrics is for Prometheus. /health returns 503 if this node cannot read or write its store,
-    /// if patterns are lost, or if a peer needs an upgrade. If another process has the store open,
-    /// this process only serves HTTP, and takes over when an assistant exits
+    /// if patterns are lost, if a peer needs an upgrade, or if it cannot join its configured peers.
+    /// If another process has the store open, this process only serves HTTP, and takes over when an
+    /// assistant exits
     #[arg(long, value_name = "ADDRESS", value_parser = http_address)]
     pub http: Option<SocketAddr>,
     /// Make /health also return 503 if a peer has been behind or unreachable for this many seconds
@@ -177,8 +178,9 @@ pub struct Monitoring {
     #[arg(long, value_name = "SECONDS", requires = "http")]
     alarm_after: Option<u64>,
     /// Require this token on all HTTP requests, as a bearer token or, except for /mcp, as
-    /// ?token=TOKEN. Mandatory for non-loopback addresses. Prefer the environment variable, because
-    /// other users can see the arguments of a process
+    /// ?token=TOKEN. Mandatory for non-loopback addresses, where /health still gives its status
+    /// code without it. Prefer the environment variable, because other users can see the arguments
+    /// of a process
     #[arg(
         long,
         value_name = "TOKEN",

@@ -161,14 +161,15 @@ fn a_store_that_another_process_has_open_can_be_monitored() {
 }
 
 #[test]
-fn with_a_token_every_request_needs_it() {
+fn with_a_token_every_request_but_a_probe_needs_it() {
     let folder = tempfile::tempdir().unwrap();
     let args = ["--http", "0.0.0.0:0", "--http-token", TOKEN];
     let served = Served::start(&folder.path().join("store"), &args);
     let pages = [
         "/",
         "/metrics",
-        "/health",
+        "/health?token=a",
+        "/health/",
         "/cluster.json",
         "/nothing",
         "/?token=",
@@ -180,6 +181,13 @@ fn with_a_token_every_request_needs_it() {
     {
         assert_eq!(get(&served, path).0, 401, "{path}");
     }
+    assert_eq!(get(&served, "/health"), (200, String::new()));
+    assert_eq!(post(&served, "/health", "", &Value::Null).0, 401);
+    assert!(
+        get(&served, &format!("/health?token={TOKEN}"))
+            .1
+            .contains("reasons")
+    );
     let bearer = |token: &str| {
         request(
             &served,

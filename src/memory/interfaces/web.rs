@@ -40,7 +40,7 @@ use tokio::runtime::{self, Runtime};
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-use self::access::{Access, MCP_PATH, check};
+use self::access::{Access, HEALTH_PATH, MCP_PATH, check};
 pub use self::access::{damaged_token_file, random_token};
 use self::api::Memories;
 use self::connections::accept;
@@ -69,6 +69,7 @@ pub struct Options {
     /// The address to listen on.
     pub address: SocketAddr,
     /// The token that all requests must present. Required unless `address` is a loopback address.
+    /// Where it is required, `/health` still gives its status code without it.
     pub token: Option<String>,
     /// The health check fails if a peer has been behind or unreachable for this long.
     pub alarm_after: Option<Duration>,
@@ -138,7 +139,7 @@ impl Server {
         let routes = Router::new()
             .route("/", get(async || Html(cluster_page())))
             .route("/cluster.json", get(cluster))
-            .route("/health", get(health))
+            .route(HEALTH_PATH, get(health))
             .route("/metrics", get(metrics))
             .route("/memories", get(async || Html(memories_page())))
             .route("/memories.json", get(find))

@@ -29,6 +29,9 @@ const PAGE_POLICY: &str = "default-src 'none'; script-src 'unsafe-inline'; style
 /// The path of the MCP endpoint, which has a stricter policy than the other paths.
 pub const MCP_PATH: &str = "/mcp";
 
+/// The path of the health check.
+pub const HEALTH_PATH: &str = "/health";
+
 /// Minimum token length. Shorter tokens could be guessed.
 const MIN_TOKEN_LEN: usize = 16;
 
@@ -36,6 +39,9 @@ const MIN_TOKEN_LEN: usize = 16;
 pub struct Access {
     /// The loopback address at which reads need no token. `None` if the user supplied a token.
     local: Option<IpAddr>,
+    /// Whether the status code of the health check needs no token, which the probes of
+    /// orchestrators cannot send. On loopback, a user supplies a token only to protect all reads.
+    answers_probes: bool,
     /// The token that all other requests must present.
     token: String,
     /// The file from which the token was read.
@@ -50,6 +56,7 @@ impl Access {
             Some(token) if is_valid_token(&token) => {
                 return Ok(Self {
                     local: None,
+                    answers_probes: !address.ip().is_loopback(),
                     token,
                     token_file: None,
                 });
@@ -58,6 +65,7 @@ impl Access {
                 let (token, token_file) = load_or_create_token(folder)?;
                 return Ok(Self {
                     local: Some(address.ip()),
+                    answers_probes: false,
                     token,
                     token_file,
                 });
@@ -83,6 +91,14 @@ impl Access {
         self.token_file.as_deref()
     }
 
+    /// Whether a request gets the status code of the health check, and nothing else.
+    fn is_probe(&self, request: &Request) -> bool {
+        self.answers_probes
+            && is_read(request)
+            && request.uri().path() == HEALTH_PATH
+            && given_token(request).is_none()
+    }
+
     /// Returns the error response for a request that is not allowed, or `None` if it is allowed.
     fn refuse(&self, request: &Request) -> Option<Response> {
         if request.uri().path() == MCP_PATH {
@@ -95,7 +111,7 @@ impl Access {
                 .get(name)
                 .and_then(|value| value.to_str().ok())
         };
-        let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
+        let is_read = is_read(request);
         if let Some(ip) = self.local.filter(|_| is_read) {
             // Check the Host header to prevent DNS rebinding.
             let host = header(header::HOST).and_then(|host| host.parse::<Authority>().ok());
@@ -119,10 +135,7 @@ impl Access {
             return Some(refusal.into_response());
         }
 
-        let bearer = bearer_token(request.headers());
-        let mut query = request.uri().query().unwrap_or_default().split('&');
-        let given = bearer.or_else(|| query.find_map(|part| part.strip_prefix("token=")));
-        self.require_token(given, "missing or invalid token\n")
+        self.require_token(given_token(request), "missing or invalid token\n")
     }
 
     /// Applies the policy of the MCP endpoint: no foreign origin, and the token in the
@@ -145,6 +158,16 @@ impl Access {
         let scheme = [(header::WWW_AUTHENTICATE, "Bearer")];
         (!is_authorized).then(|| (StatusCode::UNAUTHORIZED, scheme, message).into_response())
     }
+}
+
+fn is_read(request: &Request) -> bool {
+    matches!(*request.method(), Method::GET | Method::HEAD)
+}
+
+/// Returns the token in the `Authorization` header, or else in the query.
+fn given_token(request: &Request) -> Option<&str> {
+    let mut query = request.uri().query().unwrap_or_default().split('&');
+    bearer_token(request.headers()).or_else(|| query.find_map(|part| part.strip_prefix("token=")))
 }
 
 fn bearer_token(headers: &HeaderMap) -> Option<&str> {
@@ -176,6 +199,7 @@ fn has_foreign_origin(headers: &HeaderMap) -> bool {
 /// Middleware that enforces the access policy and adds security headers to every response.
 pub async fn check(State(access): State<Arc<Access>>, request: Request, next: Next) -> Response {
     let response = match access.refuse(&request) {
+        Some(_) if access.is_probe(&request) => next.run(request).await.status().into_response(),
         Some(refusal) => refusal,
         None => next.run(request).await,
     };

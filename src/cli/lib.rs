@@ -27,6 +27,7 @@ use std::ffi::OsString;
 use std::io::Write;
 
 use clap::FromArgMatches;
+use consilience_memory::support::files::create_files_for;
 #[doc(hidden)] // for the Python package
 pub use consilience_memory::support::files::replace_with;
 #[doc(inline)]
@@ -81,6 +82,11 @@ pub fn main(program: &[OsString], arguments: impl IntoIterator<Item = OsString>)
     }
 
     log_to_stderr();
+    if let Some(store) = &cli.store
+        && !matches!(verb, Verb::Demo { .. })
+    {
+        create_files_for(store);
+    }
     // Short-lived commands exit too soon to need this, and the extra thread would slow them down.
     if !verb.is_short_lived() {
         platform::hand_over_when_suspended();
@@ -109,10 +115,15 @@ pub fn main(program: &[OsString], arguments: impl IntoIterator<Item = OsString>)
     }
 }
 
-/// Logs to stderr. Shows warnings and errors unless `CONSILIENCE_LOG` sets another filter.
+/// Logs to stderr. Shows warnings and errors, except where `CONSILIENCE_LOG` sets another level.
 pub fn log_to_stderr() {
-    let filter = EnvFilter::try_from_env("CONSILIENCE_LOG");
-    let filter = filter.unwrap_or_else(|_| "warn".into());
+    // A filter hides every target that it does not name, and takes any unknown word for a target.
+    let directives = std::env::var("CONSILIENCE_LOG").unwrap_or_default();
+    let filter =
+        EnvFilter::try_new(format!("warn,{}", directives.trim())).unwrap_or_else(|error| {
+            say!("warning: ignoring CONSILIENCE_LOG={directives}: {error}");
+            "warn".into()
+        });
 
     let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)

@@ -2,6 +2,7 @@
 
 pub mod assistants;
 pub mod child;
+pub mod owner;
 
 pub use system::{
     claude_desktop_directory, data_directory, file_number, native_path, program_name,

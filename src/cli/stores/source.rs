@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use consilience::{Error, ErrorKind, ErrorReason, Space, SpaceStatus, Store, Versions};
 use consilience_memory::Kind;
-use consilience_memory::support::files::display_name;
+use consilience_memory::support::files::{create_files_for, display_name};
 use consilience_memory::support::store::{DEFAULT_SPACE, NODE_KEY_FILE, shared_spaces};
 use itertools::Itertools;
 
@@ -80,6 +80,7 @@ pub fn is_dump(path: &Path) -> bool {
 /// Opens a store or a dump to read it.
 pub fn read(path: &Path) -> Result<Store> {
     if !is_dump(path) {
+        create_files_for(path);
         return Ok(Store::options().shared().create(false).open(path)?);
     }
     let store = Store::from_dump(&mut *input::open(path)?);

@@ -19,7 +19,7 @@ use super::{json, until};
 
 mod assistants;
 mod git_server;
-mod hosts;
+pub mod hosts;
 mod router;
 mod soak;
 mod team;

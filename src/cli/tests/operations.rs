@@ -9,6 +9,11 @@
 //! except that placeholders in capitals and the HTTP port are substituted and `systemctl` is
 //! emulated.
 
+#[cfg(target_os = "linux")]
+mod sudo;
+#[cfg(target_os = "linux")]
+mod units;
+
 use std::collections::VecDeque;
 use std::fs::{self, File};
 use std::iter::once;

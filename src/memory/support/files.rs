@@ -6,13 +6,17 @@ use std::path::{Path, PathBuf};
 
 use consilience::platform::{self, Visibility};
 
+pub use crate::platform::owner::{create_files_for, creating_in};
+
 /// Only this many bytes of another program's files are read.
 const MAX_FILE_BYTES: u64 = 1024 * 1024;
 
 /// Atomically replaces a small file, creating its directory if needed. A new file is readable only
 /// by its owner.
 pub(crate) fn replace(path: &Path, content: &str) -> io::Result<()> {
-    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    if let Some(directory) = path.parent() {
+        creating_in(directory, || fs::create_dir_all(directory))?;
+    }
     replace_with(path, Visibility::Private, |file, _| {
         file.write_all(content.as_bytes())
     })
@@ -47,7 +51,8 @@ pub fn replace_with<E: From<io::Error>>(
     } else {
         visibility
     };
-    let mut temporary = platform::replacement_file(directory, visibility)?;
+    let create = || platform::replacement_file(directory, visibility);
+    let mut temporary = creating_in(directory, create)?;
     if let Some(existing) = existing {
         temporary
             .as_file()

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use consilience_memory::semantic::{InstallProgress, InstalledModel, ModelDirectory, ModelSource};
+use consilience_memory::support::files::creating_in;
 use consilience_memory::support::text::bytes;
 use indicatif::ProgressFinish;
 use serde_json::{Value, json};
@@ -87,15 +88,17 @@ pub fn propose(cli: &Cli) -> Result<()> {
 fn install(argument: Option<&Path>, directory: &ModelDirectory) -> Result<InstalledModel> {
     let source = argument.map(ModelSource::parse).unwrap_or_default();
     let mut bar = None;
-    let model = directory.install(&source, |step| match step {
-        InstallProgress::Started { file, size, .. } => {
-            bar = Some(progress(file, size).with_finish(ProgressFinish::AndClear));
-        }
-        InstallProgress::Copied(count) => bar.iter().for_each(|bar| bar.set_position(count)),
-        InstallProgress::Finished => bar = None,
-        _ => {}
-    });
-    Ok(model?)
+    let install = || {
+        directory.install(&source, |step| match step {
+            InstallProgress::Started { file, size, .. } => {
+                bar = Some(progress(file, size).with_finish(ProgressFinish::AndClear));
+            }
+            InstallProgress::Copied(count) => bar.iter().for_each(|bar| bar.set_position(count)),
+            InstallProgress::Finished => bar = None,
+            _ => {}
+        })
+    };
+    Ok(creating_in(directory.path(), install)?)
 }
 
 fn show(directory: &ModelDirectory, cli: &Cli) -> Result<()> {

@@ -149,6 +149,14 @@ impl Host {
         command
     }
 
+    /// Like [`Host::command`], for a process that may not use netlink, which `ip` needs.
+    #[cfg(target_os = "linux")]
+    pub fn command_without_netlink(&self) -> Command {
+        let mut command = Command::new("nsenter");
+        command.arg(format!("--net=/run/netns/{}", self.namespace.0));
+        command
+    }
+
     /// The bridge-side end of one of this host's links.
     fn port(&self, interface: &str) -> String {
         format!("{interface}-{}", self.number)

@@ -10,6 +10,7 @@ use std::process::{Command, Stdio};
 use std::{env, thread};
 
 use consilience::platform::{Visibility, temporary_file};
+use consilience_memory::support::files::creating_in;
 use tempfile::TempPath;
 
 use crate::platform::{browser_file_directory, default_browser, detach};
@@ -61,7 +62,8 @@ fn write_redirect(url: &str) -> io::Result<TempPath> {
     let mut builder = tempfile::Builder::new();
     builder.prefix("consilience-").suffix(".html");
     let directory = absolute(browser_file_directory())?;
-    let mut file = temporary_file(&builder, &directory, Visibility::Private)?;
+    let create = || temporary_file(&builder, &directory, Visibility::Private);
+    let mut file = creating_in(&directory, create)?;
     writeln!(
         file,
         "<!doctype html>\n<meta charset=\"utf-8\">\n\

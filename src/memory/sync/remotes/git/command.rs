@@ -17,6 +17,7 @@ use itertools::Itertools;
 use super::failure::{Cause, Failure};
 use crate::error::{Context, Error, ErrorKind, Result, require};
 use crate::platform::child::{kill_with_descendants, without_terminal};
+use crate::platform::owner::run_as_owner_of;
 use crate::sync::remotes::location::{SCHEMES, redact};
 
 /// The name of the bare repository in a link's directory.
@@ -142,10 +143,12 @@ impl Git<'_> {
         for variable in REPOSITORY_VARIABLES {
             command.env_remove(variable);
         }
-        match mode {
-            Mode::InClone(clone) => command.arg("-C").arg(clone),
-            _ => command.env("GIT_DIR", self.repository()),
-        };
+        if let Mode::InClone(clone) = mode {
+            command.arg("-C").arg(clone);
+        } else {
+            command.env("GIT_DIR", self.repository());
+            run_as_owner_of(self.directory, &mut command);
+        }
 
         // A value may hold a token, and other users can see arguments.
         for (index, (key, value)) in self.overrides.iter().enumerate() {

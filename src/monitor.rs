@@ -5,29 +5,29 @@
 //! stuck store cannot block a health check.
 
 mod metrics;
+mod reader;
 mod reading;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::Mutex;
 use std::time::{Duration, Instant, SystemTime};
 
 use serde_json::{Value, json};
 
+use self::reader::{RECENT_CHANGES, Reader};
 use self::reading::{FeedReading, Reading, is_only_alive};
-use crate::process::{Call, NetworkCall};
 use crate::writer::{Result, lock};
 use crate::{
-    Beliefs, Change, Cursor, Error, ErrorKind, ErrorReason, Overlaps, PeerState, PeerStatus, Space,
-    SpaceName, SpacePlacement, SpaceStatus, Status, Store,
+    ConfiguredPeer, ConfiguredState, Error, PeerState, PeerStatus, SpaceStatus, Status, Store,
 };
 
 /// The store is considered unresponsive after this long without a successful reading.
 const READ_AGE_MAX: Duration = Duration::from_secs(15);
+/// How long a node may take to reach the first of its configured peers. The first node of a cluster
+/// must be healthy for a while, because an orchestrator may wait for that to start the second.
+const JOIN_TIME_MAX: Duration = Duration::from_secs(30);
 /// The number of samples in each rate history: two minutes at one reading per second.
 const HISTORY_LENGTH: usize = 120;
-/// The number of recent changes shown in the web UI. Also limits how many changes a poll reads from
-/// each space.
-const RECENT_CHANGES: usize = 12;
 
 /// Renders a status page, a health check and Prometheus metrics for your own HTTP server.
 ///
@@ -64,17 +64,14 @@ impl Monitor {
     ///
     /// `node` is this node's display name. A peer that stays behind or unreachable for longer than
     /// `alarm_after` fails the health check. `None` disables this alarm, which suits machines that
-    /// sleep.
+    /// sleep. The same goes for a configured peer that was never reached, but a node that has
+    /// reached no peer at all fails the check after 30 seconds at the latest.
     pub fn new(
         store: &Store,
         node: impl Into<String>,
         alarm_after: Option<Duration>,
     ) -> Result<Self> {
-        let mut reader = Reader {
-            store: store.clone(),
-            cursors: None,
-            overlaps: BTreeMap::new(),
-        };
+        let mut reader = Reader::new(store.clone());
         let state = State::new(node.into(), reader.read()?, alarm_after);
         Ok(Self {
             reader: Mutex::new(reader),
@@ -114,135 +111,9 @@ impl Monitor {
     pub fn metrics(&self, is_openmetrics: bool) -> Result<String, String> {
         let state = lock(&self.state);
         state.reading_problem().map_or(Ok(()), Err)?;
-        Ok(metrics::text(&state.last, is_openmetrics))
+        let is_healthy = state.problems().is_empty();
+        Ok(metrics::text(&state.last, is_healthy, is_openmetrics))
     }
-}
-
-/// Polls a store, tracking its position in each space's change stream.
-struct Reader {
-    store: Store,
-    /// The change cursor of each space. `None` before the first reading.
-    cursors: Option<BTreeMap<SpaceName, Cursor>>,
-    /// The overlaps of each space with a cached feed, and the beliefs that they were counted in.
-    overlaps: BTreeMap<SpaceName, (Weak<Beliefs>, Overlaps)>,
-}
-
-impl Reader {
-    fn read(&mut self) -> Result<Reading> {
-        let status = self.store.status()?;
-        let (mut peers, is_connected) = match self.store.cluster().peers() {
-            Err(error) if error.kind() == ErrorKind::NotConnected => (Vec::new(), false),
-            peers => (peers?, true),
-        };
-        peers.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
-        let placements = self.read_placements()?;
-        let settings_problem = match self.store.network(&NetworkCall::settings_problem()) {
-            Err(error) if error.is_unsupported() => None,
-            problem => problem?,
-        };
-
-        let mut changes = Vec::new();
-        let mut cursors = BTreeMap::new();
-        let mut feeds = Vec::new();
-        // Skip local-only and internal spaces (names that start with a dot), such as feed state.
-        for SpaceStatus { name, .. } in status.spaces.iter().filter(|space| !space.name.is_local())
-        {
-            let cursor = match self.read_space(name, &mut changes, &mut feeds) {
-                // The space was dropped after the status was read.
-                Err(error) if error.reason() == Some(ErrorReason::SpaceDropped) => continue,
-                cursor => cursor?,
-            };
-            cursors.insert(name.clone(), cursor);
-        }
-
-        self.cursors = Some(cursors);
-        Ok(Reading {
-            is_connected,
-            settings_problem,
-            status,
-            peers,
-            placements,
-            feeds,
-            changes,
-        })
-    }
-
-    /// Returns `None` for a space without a cached feed, whose beliefs may not be in memory.
-    fn read_feed(&mut self, name: &SpaceName, space: &Space) -> Result<Option<FeedReading>> {
-        let Some(counters) = self.store.feed_counters(name) else {
-            return Ok(None);
-        };
-
-        // Counting visits every episode, so do it only after a change.
-        let beliefs = space.current_beliefs()?;
-        let current = Arc::downgrade(&beliefs);
-        let (counted_in, overlaps) = self.overlaps.entry(name.clone()).or_default();
-        if !counted_in.ptr_eq(&current) {
-            *overlaps = space.inspect().overlaps()?;
-            *counted_in = current;
-        }
-
-        Ok(Some(FeedReading {
-            space: name.clone(),
-            counters,
-            beliefs: beliefs.len(),
-            awaits_tombstones: space.call(Call::awaits_tombstones)?,
-            overlaps: *overlaps,
-        }))
-    }
-
-    fn read_placements(&self) -> Result<BTreeMap<SpaceName, SpacePlacement>> {
-        let placements = match self.store.cluster().placement() {
-            Err(error) if error.kind() == ErrorKind::NotConnected || error.is_unsupported() => {
-                Vec::new()
-            }
-            placements => placements?,
-        };
-        let entry = |placement: SpacePlacement| (placement.space.clone(), placement);
-        Ok(placements.into_iter().map(entry).collect())
-    }
-
-    /// Appends a space's changes since the previous reading and its feed metrics, and returns its
-    /// cursor.
-    fn read_space(
-        &mut self,
-        name: &SpaceName,
-        changes: &mut Vec<Value>,
-        feeds: &mut Vec<FeedReading>,
-    ) -> Result<Cursor> {
-        let space = self.store.existing_space(name)?;
-        feeds.extend(self.read_feed(name, &space)?);
-        match &self.cursors {
-            None => space.cursor(),
-            // A new space has no cursor, so all its patterns count as changes.
-            Some(previous) => read_changes(&space, previous.get(name).copied(), changes),
-        }
-    }
-}
-
-/// Appends a space's changes after `cursor` to `changes`, and returns the next cursor.
-fn read_changes(space: &Space, cursor: Option<Cursor>, changes: &mut Vec<Value>) -> Result<Cursor> {
-    let now = SystemTime::now()
-        .duration_since(SystemTime::UNIX_EPOCH)
-        .unwrap_or_default();
-    let mut watch = space.watch(cursor);
-    for _ in 0..RECENT_CHANGES {
-        let (id, label, episodes) = match watch.next_within(Duration::ZERO)? {
-            Some(Change::Updated(new)) => (new.id, new.label, Some(new.episodes.len())),
-            Some(Change::Removed(id)) => (id, None, None),
-            Some(Change::Reset) if cursor.is_none() => continue,
-            Some(Change::Reset) => break,
-            None => return watch.cursor().map_or_else(|| space.cursor(), Ok),
-        };
-        changes.push(json!({
-            "time": now.as_secs(),
-            "space": space.name(),
-            "pattern": label.as_ref().map_or(id.as_str(), |label| label.as_str()),
-            "episodes": episodes,
-        }));
-    }
-    // Skip the remaining changes: there are too many, or the cursor has expired.
-    space.cursor()
 }
 
 /// A counter's latest value and its recent per-second rates.
@@ -270,11 +141,13 @@ struct State {
     was_connected: bool,
     /// When each lagging peer fell out of sync, keyed by peer id.
     lagging_since: BTreeMap<String, SystemTime>,
+    /// Since when readings have listed each configured peer as never reached, keyed by address.
+    unreached_since: BTreeMap<String, Instant>,
 }
 
 impl State {
     fn new(node: String, first: Reading, alarm_after: Option<Duration>) -> Self {
-        Self {
+        let mut state = Self {
             node,
             last: first,
             read_at: Instant::now(),
@@ -284,7 +157,10 @@ impl State {
             alarm_after,
             was_connected: false,
             lagging_since: BTreeMap::new(),
-        }
+            unreached_since: BTreeMap::new(),
+        };
+        state.track_unreached_peers();
+        state
     }
 
     fn update(&mut self, reading: Result<Reading>) {
@@ -331,6 +207,19 @@ impl State {
         self.last = reading;
         self.read_at = Instant::now();
         self.failure = None;
+        self.track_unreached_peers();
+    }
+
+    fn track_unreached_peers(&mut self) {
+        let mut previous = std::mem::take(&mut self.unreached_since);
+        for peer in &self.last.configured_peers {
+            if peer.state == ConfiguredState::NeverReached {
+                let since = previous.remove(&peer.address).unwrap_or(self.read_at);
+                self.unreached_since
+                    .entry(peer.address.clone())
+                    .or_insert(since);
+            }
+        }
     }
 
     fn track_lagging_peers(&mut self, peers: &[PeerStatus]) {
@@ -414,12 +303,41 @@ impl State {
             .peers
             .iter()
             .filter_map(|peer| self.peer_problem(peer));
-        self.node_problems().chain(peers).collect()
+        let configured = self.last.configured_peers.iter();
+        let configured = configured.filter_map(|peer| self.configured_peer_problem(peer));
+        self.node_problems()
+            .chain(configured)
+            .chain(peers)
+            .collect()
+    }
+
+    /// Returns a message if a configured peer has never answered, and has had the time to. One that
+    /// has answered is among the peers, and is reported there.
+    fn configured_peer_problem(&self, peer: &ConfiguredPeer) -> Option<String> {
+        let ConfiguredPeer {
+            address, failure, ..
+        } = peer;
+        let waited = self.unreached_since.get(address)?.elapsed();
+        let is_overdue = self.alarm_after.is_some_and(|limit| waited >= limit);
+        // A peer may be asleep, but a node that has never met any is not part of its cluster.
+        let has_joined = self
+            .last
+            .peers
+            .iter()
+            .any(|peer| peer.last_contact.is_some());
+        if !is_overdue && (has_joined || waited < JOIN_TIME_MAX) {
+            return None;
+        }
+
+        let why = failure.as_deref().unwrap_or("it has not answered yet");
+        Some(format!(
+            "The configured peer {address} was never reached: {why}."
+        ))
     }
 
     /// Returns a message if a peer needs attention. A peer that is behind or unreachable may just
-    /// be asleep, so it is only reported after `alarm_after`. A peer that was never reached is
-    /// ignored, as it may no longer exist.
+    /// be asleep, so it is only reported after `alarm_after`. A peer that this node has only heard
+    /// of is ignored, as it may no longer exist.
     fn peer_problem(&self, peer: &PeerStatus) -> Option<String> {
         let lag = self
             .lagging_since
@@ -449,10 +367,22 @@ impl State {
         let peer = |peer: &PeerStatus| {
             let mut row = peer.row();
             row["problem"] = json!(self.peer_problem(peer));
+            row["unconfirmed_events"] = json!(peer.unconfirmed_events);
             row["sent_per_second"] = json!(per_second("sent", &peer.id));
             row["received_per_second"] = json!(per_second("received", &peer.id));
             row
         };
+        let configured = self.last.configured_peers.iter().map(|peer| {
+            let age = |time: SystemTime| time.elapsed().unwrap_or_default().as_secs();
+            json!({
+                "address": peer.address,
+                "state": peer.state.to_string(),
+                "peer_id": peer.peer,
+                "last_contact_seconds": peer.last_answer.map(age),
+                "failure": peer.failure,
+                "problem": self.configured_peer_problem(peer),
+            })
+        });
         let space = |space: &SpaceStatus| {
             let placement = self.last.placements.get(&space.name);
             json!({
@@ -472,6 +402,7 @@ impl State {
             "problem": self.node_problems().next(),
             "log_bytes": status.log_bytes,
             "peers": peers.iter().map(peer).collect::<Vec<_>>(),
+            "configured_peers": configured.collect::<Vec<_>>(),
             "spaces": status.spaces.iter().map(space).collect::<Vec<_>>(),
             "events_per_second": per_second("events", ""),
             "changes": self.changes,
@@ -506,6 +437,10 @@ mod tests {
             peers: vec![from_json(peer)],
             placements: BTreeMap::new(),
             feeds: Vec::new(),
+            configured_peers: Vec::new(),
+            free_bytes: None,
+            commit_latencies: None,
+            unfinished_erasures: None,
             changes: Vec::new(),
         }
     }
@@ -524,11 +459,70 @@ mod tests {
 
         state.update(Ok(distant()));
         assert!(state.problems().is_empty());
-        assert!(metrics::text(&state.last, false).contains(r#"state="alive"} 1"#));
+        assert!(metrics::text(&state.last, true, false).contains(r#"state="alive"} 1"#));
 
         // The peer becomes a neighbor, and is briefly behind.
         state.update(Ok(reading(&json!({ "Behind": { "events": 3 } }))));
         assert!(state.problems().is_empty());
+    }
+
+    #[test]
+    fn unreached_configured_peer_needs_no_alarm_if_the_node_has_met_no_peer() {
+        let (now, later) = (Duration::ZERO, JOIN_TIME_MAX);
+        for (entry, has_joined, alarm_after, waited, expected) in [
+            ("NeverReached", false, None, now, 0),
+            ("NeverReached", false, None, later, 1),
+            ("NeverReached", false, Some(HOUR), later, 1),
+            ("NeverReached", false, Some(now), now, 1),
+            ("NeverReached", true, None, later, 0),
+            ("NeverReached", true, Some(HOUR), later, 0),
+            ("NeverReached", true, Some(later), later, 1),
+            ("Unreachable", true, None, later, 0),
+            ("Itself", false, Some(now), later, 0),
+        ] {
+            let read = || {
+                let mut reading = reading(&json!("Connecting"));
+                reading.peers[0].last_contact = has_joined.then(SystemTime::now);
+                let peer = json!({ "address": "b:1", "state": entry, "failure": "refused" });
+                reading.configured_peers.push(from_json(peer));
+                reading
+            };
+            let mut state = State::new(String::new(), read(), alarm_after);
+            for since in state.unreached_since.values_mut() {
+                *since -= waited;
+            }
+            state.update(Ok(read()));
+
+            let problem = "The configured peer b:1 was never reached: refused.";
+            assert_eq!(
+                state.problems(),
+                [problem].repeat(expected),
+                "{entry} {has_joined} {alarm_after:?} {waited:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn the_manual_lists_every_metric() {
+        let mut reading = reading(&json!("InSync"));
+        reading.feeds.push(FeedReading {
+            space: crate::SpaceName::new("space").unwrap(),
+            counters: crate::FeedCounters::default(),
+            beliefs: 0,
+            awaits_tombstones: false,
+            overlaps: crate::Overlaps::default(),
+        });
+        let names = |text: &str, prefix| {
+            let name =
+                |line: &str| Some(line.strip_prefix(prefix)?.split([' ', '`']).next()?.into());
+            let mut names: Vec<String> = text.lines().filter_map(name).collect();
+            names.sort();
+            names
+        };
+
+        let served = names(&metrics::text(&reading, true, false), "# TYPE consilience_");
+        let manual = include_str!("../docs/operations/monitoring.md");
+        assert_eq!(names(manual, "| `consilience_"), served);
     }
 
     #[test]

@@ -42,6 +42,7 @@ pub use self::restrictions::{SpaceVersions, unless_dropped};
 pub use self::shared::{Commit, Identity};
 pub use self::system::{milliseconds, random, time};
 pub use self::thread::index_source::IndexSource;
+pub use self::thread::latencies::Latencies;
 pub use self::writes::{Own, Reported, Writes};
 pub use crate::replica::erasure::Erasure;
 pub use crate::storage::{SpaceReplica, lock};

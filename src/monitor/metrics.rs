@@ -1,10 +1,13 @@
 //! Renders metrics in the `OpenMetrics` and Prometheus text exposition formats.
 
+use std::fmt::Display;
+
 use super::reading::{FeedReading, Reading, is_only_alive};
-use crate::{PeerStatus, SpacePlacement, SpaceStatus};
+use crate::writer::Latencies;
+use crate::{ConfiguredPeer, PeerStatus, SpacePlacement, SpaceStatus};
 
 /// Renders all metrics, in `OpenMetrics` format if `is_openmetrics` is set.
-pub(super) fn text(reading: &Reading, is_openmetrics: bool) -> String {
+pub(super) fn text(reading: &Reading, is_healthy: bool, is_openmetrics: bool) -> String {
     let Reading {
         status,
         peers,
@@ -13,11 +16,14 @@ pub(super) fn text(reading: &Reading, is_openmetrics: bool) -> String {
     } = reading;
     let mut lines = Vec::new();
     // Appends one metric family. Names ending in `_total` are counters, and `OpenMetrics` omits
-    // that suffix from the family name. Each row holds a sample's labels and value.
+    // that suffix from the family name. Durations are histograms. Each row holds what follows the
+    // name in a sample.
     let mut add = |name: &str, help: &str, rows: Vec<String>| {
         let counter = name.strip_suffix("_total");
         let kind = if counter.is_some() {
             "counter"
+        } else if name.ends_with("_duration_seconds") {
+            "histogram"
         } else {
             "gauge"
         };
@@ -53,22 +59,90 @@ pub(super) fn text(reading: &Reading, is_openmetrics: bool) -> String {
         "Unreachable nodes that are known to replicate the space",
         placement_rows(reading, |placement| placement.unreachable),
     );
-    let log_bytes = vec![format!(" {}", status.log_bytes)];
-    add(
-        "log_bytes",
-        "Size of the log, which contains all patterns",
-        log_bytes,
-    );
     add(
         "events_total",
         "Changes applied, local and remote",
         spaces(|space| space.events),
     );
+    add_node(reading, is_healthy, &mut add);
     add_peers(peers, &mut add);
     if !feeds.is_empty() {
         add_feeds(feeds, add);
     }
     lines.concat() + if is_openmetrics { "# EOF\n" } else { "" }
+}
+
+/// Passes the name, help text and rows of each metric family of the whole node to `add`.
+fn add_node(reading: &Reading, is_healthy: bool, mut add: impl FnMut(&str, &str, Vec<String>)) {
+    let status = &reading.status;
+    let is_writable = !status.is_read_only && status.write_failure.is_none();
+    let configured = |peer: &ConfiguredPeer| {
+        format!(
+            "{{address={},state=\"{}\"}} 1",
+            quote(&peer.address),
+            peer.state
+        )
+    };
+
+    add(
+        "healthy",
+        "1 if the health check passes",
+        unlabeled(Some(u8::from(is_healthy))),
+    );
+    add(
+        "writable",
+        "0 if the last write failed or the store is read-only",
+        unlabeled(Some(u8::from(is_writable))),
+    );
+    add(
+        "log_bytes",
+        "Size of the log, which contains all patterns",
+        unlabeled(Some(status.log_bytes)),
+    );
+    add(
+        "disk_free_bytes",
+        "Space that is available on the disk of the store",
+        unlabeled(reading.free_bytes),
+    );
+    add(
+        "unfinished_erasures",
+        "Erasure requests that this node has not carried out",
+        unlabeled(reading.unfinished_erasures),
+    );
+    add(
+        "commit_duration_seconds",
+        "Time to make a group of writes durable",
+        reading
+            .commit_latencies
+            .iter()
+            .flat_map(histogram_rows)
+            .collect(),
+    );
+    add(
+        "configured_peer_state",
+        "Always 1; the state label tells whether the configured address has answered",
+        reading.configured_peers.iter().map(configured).collect(),
+    );
+}
+
+/// Returns the row of a metric without labels, if its value is known.
+fn unlabeled(value: Option<impl Display>) -> Vec<String> {
+    Vec::from_iter(value.map(|value| format!(" {value}")))
+}
+
+fn histogram_rows(latencies: &Latencies) -> Vec<String> {
+    let mut rows = Vec::new();
+    for (bound, count) in &latencies.buckets {
+        // `OpenMetrics` wants `1.0` rather than `1`.
+        rows.push(format!(
+            "_bucket{{le=\"{:?}\"}} {count}",
+            bound.as_secs_f64()
+        ));
+    }
+    rows.push(format!("_bucket{{le=\"+Inf\"}} {}", latencies.count));
+    rows.push(format!("_sum {}", latencies.sum.as_secs_f64()));
+    rows.push(format!("_count {}", latencies.count));
+    rows
 }
 
 /// Passes the name, help text and rows of each metric family of peers to `add`.
@@ -98,6 +172,11 @@ fn add_peers(peers: &[PeerStatus], mut add: impl FnMut(&str, &str, Vec<String>))
         "peer_behind_events",
         "Events missing on either this node or the peer",
         each_peer(PeerStatus::events_behind),
+    );
+    add(
+        "peer_unconfirmed_events",
+        "Events of this node that the peer has not confirmed",
+        each_peer(|peer| Some(peer.unconfirmed_events)),
     );
     let contact = each_peer(PeerStatus::seconds_since_contact);
     add(

@@ -4,7 +4,11 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::{FeedCounters, Overlaps, PeerState, PeerStatus, SpaceName, SpacePlacement, Status};
+use crate::writer::Latencies;
+use crate::{
+    ConfiguredPeer, FeedCounters, Overlaps, PeerState, PeerStatus, SpaceName, SpacePlacement,
+    Status,
+};
 
 /// The result of polling the store once.
 pub struct Reading {
@@ -13,9 +17,17 @@ pub struct Reading {
     pub settings_problem: Option<String>,
     pub status: Status,
     pub peers: Vec<PeerStatus>,
+    /// Like `placements`, this may be empty because it is unknown.
+    pub configured_peers: Vec<ConfiguredPeer>,
     /// Empty if the store is not connected, or is open in a process of an older version.
     pub placements: BTreeMap<SpaceName, SpacePlacement>,
     pub feeds: Vec<FeedReading>,
+    /// `None` for a store in memory, or if the file system does not tell.
+    pub free_bytes: Option<u64>,
+    /// `None` if the store is open in a process of an older version.
+    pub commit_latencies: Option<Latencies>,
+    /// `None` if the requests cannot be read.
+    pub unfinished_erasures: Option<usize>,
     /// Changes since the previous reading, oldest first.
     pub changes: Vec<Value>,
 }

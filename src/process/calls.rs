@@ -29,7 +29,8 @@ use crate::replica::erasure::{self, Erasure, Progress, Review};
 use crate::replica::{BatchOutcome, Client, Next, Position, Response, State, VersionRow};
 use crate::search::{SearchHit, Selection};
 use crate::writer::{
-    Changes, Cursor, Damage, DumpEnd, Page, PastChange, Reported, Result, SpaceReplica, Writes,
+    Changes, Cursor, Damage, DumpEnd, Latencies, Page, PastChange, Reported, Result, SpaceReplica,
+    Writes,
 };
 
 /// See [`Call::Version`].
@@ -284,6 +285,8 @@ calls! {
     remove_opinions = RemoveOpinions(space: SpaceName, ids: Vec<PatternId>, of: BTreeSet<ReplicaId>)
         -> usize, Write, LONG, encode
         => writer.remove_opinions(space, ids, of)?;
+    commit_latencies = CommitLatencies -> Latencies, Read, SHORT, encode_fields
+        => writer.commit_latencies();
 
     // Older forms of `SearchWhere` and `SimilarWhere`. Only `remote/older.rs` creates them.
     search = Search(space: SpaceName, words: String, count: usize)

@@ -16,6 +16,7 @@ use super::shared::{Commit, Identity, Shared, View};
 use super::thread::WriterThread;
 use super::thread::index_source::IndexSource;
 use super::thread::job::{GROUP_COMMIT, Job, JobKind};
+use super::thread::latencies::Latencies;
 use crate::model::{ReplicaId, SpaceName};
 use crate::replica;
 use crate::storage::{Files, Reader, SpaceReplica, lock};
@@ -267,6 +268,11 @@ impl Writer {
     /// The error message of the last disk write, or `None` if it succeeded.
     pub fn write_failure(&self) -> Option<String> {
         lock(&self.shared.write_failure).clone()
+    }
+
+    /// The durations of the commits that wrote to the log, or tried to.
+    pub fn commit_latencies(&self) -> Latencies {
+        lock(&self.shared.commit_latencies).clone()
     }
 
     /// Blocks until there have been more than `seen` commits, or until the deadline passes.

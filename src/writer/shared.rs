@@ -7,6 +7,7 @@ use std::sync::{Arc, Condvar, Mutex, RwLock};
 use super::error::Result;
 use super::restrictions::Restrictions;
 use super::system::random;
+use super::thread::latencies::Latencies;
 use crate::model::{Digest, Event, Key, ReplicaId, SpaceName};
 use crate::replica::Position;
 use crate::storage::{Reader, lock};
@@ -88,6 +89,7 @@ pub struct Shared {
     /// Held during a rewrite of the log or a renewal of the index, which take many jobs.
     pub maintenance: Mutex<()>,
     pub write_failure: Mutex<Option<String>>,
+    pub commit_latencies: Mutex<Latencies>,
     pub listeners: Mutex<Vec<Listener>>,
     pub drop_listeners: Mutex<Vec<DropListener>>,
     /// Counts queued [`Writer::try_write`](super::Writer::try_write) calls: each holds a clone.

@@ -8,6 +8,7 @@
 mod caches;
 pub(super) mod index_source;
 pub(super) mod job;
+pub(super) mod latencies;
 mod main_loop;
 mod rollback;
 mod start;
@@ -16,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError, TryLockError};
+use std::time::Instant;
 
 use itertools::Itertools;
 
@@ -218,8 +220,10 @@ impl WriterThread {
         }
 
         let is_write = has_write_failed || disk.log().unsynced() > 0;
+        let start = Instant::now();
         let result = disk.commit();
         if is_write {
+            lock(&self.shared.commit_latencies).record(start.elapsed());
             *lock(&self.shared.write_failure) = result.as_ref().err().map(ToString::to_string);
         }
         Ok(result?)

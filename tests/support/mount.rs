@@ -14,6 +14,12 @@ impl Mount {
         Self(path.into())
     }
 
+    /// Changes the size of a [`Mount::small_disk`].
+    #[allow(dead_code)] // Only the command-line tests need it.
+    pub fn resize(&self, size: &str) {
+        mount(&["-o", &format!("remount,size={size}")], &self.0);
+    }
+
     /// Makes a file or directory read-only, even for root, who ignores file permissions.
     #[allow(dead_code)] // The command-line tests do not need it.
     pub fn read_only(path: &Path) -> Self {

@@ -1,6 +1,10 @@
 //! Tests for monitoring over HTTP, with real requests to real processes and the web UI in a
 //! browser.
 
+#[cfg(target_os = "linux")]
+mod alerts;
+#[cfg(target_os = "linux")]
+mod containers;
 mod replication;
 
 use std::fs;
@@ -128,6 +132,45 @@ fn a_killed_peer_raises_an_alarm_only_if_configured() {
     until("the peer is in sync again", || {
         has_state(&strict, "in sync") && health(&strict) == healthy
     });
+}
+
+/// Serves a node whose only configured peer, which is also returned, has another cluster key.
+fn serve_with_wrong_key(folder: &Path) -> [Served; 2] {
+    let stranger = Served::start(&folder.join("stranger"), &[]);
+    let node = serve(folder, "a", &[&stranger], &["--alarm-after", "0"]);
+    until(
+        "the health check names the cause",
+        || matches!(get(&node, "/health"), (503, report) if report.contains("another cluster key")),
+    );
+    [node, stranger]
+}
+
+#[test]
+fn a_node_that_cannot_join_is_unhealthy() {
+    let folder = tempfile::tempdir().unwrap();
+    let [node, _stranger] = serve_with_wrong_key(folder.path());
+    let cluster = json(&get(&node, "/cluster.json").1);
+    assert_eq!(cluster["configured_peers"][0]["state"], "never reached");
+    assert!(
+        get(&node, "/metrics")
+            .1
+            .contains("\nconsilience_healthy 0\n")
+    );
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn the_web_ui_shows_why_a_node_cannot_join() {
+    let folder = tempfile::tempdir().unwrap();
+    let [node, _stranger] = serve_with_wrong_key(folder.path());
+    let page = open_page(folder.path(), &node, "");
+    for text in [
+        "1 configured peer never reached",
+        "another cluster key",
+        r#"id="summary" class="bad""#,
+    ] {
+        assert!(page.contains(text), "{text} in {page}");
+    }
 }
 
 /// A program that embeds the store does not have to serve HTTP itself.
@@ -274,7 +317,13 @@ fn metrics_are_described_in_both_formats() {
         .collect();
     for name in old.lines().filter(|line| !line.starts_with('#')) {
         let name = name.split(['{', ' ']).next().unwrap();
-        assert!(described.contains(&name), "{name} in {old}");
+        let histogram = ["_bucket", "_sum", "_count"]
+            .iter()
+            .find_map(|part| name.strip_suffix(part));
+        assert!(
+            described.contains(&histogram.unwrap_or(name)),
+            "{name} in {old}"
+        );
     }
     let open = metrics("Accept: application/openmetrics-text\r\n");
     assert!(open.contains("# TYPE consilience_events counter") && open.ends_with("# EOF\n"));

@@ -272,18 +272,15 @@ fn alerts(runbook: &mut Runbook) {
     runbook.run_all(2, &mut first);
     ok(&store, &["get", "rain"]);
 
-    runbook.run_all(4, &mut first);
-    let metrics = get(first.node.as_ref().unwrap(), "/metrics").1;
+    runbook.run_all(13, &mut first);
+    let metrics = || get(first.node.as_ref().unwrap(), "/metrics").1;
     for name in inline_code(PAGE).filter(|code| code.starts_with("consilience_")) {
-        assert!(
-            metrics.contains(&format!("\n{name}")),
-            "{name} in {metrics}"
-        );
+        until(name, || metrics().contains(&format!("\n{name}")));
     }
 }
 
 /// Flips a bit of each record with this text.
-fn damage(store: &Path, text: &str) {
+pub fn damage(store: &Path, text: &str) {
     for file in fs::read_dir(store.join("log")).unwrap() {
         let path = file.unwrap().path();
         let mut bytes = fs::read(&path).unwrap();

@@ -4,7 +4,7 @@
 pub mod cluster;
 mod configured;
 mod exchange;
-mod hostile;
+pub mod hostile;
 pub mod oracle;
 mod placement;
 mod replacement;

@@ -118,6 +118,7 @@ impl WriterThread {
             fast_path_guard: Arc::default(),
             maintenance: Mutex::default(),
             write_failure: Mutex::default(),
+            commit_latencies: Mutex::default(),
             listeners: Mutex::default(),
             drop_listeners: Mutex::default(),
             queued_writes: Arc::default(),

@@ -209,6 +209,7 @@ fn sync(fd: c_int, how: SyncCall, call: impl Fn() -> c_int) -> c_int {
         return call();
     };
     let mut state = watch.lock();
+    watch.delay_sync(&mut state, handle);
     if watch.sync_fails(&mut state, handle) {
         return as_result(Err(real::EIO));
     }

@@ -4,6 +4,7 @@ use std::ffi::{CString, c_char, c_int, c_void};
 use std::os::unix::ffi::OsStringExt;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::time::Duration;
 
 use crate::real::{self, libc};
 
@@ -65,6 +66,7 @@ pub struct Watch {
     kill_at: Option<u64>,
     fail_sync: Option<u64>,
     fail_write: Option<u64>,
+    sync_delay: Option<Duration>,
     state: Mutex<State>,
 }
 
@@ -159,6 +161,7 @@ impl Watch {
             kill_at: number("SHIM_KILL_AT"),
             fail_sync: number("SHIM_FAIL_SYNC"),
             fail_write: number("SHIM_FAIL_WRITE"),
+            sync_delay: number("SHIM_SYNC_DELAY_MS").map(Duration::from_millis),
             state: Mutex::new(state),
         })
     }
@@ -209,6 +212,15 @@ impl Watch {
         if self.kill_at == Some(state.records) {
             // SAFETY: this kills only the current process, before it can make another call.
             unsafe { real::kill(real::getpid(), real::SIGKILL) };
+        }
+    }
+
+    /// Waits as long as a slow disk takes to sync.
+    pub fn delay_sync(&self, state: &mut State, handle: u32) {
+        if let Some(delay) = self.sync_delay
+            && self.fault(state, Kind::Sync, handle)
+        {
+            std::thread::sleep(delay);
         }
     }
 

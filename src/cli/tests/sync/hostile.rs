@@ -7,10 +7,10 @@
 //! of the sync protocol. `batches` and `overlay` have those that need the newest.
 
 mod batches;
-mod member;
+pub mod member;
 mod overlay;
 mod victim;
-mod wire;
+pub mod wire;
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};

@@ -1,7 +1,8 @@
 //! A peer that has the cluster key and sends arbitrary messages for a test.
 
-use std::io;
+use std::path::Path;
 use std::sync::Arc;
+use std::{fs, io};
 
 use futures::{AsyncReadExt, AsyncWriteExt, StreamExt};
 use libp2p::core::upgrade::Version;
@@ -31,6 +32,16 @@ pub struct Target {
 }
 
 impl Target {
+    pub fn new(key_file: &Path, address: &str, protocol: Protocol) -> Self {
+        let text = fs::read_to_string(key_file).unwrap();
+        let digits = |at| u8::from_str_radix(&text[at..at + 2], 16).unwrap();
+        Self {
+            key: (0..64).step_by(2).map(digits).collect(),
+            address: address.parse().unwrap(),
+            protocol,
+        }
+    }
+
     /// The gossip topic for new events in the space.
     pub fn topic(&self) -> String {
         self.topic_of(SPACE)

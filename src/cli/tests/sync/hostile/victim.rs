@@ -174,13 +174,10 @@ impl Victim {
     }
 
     pub fn target(&self) -> Target {
-        let text = fs::read_to_string(self.store.join("cluster.key")).unwrap();
-        let digits = |at| u8::from_str_radix(&text[at..at + 2], 16).unwrap();
-        let key = (0..64).step_by(2).map(digits).collect();
-        Target {
-            key,
-            address: self.served.address().parse().unwrap(),
-            protocol: self.protocol,
-        }
+        Target::new(
+            &self.store.join("cluster.key"),
+            self.served.address(),
+            self.protocol,
+        )
     }
 }

@@ -18,6 +18,7 @@ use crate::commands::assistants::{copy, mcp, model, open, pin, recall, remember,
 use crate::commands::patterns::filters::Filters;
 use crate::commands::patterns::ids::Exact;
 use crate::commands::patterns::{changes, erase, queries, threshold};
+use crate::commands::replication::forget::Forget;
 use crate::commands::replication::{exchange, join, placement, remote, serve, service};
 use crate::commands::{maintenance, team};
 use crate::node::scope::Selection;
@@ -322,10 +323,7 @@ pub enum Verb {
         peers: Vec<String>,
     },
     /// Forget peers that no longer exist
-    Forget {
-        #[command(flatten)]
-        peers: crate::commands::replication::forget::Forget,
-    },
+    Forget(Forget),
     /// Leave the cluster and keep the local patterns
     ///
     /// A running node closes its port until the next `invite` or `join`.

@@ -38,7 +38,7 @@ use arguments::{Arguments, Verb, ignored_options};
 use commands::assistants::{copy, mcp, model, open, pin, recall, remember, setup};
 use commands::patterns::{changes, erase, projects, queries, threshold, words};
 use commands::replication::{
-    cluster, exchange, join, placement, remote, serve, service, status, sync,
+    cluster, exchange, forget, join, placement, remote, serve, service, status, sync,
 };
 use commands::{demo, diff, maintenance, team};
 #[doc(hidden)]
@@ -216,7 +216,7 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
         Verb::Placement { action } => placement::placement(action, cli),
         Verb::Admit { peers, admission } => cluster::admit(peers, admission, cli),
         Verb::Revoke { peers } => cluster::revoke(peers, cli),
-        Verb::Forget { peers } => cluster::forget(peers, cli),
+        Verb::Forget(options) => forget::forget(&options, cli),
         Verb::Leave { yes } => cluster::leave(yes, cli),
         Verb::Share(options) => team::share::share(&options, cli),
         Verb::Separate { since, starts } => cluster::separate(since, starts, cli),

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::description::{Description, DescriptionParts};
 use super::event::{Entry, Event};
-use super::ids::{Actor, Digest, Dot, EpisodeId};
+use super::ids::{Actor, Digest, Dot, EpisodeId, ReplicaId};
 use super::opinion::{Opinion, newest_opinions};
 
 /// Estimated bytes of memory per entry, excluding its episodes.
@@ -167,6 +167,18 @@ impl Entries {
         accepted
             .map(|(_, opinion)| opinion)
             .max_by_key(|opinion| opinion.order())
+    }
+
+    /// Returns whether `replica` comes from a replica name, and its newest opinion is manual. An
+    /// engine must not hide such an opinion, even if a predecessor of its node has written it.
+    pub fn shows_manual_opinion_of_name(&self, replica: ReplicaId) -> bool {
+        let newest = |is_engine: bool| {
+            self.newest_opinion(|dot, old| {
+                old.replica == replica && dot.actor.is_engine() == is_engine
+            })
+            .map(Opinion::order)
+        };
+        replica.is_named() && newest(false) > newest(true)
     }
 
     /// Returns the data in `backup` that is missing here, packed into as few new entries as

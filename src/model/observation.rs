@@ -176,12 +176,18 @@ impl Observation {
             now,
         } = *context;
         let (confidence, strength) = self.opinion?;
-        if author.is_engine && entries.manual_entries().newest_opinion(is_own).is_some() {
+        if author.is_engine
+            && (entries.manual_entries().newest_opinion(is_own).is_some()
+                || entries.shows_manual_opinion_of_name(author.id))
+        {
             return None;
         }
 
         // An observation that only sets the strength keeps the previous confidence.
-        let confidence = confidence.or_else(|| newest?.confidence);
+        let is_inherited =
+            |_: &Dot, old: &Opinion| old.replica == author.id && author.id.is_named();
+        let previous = || newest.or_else(|| entries.newest_opinion(is_inherited));
+        let confidence = confidence.or_else(|| previous()?.confidence);
 
         // An older opinion that is not removed must sort before the new opinion, even if its
         // timestamp is in the future.

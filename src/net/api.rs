@@ -9,7 +9,7 @@ use super::persist::Files;
 use super::proto::TicketKind;
 use super::proto::links::address::port;
 use super::proto::wire::{NAME_MAX, check_zone};
-use super::settings::{Settings, parse_addresses, parse_peer_address};
+use super::settings::{Settings, parse_addresses, parse_peer_address, parse_peer_with_port};
 use super::transport::DEFAULT_PORT;
 use crate::model::{SavedSpaces, SpaceName};
 use crate::process::{
@@ -36,7 +36,8 @@ pub struct Config {
     /// The addresses to listen on, such as `/ip4/0.0.0.0/tcp/4747`. If empty, the node listens on
     /// all interfaces, on port 4747 or the next free one, and keeps that port across restarts.
     pub listen: Vec<String>,
-    /// Peers to connect to, in addition to those that the store remembers.
+    /// Peers to connect to, in addition to those that the store remembers: `host:port` or a
+    /// multiaddress.
     pub peers: Vec<String>,
     /// The cluster key file, which is created if missing. Defaults to `cluster.key` in the store.
     /// A key that has been replaced in this file needs [`Cluster::accept_key`].
@@ -57,8 +58,15 @@ pub struct Config {
 #[derive(Clone, Copy, PartialEq)]
 enum Start {
     Now,
+    ForCommand,
     WhenNeeded,
     FromSettings,
+}
+
+impl Start {
+    fn is_immediate(self) -> bool {
+        matches!(self, Self::Now | Self::ForCommand)
+    }
 }
 
 impl Cluster<'_> {
@@ -70,6 +78,13 @@ impl Cluster<'_> {
     /// open.
     pub fn connect(&self, config: Config) -> Result<()> {
         self.start_network(config, None, Start::Now)
+    }
+
+    /// Like [`Cluster::connect`], for a command that runs while the store's server is stopped. The
+    /// server's configured peers still count for erasures.
+    #[doc(hidden)]
+    pub fn connect_for_command(&self, config: Config) -> Result<()> {
+        self.start_network(config, None, Start::ForCommand)
     }
 
     /// Like [`Cluster::connect`], but a store that has never been connected, or has left its
@@ -134,16 +149,18 @@ impl Cluster<'_> {
             let usage = match start {
                 Start::FromSettings if has_peers => KeyFileUse::Read,
                 Start::FromSettings => KeyFileUse::ReadWrite,
-                Start::Now | Start::WhenNeeded => KeyFileUse::Override,
+                Start::Now | Start::ForCommand | Start::WhenNeeded => KeyFileUse::Override,
             };
             files.set_key_file(path, usage);
         }
 
         let names = |names: &[String]| names.iter().map(|name| SpaceName::new(name)).collect();
+        let peers = config.peers.iter().map(|peer| parse_peer_with_port(peer));
         let mut settings = Settings {
             name: config.name.clone(),
             listen: parse_addresses(&config.listen)?,
-            peers: parse_addresses(&config.peers)?,
+            peers: peers.collect::<Result<_>>()?,
+            keeps_saved_peers: matches!(start, Start::WhenNeeded | Start::ForCommand),
             mdns: config.mdns,
             spaces: config.spaces.as_deref().map(names).transpose()?,
             no_gossip: config.no_gossip,
@@ -151,7 +168,7 @@ impl Cluster<'_> {
             is_offline: false,
         };
         if let Some(network) = local.network() {
-            if start == Start::Now {
+            if start.is_immediate() {
                 network.listen()?;
             }
             // The running node keeps its settings, and a reconnect must use the same ones.
@@ -165,7 +182,7 @@ impl Cluster<'_> {
             return Ok(());
         }
 
-        settings.is_offline = start != Start::Now && files.keyring.has_left()?;
+        settings.is_offline = !start.is_immediate() && files.keyring.has_left()?;
         if settings.is_offline && has_peers {
             tracing::warn!(
                 "this node has left its cluster, and ignores `peers` until it joins again"
@@ -176,7 +193,7 @@ impl Cluster<'_> {
             .folder()
             .is_some_and(|path| path.join(NETWORK_KEY).exists());
         let launcher = Launcher::new(&local, files, settings);
-        if start == Start::Now {
+        if start.is_immediate() {
             launcher.start(&local)?;
         } else {
             if has_peers || was_connected {
@@ -187,7 +204,7 @@ impl Cluster<'_> {
 
         // Reconnect if this process hands the store over and later reopens it.
         let start = match start {
-            Start::Now => Start::WhenNeeded,
+            Start::Now | Start::ForCommand => Start::WhenNeeded,
             other => other,
         };
         self.store.after_hand_over(move |store| {
@@ -348,7 +365,7 @@ impl Cluster<'_> {
 
         // The call starts the network if `connect_when_needed` has prepared it.
         if self.store.local().is_some_and(|local| !local.is_prepared()) {
-            self.connect(Config::default())?;
+            self.connect_for_command(Config::default())?;
         }
         Ok(ticket.with_remote(None).to_string())
     }

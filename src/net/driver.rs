@@ -133,7 +133,7 @@ impl Driver {
         let key = ClusterKey(files.keyring.start()?.bytes);
         let mut saved = files.saved()?;
         saved.zone = settings.zone.clone().unwrap_or(saved.zone);
-        if settings.is_offline {
+        if settings.is_offline || (settings.peers.is_empty() && !settings.keeps_saved_peers) {
             saved.configured.clear();
         }
         let ports = Ports {

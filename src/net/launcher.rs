@@ -93,6 +93,10 @@ impl PreparedNetwork for Launcher {
         self.settings.spaces.as_deref()
     }
 
+    fn has_peers(&self) -> bool {
+        !self.settings.peers.is_empty() && !self.settings.is_offline
+    }
+
     fn check(&self, local: &Local) -> Result<()> {
         if local.network().is_some() {
             return self.files.keyring.check_key_file(true);

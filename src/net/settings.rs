@@ -13,10 +13,17 @@ use crate::writer::Result;
 
 /// See the fields of [`Config`](crate::Config).
 #[derive(Clone, Default)]
+#[allow(
+    clippy::struct_excessive_bools,
+    reason = "the settings are independent"
+)]
 pub struct Settings {
     pub name: String,
     pub listen: Vec<Multiaddr>,
     pub peers: Vec<Multiaddr>,
+    /// Whether an empty `peers` leaves the configured peers of the last run on record, because this
+    /// node only stands in for a server that is stopped.
+    pub keeps_saved_peers: bool,
     pub mdns: bool,
     pub spaces: Option<Vec<SpaceName>>,
     pub no_gossip: bool,
@@ -51,10 +58,13 @@ pub fn parse_peer_address(text: &str, default_port: u16) -> Result<Multiaddr> {
     }
 }
 
+/// Parses an entry of [`Config::peers`](crate::Config::peers): a multiaddress, or `host:port`.
+pub fn parse_peer_with_port(text: &str) -> Result<Multiaddr> {
+    parse_peer_address(text, 0).or_else(|_| parse_address(text))
+}
+
 pub fn parse_address(text: &str) -> Result<Multiaddr> {
-    // Without a port, the fallback fails too.
-    let address = text.parse().or_else(|_| parse_peer_address(text, 0));
-    address.map_err(|_| {
+    text.parse().map_err(|_| {
         invalid(format!(
             "\"{text}\" is not an address; use one like /ip4/192.0.2.1/tcp/4747"
         ))

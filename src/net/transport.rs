@@ -174,9 +174,9 @@ impl Transport {
 
         if settings.mdns {
             let events = self.shared.events.clone();
-            self.discovery
-                .start(&mut self.swarm, events)
-                .map_err(cannot_start)?;
+            if let Err(error) = self.discovery.start(&mut self.swarm, events) {
+                tracing::warn!(%error, "cannot start mDNS discovery; on Linux, it needs AF_NETLINK");
+            }
         }
         Ok(inputs)
     }

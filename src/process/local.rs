@@ -31,6 +31,8 @@ pub trait PreparedNetwork: Send + Sync {
     fn start(&self, local: &Local) -> Result<()>;
     /// The spaces that the network will replicate, or `None` for all.
     fn spaces(&self) -> Option<&[SpaceName]>;
+    /// Whether the settings name any peers.
+    fn has_peers(&self) -> bool;
     /// Fails if the settings cannot take effect without the operator's help.
     fn check(&self, local: &Local) -> Result<()>;
 }
@@ -173,6 +175,7 @@ impl Local {
         let mut identity = self.writer.identity();
         if identity.replica == other {
             identity = Identity::new()?;
+            identity.replica = other.separated(identity.replica);
             if let Some(store_dir) = &self.store_dir {
                 store_dir.set_identity(identity)?;
             }
@@ -198,6 +201,11 @@ impl Local {
         // The earlier opinions of a copy belong to the original, which may still be running.
         let may_be_copy = old.is_moved || old.replica.is_named();
         let since = if may_be_copy {
+            tracing::warn!(
+                "this store was copied or renamed, so its earlier confidences count separately; if \
+                 no node has the replica id {0}, remove them with `consilience forget --opinions {0}`",
+                old.replica
+            );
             self.incarnation_start()
         } else {
             0
@@ -266,7 +274,9 @@ impl Local {
         self.eraser.erase(erasure, share)?;
 
         let has_identity = |folder: &Path| folder.join(NETWORK_KEY).exists();
-        Ok(self.network().is_some() || self.folder().is_some_and(has_identity))
+        let prepared = lock(&self.prepared_network).clone();
+        let has_peers = prepared.is_some_and(|network| network.has_peers());
+        Ok(self.network().is_some() || has_peers || self.folder().is_some_and(has_identity))
     }
 
     /// The application's spaces, excluding hidden ones.

@@ -67,8 +67,8 @@ struct Opened {
 /// memories sync with their peers and remotes. With `connect=False`, this process syncs only with
 /// peers, and only after `Store.connect`.
 ///
-/// `replica` is a fixed name for this node's place in the cluster. A node that returns with an empty
-/// directory and the same name replaces its predecessor. No two nodes may have the same name.
+/// `replica` is a fixed name for this node's place in the cluster. A node that returns with an
+/// empty directory and the same name replaces its predecessor. No two nodes may have the same name.
 #[pyfunction]
 #[pyo3(signature = (folder=None, *, connect=true, replica=None))]
 pub fn open(folder: Option<PathBuf>, connect: bool, replica: Option<&str>) -> PyResult<Store> {

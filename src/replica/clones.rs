@@ -193,6 +193,12 @@ impl<S: Storage + ?Sized> Replica<S> {
             let is_own = |dot: &Dot, old: &Opinion| old.replica == id && !replica.is_foreign(dot);
             let own = entries.newest_opinion(is_own)?;
             let newest = entries.newest_opinion(|_, old| old.replica == id)?;
+            let manual =
+                entries.newest_opinion(|dot, old| is_own(dot, old) && !dot.actor.is_engine());
+            if manual.is_none() && entries.shows_manual_opinion_of_name(id) {
+                return None;
+            }
+
             let opinion = Opinion {
                 at: newest.next_time(),
                 ..*own

@@ -111,8 +111,10 @@ impl OpenOptions {
     /// **Give each node of a cluster its own name.** If two running nodes have the same one, the
     /// node that started later uses a random id until the other has stopped.
     ///
-    /// An existing store keeps its confidences, which takes one pass over its patterns. The name is
-    /// ignored if the store is read-only, or if another process has it open.
+    /// An existing store keeps its confidences, which takes one pass over its patterns. If it was
+    /// copied or had another name, they may be another node's, and count separately until they are
+    /// [removed](crate::Maintenance::remove_opinions). The name is ignored if the store is
+    /// read-only, or if another process has it open.
     pub fn replica(mut self, name: impl Into<String>) -> Self {
         self.replica = Some(name.into());
         self

@@ -27,8 +27,10 @@ pub enum Input {
 
     /// The node has started listening on this port.
     Listening(u16),
-    /// This node's addresses have changed. `announced` are those that peers are told about.
+    /// This node's addresses have changed. `announced` are those that peers are told about, and
+    /// `all` includes those at which peers have observed this node.
     LocalAddresses {
+        listeners: Vec<Multiaddr>,
         all: Vec<Multiaddr>,
         announced: Vec<Multiaddr>,
     },

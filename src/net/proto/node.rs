@@ -532,6 +532,15 @@ impl Node {
         for id in self.replacements.update(&self.cluster, cx.now) {
             self.forget_until_heard_from(id, cx);
         }
+
+        // Without another peer, no heartbeat can undo a wrong decision.
+        let is_alone = self.cluster.peers.iter().all(|(_, peer)| !peer.is_linked());
+        let fallbacks = if is_alone {
+            self.replacements.last_addresses()
+        } else {
+            &[]
+        };
+        self.dialer.set_fallbacks(fallbacks);
     }
 
     pub fn update_configured(&mut self, cx: &mut Context) {

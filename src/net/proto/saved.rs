@@ -83,5 +83,7 @@ pub struct Replaced {
     pub id: PeerId,
     pub name: String,
     pub replica: Option<ReplicaId>,
+    /// Each ends in the peer id.
+    pub addresses: Vec<Multiaddr>,
     pub at: SystemTime,
 }

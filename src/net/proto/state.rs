@@ -180,10 +180,14 @@ impl State {
             }
 
             Input::Listening(port) => node.on_listening(port, cx),
-            Input::LocalAddresses { all, mut announced } => {
+            Input::LocalAddresses {
+                listeners,
+                all,
+                mut announced,
+            } => {
                 announced.truncate(INFO_ADDRESSES_MAX);
                 node.cluster.own.contact.addresses = announced;
-                node.cluster.listeners.clone_from(&all);
+                node.cluster.listeners = listeners;
                 node.clones.set_local_addresses(all);
             }
             Input::NetworkChanged => {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, UdpSocket};
 use std::{io, mem};
 
+use libp2p::multiaddr::Protocol;
 use libp2p::{Multiaddr, Swarm, TransportError};
 
 use super::swarm::Behaviour;
@@ -77,18 +78,29 @@ impl LocalAddresses {
     /// Updates the addresses that the identify protocol sends to peers.
     ///
     /// By default it would send all listen addresses, but it refuses messages over 4 KiB.
+    /// An observed address ends in the peer id, so that peers can tell it from a listener.
     pub fn announce(&mut self, swarm: &mut Swarm<Behaviour>) -> Input {
         let announced = self.best(swarm);
-        for address in mem::replace(&mut self.announced, announced.clone()) {
-            if !announced.contains(&address) {
+        let listeners: Vec<_> = swarm.listeners().cloned().collect();
+        let mut marked = announced.clone();
+        for address in marked
+            .iter_mut()
+            .filter(|address| !listeners.contains(address))
+        {
+            address.push(Protocol::P2p(*swarm.local_peer_id()));
+        }
+
+        for address in mem::replace(&mut self.announced, marked) {
+            if !self.announced.contains(&address) {
                 swarm.remove_external_address(&address);
             }
         }
-        for address in &announced {
+        for address in &self.announced {
             swarm.add_external_address(address.clone());
         }
 
         Input::LocalAddresses {
+            listeners,
             all: self.all(swarm),
             announced,
         }

@@ -121,6 +121,7 @@ impl Simulation {
         self.perform_all(node, outputs);
 
         let addresses = Input::LocalAddresses {
+            listeners: vec![address.clone()],
             all: vec![address.clone()],
             announced: vec![address],
         };

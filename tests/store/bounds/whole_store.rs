@@ -11,7 +11,7 @@ const PATTERNS: usize = 1000;
 /// The bound for a store that is nearly empty.
 const BOUND: u64 = 32_000_000;
 
-/// The size of a directory, whose files may be deleted meanwhile.
+/// The size of a directory, whose files may be deleted concurrently.
 fn size(path: &Path) -> u64 {
     match fs::read_dir(path) {
         Ok(entries) => entries.flatten().map(|entry| size(&entry.path())).sum(),

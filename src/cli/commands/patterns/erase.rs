@@ -241,10 +241,10 @@ pub fn report_erasure(
     found: Found,
     cli: &Cli,
 ) -> Result<()> {
+    let is_address = |node: &ErasedNode| node.id.starts_with('/');
     let row = |node: &ErasedNode| {
         let id_suffix = &node.id[node.id.len().saturating_sub(8)..];
-        let is_address = node.id.starts_with('/');
-        let name = match (id_suffix, cli.json || is_address) {
+        let name = match (id_suffix, cli.json || is_address(node)) {
             ("", _) => host_name(),
             (_, true) => node.name.clone(),
             (_, false) => format!("{} ({id_suffix})", node.name),
@@ -254,7 +254,7 @@ pub fn report_erasure(
             (true, _) if found == Found::Nothing => "checked",
             (true, _) => "erased",
             (false, true) => "not yet",
-            (false, false) if is_address => "never reached",
+            (false, false) if is_address(node) => "never reached",
             (false, false) => "away; when it returns",
         };
         let is_erased = node.is_done && found == Found::Something;
@@ -279,6 +279,9 @@ pub fn report_erasure(
             "these nodes were replaced, and their former disks may still contain the data: {}",
             names.collect::<BTreeSet<_>>().iter().join(", ")
         );
+    }
+    if erased.nodes.iter().any(is_address) {
+        say!("if a configured peer does not exist, start the server without it");
     }
     for message in &erased.messages {
         say!("{message}");

@@ -9,7 +9,6 @@ use consilience_memory::support::time;
 use itertools::Itertools;
 use serde_json::json;
 
-pub use super::forget::forget;
 use crate::commands::team;
 use crate::failure::{Code, Failure, Result, ensure, require};
 use crate::node::scope::{self, Filter, Scope, Selection, saved_spaces};

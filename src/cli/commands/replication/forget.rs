@@ -44,8 +44,7 @@ struct Selection {
     replicas: BTreeSet<String>,
 }
 
-#[allow(clippy::needless_pass_by_value)]
-pub fn forget(options: Forget, cli: &Cli) -> Result<()> {
+pub fn forget(options: &Forget, cli: &Cli) -> Result<()> {
     let home = home::open(cli)?;
     home.connect_for_membership()?;
     let store = home.store();
@@ -86,7 +85,7 @@ pub fn forget(options: Forget, cli: &Cli) -> Result<()> {
             );
             ensure(user.is_none(), why)?;
         }
-        remove_opinions(store, &counts, &nodes, &options, cli)?;
+        remove_opinions(store, &counts, &nodes, options, cli)?;
     }
 
     for peer in selection.peers {
@@ -98,7 +97,7 @@ pub fn forget(options: Forget, cli: &Cli) -> Result<()> {
 
 impl Nodes {
     /// Selects the nodes that `text` names. A name stands for the replaced nodes that had it, and
-    /// not for their running successor.
+    /// not for their successor, which may only be restarting.
     fn select(&self, text: &str, store: &Store, selection: &mut Selection) -> Result<()> {
         let mut is_replaced = false;
         for node in &self.replaced {
@@ -109,12 +108,9 @@ impl Nodes {
             }
         }
 
-        let id = match store.cluster().find_peer(text) {
-            Err(_) if is_replaced => return Ok(()),
-            id => id?.to_string(),
-        };
-        let peer = self.peers.iter().find(|peer| peer.id == id);
-        if !is_replaced || peer.is_some_and(is_away) {
+        if !is_replaced {
+            let id = store.cluster().find_peer(text)?.to_string();
+            let peer = self.peers.iter().find(|peer| peer.id == id);
             selection
                 .replicas
                 .extend(peer.and_then(|peer| peer.replica.clone()));

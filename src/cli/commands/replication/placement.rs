@@ -78,7 +78,7 @@ pub fn placement(action: Option<Action>, cli: &Cli) -> Result<()> {
         && !store.is_attached()
         && (is_memory_dropped || store.cluster().saved_spaces()?.chosen.is_some())
     {
-        store.cluster().connect(Config {
+        store.cluster().connect_for_command(Config {
             name: host_name(),
             ..Config::default()
         })?;

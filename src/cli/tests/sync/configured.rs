@@ -80,6 +80,7 @@ fn an_erasure_is_unfinished_until_each_configured_peer_has_answered() {
     // Commands know the configuration of a stopped server too.
     served.kill();
     ok(&a, &["admit"]);
+    fails(&a, 1, &["sync", "127.0.0.1:9"]);
     fails(&a, 1, &erase);
 
     let other = serve(&b, &[]);
@@ -109,17 +110,21 @@ fn a_peer_that_is_no_longer_configured_does_not_hold_up_an_erasure() {
 
 #[test]
 #[ignore = "slow"]
-fn an_address_that_always_leads_back_is_the_node_itself() {
+fn an_address_that_always_leads_back_is_the_node_itself_once_it_has_joined() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("a");
     let balancer = Balancer::start();
     let served = serve(&store, &["--peer", &balancer.address]);
     balancer.route_to(&[&served]);
 
+    ok(&store, &["cite", "p", "e"]);
+    std::thread::sleep(std::time::Duration::from_secs(18));
+    assert_eq!(configured(&store)[0]["state"], "never reached");
+
+    let _other = serve(&folder.path().join("b"), &["--peer", served.address()]);
     until("it is recognized", || {
         configured(&store)[0]["state"] == "this node"
     });
-    ok(&store, &["cite", "p", "e"]);
     ok(&store, &["erase", "p"]);
 }
 

@@ -188,7 +188,9 @@ impl Home {
             let why = "--cluster-key has no effect, because another process has the store open";
             require(key.is_none(), ErrorKind::Usage, why)?;
         } else {
-            self.store().cluster().connect(config(key, spaces))?;
+            self.store()
+                .cluster()
+                .connect_for_command(config(key, spaces))?;
         }
         self.publish_lists();
         Ok(())
@@ -226,7 +228,7 @@ impl Home {
 
 pub(super) fn connect_unless_attached(store: &Store) -> Result<()> {
     if !store.is_attached() {
-        store.cluster().connect(config(None, None))?;
+        store.cluster().connect_for_command(config(None, None))?;
     }
     Ok(())
 }

@@ -4,8 +4,8 @@
 //! load balancer in front of any of them. Answers are saved, so an entry is *never reached* only if
 //! no run of this node has found another node there.
 
+use core::net::Ipv4Addr;
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
 
 use libp2p::{Multiaddr, PeerId};
 
@@ -183,7 +183,15 @@ impl Configured {
             } else if entry.answer.is_some() {
                 (ConfiguredState::Unreachable, entry.failure.clone())
             } else {
-                (ConfiguredState::NeverReached, entry.failure.clone())
+                let mut failure = entry.failure.clone();
+                if entry
+                    .addresses
+                    .iter()
+                    .any(|address| self.loopbacks.contains_key(address))
+                {
+                    failure.get_or_insert_with(|| "only this node itself has answered".into());
+                }
+                (ConfiguredState::NeverReached, failure)
             };
             ConfiguredPeer {
                 address: name.to_string(),
@@ -208,9 +216,15 @@ impl Configured {
     }
 
     fn is_itself(&self, name: &Multiaddr, entry: &Entry, cluster: &Cluster) -> bool {
+        // A load balancer also leads here while the other nodes are down or cut off.
+        let has_joined = cluster
+            .peers
+            .iter()
+            .any(|(_, peer)| peer.last_contact.is_some());
+        let may_loop = has_joined && entry.answer.is_none();
         let leads_here = |address: &Multiaddr| {
             let loopbacks = self.loopbacks.get(address).map_or(0, |known| known.count);
-            is_own(name, address, cluster) || (entry.answer.is_none() && loopbacks >= LOOPBACKS_MIN)
+            is_own(name, address, cluster) || (may_loop && loopbacks >= LOOPBACKS_MIN)
         };
         // A name like `localhost` also has addresses on which this node does not listen.
         let mut addresses = entry.addresses.iter();

@@ -48,6 +48,8 @@ pub struct Dialer {
     entry_points: BTreeMap<Multiaddr, Redial>,
     /// The configured addresses that have led to a node that does not listen on them.
     indirect: BTreeSet<Multiaddr>,
+    /// Entry points for as long as this node has no link.
+    fallbacks: Vec<Multiaddr>,
     dials: BTreeMap<DialId, Dial>,
     next_id: u64,
     /// Peers in a large cluster whose link has failed. They are redialed until they answer or are
@@ -86,6 +88,7 @@ impl Dialer {
             configured,
             entry_points,
             indirect: BTreeSet::new(),
+            fallbacks: Vec::new(),
             dials: BTreeMap::new(),
             next_id: 0,
             unconfirmed: BTreeSet::new(),
@@ -169,10 +172,11 @@ impl Dialer {
         cluster: &mut Cluster,
         cx: &mut Context,
     ) -> Option<CallId> {
+        let is_probe = self.is_probe(id);
         match self.dials.remove(&id)?.purpose {
             Purpose::Peer(peer) => self.finish_peer_dial(peer, result, cluster, cx),
             Purpose::EntryPoint(address) | Purpose::Probe(address) => {
-                self.finish_entry_point(&address, result, cluster, cx);
+                self.finish_entry_point(&address, is_probe, result, cluster, cx);
             }
             Purpose::CloneProbe => {}
             Purpose::Command(call) => return Some(call),
@@ -183,6 +187,7 @@ impl Dialer {
     fn finish_entry_point(
         &mut self,
         address: &Multiaddr,
+        is_probe: bool,
         result: &DialResult,
         cluster: &mut Cluster,
         cx: &mut Context,
@@ -204,9 +209,12 @@ impl Dialer {
         if let Ok(peer) = result
             && self.configured.contains(address)
             && peer_of(address).is_none()
-            && !cluster.node(*peer).peer.listens_at(address)
         {
-            self.indirect.insert(address.clone());
+            if !cluster.node(*peer).peer.listens_at(address) {
+                self.indirect.insert(address.clone());
+            } else if !is_probe {
+                return;
+            }
             let step = redial.successes().saturating_add(FIRST_PROBE_STEP);
             redial.postpone(cx.now.instant + back_off(step, cx.jitter()));
         }
@@ -297,6 +305,16 @@ impl Dialer {
             .retain(|address, _| self.configured.contains(address) || !expired.contains(address));
     }
 
+    pub fn set_fallbacks(&mut self, addresses: &[Multiaddr]) {
+        if self.fallbacks != addresses {
+            let old = std::mem::replace(&mut self.fallbacks, addresses.to_vec());
+            self.on_discovery_expired(&old);
+            for address in addresses {
+                self.entry_points.entry(address.clone()).or_default();
+            }
+        }
+    }
+
     /// Forgets what was found in a cluster that this node has left.
     pub fn on_moved(&mut self) {
         self.configured.reset();
@@ -347,7 +365,12 @@ impl Dialer {
 
         let mut holders = BTreeMap::new();
         for (_, peer) in connected {
-            holders.extend(peer.addresses.iter().map(|address| (address, peer)));
+            for address in &peer.addresses {
+                // A node behind another's NAT is seen at the address where the other listens.
+                if peer.listens_at(address) || !holders.contains_key(address) {
+                    holders.insert(address, peer);
+                }
+            }
         }
         for (address, redial) in &mut self.entry_points {
             let is_named_peer_connected =

@@ -54,6 +54,11 @@ impl Replacements {
         self.replaced.iter().map(describe).collect()
     }
 
+    /// Where the node that was replaced last would answer if it were still running.
+    pub fn last_addresses(&self) -> &[Multiaddr] {
+        self.replaced.last().map_or(&[], |node| &node.addresses)
+    }
+
     /// Stops listing a replaced node. Returns whether it was listed.
     pub fn dismiss(&mut self, id: PeerId) -> bool {
         self.replaced.extract_if(.., |node| node.id == id).count() > 0
@@ -114,7 +119,14 @@ impl Replacements {
             };
 
             if has_replica || has_name {
+                let addresses = node
+                    .peer
+                    .addresses
+                    .iter()
+                    .filter(|address| !cluster.listeners.contains(address))
+                    .filter_map(|address| address.clone().with_p2p(node.id).ok());
                 replaced.push(Replaced {
+                    addresses: addresses.collect(),
                     id: node.id,
                     name: node.name().into(),
                     replica: node.replica(),
@@ -179,8 +191,8 @@ impl Successor<'_> {
 /// known, because the id may be in use by a node that syncs only through a folder.
 pub fn is_released(replica: ReplicaId, cluster: &Cluster, now: Now) -> bool {
     let has_stopped = |node: KnownNode<'_>| {
-        may_be_gone(&node, cluster)
-            && !is_reachable(&node, cluster, now)
+        let is_away = may_be_gone(&node, cluster) && !is_reachable(&node, cluster, now);
+        (is_away || is_revoked(&node, cluster))
             && last_heard(&node, cluster, now) < now.wall.checked_sub(NAME_RELEASE)
     };
     let holders = cluster
@@ -195,8 +207,11 @@ fn may_be_gone(node: &KnownNode<'_>, cluster: &Cluster) -> bool {
     let peer = node.peer;
     let awaits_dial =
         cluster.is_small() && peer.redial.failures() == 0 && !peer.addresses.is_empty();
-    let decision = cluster.peers.rules().decisions.get(&node.id);
-    !peer.is_connected() && !awaits_dial && decision != Some(&Decision::Revoked)
+    !peer.is_connected() && !awaits_dial && !is_revoked(node, cluster)
+}
+
+fn is_revoked(node: &KnownNode<'_>, cluster: &Cluster) -> bool {
+    cluster.peers.rules().decisions.get(&node.id) == Some(&Decision::Revoked)
 }
 
 fn last_heard(node: &KnownNode<'_>, cluster: &Cluster, now: Now) -> Option<SystemTime> {

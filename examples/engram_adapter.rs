@@ -12,22 +12,24 @@ pub mod engram_core;
 use std::path::PathBuf;
 use std::sync::{OnceLock, Weak};
 
-use consilience::{CachedFeed, Error, ErrorReason, Observation, Pattern, Store};
+use consilience::{BeliefSummary, CachedFeed, Error, ErrorReason, Observation, Store};
 use engram_core::completion::{ConsolidationSnapshot, ConsolidationStats, SemanticPattern};
 use engram_core::consolidation::{self as engram, ConsolidationCacheSource, ConsolidationService};
+use engram_core::{Confidence, MemoryStore};
 
 /// Serves the beliefs of all nodes. Engram's `inner` service writes the metrics and the alert log.
 pub struct Adapter<S> {
     feed: CachedFeed<SemanticPattern, ConsolidationStats>,
     inner: S,
     /// The store that this service belongs to, which knows when each episode happened.
-    pub owner: OnceLock<Weak<engram_core::MemoryStore>>,
+    pub owner: OnceLock<Weak<MemoryStore>>,
 }
 
 impl<S> Adapter<S> {
     /// Opens the adapter of one space. Engram's ids are not stable, so it matches by meaning.
     pub fn open(store: &Store, space: &str, inner: S) -> Result<Self, Error> {
-        let feed = CachedFeed::new(store.space(space)?.feed("engram")?.by_meaning()?, semantic);
+        let feed = store.space(space)?.feed("engram")?.by_meaning()?;
+        let feed = CachedFeed::summarizing(feed, semantic);
         let owner = OnceLock::new();
         Ok(Self { feed, inner, owner })
     }
@@ -71,7 +73,7 @@ impl<S: ConsolidationService> ConsolidationService for Adapter<S> {
     }
 }
 
-fn observation(pattern: &SemanticPattern, owner: Option<&engram_core::MemoryStore>) -> Observation {
+fn observation(pattern: &SemanticPattern, owner: Option<&MemoryStore>) -> Observation {
     let with_time = |id: &String| Some((id.clone(), owner?.get_episode(id)?.when.into()));
     Observation::new(&pattern.id)
         .episodes(&pattern.source_episodes)
@@ -82,15 +84,15 @@ fn observation(pattern: &SemanticPattern, owner: Option<&engram_core::MemoryStor
         .at(pattern.last_consolidated.into())
 }
 
-/// Returns `None` unless the belief has an embedding with Engram's 768 dimensions.
-fn semantic(belief: &Pattern) -> Option<SemanticPattern> {
-    let confidence = belief.confidence.map_or(0.0, |summary| summary.max as f32);
+/// Returns `None` unless the belief has episodes, and an embedding with Engram's 768 dimensions.
+fn semantic(summary: &BeliefSummary) -> Option<SemanticPattern> {
+    let belief = (summary.episode_count > 0).then_some(&summary.pattern)?;
     Some(SemanticPattern {
         id: belief.id.to_string(),
         embedding: belief.embedding.as_deref()?.try_into().ok()?,
         source_episodes: belief.episodes.iter().map(ToString::to_string).collect(),
         strength: belief.strength.map_or(0.0, |summary| summary.max as f32),
-        schema_confidence: engram_core::Confidence::exact(confidence),
+        schema_confidence: Confidence::exact(belief.confidence.unwrap_or_default().mean as f32),
         last_consolidated: belief.last_observed().map(Into::into).unwrap_or_default(),
     })
 }
@@ -101,7 +103,7 @@ impl<S> Adapter<S> {
     /// Creates an adapter that reports to `space` under the name `engine`.
     #[allow(clippy::needless_pass_by_value)] // The adapter keeps the space open.
     pub fn new(space: consilience::Space, engine: &str, inner: S) -> Result<Self, Error> {
-        let feed = CachedFeed::new(space.feed(engine)?.by_meaning()?, semantic);
+        let feed = CachedFeed::summarizing(space.feed(engine)?.by_meaning()?, semantic);
         let owner = OnceLock::new();
         Ok(Self { feed, inner, owner })
     }

@@ -13,8 +13,10 @@ mod filter;
 mod groups;
 mod matrix;
 mod sketches;
+mod summary;
 
 pub use self::cache::{BeliefCache, Beliefs, CurrentBelief};
 pub use self::filter::BeliefFilter;
 pub use self::groups::Groups;
 pub use self::matrix::EmbeddingMatrix;
+pub use self::summary::{BeliefSummaries, BeliefSummary};

@@ -10,8 +10,11 @@
 mod by_id;
 mod by_meaning;
 mod cached;
+mod erasures;
 mod handle;
 mod legacy;
+mod matches;
+mod overlay;
 mod reconcile;
 mod run;
 mod series;

@@ -203,7 +203,7 @@ mod writer;
 #[doc(hidden)]
 pub mod writer;
 
-pub use beliefs::{Beliefs, CurrentBelief};
+pub use beliefs::{BeliefSummaries, BeliefSummary, Beliefs, CurrentBelief};
 #[allow(deprecated)]
 pub use compat::{Belief, Query};
 pub use compat::{Conflict, PatternGroup};
@@ -226,9 +226,9 @@ pub use search::{Filter, Keywords, excerpt};
 #[doc(hidden)]
 pub use platform::make_durable;
 pub use store::{
-    Change, Cluster, FeedCounters, Forgotten, HeldBack, Hit, Inspector, Maintenance, Observation,
-    OpenOptions, Overlaps, Patterns, PeerId, QueryBuilder, Replication, Retired, Space, Store,
-    Ticket, Trash, Versions, Watch,
+    BeliefHit, Change, Cluster, FeedCounters, Forgotten, HeldBack, Hit, Inspector, Maintenance,
+    Observation, OpenOptions, Overlaps, Patterns, PeerId, QueryBuilder, Replication, Retired,
+    Space, Store, Ticket, Trash, Versions, Watch,
 };
 pub use transfer::Loaded;
 #[doc(hidden)]

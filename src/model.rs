@@ -31,6 +31,7 @@ mod size;
 
 pub use additions::{drop_excess_episodes, without_opinion};
 pub use change::Change;
+pub use description::quote::Quote;
 pub use description::{Content, Description, DescriptionParts, NewDescription, Stamp};
 pub use embedding::Embedding;
 pub use entries::Entries;

@@ -281,6 +281,9 @@ impl State {
                  peer has the space, run `consilience placement drop --force` and add it again."
             )
         });
+        let new = self.last.withholds_beliefs.then(|| {
+            "This store is new, and shows no beliefs until its first sync with a peer.".into()
+        });
         let is_disconnected = self.was_connected && !self.last.is_connected;
         let disconnected =
             is_disconnected.then(|| "The store is no longer connected to its peers.".into());
@@ -294,6 +297,7 @@ impl State {
             .chain(disconnected)
             .chain(lost)
             .chain(waiting)
+            .chain(new)
     }
 
     /// Returns a message for each problem on this node or its peers.
@@ -433,6 +437,7 @@ mod tests {
         Reading {
             is_connected: true,
             settings_problem: None,
+            withholds_beliefs: false,
             status: from_json(status),
             peers: vec![from_json(peer)],
             placements: BTreeMap::new(),

@@ -19,6 +19,7 @@ mod private_file;
 mod remote;
 mod request;
 mod response;
+mod retractor;
 mod shared_key;
 mod status;
 mod store_dir;
@@ -38,6 +39,7 @@ pub use self::network::{
 pub use self::private_file::PrivateFile;
 pub use self::remote::older::Capability;
 pub use self::request::{Effect, decode};
+pub use self::retractor::{EngineWrites, SpaceErasure};
 pub use self::shared_key::SharedKey;
 pub use self::status::{Incarnations, SpaceStatus, Status};
 pub use self::store_dir::{Incarnation, StoreDir, lock, repair, replace_file};

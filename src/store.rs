@@ -40,7 +40,7 @@ pub use self::observation::Observation;
 pub(crate) use self::observation::warn_about_dropped_fields;
 pub use self::options::OpenOptions;
 pub use self::patterns::Patterns;
-pub use self::query::{Hit, QueryBuilder};
+pub use self::query::{BeliefHit, Hit, QueryBuilder};
 pub use self::retired::Retired;
 pub use self::space::Space;
 pub(crate) use self::space::{LARGE_EPISODES, parse_ids, timestamped};

@@ -59,10 +59,11 @@
 //! Readers hide an unconfirmed, suppressed or overruled pattern, apart from a manual opinion on it,
 //! and feeds do not store such a report. They never undo an overruled pattern. A report that
 //! returns is stored with only the new evidence. Whatever the verdict, an engine cannot add a
-//! retracted episode again, nor an erased one to any pattern.
+//! retracted episode again, nor an erased or deleted one to any pattern.
 
 mod content;
 mod coverage;
+mod deleted;
 mod erased;
 mod evidence;
 mod index;
@@ -79,9 +80,11 @@ mod updates;
 mod verdict;
 
 pub use self::content::{
-    expire, has_lost_text, keep_content, keeps_content, keeps_text, real_embedding, real_label,
+    cite, expire, has_lost_text, keep_content, keeps_content, keeps_text, real_embedding,
+    real_label,
 };
 pub use self::coverage::{Overrides, Related, Suspect};
+pub use self::deleted::{ErasedHeader, Retraction};
 pub use self::erased::Erased;
 pub use self::evidence::{Admission, EpisodeTimes, Evidence};
 pub use self::index::TombstoneIndex;

@@ -4,11 +4,13 @@
 mod belief_threshold;
 mod beliefs;
 mod cached_feed;
+mod deletions;
 mod engram;
 mod expiry;
 mod feed;
 mod removed_beliefs;
 mod retired;
 mod semantic_feed;
+mod summaries;
 mod tombstones;
 mod trash;

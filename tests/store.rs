@@ -6,7 +6,7 @@ mod changes;
 mod clock;
 mod damage;
 mod descriptions;
-mod drops;
+pub mod drops;
 mod dumps;
 mod errors;
 mod fields;

@@ -1,150 +1,164 @@
-//! Replays a year of one Engram tenant on two connected nodes, and measures whether a consolidation
-//! run gets slower. Run it with `cargo bench -p benches --bench year`.
+//! Replays a year of one Engram tenant, and measures whether a consolidation run gets slower. Run
+//! it with `cargo bench -p benches --bench year`.
 //!
-//! The nodes take turns. Each run reports one pattern with three new episodes. The first and the
-//! last week are replayed run by run, and the weeks between them are loaded in one report each.
+//! Each run finds one pattern with three new episodes. As in Engram, its report repeats all
+//! patterns since the server started, which happens every 30 days. The last day of the first and of
+//! the last month is replayed run by run. The other days are loaded in one report each.
+
+#[path = "../../examples/engram_adapter.rs"]
+#[allow(dead_code)]
+mod engram_adapter;
 
 use std::error::Error;
+use std::fs;
+use std::hint::black_box;
+use std::ops::Range;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use consilience::{CachedFeed, Observation, Pattern, Space, Store};
+use consilience::Store;
+use engram_adapter::Adapter;
+use engram_adapter::engram_core::completion::{ConsolidationSnapshot, SemanticPattern, run};
+use engram_adapter::engram_core::consolidation::{
+    ConsolidationCacheSource, ConsolidationService, InMemoryConsolidationService,
+};
+use engram_adapter::engram_core::{Confidence, Episode, MemoryStore};
+use fastrand::Rng;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-const WEEKS: u32 = 52;
+const MONTHS: u32 = 12;
+const DAYS_PER_MONTH: u32 = 30;
 const INTERVAL: Duration = Duration::from_secs(5 * 60);
-const RUNS_PER_WEEK: u32 = 7 * 24 * 12;
+const RUNS_PER_DAY: u32 = 24 * 12;
 const EPISODES_PER_RUN: u32 = 3;
-const BELIEFS: u32 = 20;
-const DIMENSIONS: u32 = 768;
-const TIMEOUT: Duration = Duration::from_secs(600);
-/// A snapshot copies every episode, so only one run in this many takes one.
-const SNAPSHOT_INTERVAL: u32 = 21;
-
-struct Node {
-    store: Store,
-    space: Space,
-    feed: CachedFeed<Vec<String>>,
-}
-
-impl Node {
-    fn open(directory: &Path) -> Result<Self> {
-        let store = Store::open(directory)?;
-        benches::listen(&store)?;
-        let space = store.space("tenant")?;
-        let episodes =
-            |belief: &Pattern| Some(belief.episodes.iter().map(ToString::to_string).collect());
-        let feed = CachedFeed::new(space.feed("engram")?.by_meaning()?, episodes);
-        Ok(Self { store, space, feed })
-    }
-
-    fn join(&self, other: &Self) -> Result<()> {
-        self.store
-            .cluster()
-            .join(&other.store.cluster().invite(&[])?)?;
-        self.wait()
-    }
-
-    fn wait(&self) -> Result<()> {
-        Ok(self.store.cluster().wait(TIMEOUT)?)
-    }
-
-    fn report(&self, patterns: impl IntoIterator<Item = Observation> + Clone) -> Result<()> {
-        let report = self.feed.report(patterns, ())?;
-        assert!(
-            report.changed > 0 && report.refused.is_empty(),
-            "{report:?}"
-        );
-        Ok(())
-    }
-}
-
-/// Maps consecutive numbers to ones that look random.
-fn scatter(number: u32) -> u64 {
-    (u64::from(number) + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15)
-}
+const BELIEFS: usize = 20;
+/// The number of runs after the last day, each of which follows the deletion of an episode.
+const DELETIONS: u32 = 10;
 
 /// Returns the pattern that a run finds. Belief `n` gets a share of about `1 / (n * (n + 1))`.
-fn pattern(run: u32) -> Observation {
-    let belief = (u64::MAX / scatter(run)) % u64::from(BELIEFS);
-    let value = |dimension| f32::from(u64::from(dimension % BELIEFS) == belief);
-    let embedding: Vec<f32> = (0..DIMENSIONS).map(value).collect();
-    let episodes = run * EPISODES_PER_RUN..(run + 1) * EPISODES_PER_RUN;
-
-    let id = format!("pattern-{run}");
-    Observation::new(&id)
-        .episodes(episodes.map(|episode| format!("episode-{:016x}", scatter(episode))))
-        .embedding(&id, &embedding)
-        .confidence(0.9 + f64::from(run % 97) / 1000.0)
-        .at(SystemTime::UNIX_EPOCH + INTERVAL * run)
+fn pattern(number: u32) -> SemanticPattern {
+    let mut random = Rng::with_seed(number.into());
+    let belief = usize::MAX / random.usize(1..) % BELIEFS;
+    let value = |dimension| f32::from(dimension % BELIEFS == belief) + random.f32() / 20.0;
+    let embedding = std::array::from_fn(value);
+    let episodes = (0..EPISODES_PER_RUN).map(|_| format!("episode-{:016x}", random.u64(..)));
+    SemanticPattern {
+        id: format!("pattern-{number}"),
+        embedding,
+        source_episodes: episodes.collect(),
+        strength: 0.5,
+        schema_confidence: Confidence::exact(0.9 + random.f32() / 10.0),
+        last_consolidated: (SystemTime::UNIX_EPOCH + INTERVAL * number).into(),
+    }
 }
 
-fn runs(week: u32) -> std::ops::Range<u32> {
-    week * RUNS_PER_WEEK..(week + 1) * RUNS_PER_WEEK
+fn patterns(days: Range<u32>) -> impl Iterator<Item = SemanticPattern> {
+    (days.start * RUNS_PER_DAY..days.end * RUNS_PER_DAY).map(pattern)
 }
 
-fn milliseconds(work: impl FnOnce() -> Result<()>) -> Result<f64> {
+fn episodes(days: Range<u32>) -> MemoryStore {
+    let episodes = patterns(days).flat_map(|pattern| {
+        let when = pattern.last_consolidated;
+        let ids = pattern.source_episodes.into_iter();
+        ids.map(move |id| (id, Episode { when }))
+    });
+    MemoryStore(episodes.collect())
+}
+
+fn service(alert_log: &Path) -> InMemoryConsolidationService {
+    let service = InMemoryConsolidationService::default();
+    service.set_alert_log_path(alert_log.into());
+    service
+}
+
+/// Returns the milliseconds that a run and the next snapshot take.
+fn time_run(service: &dyn ConsolidationService, report: &ConsolidationSnapshot) -> f64 {
     let start = Instant::now();
-    work()?;
-    Ok(start.elapsed().as_secs_f64() * 1000.0)
+    service.update_cache(report, ConsolidationCacheSource::Scheduler);
+    black_box(service.cached_snapshot());
+    start.elapsed().as_secs_f64() * 1000.0
 }
 
-/// Returns the mean times of a report, of the wait for equal roots, and of a snapshot.
-fn replay(nodes: &[Node; 2], week: u32) -> Result<[f64; 3]> {
-    let [mut report, mut wait, mut snapshot] = [0.0; 3];
-    for (run, node) in runs(week).zip(nodes.iter().cycle()) {
-        let found = pattern(run);
-        report += milliseconds(|| node.report([found]))?;
-        wait += milliseconds(|| node.wait())?;
-        if run % SNAPSHOT_INTERVAL == 0 {
-            snapshot += milliseconds(|| {
-                node.feed.snapshot();
-                Ok(())
-            })?;
+/// Runs a server for a month. If it `is_measured`, prints the mean costs on the last day.
+fn replay(directory: &Path, month: u32, is_measured: bool) -> Result<()> {
+    let store = Store::open(directory.join("store"))?;
+    let alert_log = directory.join("alerts.jsonl");
+    let adapter = Adapter::open(&store, "tenant", service(&alert_log))?;
+    let days = month * DAYS_PER_MONTH..(month + 1) * DAYS_PER_MONTH;
+    let owner = Arc::new(episodes(days.clone()));
+    adapter.owner.get_or_init(|| Arc::downgrade(&owner));
+
+    let loaded = days.start..days.end - u32::from(is_measured);
+    for day in loaded.clone() {
+        time_run(&adapter, &run(patterns(day..day + 1).collect()));
+    }
+    if !is_measured {
+        return Ok(());
+    }
+
+    let alone = service(&alert_log);
+    let mut report = run(patterns(loaded.clone()).collect());
+    let [mut ours, mut theirs] = [0.0; 2];
+    for found in patterns(loaded.end..days.end) {
+        report.patterns.push(found);
+        ours += time_run(&adapter, &report) / f64::from(RUNS_PER_DAY);
+        theirs += time_run(&alone, &report) / f64::from(RUNS_PER_DAY);
+        fs::remove_file(&alert_log)?;
+    }
+
+    let beliefs = store.space("tenant")?.inspect().belief_summaries()?;
+    let total: usize = beliefs.iter().map(|belief| belief.episode_count).sum();
+    assert_eq!(
+        total,
+        usize::try_from(days.end * RUNS_PER_DAY * EPISODES_PER_RUN)?
+    );
+    let served = adapter.cached_snapshot().ok_or("no snapshot")?.patterns;
+    let listed: usize = served.iter().map(|each| each.source_episodes.len()).sum();
+    println!(
+        "| {} | {total} | {listed} | {ours:.1} ms | {theirs:.1} ms | {:.2} |",
+        month + 1,
+        ours / theirs
+    );
+
+    if month + 1 == MONTHS {
+        time_deletions(&store, &adapter, report)?;
+    }
+    Ok(())
+}
+
+fn time_deletions(
+    store: &Store,
+    adapter: &dyn ConsolidationService,
+    mut report: ConsolidationSnapshot,
+) -> Result<()> {
+    let mut numbers = MONTHS * DAYS_PER_MONTH * RUNS_PER_DAY..;
+    let mut totals = [0.0; 3];
+    for number in 0..DELETIONS {
+        let start = Instant::now();
+        let episode = &pattern(number).source_episodes[..1];
+        store.maintenance().retract_episodes("tenant", episode)?;
+        totals[0] += start.elapsed().as_secs_f64() * 1000.0;
+
+        for total in &mut totals[1..] {
+            report.patterns.extend(numbers.next().map(pattern));
+            *total += time_run(adapter, &report);
         }
     }
-    let totals = [report, wait, snapshot * f64::from(SNAPSHOT_INTERVAL)];
-    Ok(totals.map(|total| total / f64::from(RUNS_PER_WEEK)))
+    let [deletion, next, later] = totals.map(|total| total / f64::from(DELETIONS));
+    println!("\nDeleting an episode: {deletion:.0} ms. Next run: {next:.0} ms, then {later:.0} ms");
+    Ok(())
 }
 
 fn main() -> Result<()> {
     let directory = tempfile::tempdir()?;
-    let open = |name: &str| Node::open(&directory.path().join(name));
-    let nodes = [open("a")?, open("b")?];
-    nodes[1].join(&nodes[0])?;
-
-    let first = replay(&nodes, 0)?;
-    for (week, node) in (1..WEEKS - 1).zip(nodes.iter().cycle()) {
-        node.report(runs(week).map(pattern))?;
-        node.wait()?;
-    }
-    let last = replay(&nodes, WEEKS - 1)?;
-
-    println!("| mean time | first week | last week | ratio |");
-    println!("|---|---:|---:|---:|");
-    let rows = [
-        "storing a run",
-        "then waiting for equal roots",
-        "building a snapshot",
-    ];
-    for ((row, first), last) in rows.into_iter().zip(first).zip(last) {
-        println!(
-            "| {row} | {first:.2} ms | {last:.2} ms | {:.1} |",
-            last / first
-        );
-    }
-
-    let new = open("c")?;
-    let sync = milliseconds(|| new.join(&nodes[0]))?;
-    let mut sizes: Vec<usize> = new.feed.snapshot().beliefs.iter().map(Vec::len).collect();
-    sizes.sort_unstable();
-    let total = WEEKS * RUNS_PER_WEEK * EPISODES_PER_RUN;
-    assert_eq!(sizes.iter().sum::<usize>(), usize::try_from(total)?);
     println!(
-        "\nFirst sync of {total} episodes in {} patterns: {sync:.0} ms",
-        new.space.len()?
+        "| month | episodes | of those listed | run and snapshot | the service alone | ratio |"
     );
-    println!("Episodes per belief: {sizes:?}");
+    println!("|---:|---:|---:|---:|---:|---:|");
+    for month in 0..MONTHS {
+        replay(directory.path(), month, month == 0 || month + 1 == MONTHS)?;
+    }
     Ok(())
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::filter::BeliefFilter;
 use super::groups::Groups;
+use super::summary::BeliefSummaries;
 use crate::model::{Pattern, PatternId, Snapshot};
 use crate::tombstone::Threshold;
 
@@ -81,6 +82,8 @@ pub struct BeliefCache {
     beliefs: Arc<Beliefs>,
     /// The patterns that have changed since `beliefs` was built, or `None` if it is up to date.
     uncombined: Option<BTreeSet<PatternId>>,
+    summaries: Arc<BeliefSummaries>,
+    are_summaries_stale: bool,
     pub filter: BeliefFilter,
     /// Patterns that have changed since the last update. Initially all patterns.
     pub changed: BTreeSet<PatternId>,
@@ -98,6 +101,8 @@ impl BeliefCache {
                 ..Beliefs::default()
             }),
             uncombined: None,
+            summaries: Arc::default(),
+            are_summaries_stale: false,
             filter: BeliefFilter::default(),
             changed: patterns.keys().cloned().collect(),
             dirty_leaders: BTreeSet::new(),
@@ -125,6 +130,28 @@ impl BeliefCache {
         dirty_leaders.extend(regroup(&mut self.groups, &filtered, visible));
         changed.extend(filtered);
         self.uncombined.get_or_insert_default().extend(changed);
+        self.are_summaries_stale = true;
+    }
+
+    /// Like [`BeliefCache::beliefs`], for the summaries.
+    pub fn summaries(&mut self, patterns: &Snapshot) -> Arc<BeliefSummaries> {
+        if std::mem::take(&mut self.are_summaries_stale) {
+            let visible = |id: &PatternId| self.filter.get(patterns, id).cloned();
+            let leaders = patterns
+                .keys()
+                .map(|id| self.groups.leader(id).unwrap_or(id));
+            let beliefs = leaders.collect::<BTreeSet<_>>().into_iter().map(|id| {
+                (
+                    id,
+                    members_of(&self.groups, id)
+                        .iter()
+                        .filter_map(visible)
+                        .collect(),
+                )
+            });
+            self.summaries = Arc::new(self.summaries.updated(beliefs));
+        }
+        self.summaries.clone()
     }
 
     /// Returns the beliefs. `patterns` must be those of the last update.
@@ -152,10 +179,7 @@ impl BeliefCache {
         }
 
         for id in dirty_leaders {
-            let mut members = self.groups.members(&id);
-            if members.is_empty() && self.groups.leader(&id).is_none() {
-                members.push(id.clone()); // The pattern has no embedding.
-            }
+            let mut members = members_of(&self.groups, &id);
             members.retain(|member| visible(member).is_some());
 
             let member_patterns = members.iter().filter_map(visible).map(Arc::as_ref);
@@ -186,6 +210,15 @@ impl BeliefCache {
             }
         }
     }
+}
+
+/// Returns the members of the belief `id`, including hidden ones.
+fn members_of(groups: &Groups, id: &PatternId) -> Vec<PatternId> {
+    let mut members = groups.members(id);
+    if members.is_empty() && groups.leader(id).is_none() {
+        members.push(id.clone()); // The pattern has no embedding.
+    }
+    members
 }
 
 /// Sets the embeddings of the patterns `ids`. Returns the leaders whose group may have changed.

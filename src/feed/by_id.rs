@@ -183,6 +183,7 @@ impl Run<'_> {
         let embedding = new.embedding();
         new.episodes
             .retain(|episode| !index.is_retracted(episode, &new.pattern, embedding.as_deref()));
+        new.retain_quote(|_| true);
         Ok(true)
     }
 

@@ -10,13 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use super::matches::Matches;
 use super::run::{BATCH_SIZE, Run};
 use super::series::Series;
 use crate::beliefs::{BeliefFilter, Groups};
 use crate::model::codec::{digest, encode};
 use crate::model::similarity::Neighbor;
 use crate::model::{
-    self, Change, NewDescription, Opinion, Part, Pattern, PatternId, ReplicaId, Snapshot,
+    self, Change, Digest, NewDescription, Opinion, Part, Pattern, PatternId, Quote, ReplicaId,
+    Snapshot,
 };
 use crate::store::Observation;
 use crate::tombstone::{Admission, EpisodeTimes, Evidence, TombstoneIndex};
@@ -35,19 +37,34 @@ impl Run<'_> {
         &mut self,
         observations: &mut dyn Iterator<Item = Observation>,
     ) -> Result<IgnoredFields> {
+        let space = &self.spaces.patterns;
+        let tombstone_index = &mut self.state.tombstones;
+        let matches = &mut self.state.matches;
+        let known = space.with_beliefs(|patterns, cache| {
+            matches.take_valid(tombstone_index, |id| {
+                cache.filter.get(patterns, id)?.meaning()
+            })
+        })?;
+
         let mut checked = Vec::new();
+        let mut repeated = Vec::new();
         let mut times = EpisodeTimes::new();
         for mut observation in observations {
-            times.extend(observation.take_episode_times());
+            let key = Matches::key(&observation);
+            let target = key.and_then(|key| known.get(&key));
+            if target.is_some() {
+                observation.embedding = None;
+            } else {
+                times.extend(observation.take_episode_times());
+            }
             let id = observation.pattern.clone();
-            match observation.validate() {
-                Ok(observation) => checked.push(observation),
-                Err(error) => self.report.refuse(id, error)?,
+            match (observation.validate(), target) {
+                (Ok(observation), Some(target)) => repeated.push((key, target, observation)),
+                (Ok(observation), None) => checked.push((key, observation)),
+                (Err(error), _) => self.report.refuse(id, error)?,
             }
         }
 
-        let space = &self.spaces.patterns;
-        let tombstone_index = &mut self.state.tombstones;
         tombstone_index.put_backlog_first(&mut checked);
         let mut ignored = IgnoredFields::new();
         let own_replica = space.store.incarnations()?.replica;
@@ -61,23 +78,31 @@ impl Run<'_> {
                 by_pattern: BTreeMap::new(),
                 returning: BTreeMap::new(),
                 ignored: &mut ignored,
+                matches,
             };
+            for (key, target, observation) in repeated {
+                // If the pattern has just been removed, the next report matches again.
+                if assignments.remember(key, target) {
+                    assignments.add(target.clone(), observation);
+                }
+            }
 
             let mut unassigned = Vec::new();
-            for observation in checked {
+            for (key, observation) in checked {
                 let Some(embedding) = observation.embedding() else {
-                    assignments.assign(observation, &[], &[]);
+                    assignments.assign(None, observation, &[], &[]);
                     continue;
                 };
-                // Fast path: most of a report repeats the previous one.
+                // A pattern that is stored under the reported id needs no search.
                 let id = &observation.pattern;
                 if assignments.tombstone_index.active_position(id).is_none()
                     && belief_cache.filter.returned_against(id).is_empty()
                     && belief_cache.groups.contains(id, &embedding)
                 {
+                    assignments.remember(key, id);
                     assignments.add(observation.pattern.clone(), observation);
                 } else {
-                    unassigned.push(Some(observation));
+                    unassigned.push(Some((key, observation)));
                 }
             }
 
@@ -85,11 +110,12 @@ impl Run<'_> {
                 let embeddings: Vec<_> = unassigned
                     .iter()
                     .flatten()
-                    .filter_map(model::Observation::embedding)
+                    .filter_map(|(_, observation)| observation.embedding())
                     .collect();
                 let queries = embeddings.iter().map(Vec::as_slice);
                 let dirty_leaders = belief_cache.groups.match_or_insert(queries, |at, near| {
-                    assignments.assign(unassigned[at].take()?, &embeddings[at], near)
+                    let (key, observation) = unassigned[at].take()?;
+                    assignments.assign(key, observation, &embeddings[at], near)
                 });
                 belief_cache.dirty_leaders.extend(dirty_leaders);
             }
@@ -123,13 +149,25 @@ struct Assignments<'a> {
     /// Like [`BeliefFilter::returned_against`], for the patterns that return with this report.
     returning: BTreeMap<PatternId, Vec<PatternId>>,
     ignored: &'a mut IgnoredFields,
+    matches: &'a mut Matches,
 }
 
 impl Assignments<'_> {
+    /// Saves a match for the next report. Returns `false` unless the target is stored and visible.
+    fn remember(&mut self, key: Option<Digest>, target: &PatternId) -> bool {
+        let stored = self.filter.get(self.patterns, target);
+        let Some((key, meaning)) = key.zip(stored.and_then(|stored| stored.meaning())) else {
+            return false;
+        };
+        self.matches.insert(key, target, meaning);
+        true
+    }
+
     /// Assigns an observation to a pattern, unless a tombstone suppresses it. Returns the id if
     /// this creates a new pattern with an embedding.
     fn assign(
         &mut self,
+        key: Option<Digest>,
         mut new: model::Observation,
         embedding: &[f32],
         near: &[Neighbor],
@@ -159,6 +197,9 @@ impl Assignments<'_> {
 
         if embedding.is_empty() || nearest.is_some() {
             let id = nearest.map_or(&new.pattern, |(_, id)| id).clone();
+            if tombstones.is_empty() {
+                self.remember(key, &id);
+            }
             self.add(id, new);
             return None;
         }
@@ -177,7 +218,8 @@ impl Assignments<'_> {
         Some(id)
     }
 
-    /// Merges an observation into the pattern `id`, keeping the opinion with the most weight.
+    /// Merges an observation into the pattern `id`, keeping the opinion with the most weight and
+    /// the latest time.
     fn add(&mut self, id: PatternId, mut new: model::Observation) {
         new.weight
             .get_or_insert(u32::try_from(new.episodes.len()).unwrap_or(u32::MAX));
@@ -196,6 +238,15 @@ impl Assignments<'_> {
                 .take_if(|label| label.as_str() == new.pattern.as_str());
         }
 
+        let merged = self
+            .by_pattern
+            .get(&id)
+            .and_then(|merged| merged.description.as_ref());
+        let needs_text = merged.is_none_or(|merged| merged.text.is_none());
+        let meaning = self.patterns.get(&id).and_then(|stored| stored.meaning());
+        let tombstones = &*self.tombstone_index;
+        new.retain_quote(|episode| needs_text && !tombstones.is_retracted(episode, &id, meaning));
+
         new.pattern = id.clone();
         match self.by_pattern.entry(id) {
             Entry::Vacant(entry) => drop(entry.insert(new)),
@@ -207,8 +258,9 @@ impl Assignments<'_> {
                 if new.opinion.is_some() && (is_better || merged.opinion.is_none()) {
                     merged.opinion = new.opinion;
                     merged.weight = new.weight;
-                    merged.at = new.at;
                 }
+                // An observation without a time is current.
+                merged.at = merged.at.zip(new.at).map(|(old, new)| old.max(new));
                 if let Some(new) = new.description {
                     let merged = merged.description.get_or_insert_default();
                     let new = missing_fields(new, merged, self.ignored);
@@ -237,7 +289,7 @@ impl Assignments<'_> {
                 .or(reported_embedding.as_deref());
             let series = Series::find(self.patterns, &id);
             new.episodes.retain(|episode| {
-                !series.cites(episode)
+                !series.cites(episode.as_str())
                     && !self.tombstone_index.is_retracted(episode, &id, embedding)
             });
             if let Some(stored) = stored {
@@ -257,15 +309,21 @@ impl Assignments<'_> {
                     !reported.contains(&part.series)
                         && Some((counted.confidence, counted.strength)) != new.opinion
                 });
-                new.opinion = new.opinion.filter(|_| !is_known || is_hidden);
+                // Only the opinion records when episodes were last added.
+                let has_grown = !new.episodes.is_empty();
+                new.opinion = new.opinion.filter(|_| !is_known || is_hidden || has_grown);
                 if let (Some((_, counted)), Some(_)) = (counted, new.opinion) {
                     new.at = Some(new.at.unwrap_or(now).max(counted.next_time()));
                 }
                 new.weight = new.weight.max(old.map(|old| old.weight));
                 if stored.embedding.is_some() {
+                    let is_cited = |id: &str| series.cites(id);
+                    let text = stored
+                        .texts()
+                        .find(|text| Quote::is_allowed(text, is_cited));
                     let existing = NewDescription {
                         label: stored.label.clone(),
-                        text: stored.text.clone(),
+                        text: text.cloned(),
                         metadata: stored.metadata.clone(),
                         ..NewDescription::default()
                     };
@@ -337,9 +395,13 @@ fn missing_fields(
         metadata,
         ..
     } = existing;
+    // Any quote is as good as another.
+    let new_text = new
+        .text
+        .filter(|new| text.is_none() || Quote::parse(new).is_none());
     NewDescription {
         label: if_missing(new.label, label.as_ref(), "label (already set)", ignored),
-        text: if_missing(new.text, text.as_ref(), "text (already set)", ignored),
+        text: if_missing(new_text, text.as_ref(), "text (already set)", ignored),
         metadata: if_missing(
             new.metadata,
             metadata.as_ref(),

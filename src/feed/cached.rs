@@ -1,18 +1,18 @@
 //! [`CachedFeed`]: a feed, and a cache of the space's beliefs in the engine's own pattern type.
 //!
-//! The cache is rebuilt when [`Space::current_beliefs`](crate::Space::current_beliefs) returns a
-//! new value. A report that cannot be stored is kept in memory and overlaid on the stored beliefs.
+//! The cache is rebuilt when the beliefs have changed.
+//! A report that cannot be stored is kept in memory and overlaid on the stored beliefs.
 //! The overlay is filtered against the tombstones at each rebuild, and is left out if that fails,
 //! so a storage error never reveals a removed pattern.
 
-use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use super::handle::Feed;
+use super::overlay::overlay;
 use super::run::Report;
-use crate::beliefs::{Beliefs, Groups};
-use crate::model::{Pattern, PatternId};
+use crate::beliefs::{BeliefSummaries, BeliefSummary, Beliefs};
+use crate::model::Pattern;
 use crate::store::{FeedCounters, Observation};
 use crate::writer::{ErrorKind, ErrorReason, Result, lock, milliseconds};
 
@@ -49,7 +49,7 @@ use crate::writer::{ErrorKind, ErrorReason, Result, lock, milliseconds};
 /// ```
 pub struct CachedFeed<P, S = ()> {
     feed: Feed,
-    convert: fn(&Pattern) -> Option<P>,
+    convert: Convert<P>,
     is_int8: bool,
     /// Held during a report, so that a retry of an earlier report cannot overtake it.
     reporting: Mutex<()>,
@@ -69,9 +69,35 @@ pub struct FeedSnapshot<P, S = ()> {
     pub stats: S,
 }
 
+/// Turns a belief into the engine's type.
+enum Convert<P> {
+    Whole(fn(&Pattern) -> Option<P>),
+    Summary(fn(&BeliefSummary) -> Option<P>),
+}
+
+/// The beliefs of the store, in the form that is converted.
+#[derive(Clone)]
+enum Stored {
+    /// No belief may be served, or none has been read yet.
+    Withheld,
+    Whole(Arc<Beliefs>),
+    Summaries(Arc<BeliefSummaries>),
+}
+
+impl Stored {
+    fn is(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Withheld, Self::Withheld) => true,
+            (Self::Whole(a), Self::Whole(b)) => Arc::ptr_eq(a, b),
+            (Self::Summaries(a), Self::Summaries(b)) => Arc::ptr_eq(a, b),
+            _ => false,
+        }
+    }
+}
+
 struct Cache<P, S> {
     /// The stored beliefs that `converted` was built from.
-    stored: Arc<Beliefs>,
+    stored: Stored,
     /// The latest report, if it could not be stored.
     unsaved: Vec<Observation>,
     converted: Arc<[P]>,
@@ -88,12 +114,27 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
     /// Wraps `feed`. `convert` turns a belief into the engine's type, or returns `None` to leave it
     /// out, for example because its embedding has other dimensions.
     pub fn new(feed: Feed, convert: fn(&Pattern) -> Option<P>) -> Self {
+        Self::converting(feed, Convert::Whole(convert))
+    }
+
+    /// Like [`CachedFeed::new`], but converts [summaries](crate::Inspector::belief_summaries), so
+    /// that neither the cost of a change nor the size of a snapshot grows with the episodes.
+    ///
+    /// A new store with configured peers serves no beliefs until its first sync, because it does
+    /// not know which were removed. Connect the store first.
+    pub fn summarizing(feed: Feed, convert: fn(&BeliefSummary) -> Option<P>) -> Self {
+        // The monitor reports the wait from now on. Each snapshot asks again.
+        let _ = feed.spaces.patterns.store.awaits_first_sync();
+        Self::converting(feed, Convert::Summary(convert))
+    }
+
+    fn converting(feed: Feed, convert: Convert<P>) -> Self {
         let space = &feed.spaces.patterns;
         // The monitor shows the counters from now on.
         space.store.count(&space.name, |_| {});
 
         let cache = Cache {
-            stored: Arc::default(),
+            stored: Stored::Withheld,
             unsaved: Vec::new(),
             converted: Arc::default(),
             is_stale: false,
@@ -217,15 +258,7 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
     /// Retries a failed report if the space has changed since. That suggests that the disk has room
     /// again.
     fn retry(&self, cache: &mut Cache<P, S>) {
-        let has_changed = |current| !Arc::ptr_eq(&current, &cache.stored);
-        if cache.unsaved.is_empty()
-            || !self
-                .feed
-                .spaces
-                .patterns
-                .current_beliefs()
-                .is_ok_and(has_changed)
-        {
+        if cache.unsaved.is_empty() || !self.read().is_ok_and(|new| !new.is(&cache.stored)) {
             return;
         }
         // A report that is in progress replaces the failed one.
@@ -240,12 +273,9 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
     /// Rebuilds the converted beliefs if they are out of date.
     fn refresh(&self, cache: &mut Cache<P, S>) {
         let space = self.feed.spaces.patterns.name();
-        let is_waiting = self.feed.awaits_tombstones() == Ok(true);
-        let mut current = self.feed.spaces.patterns.current_beliefs();
-        if is_waiting || is_dropped(&current) {
-            // This node does not know all removals, so no belief may be served.
+        let current = self.read();
+        if matches!(current, Ok(Stored::Withheld)) {
             cache.set_unsaved(Vec::new());
-            current = Ok(Arc::default());
         }
         if let (Err(error), false) = (&current, cache.is_failing) {
             tracing::error!(space, %error, "cannot read the beliefs; serving the cached ones");
@@ -253,7 +283,7 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
         cache.is_failing = current.is_err();
 
         let stored = current.unwrap_or_else(|_| cache.stored.clone());
-        if Arc::ptr_eq(&stored, &cache.stored) && !cache.is_stale {
+        if stored.is(&cache.stored) && !cache.is_stale {
             return;
         }
 
@@ -261,17 +291,63 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
             tracing::warn!(space, %error, "cannot read the tombstones; hiding unsaved patterns");
             Vec::new()
         });
-        let beliefs = overlay(&stored, unsaved);
-        cache.last_observed = beliefs
-            .iter()
-            .filter_map(|belief| belief.last_observed())
-            .max();
-        cache.converted = beliefs
-            .iter()
-            .filter_map(|belief| (self.convert)(belief))
-            .collect();
+        let mut converted = Vec::new();
+        cache.last_observed = None;
+        let mut add = |belief: &Pattern, value: Option<P>| {
+            cache.last_observed = cache.last_observed.max(belief.last_observed());
+            converted.extend(value);
+        };
+        match (&stored, &self.convert) {
+            (Stored::Whole(beliefs), Convert::Whole(convert)) => {
+                for belief in overlay(beliefs, unsaved) {
+                    add(&belief, convert(&belief));
+                }
+            }
+            (Stored::Summaries(summaries), Convert::Summary(convert)) => {
+                for belief in self.overlay_summaries(summaries, unsaved) {
+                    add(&belief.pattern, convert(&belief));
+                }
+            }
+            _ => {}
+        }
+        cache.converted = converted.into();
         cache.stored = stored;
         cache.is_stale = false;
+    }
+
+    /// Reads the beliefs, unless this node may not know all removals.
+    fn read(&self) -> Result<Stored> {
+        let space = &self.feed.spaces.patterns;
+        let stored = match self.convert {
+            _ if self.feed.awaits_tombstones() == Ok(true) => Ok(Stored::Withheld),
+            Convert::Whole(_) => space.current_beliefs().map(Stored::Whole),
+            Convert::Summary(_) if space.store.awaits_first_sync()? => Ok(Stored::Withheld),
+            Convert::Summary(_) => space.summaries().map(Stored::Summaries),
+        };
+        if is_dropped(&stored) {
+            return Ok(Stored::Withheld);
+        }
+        stored
+    }
+
+    /// Like [`overlay`]. Combines all episodes, but only while a report is unsaved.
+    fn overlay_summaries(
+        &self,
+        stored: &BeliefSummaries,
+        unsaved: Vec<Pattern>,
+    ) -> Vec<Arc<BeliefSummary>> {
+        if !unsaved.is_empty()
+            && let Ok(beliefs) = self.feed.spaces.patterns.current_beliefs()
+        {
+            let summarize =
+                |whole: &Arc<Pattern>| BeliefSummary::new(&whole.id, vec![whole.clone()], None);
+            return overlay(&beliefs, unsaved)
+                .iter()
+                .filter_map(summarize)
+                .map(Arc::new)
+                .collect();
+        }
+        stored.iter().cloned().collect()
     }
 
     /// Converts the valid observations that no tombstone suppresses to patterns.
@@ -306,55 +382,4 @@ fn should_retry(result: &Result<Report>) -> bool {
     result
         .as_ref()
         .is_err_and(|error| error.kind() != ErrorKind::Closed)
-}
-
-/// Returns the stored beliefs in order of id, with the unsaved patterns that cite new episodes.
-/// Each of those joins the belief with the same id or meaning, or else forms a new one.
-fn overlay(stored: &Beliefs, mut unsaved: Vec<Pattern>) -> Vec<Arc<Pattern>> {
-    let stored_patterns = || stored.iter().map(|belief| &belief.pattern);
-    if !unsaved.is_empty() {
-        let cited: HashSet<_> = stored_patterns()
-            .flat_map(|pattern| &pattern.episodes)
-            .collect();
-        unsaved.retain(|pattern| pattern.episodes.iter().any(|id| !cited.contains(id)));
-    }
-    if unsaved.is_empty() {
-        return stored_patterns().cloned().collect();
-    }
-
-    let mut groups = Groups::new(stored.threshold);
-    let meanings: Vec<_> = stored_patterns()
-        .map(|pattern| (pattern.id.clone(), pattern.meaning()))
-        .collect();
-    groups.set(&meanings);
-
-    let mut members: BTreeMap<&PatternId, Vec<&Pattern>> = stored_patterns()
-        .map(|pattern| (&pattern.id, vec![pattern.as_ref()]))
-        .collect();
-    let mut by_meaning = Vec::new();
-    for pattern in &unsaved {
-        match (stored.get(pattern.id.as_str()), pattern.meaning()) {
-            (Some(belief), _) => members.entry(&belief.pattern.id).or_default().push(pattern),
-            (None, Some(meaning)) => by_meaning.push((pattern, meaning)),
-            (None, None) => members.entry(&pattern.id).or_default().push(pattern),
-        }
-    }
-
-    let mut assigned = Vec::new();
-    let queries = by_meaning.iter().map(|(_, meaning)| *meaning);
-    groups.match_or_insert(queries, |index, neighbors| {
-        let (pattern, _) = by_meaning[index];
-        let nearest = neighbors.first().map(|(_, id)| id);
-        assigned.push((nearest.unwrap_or(&pattern.id).clone(), pattern));
-        nearest.is_none().then(|| pattern.id.clone())
-    });
-    for (id, pattern) in &assigned {
-        members.entry(id).or_default().push(pattern);
-    }
-
-    members
-        .into_values()
-        .filter_map(|patterns| Pattern::combine(patterns.into_iter()))
-        .map(Arc::new)
-        .collect()
 }

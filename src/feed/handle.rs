@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
+use super::erasures::ErasureFilter;
 use super::run::{Report, Run, Spaces, State};
 use crate::process::Call;
 use crate::store::{Observation, Space, warn_about_dropped_fields};
@@ -145,15 +146,15 @@ impl Feed {
             state,
             is_by_meaning: self.is_by_meaning,
             report: Report::default(),
+            actors: BTreeSet::new(),
         };
         if self.is_by_meaning {
             self.spaces.patterns.update_view_before_write()?;
         }
         run.reconcile()?;
 
-        let erased = run.state.tombstones.erased().clone();
-        let observations =
-            observations.filter_map(|mut new| erased.filter(&mut new.episodes).then_some(new));
+        let mut filter = ErasureFilter::new(&self.spaces.patterns, &run.state.tombstones)?;
+        let observations = observations.filter_map(|mut new| filter.apply(&mut new).then_some(new));
         let mut dropped = BTreeSet::new();
         let mut observations = observations.inspect(|observation| {
             dropped.extend(observation.dropped_fields());
@@ -162,12 +163,17 @@ impl Feed {
             let has_only_weight = observation.weight.is_some() && !has_opinion;
             dropped.extend(has_only_weight.then_some("weight (needs confidence)"));
         });
-        if self.is_by_meaning {
-            let ignored = run.report_by_meaning(&mut observations)?;
-            dropped.extend(ignored);
+        let ignored = if self.is_by_meaning {
+            run.report_by_meaning(&mut observations)
         } else {
-            run.report_by_id(&mut observations)?;
-        }
+            run.report_by_id(&mut observations)
+                .map(|()| BTreeSet::new())
+        };
+        // A report that fails may have stored some patterns.
+        let recorded = run.record_writes(&filter);
+        dropped.extend(ignored?);
+        recorded?;
+        run.report.before_erasure = filter.dropped;
 
         // A report confirms the opinions that it leaves unchanged.
         let space = &self.spaces.patterns;

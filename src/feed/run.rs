@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::{Change, PatternId};
+use super::erasures::ErasureFilter;
+use super::matches::Matches;
+use crate::model::{Actor, Change, PatternId};
+use crate::process::{Call, EngineWrites};
 use crate::store::{Space, timestamped};
 use crate::tombstone::TombstoneIndex;
 use crate::writer::{Cursor, Error, Reported, Result};
@@ -33,6 +36,9 @@ pub struct State {
     /// The generation of the space that this state belongs to. It changes when the space is dropped
     /// and added again.
     pub generation: Option<u32>,
+    pub matches: Matches,
+    /// What the store has last been told about the writes of this feed.
+    pub recorded: Option<EngineWrites>,
 }
 
 /// A report in progress.
@@ -41,6 +47,8 @@ pub struct Run<'a> {
     pub state: &'a mut State,
     pub is_by_meaning: bool,
     pub report: Report,
+    /// The actors with which the report has written.
+    pub actors: BTreeSet<Actor>,
 }
 
 /// The outcome of [`Feed::report`](crate::Feed::report).
@@ -52,6 +60,9 @@ pub struct Report {
     pub changed: usize,
     /// The ids of the patterns that could not be stored, each with its error.
     pub refused: Vec<(String, Error)>,
+    /// The number of episodes that were dropped because they are dated before the
+    /// [erasure of the space](crate::Maintenance::erase_space).
+    pub before_erasure: usize,
     /// The ids of the patterns counted in `changed`.
     ids: BTreeSet<PatternId>,
 }
@@ -81,10 +92,35 @@ impl Run<'_> {
         Ok(true)
     }
 
+    /// Tells the store about the writes of this report, unless that would add nothing.
+    pub fn record_writes(&mut self, filter: &ErasureFilter) -> Result<()> {
+        let known_erasure = filter.erasure.map_or(0, |erasure| erasure.time);
+        let patterns = &self.spaces.patterns;
+        for &actor in &self.actors {
+            let writes = EngineWrites {
+                actor,
+                oldest: filter.oldest,
+                known_erasure,
+            };
+            let is_recorded = self.state.recorded.is_some_and(|old| {
+                (old.actor, old.known_erasure) == (actor, known_erasure)
+                    && old.oldest <= writes.oldest
+            });
+            // An erasure that has arrived during the report has used up the record.
+            if !is_recorded || patterns.call(Call::space_erasure)? != filter.erasure {
+                patterns.call(|space| Call::record_writes(space, writes))?;
+                self.state.recorded = Some(writes);
+            }
+        }
+        Ok(())
+    }
+
     /// Applies the engine's changes and adds them to the report. Returns whether each was accepted.
     pub fn apply_changes(&mut self, changes: Vec<Change>) -> Result<Vec<bool>> {
         let changes = timestamped(changes);
         let results = self.spaces.patterns.report_all(changes.clone())?;
+        self.actors
+            .extend(results.iter().flatten().flatten().map(|dot| dot.actor));
         let record =
             |((change, _), result): (&(Change, u64), _)| self.report.record_result(change, result);
         Ok(changes.iter().zip(results).map(record).collect())

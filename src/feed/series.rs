@@ -52,7 +52,7 @@ impl<'a> Series<'a> {
     }
 
     /// Whether any of the patterns cites `episode`.
-    pub fn cites(&self, episode: &EpisodeId) -> bool {
+    pub fn cites(&self, episode: &str) -> bool {
         self.parts()
             .rev()
             .any(|pattern| pattern.episodes.contains(episode))

@@ -1,10 +1,11 @@
 //! Applies tombstones to the results of a run that could not be stored, for example because the
 //! disk is full.
 
+use super::erasures::ErasureFilter;
 use super::handle::Feed;
 use crate::beliefs::{BeliefFilter, Groups};
 use crate::model::similarity::Neighbor;
-use crate::model::{self, Snapshot};
+use crate::model::{self, Quote, Snapshot};
 use crate::store::Observation;
 use crate::tombstone::{Admission, Evidence, TombstoneIndex};
 use crate::writer::Result;
@@ -29,7 +30,8 @@ impl Feed {
         mut observations: Vec<Observation>,
     ) -> Result<Vec<Observation>> {
         let index = self.spaces.patterns.tombstone_index()?;
-        observations.retain_mut(|observation| index.erased().filter(&mut observation.episodes));
+        let mut filter = ErasureFilter::new(&self.spaces.patterns, &index)?;
+        observations.retain_mut(|observation| filter.apply(observation));
         let times = observations
             .iter_mut()
             .flat_map(Observation::take_episode_times)
@@ -60,6 +62,10 @@ impl Feed {
                 if context.filter_episodes(&mut new, nearest.as_ref()) {
                     let episodes = &mut observation.episodes;
                     episodes.retain(|episode| new.episodes.contains(episode.as_str()));
+                    let is_cited = |episode: &str| new.episodes.contains(episode);
+                    observation
+                        .text
+                        .take_if(|text| !Quote::is_allowed(text, is_cited));
                     unsuppressed.push(observation);
                 }
             }

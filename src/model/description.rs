@@ -7,6 +7,8 @@
 //! A text carries the time at which its replica wrote it, and an older text from the same replica
 //! never replaces it. This keeps the import of an old file from undoing a correction.
 
+pub mod quote;
+
 use serde::{Deserialize, Serialize, Serializer};
 
 use super::embedding::{Embedding, Encoded};
@@ -193,6 +195,7 @@ impl DescriptionParts {
     const EACH: [Self; 4] = [Self(1), Self(2), Self(4), Self(8)];
     pub const ALL: Self = Self(15);
     pub const EMBEDDING: Self = Self(2);
+    pub const TEXT: Self = Self(4);
     pub const NONE: Self = Self(0);
 
     /// Returns the complement of this set.

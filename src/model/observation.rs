@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::codec::content_digest;
+use super::description::quote::Quote;
 use super::description::{Content, Description, NewDescription, Stamp};
 use super::entries::Entries;
 use super::event::Entry;
@@ -62,6 +63,18 @@ impl Observation {
     /// Returns the observed label, if there is one.
     pub fn label(&self) -> Option<&super::ids::Label> {
         self.description.as_ref()?.label.as_ref()
+    }
+
+    /// Drops the text if it quotes an episode that is not cited, or that `is_kept` rejects.
+    pub(crate) fn retain_quote(&mut self, is_kept: impl Fn(&EpisodeId) -> bool) {
+        let is_kept = |episode: &str| self.episodes.get(episode).is_some_and(&is_kept);
+        if let Some(description) = &mut self.description {
+            description
+                .text
+                .take_if(|text| !Quote::is_allowed(text, is_kept));
+        }
+        self.description
+            .take_if(|rest| *rest == NewDescription::default());
     }
 
     /// Plans the writes and removals for this observation.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::description::quote::Quote;
 use super::description::{Content, Description};
 use super::embedding::{Embedding, are_similar, mean};
 use super::entries::Entries;
@@ -167,13 +168,16 @@ impl Pattern {
             .iter()
             .filter_map(|digest| contents.remove(digest)?.into_text())
             .collect();
+        // Quotes of different episodes do not contradict each other.
+        let has_rival_texts =
+            texts.len() > 1 && other_texts.iter().any(|text| Quote::parse(text).is_none());
         Ok(Self {
             id,
             confidence,
             strength,
             label,
             embedding,
-            is_conflict: !are_similar || texts.len() > 1 || metadata.len() > 1,
+            is_conflict: !are_similar || has_rival_texts || metadata.len() > 1,
             observed_at,
             text: (!other_texts.is_empty()).then(|| other_texts.remove(0)),
             other_texts,
@@ -222,6 +226,39 @@ impl Pattern {
                 ..Sources::default()
             }),
         }
+    }
+
+    /// Copies everything except for the episodes.
+    pub(crate) fn without_episodes(&self) -> Self {
+        Self {
+            id: self.id.clone(),
+            episodes: BTreeSet::new(),
+            label: self.label.clone(),
+            embedding: self.embedding.clone(),
+            text: self.text.clone(),
+            other_texts: self.other_texts.clone(),
+            metadata: self.metadata.clone(),
+            sources: Box::new(Sources {
+                opinions: self.sources.opinions.clone(),
+                has_manual_writes: self.sources.has_manual_writes,
+                first_embedding: self.sources.first_embedding.clone(),
+                manual_episodes: None,
+            }),
+            ..*self
+        }
+    }
+
+    pub(crate) fn texts(&self) -> impl Iterator<Item = &Text> {
+        self.text.iter().chain(&self.other_texts)
+    }
+
+    /// Drops the texts that quote an episode that `is_kept` rejects.
+    pub(crate) fn retain_quotes(&mut self, is_kept: impl Fn(&str) -> bool) {
+        let others = std::mem::take(&mut self.other_texts);
+        let texts = self.text.take().into_iter().chain(others);
+        let mut texts = texts.filter(|text| Quote::is_allowed(text, &is_kept));
+        self.text = texts.next();
+        self.other_texts = texts.collect();
     }
 
     /// Combines several patterns. The id and embedding come from the first pattern, and the most

@@ -35,6 +35,36 @@ impl Planned {
         Self::removing(parts_of(entries, episodes, |_, _| true, parts))
     }
 
+    /// Plans an event that removes `episodes` and `texts`, whoever has written them.
+    pub fn retract(
+        pattern: &PatternId,
+        entries: &Entries,
+        episodes: &BTreeSet<EpisodeId>,
+        texts: &[Text],
+    ) -> Self {
+        let digest = |text: &Text| Some(content_digest(pattern, &Content::Text(text.clone())));
+        let digests: Vec<_> = texts.iter().map(digest).collect();
+        let with_text: Entries = entries
+            .iter()
+            .filter(|(_, entry)| {
+                entry
+                    .description
+                    .iter()
+                    .any(|old| digests.contains(&old.text))
+            })
+            .map(|(dot, entry)| (dot.clone(), entry.clone()))
+            .collect();
+
+        let mut removes = parts_of(entries, episodes, |_, _| false, DescriptionParts::NONE);
+        removes.extend(parts_of(
+            &with_text,
+            episodes,
+            |_, _| false,
+            DescriptionParts::TEXT,
+        ));
+        Self::removing(removes)
+    }
+
     /// Plans one event for each of `texts`. They replace nothing, so readers see a conflict. They
     /// rank in the given order, after a text that was written manually with the stamp `shown`.
     pub fn other_texts(pattern: &PatternId, texts: &[Text], shown: Stamp) -> Vec<Self> {

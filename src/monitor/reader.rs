@@ -11,8 +11,8 @@ use crate::platform::free_space;
 use crate::process::{Call, NetworkCall};
 use crate::writer::Result;
 use crate::{
-    Beliefs, Change, Cursor, ErrorKind, ErrorReason, Overlaps, Space, SpaceName, SpacePlacement,
-    SpaceStatus, Store,
+    BeliefSummaries, Change, Cursor, ErrorKind, ErrorReason, Overlaps, Space, SpaceName,
+    SpacePlacement, SpaceStatus, Store,
 };
 
 /// The number of recent changes shown in the web UI. Also limits how many changes a poll reads from
@@ -30,7 +30,7 @@ pub struct Reader {
     /// The change cursor of each space. `None` before the first reading.
     cursors: Option<BTreeMap<SpaceName, Cursor>>,
     /// The overlaps of each space with a cached feed, and the beliefs that they were counted in.
-    overlaps: BTreeMap<SpaceName, (Weak<Beliefs>, Overlaps)>,
+    overlaps: BTreeMap<SpaceName, (Weak<BeliefSummaries>, Overlaps)>,
     unfinished_erasures: Option<usize>,
     recount_erasures_at: Instant,
 }
@@ -80,6 +80,7 @@ impl Reader {
         Ok(Reading {
             is_connected,
             settings_problem,
+            withholds_beliefs: self.store.withholds_beliefs()?,
             status,
             peers,
             configured_peers,
@@ -111,8 +112,8 @@ impl Reader {
             return Ok(None);
         };
 
-        // Counting visits every episode, so do it only after a change.
-        let beliefs = space.current_beliefs()?;
+        // Counting visits every pattern, so do it only after a change.
+        let beliefs = space.summaries()?;
         let current = Arc::downgrade(&beliefs);
         let (counted_in, overlaps) = self.overlaps.entry(name.clone()).or_default();
         if !counted_in.ptr_eq(&current) {

@@ -15,6 +15,8 @@ pub struct Reading {
     pub is_connected: bool,
     /// Why the connection settings are not in effect, such as a missing key file.
     pub settings_problem: Option<String>,
+    /// Whether readers get no beliefs, because the store has yet to sync with a configured peer.
+    pub withholds_beliefs: bool,
     pub status: Status,
     pub peers: Vec<PeerStatus>,
     /// Like `placements`, this may be empty because it is unknown.

@@ -340,6 +340,7 @@ impl Driver {
             Query::Peers => encoded(&state.peers(now())),
             Query::ConfiguredPeers => encoded(&state.configured_peers(now())),
             Query::ReplacedPeers => encoded(&state.replaced_peers()),
+            Query::AwaitsFirstSync => encoded(&state.awaits_first_sync(now())),
             Query::FindPeer(text) => encoded(&state.find_peer(&text)?),
             Query::Admission => encoded(&state.rules().admission),
             Query::Decisions => {

@@ -173,6 +173,7 @@ impl Handle {
             NetworkCall::Peers => query(Query::Peers),
             NetworkCall::ConfiguredPeers => query(Query::ConfiguredPeers),
             NetworkCall::ReplacedPeers => query(Query::ReplacedPeers),
+            NetworkCall::AwaitsFirstSync => query(Query::AwaitsFirstSync),
             NetworkCall::Decisions => query(Query::Decisions),
             NetworkCall::Admission => query(Query::Admission),
             NetworkCall::FindPeer(text) => match parse_peer(&text) {

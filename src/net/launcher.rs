@@ -97,6 +97,10 @@ impl PreparedNetwork for Launcher {
         !self.settings.peers.is_empty() && !self.settings.is_offline
     }
 
+    fn awaits_first_sync(&self) -> Result<bool> {
+        Ok(self.has_peers() && self.files.saved()?.has_never_synced())
+    }
+
     fn check(&self, local: &Local) -> Result<()> {
         if local.network().is_some() {
             return self.files.keyring.check_key_file(true);

@@ -37,6 +37,7 @@ pub enum Query {
     Peers,
     ConfiguredPeers,
     ReplacedPeers,
+    AwaitsFirstSync,
     FindPeer(String),
     Decisions,
     Admission,

@@ -18,6 +18,7 @@ use super::local::Local;
 use super::network::{NetworkCall, NetworkRequest};
 use super::request::Effect::{self, Control, Read, Upkeep, Write};
 use super::request::{LONG, SHORT, call_enum, decode};
+use super::retractor::{EngineWrites, SpaceErasure};
 use super::status::{Incarnations, Status};
 use super::survivors::record_survivors;
 use crate::model::codec::{encode, encode_fields};
@@ -112,6 +113,9 @@ macro_rules! calls {
             if call.is_write() {
                 $local.check_writable()?;
             }
+            if let Some(space) = call.read_space() {
+                $local.retractor.before_read(space);
+            }
             let ($writer, $search) = (&$local.writer, &$local.search);
             Ok(match call {
                 $(Call::$name $(($($field),*))? => Reply::$name($run),)*
@@ -138,10 +142,10 @@ calls! {
     /// Like `FullHistory`, but omits changes that are not in the log.
     history = History(space: SpaceName, id: PatternId)
         -> Vec<PastChange>, Read, LONG, encode_fields
-        => writer.history(&space, &id, false)?;
+        => local.retractor.history(&space, &id, false)?;
     full_history = FullHistory(space: SpaceName, id: PatternId)
         -> Vec<PastChange>, Read, LONG, encode_fields
-        => writer.history(&space, &id, true)?;
+        => local.retractor.history(&space, &id, true)?;
     states = States(space: SpaceName, from: Key) -> Page<State>, Read, SHORT, encode
         => writer.states(&space, from)?;
     hashes = Hashes(space: SpaceName, dots: Vec<Dot>) -> Vec<Hash4>, Read, SHORT, encode
@@ -287,6 +291,17 @@ calls! {
         => writer.remove_opinions(space, ids, of)?;
     commit_latencies = CommitLatencies -> Latencies, Read, SHORT, encode_fields
         => writer.commit_latencies();
+    /// Deletes episodes from a whole space, for good.
+    retract_episodes = RetractEpisodes(space: SpaceName, episodes: BTreeSet<EpisodeId>)
+        -> (), Write, LONG, encode
+        => local.retractor.delete(&space, episodes, search)?;
+    /// Returns the latest erasure of a whole space.
+    space_erasure = SpaceErasure(space: SpaceName) -> Option<SpaceErasure>, Read, LONG, encode
+        => local.retractor.erasure(&space)?;
+    /// Records the actors of a feed, whose writes a missed erasure must undo.
+    record_writes = RecordWrites(space: SpaceName, writes: EngineWrites)
+        -> (), Write, LONG, encode
+        => local.retractor.record(&space, writes)?;
 
     // Older forms of `SearchWhere` and `SimilarWhere`. Only `remote/older.rs` creates them.
     search = Search(space: SpaceName, words: String, count: usize)
@@ -301,6 +316,34 @@ calls! {
     similar_among = SimilarAmong(space: SpaceName, query: Vec<f32>, count: usize, fields: Metadata)
         -> Vec<SearchHit>, Read, LONG, encode_fields
         => search.similar(&space, &query, count, &Selection::of_fields(Some(&fields)), |_| true)?;
+}
+
+impl Call {
+    /// The space whose patterns the call shows to an application, if any.
+    fn read_space(&self) -> Option<&SpaceName> {
+        match self {
+            Self::View(space)
+            | Self::Get(space, _)
+            | Self::Ids(space, _)
+            | Self::Page(space, _)
+            | Self::Citing(space, _)
+            | Self::History(space, _)
+            | Self::FullHistory(space, _)
+            | Self::States(space, _)
+            | Self::End(space)
+            | Self::ChangesSince(space, _)
+            | Self::Changes(space, ..)
+            | Self::Matching(space, _)
+            | Self::Candidates(space, _)
+            | Self::SearchWhere(space, ..)
+            | Self::SimilarWhere(space, ..)
+            | Self::Search(space, ..)
+            | Self::SearchAmong(space, ..)
+            | Self::Similar(space, ..)
+            | Self::SimilarAmong(space, ..) => Some(space),
+            _ => None,
+        }
+    }
 }
 
 #[cfg(test)]

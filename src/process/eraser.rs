@@ -7,6 +7,7 @@ use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use super::retractor::Retractor;
 use crate::replica::erasure::{self, Cleanup, Erasure, Review};
 use crate::search::Search;
 use crate::writer::{Result, Writer, lock};
@@ -34,6 +35,7 @@ pub struct Eraser {
 struct Files {
     writer: Writer,
     search: Arc<Search>,
+    retractor: Arc<Retractor>,
     /// Held from the start of a review until its cleanup is recorded.
     cleaning: Mutex<()>,
 }
@@ -52,11 +54,17 @@ struct State {
 
 impl Eraser {
     /// Starts the thread, unless the store is read-only.
-    pub fn start(writer: Writer, search: Arc<Search>, is_read_only: bool) -> Result<Self> {
+    pub fn start(
+        writer: Writer,
+        search: Arc<Search>,
+        retractor: Arc<Retractor>,
+        is_read_only: bool,
+    ) -> Result<Self> {
         let mut eraser = Self {
             files: Arc::new(Files {
                 writer,
                 search,
+                retractor,
                 cleaning: Mutex::default(),
             }),
             signal: Arc::default(),
@@ -136,6 +144,9 @@ impl Drop for Eraser {
 impl Files {
     /// The caller must hold `cleaning`.
     fn carry_out(&self, review: &Review) -> Result<()> {
+        if review.is_due() {
+            self.retractor.before_rewrite();
+        }
         review.carry_out(&mut &self.writer, |writer, cleanup| {
             match cleanup {
                 Cleanup::PurgeDerived => writer.purge_derived_files(review.erased_spaces())?,

@@ -14,6 +14,7 @@ use super::key_family::FamilyKey;
 use super::keyring::Keyring;
 use super::network::{NETWORK_KEY, Network, NetworkCall, no_network};
 use super::request::decode;
+use super::retractor::Retractor;
 use super::shared_key::SharedKey;
 use super::status::{Incarnations, SpaceStatus, Status};
 use super::store_dir::{StoreDir, read_only, replace_file};
@@ -33,6 +34,8 @@ pub trait PreparedNetwork: Send + Sync {
     fn spaces(&self) -> Option<&[SpaceName]>;
     /// Whether the settings name any peers.
     fn has_peers(&self) -> bool;
+    /// Whether the settings name peers, with none of which the store has ever synced.
+    fn awaits_first_sync(&self) -> Result<bool>;
     /// Fails if the settings cannot take effect without the operator's help.
     fn check(&self, local: &Local) -> Result<()>;
 }
@@ -50,6 +53,7 @@ pub struct Local {
     /// Whether the store was opened in shared mode.
     pub allows_takeover: bool,
     pub eraser: Eraser,
+    pub retractor: Arc<Retractor>,
     pub recent_tombstones: Mutex<Option<RecentTombstones>>,
     pub search: Arc<Search>,
     pub writer: Writer,
@@ -114,13 +118,20 @@ impl Local {
     ) -> Result<Self> {
         let search = Arc::new(Search::new(writer.clone(), search));
         let is_read_only = store_dir.as_deref().is_some_and(StoreDir::is_read_only);
+        let retractor = Arc::new(Retractor::new(writer.clone(), is_read_only));
         Ok(Self {
             network: RwLock::default(),
             prepared_network: Mutex::default(),
             key_update: Mutex::default(),
             named_replica: OnceLock::new(),
             allows_takeover: false,
-            eraser: Eraser::start(writer.clone(), search.clone(), is_read_only)?,
+            eraser: Eraser::start(
+                writer.clone(),
+                search.clone(),
+                retractor.clone(),
+                is_read_only,
+            )?,
+            retractor,
             recent_tombstones: Mutex::default(),
             search,
             writer,
@@ -258,6 +269,7 @@ impl Local {
 
     /// Compacts the log, and deletes the search indexes, which may contain removed terms.
     pub fn compact(&self) -> Result<()> {
+        self.retractor.before_rewrite();
         self.writer.compact()?;
         self.search.clear(|_| true);
         Ok(())
@@ -431,6 +443,9 @@ impl Local {
             match call {
                 // The settings stay in place, so that a retry after a failure uses them too.
                 _ if call.enters_cluster() => prepared.start(self)?,
+                NetworkCall::AwaitsFirstSync => {
+                    return Ok(crate::model::codec::encode(&prepared.awaits_first_sync()?));
+                }
                 NetworkCall::SpaceFilter => {
                     return Ok(crate::model::codec::encode(&prepared.spaces()));
                 }

@@ -98,6 +98,8 @@ network_calls! {
     /// Asks what is wrong with the connection settings, if anything. Needs no running network.
     settings_problem = SettingsProblem -> Option<String>, Read, SHORT;
     configured_peers = ConfiguredPeers -> Vec<ConfiguredPeer>, Read, SHORT;
+    /// Whether a store with configured peers has never synced. Needs no running network.
+    awaits_first_sync = AwaitsFirstSync -> bool, Read, SHORT;
     replaced_peers = ReplacedPeers -> Vec<ReplacedPeer>, Read, SHORT;
     /// Lets a key file bring in this key, and returns whether a running node has switched to it.
     accept_key = AcceptKey(key: [u8; 32]) -> bool, Control, SHORT;

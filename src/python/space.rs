@@ -568,6 +568,7 @@ impl Feed {
             .map(|(id, error)| (id, error.to_string()));
         Ok(Report {
             changed: report.changed,
+            before_erasure: report.before_erasure,
             refused: refused.collect(),
         })
     }
@@ -582,6 +583,8 @@ impl Feed {
 pub struct Report {
     /// How many patterns contained something new.
     changed: usize,
+    /// How many episodes were dropped because they are dated before the erasure of the space.
+    before_erasure: usize,
     /// The ids of patterns that could not be stored, each with the reason.
     refused: Vec<(String, String)>,
 }

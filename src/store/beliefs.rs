@@ -1,12 +1,12 @@
 //! Reading the beliefs of a space, and applying tombstones to its stored patterns.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::inspector::Inspector;
 use super::space::Space;
-use crate::beliefs::{BeliefCache, Beliefs};
-use crate::model::{EpisodeId, Pattern, PatternId, Snapshot};
+use crate::beliefs::{BeliefCache, BeliefSummaries, BeliefSummary, Beliefs};
+use crate::model::{Pattern, Snapshot};
+use crate::process::Call;
 use crate::tombstone::{Related, Threshold, TombstoneIndex};
 use crate::writer::{ErrorKind, Result};
 
@@ -17,7 +17,8 @@ pub struct Overlaps {
     /// Beliefs that cite exactly the same episodes as another belief but differ in meaning. Both
     /// are kept.
     pub other_meaning: usize,
-    /// Patterns that share an episode with another member of the same belief.
+    /// Patterns that share an episode with another member of the same belief, apart from
+    /// continuations.
     pub same_meaning: usize,
     /// Patterns for which several nodes have set a confidence. The values are combined.
     pub same_pattern: usize,
@@ -43,6 +44,11 @@ impl Space {
     /// result. The same `Arc` is returned until a pattern, a tombstone or the threshold changes.
     pub fn current_beliefs(&self) -> Result<Arc<Beliefs>> {
         self.with_beliefs(|patterns, cache| cache.beliefs(patterns))
+    }
+
+    /// Like [`Inspector::belief_summaries`], even before the first sync.
+    pub(crate) fn summaries(&self) -> Result<Arc<BeliefSummaries>> {
+        self.with_beliefs(|patterns, cache| cache.summaries(patterns))
     }
 
     /// Brings the groups up to date, and calls `read` with the stored patterns and the cache while
@@ -121,36 +127,40 @@ impl Space {
 }
 
 impl Inspector<'_> {
+    /// Like [`Space::current_beliefs`], with only a sample of each belief's episodes. The cost of a
+    /// change does not grow with their number.
+    ///
+    /// The result is empty while this node does not know what was removed: in a new store with
+    /// configured peers until its first sync, and in a space that was added again until its
+    /// tombstones are back.
+    pub fn belief_summaries(&self) -> Result<Arc<BeliefSummaries>> {
+        if self.space.store.awaits_first_sync()? || self.space.call(Call::awaits_tombstones)? {
+            return Ok(Arc::default());
+        }
+        self.space.summaries()
+    }
+
     /// Counts the ways in which the patterns of this space overlap.
     pub fn overlaps(&self) -> Result<Overlaps> {
-        self.space.with_beliefs(|patterns, cache| {
-            let beliefs = cache.beliefs(patterns);
-            let visible = |id: &PatternId| cache.filter.get(patterns, id);
-            let mut overlaps = Overlaps::default();
-            let mut by_episodes = BTreeMap::<&BTreeSet<EpisodeId>, usize>::new();
-            for belief in beliefs
-                .iter()
-                .filter(|belief| !belief.pattern.episodes.is_empty())
-            {
-                *by_episodes.entry(&belief.pattern.episodes).or_default() += 1;
-                let members = belief.members.iter().filter_map(visible);
-                let mut seen_episodes = BTreeSet::new();
-                for member in members {
-                    let shares_episode = member
-                        .episodes
-                        .iter()
-                        .any(|episode| seen_episodes.contains(episode));
-                    overlaps.same_meaning += usize::from(shares_episode);
-                    seen_episodes.extend(&member.episodes);
-                }
+        let beliefs = self.space.summaries()?;
+        let mut overlaps = Overlaps::default();
+        for belief in beliefs.iter() {
+            overlaps.same_meaning += belief.overlapping_members();
+            for member in &belief.members {
+                overlaps.same_pattern += usize::from(member.sources.opinions.len() > 1);
+                overlaps.descriptions += usize::from(member.is_conflict);
             }
+        }
 
-            overlaps.other_meaning = by_episodes.into_values().filter(|count| *count > 1).sum();
-            for pattern in patterns.keys().filter_map(visible) {
-                overlaps.same_pattern += usize::from(pattern.sources.opinions.len() > 1);
-                overlaps.descriptions += usize::from(pattern.is_conflict);
-            }
-            overlaps
-        })
+        let by_episodes = |a: &&BeliefSummary, b: &&BeliefSummary| {
+            let by_count = a.episode_count.cmp(&b.episode_count);
+            by_count.then_with(|| a.episodes().cmp(b.episodes()))
+        };
+        let mut citing: Vec<_> = beliefs.iter().map(Arc::as_ref).collect();
+        citing.retain(|belief| belief.episode_count > 0);
+        citing.sort_unstable_by(by_episodes);
+        let equal = citing.chunk_by(|a, b| by_episodes(a, b).is_eq());
+        overlaps.other_meaning = equal.map(<[_]>::len).filter(|count| *count > 1).sum();
+        Ok(overlaps)
     }
 }

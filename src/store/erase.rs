@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use super::handle::Store;
 use super::space::{Space, parse_ids, timestamped};
@@ -15,8 +15,8 @@ use crate::model::{Change, Digest, Dot, PatternId, SpaceName};
 use crate::process::ErasedNode;
 use crate::process::{Call, NetworkCall};
 use crate::replica::erasure::{ALL_PATTERNS, EVENTS_MAX, Erasure, PATTERNS_MAX, REMOVAL_BATCH};
-use crate::tombstone::is_sentinel;
-use crate::writer::{Error, ErrorKind, Result, random};
+use crate::tombstone::{ErasedHeader, is_sentinel};
+use crate::writer::{Error, ErrorKind, Result, milliseconds, random};
 
 /// How often [`Space::erase`] polls for nodes that have finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -162,6 +162,12 @@ impl Space {
             );
         }
         self.record_erased_episodes(&ids)?;
+        if let Some(tombstones) = &tombstones {
+            // The time also covers the episodes that no pattern and no tombstone has recorded.
+            let header = ErasedHeader::read(tombstones.get(ErasedHeader::ID)?.as_ref());
+            let updates = header.erase_space(milliseconds(SystemTime::now()))?;
+            tombstones.change_all(timestamped(updates))?;
+        }
 
         let ids = Vec::from_iter(ids);
         for space in [self].into_iter().chain(&tombstones) {

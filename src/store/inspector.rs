@@ -136,6 +136,7 @@ impl Inspector<'_> {
     /// This is several times as fast as the iterator, unless another process has the store open.
     pub fn embeddings(&self, dimensions: usize) -> Result<EmbeddingMatrix> {
         let Space { store, name, .. } = self.space;
+        self.space.before_local_read();
         if (1..=DIMENSIONS_MAX).contains(&dimensions)
             && let Some(matrix) = store.read_locally(|writer| writer.embeddings(name, dimensions))
         {

@@ -4,17 +4,18 @@
 
 mod opinions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use super::cluster::peer_id::PeerId;
 use super::format0;
 use super::handle::Store;
+use super::space::parse_ids;
 use crate::model::SpaceName;
 use crate::process::{self, Call, Capability, ErasedNode, Incarnations};
 use crate::writer::{Damage, milliseconds, time};
-use crate::writer::{ErrorKind, Result};
+use crate::writer::{ErrorKind, ErrorReason, Result};
 
 /// The operations that keep a store healthy, returned by [`Store::maintenance`].
 #[derive(Clone)]
@@ -80,6 +81,8 @@ impl Maintenance<'_> {
     ///
     /// The space stays usable. It keeps its name, its belief threshold, and the salted hashes that
     /// stop feeds from storing the erased episodes again. Writes during the call may be erased too.
+    /// If the space has had a feed, **feeds learn nothing from episodes that are dated before the
+    /// erasure,** and a node that has missed the erasure undoes what its own feeds have written.
     ///
     /// A node [is done](ErasedNode::is_done) once it has confirmed that it holds nothing else. A
     /// node that is away, has paused the space or runs an earlier version cannot confirm, and may
@@ -94,6 +97,37 @@ impl Maintenance<'_> {
         timeout: Duration,
     ) -> Result<Vec<ErasedNode>> {
         self.store.existing_space(space)?.erase_all(timeout)
+    }
+
+    /// Retracts episodes from a whole space, on all nodes and **for good.** Call it when the
+    /// application deletes them.
+    ///
+    /// No read shows the episodes or their [quotes](crate::Observation::quote) again, whatever
+    /// cites them now or later: an engine, a manual write, a restored pattern, or a node that was
+    /// away. A pattern that only engines have written disappears with its last episode. The bytes
+    /// leave a node's files when it is [compacted](Self::compact), or the pattern or the space is
+    /// erased.
+    ///
+    /// Creates the space if it is missing. Returns `false` and changes nothing if it was dropped
+    /// from this node: repeat the call on a node that has it. Nodes of earlier versions only keep
+    /// their engines from citing the episodes.
+    pub fn retract_episodes<E: AsRef<str>>(
+        &self,
+        space: impl AsRef<str>,
+        episodes: impl IntoIterator<Item = E>,
+    ) -> Result<bool> {
+        let episodes: BTreeSet<_> = parse_ids(episodes)?;
+        let space = match self.store.space(space) {
+            Err(error) if error.reason() == Some(ErrorReason::SpaceDropped) => {
+                tracing::warn!(%error, "other nodes may still cite a deleted episode");
+                return Ok(false);
+            }
+            space => space?,
+        };
+        if !episodes.is_empty() {
+            space.call(|space| Call::retract_episodes(space, episodes))?;
+        }
+        Ok(true)
     }
 
     /// Keeps the search indexes up to date on a background thread, so that the first search of a

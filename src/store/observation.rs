@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{
     self, Embedding, EpisodeId, Invalid, Label, Metadata, NewDescription, Pattern, PatternId,
-    Ratio, Text,
+    Quote, Ratio, Text,
 };
 use crate::writer::{Error, Result};
 use crate::writer::{Writes, milliseconds, time};
@@ -67,7 +67,8 @@ impl Observation {
     }
 
     /// Tells a [`Feed`](crate::Feed) when episodes of this observation happened. An episode from
-    /// before a removal never counts toward the return of the removed pattern.
+    /// before a removal never counts toward the return of the removed pattern, and one from before
+    /// an [erasure of the space](crate::Maintenance::erase_space) is not stored.
     ///
     /// The other episodes have the [time of the observation](Self::at). This method adds no
     /// episodes, and the times are not stored.
@@ -102,6 +103,18 @@ impl Observation {
     pub fn text(mut self, text: impl AsRef<str>) -> Self {
         self.text = Some(text.as_ref().into());
         self
+    }
+
+    /// Cites `episode`, and sets the [text](Self::text) to the first 2,000 characters of its
+    /// `words`. **Those words are copied to every node.**
+    ///
+    /// The text disappears when the episode is [retracted](crate::Maintenance::retract_episodes),
+    /// and a [`Feed`](crate::Feed) then stores the next quote that is reported. A last line of the
+    /// stored text names the episode: [`BeliefSummary::text`](crate::BeliefSummary::text) omits it.
+    #[must_use]
+    pub fn quote(self, episode: impl AsRef<str>, words: impl AsRef<str>) -> Self {
+        self.text(Quote::format(episode.as_ref(), words.as_ref()))
+            .episodes([episode])
     }
 
     /// Sets application-defined metadata, replacing all metadata that this replica has seen.

@@ -3,10 +3,15 @@
 //! The `search` module owns the indexes. This module forwards queries to it, and fuses the two
 //! rankings of a hybrid query.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod beliefs;
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use self::beliefs::{beliefs_of_hits, nearest_beliefs};
 use super::space::Space;
 use super::space::parse_ids;
+use crate::beliefs::BeliefSummary;
 use crate::model::{Pattern, PatternId};
 use crate::process::Call;
 use crate::search::{Filter, SearchHit, Selection};
@@ -25,7 +30,7 @@ const CANDIDATES: usize = 100;
 /// Blank text and an empty vector are ignored, unless the query has no other criteria: then it
 /// returns nothing instead of all patterns. Damaged patterns are skipped.
 #[derive(Clone)]
-#[must_use = "a query does nothing until you call `run` or `ids`"]
+#[must_use = "a query does nothing until you call `run`, `ids` or `beliefs`"]
 pub struct QueryBuilder<'a> {
     space: &'a Space,
     text: Option<String>,
@@ -46,12 +51,25 @@ pub struct Hit {
     pub score: f32,
 }
 
+/// A result of [`QueryBuilder::beliefs`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct BeliefHit {
+    /// The belief that was found.
+    pub belief: Arc<BeliefSummary>,
+    /// The [score](Hit::score) of its best member.
+    pub score: f32,
+}
+
 /// One of the two rankings of a query.
 #[derive(Clone, Copy)]
 enum Ranking<'a> {
     Text(&'a str),
     Vector(&'a [f32]),
 }
+
+/// Returns this many of the best results of a ranking.
+type Search<'a> = &'a dyn Fn(Ranking<'_>, usize) -> Result<Vec<SearchHit>>;
 
 impl Space {
     /// Starts a query. Without further criteria, it returns all patterns.
@@ -130,7 +148,7 @@ impl QueryBuilder<'_> {
     pub fn run(&self) -> Result<Vec<Hit>> {
         let selection = self.selection()?;
         let hits = if self.is_ranked() {
-            self.rank(&selection)?
+            self.rank(&|ranking, count| self.search(ranking, count, &selection))?
         } else {
             let patterns = self.list(&selection)?.into_iter();
             patterns.map(|pattern| (pattern, 0.0)).collect()
@@ -156,6 +174,36 @@ impl QueryBuilder<'_> {
         Ok(ids.into_iter().take(self.limit).collect())
     }
 
+    /// Like [`run`](Self::run), but returns each visible belief once instead of the stored
+    /// patterns. Loads the [summaries](crate::Inspector::belief_summaries) of the space.
+    pub fn beliefs(&self) -> Result<Vec<BeliefHit>> {
+        let selection = self.selection()?;
+        let beliefs = self.space.inspect().belief_summaries()?;
+        if !self.is_ranked() {
+            let is_selected = |member: &Arc<Pattern>| selection.includes(member);
+            let selected = beliefs
+                .iter()
+                .filter(|belief| belief.members.iter().any(is_selected));
+            let hits = selected
+                .cloned()
+                .map(|belief| BeliefHit { belief, score: 0.0 });
+            return Ok(hits.take(self.limit).collect());
+        }
+
+        let hits = self.rank(&|ranking, count| match ranking {
+            Ranking::Text(_) => {
+                let top = |count| self.search(ranking, count, &selection);
+                beliefs_of_hits(&beliefs, count, top)
+            }
+            Ranking::Vector(vector) => nearest_beliefs(&beliefs, vector, count, &selection),
+        })?;
+        let hits = hits.into_iter().filter_map(|(pattern, score)| {
+            let belief = beliefs.get(pattern.id.as_str())?.clone();
+            Some(BeliefHit { belief, score })
+        });
+        Ok(hits.collect())
+    }
+
     fn selection(&self) -> Result<Selection> {
         let filter = Filter::all(self.filters.iter().cloned());
         filter.check()?;
@@ -176,19 +224,19 @@ impl QueryBuilder<'_> {
             || vector.is_some_and(|vector| !vector.is_empty())
     }
 
-    fn rank(&self, selection: &Selection) -> Result<Vec<SearchHit>> {
+    fn rank(&self, search: Search<'_>) -> Result<Vec<SearchHit>> {
         let text = self.text.as_deref().unwrap_or_default();
         let vector = self.vector.as_deref().unwrap_or_default();
         if vector.is_empty() {
-            return self.search(Ranking::Text(text), self.limit, selection);
+            return search(Ranking::Text(text), self.limit);
         }
         if text.trim().is_empty() {
-            return self.search(Ranking::Vector(vector), self.limit, selection);
+            return search(Ranking::Vector(vector), self.limit);
         }
 
         let count = self.limit.max(CANDIDATES);
-        let text_hits = self.search(Ranking::Text(text), count, selection)?;
-        let vector_hits = self.search(Ranking::Vector(vector), count, selection)?;
+        let text_hits = search(Ranking::Text(text), count)?;
+        let vector_hits = search(Ranking::Vector(vector), count)?;
         let mut hits = fuse(text_hits, vector_hits);
         hits.truncate(self.limit);
         Ok(hits)

@@ -300,6 +300,7 @@ impl Space {
 
     /// Returns the number of patterns.
     pub fn len(&self) -> Result<usize> {
+        self.before_local_read();
         // Unlike the root, the count never has to wait for another write.
         let count = self
             .store
@@ -310,6 +311,13 @@ impl Space {
     /// Returns `true` if the space has no patterns.
     pub fn is_empty(&self) -> Result<bool> {
         Ok(self.len()? == 0)
+    }
+
+    /// Retracts deleted episodes before a read that has no [`Call`].
+    pub(super) fn before_local_read(&self) {
+        if let Some(local) = self.store.local() {
+            local.retractor.before_read(&self.name);
+        }
     }
 
     pub(crate) fn root_and_len(&self) -> Result<(Digest, usize)> {

@@ -175,7 +175,9 @@ impl Erased {
             .entry(pattern.id.clone())
             .or_insert_with(|| Some(Arc::new(pattern.clone())));
         if let Some(remainder) = visible {
-            let episodes = &mut Arc::make_mut(remainder).episodes;
+            let remainder = Arc::make_mut(remainder);
+            remainder.retain_quotes(|episode| !self.contains(&episode));
+            let episodes = &mut remainder.episodes;
             episodes.retain(|episode| !self.is_readded(pattern, episode));
             if episodes.is_empty() && !pattern.sources.has_manual_writes {
                 *visible = manual_opinion(pattern);

@@ -29,7 +29,18 @@ pub struct Erased(BTreeMap<PatternId, Sentinel>);
 struct Sentinel {
     episodes: BTreeSet<Digest>,
     exempt: BTreeSet<Digest>,
+    deleted: BTreeSet<Digest>,
+    thinned: BTreeSet<Digest>,
 }
+
+impl Sentinel {
+    fn len(&self) -> usize {
+        self.episodes.len() + self.exempt.len() + self.deleted.len() + self.thinned.len()
+    }
+}
+
+/// A kind of marker, and the id whose salted digest it holds.
+pub(super) type Unsalted<'a> = (fn(Digest) -> Marker<'static>, &'a str);
 
 impl Erased {
     /// Reads the sentinels in a snapshot of the tombstone space.
@@ -45,11 +56,34 @@ impl Erased {
                 match marker {
                     Marker::Erased(episode) => sentinel.episodes.extend([episode]),
                     Marker::Exempt(pattern) => sentinel.exempt.extend([pattern]),
+                    Marker::Deleted(episode) => sentinel.deleted.extend([episode]),
+                    Marker::Thinned(pattern) => sentinel.thinned.extend([pattern]),
                     _ => {}
                 }
             }
         }
+        erased.0.retain(|_, sentinel| sentinel.len() > 0);
         erased
+    }
+
+    /// Whether `episode` was deleted: see `deleted.rs`.
+    pub fn is_deleted(&self, episode: &str) -> bool {
+        self.has(|sentinel| &sentinel.deleted, episode)
+    }
+
+    /// The number of digests of deleted episodes, which only grows.
+    pub fn deleted_count(&self) -> usize {
+        self.0.values().map(|sentinel| sentinel.deleted.len()).sum()
+    }
+
+    pub(super) fn is_thinned(&self, pattern: &PatternId) -> bool {
+        self.has(|sentinel| &sentinel.thinned, pattern.as_str())
+    }
+
+    fn has(&self, digests: fn(&Sentinel) -> &BTreeSet<Digest>, id: &str) -> bool {
+        self.0.iter().any(|(salt, sentinel)| {
+            !digests(sentinel).is_empty() && digests(sentinel).contains(&salted(salt, &id))
+        })
     }
 
     /// Whether `episode` was erased.
@@ -65,9 +99,7 @@ impl Erased {
     }
 
     fn is_exempt(&self, pattern: &PatternId) -> bool {
-        self.0
-            .iter()
-            .any(|(salt, sentinel)| sentinel.exempt.contains(&salted(salt, pattern)))
+        self.has(|sentinel| &sentinel.exempt, pattern.as_str())
     }
 
     /// Drops the erased episodes of a report. Returns `false` if it had only such episodes, in
@@ -109,10 +141,9 @@ impl Erased {
         patterns: &BTreeSet<PatternId>,
         episodes: &BTreeSet<EpisodeId>,
         exempt: &[PatternId],
-        mut nonce: u64,
+        nonce: u64,
     ) -> Result<Vec<Change>, Invalid> {
         let mut updates = Vec::new();
-        let mut available = Vec::new();
         for (salt, sentinel) in &self.0 {
             let ended = patterns
                 .iter()
@@ -122,25 +153,40 @@ impl Erased {
                 salt.clone(),
                 to_episodes(ended.map(Marker::Exempt)).collect(),
             ));
-            let used = sentinel.episodes.len() + sentinel.exempt.len();
-            available.push((salt.clone(), MARKERS_MAX.saturating_sub(used)));
         }
 
-        let mut exempt = exempt.iter().filter(|id| !self.is_exempt(id)).peekable();
-        let mut episodes = episodes.iter().filter(|id| !self.contains(id)).peekable();
-        while exempt.peek().is_some() || episodes.peek().is_some() {
-            nonce = nonce.wrapping_add(1);
-            let new = PatternId::new(&format!("{ERASED_PREFIX}{}", nonce_text(nonce)))?;
-            let (salt, capacity) = available.pop().unwrap_or((new, MARKERS_MAX));
+        let mut markers: Vec<Unsalted<'_>> = Vec::new();
+        for id in exempt.iter().filter(|id| !self.is_exempt(id)) {
+            markers.push((Marker::Exempt, id.as_str()));
+        }
+        for id in episodes.iter().filter(|id| !self.contains(id)) {
+            markers.push((Marker::Erased, id.as_str()));
+        }
+        updates.extend(self.append(&markers, nonce)?);
+        Ok(updates)
+    }
 
-            let exempt = exempt.by_ref().map(|id| Marker::Exempt(salted(&salt, id)));
-            let episodes = episodes
-                .by_ref()
-                .map(|id| Marker::Erased(salted(&salt, id)));
-            updates.extend(cite(
-                &salt,
-                to_episodes(exempt.chain(episodes).take(capacity)),
-            ));
+    /// Returns the updates that add markers to the sentinels with capacity, and then to new ones.
+    pub(super) fn append(
+        &self,
+        markers: &[Unsalted<'_>],
+        mut nonce: u64,
+    ) -> Result<Vec<Change>, Invalid> {
+        let mut updates = Vec::new();
+        let mut sentinels = self.0.iter().rev();
+        let mut markers = markers.iter();
+        while markers.len() > 0 {
+            nonce = nonce.wrapping_add(1);
+            let (salt, used) = match sentinels.next() {
+                Some((salt, sentinel)) => (salt.clone(), sentinel.len()),
+                None => (
+                    PatternId::new(&format!("{ERASED_PREFIX}{}", nonce_text(nonce)))?,
+                    0,
+                ),
+            };
+            let fitting = markers.by_ref().take(MARKERS_MAX.saturating_sub(used));
+            let fitting = fitting.map(|(kind, id)| kind(salted(&salt, id)));
+            updates.extend(cite(&salt, to_episodes(fitting)));
         }
         Ok(updates)
     }

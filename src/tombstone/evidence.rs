@@ -230,14 +230,14 @@ impl TombstoneIndex {
 
     /// Moves the reports that may be backlog to the front. Their episodes must be known as old
     /// before a later report cites them too.
-    pub fn put_backlog_first(&self, reports: &mut [Observation]) {
+    pub fn put_backlog_first<K>(&self, reports: &mut [(K, Observation)]) {
         let active = self
             .all()
             .iter()
             .map(|entry| &entry.record)
             .filter(|record| record.is_active());
         if let Some(latest) = active.max_by_key(|record| record.removed_at) {
-            reports.sort_by_key(|report| !latest.is_later_than(report.at));
+            reports.sort_by_key(|(_, report)| !latest.is_later_than(report.at));
         }
     }
 

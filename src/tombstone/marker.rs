@@ -15,7 +15,8 @@ pub const BY_MEANING: &str = "\0by-meaning";
 /// The id of the sentinel pattern that holds the belief threshold.
 pub const THRESHOLD_SETTING: &str = "\0belief-threshold";
 
-/// The start of the id of a sentinel pattern that holds digests of erased episodes.
+/// The start of the id of a sentinel pattern that holds digests of erased episodes. The sentinel
+/// with exactly this id is the header, which has the markers that concern the whole space.
 pub const ERASED_PREFIX: &str = "\0erased-";
 
 /// The start of the id of a sentinel pattern that belongs to the set of retired ids.
@@ -96,6 +97,14 @@ pub enum Marker<'a> {
     Erased(Digest),
     /// The salted digest of a pattern that already cited an episode when that was erased.
     Exempt(Digest),
+    /// The salted digest of an episode that no pattern may cite. [`Marker::Erased`] accompanies it.
+    Deleted(Digest),
+    /// The salted digest of a pattern from which a deleted episode was retracted.
+    Thinned(Digest),
+    /// The space has deleted episodes.
+    HasDeletions,
+    /// The time at which the whole space was erased, in milliseconds since the Unix epoch.
+    SpaceErasedAt(u64),
     /// The salted digest of a retired id.
     Retired(Digest),
     /// A salt of the retired ids.
@@ -159,6 +168,7 @@ impl<'a> Marker<'a> {
                 "removed" => Some(Self::Removed),
                 "tracked" => Some(Self::Tracked),
                 "forever" => Some(Self::Forever),
+                "deletions" => Some(Self::HasDeletions),
                 "renamed" => Some(Self::Renamed),
                 _ => None,
             };
@@ -168,6 +178,9 @@ impl<'a> Marker<'a> {
             ("time", _) => Self::RemovedAt(value.parse().ok()?),
             ("erased", _) => Self::Erased(value.parse().ok()?),
             ("exempt", _) => Self::Exempt(value.parse().ok()?),
+            ("deleted", _) => Self::Deleted(value.parse().ok()?),
+            ("thinned", _) => Self::Thinned(value.parse().ok()?),
+            ("cleared", _) => Self::SpaceErasedAt(value.parse().ok()?),
             ("retired", _) => Self::Retired(value.parse().ok()?),
             ("salt", _) => Self::Salt(value),
             ("revision", _) => Self::Revision(value),
@@ -239,6 +252,10 @@ impl fmt::Display for Marker<'_> {
             Self::InTime(episode) => write!(f, "in-time-{episode}"),
             Self::Erased(episode) => write!(f, "erased-{episode}"),
             Self::Exempt(pattern) => write!(f, "exempt-{pattern}"),
+            Self::Deleted(episode) => write!(f, "deleted-{episode}"),
+            Self::Thinned(pattern) => write!(f, "thinned-{pattern}"),
+            Self::HasDeletions => write!(f, "deletions"),
+            Self::SpaceErasedAt(time) => write!(f, "cleared-{time}"),
             Self::Retired(id) => write!(f, "retired-{id}"),
             Self::Salt(salt) => write!(f, "salt-{salt}"),
             Self::Revision(nonce) => write!(f, "revision-{nonce}"),
@@ -309,6 +326,10 @@ mod tests {
             (Marker::InTime(id), "in-time-ID"),
             (Marker::Erased(id), "erased-ID"),
             (Marker::Exempt(id), "exempt-ID"),
+            (Marker::Deleted(id), "deleted-ID"),
+            (Marker::Thinned(id), "thinned-ID"),
+            (Marker::HasDeletions, "deletions"),
+            (Marker::SpaceErasedAt(7), "cleared-7"),
             (Marker::Retired(id), "retired-ID"),
             (Marker::Salt("0f"), "salt-0f"),
             (Marker::Revision("0f"), "revision-0f"),

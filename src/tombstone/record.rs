@@ -114,6 +114,10 @@ impl Tombstone {
                 | Marker::KeptLabel
                 | Marker::Erased(_)
                 | Marker::Exempt(_)
+                | Marker::Deleted(_)
+                | Marker::Thinned(_)
+                | Marker::HasDeletions
+                | Marker::SpaceErasedAt(_)
                 | Marker::Retired(_)
                 | Marker::Salt(_)
                 | Marker::Revision(_)

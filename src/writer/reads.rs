@@ -251,6 +251,18 @@ impl Writer {
         Ok((ids.into_iter().flatten().collect(), next_key))
     }
 
+    /// Returns the ids of all patterns of a space.
+    pub fn all_ids(&self, space: &SpaceName) -> Result<Vec<PatternId>> {
+        let mut all = Vec::new();
+        let mut next = Some(Key::default());
+        while let Some(from) = next {
+            let ids;
+            (ids, next) = self.ids(space, from)?;
+            all.extend(ids);
+        }
+        Ok(all)
+    }
+
     pub fn states(&self, space: &SpaceName, from: Key) -> Result<Page<State>> {
         let (states, next_key) =
             self.read_page(space, from, estimated_size, |reader, stored| {

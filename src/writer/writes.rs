@@ -14,12 +14,12 @@ use super::system::{milliseconds, random};
 use super::thread::job::{GROUP_COMMIT, JobKind, OWN_COMMIT};
 use super::thread::{NOTHING_WRITTEN, WriterThread};
 use crate::model::{
-    Change, ContentDigests, Dot, EpisodeId, Event, Pattern, PatternId, Planned, ReplicaId,
+    Actor, Change, ContentDigests, Dot, EpisodeId, Event, Pattern, PatternId, Planned, ReplicaId,
     SpaceName, Stamp,
 };
 use crate::replica::{self, BatchOutcome, Client, Next, Response, State, VersionRow};
 use crate::storage::{SpaceReplica, lock};
-use crate::tombstone;
+use crate::tombstone::{self, Retraction};
 
 /// Maximum number of queued non-blocking writes.
 const MAX_QUEUED_WRITES: usize = 4096;
@@ -260,6 +260,51 @@ impl Writer {
             }
 
             Ok(count)
+        })
+    }
+
+    /// Removes deleted episodes and their quotes from a pattern. Tombstones are left unchanged.
+    pub fn retract(&self, space: SpaceName, id: PatternId, found: Retraction) -> Result<()> {
+        self.wait(OWN_COMMIT, move |writer| {
+            let entries = writer.replica(&space)?.entries(&id)?;
+            let plan = Planned::retract(&id, &entries, &found.episodes, &found.texts);
+            if plan.removes.is_empty() {
+                return Ok(());
+            }
+            writer.write_plan(&space, &id, plan)?;
+            let placeholders = tombstone::cite(&id, found.placeholders).into_iter();
+            writer.update_tombstones(&space, placeholders.map(|update| (update, 0)).collect());
+            Ok(())
+        })
+    }
+
+    /// Removes what engines have written to a pattern, unless it has episodes again.
+    pub fn undo_if_without_episodes(&self, space: SpaceName, id: PatternId) -> Result<()> {
+        self.wait(OWN_COMMIT, move |writer| {
+            if writer.replica(&space)?.entries(&id)?.episodes().is_empty() {
+                writer.write(&space, &[(Change::Undo(id, BTreeSet::new()), 0)])?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Removes what `actors` have written to these patterns.
+    pub fn undo_actors(
+        &self,
+        space: SpaceName,
+        ids: Vec<PatternId>,
+        actors: BTreeSet<Actor>,
+    ) -> Result<usize> {
+        self.wait(OWN_COMMIT, move |writer| {
+            writer.write_each(&space, ids.into_iter(), |replica, id| {
+                let entries = replica.entries(&id)?;
+                let dots = entries.iter().map(|(dot, _)| dot.clone());
+                let dots: BTreeSet<_> = dots.filter(|dot| actors.contains(&dot.actor)).collect();
+                if dots.is_empty() {
+                    return Ok(Vec::new());
+                }
+                replica.write(&Change::Undo(id, dots), 0)
+            })
         })
     }
 

@@ -5,7 +5,7 @@ use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-use consilience::{Decision, ErrorKind, Monitor, Store};
+use consilience::{CachedFeed, Decision, ErrorKind, Monitor, Observation, Store};
 use serde_json::{Value, from_value, json};
 use tempfile::TempDir;
 
@@ -571,4 +571,45 @@ fn three_servers_take_a_new_key_one_after_the_other() {
         until("the node is healthy", || health(node).is_ok());
         assert!(!node.cluster().has_key_of(&old).unwrap());
     }
+}
+
+#[test]
+fn a_server_that_has_lost_its_store_serves_no_beliefs_until_its_first_sync() {
+    let servers = Servers::new("127.0.0.1:");
+    let run = [("rain", [1.0, 0.0]), ("sun", [0.0, 1.0])]
+        .map(|(id, vector)| Observation::new(id).episodes([id]).vector(&vector));
+    let served = |node: &Node| {
+        let feed = node.space("s").unwrap().feed("engine").unwrap();
+        let feed = CachedFeed::summarizing(feed, |belief| Some(belief.pattern.id.to_string()));
+        assert!(feed.report(run.clone(), ()).unwrap().refused.is_empty());
+        feed.snapshot().beliefs.to_vec()
+    };
+    let nodes = servers.start_connected([0, 1]);
+    until("two empty nodes serve", || served(&nodes[0]).len() == 2);
+    nodes[0].space("s").unwrap().remove("rain").unwrap();
+    drop(nodes);
+    fs::remove_dir_all(servers.store(1)).unwrap();
+
+    for _restart in 0..2 {
+        let lost = servers.start(1);
+        assert!(served(&lost).is_empty());
+        assert!(
+            lost.space("s")
+                .unwrap()
+                .query()
+                .beliefs()
+                .unwrap()
+                .is_empty()
+        );
+        assert!(health(&lost).unwrap_err().contains("first sync"));
+    }
+
+    let nodes = [servers.start(0), servers.start(1)];
+    until("it has synced", || {
+        let beliefs = served(&nodes[1]);
+        assert!(beliefs.len() < 2, "{beliefs:?}");
+        beliefs == ["sun"]
+    });
+    drop(nodes);
+    assert_eq!(served(&servers.start(1)), ["sun"]);
 }

@@ -21,6 +21,7 @@ use super::membership::heartbeat::Heartbeats;
 use super::membership::key::{ClusterKey, Keys};
 use super::membership::members::{MEMBERS_MAX, Membership};
 use super::membership::replacement::Replacements;
+use super::membership::status;
 use super::output::{Action, Job, Output};
 use super::placement::announcements::Placement;
 use super::placement::handoff::Handoffs;
@@ -28,6 +29,7 @@ use super::placement::selection::Selection;
 use super::saved::{Saved, SavedPeer};
 use super::sync::barrier::{Barriers, Need};
 use super::sync::spaces::Spaces;
+use super::time::Now;
 use super::wire::{Contact, Hello, NAME_MAX, NodeInfo, node_key};
 use crate::model::{ReplicaId, SpaceName};
 use crate::replica::erasure::{self, ErasedSpaces};
@@ -83,6 +85,8 @@ pub struct Node {
     /// The ticket's key and issuer, while this node dials it in order to join.
     invitation: Option<(ClusterKey, PeerId)>,
     port: u16,
+    /// See [`Saved::is_new`].
+    is_new: bool,
     /// The configured peers in the saved state.
     saved_entries: Vec<Multiaddr>,
 }
@@ -90,6 +94,7 @@ pub struct Node {
 impl Node {
     pub fn start(setup: Setup, cx: &mut Context) -> Self {
         let saved = setup.saved;
+        let is_new = saved.has_never_synced();
         let selection = Selection::new(setup.space_filter, saved.spaces);
         let spaces = Spaces::new(selection, setup.stored_spaces, saved.slots);
         let list = setup.key.member_list();
@@ -136,6 +141,7 @@ impl Node {
             key: setup.key.clone(),
             invitation: None,
             port: saved.port,
+            is_new,
         };
         node.use_key(setup.key, cx);
         cx.store(Job::RestoreOpinions);
@@ -528,6 +534,20 @@ impl Node {
         cx.save_soon();
     }
 
+    /// Whether the node is configured with other nodes, and has never synced with one.
+    pub fn awaits_first_sync(&self, now: Now) -> bool {
+        self.is_new
+            && !self.dialer.configured.others(&self.cluster).is_empty()
+            && !status::has_pulled_all(&self.cluster, &self.spaces, now)
+    }
+
+    pub fn record_first_sync(&mut self, cx: &mut Context) {
+        if self.is_new && status::has_pulled_all(&self.cluster, &self.spaces, cx.now) {
+            self.is_new = false;
+            cx.save_soon();
+        }
+    }
+
     pub fn forget_replaced(&mut self, cx: &mut Context) {
         for id in self.replacements.update(&self.cluster, cx.now) {
             self.forget_until_heard_from(id, cx);
@@ -588,6 +608,7 @@ impl Node {
 
         let saved = Saved {
             port: self.port,
+            is_new: self.is_new,
             admission: rules.admission,
             peers: peers.collect(),
             zone: cluster.own.zone.clone(),

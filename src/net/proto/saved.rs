@@ -36,9 +36,20 @@ pub struct Saved {
     /// The nodes that were forgotten because another one has taken their place.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub replaced: Vec<Replaced>,
+    /// Whether the node started without knowing any peer, and has not synced with one since.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_new: bool,
     /// The run-time changes to the configured set of spaces. They have a file of their own.
     #[serde(skip)]
     pub spaces: SavedSpaces,
+}
+
+impl Saved {
+    /// Whether the node has never synced with a peer. Earlier versions only record their contacts.
+    pub fn has_never_synced(&self) -> bool {
+        let has_contact = self.peers.iter().any(|peer| peer.last_contact.is_some());
+        self.is_new || (!has_contact && self.forgotten.is_empty())
+    }
 }
 
 /// The persistent state of one peer.

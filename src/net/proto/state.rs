@@ -92,6 +92,7 @@ impl State {
     /// save the last contact times.
     pub fn stop(&mut self, now: Now) -> Vec<Output> {
         self.cx.now = now;
+        self.node.record_first_sync(&mut self.cx);
         self.node.handoffs.cancel_all(&mut self.cx);
         self.node.save(None, &mut self.cx);
         self.cx.take_outputs()
@@ -156,6 +157,11 @@ impl State {
     /// Whether the node that had this replica id seems to have stopped.
     pub fn is_released(&self, replica: ReplicaId, now: Now) -> bool {
         replacement::is_released(replica, &self.node.cluster, now)
+    }
+
+    /// Whether the node is configured with other nodes, and has never synced with one.
+    pub fn awaits_first_sync(&self, now: Now) -> bool {
+        self.node.awaits_first_sync(now)
     }
 
     /// Maps replica ids, in hexadecimal, to the names of their nodes.
@@ -341,6 +347,7 @@ impl State {
             .on_tick(node.spaces.announced(), &node.cluster, cx);
         node.handoffs.on_tick(&node.cluster, &node.spaces, cx);
         node.update_draining(cx);
+        node.record_first_sync(cx);
         node.spaces.rotate(&node.cluster, cx);
         node.advance_sync_and_request_pulls(cx);
 

@@ -76,6 +76,10 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
         }
         // Such a lock holder rewrites hidden opinions only when it connects.
         Call::OutrankPredecessors(_) => Reply::OutrankPredecessors(()),
+        // Such a lock holder goes only by the digests of erased episodes.
+        Call::SpaceErasure(_) => Reply::SpaceErasure(None),
+        Call::RecordWrites(..) => Reply::RecordWrites(()),
+        Call::Network(NetworkCall::AwaitsFirstSync) => Reply::Encoded(encode(&false)),
         Call::Candidates(..) => Reply::Candidates(None),
         Call::Continuations(space, ids) => {
             let mut found = Vec::new();

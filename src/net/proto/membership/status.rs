@@ -193,6 +193,25 @@ pub fn is_reachable(node: &KnownNode<'_>, cluster: &Cluster, now: Now) -> bool {
             .is_some_and(|(state, _)| !matches!(state, PeerState::Unreachable { .. }))
 }
 
+/// Whether this node has neighbors, and has pulled each common space from each of them once.
+pub fn has_pulled_all(cluster: &Cluster, spaces: &Spaces, now: Now) -> bool {
+    let mut has_pulled = false;
+    for (id, peer) in cluster.peers.iter() {
+        match direct_state(id, peer, cluster, spaces, now) {
+            PeerState::InSync | PeerState::Behind { .. } => {
+                let mut pending = spaces.session(id).into_iter().flat_map(Session::pending);
+                if !pending.all(|(_, progress)| progress.was_pulled()) {
+                    return false;
+                }
+                has_pulled = true;
+            }
+            PeerState::Connecting if peer.is_linked() || cluster.is_small() => return false,
+            _ => {}
+        }
+    }
+    has_pulled
+}
+
 /// Records which writes each neighbor has, and logs those that have caught up or fallen behind.
 pub fn update(cluster: &mut Cluster, spaces: &Spaces, now: Now) {
     let states: Vec<_> = cluster

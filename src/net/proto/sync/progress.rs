@@ -150,6 +150,11 @@ impl Progress {
         self.missing_here > 0
     }
 
+    /// Whether a pull has fetched all of the peer's events at least once.
+    pub fn was_pulled(&self) -> bool {
+        self.pulled_at.is_some()
+    }
+
     /// The number of events that the peer has not confirmed.
     pub fn missing_there(&self) -> u64 {
         self.missing_there

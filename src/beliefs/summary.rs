@@ -1,0 +1,205 @@
+//! Summaries of beliefs, whose size does not depend on the number of episodes.
+//!
+//! A summary shares its members with the view of the space. When a member changes, only that member
+//! is compared with its earlier state, and continuations keep each member small.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use itertools::{EitherOrBoth, Itertools};
+
+use crate::model::{EpisodeId, Part, Pattern, PatternId, Quote};
+
+/// The most episodes in the pattern of a summary.
+const SAMPLE_SIZE: usize = 100;
+
+/// A [belief](crate::Space::current_beliefs) with a sample of its episodes.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct BeliefSummary {
+    /// The members, combined into one pattern. It has at most 100 episodes, from the members that
+    /// were observed last.
+    pub pattern: Pattern,
+    /// The number of all episodes.
+    pub episode_count: usize,
+    pub(crate) members: Vec<Arc<Pattern>>,
+}
+
+/// The summaries of all beliefs in a space, returned by
+/// [`Inspector::belief_summaries`](crate::Inspector::belief_summaries).
+#[derive(Clone, Default, Debug)]
+pub struct BeliefSummaries {
+    by_id: BTreeMap<PatternId, Arc<BeliefSummary>>,
+    by_member: HashMap<PatternId, Arc<BeliefSummary>>,
+}
+
+impl BeliefSummary {
+    /// Iterates over all episodes in order of id.
+    pub fn episodes(&self) -> impl Iterator<Item = &EpisodeId> {
+        all_episodes(&self.members)
+    }
+
+    /// Returns the text. Of a [quote](crate::Observation::quote), these are only the words.
+    pub fn text(&self) -> Option<&str> {
+        let text = self.pattern.text.as_ref()?.as_str();
+        Some(Quote::parse(text).map_or(text, |quote| quote.words))
+    }
+
+    /// Returns `None` if there are no members. `earlier` is any other summary, ideally a similar one.
+    pub(crate) fn new(
+        id: &PatternId,
+        members: Vec<Arc<Pattern>>,
+        earlier: Option<&Self>,
+    ) -> Option<Self> {
+        let mut parts: Vec<_> = members
+            .iter()
+            .map(|member| member.without_episodes())
+            .collect();
+        for part in &mut parts {
+            part.retain_quotes(|episode| cites(&members, episode));
+        }
+        let mut pattern = Pattern::combine(parts.iter())?;
+        pattern.id = id.clone();
+
+        let newest_first = members
+            .iter()
+            .sorted_by_key(|member| Reverse(member.observed_at));
+        for episode in newest_first.flat_map(|member| member.episodes.iter().rev()) {
+            if pattern.episodes.len() == SAMPLE_SIZE {
+                break;
+            }
+            pattern.episodes.insert(episode.clone());
+        }
+
+        let episode_count = match (&members[..], earlier) {
+            ([only], _) => only.episodes.len(),
+            (_, Some(earlier)) if earlier.members.len() == members.len() => {
+                earlier.recount(&members)
+            }
+            _ => all_episodes(&members).count(),
+        };
+        Some(Self {
+            pattern,
+            episode_count,
+            members,
+        })
+    }
+
+    /// Counts the episodes after replacing each member with the one at its index in `new`.
+    fn recount(&self, new: &[Arc<Pattern>]) -> usize {
+        let mut count = self.episode_count;
+        for (index, (before, after)) in self.members.iter().zip(new).enumerate() {
+            if Arc::ptr_eq(before, after) {
+                continue;
+            }
+            let is_elsewhere = |episode: &EpisodeId| {
+                cites(&new[..index], episode.as_str())
+                    || cites(&self.members[index + 1..], episode.as_str())
+            };
+            for pair in before
+                .episodes
+                .iter()
+                .merge_join_by(&after.episodes, Ord::cmp)
+            {
+                match pair {
+                    EitherOrBoth::Left(removed) if !is_elsewhere(removed) => count -= 1,
+                    EitherOrBoth::Right(added) if !is_elsewhere(added) => count += 1,
+                    _ => {}
+                }
+            }
+        }
+        count
+    }
+
+    pub(crate) fn cites(&self, episode: &str) -> bool {
+        cites(&self.members, episode)
+    }
+
+    /// The number of members that share an episode with an earlier one. Skips continuations.
+    pub(crate) fn overlapping_members(&self) -> usize {
+        let citations: usize = self
+            .members
+            .iter()
+            .map(|member| member.episodes.len())
+            .sum();
+        if citations == self.episode_count {
+            return 0;
+        }
+
+        let mut first_parts = self.members.clone();
+        first_parts.retain(|member| Part::of_continuation(&member.id).is_none());
+        let overlaps = |(index, member): &(usize, &Arc<Pattern>)| {
+            let mut earlier = first_parts[..*index].iter();
+            earlier.any(|other| !other.episodes.is_disjoint(&member.episodes))
+        };
+        first_parts.iter().enumerate().filter(overlaps).count()
+    }
+}
+
+impl BeliefSummaries {
+    /// Returns the belief that has this id, or contains the pattern with this id.
+    pub fn get(&self, pattern: &str) -> Option<&Arc<BeliefSummary>> {
+        self.by_id
+            .get(pattern)
+            .or_else(|| self.by_member.get(pattern))
+    }
+
+    /// Iterates over the beliefs in order of id.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<BeliefSummary>> {
+        self.by_id.values()
+    }
+
+    /// The number of beliefs.
+    pub fn len(&self) -> usize {
+        self.by_id.len()
+    }
+
+    /// Returns `true` if there are no beliefs.
+    pub fn is_empty(&self) -> bool {
+        self.by_id.is_empty()
+    }
+
+    /// Summarizes beliefs, given their ids and members. Reuses the summaries that are unchanged.
+    pub(super) fn updated<'a>(
+        &self,
+        beliefs: impl Iterator<Item = (&'a PatternId, Vec<Arc<Pattern>>)>,
+    ) -> Self {
+        let mut updated = Self::default();
+        for (id, members) in beliefs {
+            let is_unchanged = |old: &BeliefSummary| {
+                old.members
+                    .iter()
+                    .map(Arc::as_ptr)
+                    .eq(members.iter().map(Arc::as_ptr))
+            };
+            let summary = match self.by_id.get(id) {
+                Some(old) if is_unchanged(old) => Some(old.clone()),
+                old => BeliefSummary::new(id, members, old.map(Arc::as_ref)).map(Arc::new),
+            };
+            let Some(summary) = summary else {
+                continue;
+            };
+
+            for member in summary.members.iter().filter(|member| member.id != *id) {
+                updated.by_member.insert(member.id.clone(), summary.clone());
+            }
+            updated.by_id.insert(id.clone(), summary);
+        }
+        updated
+    }
+}
+
+fn all_episodes(members: &[Arc<Pattern>]) -> impl Iterator<Item = &EpisodeId> {
+    members
+        .iter()
+        .map(|member| &member.episodes)
+        .kmerge()
+        .dedup()
+}
+
+fn cites(members: &[Arc<Pattern>], episode: &str) -> bool {
+    members
+        .iter()
+        .any(|member| member.episodes.contains(episode))
+}

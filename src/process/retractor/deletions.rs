@@ -1,0 +1,161 @@
+//! Finds the deleted episodes in one space, and retracts them.
+//!
+//! A changed pattern is checked once. Deletions from other nodes arrive as salted digests, so all
+//! patterns are checked again after those, and once in each process.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::model::{Change, EpisodeId, PatternId, Quote, Snapshot, SpaceName};
+use crate::search::Search;
+use crate::tombstone::{Erased, ErasedHeader, space_of};
+use crate::writer::{Changes, Cursor, Result, Writer, random};
+
+pub struct Deletions {
+    space: SpaceName,
+    tombstones: SpaceName,
+    sentinels: Snapshot,
+    erased: Erased,
+    cursor: Option<Cursor>,
+    tombstone_cursor: Option<Cursor>,
+    /// The [`Erased::deleted_count`] for which all patterns have been checked or queued.
+    covered_count: usize,
+    queued: BTreeSet<PatternId>,
+    /// The patterns with a quote or without episodes, which a lookup by episode does not find.
+    unindexed: BTreeSet<PatternId>,
+}
+
+impl Deletions {
+    pub fn new(space: SpaceName, tombstones: SpaceName) -> Self {
+        Self {
+            space,
+            tombstones,
+            sentinels: Snapshot::default(),
+            erased: Erased::default(),
+            cursor: None,
+            tombstone_cursor: None,
+            covered_count: 0,
+            queued: BTreeSet::new(),
+            unindexed: BTreeSet::new(),
+        }
+    }
+
+    pub fn erased(&self) -> &Erased {
+        &self.erased
+    }
+
+    /// Records `episodes` as deleted, and retracts them.
+    pub fn delete(
+        &mut self,
+        mut episodes: BTreeSet<EpisodeId>,
+        writer: &Writer,
+        search: &Search,
+    ) -> Result<()> {
+        self.read_sentinels(writer)?;
+        episodes.retain(|episode| !self.erased.is_deleted(episode.as_str()));
+        if self.cursor.is_some() {
+            for episode in &episodes {
+                self.queued.extend(search.citing(&self.space, episode)?);
+            }
+        }
+
+        self.update_sentinels(self.erased.delete(&episodes, random()?)?, writer)?;
+        self.covered_count += episodes.len();
+        self.retract(writer)
+    }
+
+    /// Retracts the deleted episodes from the patterns that may have any.
+    pub fn retract(&mut self, writer: &Writer) -> Result<()> {
+        // Retracting a pattern's last episode takes a second round, which removes the rest.
+        if self.check_changes(writer)? {
+            self.check_changes(writer)?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether any episode or quote was retracted.
+    fn check_changes(&mut self, writer: &Writer) -> Result<bool> {
+        self.read_sentinels(writer)?;
+        let count = self.erased.deleted_count();
+        let mut cursor = self.cursor.filter(|_| count == self.covered_count);
+        self.queued
+            .extend(changed(writer, &self.space, &mut cursor)?);
+        self.cursor = cursor;
+        self.covered_count = count;
+        if self.queued.is_empty() {
+            return Ok(false);
+        }
+
+        let is_main = self.tombstones == space_of(&self.space);
+        let mut retractions = Vec::new();
+        for id in &self.queued {
+            self.unindexed.remove(id);
+            let Some(pattern) = writer.get_readable(&self.space, id)? else {
+                continue;
+            };
+            let has_quote = pattern.texts().any(|text| Quote::parse(text).is_some());
+            if has_quote || (pattern.episodes.is_empty() && !pattern.sources.has_manual_writes) {
+                self.unindexed.insert(id.clone());
+            }
+
+            if is_main && self.erased.is_baseless(&pattern) {
+                writer.undo_if_without_episodes(self.space.clone(), id.clone())?;
+            }
+            let found = self
+                .erased
+                .retraction(&pattern, self.space == self.tombstones);
+            retractions.extend(found.map(|found| (id.clone(), found)));
+        }
+
+        if is_main {
+            let ids = retractions.iter().map(|(id, _)| id);
+            self.update_sentinels(self.erased.thin(ids, random()?)?, writer)?;
+        }
+        let has_retracted = !retractions.is_empty();
+        for (id, found) in retractions {
+            writer.retract(self.space.clone(), id, found)?;
+        }
+        self.queued.clear();
+        Ok(has_retracted)
+    }
+
+    fn read_sentinels(&mut self, writer: &Writer) -> Result<()> {
+        let mut cursor = self.tombstone_cursor;
+        let mut ids = changed(writer, &self.tombstones, &mut cursor)?;
+        ids.retain(|id| id.as_str().starts_with(ErasedHeader::ID));
+        if !ids.is_empty() {
+            for id in ids {
+                if let Some(sentinel) = writer.get_readable(&self.tombstones, &id)? {
+                    Arc::make_mut(&mut self.sentinels).insert(id, sentinel.into());
+                }
+            }
+            self.erased = Erased::read(&self.sentinels);
+            self.queued.append(&mut self.unindexed);
+        }
+        self.tombstone_cursor = cursor;
+        Ok(())
+    }
+
+    fn update_sentinels(&self, updates: Vec<Change>, writer: &Writer) -> Result<()> {
+        if !updates.is_empty() {
+            let updates: Vec<_> = updates.into_iter().map(|update| (update, 0)).collect();
+            writer.write(&self.tombstones, updates)?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the patterns that have changed after `cursor`, or all of them if that is unknown.
+fn changed(
+    writer: &Writer,
+    space: &SpaceName,
+    cursor: &mut Option<Cursor>,
+) -> Result<BTreeSet<PatternId>> {
+    match Changes::collect(cursor, |cursor| {
+        writer.changes(space, cursor, Duration::ZERO)
+    })? {
+        Some(changed) => Ok(changed),
+        None => Ok(writer.all_ids(space)?.into_iter().collect()),
+    }
+}

@@ -1,0 +1,159 @@
+//! What a node does when it learns that a whole space was erased.
+//!
+//! Its feeds may have written older episodes in the meantime, in a partition or after losing the
+//! store. Only this node knows which writes those are, so it records its engines' actors, and undoes
+//! their writes itself. No node removes the writes of another by their time, which a wrong clock
+//! would make unsafe.
+//!
+//! A hidden local space has one pattern for each space, with the episodes `writes-ACTOR-OLDEST-KNOWN`
+//! and `cutoff-TIME-CUTOFF`. All numbers are decimal, and times are Unix milliseconds.
+
+use std::collections::BTreeSet;
+use std::time::SystemTime;
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::{Actor, Change, EpisodeId, PatternId, SpaceName};
+use crate::replica::erasure::REMOVAL_BATCH;
+use crate::tombstone::space_of;
+use crate::writer::{Result, Writer, milliseconds};
+
+/// The latest erasure of a whole space.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub struct SpaceErasure {
+    /// The time on the clock of the erasing node, which identifies the erasure.
+    pub time: u64,
+    /// Feeds on this node drop the episodes up to this time. It is earlier than `time` if this node
+    /// has seen the erasure before then.
+    pub cutoff: u64,
+}
+
+/// The writes of one engine actor.
+#[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
+pub struct EngineWrites {
+    pub actor: Actor,
+    /// The time of the oldest episode that was reported.
+    pub oldest: u64,
+    /// The time of the erasure that the feed knew of, or 0.
+    pub known_erasure: u64,
+}
+
+impl SpaceErasure {
+    pub fn is_in_future(&self) -> bool {
+        self.cutoff > milliseconds(SystemTime::now())
+    }
+}
+
+/// The name of the space. Every version hides the tombstone space of a local space.
+fn records() -> Result<SpaceName> {
+    Ok(space_of(&SpaceName::new(".feed/erasures")?))
+}
+
+pub fn record(writer: &Writer, space: &SpaceName, batch: EngineWrites) -> Result<()> {
+    let EngineWrites {
+        actor: Actor(actor),
+        oldest,
+        known_erasure,
+    } = batch;
+    let mut obsolete = BTreeSet::new();
+    for row in read(writer, space)? {
+        if let Some([other, time, known]) = parse(&row, "writes-")
+            && (other, known) == (actor, known_erasure)
+        {
+            if time <= oldest {
+                return Ok(());
+            }
+            obsolete.insert(row);
+        }
+    }
+    let row = EpisodeId::new(&format!("writes-{actor}-{oldest}-{known_erasure}"))?;
+    write(writer, space, obsolete, [row].into())
+}
+
+/// Undoes the writes that have missed the erasure at `time`, and returns its cutoff on this node.
+pub fn apply(writer: &Writer, space: &SpaceName, time: u64) -> Result<SpaceErasure> {
+    let rows = read(writer, space)?;
+    let mut obsolete = BTreeSet::new();
+    let mut cutoff = time.min(milliseconds(SystemTime::now()));
+    for row in &rows {
+        if let Some([erasure, saved]) = parse(row, "cutoff-") {
+            if erasure == time {
+                cutoff = cutoff.min(saved);
+            }
+            obsolete.insert(row.clone());
+        }
+    }
+    let mut added = BTreeSet::new();
+    if cutoff < time {
+        added.insert(EpisodeId::new(&format!("cutoff-{time}-{cutoff}"))?);
+    }
+
+    let mut actors = BTreeSet::new();
+    for row in &rows {
+        if let Some([actor, oldest, known]) = parse(row, "writes-")
+            && known != time
+            && oldest <= cutoff
+        {
+            actors.insert(Actor(actor));
+            obsolete.insert(row.clone());
+        }
+    }
+    if !actors.is_empty() {
+        undo(writer, space, &actors)?;
+    }
+
+    write(writer, space, &obsolete - &added, &added - &rows)?;
+    Ok(SpaceErasure { time, cutoff })
+}
+
+/// Also clears the records of the feeds, so that their next reports restore the later episodes.
+fn undo(writer: &Writer, space: &SpaceName, actors: &BTreeSet<Actor>) -> Result<()> {
+    for ids in writer.all_ids(space)?.chunks(REMOVAL_BATCH) {
+        writer.undo_actors(space.clone(), ids.to_vec(), actors.clone())?;
+    }
+
+    let mut feeds = writer.spaces();
+    feeds.retain(|feed| feed.feed_target() == Some(space.as_str()));
+    for feed in feeds {
+        for ids in writer.all_ids(&feed)?.chunks(REMOVAL_BATCH) {
+            let removals = ids.iter().map(|id| (Change::Remove(id.clone()), 0));
+            writer.write(&feed, removals.collect::<Vec<_>>())?;
+        }
+    }
+    Ok(())
+}
+
+fn read(writer: &Writer, space: &SpaceName) -> Result<BTreeSet<EpisodeId>> {
+    let records = records()?;
+    if writer.space(&records).is_none() {
+        return Ok(BTreeSet::new());
+    }
+    let record = writer.get_readable(&records, &PatternId::new(space.as_str())?)?;
+    Ok(record.map(|record| record.episodes).unwrap_or_default())
+}
+
+fn write(
+    writer: &Writer,
+    space: &SpaceName,
+    removed: BTreeSet<EpisodeId>,
+    added: BTreeSet<EpisodeId>,
+) -> Result<()> {
+    if removed.is_empty() && added.is_empty() {
+        return Ok(());
+    }
+
+    let records = records()?;
+    let id = PatternId::new(space.as_str())?;
+    let mut changes = vec![(Change::Cite(id.clone(), added), 0)];
+    if !removed.is_empty() {
+        changes.push((Change::Retract(id, removed), 0));
+    }
+    writer.create_space(&records)?;
+    writer.write(&records, changes).map(drop)
+}
+
+fn parse<const N: usize>(row: &EpisodeId, prefix: &str) -> Option<[u64; N]> {
+    let numbers = row.as_str().strip_prefix(prefix)?.split('-');
+    let numbers: Option<Vec<_>> = numbers.map(|number| number.parse().ok()).collect();
+    numbers?.try_into().ok()
+}

@@ -1,0 +1,147 @@
+//! Deleted episodes, which nothing in their space may cite or quote.
+//!
+//! An erased episode only binds engines, and spares the other patterns that already cite it. A
+//! deleted one is erased too, and is also retracted from every pattern and tombstone, whoever wrote
+//! it there and when. `process/retractor.rs` does that.
+
+use std::collections::BTreeSet;
+
+use super::erased::{Erased, Unsalted};
+use super::marker::{ERASED_PREFIX, Marker, id_digest, is_sentinel, to_episodes};
+use crate::model::{Change, EpisodeId, Invalid, Pattern, PatternId, Quote, Text};
+
+/// What is known about a whole space from reading one small sentinel.
+#[derive(Default)]
+pub struct ErasedHeader {
+    /// Whether any episode was deleted.
+    pub has_deletions: bool,
+    /// The times of the latest erasures of the whole space. Several are concurrent.
+    times: BTreeSet<u64>,
+}
+
+impl ErasedHeader {
+    /// The id of the sentinel, with which those of all sentinels of erased episodes start.
+    pub const ID: &str = ERASED_PREFIX;
+
+    /// Decodes the sentinel, which may not exist.
+    pub fn read(sentinel: Option<&Pattern>) -> Self {
+        let mut header = Self::default();
+        let episodes = sentinel.iter().flat_map(|sentinel| &sentinel.episodes);
+        for marker in episodes.filter_map(Marker::parse) {
+            match marker {
+                Marker::HasDeletions => header.has_deletions = true,
+                Marker::SpaceErasedAt(time) => header.times.extend([time]),
+                _ => {}
+            }
+        }
+        header
+    }
+
+    /// When the whole space was last erased, by the clock of the erasing node.
+    pub fn erased_at(&self) -> Option<u64> {
+        self.times.last().copied()
+    }
+
+    /// Returns the updates that replace that time, even if a wrong clock has put it after `now`.
+    pub fn erase_space(&self, now: u64) -> Result<[Change; 2], Invalid> {
+        let id = PatternId::new(Self::ID)?;
+        let others = self.times.iter().copied().filter(|time| *time != now);
+        Ok([
+            Change::Cite(
+                id.clone(),
+                [Marker::SpaceErasedAt(now).to_episode()?].into(),
+            ),
+            Change::Retract(id, to_episodes(others.map(Marker::SpaceErasedAt)).collect()),
+        ])
+    }
+}
+
+/// What a pattern or a tombstone holds of deleted episodes.
+#[derive(Default)]
+pub struct Retraction {
+    /// The episodes and markers to remove.
+    pub episodes: BTreeSet<EpisodeId>,
+    /// The quotes to remove.
+    pub texts: Vec<Text>,
+    /// What takes the place of a tombstone's old evidence. With less of it, the removed pattern
+    /// would return sooner.
+    pub placeholders: BTreeSet<EpisodeId>,
+}
+
+impl Erased {
+    /// Returns the updates that delete `episodes`. `nonce` is a random number.
+    pub fn delete(
+        &self,
+        episodes: &BTreeSet<EpisodeId>,
+        nonce: u64,
+    ) -> Result<Vec<Change>, Invalid> {
+        let mut markers: Vec<Unsalted<'_>> = Vec::new();
+        for episode in episodes {
+            markers.push((Marker::Erased, episode.as_str()));
+            markers.push((Marker::Deleted, episode.as_str()));
+        }
+        let mut updates = self.append(&markers, nonce)?;
+        let flag = Marker::HasDeletions.to_episode()?;
+        updates.push(Change::Cite(
+            PatternId::new(ErasedHeader::ID)?,
+            [flag].into(),
+        ));
+        Ok(updates)
+    }
+
+    /// Returns the updates that record that these patterns are about to lose deleted episodes.
+    pub fn thin<'a>(
+        &self,
+        patterns: impl Iterator<Item = &'a PatternId>,
+        nonce: u64,
+    ) -> Result<Vec<Change>, Invalid> {
+        let mut markers: Vec<Unsalted<'_>> = Vec::new();
+        for id in patterns.filter(|id| !self.is_thinned(id)) {
+            markers.push((Marker::Thinned, id.as_str()));
+        }
+        self.append(&markers, nonce)
+    }
+
+    /// Whether deletions have left a pattern with nothing but what engines derived from them. No
+    /// single node may have retracted the last episode, and some patterns never had one.
+    pub fn is_baseless(&self, pattern: &Pattern) -> bool {
+        pattern.episodes.is_empty()
+            && !pattern.sources.has_manual_writes
+            && self.is_thinned(&pattern.id)
+    }
+
+    /// Returns what must be removed from a pattern, if anything.
+    pub fn retraction(&self, pattern: &Pattern, is_tombstone: bool) -> Option<Retraction> {
+        if is_tombstone && is_sentinel(&pattern.id) {
+            return None;
+        }
+
+        let mut found = Retraction::default();
+        for episode in &pattern.episodes {
+            match Marker::parse(episode).filter(|_| is_tombstone) {
+                Some(Marker::Reported(reported)) if self.is_deleted(reported) => {}
+                None if self.is_deleted(episode.as_str()) => {
+                    if is_tombstone {
+                        let placeholder = format!("deleted-{}", id_digest(episode));
+                        let not_restored = Marker::Earlier(id_digest(&placeholder));
+                        found.placeholders.extend(not_restored.to_episode());
+                        found.placeholders.extend(EpisodeId::new(&placeholder));
+                    }
+                }
+                _ => continue,
+            }
+            found.episodes.insert(episode.clone());
+        }
+        found.texts = pattern
+            .texts()
+            .filter(|text| self.is_deleted_quote(text))
+            .cloned()
+            .collect();
+        (!found.episodes.is_empty() || !found.texts.is_empty()).then_some(found)
+    }
+
+    /// Whether `text` quotes a deleted episode.
+    pub fn is_deleted_quote(&self, text: &Text) -> bool {
+        Quote::parse(text).is_some_and(|quote| self.is_deleted(&quote.episode))
+    }
+}

@@ -1,0 +1,127 @@
+//! Deleted episodes and erased tenants stay deleted.
+
+mod model;
+
+use std::thread::sleep;
+use std::time::{Duration, SystemTime};
+
+use consilience::{Observation, Space, Store};
+
+use crate::store::drops::contains;
+
+fn space() -> Space {
+    Store::in_memory().unwrap().space("s").unwrap()
+}
+
+fn rain(episodes: &[&str]) -> Observation {
+    let observation = Observation::new("rain").episodes(episodes);
+    let words = format!("words of {}", episodes[0]);
+    observation
+        .quote(episodes[0], words)
+        .vector(&[1.0, 0.0])
+        .confidence(0.5)
+}
+
+fn report(space: &Space, observations: &[Observation]) -> consilience::Report {
+    let feed = space.feed("engine").unwrap().by_meaning().unwrap();
+    feed.report(observations.to_vec()).unwrap()
+}
+
+fn delete(space: &Space, episode: &str) {
+    let maintenance = space.store().maintenance();
+    assert!(maintenance.retract_episodes("s", [episode]).unwrap());
+}
+
+fn text(space: &Space) -> Option<String> {
+    let beliefs = space.inspect().belief_summaries().unwrap();
+    beliefs.get("rain").unwrap().text().map(Into::into)
+}
+
+#[test]
+fn a_quote_disappears_with_its_episode_and_the_next_report_supplies_another() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = Store::open(folder.path()).unwrap();
+    let space = store.space("s").unwrap();
+    let run = [rain(&["first"]), rain(&["second"]), rain(&["third"])];
+    assert_eq!(report(&space, &run).changed, 1);
+    assert_eq!(text(&space).unwrap(), "words of first");
+
+    delete(&space, "first");
+    assert_eq!(text(&space), None);
+    assert!(space.query().text("first").run().unwrap().is_empty());
+    assert_eq!(report(&space, &run).changed, 1);
+    assert_eq!(text(&space).unwrap(), "words of second");
+
+    space.retract("rain", ["second"]).unwrap();
+    assert!(space.query().text("second").beliefs().unwrap().is_empty());
+    assert_eq!(report(&space, &run).changed, 1);
+    assert_eq!(text(&space).unwrap(), "words of third");
+
+    assert!(contains(folder.path(), "words of first"));
+    store.maintenance().compact().unwrap();
+    assert!(!contains(folder.path(), "words of first"));
+    space.erase(["rain"], Duration::ZERO).unwrap();
+    assert!(!contains(folder.path(), "words of"));
+}
+
+#[test]
+fn a_belief_goes_when_two_nodes_delete_its_last_episodes_concurrently() {
+    let [a, b] = [space(), space()];
+    let without_episodes = Observation::new("idea").vector(&[0.0, 1.0]);
+    assert_eq!(
+        report(&a, &[rain(&["1", "2"]), without_episodes]).changed,
+        2
+    );
+    a.observe(Observation::new("note").episodes(["1"]).text("mine"))
+        .unwrap();
+    model::send(&a, &b);
+
+    delete(&a, "1");
+    delete(&b, "2");
+    model::send(&a, &b);
+    assert_eq!(b.len().unwrap(), 2);
+    assert_eq!(b.query().ids().unwrap(), ["idea", "note"]);
+}
+
+#[test]
+fn deleting_old_evidence_does_not_bring_a_removed_belief_back() {
+    let space = space();
+    assert_eq!(report(&space, &[rain(&["1", "2"])]).changed, 1);
+    space.remove("rain").unwrap();
+    delete(&space, "1");
+    delete(&space, "2");
+    assert_eq!(report(&space, &[rain(&["3", "4"])]).changed, 0);
+
+    assert!(space.trash().restore("rain").unwrap());
+    let restored = space.get("rain").unwrap().unwrap().episodes;
+    assert_eq!(Vec::from_iter(restored), ["3", "4"]);
+}
+
+#[test]
+fn a_dropped_space_reports_that_nothing_was_retracted() {
+    let space = space();
+    let store = space.store();
+    store.cluster().force_drop_space("s").unwrap();
+    assert!(!store.maintenance().retract_episodes("s", ["1"]).unwrap());
+}
+
+#[test]
+fn an_erasure_from_the_future_blocks_only_what_came_before_its_arrival() {
+    let folder = tempfile::tempdir().unwrap();
+    let open = || Store::open(folder.path()).unwrap().space("s").unwrap();
+    let old = rain(&["1", "2"]).at(SystemTime::now());
+
+    let space = open();
+    assert_eq!(report(&space, &[]).changed, 0);
+    let tombstones = space.replication().tombstones().unwrap().unwrap();
+    tombstones
+        .cite("\0erased-", ["\0cleared-99999999999999"])
+        .unwrap();
+    assert!(space.is_empty().unwrap());
+    space.store().close();
+
+    sleep(Duration::from_millis(2));
+    let new = rain(&["3"]).at(SystemTime::now());
+    let report = report(&open(), &[old, new]);
+    assert_eq!((report.before_erasure, report.changed), (2, 1));
+}

@@ -112,10 +112,17 @@ impl Keyring {
         if let Some(file) = file {
             self.check_not_shared()?;
             let key = Self::read_file(file)?;
-            return Ok(match self.state_with(Some(key.clone())) {
-                Ok(state) if state.is_file_behind() => state.stored.unwrap_or(key),
-                _ => key,
-            });
+            let Ok(mut state) = self.state_with(Some(key.clone())) else {
+                return Ok(key);
+            };
+            state.path = absolute_text(file);
+            return if state.is_file_behind() {
+                Ok(state.stored.unwrap_or(key))
+            } else if state.is_overwritten(&key) {
+                self.check_offer(&state, key)
+            } else {
+                Ok(key)
+            };
         }
         if self.directory.is_none() {
             return Err(invalid("an in-memory store needs a cluster key file"));
@@ -140,7 +147,7 @@ impl Keyring {
         }
         let in_file = match self.usage {
             None => return read_or_create(&self.stored, STORE_REMEDY),
-            Some(KeyFileUse::Override) => read_or_create(&self.key_file, KEY_FILE_REMEDY),
+            Some(KeyFileUse::Override) => self.read_or_create_override(),
             Some(KeyFileUse::ReadWrite) if self.state()?.history.used.is_empty() => {
                 read_or_create(&self.key_file, KEY_FILE_REMEDY)
             }
@@ -152,6 +159,9 @@ impl Keyring {
             Some(key) => key.clone(),
             None => self.check_offer(&state, in_file?)?,
         };
+        if state.is_stopgap(&key) {
+            return Ok(key);
+        }
         if let Err(error) = self.commit(&state, None, &key, Origin::Start) {
             // Remotes use the stored key, so replacing it cannot wait for the next start.
             let next = state.after(None, &key, Origin::Start, false);
@@ -162,6 +172,24 @@ impl Keyring {
             tracing::warn!(%error, "cannot record the cluster key until the next start");
         }
         Ok(key)
+    }
+
+    /// Creates a missing key file. If it has held a key before, that one may return, so the new key
+    /// is first recorded as a stopgap.
+    fn read_or_create_override(&self) -> Result<FamilyKey> {
+        if let Some(text) = self.key_file.read()? {
+            return parse(&text).ok_or_else(|| damaged(&self.key_file, KEY_FILE_REMEDY));
+        }
+
+        let key = FamilyKey::ordinary(random_bytes()?);
+        let mut state = self.state_with(None)?;
+        let history = &mut state.history;
+        if history.overrides.contains_key(&state.path) {
+            history.generated.insert(state.path, fingerprint(&key));
+            self.write_records(&state.former, history)?;
+        }
+        self.key_file.read_or_create(encode(key.bytes))?;
+        self.read_key_file()
     }
 
     /// Writes a generated key that a full disk has kept in memory.

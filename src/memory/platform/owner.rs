@@ -76,8 +76,10 @@ mod system {
             return;
         }
 
-        // The top directory of a volume often belongs to root, whoever uses it.
-        let owner = Account::of_file(&store.join("FORMAT")).or_else(|| Account::of_file(store));
+        // The owner of a volume's top directory says nothing about who uses it. A store that root
+        // creates is root's.
+        let owner_of = |name: &str| Account::of_file(&store.join(name));
+        let owner = owner_of("FORMAT").or_else(|| owner_of("log"));
         let mut stores = stores();
         if let Some(owner) = owner.filter(|owner| !owner.user.is_root()) {
             if let Ok(store) = store.canonicalize()

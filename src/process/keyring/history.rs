@@ -25,8 +25,12 @@ pub struct History {
     pub overrides: BTreeMap<String, String>,
     /// The earlier keys of those files.
     pub overwritten: BTreeSet<String>,
+    /// The key that a start has generated because one of those files was missing, by absolute path.
+    pub generated: BTreeMap<String, String>,
     /// The key in the key file, while the node has yet to copy the store's key over it.
     pub to_overwrite: Option<String>,
+    /// The absolute path of that file. Another file with the same key may be a backup.
+    pub to_overwrite_path: Option<String>,
     /// The key that the operator allows a key file to bring in, until the key next changes.
     pub accepted: Option<String>,
     pub pending: Option<Box<Pending>>,

@@ -65,15 +65,6 @@ impl State {
                 self.former = FormerKeys::parse(&pending.former_keys);
             }
         }
-
-        // Earlier versions record a key as current before they write it. Only the store's own file
-        // proves that they never did, because an operator can roll back the key file.
-        if let [.., previous, last] = &mut self.history.used[..]
-            && stored.as_ref() == Some(previous)
-            && in_file.as_ref() != Some(last)
-        {
-            std::mem::swap(previous, last);
-        }
     }
 
     /// Decides whether `key` may take the place of the store's key.
@@ -86,7 +77,7 @@ impl State {
         let former = self.former.find(key);
         // Overrides can take turns, so the order of their keys alone shows no replacement.
         let is_past = self.history.is_past(key) && (!self.is_override() || former.is_some());
-        if is_start && (is_past || self.history.overwritten.contains(&fingerprint(key))) {
+        if is_start && (is_past || self.is_overwritten(key)) {
             return Err(Refusal::Replaced);
         }
 
@@ -143,7 +134,9 @@ impl State {
         let copy = self.stored.as_ref().filter(|stored| {
             let is_reinstated = self.is_accepted(new) && stored.family == new.family;
             let is_in_use = match self.usage {
-                Some(KeyFileUse::Override) => false,
+                Some(KeyFileUse::Override) => {
+                    self.history.overrides.get(&self.path) == Some(&fingerprint(stored))
+                }
                 Some(KeyFileUse::ReadWrite) => self.history.is_current(stored),
                 Some(KeyFileUse::Read) | None => true,
             };
@@ -180,6 +173,7 @@ impl State {
         let outdated = self.in_file.as_ref().filter(|old| *old != key);
         let outdated = outdated.filter(|_| self.updates_file(origin));
         self.history.to_overwrite = outdated.map(fingerprint);
+        self.history.to_overwrite_path = outdated.map(|_| self.path.clone());
 
         if self.is_override() {
             let earlier = self
@@ -187,6 +181,8 @@ impl State {
                 .overrides
                 .insert(self.path.clone(), name.clone());
             self.history.overwritten.extend(earlier);
+            let generated = self.history.generated.remove(&self.path);
+            self.history.overwritten.extend(generated);
         } else {
             self.history.set_current(key);
             if self.in_file.as_ref() == Some(key) {
@@ -219,6 +215,17 @@ impl State {
     pub fn is_file_behind(&self) -> bool {
         self.in_file.is_some()
             && self.in_file.as_ref().map(fingerprint) == self.history.to_overwrite
+            && self.history.to_overwrite_path.as_ref() == Some(&self.path)
+    }
+
+    /// Whether another key has taken the place of `key` in a file that overrides the store's own.
+    pub fn is_overwritten(&self, key: &FamilyKey) -> bool {
+        self.history.overwritten.contains(&fingerprint(key))
+    }
+
+    /// Whether `key` only fills in for a key file that was missing, and so replaces no key.
+    pub fn is_stopgap(&self, key: &FamilyKey) -> bool {
+        self.is_override() && self.history.generated.get(&self.path) == Some(&fingerprint(key))
     }
 
     fn is_override(&self) -> bool {

@@ -224,8 +224,8 @@ fn a_store_recovers_from_an_earlier_version_that_recorded_a_key_and_was_killed()
             .write_records(&state.former, &state.history)
             .unwrap();
 
-        if !setup.1 {
-            // A rollback of the key file leaves the same files.
+        if setup.0.is_some() {
+            // A rollback leaves the same files.
             assert!(node.refuses(&key(1)));
             node.own().accept(&key(1)).unwrap();
         }
@@ -287,4 +287,72 @@ fn a_merge_never_overwrites_an_ordinary_key() {
         .merge(&SharedKey::generate("team").unwrap())
         .unwrap_err();
     assert!(node.has_stored(&key(1)));
+}
+
+#[test]
+fn a_rollback_is_refused_even_if_it_includes_the_file_of_the_store() {
+    for usage in [Read, ReadWrite, Override] {
+        for file in ["cluster.key", "outside"] {
+            let node = Node::new(SETUPS[0]);
+            let keyring = node.with_file(file, usage);
+            keyring.start().unwrap();
+            keyring.replace(&key(1), &rotated(&key(1))).unwrap();
+
+            node.put("cluster.key", &key(1));
+            node.put(file, &key(1));
+            assert!(keyring.start().is_err(), "{usage:?}, {file}");
+        }
+    }
+}
+
+#[test]
+fn an_exchange_refuses_a_rolled_back_file_until_it_is_accepted() {
+    let node = Node::new((Some(Override), false));
+    let file = node.0.path().join("outside");
+    assert!(node.own().key_for_exchange(Some(&file)).is_ok());
+    assert!(!node.refuses(&key(2)));
+
+    node.put("outside", &key(1));
+    assert!(node.own().key_for_exchange(Some(&file)).is_err());
+    node.own().accept(&key(1)).unwrap();
+    assert!(node.own().key_for_exchange(Some(&file)) == Ok(key(1)));
+}
+
+#[test]
+fn the_copy_of_an_outside_key_follows_a_key_of_another_family() {
+    for setup in &SETUPS[1..4] {
+        let node = Node::new(*setup);
+        assert!(!node.refuses(&key(2)) && node.has_stored(&key(2)));
+    }
+}
+
+#[test]
+fn an_interrupted_rotation_never_overwrites_a_backup_of_the_key() {
+    at_every_step(|fault, step| {
+        let node = Node::new((Some(Override), true));
+        node.put("backup", &key(1));
+        let rotate = || node.keyring().replace(&key(1), &rotated(&key(1)));
+        let (result, is_reached) = faults::with(fault, step, rotate);
+
+        let backup = node.with_file("backup", Override);
+        assert_eq!(backup.start().is_err(), result.is_ok());
+        assert!(backup.read_key_file() == Ok(key(1)));
+        is_reached
+    });
+}
+
+#[test]
+fn a_key_that_is_generated_for_a_missing_file_replaces_nothing() {
+    for has_copy in [false, true] {
+        at_every_step(|fault, step| {
+            let node = Node::new((Some(Override), has_copy));
+            fs::remove_file(node.0.path().join("outside")).unwrap();
+            let (_, is_reached) = faults::with(fault, step, || node.keyring().start());
+            let generated = node.keyring().start().unwrap();
+
+            assert_eq!(node.has_stored(&key(1)), has_copy);
+            assert!(!node.refuses(&key(1)) && node.refuses(&generated));
+            is_reached
+        });
+    }
 }

@@ -141,3 +141,19 @@ fn root_keeps_its_access_and_its_own_files() {
     ok(&volume, &["compact"]);
     assert_eq!(server.files_of_root("private/volume"), "");
 }
+
+#[test]
+#[ignore = "needs root"]
+fn a_store_that_root_creates_in_the_volume_of_another_account_is_its_own() {
+    let server = Server::new();
+    let [volume, remote] = ["private/volume", "private/remote.git"].map(|name| server.path(name));
+    fs::create_dir(&volume).unwrap();
+    chown(&volume, Some(SERVICE), Some(SERVICE)).unwrap();
+    let line = format!("init --bare {}", remote.display());
+    succeeds(Command::new("git"), &line);
+
+    ok(&volume, &["cite", "tea", "chat"]);
+    let url = format!("file://{}", remote.display());
+    ok(&volume, &["remote", "add", &url, "--yes"]);
+    assert_eq!(volume.join("FORMAT").metadata().unwrap().uid(), 0);
+}

@@ -9,13 +9,12 @@
 pub mod engram_core;
 
 // BEGIN adapter
-use std::path::PathBuf;
 use std::sync::{OnceLock, Weak};
 
 use consilience::{BeliefSummary, CachedFeed, Error, ErrorReason, Observation, Store};
 use engram_core::completion::{ConsolidationSnapshot, ConsolidationStats, SemanticPattern};
 use engram_core::consolidation::{self as engram, ConsolidationCacheSource, ConsolidationService};
-use engram_core::{Confidence, MemoryStore};
+use engram_core::{Confidence, Episode, MemoryStore};
 
 /// Serves the beliefs of all nodes. Engram's `inner` service writes the metrics and the alert log.
 pub struct Adapter<S> {
@@ -47,9 +46,8 @@ impl<S: ConsolidationService> ConsolidationService for Adapter<S> {
     }
 
     fn update_cache(&self, run: &ConsolidationSnapshot, source: ConsolidationCacheSource) {
-        let owner = self.owner.get().and_then(Weak::upgrade);
-        let owner = owner.as_deref();
-        let observations = run.patterns.iter().map(|each| observation(each, owner));
+        let find = |id: &str| self.owner.get()?.upgrade()?.get_episode(id);
+        let observations = run.patterns.iter().map(|each| observation(each, find));
         let result = self.feed.report(observations, run.stats.clone());
         let is_dropped = |error: Error| error.reason() == Some(ErrorReason::SpaceDropped);
         if !result.map_or_else(is_dropped, |report| report.refused.is_empty()) {
@@ -60,11 +58,11 @@ impl<S: ConsolidationService> ConsolidationService for Adapter<S> {
         }
     }
 
-    fn set_alert_log_path(&self, path: PathBuf) {
+    fn set_alert_log_path(&self, path: std::path::PathBuf) {
         self.inner.set_alert_log_path(path);
     }
 
-    fn alert_log_path(&self) -> PathBuf {
+    fn alert_log_path(&self) -> std::path::PathBuf {
         self.inner.alert_log_path()
     }
 
@@ -73,8 +71,8 @@ impl<S: ConsolidationService> ConsolidationService for Adapter<S> {
     }
 }
 
-fn observation(pattern: &SemanticPattern, owner: Option<&MemoryStore>) -> Observation {
-    let with_time = |id: &String| Some((id.clone(), owner?.get_episode(id)?.when.into()));
+fn observation(pattern: &SemanticPattern, find: impl Fn(&str) -> Option<Episode>) -> Observation {
+    let with_time = |id: &String| Some((id.clone(), find(id)?.when.into()));
     Observation::new(&pattern.id)
         .episodes(&pattern.source_episodes)
         .episode_times(pattern.source_episodes.iter().filter_map(with_time))

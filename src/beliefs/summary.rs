@@ -46,7 +46,8 @@ impl BeliefSummary {
         Some(Quote::parse(text).map_or(text, |quote| quote.words))
     }
 
-    /// Returns `None` if there are no members. `earlier` is any other summary, ideally a similar one.
+    /// Returns `None` if there are no members. `earlier` is any other summary, ideally a similar
+    /// one.
     pub(crate) fn new(
         id: &PatternId,
         members: Vec<Arc<Pattern>>,

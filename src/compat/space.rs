@@ -51,6 +51,7 @@ impl Space {
         accept: impl Fn(&PatternId) -> bool,
     ) -> Result<Vec<(Pattern, f32)>> {
         if let Some(local) = self.store.local() {
+            local.retractor.before_read(&self.name);
             return local.search.similar(
                 &self.name,
                 query,

@@ -1,5 +1,6 @@
 //! Drops the episodes of a report that were erased, or are older than an erasure of the space.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -13,9 +14,9 @@ pub struct ErasureFilter {
     erased: Arc<Erased>,
     pub erasure: Option<SpaceErasure>,
     /// The number of episodes that were dropped for their time.
-    pub dropped: usize,
+    pub dropped: Cell<usize>,
     /// The time of the oldest episode that was kept. Undated ones are current.
-    pub oldest: u64,
+    pub oldest: Cell<u64>,
 }
 
 impl ErasureFilter {
@@ -23,18 +24,18 @@ impl ErasureFilter {
         Ok(Self {
             erased: tombstones.erased().clone(),
             erasure: space.call(Call::space_erasure)?,
-            dropped: 0,
-            oldest: milliseconds(SystemTime::now()),
+            dropped: Cell::new(0),
+            oldest: milliseconds(SystemTime::now()).into(),
         })
     }
 
     /// Returns `false` if nothing of the observation may be stored.
-    pub fn apply(&mut self, new: &mut Observation) -> bool {
+    pub fn apply(&self, new: &mut Observation) -> bool {
         let cutoff = self.erasure.map(|erasure| erasure.cutoff);
-        let mut is_kept = |time: Option<SystemTime>| match time.map(milliseconds) {
+        let is_kept = |time: Option<SystemTime>| match time.map(milliseconds) {
             Some(time) if Some(time) <= cutoff => false,
             Some(time) => {
-                self.oldest = self.oldest.min(time);
+                self.oldest.set(self.oldest.get().min(time));
                 true
             }
             None => true,
@@ -50,7 +51,8 @@ impl ErasureFilter {
         let times: BTreeMap<_, _> = new.episode_times.iter().map(|(id, at)| (id, *at)).collect();
         new.episodes
             .retain(|id| is_kept(times.get(id).copied().or(new.at)));
-        self.dropped += count - new.episodes.len();
+        self.dropped
+            .set(self.dropped.get() + count - new.episodes.len());
         !new.episodes.is_empty() && self.erased.filter(&mut new.episodes)
     }
 }

@@ -146,14 +146,15 @@ impl Feed {
             state,
             is_by_meaning: self.is_by_meaning,
             report: Report::default(),
-            actors: BTreeSet::new(),
+            filter: None,
         };
         if self.is_by_meaning {
             self.spaces.patterns.update_view_before_write()?;
         }
         run.reconcile()?;
 
-        let mut filter = ErasureFilter::new(&self.spaces.patterns, &run.state.tombstones)?;
+        let filter = ErasureFilter::new(&self.spaces.patterns, &run.state.tombstones)?;
+        run.filter = Some(&filter);
         let observations = observations.filter_map(|mut new| filter.apply(&mut new).then_some(new));
         let mut dropped = BTreeSet::new();
         let mut observations = observations.inspect(|observation| {
@@ -169,11 +170,8 @@ impl Feed {
             run.report_by_id(&mut observations)
                 .map(|()| BTreeSet::new())
         };
-        // A report that fails may have stored some patterns.
-        let recorded = run.record_writes(&filter);
         dropped.extend(ignored?);
-        recorded?;
-        run.report.before_erasure = filter.dropped;
+        run.report.before_erasure = filter.dropped.get();
 
         // A report confirms the opinions that it leaves unchanged.
         let space = &self.spaces.patterns;

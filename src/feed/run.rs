@@ -47,8 +47,8 @@ pub struct Run<'a> {
     pub state: &'a mut State,
     pub is_by_meaning: bool,
     pub report: Report,
-    /// The actors with which the report has written.
-    pub actors: BTreeSet<Actor>,
+    /// `None` until the observations are read.
+    pub filter: Option<&'a ErasureFilter>,
 }
 
 /// The outcome of [`Feed::report`](crate::Feed::report).
@@ -92,35 +92,44 @@ impl Run<'_> {
         Ok(true)
     }
 
-    /// Tells the store about the writes of this report, unless that would add nothing.
-    pub fn record_writes(&mut self, filter: &ErasureFilter) -> Result<()> {
-        let known_erasure = filter.erasure.map_or(0, |erasure| erasure.time);
+    /// Tells the store about writes of this report, unless that would add nothing.
+    fn record_writes(&mut self, actor: Option<Actor>) -> Result<()> {
+        let Some(filter) = self.filter else {
+            return Ok(());
+        };
+        let writes = EngineWrites {
+            actor,
+            oldest: filter.oldest.get(),
+            known_erasure: filter.erasure.map_or(0, |erasure| erasure.time),
+        };
+        let is_recorded = self.state.recorded.is_some_and(|old| {
+            (actor.is_none() || old.actor == actor)
+                && old.known_erasure == writes.known_erasure
+                && old.oldest <= writes.oldest
+        });
+
+        // An erasure that has arrived during the report has used up the record.
         let patterns = &self.spaces.patterns;
-        for &actor in &self.actors {
-            let writes = EngineWrites {
-                actor,
-                oldest: filter.oldest,
-                known_erasure,
-            };
-            let is_recorded = self.state.recorded.is_some_and(|old| {
-                (old.actor, old.known_erasure) == (actor, known_erasure)
-                    && old.oldest <= writes.oldest
-            });
-            // An erasure that has arrived during the report has used up the record.
-            if !is_recorded || patterns.call(Call::space_erasure)? != filter.erasure {
-                patterns.call(|space| Call::record_writes(space, writes))?;
-                self.state.recorded = Some(writes);
-            }
+        if !is_recorded || patterns.call(Call::space_erasure)? != filter.erasure {
+            patterns.call(|space| Call::record_writes(space, writes))?;
+            self.state.recorded = Some(writes);
         }
         Ok(())
     }
 
     /// Applies the engine's changes and adds them to the report. Returns whether each was accepted.
     pub fn apply_changes(&mut self, changes: Vec<Change>) -> Result<Vec<bool>> {
+        // The record comes first in case of a crash, and again in case the actor has changed.
+        if !changes.is_empty() {
+            self.record_writes(None)?;
+        }
         let changes = timestamped(changes);
         let results = self.spaces.patterns.report_all(changes.clone())?;
-        self.actors
-            .extend(results.iter().flatten().flatten().map(|dot| dot.actor));
+        let dots = results.iter().flatten().flatten();
+        for actor in dots.map(|dot| dot.actor).collect::<BTreeSet<_>>() {
+            self.record_writes(Some(actor))?;
+        }
+
         let record =
             |((change, _), result): (&(Change, u64), _)| self.report.record_result(change, result);
         Ok(changes.iter().zip(results).map(record).collect())

@@ -30,7 +30,7 @@ impl Feed {
         mut observations: Vec<Observation>,
     ) -> Result<Vec<Observation>> {
         let index = self.spaces.patterns.tombstone_index()?;
-        let mut filter = ErasureFilter::new(&self.spaces.patterns, &index)?;
+        let filter = ErasureFilter::new(&self.spaces.patterns, &index)?;
         observations.retain_mut(|observation| filter.apply(observation));
         let times = observations
             .iter_mut()

@@ -327,7 +327,7 @@ impl Driver {
         self.handle_all([Input::Command(call, command)]);
     }
 
-    fn answer(&self, query: Query) -> Result<Vec<u8>> {
+    fn answer(&mut self, query: Query) -> Result<Vec<u8>> {
         let state = &self.state;
         match query {
             Query::PeerId => encoded(&state.id().to_string()),
@@ -340,7 +340,7 @@ impl Driver {
             Query::Peers => encoded(&state.peers(now())),
             Query::ConfiguredPeers => encoded(&state.configured_peers(now())),
             Query::ReplacedPeers => encoded(&state.replaced_peers()),
-            Query::AwaitsFirstSync => encoded(&state.awaits_first_sync(now())),
+            Query::AwaitsFirstSync => encoded(&self.state.awaits_first_sync(now())),
             Query::FindPeer(text) => encoded(&state.find_peer(&text)?),
             Query::Admission => encoded(&state.rules().admission),
             Query::Decisions => {

@@ -29,6 +29,7 @@ use crate::model::{
 use crate::replica::erasure::{self, Erasure, Progress, Review};
 use crate::replica::{BatchOutcome, Client, Next, Position, Response, State, VersionRow};
 use crate::search::{SearchHit, Selection};
+use crate::tombstone::Erased;
 use crate::writer::{
     Changes, Cursor, Damage, DumpEnd, Latencies, Page, PastChange, Reported, Result, SpaceReplica,
     Writes,
@@ -113,14 +114,19 @@ macro_rules! calls {
             if call.is_write() {
                 $local.check_writable()?;
             }
-            if let Some(space) = call.read_space() {
+            let deleted = call.read_space().and_then(|space| {
                 $local.retractor.before_read(space);
-            }
+                $local.retractor.deleted(space)
+            });
             let ($writer, $search) = (&$local.writer, &$local.search);
-            Ok(match call {
+            let mut reply = match call {
                 $(Call::$name $(($($field),*))? => Reply::$name($run),)*
                 Call::Network(call) => Reply::Encoded($local.call_network(call)?),
-            })
+            };
+            if let Some(deleted) = deleted {
+                reply.redact(&deleted);
+            }
+            Ok(reply)
         }
     };
 }
@@ -142,10 +148,10 @@ calls! {
     /// Like `FullHistory`, but omits changes that are not in the log.
     history = History(space: SpaceName, id: PatternId)
         -> Vec<PastChange>, Read, LONG, encode_fields
-        => local.retractor.history(&space, &id, false)?;
+        => writer.history(&space, &id, false)?;
     full_history = FullHistory(space: SpaceName, id: PatternId)
         -> Vec<PastChange>, Read, LONG, encode_fields
-        => local.retractor.history(&space, &id, true)?;
+        => writer.history(&space, &id, true)?;
     states = States(space: SpaceName, from: Key) -> Page<State>, Read, SHORT, encode
         => writer.states(&space, from)?;
     hashes = Hashes(space: SpaceName, dots: Vec<Dot>) -> Vec<Hash4>, Read, SHORT, encode
@@ -342,6 +348,36 @@ impl Call {
             | Self::Similar(space, ..)
             | Self::SimilarAmong(space, ..) => Some(space),
             _ => None,
+        }
+    }
+}
+
+impl Reply {
+    /// Removes the deleted episodes and quotes that are still stored.
+    fn redact(&mut self, deleted: &Erased) {
+        match self {
+            Self::Get(Some(pattern)) => drop(deleted.redact(pattern)),
+            Self::Page((patterns, _)) => {
+                for pattern in patterns {
+                    deleted.redact(pattern);
+                }
+            }
+            Self::SearchWhere(hits)
+            | Self::SimilarWhere(hits)
+            | Self::Search(hits)
+            | Self::SearchAmong(hits)
+            | Self::Similar(hits)
+            | Self::SimilarAmong(hits) => hits.retain_mut(|(pattern, _)| !deleted.redact(pattern)),
+            Self::History(changes) | Self::FullHistory(changes) => {
+                for change in changes {
+                    change
+                        .episodes
+                        .retain(|id| !deleted.is_deleted(id.as_str()));
+                    change.removed.retain(|id| !deleted.is_deleted(id.as_str()));
+                    change.text.take_if(|text| deleted.is_deleted_quote(text));
+                }
+            }
+            _ => {}
         }
     }
 }

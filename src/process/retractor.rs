@@ -1,8 +1,11 @@
 //! Keeps deleted episodes, and what engines wrote before an erasure, out of every read.
 //!
 //! Such data can enter a space at any time: from a peer, the trash, a backup or a manual write.
-//! Before a read, the retractor therefore checks what has changed since the previous one, and removes
-//! that data with ordinary events. For a space without deletions, this costs one lookup.
+//! Before a read, the retractor therefore checks what has changed since the previous one, and
+//! removes that data with ordinary events. For a space without deletions, this costs one lookup.
+//!
+//! That is not possible on a full disk, in a read-only store, or for what a running merge brings,
+//! so the patterns that a read returns are also redacted.
 
 mod deletions;
 mod space_erasure;
@@ -16,8 +19,8 @@ pub use self::space_erasure::{EngineWrites, SpaceErasure};
 use crate::model::{EpisodeId, PatternId, SpaceName};
 use crate::replica::Position;
 use crate::search::Search;
-use crate::tombstone::{ErasedHeader, space_of};
-use crate::writer::{PastChange, Result, Writer, lock};
+use crate::tombstone::{Erased, ErasedHeader, space_of};
+use crate::writer::{Result, Writer, lock};
 
 /// How long reads skip the check after it has failed, for example on a full disk.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -32,6 +35,7 @@ pub struct Retractor {
 struct Watched {
     space: SpaceName,
     tombstones: SpaceName,
+    is_read_only: bool,
     /// The number and the end of the tombstone space when its header was last read.
     header_read_at: Option<(u16, Position)>,
     erasure: Option<SpaceErasure>,
@@ -49,7 +53,6 @@ impl Retractor {
     }
 
     /// Prepares a space for a read. A failure is only logged, so that the store stays readable.
-    /// Readers of beliefs still hide what engines have written.
     pub fn before_read(&self, space: &SpaceName) {
         let Some(watched) = self.watched(space) else {
             return;
@@ -96,25 +99,10 @@ impl Retractor {
         watched.deletions().delete(episodes, &self.writer, search)
     }
 
-    /// Returns the history of a pattern, without deleted episodes and their quotes.
-    pub fn history(
-        &self,
-        space: &SpaceName,
-        id: &PatternId,
-        is_full: bool,
-    ) -> Result<Vec<PastChange>> {
-        let mut history = self.writer.history(space, id, is_full)?;
-        if let Some(watched) = self.watched(space)
-            && let Some(deletions) = &lock(&watched).deletions
-        {
-            let erased = deletions.erased();
-            for change in &mut history {
-                change.episodes.retain(|id| !erased.is_deleted(id.as_str()));
-                change.removed.retain(|id| !erased.is_deleted(id.as_str()));
-                change.text.take_if(|text| erased.is_deleted_quote(text));
-            }
-        }
-        Ok(history)
+    /// Returns what a read of `space` must not show, or `None` if no episode was deleted.
+    pub fn deleted(&self, space: &SpaceName) -> Option<Arc<Erased>> {
+        let watched = self.watched(space)?;
+        Some(lock(&watched).deletions.as_ref()?.erased())
     }
 
     /// Returns the latest erasure of a whole space, if it has had one.
@@ -140,9 +128,7 @@ impl Retractor {
         if let Some(watched) = lock(&self.spaces).get(space) {
             return Some(watched.clone());
         }
-        if self.is_read_only || self.writer.space(space).is_none() {
-            return None;
-        }
+        self.writer.space(space)?;
 
         let tombstones = match space.feed_target() {
             _ if space.is_hidden() => space.clone(),
@@ -152,6 +138,7 @@ impl Retractor {
         let watched = Watched {
             space: space.clone(),
             tombstones,
+            is_read_only: self.is_read_only,
             header_read_at: None,
             erasure: None,
             deletions: None,
@@ -181,7 +168,7 @@ impl Watched {
             }
 
             let is_main = self.tombstones == space_of(&self.space);
-            let time = header.erased_at().filter(|_| is_main);
+            let time = header.erased_at().filter(|_| is_main && !self.is_read_only);
             let erasure = time.map(|time| space_erasure::apply(writer, &self.space, time));
             self.erasure = erasure.transpose()?;
             self.header_read_at = Some((view.number, view.end));
@@ -192,6 +179,7 @@ impl Watched {
         }
 
         match &mut self.deletions {
+            Some(deletions) if self.is_read_only => deletions.read_sentinels(writer),
             Some(deletions) => deletions.retract(writer),
             None => Ok(()),
         }

@@ -128,6 +128,21 @@ impl<S: Storage + ?Sized> Replica<S> {
         Ok(events)
     }
 
+    /// The actor of the next local write.
+    pub fn next_actor(&mut self, is_engine: bool) -> Actor {
+        self.actor = self
+            .actor
+            .filter(|actor| self.max_event_count(*actor) < EVENTS_PER_ACTOR);
+        let actor = *self
+            .actor
+            .get_or_insert_with(|| Actor::new((self.random)()));
+        if is_engine {
+            actor.engine_actor()
+        } else {
+            actor
+        }
+    }
+
     /// Turns a planned change into one or more events and records them. The first event carries all
     /// additions and later ones only removals, so no new data is lost if a crash prevents the rest.
     pub(crate) fn write_plan(
@@ -136,17 +151,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         plan: Planned,
         is_engine: bool,
     ) -> Result<Vec<Event>> {
-        self.actor = self
-            .actor
-            .filter(|actor| self.max_event_count(*actor) < EVENTS_PER_ACTOR);
-        let actor = *self
-            .actor
-            .get_or_insert_with(|| Actor::new((self.random)()));
-        let actor = if is_engine {
-            actor.engine_actor()
-        } else {
-            actor
-        };
+        let actor = self.next_actor(is_engine);
         let mut newest = self.newest(actor);
         let mut previous = self.storage.hash(&newest)?;
 

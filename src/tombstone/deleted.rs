@@ -140,6 +140,24 @@ impl Erased {
         (!found.episodes.is_empty() || !found.texts.is_empty()).then_some(found)
     }
 
+    /// Removes deleted episodes and their quotes from a pattern that was read. Returns whether it
+    /// had such a quote.
+    pub fn redact(&self, pattern: &mut Pattern) -> bool {
+        pattern.episodes.retain(|id| !self.is_deleted(id.as_str()));
+        let count = pattern.texts().count();
+        pattern
+            .other_texts
+            .retain(|text| !self.is_deleted_quote(text));
+        if pattern
+            .text
+            .as_ref()
+            .is_some_and(|text| self.is_deleted_quote(text))
+        {
+            pattern.text = pattern.other_texts.pop();
+        }
+        pattern.texts().count() < count
+    }
+
     /// Whether `text` quotes a deleted episode.
     pub fn is_deleted_quote(&self, text: &Text) -> bool {
         Quote::parse(text).is_some_and(|quote| self.is_deleted(&quote.episode))

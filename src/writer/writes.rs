@@ -288,6 +288,13 @@ impl Writer {
         })
     }
 
+    /// The actor of an engine's next write to a space.
+    pub fn engine_actor(&self, space: SpaceName) -> Result<Actor> {
+        self.wait(OWN_COMMIT, move |writer| {
+            Ok(writer.replica(&space)?.next_actor(true))
+        })
+    }
+
     /// Removes what `actors` have written to these patterns.
     pub fn undo_actors(
         &self,

@@ -125,3 +125,40 @@ fn an_erasure_from_the_future_blocks_only_what_came_before_its_arrival() {
     let report = report(&open(), &[old, new]);
     assert_eq!((report.before_erasure, report.changed), (2, 1));
 }
+
+#[test]
+fn a_belief_keeps_its_description_while_a_continuation_has_episodes() {
+    let space = space();
+    let episodes: Vec<_> = (0..16_400).map(|number| number.to_string()).collect();
+    let found = |count: usize| {
+        let observation = Observation::new("rain").episodes(&episodes[..count]);
+        observation.text("wet").vector(&[1.0, 0.0])
+    };
+    for count in [1, episodes.len()] {
+        assert!(report(&space, &[found(count)]).refused.is_empty());
+    }
+    assert_eq!(space.len().unwrap(), 2);
+
+    let maintenance = space.store().maintenance();
+    let first = space.get("rain").unwrap().unwrap().episodes;
+    maintenance.retract_episodes("s", first).unwrap();
+    assert_eq!(text(&space).unwrap(), "wet");
+    maintenance.retract_episodes("s", &episodes).unwrap();
+    assert!(space.is_empty().unwrap());
+}
+
+#[test]
+fn quotes_that_have_missed_an_erasure_leave_the_files() {
+    let folder = tempfile::tempdir().unwrap();
+    let late = Store::open(folder.path()).unwrap().space("s").unwrap();
+    assert_eq!(report(&late, &[rain(&["1"])]).changed, 1);
+
+    let eraser = space();
+    assert_eq!(report(&eraser, &[]).changed, 0);
+    let maintenance = eraser.store().maintenance();
+    maintenance.erase_space("s", Duration::ZERO).unwrap();
+    model::send(&eraser, &late);
+    assert!(late.is_empty().unwrap());
+    late.store().close();
+    assert!(!contains(folder.path(), "words of"));
+}

@@ -29,7 +29,6 @@ use super::placement::selection::Selection;
 use super::saved::{Saved, SavedPeer};
 use super::sync::barrier::{Barriers, Need};
 use super::sync::spaces::Spaces;
-use super::time::Now;
 use super::wire::{Contact, Hello, NAME_MAX, NodeInfo, node_key};
 use crate::model::{ReplicaId, SpaceName};
 use crate::replica::erasure::{self, ErasedSpaces};
@@ -535,10 +534,8 @@ impl Node {
     }
 
     /// Whether the node is configured with other nodes, and has never synced with one.
-    pub fn awaits_first_sync(&self, now: Now) -> bool {
-        self.is_new
-            && !self.dialer.configured.others(&self.cluster).is_empty()
-            && !status::has_pulled_all(&self.cluster, &self.spaces, now)
+    pub fn awaits_first_sync(&self) -> bool {
+        self.is_new && !self.dialer.configured.others(&self.cluster).is_empty()
     }
 
     pub fn record_first_sync(&mut self, cx: &mut Context) {

@@ -160,8 +160,12 @@ impl State {
     }
 
     /// Whether the node is configured with other nodes, and has never synced with one.
-    pub fn awaits_first_sync(&self, now: Now) -> bool {
-        self.node.awaits_first_sync(now)
+    /// A sync that this call has seen stays on record, even if the peer leaves before the next
+    /// tick.
+    pub fn awaits_first_sync(&mut self, now: Now) -> bool {
+        self.cx.now = now;
+        self.node.record_first_sync(&mut self.cx);
+        self.node.awaits_first_sync()
     }
 
     /// Maps replica ids, in hexadecimal, to the names of their nodes.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::model::{Change, EpisodeId, PatternId, Quote, Snapshot, SpaceName};
+use crate::process::continuations::continuations;
 use crate::search::Search;
 use crate::tombstone::{Erased, ErasedHeader, space_of};
 use crate::writer::{Changes, Cursor, Result, Writer, random};
@@ -16,7 +17,7 @@ pub struct Deletions {
     space: SpaceName,
     tombstones: SpaceName,
     sentinels: Snapshot,
-    erased: Erased,
+    erased: Arc<Erased>,
     cursor: Option<Cursor>,
     tombstone_cursor: Option<Cursor>,
     /// The [`Erased::deleted_count`] for which all patterns have been checked or queued.
@@ -32,7 +33,7 @@ impl Deletions {
             space,
             tombstones,
             sentinels: Snapshot::default(),
-            erased: Erased::default(),
+            erased: Arc::default(),
             cursor: None,
             tombstone_cursor: None,
             covered_count: 0,
@@ -41,8 +42,8 @@ impl Deletions {
         }
     }
 
-    pub fn erased(&self) -> &Erased {
-        &self.erased
+    pub fn erased(&self) -> Arc<Erased> {
+        self.erased.clone()
     }
 
     /// Records `episodes` as deleted, and retracts them.
@@ -69,6 +70,7 @@ impl Deletions {
     pub fn retract(&mut self, writer: &Writer) -> Result<()> {
         // Retracting a pattern's last episode takes a second round, which removes the rest.
         if self.check_changes(writer)? {
+            self.queued.append(&mut self.unindexed);
             self.check_changes(writer)?;
         }
         Ok(())
@@ -99,7 +101,7 @@ impl Deletions {
                 self.unindexed.insert(id.clone());
             }
 
-            if is_main && self.erased.is_baseless(&pattern) {
+            if is_main && self.erased.is_baseless(&pattern) && !self.is_continued(id, writer)? {
                 writer.undo_if_without_episodes(self.space.clone(), id.clone())?;
             }
             let found = self
@@ -120,7 +122,20 @@ impl Deletions {
         Ok(has_retracted)
     }
 
-    fn read_sentinels(&mut self, writer: &Writer) -> Result<()> {
+    /// Whether a later part of the pattern has episodes. Only the first part has the description.
+    fn is_continued(&self, id: &PatternId, writer: &Writer) -> Result<bool> {
+        for part in continuations(writer, &self.space, std::slice::from_ref(id))? {
+            if writer
+                .get_readable(&self.space, &part)?
+                .is_some_and(|part| !part.episodes.is_empty())
+            {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    pub fn read_sentinels(&mut self, writer: &Writer) -> Result<()> {
         let mut cursor = self.tombstone_cursor;
         let mut ids = changed(writer, &self.tombstones, &mut cursor)?;
         ids.retain(|id| id.as_str().starts_with(ErasedHeader::ID));
@@ -130,7 +145,7 @@ impl Deletions {
                     Arc::make_mut(&mut self.sentinels).insert(id, sentinel.into());
                 }
             }
-            self.erased = Erased::read(&self.sentinels);
+            self.erased = Erased::read(&self.sentinels).into();
             self.queued.append(&mut self.unindexed);
         }
         self.tombstone_cursor = cursor;

@@ -1,20 +1,21 @@
 //! What a node does when it learns that a whole space was erased.
 //!
 //! Its feeds may have written older episodes in the meantime, in a partition or after losing the
-//! store. Only this node knows which writes those are, so it records its engines' actors, and undoes
-//! their writes itself. No node removes the writes of another by their time, which a wrong clock
-//! would make unsafe.
+//! store. Only this node knows which writes those are, so it records its engines' actors, and
+//! undoes their writes itself. No node removes the writes of another by their time, which a wrong
+//! clock would make unsafe.
 //!
-//! A hidden local space has one pattern for each space, with the episodes `writes-ACTOR-OLDEST-KNOWN`
-//! and `cutoff-TIME-CUTOFF`. All numbers are decimal, and times are Unix milliseconds.
+//! A hidden local space has one pattern for each space, with the episodes
+//! `writes-ACTOR-OLDEST-KNOWN` and `cutoff-TIME-CUTOFF`. All numbers are decimal, and times are
+//! Unix milliseconds.
 
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Actor, Change, EpisodeId, PatternId, SpaceName};
-use crate::replica::erasure::REMOVAL_BATCH;
+use crate::model::{Actor, Change, Dot, EpisodeId, PatternId, SpaceName};
+use crate::replica::erasure::{self, ALL_PATTERNS, EVENTS_MAX, Erasure, REMOVAL_BATCH};
 use crate::tombstone::space_of;
 use crate::writer::{Result, Writer, milliseconds};
 
@@ -31,7 +32,8 @@ pub struct SpaceErasure {
 /// The writes of one engine actor.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub struct EngineWrites {
-    pub actor: Actor,
+    /// `None` stands for the actor of the next write.
+    pub actor: Option<Actor>,
     /// The time of the oldest episode that was reported.
     pub oldest: u64,
     /// The time of the erasure that the feed knew of, or 0.
@@ -51,10 +53,11 @@ fn records() -> Result<SpaceName> {
 
 pub fn record(writer: &Writer, space: &SpaceName, batch: EngineWrites) -> Result<()> {
     let EngineWrites {
-        actor: Actor(actor),
+        actor,
         oldest,
         known_erasure,
     } = batch;
+    let Actor(actor) = actor.map_or_else(|| writer.engine_actor(space.clone()), Ok)?;
     let mut obsolete = BTreeSet::new();
     for row in read(writer, space)? {
         if let Some([other, time, known]) = parse(&row, "writes-")
@@ -108,8 +111,9 @@ pub fn apply(writer: &Writer, space: &SpaceName, time: u64) -> Result<SpaceErasu
 
 /// Also clears the records of the feeds, so that their next reports restore the later episodes.
 fn undo(writer: &Writer, space: &SpaceName, actors: &BTreeSet<Actor>) -> Result<()> {
+    let mut undone = 0;
     for ids in writer.all_ids(space)?.chunks(REMOVAL_BATCH) {
-        writer.undo_actors(space.clone(), ids.to_vec(), actors.clone())?;
+        undone += writer.undo_actors(space.clone(), ids.to_vec(), actors.clone())?;
     }
 
     let mut feeds = writer.spaces();
@@ -120,7 +124,30 @@ fn undo(writer: &Writer, space: &SpaceName, actors: &BTreeSet<Actor>) -> Result<
             writer.write(&feed, removals.collect::<Vec<_>>())?;
         }
     }
+
+    if undone > 0 && !space.is_local() {
+        erase_history(writer, space)?;
+    }
     Ok(())
+}
+
+/// Asks all nodes to rewrite their logs, which the undone writes may have reached.
+fn erase_history(mut writer: &Writer, space: &SpaceName) -> Result<()> {
+    let name = Erasure::space_digest(space);
+    let versions = writer.inspect(space, |replica| Ok(replica.versions().clone()))?;
+    let latest = versions.dots.into_iter();
+    let events: Vec<_> = latest
+        .map(|(actor, counter)| (name, Dot { actor, counter }))
+        .collect();
+
+    let mut requests = Vec::new();
+    for events in events.chunks(EVENTS_MAX) {
+        requests.push(Erasure {
+            events: events.to_vec(),
+            ..Erasure::new(vec![ALL_PATTERNS])?
+        });
+    }
+    erasure::add(&mut writer, &requests)
 }
 
 fn read(writer: &Writer, space: &SpaceName) -> Result<BTreeSet<EpisodeId>> {

@@ -80,7 +80,7 @@ fn an_erasure_is_unfinished_until_each_configured_peer_has_answered() {
     // Commands know the configuration of a stopped server too.
     served.kill();
     ok(&a, &["admit"]);
-    fails(&a, 1, &["sync", "127.0.0.1:9"]);
+    assert!(!run(&a, &["sync", "/ip4/127.0.0.1/tcp/9"]).status.success());
     fails(&a, 1, &erase);
 
     let other = serve(&b, &[]);

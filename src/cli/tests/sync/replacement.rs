@@ -114,6 +114,26 @@ fn an_existing_store_takes_a_replica_name_and_a_copy_takes_another() {
 }
 
 #[test]
+fn an_engine_does_not_hide_a_manual_confidence_of_its_predecessor() {
+    let folder = tempfile::tempdir().unwrap();
+    let [old, new] = ["old", "new"].map(|disk| {
+        Store::options()
+            .replica("a")
+            .open(folder.path().join(disk))
+            .unwrap()
+    });
+    observe(&old, 0.1);
+    let mut dump = Vec::new();
+    old.space("default").unwrap().dump(&mut dump).unwrap();
+    new.load(&mut &dump[..], None).unwrap();
+
+    let feed = new.space("default").unwrap().feed("engine").unwrap();
+    let found = Observation::new("p").episodes(["e"]).confidence(0.9);
+    assert_eq!(feed.report([found]).unwrap().changed, 1);
+    assert_eq!(highest_confidence(&new, "p"), "0.1");
+}
+
+#[test]
 fn a_folder_separates_a_running_namesake_but_not_a_predecessor() {
     let folder = tempfile::tempdir().unwrap();
     let [shared, key] = ["shared", "key"].map(|name| folder.path().join(name));

@@ -154,7 +154,7 @@ fn quotes_that_have_missed_an_erasure_leave_the_files() {
     assert_eq!(report(&late, &[rain(&["1"])]).changed, 1);
 
     let eraser = space();
-    assert_eq!(report(&eraser, &[]).changed, 0);
+    assert_eq!(report(&eraser, &[rain(&["2"])]).changed, 1);
     let maintenance = eraser.store().maintenance();
     maintenance.erase_space("s", Duration::ZERO).unwrap();
     model::send(&eraser, &late);

@@ -247,8 +247,8 @@ async fn expect_greeting(socket: &mut (impl AsyncRead + Unpin)) -> io::Result<()
     let mut greeting = [0; GREETING.len()];
     if socket.read_exact(&mut greeting).await.is_err() || greeting != *GREETING {
         return Err(io::Error::other(
-            "the node there has another cluster key, or is busy: try again, or join it with a \
-             new ticket",
+            "the node there has another cluster key, or is busy: try again, compare the key \
+             files, or join it with a new ticket",
         ));
     }
     Ok(())

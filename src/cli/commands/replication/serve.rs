@@ -45,7 +45,7 @@ pub struct Serve {
     key: ClusterKey,
     #[command(flatten)]
     selection: Selection,
-    /// The display name of this node [default: the host name]
+    /// The display name of this node [default: the replica name, or else the host name]
     #[arg(long)]
     name: Option<String>,
     /// A fixed name for this node's place in the cluster. A node that returns with an empty disk
@@ -110,7 +110,7 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
     let folder = cli.store()?;
     let store = open_or_attach(&options, cli)?;
 
-    let name = options.name.unwrap_or_else(host_name);
+    let name = options.name.or(options.replica).unwrap_or_else(host_name);
     let key = options.key.cluster_key;
     let mut shared_options = SupervisorOptions::default();
     shared_options.name.clone_from(&name);

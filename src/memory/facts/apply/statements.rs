@@ -262,7 +262,12 @@ impl Statements<'_> {
                 if fact_key(&stored) == fact_key(fact)
                     && stored.other_texts == fact.other_texts =>
             {
-                self.rewrite(&stored, entity, text, episodes);
+                if text == pattern::text(&stored) {
+                    // Writing the text again would undo a concurrent deletion or correction.
+                    self.write(id, entity, "", episodes);
+                } else {
+                    self.rewrite(&stored, entity, text, episodes);
+                }
             }
             None if !self.resolver.was_deleted(id)? => self.write(id, entity, text, episodes),
             _ => {}

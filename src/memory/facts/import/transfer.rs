@@ -14,11 +14,13 @@ mod lead_ins;
 mod ledger;
 mod legacy;
 mod moves;
+mod overlap;
 mod presence;
 mod retraction;
 mod revisions;
 mod sources;
 mod successors;
+mod verdict;
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -28,8 +30,8 @@ use serde::Serialize;
 use serde_json::json;
 
 use self::additions::Additions;
-use self::claims::Claims;
-use self::lead_ins::{ErasedLeadIns, HasVanished};
+use self::claims::{Claims, HasVanished};
+use self::lead_ins::ErasedLeadIns;
 pub use self::ledger::ImportLedger;
 use self::retraction::Changes;
 pub use self::retraction::{Outcome, Retraction};
@@ -100,11 +102,10 @@ impl Memory {
         self.refuse_imported_secrets(&parsed)?;
         self.start_import(path);
         let resolver = Resolver::new(self.space(), self.view()?)?;
-        let claims = Claims::new(resolver.view(), &parsed);
+        let claims = Claims::new(&resolver, &parsed, &|_, _| false)?;
         let mut changes = Changes::default();
-        changes.lead_ins =
-            ErasedLeadIns::find(&resolver, &claims, &changes.sources, &|_, _| false)?;
-        let additions = Additions::write(self, &claims, &changes, &|_, _| false)?;
+        changes.lead_ins = ErasedLeadIns::find(&claims, &changes.sources)?;
+        let additions = Additions::write(self, &claims, &changes)?;
         Ok(Imported::new(additions, changes))
     }
 
@@ -136,14 +137,14 @@ impl Memory {
         self.refuse_imported_secrets(parsed)?;
         self.start_import(path);
         let resolver = Resolver::new(self.space(), self.view()?)?;
-        let claims = Claims::new(resolver.view(), parsed);
-        let changes = Changes::plan(&resolver, &claims, ledger, has_vanished)?;
+        let claims = Claims::new(&resolver, parsed, has_vanished)?;
+        let changes = Changes::plan(&claims, ledger)?;
         let sources = &changes.sources;
 
         ledger.record(&sources.current, |tag| {
             !sources.earlier.pruned.contains_key(tag)
         })?;
-        let additions = Additions::write(self, &claims, &changes, has_vanished)?;
+        let additions = Additions::write(self, &claims, &changes)?;
         // A path that an erasure has pruned, even during this import, returns once it is cited.
         ledger.record(&sources.current, |tag| {
             additions.tags.contains(tag) || claims.is_cited(tag)
@@ -159,8 +160,8 @@ impl Memory {
         ledger: &ImportLedger,
     ) -> Result<Vec<Retraction>> {
         let resolver = Resolver::new(self.space(), self.view()?)?;
-        let claims = Claims::new(resolver.view(), parsed);
-        Ok(Changes::plan(&resolver, &claims, ledger, &|_, _| false)?.retractions)
+        let claims = Claims::new(&resolver, parsed, &|_, _| false)?;
+        Ok(Changes::plan(&claims, ledger)?.retractions)
     }
 
     /// Checks the whole input first, because an import takes several writes.

@@ -250,6 +250,22 @@ impl Effect<'_> {
     fn of_rename(&self, notes: &Notes) -> Result {
         for old in self.before.live.iter() {
             let line = notes.line(old.fact);
+            if notes.is_source_of_restored(&old.pattern)
+                && notes.lines.contains(&line)
+                && old.texts().len() == 1
+                && self
+                    .before
+                    .live
+                    .iter()
+                    .filter(|row| row.texts().contains(line.text))
+                    .count()
+                    == 1
+            {
+                ensure(
+                    self.after.live.has(line),
+                    "a renamed note leaves a restored fact behind",
+                )?;
+            }
             if notes.is_only_source_of(&old.pattern)
                 && notes.lines.contains(&line)
                 && !self.known.unwanted.contains(line.text)
@@ -275,6 +291,10 @@ impl Effect<'_> {
             )?;
         }
         for row in self.after.live.iter().filter(|row| !is_erased(row.id())) {
+            ensure(
+                !self.known.is_deleted(row.id()),
+                "a renamed note undoes a deletion",
+            )?;
             let corrections = row
                 .episodes()
                 .filter_map(|episode| self.known.corrections.get(episode));

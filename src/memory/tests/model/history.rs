@@ -168,8 +168,20 @@ impl Generator {
         if self.chance(35) {
             self.push(here, Action::Edit(Edit::Pin, fact));
         }
+        let is_note_scene = matches!(creation, Action::Import(Source::Followed, _));
+        if is_note_scene && self.chance(40) {
+            self.rename(here, &mut fact);
+        }
         self.maybe_pull(there, here);
 
+        if is_note_scene && self.chance(40) {
+            self.push(there, Action::Edit(Edit::Delete, fact));
+            if self.chance(50) {
+                self.push(there, Action::Edit(Edit::Restore, fact));
+                self.maybe_pull(here, there);
+            }
+            self.rename(here, &mut fact);
+        }
         for site in [here, there] {
             self.edits(site, fact);
         }
@@ -180,6 +192,17 @@ impl Generator {
             fact.text = self.pick(&TEXTS);
         }
         self.edits(here, fact);
+    }
+
+    /// Later steps must name the fact by its new entity, or they would be skipped.
+    fn rename(&mut self, site: Site, fact: &mut Fact) {
+        let rename = Action::Import(Source::Followed, Change::Rename);
+        self.push(site, rename);
+        let renames = self
+            .steps
+            .iter()
+            .filter(|step| (step.site, step.action) == (site, rename));
+        fact.entity = ENTITIES[renames.count() % 2];
     }
 
     fn creation(&mut self, fact: Fact) -> Action {

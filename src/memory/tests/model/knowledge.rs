@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use consilience::PatternId;
 
-use crate::history::{Edit, Fact, TEXTS};
+use crate::history::{Action, Edit, Fact, TEXTS};
 use crate::notes::{has_followed_source, is_import};
 use crate::view::{Row, Sources, View, is_correction};
 
@@ -22,6 +22,10 @@ pub struct Knowledge {
     pub unwanted: BTreeSet<&'static str>,
     /// The sources that an undo has brought back.
     pub restored: Sources,
+    /// The `writes` that the user has deleted.
+    pub deleted_writes: BTreeSet<(PatternId, usize)>,
+    /// The steps that have written each pattern, except for renames of its note.
+    pub writes: BTreeSet<(PatternId, usize)>,
     /// The sources that their files no longer state. A concurrent correction writes them again.
     pub retracted: Sources,
     /// For the episode of each correction, the user's statements that the pattern had by then.
@@ -36,6 +40,8 @@ impl Knowledge {
         self.removed_lines.extend(other.removed_lines);
         self.unwanted.extend(other.unwanted);
         self.restored.extend(other.restored);
+        self.writes.extend(other.writes);
+        self.deleted_writes.extend(other.deleted_writes);
         self.retracted.extend(other.retracted);
         self.corrections.extend(other.corrections);
     }
@@ -43,6 +49,40 @@ impl Knowledge {
     pub fn record_ids(&mut self, view: &View) {
         self.ids
             .extend(view.live.iter().map(|row| row.id().clone()));
+    }
+
+    /// Records the local step with this number, which may have stated or deleted texts.
+    pub fn record_writes(
+        &mut self,
+        number: usize,
+        action: Option<Action>,
+        before: &View,
+        after: &View,
+    ) {
+        for new in after.live.iter() {
+            let is_stated = before.live.get(new.id()).is_none_or(|old| {
+                let is_renamed = old.fact.entity != new.fact.entity && old.texts() == new.texts();
+                old.pattern != new.pattern
+                    && !(is_renamed && matches!(action, Some(Action::Import(..))))
+            });
+            self.writes
+                .extend(is_stated.then(|| (new.id().clone(), number)));
+        }
+        if let Some(Action::Edit(Edit::Delete, _)) = action {
+            let deleted = self
+                .writes
+                .iter()
+                .filter(|(id, _)| before.live.get(id).is_some() && after.live.get(id).is_none());
+            self.deleted_writes.extend(deleted.cloned());
+        }
+    }
+
+    /// Whether the user has deleted a pattern, and had seen every statement of it.
+    pub fn is_deleted(&self, id: &PatternId) -> bool {
+        !self
+            .writes
+            .difference(&self.deleted_writes)
+            .any(|(written, _)| written == id)
     }
 
     pub fn record_edit(&mut self, edit: Edit, fact: Fact, before: &View, after: &View) {

@@ -101,6 +101,49 @@ fn a_concurrently_renamed_note_does_not_bring_back_a_corrected_text() {
 }
 
 #[test]
+fn a_renamed_note_does_not_undo_a_concurrent_deletion() {
+    let [here, there] = [0, 1].map(|machine| Site {
+        machine,
+        is_shared: false,
+    });
+    let fact = Fact {
+        entity: ENTITIES[1],
+        text: TEXTS[0],
+    };
+    let rename = here.step(Action::Import(Source::Followed, Change::Rename));
+    let steps = [
+        here.step(Action::Import(Source::Followed, Change::Add(fact))),
+        rename,
+        there.step(Action::PullFacts(0)),
+        rename,
+        there.step(Action::Edit(Edit::Delete, fact)),
+    ];
+    world::run(&steps).unwrap_or_else(|fault| panic!("{fault}"));
+}
+
+#[test]
+fn a_restored_fact_follows_its_renamed_note_and_merges_with_its_other_line() {
+    let site = Site {
+        machine: 0,
+        is_shared: false,
+    };
+    let fact = |entity: usize, text: usize| Fact {
+        entity: ENTITIES[entity],
+        text: TEXTS[text],
+    };
+    let actions = [
+        Action::Import(Source::Followed, Change::Add(fact(0, 0))),
+        Action::Import(Source::Followed, Change::Add(fact(0, 1))),
+        Action::Edit(Edit::Delete, fact(0, 1)),
+        Action::Edit(Edit::Restore, fact(0, 1)),
+        Action::Import(Source::Followed, Change::Rename),
+        Action::Edit(Edit::CorrectTo(TEXTS[2]), fact(1, 1)),
+        Action::Edit(Edit::CorrectTo(TEXTS[0]), fact(1, 2)),
+    ];
+    world::run(&actions.map(|action| site.step(action))).unwrap_or_else(|fault| panic!("{fault}"));
+}
+
+#[test]
 fn a_commit_can_be_interrupted() {
     let store = consilience::Store::in_memory().unwrap();
     let memory = consilience_memory::Memory::new(store.space("default").unwrap());

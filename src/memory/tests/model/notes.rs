@@ -59,6 +59,15 @@ impl Notes {
                 .all(|episode| is_own(episode.as_str()))
     }
 
+    /// Whether the pattern was restored, and has no other source than this note.
+    pub fn is_source_of_restored(&self, pattern: &Pattern) -> bool {
+        let mut imported = pattern.clone();
+        imported
+            .episodes
+            .retain(|episode| !episode.as_str().contains("restored from "));
+        imported != *pattern && self.is_only_source_of(&imported)
+    }
+
     pub fn change(&mut self, change: Change) -> Result {
         match change {
             Change::Nothing => return Ok(()),

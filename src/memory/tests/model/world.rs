@@ -28,6 +28,7 @@ struct World {
     known: BTreeMap<Site, Knowledge>,
     exported: BTreeSet<Fact>,
     key: SharedKey,
+    step_count: usize,
     root: TempDir,
 }
 
@@ -37,6 +38,7 @@ pub fn run(steps: &[Step]) -> Result {
             replicas: BTreeMap::new(),
             known: BTreeMap::new(),
             exported: BTreeSet::new(),
+            step_count: 0,
             key: SharedKey::generate("team")?,
             // Most of the time would otherwise go to `fsync`.
             root: tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir())?,
@@ -68,6 +70,7 @@ impl World {
     fn step(&mut self, step: Step) -> Result {
         let site = step.site;
         self.open(site)?;
+        self.step_count += 1;
         let result = match step.action {
             Action::Edit(edit, fact) => self.edit(step, edit, fact),
             Action::Import(source, change) => self.import_notes(step, source, change),
@@ -119,6 +122,11 @@ impl World {
             }
             if is_done || !crash.take().unwrap().is_repeated {
                 self.knowledge(site).record_ids(&after);
+                if !matches!(step.action, Action::PullFacts(_)) {
+                    let number = self.step_count;
+                    self.knowledge(site)
+                        .record_writes(number, Some(step.action), before, &after);
+                }
                 return Ok(after);
             }
         }
@@ -171,8 +179,11 @@ impl World {
 
         self.knowledge(site)
             .record_edit(edit, fact, &before, &after);
-        if is_copy {
+        if let Some(before) = before_copy {
             let after = self.replicas[&destination].view()?;
+            let number = self.step_count;
+            self.knowledge(destination)
+                .record_writes(number, None, &before, &after);
             self.knowledge(destination).record_ids(&after);
         }
         Ok(())

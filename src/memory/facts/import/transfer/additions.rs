@@ -15,22 +15,18 @@ use itertools::Itertools;
 use jiff::Timestamp;
 
 use super::claims::{Claims, EntityClaim, Line};
-use super::lead_ins::HasVanished;
-use super::legacy::{Fate, fate_under_former_name};
 use super::retraction::Changes;
-use super::revisions::is_retired;
+use super::verdict::Verdict;
 use crate::error::Result;
 use crate::facts::apply::{Applied, Batch};
 use crate::facts::edit::{Edit, Source};
 use crate::facts::import::parse::project::{NOTE, PREFERENCES};
-use crate::facts::resolve::{Resolution, Resolver};
+use crate::facts::resolve::Resolver;
 use crate::facts::{Memory, missing_relations};
 use crate::graph::deleter::Deleter;
 use crate::graph::group::fact_key;
-use crate::graph::ids::{line_id, observation_id, relation_id};
-use crate::graph::import_episodes::{
-    ASSISTANT_NOTES, Citation, import_episodes, is_edited, is_only_imported, line_ids,
-};
+use crate::graph::ids::{observation_id, relation_id};
+use crate::graph::import_episodes::{Citation, import_episodes, is_edited, is_only_imported};
 use crate::graph::pattern::{entity_name, text};
 use crate::graph::view::GraphView;
 
@@ -56,11 +52,8 @@ struct Writer<'a> {
     memory: &'a Memory,
     claims: &'a Claims<'a>,
     changes: &'a Changes,
-    has_vanished: HasVanished<'a>,
-    /// The [`line_ids`] of the deleted facts in the trash, which earlier versions do not retire.
-    deleted_lines: BTreeSet<String>,
     /// The revised facts that imports have moved to the trash, by the first id for their text.
-    retracted: BTreeMap<String, Pattern>,
+    retracted: BTreeMap<String, &'a Pattern>,
     batch: Batch,
     /// The files that each pattern of the batch cites, by its id. They are collected once, because
     /// many files can state one pattern.
@@ -77,26 +70,19 @@ type Cited = BTreeSet<Option<String>>;
 impl Additions {
     /// Writes the revisions, and then the facts of `claims` that are neither present nor deleted.
     /// After an error, the earlier batches stay.
-    pub fn write(
-        memory: &Memory,
-        claims: &Claims,
-        changes: &Changes,
-        has_vanished: HasVanished,
-    ) -> Result<Self> {
+    pub fn write(memory: &Memory, claims: &Claims, changes: &Changes) -> Result<Self> {
         write_revisions(memory, claims, changes)?;
         let mut writer = Writer {
             memory,
             claims,
             changes,
-            has_vanished,
-            deleted_lines: BTreeSet::new(),
             retracted: BTreeMap::new(),
             batch: memory.batch()?,
             cited: BTreeMap::new(),
             clock: Timestamp::now(),
             additions: Self::default(),
         };
-        writer.read_trash()?;
+        writer.read_trash();
 
         let mut size = 0;
         for entity in &claims.entities {
@@ -153,20 +139,16 @@ fn write_revisions(memory: &Memory, claims: &Claims, changes: &Changes) -> Resul
 }
 
 impl<'a> Writer<'a> {
-    fn read_trash(&mut self) -> Result<()> {
-        for deletion in self.memory.space().trash().list()? {
+    fn read_trash(&mut self) {
+        for deletion in &self.claims.trash {
             let fact = &deletion.pattern;
-            let Some((name, text)) = fact_key(fact) else {
-                continue;
-            };
-            let first_id = observation_id(name, text);
-            if Deleter::of(&deletion) != Deleter::Import {
-                self.deleted_lines.extend(line_ids(fact));
-            } else if fact.id.as_str() != first_id {
-                self.retracted.entry(first_id).or_insert(deletion.pattern);
+            if let Some(first_id) = fact_key(fact).map(|(name, text)| observation_id(name, text))
+                && Deleter::of(deletion) == Deleter::Import
+                && fact.id.as_str() != first_id
+            {
+                self.retracted.entry(first_id).or_insert(fact);
             }
         }
-        Ok(())
     }
 
     fn resolver(&self) -> &Resolver {
@@ -269,47 +251,49 @@ impl<'a> Writer<'a> {
 
         let (entity, text) = (line.entity.name.as_str(), line.text);
         let time = self.next_time();
-        let episodes = match self.resolver().resolve(entity, text)? {
-            Resolution::Live(stored) => {
+        let tags = self.tags(line.entity);
+        let judge = |holder| Verdict::of(self.resolver(), self.claims, tags, line, holder);
+        let verdict = match (
+            judge(None)?,
+            self.changes.revisions.corrected.get(&line.position),
+        ) {
+            (Verdict::Live(stored), _) => Verdict::Live(stored),
+            (_, Some(fact)) => Verdict::Corrected(fact.clone().into()),
+            (verdict, None) => verdict,
+        };
+        let episodes = match &verdict {
+            Verdict::Live(stored) => {
                 // Writing a fact that has concurrent texts would discard the others.
-                if stored.iter().any(|fact| fact.is_conflict)
-                    || is_retired(self.resolver(), &stored[0], line)?
+                if stored.iter().any(|fact| fact.is_conflict) || judge(stored.first())?.is_removal()
                 {
                     return Ok(false);
                 }
-                self.cite(
-                    line.entity,
-                    stored[0].id.as_str(),
-                    Some(line),
-                    &stored,
-                    time,
-                )
+                self.cite(line.entity, stored[0].id.as_str(), Some(line), stored, time)
             }
-            Resolution::Absent {
-                import_id: Some(id),
-                ..
-            } => {
-                if self.changes.lead_ins.withheld.contains(&line.position) {
-                    self.batch.warn(Some(format!(
-                        "skipped, because its introduction was erased: {entity}: {}",
-                        line.item()
-                    )));
-                    return Ok(false);
-                }
-                if let Some(fate) = self.fate(line)? {
-                    self.skip(line, fate);
-                    return Ok(false);
-                }
-                if let Some(fact) = self.retracted.get(&observation_id(entity, text)).cloned()
-                    && !self.tags(line.entity).is_empty()
+            _ if self.changes.lead_ins.withheld.contains(&line.position) => {
+                self.batch.warn(Some(format!(
+                    "skipped, because its introduction was erased: {entity}: {}",
+                    line.item()
+                )));
+                None
+            }
+            Verdict::New(id) => {
+                if let Some(&fact) = self.retracted.get(&observation_id(entity, text))
+                    && !tags.is_empty()
                     && !self.resolver().is_retired(fact.id.as_str())?
                 {
-                    return self.bring_back(&fact, line, time);
+                    return self.bring_back(fact, line, time);
                 }
-                self.cite(line.entity, &id, Some(line), &[], time)
+                self.cite(line.entity, id, Some(line), &[], time)
             }
-            // The batch skips the line, and says why.
-            Resolution::Corrected(_) | Resolution::Absent { .. } => Some(Vec::new()),
+            Verdict::Corrected(fact) => {
+                self.skip_corrected(line, fact);
+                None
+            }
+            Verdict::Deleted | Verdict::Erased => {
+                self.skip_deleted(&format!("{entity}: {text}"));
+                None
+            }
         };
         let Some(episodes) = episodes else {
             return Ok(false);
@@ -340,59 +324,11 @@ impl<'a> Writer<'a> {
         Ok(true)
     }
 
-    /// Returns what has happened to the fact of a note's line under another heading or text.
-    fn fate(&self, line: Line) -> Result<Option<Fate>> {
-        let (entity, resolver) = (line.entity, self.resolver());
-        if !entity.file.is_note {
-            return Ok(None);
-        }
-        if let Some(fact) = self.changes.revisions.corrected.get(&line.position) {
-            return Ok(Some(Fate::Corrected(fact.clone().into())));
-        }
-        for former in line.former_texts {
-            match resolver.resolve(&entity.name, former)? {
-                Resolution::Corrected(fact) => return Ok(Some(Fate::Corrected(fact))),
-                Resolution::Absent {
-                    import_id: None, ..
-                } => return Ok(Some(Fate::Deleted)),
-                Resolution::Absent { .. } | Resolution::Live(_) => {}
-            }
-        }
-
-        for text in line.texts() {
-            let ids = line.removal_ids(self.tags(entity), text);
-            for id in &ids {
-                if self.is_removed(id)? {
-                    return Ok(Some(Fate::Deleted));
-                }
-            }
-
-            // An erasure by an earlier version makes a line vanish without a record.
-            let is_tracked = !ids.is_empty();
-            if is_tracked
-                && (self.has_vanished)(&entity.name, text)
-                && (text == line.text || !self.is_removed(&line_id(ASSISTANT_NOTES, text))?)
-            {
-                return Ok(Some(Fate::Deleted));
-            }
-        }
-        fate_under_former_name(resolver, line)
-    }
-
-    fn is_removed(&self, id: &str) -> Result<bool> {
-        Ok(self.deleted_lines.contains(id) || self.resolver().is_retired(id)?)
-    }
-
-    fn skip(&mut self, line: Line, fate: Fate) {
-        match fate {
-            Fate::Deleted => self.skip_deleted(&format!("{}: {}", line.entity.name, line.text)),
-            Fate::Corrected(fact) => self.batch.warn(Some(format!(
-                "\"{}\" was corrected to \"{}\" under \"{}\" and was not added again",
-                line.text,
-                text(&fact),
-                entity_name(&fact)
-            ))),
-        }
+    fn skip_corrected(&mut self, line: Line, fact: &Pattern) {
+        let (old, new, entity) = (line.text, text(fact), entity_name(fact));
+        self.batch.warn(Some(format!(
+            "\"{old}\" was corrected to \"{new}\" under \"{entity}\" and was not added again"
+        )));
     }
 
     fn skip_deleted(&mut self, fact: &str) {

@@ -6,21 +6,32 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use consilience::Pattern;
+use consilience::{Forgotten, Pattern};
 use itertools::Itertools;
 
+use crate::error::Result;
 use crate::facts::import::parse::{Import, SourceFile};
-use crate::graph::ids::{entity_id, line_id, observation_id};
-use crate::graph::import_episodes::{ASSISTANT_NOTES, import_episodes, is_edited, lead_in_id};
+use crate::facts::resolve::Resolver;
+use crate::graph::deleter::Deleter;
+use crate::graph::ids::{entity_id, observation_id};
+use crate::graph::import_episodes::{ASSISTANT_NOTES, import_episodes, is_edited, line_ids};
 use crate::graph::pattern::entity_name;
 use crate::graph::view::GraphView;
 
+/// Returns whether the caller has seen the fact with this entity and text disappear.
+pub type HasVanished<'a> = &'a dyn Fn(&str, &str) -> bool;
+
 /// The facts in the files of an import, and the stored patterns that they state.
 pub struct Claims<'a> {
+    pub resolver: &'a Resolver,
     pub view: &'a GraphView,
     pub parsed: &'a Import,
     /// One for each of [`Import::entities`].
     pub entities: Vec<EntityClaim<'a>>,
+    pub has_vanished: HasVanished<'a>,
+    pub trash: Vec<Forgotten>,
+    /// The [`line_ids`] of the deleted facts in the trash, which earlier versions do not retire.
+    pub deleted_lines: BTreeSet<String>,
     /// The entities and facts in the space that cite each file, by its tag.
     cited: BTreeMap<&'a str, Vec<&'a Pattern>>,
     /// The id of each stored pattern with each file that states it. `None` stands for stdin or a
@@ -66,26 +77,11 @@ impl<'a> Line<'a> {
             .into_iter()
             .chain(self.former_texts.iter().map(String::as_str))
     }
-
-    /// Returns the ids whose retirement keeps `text`, one of [`Line::texts`], from being imported.
-    /// `tags` are those of the line's file. Empty for an untracked file that no assistant keeps.
-    pub fn removal_ids(self, tags: &[String], text: &str) -> Vec<String> {
-        let mut ids = Vec::new();
-        for scope in self.entity.scopes(tags) {
-            ids.push(lead_in_id(scope, text));
-            // The same text in another note, without this lead-in, is a different statement. Only
-            // its erasure applies here.
-            if text == self.text || scope != ASSISTANT_NOTES {
-                ids.push(line_id(scope, text));
-            }
-        }
-        ids
-    }
 }
 
 impl EntityClaim<'_> {
     /// Returns the scopes in which a removal applies to these lines. `tags` are those of the file.
-    pub fn scopes<'t>(&self, tags: &'t [String]) -> impl Iterator<Item = &'t str> {
+    pub fn scopes<'t>(&self, tags: &'t [String]) -> impl Iterator<Item = &'t str> + Clone {
         let assistant_notes = self.file.record.map(|_| ASSISTANT_NOTES);
         tags.iter().map(String::as_str).chain(assistant_notes)
     }
@@ -123,7 +119,14 @@ impl EntityClaim<'_> {
 }
 
 impl<'a> Claims<'a> {
-    pub fn new(view: &'a GraphView, parsed: &'a Import) -> Self {
+    pub fn new(
+        resolver: &'a Resolver,
+        parsed: &'a Import,
+        has_vanished: HasVanished<'a>,
+    ) -> Result<Self> {
+        let view = resolver.view();
+        let trash = resolver.space().trash().list()?;
+        let deleted = trash.iter().filter(|it| Deleter::of(it) != Deleter::Import);
         let mut cited = BTreeMap::<_, Vec<_>>::new();
         for pattern in stored_patterns(view) {
             for tag in import_episodes(pattern).filter_map(|episode| episode.tag) {
@@ -149,13 +152,17 @@ impl<'a> Claims<'a> {
                 stated.insert((pattern.id.as_str(), entity.file.path.as_deref()));
             }
         }
-        Self {
+        Ok(Self {
+            resolver,
             view,
             parsed,
             entities,
+            has_vanished,
+            deleted_lines: deleted.flat_map(|it| line_ids(&it.pattern)).collect(),
+            trash,
             cited,
             stated,
-        }
+        })
     }
 
     pub fn entities_of(&self, file: &SourceFile) -> &[EntityClaim<'a>] {

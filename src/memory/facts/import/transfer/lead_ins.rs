@@ -7,14 +7,10 @@ use std::collections::BTreeSet;
 
 use super::claims::{Claims, EntityClaim, Line, Position};
 use super::sources::Sources;
+use super::verdict::Verdict;
 use crate::error::Result;
-use crate::facts::resolve::Resolver;
 use crate::graph::ids::observation_id;
-use crate::graph::import_episodes::lead_in_id;
 use crate::graph::pattern::text;
-
-/// Returns whether the caller has seen the fact with this entity and text disappear.
-pub type HasVanished<'a> = &'a dyn Fn(&str, &str) -> bool;
 
 /// The erased lines of an import that govern others.
 #[derive(Default)]
@@ -25,12 +21,7 @@ pub struct ErasedLeadIns {
 }
 
 impl ErasedLeadIns {
-    pub fn find(
-        resolver: &Resolver,
-        claims: &Claims,
-        sources: &Sources,
-        has_vanished: HasVanished,
-    ) -> Result<Self> {
+    pub fn find(claims: &Claims, sources: &Sources) -> Result<Self> {
         let mut found = Self::default();
         for file in &claims.parsed.files {
             let entities = claims.entities_of(file);
@@ -43,13 +34,15 @@ impl ErasedLeadIns {
             let tags = sources.tags(file.path.as_deref());
             for entity in entities {
                 for block in entity.lines().map(Line::item).chain(entity.introductions()) {
-                    let is_recorded = is_recorded(resolver, entity, tags, block)?;
-                    if !is_recorded && !has_vanished(&entity.name, block) {
+                    let scopes = entity.scopes(tags).chain([entity.name.as_str()]);
+                    let is_recorded =
+                        Verdict::recorded(claims, scopes, block)? == Some(Verdict::Erased);
+                    if !is_recorded && !(claims.has_vanished)(&entity.name, block) {
                         continue;
                     }
                     let quoting = quoting(claims, &governed, block);
                     if !quoting.is_empty()
-                        && (is_recorded || !has_trace(resolver, &entity.name, block)?)
+                        && (is_recorded || !has_trace(claims, &entity.name, block)?)
                     {
                         found.texts.insert(block.into());
                         found.withheld.extend(quoting);
@@ -78,31 +71,8 @@ fn quoting(claims: &Claims, lines: &[Line], block: &str) -> Vec<Position> {
     quoting.map(|line| line.position).collect()
 }
 
-/// Returns whether an erasure has retired `block` under this entity or in one of its scopes.
-fn is_recorded(
-    resolver: &Resolver,
-    entity: &EntityClaim,
-    tags: &[String],
-    block: &str,
-) -> Result<bool> {
-    for scope in entity.scopes(tags).chain([entity.name.as_str()]) {
-        if resolver.is_retired(&lead_in_id(scope, block))? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
 /// Returns whether a fact has left a tombstone, which an erasure by an earlier version does not.
-fn has_trace(resolver: &Resolver, entity: &str, block: &str) -> Result<bool> {
-    if resolver
-        .tombstone(&observation_id(entity, block))?
-        .is_some()
-    {
-        return Ok(true);
-    }
-    let trash = resolver.space().trash().list()?;
-    Ok(trash
-        .iter()
-        .any(|deletion| text(&deletion.pattern) == block))
+fn has_trace(claims: &Claims, entity: &str, block: &str) -> Result<bool> {
+    let tombstone = claims.resolver.tombstone(&observation_id(entity, block))?;
+    Ok(tombstone.is_some() || claims.trash.iter().any(|it| text(&it.pattern) == block))
 }

@@ -11,13 +11,13 @@ use std::path::Path;
 
 use consilience::{EpisodeId, Pattern, Space};
 
-use super::claims::{Claims, Line};
+use super::claims::Claims;
+use super::overlap::Overlap;
 use super::sources::Sources;
 use crate::error::Result;
 use crate::facts::import::parse::project::is_generic_file;
-use crate::facts::resolve::Resolver;
 use crate::graph::ids::observation_id;
-use crate::graph::import_episodes::{IMPORT_PREFIX, ImportEpisode, import_episodes, is_edited};
+use crate::graph::import_episodes::{IMPORT_PREFIX, ImportEpisode, is_edited};
 use crate::graph::pattern::{entity_name, text};
 use crate::graph::view::EntityView;
 use crate::support::store::all_changes;
@@ -50,12 +50,7 @@ struct Session<'a> {
 }
 
 impl<'a> Legacy<'a> {
-    pub fn find(
-        space: &Space,
-        claims: &'a Claims,
-        sources: &Sources,
-        replica: &str,
-    ) -> Result<Self> {
+    pub fn find(claims: &'a Claims, sources: &Sources, replica: &str) -> Result<Self> {
         let mut legacy = Self::default();
         let sessions = sessions(claims);
         if sessions.is_empty() {
@@ -80,11 +75,9 @@ impl<'a> Legacy<'a> {
                 }
             }
 
-            let is_same_input = if is_generic_file(session.name) {
-                matches.len() == session.facts.len()
-            } else {
-                2 * matches.len() > session.facts.len()
-            };
+            let overlap = Overlap::of(matches.len(), session.facts.len());
+            let is_same_input = overlap == Overlap::All
+                || overlap == Overlap::Most && !is_generic_file(session.name);
             let is_first = matches
                 .iter()
                 .any(|(_, adopted)| sources.is_new(adopted.file));
@@ -93,7 +86,7 @@ impl<'a> Legacy<'a> {
                 continue;
             };
             if !(is_same_input || is_first)
-                || !is_written_by(space, sample, adopted.episode, replica)?
+                || !is_written_by(claims.resolver.space(), sample, adopted.episode, replica)?
             {
                 continue;
             }
@@ -130,44 +123,6 @@ impl<'a> Legacy<'a> {
             }
         }
     }
-}
-
-/// What a user or an assistant has done to the fact of a line.
-pub enum Fate {
-    Deleted,
-    Corrected(Box<Pattern>),
-}
-
-/// Looks up a line under the name that earlier versions gave to its entity. Other notes can still
-/// have that name, so a tracked import only counts for the notes of an assistant.
-pub fn fate_under_former_name(resolver: &Resolver, line: Line) -> Result<Option<Fate>> {
-    let Some(name) = &line.entity.former_name else {
-        return Ok(None);
-    };
-    let is_untracked =
-        |pattern: &Pattern| import_episodes(pattern).any(|episode| episode.tag.is_none());
-    for imported in line.texts() {
-        if resolver
-            .tombstone(&observation_id(&line.entity.name, imported))?
-            .is_some()
-        {
-            // The fact has existed under its present name since.
-            return Ok(None);
-        }
-
-        let id = observation_id(name, imported);
-        if let Some(holder) = resolver.read(&id)? {
-            if text(&holder) != imported && is_untracked(&holder) {
-                return Ok(Some(Fate::Corrected(holder.into())));
-            }
-        } else if resolver.was_deleted(&id)?
-            && (line.entity.file.record.is_some()
-                || resolver.tombstone(&id)?.as_ref().is_some_and(is_untracked))
-        {
-            return Ok(Some(Fate::Deleted));
-        }
-    }
-    Ok(None)
 }
 
 /// Returns the tracked files that state each stored fact, with the fact's current id. A fact is

@@ -11,13 +11,13 @@ use std::path::{Path, PathBuf};
 use consilience::Pattern;
 use itertools::Itertools;
 
-use super::claims::{Claims, EntityClaim};
+use super::claims::Claims;
+use super::overlap::Overlap;
+use super::verdict::Verdict::{Deleted, Erased};
 use crate::error::Result;
 use crate::facts::import::parse::{SourceFile, auto_memory, project};
-use crate::facts::resolve::Resolver;
 use crate::graph::group::fact_key;
-use crate::graph::ids::line_id;
-use crate::graph::import_episodes::{import_episodes, is_edited, lead_in_id, was_imported_as};
+use crate::graph::import_episodes::{import_episodes, is_edited};
 use crate::graph::pattern::{entity_name, text};
 use crate::graph::record::Place;
 
@@ -34,7 +34,6 @@ pub type Unknown<'a> = (&'a Path, &'a SourceFile);
 
 /// Returns the new path of each moved file, by its old one.
 pub fn find(
-    resolver: &Resolver,
     claims: &Claims,
     missing: &[Missing],
     unknown: &[Unknown],
@@ -70,8 +69,8 @@ pub fn find(
         let facts = unedited_facts(claims, old);
         if facts.is_empty() {
             for (path, file) in unknown.iter().filter(|(path, _)| is_eligible(path)) {
-                if has_retired_line(resolver, claims.entities_of(file), old.tags)?
-                    && may_succeed(resolver, claims, old, (path, file))?
+                if Overlap::of_lines(claims, file, old.tags, &[Deleted, Erased])? > Overlap::Nothing
+                    && may_succeed(claims, old, (path, file))?
                 {
                     pairs.push((old.path, *path));
                 }
@@ -94,9 +93,9 @@ pub fn find(
         }
         let by_entity = tally(by_entity);
         for (path, count) in tally(by_text) {
-            let has_most = 2 * by_entity.get(path).unwrap_or(&0) > facts.len();
-            if (count == facts.len() || has_most && !old.may_return)
-                && may_succeed(resolver, claims, old, (path, files[path]))?
+            let overlap = Overlap::of(*by_entity.get(path).unwrap_or(&0), facts.len());
+            if (count == facts.len() || overlap >= Overlap::Most && !old.may_return)
+                && may_succeed(claims, old, (path, files[path]))?
             {
                 pairs.push((old.path, path));
             }
@@ -136,36 +135,10 @@ pub fn find(
 }
 
 /// Returns whether a file with the facts of `old` is no other file that merely has those lines too.
-fn may_succeed(
-    resolver: &Resolver,
-    claims: &Claims,
-    old: &Missing,
-    (path, file): Unknown,
-) -> Result<bool> {
-    if old.path.parent() == path.parent() {
-        return Ok(true);
-    }
-    if !is_same_project(claims, old, (path, file)) {
-        return Ok(false);
-    }
-
-    let facts = claims.citing(old.tags);
-    let texts: BTreeSet<_> = facts.iter().map(|fact| text(fact)).collect();
-    let edited = facts.iter().filter(|fact| is_edited(fact)).collect_vec();
-    let (mut known, mut total) = (0, 0);
-    for line in claims.entities_of(file).iter().flat_map(EntityClaim::lines) {
-        total += 1;
-        for text in line.texts() {
-            if texts.contains(text)
-                || is_retired_in(resolver, old.tags, text)?
-                || edited.iter().any(|fact| was_imported_as(fact, text))
-            {
-                known += 1;
-                break;
-            }
-        }
-    }
-    Ok(2 * known > total)
+fn may_succeed(claims: &Claims, old: &Missing, (path, file): Unknown) -> Result<bool> {
+    Ok(old.path.parent() == path.parent()
+        || is_same_project(claims, old, (path, file))
+            && Overlap::of_lines(claims, file, old.tags, &[Deleted, Erased])? >= Overlap::Most)
 }
 
 /// Compares the recorded projects if there are any, and otherwise the paths.
@@ -191,18 +164,6 @@ fn is_same_project(claims: &Claims, old: &Missing, (path, file): Unknown) -> boo
     }
 }
 
-/// Returns whether a line was deleted, corrected or erased in the file with these tags.
-fn is_retired_in(resolver: &Resolver, tags: &[String], line: &str) -> Result<bool> {
-    for tag in tags {
-        if resolver.is_retired(&line_id(tag, line))?
-            || resolver.is_retired(&lead_in_id(tag, line))?
-        {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
 fn tally<'a>(paths: impl IntoIterator<Item = &'a Path>) -> BTreeMap<&'a Path, usize> {
     let counted = paths.into_iter().sorted().dedup_with_count();
     counted.map(|(count, path)| (path, count)).collect()
@@ -212,20 +173,6 @@ fn unedited_facts<'a>(claims: &Claims<'a>, file: &Missing) -> Vec<&'a Pattern> {
     let mut facts = claims.citing(file.tags);
     facts.retain(|pattern| fact_key(pattern).is_some() && !is_edited(pattern));
     facts
-}
-
-/// Returns whether one of the lines of `entities` was retired in the file with these tags.
-fn has_retired_line(
-    resolver: &Resolver,
-    entities: &[EntityClaim],
-    tags: &[String],
-) -> Result<bool> {
-    for line in entities.iter().flat_map(EntityClaim::texts) {
-        if is_retired_in(resolver, tags, line)? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// Returns the directory in which `old` had the relative path that `new` has in `directory`.

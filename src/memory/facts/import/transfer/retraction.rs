@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use consilience::{EpisodeId, Pattern, PatternId, Space};
+use consilience::{EpisodeId, Pattern, PatternId};
 use itertools::Itertools;
 
 use super::claims::Claims;
-use super::lead_ins::{ErasedLeadIns, HasVanished};
+use super::lead_ins::ErasedLeadIns;
 use super::ledger::ImportLedger;
 use super::legacy::Legacy;
 use super::revisions::Revisions;
@@ -25,7 +25,6 @@ use crate::error::Result;
 use crate::facts::Memory;
 use crate::facts::edit::Edit;
 use crate::facts::import::parse::project::NOTE;
-use crate::facts::resolve::Resolver;
 use crate::graph::import_episodes::{ImportEpisode, is_edited, is_only_imported};
 use crate::graph::pattern::{Kind, entity_name, sort_key, statement, text};
 use crate::graph::record::{Place, Record};
@@ -87,7 +86,6 @@ struct Step {
 type Stale<'a> = (EpisodeId, &'a Path);
 
 struct Planner<'a> {
-    space: &'a Space,
     claims: &'a Claims<'a>,
     sources: &'a Sources,
     legacy: &'a Legacy<'a>,
@@ -99,22 +97,16 @@ struct Planner<'a> {
 
 impl Changes {
     /// Compares the files of an import with what they stated before. Changes nothing.
-    pub fn plan(
-        resolver: &Resolver,
-        claims: &Claims,
-        ledger: &ImportLedger,
-        has_vanished: HasVanished,
-    ) -> Result<Self> {
-        let space = resolver.space();
-        let sources = Sources::new(resolver, claims, ledger)?;
-        let lead_ins = ErasedLeadIns::find(resolver, claims, &sources, has_vanished)?;
-        let revisions = Revisions::plan(resolver, claims, &sources, &lead_ins.withheld)?;
-        let legacy = Legacy::find(space, claims, &sources, &ledger.replica)?;
+    pub fn plan(claims: &Claims, ledger: &ImportLedger) -> Result<Self> {
+        let space = claims.resolver.space();
+        let sources = Sources::new(claims, ledger)?;
+        let lead_ins = ErasedLeadIns::find(claims, &sources)?;
+        let revisions = Revisions::plan(claims, &sources, &lead_ins.withheld)?;
+        let legacy = Legacy::find(claims, &sources, &ledger.replica)?;
         let relations = claims.view.relations.values();
         let related: BTreeSet<_> = relations.flat_map(|edge| [&edge.from, &edge.to]).collect();
 
         let mut planner = Planner {
-            space,
             claims,
             sources: &sources,
             legacy: &legacy,
@@ -124,6 +116,17 @@ impl Changes {
         };
         for (name, entity) in &claims.view.entities {
             planner.plan_entity(entity, related.contains(name))?;
+        }
+        // A rename that was concurrent with a deletion leaves a pattern without a text.
+        for deletion in &claims.trash {
+            if let Some(rest) = space.get(&deletion.pattern.id)?
+                && claims.resolver.is_retired(rest.id.as_str())?
+            {
+                let stale = planner.stale_episodes(&rest, &rest.episodes);
+                if !stale.is_empty() && !has_other_source(&rest, &stale) {
+                    planner.add_step(&rest, &stale, Outcome::Removed);
+                }
+            }
         }
 
         let changes = planner.changes;
@@ -257,8 +260,8 @@ impl<'a> Planner<'a> {
         {
             return Ok(BTreeSet::new());
         }
-        let restored = self.space.trash().recorded_episodes(fact)?;
-        Ok(&self.revisions.with_history(fact).episodes - &restored)
+        let trash = self.claims.resolver.space().trash();
+        Ok(&self.revisions.with_history(fact).episodes - &trash.recorded_episodes(fact)?)
     }
 
     /// Returns the episodes of followed files that are `early`, or that no longer state `pattern`.

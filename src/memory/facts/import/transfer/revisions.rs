@@ -17,12 +17,11 @@ use itertools::Itertools;
 use super::claims::{Claims, EntityClaim, Line, Position, stored_patterns};
 use super::sources::Sources;
 use super::successors;
+use super::verdict::Verdict;
 use crate::error::Result;
-use crate::facts::resolve::{Resolution, Resolver};
 use crate::graph::group::fact_key;
-use crate::graph::ids::{correction_id, line_id, observation_id};
 use crate::graph::import_episodes::{
-    Citation, ImportEpisode, is_edited, item_text, was_imported_as,
+    Citation, ImportEpisode, is_edited, is_restored_episode, item_text, was_imported_as,
 };
 use crate::graph::pattern::{Kind, entity_name, text};
 use crate::graph::pins::{Pins, SpacePins};
@@ -36,7 +35,7 @@ pub struct Revisions {
     pub continued: BTreeSet<Position>,
     /// The facts that were corrected, by the position of a line that does not hash to their id.
     pub corrected: BTreeMap<Position, Pattern>,
-    /// The facts that are live although their lines are [retired](is_retired).
+    /// The facts that are live although their lines were removed.
     pub retired: BTreeSet<PatternId>,
     /// The patterns without episodes, each with the episodes of imports that the log has for it.
     orphans: BTreeMap<PatternId, Pattern>,
@@ -55,7 +54,6 @@ pub struct Revision {
 
 /// A file that was read in full.
 struct File<'a> {
-    resolver: &'a Resolver,
     claims: &'a Claims<'a>,
     entities: &'a [EntityClaim<'a>],
     path: &'a Path,
@@ -66,26 +64,20 @@ struct File<'a> {
 
 impl Revisions {
     /// Changes nothing. No fact is revised to a `withheld` line.
-    pub fn plan(
-        resolver: &Resolver,
-        claims: &Claims,
-        sources: &Sources,
-        withheld: &BTreeSet<Position>,
-    ) -> Result<Self> {
+    pub fn plan(claims: &Claims, sources: &Sources, withheld: &BTreeSet<Position>) -> Result<Self> {
         let mut revisions = Self::default();
         if sources.followed.is_empty() {
             return Ok(revisions);
         }
-        let orphans = find_orphans(resolver, claims)?;
-        let pins = Pins::read(resolver.space().store())?;
-        let pins = pins.of(resolver.space())?;
+        let orphans = find_orphans(claims)?;
+        let pins = Pins::read(claims.resolver.space().store())?;
+        let pins = pins.of(claims.resolver.space())?;
 
         for source in claims.parsed.files.iter().filter(|file| file.is_intact) {
             let Some(path) = source.path.as_deref() else {
                 continue;
             };
             let file = File {
-                resolver,
                 claims,
                 entities: claims.entities_of(source),
                 path,
@@ -133,7 +125,7 @@ impl Revisions {
             let mut is_cited = false;
             for fact in file.claims.view.patterns_with(&line.entity.name, line.text) {
                 is_cited |= file.is_cited_on(fact);
-                if is_retired(file.resolver, fact, line)? {
+                if file.is_removed(fact, line)? {
                     self.retired.insert(fact.id.clone());
                 }
             }
@@ -274,59 +266,29 @@ impl<'a> File<'a> {
             Some(other) => self.episodes(fact).any(|(_, own, _)| {
                 own.tag == other.tag || is_reparsed && other.tag.is_some() && own.name == other.name
             }),
+            None if is_restored_episode(episode) => line.text == text(fact),
             None => is_same_line && Record::split(episode.as_str()).0.is_assigned,
         };
-        if self.claims.contains(fact.id.as_str())
-            || line.text != text(fact) && self.withheld.contains(&line.position)
-            || !self.is_orphan(fact) && !fact.episodes.iter().all(agrees)
-            || is_retired(self.resolver, fact, line)?
-            || self.resolver.is_retired(&observation_id(name, line.text))?
-        {
-            return Ok(false);
-        }
+        Ok(!self.claims.contains(fact.id.as_str())
+            && (line.text == text(fact) || !self.withheld.contains(&line.position))
+            && (self.is_orphan(fact) || fact.episodes.iter().all(agrees))
+            && !self.is_removed(fact, line)?)
+    }
 
-        // Only a text that is new to the fact can undo a removal.
-        let mut new_texts = line.texts().collect_vec();
-        if is_same_line {
-            new_texts.retain(|new| *new == line.text && *new != text(fact));
-        }
-        for new in new_texts {
-            for id in line.removal_ids(self.tags, new) {
-                if self.resolver.is_retired(&id)? {
-                    return Ok(false);
-                }
-            }
-        }
-        Ok(match self.resolver.resolve(name, line.text)? {
-            Resolution::Live(_) => true,
-            Resolution::Corrected(_) => false,
-            Resolution::Absent { import_id, .. } => import_id.is_some(),
-        })
+    fn is_removed(&self, fact: &Pattern, line: Line) -> Result<bool> {
+        let claims = self.claims;
+        Ok(Verdict::of(claims.resolver, claims, self.tags, line, Some(fact))?.is_removal())
     }
-}
-
-/// Returns whether the live fact of a line has been deleted, erased or corrected at some time: with
-/// its present entity and text, or just before another machine revised it.
-pub fn is_retired(resolver: &Resolver, fact: &Pattern, line: Line) -> Result<bool> {
-    let first_id = observation_id(entity_name(fact), text(fact));
-    for text in line.texts() {
-        if resolver.is_retired(&line_id(fact.id.as_str(), text))? {
-            return Ok(true);
-        }
-    }
-    if first_id != fact.id.as_str() && resolver.is_retired(&correction_id(&first_id))? {
-        return Ok(true);
-    }
-    resolver.is_retired(&first_id)
 }
 
 /// Looks up the patterns without episodes in the log. An import was interrupted, or two machines
 /// have concurrently retracted their own episodes, each relying on the other's.
-fn find_orphans(resolver: &Resolver, claims: &Claims) -> Result<BTreeMap<PatternId, Pattern>> {
+fn find_orphans(claims: &Claims) -> Result<BTreeMap<PatternId, Pattern>> {
     let mut orphans = BTreeMap::new();
     for pattern in stored_patterns(claims.view) {
         if pattern.episodes.is_empty() && Kind::of(pattern).is_some() {
-            let history = resolver
+            let history = claims
+                .resolver
                 .space()
                 .inspect()
                 .logged_history(pattern.id.as_str())?;

@@ -6,16 +6,16 @@ use std::path::{Path, PathBuf};
 use consilience::Pattern;
 use itertools::Itertools;
 
-use super::claims::{Claims, EntityClaim};
+use super::claims::Claims;
 use super::ledger::{ImportLedger, Records, new_tag};
 use super::moves::{self, Missing};
+use super::overlap::Overlap;
 use super::presence::{Presence, mount_point};
+use super::verdict::Verdict::Erased;
 use crate::error::Result;
 use crate::facts::import::parse::SourceFile;
-use crate::facts::resolve::Resolver;
-use crate::graph::import_episodes::lead_in_id;
 use crate::graph::matcher::search_key;
-use crate::graph::pattern::{Kind, entity_name, text};
+use crate::graph::pattern::{Kind, entity_name};
 
 /// The files of a tracked import. The default value tracks no files.
 #[derive(Default)]
@@ -33,10 +33,10 @@ pub struct Sources {
 }
 
 impl Sources {
-    pub fn new(resolver: &Resolver, claims: &Claims, ledger: &ImportLedger) -> Result<Self> {
+    pub fn new(claims: &Claims, ledger: &ImportLedger) -> Result<Self> {
         let mut sources = Self {
-            earlier: ledger.read(resolver.space())?,
-            current: ledger.empty(resolver.space()),
+            earlier: ledger.read(claims.resolver.space())?,
+            current: ledger.empty(claims.resolver.space()),
             ..Self::default()
         };
         let mut unread = tags_by_value(&sources.earlier.files);
@@ -58,7 +58,7 @@ impl Sources {
             // A note can also be renamed to the path of one that was deleted earlier.
             if !tags.iter().any(|tag| claims.is_cited(tag)) {
                 unknown.push((path, file));
-            } else if is_replacement(resolver, claims, file, path, &tags)? {
+            } else if is_replacement(claims, file, path, &tags)? {
                 sources.current.released.extend(tags.drain(..));
                 sources.messages.push(format!(
                     "{} has nothing in common with its last import, whose facts stay",
@@ -78,7 +78,7 @@ impl Sources {
                     may_return,
                 })
             });
-            for (old, new) in moves::find(resolver, claims, &missing.collect_vec(), &unknown)? {
+            for (old, new) in moves::find(claims, &missing.collect_vec(), &unknown)? {
                 let tags = unread.remove(&old).unwrap_or_default();
                 sources.locate(&new, &tags);
                 match sources.tags.get_mut(&new) {
@@ -193,7 +193,6 @@ fn tracked_path(file: &SourceFile) -> Option<&Path> {
 /// A file that was only partly read can be a replacement too. Otherwise it would take over `tags`,
 /// and the next import would retract the facts of its predecessor.
 fn is_replacement(
-    resolver: &Resolver,
     claims: &Claims,
     file: &SourceFile,
     path: &Path,
@@ -212,37 +211,22 @@ fn is_replacement(
     let compared = if facts.is_empty() { entities } else { facts };
 
     let is_stated = |pattern: &&Pattern| claims.is_stated_in(pattern.id.as_str(), path);
+    // A new tag would bring an erased line back. A deleted one can recur in unrelated notes.
     let is_related = compared.iter().any(is_stated)
-        || file.is_note && shares_heading_or_text(claims, file, &compared)
-        || file.is_note && has_erased_line(resolver, claims.entities_of(file), tags)?;
+        || file.is_note && shares_heading(file, &compared)
+        || file.is_note && Overlap::of_lines(claims, file, tags, &[Erased])? > Overlap::Nothing;
     Ok(!compared.is_empty() && !is_related)
 }
 
-/// Returns whether a line of `entities` was erased under `tags`. A new tag would bring it back.
-fn has_erased_line(resolver: &Resolver, entities: &[EntityClaim], tags: &[String]) -> Result<bool> {
-    let lines = entities.iter().flat_map(EntityClaim::texts);
-    for (line, tag) in lines.cartesian_product(tags) {
-        if resolver.is_retired(&lead_in_id(tag, line))? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// Returns whether a note has a heading above one of the `earlier` facts, or the text of one
-/// under any heading.
-fn shares_heading_or_text(claims: &Claims, note: &SourceFile, earlier: &[&Pattern]) -> bool {
+/// Returns whether a note has a heading above one of the `earlier` facts.
+fn shares_heading(note: &SourceFile, earlier: &[&Pattern]) -> bool {
     // An entity's name lists its headings from the top, in the spelling that was stored first.
     let headings = note.top_headings.iter().map(|name| search_key(name));
     let headings: BTreeSet<String> = headings.collect();
     let names: BTreeSet<&str> = earlier.iter().map(|pattern| entity_name(pattern)).collect();
-    let has_heading = names.iter().any(|name| {
+    names.iter().any(|name| {
         let parents = name.match_indices(": ").map(|(end, _)| &name[..end]);
         let mut levels = parents.chain([*name]);
         levels.any(|level| headings.contains(&search_key(level)))
-    });
-
-    let texts: BTreeSet<&str> = earlier.iter().map(|pattern| text(pattern)).collect();
-    let mut lines = claims.entities_of(note).iter().flat_map(EntityClaim::texts);
-    has_heading || lines.any(|line| texts.contains(line))
+    })
 }

@@ -80,7 +80,7 @@ def draw_idea(folder: Path) -> None:
         f'<text x="{WIDTH / 2}" y="36" text-anchor="middle">Each machine learns alone, also offline.</text>',
         (
             f'<text x="{WIDTH / 2}" y="{below + 40}" text-anchor="middle">'
-            "↓ When they meet, all know the same. No server decides, and nothing is lost.</text>"
+            "↓ When they meet, all know the same. No leader decides, and nothing is lost.</text>"
         ),
     ]
     for top, patterns in ((54, alone), (below + 58, together)):

@@ -16,6 +16,7 @@ use itertools::Itertools;
 
 use crate::commands::assistants::{copy, mcp, model, open, pin, recall, remember, setup};
 use crate::commands::patterns::filters::Filters;
+use crate::commands::patterns::history::History;
 use crate::commands::patterns::ids::Exact;
 use crate::commands::patterns::{changes, erase, queries, threshold};
 use crate::commands::replication::forget::Forget;
@@ -145,7 +146,8 @@ pub enum Verb {
     /// List patterns with conflicting descriptions, most important first
     Conflicts,
     /// Show which nodes changed a pattern, and how
-    History(queries::History),
+    #[command(allow_missing_positional = true)]
+    History(History),
     /// Remove episodes from a pattern
     Retract {
         /// The pattern id
@@ -394,7 +396,8 @@ pub enum Verb {
         b: PathBuf,
     },
     /// Check the whole store for corruption
-    Verify,
+    #[command(mut_arg("source", |source| source.help("A store [default: --store]")))]
+    Verify(Source),
     /// Remove damaged records and list the lost patterns
     ///
     /// A lost pattern can be restored only from a peer or a backup. A damaged key or settings file
@@ -433,6 +436,10 @@ metadata. If text is present, pattern is the only other required field:
 
 {\"pattern\":\"tea\",\"episodes\":[\"ep-1\"],\"confidence\":0.8,\"last_consolidated\":\"2026-11-01T00:00:00Z\"}
 {\"pattern\":\"milk\",\"text\":\"Oat milk, and no sugar.\"}
+
+CSV is not read. To convert a file with the columns pattern and text:
+
+python3 -c 'import csv,json,sys; [print(json.dumps(r)) for r in csv.DictReader(sys.stdin)]' < in.csv
 
 Files may be gzip-compressed. While a file is being read, its content is staged in a temporary \
 file in the store directory.";

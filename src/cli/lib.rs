@@ -36,7 +36,7 @@ use tracing_subscriber::EnvFilter;
 
 use arguments::{Arguments, Verb, ignored_options};
 use commands::assistants::{copy, mcp, model, open, pin, recall, remember, setup};
-use commands::patterns::{changes, erase, projects, queries, threshold, words};
+use commands::patterns::{changes, conflicts, erase, history, projects, queries, threshold, words};
 use commands::replication::{
     cluster, exchange, forget, join, placement, remote, serve, service, status, sync,
 };
@@ -157,8 +157,8 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
             ..
         } => threshold::show(cli),
         Verb::Beliefs { similarity, .. } => queries::beliefs(similarity, cli),
-        Verb::Conflicts => queries::conflicts(cli),
-        Verb::History(options) => queries::history(&options, cli),
+        Verb::Conflicts => conflicts::conflicts(cli),
+        Verb::History(options) => history::history(&options, cli),
         Verb::Retract {
             pattern,
             episodes,
@@ -225,7 +225,7 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
         Verb::Load(options) => maintenance::load(&options, cli),
         Verb::Root(source) => maintenance::root(&source, cli),
         Verb::Diff { a, b } => diff::diff(&a, &b, cli),
-        Verb::Verify => maintenance::verify(cli),
+        Verb::Verify(source) => maintenance::verify(&source.select(cli)),
         Verb::Repair { accept_loss } => maintenance::repair(accept_loss, cli),
         Verb::Compact => maintenance::compact(cli),
         Verb::Demo { keep } => demo::demo(keep.as_deref(), program, cli),

@@ -75,6 +75,9 @@ pub(crate) struct Sources {
     /// `has_manual_writes` is set and the pattern has no other entry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub manual_episodes: Option<BTreeSet<EpisodeId>>,
+    /// The replicas that have written only texts other than the pattern's `text`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dissenters: Vec<ReplicaId>,
 }
 
 impl Sources {
@@ -189,6 +192,7 @@ impl Pattern {
                 has_manual_writes,
                 first_embedding,
                 manual_episodes,
+                dissenters: dissenters(entries, &texts),
             }),
             episodes: BTreeSet::new(),
         })
@@ -243,9 +247,15 @@ impl Pattern {
                 has_manual_writes: self.sources.has_manual_writes,
                 first_embedding: self.sources.first_embedding.clone(),
                 manual_episodes: None,
+                dissenters: self.sources.dissenters.clone(),
             }),
             ..*self
         }
+    }
+
+    /// Returns the ids of the replicas that have written one of `other_texts`, and not `text`.
+    pub fn authors_of_other_texts(&self) -> impl Iterator<Item = String> {
+        self.sources.dissenters.iter().map(ToString::to_string)
     }
 
     pub(crate) fn texts(&self) -> impl Iterator<Item = &Text> {
@@ -324,6 +334,27 @@ impl Pattern {
             .or(self.embedding.as_ref())
             .map(Vec::as_slice)
     }
+}
+
+/// Returns the replicas that have written one of `texts`, but not the first.
+fn dissenters(entries: &Entries, texts: &[Digest]) -> Vec<ReplicaId> {
+    if texts.len() < 2 {
+        return Vec::new();
+    }
+    let authors = |texts: &[Digest]| -> BTreeSet<ReplicaId> {
+        let authors = entries.iter().filter_map(|(_, entry)| {
+            let description = entry.description.as_ref()?;
+            description.text.filter(|text| texts.contains(text))?;
+            description
+                .stamp
+                .map(|stamp| stamp.by)
+                .or(entry.opinion.map(|opinion| opinion.replica))
+        });
+        authors.collect()
+    };
+    (&authors(texts) - &authors(&texts[..1]))
+        .into_iter()
+        .collect()
 }
 
 /// Returns the distinct digests of one description part, in ranking order.

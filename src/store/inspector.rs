@@ -32,7 +32,7 @@ impl Space {
 impl Inspector<'_> {
     /// Returns the known changes to a pattern, oldest first. Scans the whole log.
     ///
-    /// Changes that are not in the log come first, and only include the parts that have not been
+    /// Changes that are not in the log only include the parts that have not been
     /// removed or overwritten; see [`PastChange::is_partial`].
     ///
     /// Fails with [`ErrorKind::Locked`](crate::ErrorKind::Locked) if the process that has the store

@@ -145,16 +145,7 @@ impl Erased {
     pub fn redact(&self, pattern: &mut Pattern) -> bool {
         pattern.episodes.retain(|id| !self.is_deleted(id.as_str()));
         let count = pattern.texts().count();
-        pattern
-            .other_texts
-            .retain(|text| !self.is_deleted_quote(text));
-        if pattern
-            .text
-            .as_ref()
-            .is_some_and(|text| self.is_deleted_quote(text))
-        {
-            pattern.text = pattern.other_texts.pop();
-        }
+        pattern.retain_quotes(|episode| !self.is_deleted(episode));
         pattern.texts().count() < count
     }
 

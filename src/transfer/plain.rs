@@ -53,7 +53,7 @@ struct Line {
     #[serde(alias = "Embedding")]
     embedding: Option<Vec<f32>>,
     #[serde(alias = "Episodes")]
-    episodes: Option<Vec<String>>,
+    episodes: Option<Vec<Episode>>,
     #[serde(alias = "Strength")]
     strength: Option<f64>,
     #[serde(alias = "Confidence")]
@@ -63,6 +63,24 @@ struct Line {
     /// Filled from [`MetadataField`].
     #[serde(skip)]
     metadata: Option<Metadata>,
+}
+
+#[derive(Deserialize)]
+#[serde(untagged, expecting = "an episode id must be a string or an integer")]
+enum Episode {
+    Text(String),
+    Unsigned(u64),
+    Signed(i64),
+}
+
+impl Episode {
+    fn into_id(self) -> String {
+        match self {
+            Self::Text(text) => text,
+            Self::Unsigned(number) => number.to_string(),
+            Self::Signed(number) => number.to_string(),
+        }
+    }
 }
 
 /// The metadata of a line. Other programs use this field for values of any kind, so it is parsed
@@ -300,7 +318,12 @@ impl Line {
         }
         Ok(Observation {
             pattern: self.pattern,
-            episodes: self.episodes.unwrap_or_default(),
+            episodes: self
+                .episodes
+                .into_iter()
+                .flatten()
+                .map(Episode::into_id)
+                .collect(),
             label: self.label,
             text: self.text,
             metadata: self.metadata.map(|fields| fields.as_str().into()),

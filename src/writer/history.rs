@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::rc::Rc;
 use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,7 @@ pub struct PastChange {
     pub label: Option<Label>,
     /// Indexes of earlier changes in the list that are concurrent with this one and overlap it.
     /// Had its replica received them first, this change would have replaced something they wrote.
+    /// A change that arrived in a catch-up lists all the changes that its sender did not have.
     pub concurrent: Vec<usize>,
     /// Whether the change was compacted out of the log, or arrived merged into a pattern's state
     /// during a catch-up. Only its surviving parts are known, and earlier changes with no surviving
@@ -58,7 +60,7 @@ pub struct PastChange {
 
 impl Writer {
     /// Returns the changes of a pattern in the order in which this replica applied them, skipping
-    /// damaged records. If `include_partial` is set, the list starts with the partial changes,
+    /// damaged records. If `include_partial` is set, the list includes the partial changes,
     /// whose events are not in the log.
     pub fn history(
         &self,
@@ -96,6 +98,7 @@ impl Writer {
                     }
                     | Record::Fetched(state),
                 ) if state.pattern == *id => {
+                    history.read_state(&state.entries);
                     let texts = state.entries.iter();
                     let texts =
                         texts.filter_map(|(dot, entry)| Some((dot.clone(), text_of(entry)?)));
@@ -135,32 +138,31 @@ impl Writer {
             }
         }
 
-        let mut changes = if include_partial {
+        let partial = if include_partial {
             history.partial(&entries)
         } else {
             Vec::new()
         };
-
-        let partial_count = changes.len();
-        for (mut change, actor, text) in history.changes {
-            change.replica = history.replicas.get(&actor).cloned();
-            change.text = text.and_then(|digest| history.texts.get(&digest).cloned());
-            for index in &mut change.concurrent {
-                *index += partial_count;
-            }
-            changes.push(change);
-        }
-
-        Ok(changes)
+        Ok(history.finish(partial, &entries))
     }
+}
+
+/// How an entry arrived as part of a whole pattern.
+#[derive(Clone)]
+struct Arrival {
+    /// The number of logged changes before it.
+    position: usize,
+    /// The live entries that its sender did not have.
+    unseen: Rc<[Dot]>,
 }
 
 /// The state of a log scan for one pattern.
 #[derive(Default)]
 struct History {
-    /// Each change with its actor and text digest. The replica id and the text are resolved at the
+    /// Each change with its dot and text digest. The replica id and the text are resolved at the
     /// end, because they may only appear in later records.
-    changes: Vec<(PastChange, Actor, Option<Digest>)>,
+    changes: Vec<(PastChange, Dot, Option<Digest>)>,
+    arrivals: BTreeMap<Dot, Arrival>,
     texts: BTreeMap<Digest, Text>,
     /// The digest of each entry's text in snapshots and fetched states. After log compaction or a
     /// catch-up, these are the only source of a text that a later event replaces.
@@ -214,7 +216,7 @@ impl History {
         change.concurrent = self.overlapping(dot.actor, &writes);
 
         let number = self.changes.len();
-        self.changes.push((change, dot.actor, text_of(&writes)));
+        self.changes.push((change, dot.clone(), text_of(&writes)));
         for episode in &writes.episodes {
             let citing = self.citing.entry(episode.clone()).or_default();
             citing.push(dot.clone());
@@ -225,6 +227,75 @@ impl History {
         if !writes.is_empty() {
             self.live_entries.insert(dot, (number, writes));
         }
+    }
+
+    /// Processes a state of the pattern from a snapshot or a catch-up.
+    fn read_state(&mut self, entries: &Entries) {
+        let sent: BTreeSet<Dot> = entries.iter().map(|(dot, _)| dot.clone()).collect();
+        let unseen = self.live_entries.keys().filter(|dot| !sent.contains(dot));
+        let arrival = Arrival {
+            position: self.changes.len(),
+            unseen: unseen.cloned().collect(),
+        };
+        for dot in sent {
+            self.arrivals.entry(dot).or_insert_with(|| arrival.clone());
+        }
+    }
+
+    /// Merges the partial changes into the logged ones. `entries` is the current state.
+    fn finish(
+        mut self,
+        partial: Vec<(Option<Dot>, PastChange)>,
+        entries: &Entries,
+    ) -> Vec<PastChange> {
+        let current: BTreeSet<&Dot> = entries.iter().map(|(dot, _)| dot).collect();
+        let mut all = Vec::new();
+        for (dot, change) in partial {
+            let arrival = dot.as_ref().and_then(|dot| self.arrivals.get(dot));
+            // An entry that the catch-up has removed was known to its sender.
+            let unseen = arrival.iter().flat_map(|arrival| arrival.unseen.iter());
+            let rivals = unseen.filter(|dot| current.contains(dot) || self.replaced.contains(dot));
+            let position = arrival.map_or(0, |arrival| arrival.position);
+            all.push((position, dot, change, rivals.cloned().collect::<Vec<_>>()));
+        }
+        let logged: Vec<Dot> = self.changes.iter().map(|(_, dot, _)| dot.clone()).collect();
+        for (position, (mut change, dot, text)) in self.changes.drain(..).enumerate() {
+            change.replica = self.replicas.get(&dot.actor).cloned();
+            change.text = text.and_then(|digest| self.texts.get(&digest).cloned());
+            let rivals = change
+                .concurrent
+                .iter()
+                .map(|index| logged[*index].clone())
+                .collect();
+            all.push((position, Some(dot), change, rivals));
+        }
+        all.sort_by_key(|(position, ..)| *position);
+
+        // Current texts are concurrent, because a new text replaces all that its author has seen.
+        let with_text = entries.iter().filter(|(_, entry)| text_of(entry).is_some());
+        let with_text: Vec<Dot> = with_text.map(|(dot, _)| dot.clone()).collect();
+        let mut indexes = BTreeMap::new();
+        let mut changes = Vec::new();
+        for (_, dot, mut change, mut rivals) in all {
+            if let Some(dot) = dot {
+                if with_text.contains(&dot) {
+                    rivals.extend(
+                        with_text
+                            .iter()
+                            .filter(|other| other.actor != dot.actor)
+                            .cloned(),
+                    );
+                }
+                let earlier: BTreeSet<usize> = rivals
+                    .iter()
+                    .filter_map(|dot| indexes.get(dot).copied())
+                    .collect();
+                change.concurrent = earlier.into_iter().collect();
+                indexes.insert(dot, changes.len());
+            }
+            changes.push(change);
+        }
+        changes
     }
 
     /// Removes parts of a live entry, and returns the episodes that the entry loses.
@@ -282,7 +353,7 @@ impl History {
 
     /// Reconstructs the changes that are not in the log, oldest first. `entries` is the current
     /// state of the pattern.
-    fn partial(&self, entries: &Entries) -> Vec<PastChange> {
+    fn partial(&self, entries: &Entries) -> Vec<(Option<Dot>, PastChange)> {
         let partial = |entry: &Entry| PastChange {
             is_partial: true,
             text: text_of(entry).and_then(|digest| self.texts.get(&digest).cloned()),
@@ -303,7 +374,7 @@ impl History {
                 change.text = self.texts.get(digest).cloned();
             }
 
-            changes.push(change);
+            changes.push((Some(dot.clone()), change));
         }
 
         let written = || self.live_entries.values().map(|(_, entry)| entry);
@@ -316,13 +387,16 @@ impl History {
                 .flat_map(|entry| &entry.episodes)
                 .cloned()
                 .collect();
-            changes.push(PastChange {
-                removed: &cited - &entries.episodes(),
-                ..partial(&empty_entry)
-            });
+            changes.push((
+                None,
+                PastChange {
+                    removed: &cited - &entries.episodes(),
+                    ..partial(&empty_entry)
+                },
+            ));
         }
 
-        changes.sort_by_key(|change| change.at);
+        changes.sort_by_key(|(_, change)| change.at);
         changes
     }
 }

@@ -75,7 +75,7 @@ const RULES: &[Rule] = &[
         reason: "--all dumps every space",
     },
     Rule {
-        commands: commands![Status, Dump, Root],
+        commands: commands![Status, Dump, Root, History, Verify],
         options: &["store", "memory"],
         when: When::With(&["source"]),
         reason: "the argument names the store or dump to read",

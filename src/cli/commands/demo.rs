@@ -8,6 +8,7 @@ mod conflicts;
 
 use std::ffi::OsString;
 use std::fs;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -297,14 +298,14 @@ fn observation(node: usize, number: usize) -> Option<Observation> {
     let episodes = (0..12).map(|at| (number * 12 + at) * 7_919 % 2_000);
     let seen: Vec<usize> = episodes.filter(|episode| episode % 4 != node).collect();
 
-    #[allow(clippy::cast_precision_loss)] // small numbers
-    let value = |n: usize| (n % 200) as f32 / 100.0 - 1.0;
-    let sum = |at: usize| {
-        seen.iter()
-            .map(|episode| value(episode * 31 + at * 17))
-            .sum()
-    };
-    let vector: Vec<f32> = (0..DIMENSIONS).map(sum).collect();
+    // The nodes agree on the meaning of each pattern.
+    let mut bytes = [0_u8; DIMENSIONS];
+    for (at, byte) in bytes.iter_mut().enumerate() {
+        *byte = BuildHasherDefault::<DefaultHasher>::new()
+            .hash_one((number, at))
+            .to_le_bytes()[0];
+    }
+    let vector = bytes.map(|byte| f32::from(byte.cast_signed()));
 
     let observation = Observation::new(pattern_id(number))
         .episodes(seen.iter().map(|episode| format!("episode-{episode:04}")))

@@ -5,15 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
-use consilience::{Space, Store};
+use consilience::{Channel, Space, SpaceName, Store};
 use consilience_memory::backup::{missing_authors, missing_pins, shared_id};
-use consilience_memory::support::store::{DEFAULT_SPACE, shared_spaces};
+use consilience_memory::support::store::{DEFAULT_SPACE, default_if_offline, shared_spaces};
+use consilience_memory::support::text::shorten;
 use itertools::Itertools;
 use serde_json::{Value, json};
 
 use crate::failure::{Context, Result, ensure};
 use crate::options::Cli;
-use crate::stores::source::{is_dropped, is_dump, named_space, read, space};
+use crate::stores::source::{is_dropped, is_dump, list_spaces, named_space, read, space};
 use crate::ui::terminal::say;
 
 /// The pattern fields that `diff` reports by name.
@@ -27,13 +28,40 @@ const COMPARED_FIELDS: [&str; 7] = [
     "metadata",
 ];
 
+/// The most characters that are shown of a differing value.
+const VALUE_CHARS: usize = 50;
+/// The number of equal characters that are shown before the first difference of two long values.
+const CONTEXT_CHARS: usize = 20;
+
+/// Two spaces to compare. A missing one counts as empty.
+type Pair = (Space, Option<Space>);
+
 pub fn diff(a: &Path, b: &Path, cli: &Cli) -> Result<()> {
     let first = read(a)?;
     let second = read(b)?;
     let is_preview = is_dump(a) && !is_dump(b);
     let is_whole_dump = is_preview && named_space(cli).is_none();
+    let ours = BTreeSet::from_iter(shared_spaces(&first)?);
+    let theirs = BTreeSet::from_iter(shared_spaces(&second)?);
+    // A single space may have been loaded under another name.
+    let may_be_renamed = ours.is_disjoint(&theirs)
+        && (is_dump(a) || is_dump(b) || ours.len() == 1 && theirs.len() == 1);
+
+    let mut missing = Vec::new();
     let pairs = if is_whole_dump {
         pair_spaces(&first, &second, cli).context(b.display())?
+    } else if named_space(cli).is_none() && !may_be_renamed {
+        missing.extend(report_missing(&first, &ours - &theirs, &second, b)?);
+        missing.extend(report_missing(&second, &theirs - &ours, &first, a)?);
+        let pair = |name| {
+            Ok((
+                first.existing_space(name)?,
+                Some(second.existing_space(name)?),
+            ))
+        };
+        ours.intersection(&theirs)
+            .map(pair)
+            .collect::<Result<_>>()?
     } else {
         let ours = space(cli, &first).context(a.display())?;
         vec![(ours, Some(space(cli, &second).context(b.display())?))]
@@ -44,11 +72,18 @@ pub fn diff(a: &Path, b: &Path, cli: &Cli) -> Result<()> {
         .flat_map(|(ours, theirs)| theirs.iter().chain([ours]))
         .map(Space::name)
         .collect();
-    let all = [shared_spaces(&first)?, shared_spaces(&second)?].concat();
-    if cli.space.is_none() && all.iter().any(|name| !names.contains(name.as_str())) {
-        let noun = if names.len() == 1 { "space" } else { "spaces" };
-        let names = names.iter().join("\", \"");
-        say!("compared only the {noun} \"{names}\": use --space for the others");
+    let all = &ours | &theirs;
+    let mut others = Vec::from_iter(all.clone());
+    others.retain(|name| !names.contains(name.as_str()) && !missing.contains(name));
+    if cli.space.is_none() && !others.is_empty() {
+        let why = match named_space(cli) {
+            Some(_) => "CONSILIENCE_SPACE is set",
+            None => "only one side has them",
+        };
+        say!(
+            "these spaces were not compared, because {why}: {}",
+            list_spaces(&others)
+        );
     }
 
     let mut rows = Vec::new();
@@ -83,19 +118,54 @@ pub fn diff(a: &Path, b: &Path, cli: &Cli) -> Result<()> {
         rows.extend(setting_rows(&first, &second, only.as_deref(), to)?);
     }
 
-    let is_equal = rows.is_empty();
-    let fields = if pairs.len() > 1 {
-        "pattern difference space"
-    } else {
-        "pattern difference"
-    };
-    cli.rows(fields, rows)?;
+    let is_equal = rows.is_empty() && missing.is_empty();
+    let mut fields = String::from("pattern difference");
+    if pairs.len() > 1 {
+        fields.push_str(" space");
+    }
+    if rows.iter().any(|row| row.get("first").is_some()) {
+        fields.push_str(" first second");
+    }
+    cli.rows(&fields, rows)?;
     ensure(is_equal, "")
+}
+
+/// Names and returns those spaces of `holder` whose patterns `other` lacks although it replicates
+/// them. They get no rows, because scripts take each row for a pattern of a common space.
+fn report_missing(
+    holder: &Store,
+    names: BTreeSet<SpaceName>,
+    other: &Store,
+    path: &Path,
+) -> Result<Vec<SpaceName>> {
+    let mut missing = Vec::new();
+    if is_dump(path) || names.is_empty() {
+        return Ok(missing);
+    }
+
+    let saved = other.cluster().saved_spaces()?;
+    let running = default_if_offline(other.cluster().space_filter())?;
+    for name in names {
+        if saved.allows(&name, Channel::Peers, running.as_deref())
+            && !is_dropped(other, name.as_str())
+            && !holder.existing_space(&name)?.is_empty()?
+        {
+            missing.push(name);
+        }
+    }
+    if !missing.is_empty() {
+        say!(
+            "{} lacks these spaces: {}",
+            path.display(),
+            list_spaces(&missing)
+        );
+    }
+    Ok(missing)
 }
 
 /// Pairs each space of a dump with the space of that name in `other`. A dump of one space may have
 /// been loaded under another name, so it falls back to the default space of `other`.
-fn pair_spaces(dump: &Store, other: &Store, cli: &Cli) -> Result<Vec<(Space, Option<Space>)>> {
+fn pair_spaces(dump: &Store, other: &Store, cli: &Cli) -> Result<Vec<Pair>> {
     let replicated = shared_spaces(dump)?;
     let existing = other.spaces()?;
     let mut pairs = Vec::new();
@@ -130,6 +200,7 @@ fn pattern_rows(
 ) -> Vec<Value> {
     let mut rows = Vec::new();
     for pattern in a.keys().chain(b.keys()).collect::<BTreeSet<_>>() {
+        let mut values = None;
         let difference = match (a.get(pattern), b.get(pattern)) {
             (Some(a), Some(b)) if a == b => continue,
             (Some(a), Some(b)) => {
@@ -143,6 +214,12 @@ fn pattern_rows(
                     }
                     "who wrote it".into()
                 } else {
+                    values = Some([(a, b), (b, a)].map(|(own, other)| {
+                        let shown = differing
+                            .iter()
+                            .map(|field| differing_value(field, own, other));
+                        shown.format("; ").to_string()
+                    }));
                     differing.join(", ")
                 }
             }
@@ -150,9 +227,47 @@ fn pattern_rows(
             _ if is_losses_only => continue,
             _ => "only in the second".into(),
         };
-        rows.push(row(Some(name), Some(pattern), &difference));
+        let mut row = row(Some(name), Some(pattern), &difference);
+        if let Some([first, second]) = values {
+            row["first"] = first.into();
+            row["second"] = second.into();
+        }
+        rows.push(row);
     }
     rows
+}
+
+/// Shortens a field of the dump line `own` to what distinguishes it from `other`.
+fn differing_value(field: &str, own: &Value, other: &Value) -> String {
+    let [own, other] = [own, other].map(|line| items(field, &line[field]));
+    let [own, other] = [&own - &other, &other - &own].map(|items| items.iter().join(", "));
+    if own.is_empty() {
+        return "-".into();
+    }
+
+    let equal = own.chars().zip(other.chars()).take_while(|(a, b)| a == b);
+    match equal.count().saturating_sub(CONTEXT_CHARS) {
+        0 => shorten(&own, VALUE_CHARS),
+        skipped => format!(
+            "…{}",
+            shorten(&own.chars().skip(skipped).collect::<String>(), VALUE_CHARS)
+        ),
+    }
+}
+
+/// Splits a field of a dump line into its values. Contents are keyed by their digests.
+fn items(field: &str, value: &Value) -> BTreeSet<String> {
+    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), Into::into);
+    match value {
+        Value::Null => BTreeSet::new(),
+        Value::Array(values) => values.iter().map(text).collect(),
+        Value::Object(summary) if matches!(field, "confidence" | "strength") => summary
+            .iter()
+            .map(|(name, value)| format!("{name} {value}"))
+            .collect(),
+        Value::Object(contents) => contents.values().map(text).collect(),
+        value => [text(value)].into(),
+    }
 }
 
 /// Compares the belief thresholds, if the dump has the tombstones that hold this setting.

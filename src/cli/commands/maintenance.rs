@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use crate::failure::{Code, Context, Failure, Result, ensure};
 use crate::options::Cli;
 use crate::stores::selected::{self, command};
-use crate::stores::source::{Source, open, open_or_create, space};
+use crate::stores::source::{Source, open, open_or_create, report_other_spaces, space};
 use crate::stores::upload;
 use crate::ui::input;
 use crate::ui::output::{Stdout, progress};
@@ -28,8 +28,19 @@ use crate::ui::terminal::{Streams, confirm, confirm_if_interactive, say};
 
 pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Result<()> {
     let store = source.open(cli)?;
-    let space = if all { None } else { Some(space(cli, &store)?) };
-    if all {
+    let space = if all {
+        None
+    } else {
+        let space = space(cli, &store).map_err(|mut failure| {
+            if failure.code == Code::Usage {
+                failure.message.push_str(" or --all");
+            }
+            failure
+        })?;
+        report_other_spaces(&space, "To include them, add --all", cli)?;
+        Some(space)
+    };
+    if all || cli.space.is_none() {
         name_shared_memories(&store, "dump", "dump --all", cli);
     }
     let dump = |output: &mut dyn Write| -> Result<()> {
@@ -264,6 +275,7 @@ fn review_upload(
 
 pub fn root(source: &Source, cli: &Cli) -> Result<()> {
     let space = space(cli, &source.open(cli)?)?;
+    report_other_spaces(&space, "Use --space, or `status` for all roots", cli)?;
     let root = space.replication().root()?.to_string();
     cli.line(&json!({ "space": space.name(), "root": root }), &root)
 }

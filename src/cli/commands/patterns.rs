@@ -5,8 +5,10 @@
 //! shared memories that match too.
 
 pub mod changes;
+pub mod conflicts;
 pub mod erase;
 pub mod filters;
+pub mod history;
 pub mod ids;
 pub mod projects;
 pub mod queries;

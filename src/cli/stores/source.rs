@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use consilience::{Error, ErrorKind, ErrorReason, Space, SpaceStatus, Store, Versions};
+use consilience::{Error, ErrorKind, ErrorReason, Space, SpaceName, SpaceStatus, Store, Versions};
 use consilience_memory::Kind;
 use consilience_memory::support::files::{create_files_for, display_name};
 use consilience_memory::support::store::{DEFAULT_SPACE, NODE_KEY_FILE, shared_spaces};
@@ -20,6 +20,8 @@ use crate::ui::terminal::say;
 
 /// How long to wait for another process that is opening or closing the store.
 pub const OTHER_PROCESS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The most spaces that a message names.
+const NAMES_MAX: usize = 5;
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The argument of commands that read one store or dump.
@@ -31,9 +33,22 @@ pub struct Source {
 
 impl Source {
     pub fn open(&self, cli: &Cli) -> Result<Store> {
-        self.source
-            .as_deref()
-            .map_or_else(|| read(cli.store()?), read)
+        read(self.select(cli).store()?)
+    }
+
+    /// Returns the options with this argument, if it was given, in place of `--store`.
+    pub fn select(&self, cli: &Cli) -> Cli {
+        let Some(path) = &self.source else {
+            return cli.clone();
+        };
+        create_files_for(path);
+        Cli {
+            store: Some(path.clone()),
+            memory: None,
+            is_default_store: false,
+            personal_store: None,
+            ..cli.clone()
+        }
     }
 }
 
@@ -89,7 +104,49 @@ pub fn read(path: &Path) -> Result<Store> {
 
 /// Returns the selected space, which must exist.
 pub fn space(cli: &Cli, store: &Store) -> Result<Space> {
-    Ok(store.existing_space(default_space(cli, store)?)?)
+    match store.existing_space(default_space(cli, store)?) {
+        Err(error)
+            if error.kind() == ErrorKind::NotFound
+                && !is_dropped(store, DEFAULT_SPACE)
+                && named_space(cli).is_none()
+                && store.spaces()?.is_empty() =>
+        {
+            Err(Failure::new(
+                Failure::from(error).code,
+                "there are no facts or patterns of your own yet",
+            ))
+        }
+        space => Ok(space?),
+    }
+}
+
+/// Names the replicated spaces that a command has left out by choosing `selected` itself.
+pub fn report_other_spaces(selected: &Space, advice: &str, cli: &Cli) -> Result<()> {
+    if named_space(cli).is_some() {
+        return Ok(());
+    }
+    let store = selected.store();
+    let mut others = shared_spaces(store)?;
+    others.retain(|name| {
+        *name != selected.name()
+            && !store
+                .existing_space(name)
+                .is_ok_and(|space| is_unused(&space))
+    });
+    if !others.is_empty() {
+        let (name, others) = (selected.name(), list_spaces(&others));
+        say!("this covers only the space \"{name}\", and leaves out {others}. {advice}");
+    }
+    Ok(())
+}
+
+/// Lists the first few names, and counts the rest.
+pub fn list_spaces(names: &[SpaceName]) -> String {
+    let first = names.iter().take(NAMES_MAX).join(", ");
+    match names.len().saturating_sub(NAMES_MAX) {
+        0 => first,
+        more => format!("{first} and {more} more"),
+    }
 }
 
 /// Opens a store or dump and returns the selected space, for read-only commands.
@@ -189,7 +246,7 @@ fn default_space(cli: &Cli, store: &Store) -> Result<String> {
         [] => Ok(DEFAULT_SPACE.into()),
         [only] => Ok(only.to_string()),
         several => {
-            let names = several.iter().join(", ");
+            let names = list_spaces(several);
             let why = format!("the store has several spaces ({names}): use --space");
             Err(Failure::new(Code::Usage, why))
         }

@@ -7,4 +7,5 @@ mod fields;
 mod filters;
 mod ids;
 mod indexing;
+mod inspection;
 mod texts;

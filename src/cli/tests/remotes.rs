@@ -10,6 +10,7 @@ mod key_histories;
 mod keys;
 mod repository;
 mod saved_spaces;
+mod selection;
 mod status;
 mod tickets;
 

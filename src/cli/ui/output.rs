@@ -28,6 +28,8 @@ use crate::options::Cli;
 /// When stdout is not a terminal, cells after the first column are truncated to this many
 /// characters.
 const CELL_MAX: usize = 60;
+/// The fields that their commands have already shortened.
+const UNCUT_FIELDS: [&str; 4] = ["passage", "problem", "first", "second"];
 
 /// The shortest run of hexadecimal digits that counts as a hash. Dates such as 20241220 are
 /// shorter.
@@ -212,7 +214,7 @@ fn table(fields: &str, rows: impl IntoIterator<Item = Value>) -> Table {
         longest_id = longest_id.max(text(&row[columns[0].1]).chars().count());
         let cells = columns.iter().enumerate().map(|(column, (_, field))| {
             let text = text(&row[*field]);
-            if column == 0 || *field == "passage" || width.is_some() {
+            if column == 0 || UNCUT_FIELDS.contains(field) || width.is_some() {
                 text
             } else {
                 shorten(&text, CELL_MAX)

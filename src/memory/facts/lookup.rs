@@ -6,8 +6,8 @@ use consilience::{Pattern, PatternId};
 
 use super::memory::Memory;
 use crate::error::Result;
-use crate::graph::matcher::{Phrase, Query};
-use crate::graph::pattern::{Kind, Relation, entity_name, relation, searchable_text, text};
+use crate::graph::matcher::Phrase;
+use crate::graph::pattern::{Kind, Relation, entity_name, relation, text};
 use crate::graph::view::{EntityView, GraphView};
 
 impl Memory {
@@ -30,17 +30,6 @@ impl Memory {
     /// Returns each fact and relation once.
     pub fn statements(&self) -> Result<Vec<Arc<Pattern>>> {
         Ok(self.view()?.statements().cloned().collect())
-    }
-
-    /// Returns whether `words` match at least one fact by the rules of [`Memory::find_fact`].
-    pub fn has_fact(&self, words: &str) -> Result<bool> {
-        if self.find_fact(words).is_ok() {
-            return Ok(true);
-        }
-        let view = self.view()?;
-        let query = Query::new(words, &view.entity_names());
-        let mut facts = view.observations();
-        Ok(!words.trim().is_empty() && facts.any(|fact| query.matches(&searchable_text(fact))))
     }
 }
 

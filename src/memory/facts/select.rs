@@ -12,7 +12,7 @@ use crate::facts::{Memory, belongs_to, entity_pattern_ids, mentions};
 use crate::graph::matcher::{
     MAX_SUGGESTIONS, Phrase, Query, Unresolved, resolve, resolve_leniently, suggestions,
 };
-use crate::graph::pattern::{entity_name, is_memory, searchable_text, text};
+use crate::graph::pattern::{Kind, entity_name, is_memory, searchable_text, text};
 use crate::graph::view::GraphView;
 use crate::support::store::default_if_too_old;
 use crate::support::text::preview;
@@ -29,6 +29,8 @@ pub struct FoundFact {
     pub pattern: Pattern,
     /// Whether the words are the whole text of the fact, so that there is nothing to confirm.
     pub is_exact: bool,
+    /// Whether the words match a conflicting version of the text, and not the one that is shown.
+    pub is_other_version: bool,
 }
 
 /// Options for [`Memory::select_about`], which state how the selection will be used.
@@ -67,18 +69,69 @@ enum Subject {
 }
 
 impl Memory {
-    /// Returns the only fact whose text is `words`, or else the only one that contains all of them.
+    /// Returns the only fact whose id or text is `words`, or else the only one that contains all of
+    /// them. Each version of a fact with a conflict counts.
     ///
     /// Fails if there is no such fact, or more than one.
     pub fn find_fact(&self, words: &str) -> Result<FoundFact> {
         let view = self.view()?;
-        // The process that has the store open may run an older version without trash support.
-        let deleted = default_if_too_old(self.space().trash().list())?;
-        let fact = find_fact(words, &view, &deleted)?;
+        let fact = only_fact(words, &select(words, &view, &self.deleted()?)?)?;
+        let phrase = Phrase::new(words);
+        let is_exact = phrase.equals(text(fact));
+        let is_shown = Kind::of_id(words).is_some()
+            || Query::new(words, &view.entity_names()).matches(&searchable_text(fact))
+                && !fact
+                    .other_texts
+                    .iter()
+                    .any(|other| phrase.equals(other.as_str()));
         Ok(FoundFact {
             pattern: fact.clone(),
-            is_exact: Phrase::new(words).equals(text(fact)),
+            is_exact,
+            is_other_version: !(fact.other_texts.is_empty() || is_exact || is_shown),
         })
+    }
+
+    /// Returns whether `words` match at least one fact by the rules of [`Memory::find_fact`].
+    pub fn has_fact(&self, words: &str) -> Result<bool> {
+        let view = self.view()?;
+        let facts = select(words, &view, &self.deleted()?);
+        Ok(facts.is_ok_and(|facts| !facts.is_empty()))
+    }
+
+    /// Returns all live and deleted facts that contain `words` by the rules of
+    /// [`Memory::find_fact`], or in another field that an erasure deletes.
+    pub fn facts_containing(&self, words: &str) -> Result<Vec<Pattern>> {
+        let (view, deleted) = (self.view()?, self.deleted()?);
+        let Ok(query) = query(words, &view, &deleted) else {
+            return Ok(Vec::new());
+        };
+        let phrase = Phrase::new(words);
+        let live = view.statements().map(|fact| &**fact);
+        let facts = live.chain(deleted.iter().map(|deletion| &deletion.pattern));
+        Ok(facts
+            .filter(|fact| contains(fact, &query) || holds(fact, &phrase))
+            .cloned()
+            .collect())
+    }
+
+    /// Returns the texts in this node's history that contain `words` as a phrase. Scans the log.
+    pub fn logged_texts_containing(&self, words: &str) -> Result<BTreeSet<String>> {
+        self.logged_texts(&Phrase::new(words))
+    }
+
+    fn logged_texts(&self, phrase: &Phrase) -> Result<BTreeSet<String>> {
+        let mut texts = BTreeSet::new();
+        default_if_too_old(self.space().inspect().for_each_logged_text(|text| {
+            if occurs_in_value(phrase, text) {
+                texts.insert(text.to_owned());
+            }
+        }))?;
+        Ok(texts)
+    }
+
+    /// The process that has the store open may run an older version without a trash.
+    fn deleted(&self) -> Result<Vec<Forgotten>> {
+        Ok(default_if_too_old(self.space().trash().list())?)
     }
 
     /// Selects every fact that is about `name` or mentions it as whole words.
@@ -105,7 +158,10 @@ impl Memory {
         if options.is_erasure {
             let own: BTreeSet<&PatternId> = own.iter().collect();
             let others = patterns.values().map(|pattern| &**pattern);
-            let others = others.filter(|other| is_memory(other) && !own.contains(&other.id));
+            // A rename that was concurrent with a deletion leaves a label without a text.
+            let others = others.filter(|other| {
+                (is_memory(other) || other.label.is_some()) && !own.contains(&other.id)
+            });
             for pattern in others.chain(deleted.iter().map(|memory| &memory.pattern)) {
                 if belongs_to(pattern, |owner| phrase.equals(owner)) || holds(pattern, &phrase) {
                     selected.push(pattern);
@@ -115,11 +171,7 @@ impl Memory {
             }
 
             if selected.is_empty() {
-                default_if_too_old(self.space().inspect().for_each_logged_text(|text| {
-                    if occurs_in_value(&phrase, text) {
-                        old_texts.insert(text.to_owned());
-                    }
-                }))?;
+                old_texts = self.logged_texts(&phrase)?;
             }
         } else {
             let others = view.observations().filter(|fact| entity_name(fact) != name);
@@ -196,25 +248,54 @@ fn occurs_in_value(name: &Phrase, field: &str) -> bool {
     }
 }
 
-fn find_fact<'a>(words: &str, view: &'a GraphView, deleted: &[Forgotten]) -> Result<&'a Pattern> {
-    let facts = view.observations().map(|fact| (text(fact), fact));
-    let candidates = if let Ok(facts) = resolve(words, facts) {
-        facts
-    } else {
-        let is_specific = words
-            .split_whitespace()
-            .any(|word| !STOP_WORDS.contains(&word.to_lowercase().as_str()));
-        ensure(
-            is_specific,
-            format!("\"{words}\" does not identify a fact: add a word"),
-        )?;
-        let query = Query::new(words, &all_entity_names(view, deleted));
-        view.observations()
-            .filter(|fact| query.matches(&searchable_text(fact)))
-            .collect()
-    };
+/// Returns the facts that `words` stand for: see [`Memory::find_fact`].
+fn select<'a>(words: &str, view: &'a GraphView, deleted: &[Forgotten]) -> Result<Vec<&'a Pattern>> {
+    // The id of another program's pattern can be an ordinary word.
+    if Kind::of_id(words).is_some()
+        && let Some(named) = view.merged(words)
+    {
+        return Ok(view
+            .observations()
+            .filter(|fact| fact.id == named.id)
+            .collect());
+    }
 
-    match candidates[..] {
+    let texts = view.observations().map(|fact| (text(fact), fact));
+    let other_texts = view.observations().flat_map(|fact| {
+        fact.other_texts
+            .iter()
+            .map(move |text| (text.as_str(), fact))
+    });
+    if let Ok(facts) = resolve(words, texts).or_else(|_| resolve(words, other_texts)) {
+        return Ok(facts);
+    }
+    let query = query(words, view, deleted)?;
+    Ok(view
+        .observations()
+        .filter(|fact| contains(fact, &query))
+        .collect())
+}
+
+/// Fails if `words` say too little to identify a fact.
+fn query(words: &str, view: &GraphView, deleted: &[Forgotten]) -> Result<Query> {
+    let is_specific = words
+        .split_whitespace()
+        .any(|word| !STOP_WORDS.contains(&word.to_lowercase().as_str()));
+    ensure(
+        is_specific,
+        format!("\"{words}\" does not identify a fact: add a word"),
+    )?;
+    Ok(Query::new(words, &all_entity_names(view, deleted)))
+}
+
+/// Whether any version of a fact has all the words.
+fn contains(fact: &Pattern, words: &Query) -> bool {
+    let is_match = |text: &Text| words.matches(&format!("{} {text}", entity_name(fact)));
+    words.matches(&searchable_text(fact)) || fact.other_texts.iter().any(is_match)
+}
+
+fn only_fact<'a>(words: &str, candidates: &[&'a Pattern]) -> Result<&'a Pattern> {
+    match *candidates {
         [only] => Ok(only),
         [] => Err(format!("no fact contains all of these words: {words}").into()),
         _ => {

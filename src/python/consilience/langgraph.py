@@ -25,6 +25,9 @@ Apparent bugs in `InMemoryStore` that this store does not reproduce:
 - An update also replaces the vectors. `InMemoryStore` still finds the item by its earlier value.
 - With a query, each item appears on one page only. `InMemoryStore` repeats items without a vector.
 - One batch can contain the same text twice, and `put(..., index=["$"])` indexes the whole value.
+
+Deleted items stay in the log. To be able to erase a user's data from the disk, give each user a
+space, and call `Space.erase_all`.
 """
 
 import asyncio

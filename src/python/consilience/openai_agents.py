@@ -13,6 +13,9 @@ are patterns too.
 Item ids carry a hybrid logical clock, so an item sorts after every item that its machine had when
 it was added, even if the wall clocks disagree. If two machines continue a session concurrently, it
 has the items of both, and the items of one `add_items` call stay together.
+
+Deleted items stay in the log. To be able to erase a user's data from the disk, give each user a
+space, and call `Space.erase_all`.
 """
 
 import asyncio

@@ -57,6 +57,10 @@ pub fn copy(options: &CopyFact, cli: &Cli) -> Result<()> {
 
     source.memory.act_for_user(&store);
     let found = source.memory.find_fact(&options.words.join(" "))?;
+    ensure(
+        !found.is_other_version,
+        "these words are in a conflicting version of a fact: choose it with `correct` first",
+    )?;
     let copy = source.memory.prepare_copy(&found.pattern)?;
     copy.check_for(&target.memory)?;
     let mode = if options.is_move {

@@ -1,5 +1,7 @@
 //! `consilience erase`, and the steps that `remove --about --erase` shares with it.
 
+mod by_words;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -29,7 +31,8 @@ const PREVIEW_PATTERNS: usize = 10;
 
 #[derive(clap::Args)]
 pub struct Erase {
-    /// The ids of the patterns, which may already have been removed
+    /// The ids of the patterns, which may already have been removed. In a terminal, the words of a
+    /// fact also work
     #[arg(required_unless_present = "all", value_name = "PATTERN")]
     patterns: Vec<String>,
     /// Erase everything that the space given by --space has held, for example to delete a user.
@@ -107,7 +110,12 @@ fn erase_all(options: &Erase, cli: &Cli) -> Result<()> {
 }
 
 fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
-    let space = space(cli, store)?;
+    // A user who has only joined a shared memory has no space.
+    let space = space(cli, store).inspect_err(|_| {
+        for words in &options.patterns {
+            by_words::report_elsewhere(store, words, cli);
+        }
+    })?;
 
     let mut named = Vec::new();
     let mut unknown = Vec::new();
@@ -123,6 +131,10 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
                 // A damaged pattern has the same exit code as an unknown one.
                 space.get(id)?;
                 refuse_entity_name(&space, id, cli)?;
+                if let Some(confirmed) = by_words::select(&space, id, cli)? {
+                    named.extend(confirmed);
+                    continue;
+                }
                 if !ids::may_have_copies(&space) {
                     return Err(failure);
                 }
@@ -159,8 +171,8 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
     }
     for id in unknown.iter().filter(|_| !options.force) {
         say!(
-            "warning: this node has no trace of \"{id}\" in space \"{}\", so check the spelling. \
-             Forwarding the request to the other nodes",
+            "warning: this node has no trace of the id \"{id}\" in space \"{}\", so check the \
+             spelling. Forwarding the request to the other nodes",
             space.name()
         );
     }

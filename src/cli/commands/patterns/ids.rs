@@ -104,7 +104,7 @@ pub fn find_to_erase(space: &Space, id: &str) -> Result<String> {
                 return Ok(id);
             }
         }
-        let hint = ", and no trace of it on disk. If other nodes may have it, add --force";
+        let hint = ", and no trace of this id on disk. If other nodes may have it, add --force";
         Err((not_found_message(space, id, ids) + hint).into())
     })
 }

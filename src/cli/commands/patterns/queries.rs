@@ -1,30 +1,24 @@
-//! Read-only commands: `get`, `ls`, `similar`, `search`, `citing`, `beliefs`, `conflicts`,
-//! `history` and `watch`.
+//! Read-only commands: `get`, `ls`, `similar`, `search`, `citing`, `beliefs` and `watch`.
 
 use std::cmp::{Ordering, Reverse};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::IsTerminal;
-use std::io::Write;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use consilience::{
-    Change, Conflict, Cursor, EpisodeId, Filter, Hit, PastChange, Pattern, PatternId, Space, Store,
-};
+use consilience::{Change, Cursor, Filter, Hit, Pattern, PatternId, Space, Store};
+use consilience_memory::semantic::ModelDirectory;
 use consilience_memory::sharing::SupervisorOptions;
 use consilience_memory::support::files::display_name;
-use consilience_memory::support::store::{
-    all_changes, default_if_offline, default_if_too_old, shared_spaces,
-};
-use consilience_memory::support::text::preview;
+use consilience_memory::support::store::{default_if_too_old, shared_spaces};
 use consilience_memory::support::time;
 use consilience_memory::{Kind, Memory, Reader, SearchResult, Searcher, Source, date, entity_name};
 use itertools::Itertools;
 use serde_json::{Value, json};
 
 use super::filters::Filters;
-use super::ids::{Exact, WholeBelief};
+use super::ids::Exact;
 use crate::failure::{Code, Failure, Result, ensure};
 use crate::node::home;
 use crate::options::{Cli, Since};
@@ -32,7 +26,7 @@ use crate::stores::source::{named_space, open_to_watch, space, space_to_read};
 use crate::stores::{selected, source};
 use crate::ui::indexing::with_progress;
 use crate::ui::input;
-use crate::ui::output::{Stdout, count_progress, printable, rounded, row};
+use crate::ui::output::{count_progress, printable, rounded, row};
 use crate::ui::terminal::say;
 
 /// The most characters of a fact that `search` shows in a terminal.
@@ -56,7 +50,7 @@ pub fn get(patterns: &[String], exact: Exact, cli: &Cli) -> Result<()> {
                 .map(|vector| vector.into_iter().map(shortest_decimal).collect());
             row["embedding"] = numbers.unwrap_or(Value::Null);
         }
-        let fields = "pattern label confidence highest_confidence strength dimensions conflict episodes text other_texts metadata";
+        let fields = "pattern label confidence highest_confidence=highest_of_any_node strength dimensions conflict episodes text other_texts metadata";
         cli.block(fields, &row)?;
     }
     Ok(())
@@ -337,7 +331,11 @@ pub fn search(words: &[String], count: u32, filters: &Filters, cli: &Cli) -> Res
     }
     cli.rows(&fields, rows)?;
 
-    let suffix = filters.empty_result_suffix();
+    let mut suffix = filters.empty_result_suffix().to_owned();
+    let lacks_model = |models: ModelDirectory| matches!(models.installed(), Ok(None));
+    if results.is_empty() && ModelDirectory::for_user().is_some_and(lacks_model) {
+        suffix.push_str(". To search by meaning, run `consilience model install`");
+    }
     ensure(
         !results.is_empty(),
         format!("no id, label or text contains a keyword of this query: {words}{suffix}"),
@@ -492,195 +490,6 @@ fn by_evidence(a: &Pattern, b: &Pattern) -> Ordering {
         .len()
         .cmp(&a.episodes.len())
         .then_with(|| a.id.cmp(&b.id))
-}
-
-pub fn conflicts(cli: &Cli) -> Result<()> {
-    let space = space_to_read(cli)?;
-    let mut rows = Vec::new();
-    for conflict in space.inspect().conflicts()? {
-        let Conflict::Descriptions(id) = conflict else {
-            continue;
-        };
-        let pattern = space
-            .get(&id)?
-            .filter(|pattern| !pattern.other_texts.is_empty());
-        let texts = pattern
-            .iter()
-            .flat_map(|pattern| pattern.text.iter().chain(&pattern.other_texts));
-        let texts: Vec<&str> = texts.map(AsRef::as_ref).collect();
-        let problem = if texts.is_empty() {
-            "nodes set different embeddings or metadata; resolve with `observe`".into()
-        } else {
-            let command = match Kind::of_id(id.as_str()) {
-                Some(Kind::Observation) => "correct",
-                _ => "observe --text",
-            };
-            format!("nodes set different texts; choose one with `{command}`")
-        };
-        rows.push(json!({
-            "conflict": "descriptions",
-            "patterns": [id],
-            "label": pattern.as_ref().map(|pattern| &pattern.label),
-            "problem": problem,
-            "texts": texts,
-        }));
-    }
-    if rows.is_empty() {
-        say!("no conflicts");
-    }
-    cli.rows("patterns problem", rows.clone())?;
-
-    // A table would cut off the texts, which can differ only at their ends.
-    for mut row in rows.into_iter().filter(|_| !cli.json) {
-        let texts = row["texts"].as_array().into_iter().flatten().join("\n");
-        if !texts.is_empty() {
-            row["texts"] = texts.into();
-            writeln!(Stdout)?;
-            cli.block("patterns=pattern label texts", &row)?;
-        }
-    }
-    Ok(())
-}
-
-#[derive(clap::Args)]
-pub struct History {
-    /// The pattern id or an id prefix
-    pattern: String,
-    /// Also show partial changes: those that are no longer in the log, or that arrived as part of a
-    /// whole pattern
-    #[arg(long)]
-    all: bool,
-    #[command(flatten)]
-    since: Since,
-    #[command(flatten)]
-    exact: Exact,
-    #[command(flatten)]
-    belief: WholeBelief,
-}
-
-pub fn history(options: &History, cli: &Cli) -> Result<()> {
-    let store = source::read(cli.store()?)?;
-    let space = space(cli, &store)?;
-    let ids = options.belief.all(&space, vec![options.pattern.clone()])?;
-    for (number, pattern) in ids.iter().enumerate() {
-        if !cli.json && ids.len() > 1 {
-            let line = if number > 0 { "\n" } else { "" };
-            writeln!(Stdout, "{line}{}:", printable(pattern))?;
-        }
-        history_of(pattern, options, &store, &space, cli)?;
-    }
-    Ok(())
-}
-
-fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &Cli) -> Result<()> {
-    let mut changes = all_changes(space, id)?;
-    if changes.is_empty() {
-        // Removed patterns also have a history, so resolve the id only if the literal one has none.
-        changes = all_changes(space, &options.exact.find(space, id)?)?;
-    }
-
-    let own_replica = store.status()?.replica;
-    let names = default_if_offline(store.cluster().replicas())?;
-
-    let partial = changes.iter().filter(|change| change.is_partial).count();
-    let is_all = options.all || partial == changes.len();
-    let left_out = if is_all { 0 } else { partial };
-    let rows = changes.iter().enumerate().skip(left_out);
-    let rows = rows.filter(|(_, change)| options.since.includes(change.at));
-    let rows = rows.map(|(index, change)| {
-        let concurrent = change.concurrent.iter().map(|index| index + 1 - left_out);
-        let mut row = json!({
-            "pattern": id,
-            "number": index + 1 - left_out,
-            "time": change.at.and_then(time::timestamp),
-            "replica": change.replica,
-            "node": change.replica.as_ref().and_then(|replica| names.get(replica)),
-            "episodes": change.episodes,
-            "removed": change.removed,
-            "confidence": change.confidence.map(rounded),
-            "label": change.label,
-            "concurrent_with": concurrent.collect::<Vec<_>>(),
-            "partial": change.is_partial,
-            "complete": partial == 0,
-            "text": change.text,
-        });
-        if !cli.json {
-            row["change"] = json!(describe(change));
-            if change.replica.as_ref() == Some(&own_replica) {
-                row["replica"] = json!("this node");
-            } else if !row["node"].is_null() {
-                row["replica"] = row["node"].clone();
-            }
-        }
-        row
-    });
-
-    cli.rows("number=# time replica=node change concurrent_with", rows)?;
-    if !cli.json {
-        print_earlier_texts(&changes, options, cli)?;
-    }
-    if partial > 0 {
-        let why = "the history is incomplete: some changes are no longer in the log, or arrived as part of a whole pattern";
-        let hint = if is_all {
-            ""
-        } else {
-            ". `history --all` shows what remains of them"
-        };
-        say!("{why}{hint}");
-    }
-    Ok(())
-}
-
-/// Prints the texts that later changes replaced, in full. The table shows only a preview.
-fn print_earlier_texts(changes: &[PastChange], options: &History, cli: &Cli) -> Result<()> {
-    let latest = changes.iter().rev().find_map(|change| change.text.as_ref());
-    let mut seen: BTreeSet<&str> = latest.iter().map(|text| text.as_str()).collect();
-    for change in changes
-        .iter()
-        .filter(|change| options.since.includes(change.at))
-    {
-        if let Some(text) = change
-            .text
-            .as_ref()
-            .filter(|text| seen.insert(text.as_str()))
-        {
-            writeln!(Stdout)?;
-            cli.block("earlier_text", &json!({ "earlier_text": text }))?;
-        }
-    }
-    Ok(())
-}
-
-/// Summarizes a change in one line.
-fn describe(change: &PastChange) -> String {
-    let list = |what: &str, episodes: &BTreeSet<EpisodeId>| match episodes.len() {
-        0 => None,
-        1..=3 => Some(format!("{what} {}", episodes.iter().join(", "))),
-        count => Some(format!("{what} {count} episodes")),
-    };
-    let parts = [
-        list("cites", &change.episodes),
-        list("removes", &change.removed),
-        change
-            .confidence
-            .map(|confidence| format!("confidence {confidence:.3}")),
-        change
-            .label
-            .as_ref()
-            .map(|label| format!("label \"{label}\"")),
-        change.has_embedding.then(|| "embedding".into()),
-        change
-            .text
-            .as_ref()
-            .map(|text| format!("text \"{}\"", preview(text.as_ref()))),
-    ];
-    let parts = parts.into_iter().flatten().join("; ");
-    match (change.is_partial, parts.is_empty()) {
-        (true, true) => "partial: no details remain".into(),
-        (true, false) => format!("partial: {parts}"),
-        (false, true) => "removes older changes".into(),
-        (false, false) => parts,
-    }
 }
 
 pub fn watch(after: Option<Cursor>, since: Since, cli: &Cli) -> Result<()> {

@@ -19,15 +19,15 @@ use crate::ui::terminal::say;
 type Found = consilience_memory::Result<Option<String>>;
 
 /// Calls `find` for each shared memory of `store` unless `--memory` is given, and for each other
-/// personal space with facts unless `--space` is given.
-pub fn report(store: &Store, cli: &Cli, find: impl Fn(&Memory) -> Found) {
+/// personal space with facts unless `--space` is given. Returns whether any has matches.
+pub fn report(store: &Store, cli: &Cli, find: impl Fn(&Memory) -> Found) -> bool {
     report_sources(store, cli, |source| {
         // `find` can load a whole space, which for an engine's patterns takes gigabytes.
         if source.is_shared() || has_facts(source.memory.space())? {
             return find(&source.memory);
         }
         Ok(None)
-    });
+    })
 }
 
 /// Like [`report`], for a command that takes ids, which `find` resolves. Another personal space is
@@ -54,7 +54,7 @@ pub fn report_ids(
     });
 }
 
-fn report_sources(store: &Store, cli: &Cli, find: impl Fn(&Source) -> Found) {
+fn report_sources(store: &Store, cli: &Cli, find: impl Fn(&Source) -> Found) -> bool {
     let mut reader = open_to_read(store, cli).unwrap_or_default();
     if cli.space.is_none() && matches!(as_shared(store, cli), Ok(None)) {
         let selected = space(cli, store).ok();
@@ -69,6 +69,7 @@ fn report_sources(store: &Store, cli: &Cli, find: impl Fn(&Source) -> Found) {
     for problem in reader.problems() {
         say!("warning: {problem}");
     }
+    let mut has_matches = false;
     for source in reader.sources() {
         let (what, option, name) = if source.is_shared() {
             ("shared memory", "--memory", source.name.as_str())
@@ -78,6 +79,7 @@ fn report_sources(store: &Store, cli: &Cli, find: impl Fn(&Source) -> Found) {
         match find(source) {
             Ok(None) => {}
             Ok(Some(arguments)) => {
+                has_matches = true;
                 // A pin is the user's own, wherever its fact is.
                 let is_for_all = source.is_shared() && !arguments.starts_with("pin ");
                 let reach = if is_for_all { " for all members" } else { "" };
@@ -90,10 +92,11 @@ fn report_sources(store: &Store, cli: &Cli, find: impl Fn(&Source) -> Found) {
             Err(error) => say!("warning: cannot search the {what} \"{name}\": {error}"),
         }
     }
+    has_matches
 }
 
 /// Returns whether a space has live or deleted facts, and not only the patterns of other programs.
-fn has_facts(space: &Space) -> consilience_memory::Result<bool> {
+pub fn has_facts(space: &Space) -> consilience_memory::Result<bool> {
     let is_fact = |id: &PatternId| Kind::of_id(id.as_str()).is_some();
     if space.inspect().ids()?.iter().any(is_fact) {
         return Ok(true);

@@ -52,6 +52,9 @@ fn correct_in(store: &Store, old: &str, new: &str, yes: bool, cli: &Cli) -> Resu
         entity_name(fact),
         text(fact)
     );
+    for other in &fact.other_texts {
+        say!("this also replaces the conflicting text \"{other}\"");
+    }
     if !found.is_exact {
         let is_confirmed =
             yes || confirm_if_interactive("Replace this whole text?", Streams::Stdin)?;

@@ -17,6 +17,7 @@ use consilience_memory::support::text::bytes;
 use serde_json::{Value, json};
 
 use super::remote::{link_row, print_links};
+use crate::commands::patterns::conflicts;
 use crate::commands::team;
 use crate::failure::Result;
 use crate::node::remotes;
@@ -120,6 +121,10 @@ pub fn status(source: &Source, cli: &Cli) -> Result<()> {
         say!("this node has been revoked, so its peers refuse it: {hint}");
     }
     team::status::print(&shared, cli)?;
+    if !shared.is_empty() {
+        // The table already shows a memory that cannot be read.
+        let _ = conflicts::report_shared(&store, &source.select(cli));
+    }
 
     if !links.is_empty() {
         writeln!(Stdout)?;

@@ -169,9 +169,10 @@ fn beliefs_conflicts_and_history_explain_patterns() {
     let changes = [
         "cites ep-1; confidence 0.500",
         "cites ep-2, ep-3",
+        "partial: cites ep-5",
         "removes ep-1",
     ];
-    assert_eq!(history.lines().count(), 4, "{history}");
+    assert_eq!(history.lines().count(), 5, "{history}");
     assert!(
         history
             .lines()

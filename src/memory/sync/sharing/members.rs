@@ -153,7 +153,7 @@ impl Membership {
     }
 
     /// Returns the name of the owner of each replica, by replica id.
-    pub(super) fn owners(&self) -> &BTreeMap<String, String> {
+    pub fn owners(&self) -> &BTreeMap<String, String> {
         &self.owners
     }
 
@@ -179,6 +179,8 @@ impl Membership {
         let written = written.map(SystemTime::from);
 
         let mut observers = pattern.observers().collect_vec();
+        let dissenters = pattern.authors_of_other_texts().collect_vec();
+        observers.retain(|(replica, _)| !dissenters.contains(replica));
         observers.sort_by_key(|(_, time)| *time);
         let latest = observers.last().map(|(_, time)| *time);
         // Those who wrote before the last correction are not the authors of this text.

@@ -1,0 +1,91 @@
+//! `consilience conflicts`: the patterns that nodes have described differently.
+
+use std::io::Write;
+
+use consilience::{Conflict, Store};
+use consilience_memory::Kind;
+use consilience_memory::support::store::shared_spaces;
+use itertools::Itertools;
+use serde_json::json;
+
+use crate::failure::Result;
+use crate::options::Cli;
+use crate::stores::selected::open_to_read;
+use crate::stores::source::{named_space, read, report_other_spaces, space};
+use crate::ui::output::Stdout;
+use crate::ui::terminal::say;
+
+pub fn conflicts(cli: &Cli) -> Result<()> {
+    let store = read(cli.store()?)?;
+    let may_have_others = named_space(cli).is_none() && report_shared(&store, cli)?;
+    if may_have_others && shared_spaces(&store)?.is_empty() {
+        return Ok(());
+    }
+    let space = space(cli, &store)?;
+    report_other_spaces(&space, "Use --space", cli)?;
+
+    let mut rows = Vec::new();
+    for conflict in space.inspect().conflicts()? {
+        let Conflict::Descriptions(id) = conflict else {
+            continue;
+        };
+        let pattern = space
+            .get(&id)?
+            .filter(|pattern| !pattern.other_texts.is_empty());
+        let texts = pattern
+            .iter()
+            .flat_map(|pattern| pattern.text.iter().chain(&pattern.other_texts));
+        let texts: Vec<&str> = texts.map(AsRef::as_ref).collect();
+        let problem = if texts.is_empty() {
+            "nodes set different embeddings or metadata; resolve with `observe`".into()
+        } else {
+            let command = match Kind::of_id(id.as_str()) {
+                Some(Kind::Observation) => "correct",
+                _ => "observe --text",
+            };
+            format!("nodes set different texts; choose one with `{command}`")
+        };
+        rows.push(json!({
+            "conflict": "descriptions",
+            "patterns": [id],
+            "label": pattern.as_ref().map(|pattern| &pattern.label),
+            "problem": problem,
+            "texts": texts,
+        }));
+    }
+    if rows.is_empty() && may_have_others {
+        say!("the personal memory has no conflict");
+    } else if rows.is_empty() {
+        say!("no conflicts");
+    }
+    cli.rows("patterns problem", rows.clone())?;
+
+    // A table would cut off the texts, which can differ only at their ends.
+    for mut row in rows.into_iter().filter(|_| !cli.json) {
+        let texts = row["texts"].as_array().into_iter().flatten().join("\n");
+        if !texts.is_empty() {
+            row["texts"] = texts.into();
+            writeln!(Stdout)?;
+            cli.block("patterns=pattern label texts", &row)?;
+        }
+    }
+    Ok(())
+}
+
+/// Names the attached memories that have conflicts. Returns whether any has, or cannot be read.
+pub fn report_shared(store: &Store, cli: &Cli) -> Result<bool> {
+    let reader = open_to_read(store, cli)?;
+    let mut counts = reader.read(|source| {
+        let mut patterns = source.memory.space().iter();
+        Ok(patterns.fold_ok(0, |count, pattern| count + usize::from(pattern.is_conflict))?)
+    })?;
+    counts.retain(|(_, count)| *count > 0);
+    for (source, count) in &counts {
+        let list = cli.hint_for_memory(&source.name, "conflicts");
+        say!(
+            "conflicts in the shared memory \"{}\": {count}. Run `{list}`",
+            source.name
+        );
+    }
+    Ok(!counts.is_empty() || !reader.problems().is_empty())
+}

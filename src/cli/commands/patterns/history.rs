@@ -1,0 +1,207 @@
+//! `consilience history`: which nodes changed a pattern, and how.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+
+use consilience::{EpisodeId, ErrorKind, PastChange, Pattern, Space, Store, Text};
+use consilience_memory::Kind;
+use consilience_memory::support::store::{all_changes, default_if, default_if_offline};
+use consilience_memory::support::text::preview;
+use consilience_memory::support::time;
+use itertools::Itertools;
+use serde_json::json;
+
+use super::ids::{Exact, WholeBelief};
+use crate::failure::Result;
+use crate::options::{Cli, Since};
+use crate::stores::selected::as_shared;
+use crate::stores::source::{Source, read, space};
+use crate::ui::output::{Stdout, printable, rounded};
+use crate::ui::terminal::say;
+
+#[derive(clap::Args)]
+pub struct History {
+    #[command(flatten)]
+    source: Source,
+    /// The pattern id or an id prefix
+    pattern: String,
+    /// Also show what remains of the changes from before the start of the log. With --json, also
+    /// show those that arrived as part of a whole pattern
+    #[arg(long)]
+    all: bool,
+    #[command(flatten)]
+    since: Since,
+    #[command(flatten)]
+    exact: Exact,
+    #[command(flatten)]
+    belief: WholeBelief,
+}
+
+pub fn history(options: &History, cli: &Cli) -> Result<()> {
+    let cli = &options.source.select(cli);
+    let store = read(cli.store()?)?;
+    let space = space(cli, &store)?;
+    let ids = options.belief.all(&space, vec![options.pattern.clone()])?;
+    for (number, pattern) in ids.iter().enumerate() {
+        if !cli.json && ids.len() > 1 {
+            let line = if number > 0 { "\n" } else { "" };
+            writeln!(Stdout, "{line}{}:", printable(pattern))?;
+        }
+        history_of(pattern, options, &store, &space, cli)?;
+    }
+    Ok(())
+}
+
+fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &Cli) -> Result<()> {
+    let mut changes = all_changes(space, id)?;
+    let mut resolved = id.to_owned();
+    if changes.is_empty() {
+        // Removed patterns also have a history, so resolve the id only if the literal one has none.
+        resolved = options.exact.find(space, id)?;
+        changes = all_changes(space, &resolved)?;
+    }
+
+    let own_replica = store.status()?.replica;
+    let mut names = default_if_offline(store.cluster().replicas())?;
+    if let Ok(Some(shared)) = as_shared(store, cli) {
+        for (replica, member) in shared.membership()?.owners() {
+            names
+                .entry(replica.clone())
+                .or_insert_with(|| member.clone());
+        }
+    }
+
+    let partial = changes.iter().filter(|change| change.is_partial).count();
+    let shown = select(&changes, options, cli);
+    let number = |index: &usize| Some(shown.binary_search(index).ok()? + 1);
+    let rows = shown.iter().map(|index| (index, &changes[*index]));
+    let rows = rows.filter(|(_, change)| options.since.includes(change.at));
+    let rows = rows.map(|(index, change)| {
+        let concurrent = change.concurrent.iter().filter_map(number);
+        let mut row = json!({
+            "pattern": id,
+            "number": number(index),
+            "time": change.at.and_then(time::timestamp),
+            "replica": change.replica,
+            "node": change.replica.as_ref().and_then(|replica| names.get(replica)),
+            "episodes": change.episodes,
+            "removed": change.removed,
+            "confidence": change.confidence.map(rounded),
+            "label": change.label,
+            "concurrent_with": concurrent.collect::<Vec<_>>(),
+            "partial": change.is_partial,
+            "complete": partial == 0,
+            "text": change.text,
+        });
+        if !cli.json {
+            row["change"] = json!(describe(change, Kind::of_id(&resolved).is_some()));
+            if change.replica.as_ref() == Some(&own_replica) {
+                row["replica"] = json!("this node");
+            } else if !row["node"].is_null() {
+                row["replica"] = row["node"].clone();
+            }
+        }
+        row
+    });
+
+    cli.rows("number=# time replica=node change concurrent_with", rows)?;
+    if !cli.json {
+        let current = default_if(ErrorKind::Damaged, space.get(&resolved))?;
+        print_earlier_texts(&changes, current.as_ref(), options, cli)?;
+    }
+    if partial > 0 {
+        let why = "the history is incomplete: some changes are no longer in the log, or arrived as part of a whole pattern";
+        let hint = if shown.len() == changes.len() {
+            ""
+        } else {
+            ". `history --all` shows what remains of them"
+        };
+        say!("{why}{hint}");
+    }
+    Ok(())
+}
+
+/// Returns the indexes of the changes to show.
+fn select(changes: &[PastChange], options: &History, cli: &Cli) -> Vec<usize> {
+    let oldest = changes
+        .iter()
+        .take_while(|change| change.is_partial)
+        .count();
+    let is_all = options.all || oldest == changes.len();
+    if cli.json && !is_all {
+        // Scripts rely on getting only whole changes.
+        return changes
+            .iter()
+            .positions(|change| !change.is_partial)
+            .collect();
+    }
+    let mut concurrent = changes.iter().flat_map(|change| &change.concurrent);
+    let first = if is_all || concurrent.any(|index| *index < oldest) {
+        0
+    } else {
+        oldest
+    };
+    (first..changes.len()).collect()
+}
+
+/// Prints the texts that later changes replaced, in full. The table shows only a preview.
+fn print_earlier_texts(
+    changes: &[PastChange],
+    current: Option<&Pattern>,
+    options: &History,
+    cli: &Cli,
+) -> Result<()> {
+    let current = current
+        .into_iter()
+        .flat_map(|pattern| pattern.text.iter().chain(&pattern.other_texts));
+    let mut seen: BTreeSet<&str> = current.map(Text::as_str).collect();
+    for change in changes
+        .iter()
+        .filter(|change| options.since.includes(change.at))
+    {
+        if let Some(text) = change
+            .text
+            .as_ref()
+            .filter(|text| seen.insert(text.as_str()))
+        {
+            writeln!(Stdout)?;
+            cli.block("earlier_text", &json!({ "earlier_text": text }))?;
+        }
+    }
+    Ok(())
+}
+
+/// Summarizes a change in one line. The episodes and the confidence of a fact are internal.
+fn describe(change: &PastChange, is_fact: bool) -> String {
+    let list = |what: &str, episodes: &BTreeSet<EpisodeId>| match episodes.len() {
+        0 => None,
+        1..=3 => Some(format!("{what} {}", episodes.iter().join(", "))),
+        count => Some(format!("{what} {count} episodes")),
+    };
+    let parts = [
+        list("cites", &change.episodes),
+        list("removes", &change.removed),
+        change
+            .confidence
+            .map(|confidence| format!("confidence {confidence:.3}")),
+        change
+            .label
+            .as_ref()
+            .map(|label| format!("label \"{label}\"")),
+        change.has_embedding.then(|| "embedding".into()),
+        change
+            .text
+            .as_ref()
+            .map(|text| format!("text \"{}\"", preview(text.as_ref()))),
+    ];
+    let parts = match &parts {
+        [.., Some(text)] if is_fact => text.clone(),
+        _ => parts.iter().flatten().join("; "),
+    };
+    match (change.is_partial, parts.is_empty()) {
+        (true, true) => "partial: no details remain".into(),
+        (true, false) => format!("partial: {parts}"),
+        (false, true) => "removes older changes".into(),
+        (false, false) => parts,
+    }
+}

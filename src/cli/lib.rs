@@ -188,7 +188,7 @@ fn run(verb: Verb, program: &[OsString], cli: &Cli) -> Result<()> {
         Verb::Erase(options) => erase::erase(&options, cli),
         Verb::Watch { after, since } => queries::watch(after, since, cli),
         Verb::Serve(options) => serve::serve(options, cli),
-        Verb::Mcp(options) => mcp::mcp(options, cli),
+        Verb::Mcp(options) => mcp::mcp(options, program, cli),
         Verb::Setup(options) => setup::setup(&options, program, cli),
         Verb::Recall(options) => recall::recall(&options, cli),
         Verb::Remember(options) => remember::remember(&options, cli),

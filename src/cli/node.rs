@@ -2,6 +2,7 @@
 //! shares, its `Home` and remotes, its tickets, and the MCP endpoint of its HTTP server.
 
 pub mod home;
+pub mod last_sync;
 pub mod mcp_http;
 pub mod remotes;
 pub mod scope;

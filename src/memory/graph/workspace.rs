@@ -6,8 +6,8 @@ mod remote;
 mod ssh;
 
 use std::collections::BTreeSet;
-use std::env;
 use std::path::{Path, PathBuf};
+use std::{env, iter};
 
 use consilience::{Space, SpaceName, Store};
 use serde_json::Value;
@@ -39,6 +39,8 @@ pub struct Workspace {
     /// The name of the repository, which differs from that of the directory in a linked worktree.
     pub repository: Option<Key>,
     remote: Option<Remote>,
+    /// In a submodule, the repository around it, whose facts hold here too.
+    superproject: Option<Box<Self>>,
 }
 
 impl Workspace {
@@ -47,6 +49,7 @@ impl Workspace {
         let mut directories = Vec::new();
         let mut repository = None;
         let mut remote = None;
+        let mut superproject = None;
         for directory in working_directory.ancestors() {
             if home.starts_with(directory) || directory.parent().is_none() {
                 break;
@@ -56,6 +59,7 @@ impl Workspace {
                 let found = Repository::at(directory);
                 repository = found.name().and_then(|name| directory_key(name.as_ref()));
                 remote = found.remote();
+                superproject = found.superproject().map(|root| Self::new(&root).into());
                 break;
             }
         }
@@ -64,6 +68,7 @@ impl Workspace {
             directories,
             repository,
             remote,
+            superproject,
         }
     }
 
@@ -74,6 +79,7 @@ impl Workspace {
             directories: Vec::new(),
             repository: Some(key(name)).filter(|name| !name.is_empty()),
             remote: None,
+            superproject: None,
         }
     }
 
@@ -114,6 +120,15 @@ impl Workspace {
     /// Returns whether a recorded project is this one. Names count unless both have a remote, so a
     /// repository keeps its facts when it gets its first remote.
     pub fn is_project(&self, project: Project) -> bool {
+        self.with_superprojects()
+            .any(|level| level.is_own_project(project))
+    }
+
+    fn with_superprojects(&self) -> impl Iterator<Item = &Self> {
+        iter::successors(Some(self), |level| level.superproject.as_deref())
+    }
+
+    fn is_own_project(&self, project: Project) -> bool {
         match &self.remote {
             Some(remote) if project.id != project.name => {
                 remote.ids.contains(&project.id) || remote.ids.contains(&project.canonical)
@@ -141,14 +156,21 @@ impl Workspace {
         let mut names = spaces
             .iter()
             .map(SpaceName::as_str)
-            .filter(|name| self.owns(name));
+            .filter(|name| self.owns_directly(name));
         let is_configured = |name: &&str| configured.iter().any(|space| space == name);
-        let name = names.clone().find(is_configured).or_else(|| names.next())?;
-        store.existing_space(name).ok()
+        match names.clone().find(is_configured).or_else(|| names.next()) {
+            Some(name) => store.existing_space(name).ok(),
+            None => self.superproject.as_ref()?.space(store),
+        }
     }
 
     /// Returns whether `space` is the project's own.
     pub fn owns(&self, space: &str) -> bool {
+        self.with_superprojects()
+            .any(|level| level.owns_directly(space))
+    }
+
+    fn owns_directly(&self, space: &str) -> bool {
         space != DEFAULT_SPACE
             && (self.is_named(space) || self.configured_spaces().any(|name| name == space))
     }
@@ -166,7 +188,7 @@ impl Workspace {
     pub fn keys(&self) -> impl Iterator<Item = Key> {
         let directories = self.directories.iter();
         let names = directories.filter_map(|directory| directory_key(directory));
-        names.chain(self.repository_names())
+        names.chain(self.with_superprojects().flat_map(Self::repository_names))
     }
 
     /// Returns the names of the git repositories next to the project, which are projects too.

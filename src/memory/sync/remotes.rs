@@ -46,4 +46,4 @@ pub use self::link::{Link, LinkStatus, damaged_state_files};
 pub use self::list::{Remote, damaged_file};
 pub use self::location::Location;
 pub use self::overdue::Overdue;
-pub use self::state::LinkState;
+pub use self::state::{LinkState, Obstacle};

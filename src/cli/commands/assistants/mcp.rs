@@ -4,9 +4,10 @@
 //! response. The main thread then opens the store, starts syncing and serves the optional web UI
 //! until the client disconnects or a signal arrives.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, channel};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 use std::{process, thread};
 
@@ -25,7 +26,7 @@ use serde_json::json;
 use crate::commands::maintenance::name_shared_memories;
 use crate::commands::replication::exchange;
 use crate::failure::{Code, Failure, Result, ensure};
-use crate::node::{home, mcp_http};
+use crate::node::{home, last_sync, mcp_http};
 use crate::options::{Cli, Monitoring};
 use crate::stores::client_memories::{binding_directory, client_memories};
 use crate::stores::source::{named_space, open_or_create, space_of_assistant};
@@ -64,11 +65,17 @@ pub struct Mcp {
     /// `exchange`)
     #[arg(long, value_name = "FOLDER")]
     exchange: Option<PathBuf>,
+    /// Wait for the end of stdin, upload unsent changes, and exit
+    #[arg(long, hide = true)]
+    last_sync: bool,
     #[command(flatten)]
     monitoring: Monitoring,
 }
 
-pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
+pub fn mcp(options: Mcp, program: &[OsString], cli: &Cli) -> Result<()> {
+    if options.last_sync {
+        return last_sync::run(cli);
+    }
     let memory = Arc::new(LazyMemory {
         is_server: options.import.is_none(),
         cli: cli.clone(),
@@ -100,7 +107,13 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
 
     let (exit_sender, exit_receiver) = channel();
     let signal_sender = exit_sender.clone();
+    let mut start_last_sync = last_sync::prepare(program, cli)?;
+    let opened = Arc::<OnceLock<Store>>::default();
+    let watched = opened.clone();
     on_termination(move || {
+        // Another process that has the store open does the upload, with its own choice of spaces.
+        let is_holder = watched.get().is_some_and(|store| !store.is_attached());
+        let _child = is_holder.then(&mut start_last_sync);
         let _ = signal_sender.send(Ok(()));
         thread::sleep(SHUTDOWN_TIMEOUT);
         process::exit(0);
@@ -133,7 +146,7 @@ pub fn mcp(options: Mcp, cli: &Cli) -> Result<()> {
         }
     };
 
-    let store = home.store().clone();
+    let store = opened.get_or_init(|| home.store().clone()).clone();
     home.connect_when_opened(None);
     home.start_sync(SupervisorOptions::default())?;
     let mut folder = options

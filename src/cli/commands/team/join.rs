@@ -2,6 +2,7 @@
 
 use consilience::Ticket;
 use consilience_memory::home::{Home, JoinedMemory};
+use consilience_memory::remotes::{Link, Obstacle};
 use consilience_memory::sharing::check_member_name;
 use itertools::Itertools;
 use serde_json::json;
@@ -35,11 +36,17 @@ pub fn print_joined(home: &Home, ticket: &Ticket, joined: &JoinedMemory, cli: &C
     cli.block(fields, &row)?;
     explain_keys(joined, cli)?;
 
+    let has_other_key = |link: &Link| {
+        link.memory_id() == memory.id() && link.state().obstacle == Some(Obstacle::Key)
+    };
     match &joined.first_sync {
         Ok(()) => {
             let membership = memory.membership()?;
             let members = membership.list().iter().filter(|member| !member.is_removed);
             say!("members: {}", members.map(|member| &member.name).join(", "));
+        }
+        Err(_) if home.remotes().links()?.iter().any(has_other_key) => {
+            say!("the memory is attached, but its key has been replaced: ask for a new ticket");
         }
         Err(_) if !home.remotes().of_memory(memory.id())?.is_empty() => {
             let sync = cli.hint_for_store("sync");

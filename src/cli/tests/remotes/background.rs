@@ -212,3 +212,51 @@ fn a_team_without_a_remote_is_told_that_it_does_not_sync() {
     anna.ok(&format!("exchange {}", world.path().display()));
     assert_eq!(anna.ok("recall"), "");
 }
+
+#[test]
+fn a_replaced_key_is_reported_at_once_until_the_member_has_a_new_ticket() {
+    let world = World::new();
+    let [anna, bob] = world.team(["anna", "bob"]);
+    let old = anna.ticket("share shop");
+    let new = anna.ticket("--memory shop invite --rotate");
+    anna.ok("sync");
+    bob.says(13, "sync", "--memory shop invite --rotate");
+    bob.says(
+        0,
+        &format!("join {old} --yes"),
+        "replaced: ask for a new ticket",
+    );
+
+    let mut assistant = assistant(&bob);
+    let mut is_warned = || {
+        let result = assistant.data("search_nodes", &json!({ "query": "tea" }));
+        [result.to_string(), bob.ok("recall")].map(|text| text.contains("ticket"))
+    };
+    assert_eq!(is_warned(), [true; 2]);
+    bob.join(&new);
+    assert_eq!(is_warned(), [false; 2]);
+}
+
+#[test]
+#[cfg(unix)]
+#[ignore = "slow"]
+fn a_write_is_uploaded_although_the_server_exits_before_its_push_ends() {
+    let world = World::new();
+    let laptop = world.laptop();
+    // The push of the server itself is too slow, and fails.
+    let hook = "[ -e reached ] || { touch reached; sleep 3; exit 1; }";
+    world.repository.set_hook("pre-receive", hook);
+    laptop.ok("remember Zeppelin");
+
+    let mut server = laptop.command("mcp").stdin(Stdio::piped()).spawn().unwrap();
+    let _input = server.stdin.take();
+    until("it pushes", || world.repository.0.join("reached").exists());
+    crate::signal(&server, "-INT");
+    server.wait().unwrap();
+    until("the write is pushed", || {
+        world
+            .repository
+            .plaintext(&[laptop.key()])
+            .contains("Zeppelin")
+    });
+}

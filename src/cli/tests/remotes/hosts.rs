@@ -5,7 +5,8 @@ use std::process::Command;
 use std::{env, fs};
 
 use super::{Machine, Repository, URL, World};
-use crate::location_of;
+use crate::assistants::mcp::client::Client;
+use crate::{location_of, until};
 
 const SSH_URL: &str = "git@git.example.invalid:memory.git";
 
@@ -253,4 +254,79 @@ fn an_old_git_is_reported_when_the_remote_is_added() {
 
     let mut add = laptop.command(&format!("remote add {URL} --yes"));
     assert!(messages(0, add.env("PATH", path)).contains("needs git 2.31"));
+}
+
+#[test]
+fn a_dismissed_prompt_returns_only_for_a_sync_that_the_user_runs() {
+    let world = World::new();
+    let login =
+        "echo url=https://git.example.invalid | git credential fill; echo >> ~/logins; exit 1";
+    let laptop = laptop_with_ssh(&world, login);
+    shell(
+        &laptop,
+        "printf '#!/bin/sh\necho >> ~/prompts; exit 1' > ask; chmod +x ask; : > logins
+         git config --global core.askPass ~/ask; git config --global credential.helper ''",
+    );
+    let count = |file| fs::read(laptop.home.join(file)).unwrap().len();
+    laptop.ok("cite tea chat");
+
+    let assistant = Client::start(laptop.command("mcp").env_remove("GIT_ASKPASS"));
+    until("it has tried", || count("logins") == 1);
+    assistant.close();
+    assert_eq!((count("logins"), count("prompts")), (2, 1));
+    messages(13, laptop.command("sync").env_remove("GIT_ASKPASS"));
+    assert_eq!(count("prompts"), 2);
+}
+
+#[test]
+fn openssh_runs_in_batch_mode_with_the_options_of_the_user() {
+    let world = World::new();
+    let laptop = laptop_with_ssh(&world, "#!/bin/sh\necho \"$@\" > ~/arguments");
+    shell(
+        &laptop,
+        "chmod +x ssh; git config --global core.sshCommand '~/ssh -i key'",
+    );
+    laptop.ok("sync");
+    let arguments = fs::read_to_string(laptop.home.join("arguments")).unwrap();
+    assert!(
+        arguments.starts_with("-i key -o BatchMode=yes "),
+        "{arguments}"
+    );
+}
+
+#[test]
+fn a_submodule_gets_the_facts_of_its_repository_but_another_clone_does_not() {
+    let world = World::new();
+    let laptop = world.machine("laptop");
+    shell(
+        &laptop,
+        "git init payments; git -C payments commit --allow-empty -m first; git init shop; cd shop
+         git -c protocol.file.allow=always submodule add ~/payments; git clone ~/payments nested",
+    );
+    let mut remember = laptop.command("remember --about Checkout Retries refunds twice");
+    messages(0, remember.current_dir(laptop.home.join("shop")));
+
+    for (directory, is_shown) in [
+        ("shop/payments", true),
+        ("shop/nested", false),
+        ("payments", false),
+    ] {
+        let input = laptop.home.join("input");
+        let hook = serde_json::json!({
+            "hook_event_name": "UserPromptSubmit",
+            "cwd": laptop.home.join(directory),
+            "prompt": "How often does the checkout retry refunds?",
+        });
+        fs::write(&input, hook.to_string()).unwrap();
+        let output = laptop
+            .command("recall")
+            .stdin(fs::File::open(input).unwrap())
+            .output()
+            .unwrap();
+        assert_eq!(
+            String::from_utf8_lossy(&output.stdout).contains("Retries"),
+            is_shown,
+            "{directory}"
+        );
+    }
 }

@@ -38,6 +38,15 @@ impl Repository {
             .map(Self::at)
     }
 
+    /// Returns the root of the repository whose submodule this is. That repository holds the git
+    /// directory, which it does not for a clone that merely lies inside it.
+    pub fn superproject(&self) -> Option<PathBuf> {
+        let outer = Self::containing(self.root.parent()?)?;
+        let modules = outer.git_directory.join("modules");
+        (self.git_directory.starts_with(modules) && self.git_directory.is_dir())
+            .then_some(outer.root)
+    }
+
     /// In a linked worktree, returns the git directory of the main one.
     fn common_directory(&self) -> Option<&Path> {
         self.git_directory

@@ -16,6 +16,7 @@ use crate::facts::Memory;
 use crate::interfaces::reader::Reader;
 pub use crate::interfaces::reader::Source;
 use crate::support::sync::lock;
+use crate::sync::remotes::{Obstacle, Overdue, Remotes};
 use crate::sync::sharing::{PERSONAL, SharedMemories, SharedMemory, is_same_name};
 
 /// Accompanies each result that quotes a shared memory.
@@ -242,6 +243,33 @@ impl ClientMemories {
             }
         }
         warnings
+    }
+
+    /// Returns a warning for each memory that cannot sync until the user acts. A server's text is
+    /// never part of one.
+    pub(super) fn sync_warnings(&self) -> Vec<String> {
+        let store = self.primary.space().store();
+        let Some(directory) = store.directory() else {
+            return Vec::new();
+        };
+        let describe = |overdue: Overdue| {
+            let cause = match overdue.obstacle? {
+                Obstacle::Login => "the remote refuses the login, or has no such repository",
+                Obstacle::Key => "its key was replaced, and the user needs a new ticket",
+            };
+            Some(format!(
+                "Tell the user that {}, because {cause}. Until then, that remote carries no facts \
+                 to or from this machine. `consilience sync` has details",
+                overdue.summary()
+            ))
+        };
+        let remotes = Remotes::of_store(store, &directory, self.shared().cloned());
+        remotes
+            .obstructed()
+            .unwrap_or_default()
+            .into_iter()
+            .filter_map(describe)
+            .collect()
     }
 
     fn has_attached(&self) -> bool {

@@ -70,5 +70,7 @@ pub fn call(
         "list_memories" => reads::list_memories,
         _ => return Err(format!("unknown tool: {tool}").into()),
     };
-    run(memories, arguments)
+    let mut output = run(memories, arguments)?;
+    output.warnings.splice(..0, memories.sync_warnings());
+    Ok(output)
 }

@@ -25,7 +25,7 @@ use consilience::platform;
 
 use self::checkout::Checkout;
 use self::failure::Cause;
-pub use self::failure::is_inaccessible;
+pub use self::failure::{is_inaccessible, is_refused_login};
 use self::repository::{Repository, delete_cache};
 use self::tree::Tree;
 use crate::error::{Error, ErrorKind, Result};
@@ -50,6 +50,8 @@ pub struct GitRemote<'a> {
     hidden_ref: String,
     branch: String,
     uses_branch: bool,
+    /// Whether git may run an askpass program.
+    pub may_prompt: bool,
 }
 
 /// The commits to which the two refs of a memory point on the server.
@@ -81,6 +83,7 @@ impl<'a> GitRemote<'a> {
             hidden_ref: format!("refs/consilience/{name}"),
             branch: format!("refs/heads/consilience/{name}"),
             uses_branch,
+            may_prompt: true,
         }
     }
 
@@ -128,7 +131,8 @@ impl<'a> GitRemote<'a> {
     }
 
     fn sync_with_retries(&self, exchanger: &mut Exchanger, outcome: &mut Exchanged) -> Result<()> {
-        let repository = Repository::open(self.url, self.directory, self.cancelled)?;
+        let repository =
+            Repository::open(self.url, self.directory, self.cancelled, self.may_prompt)?;
         let fetch = || -> Result<Tips> {
             let [branch, hidden] = repository.fetch([&self.branch, &self.hidden_ref])?;
             Ok(Tips { hidden, branch })
@@ -294,5 +298,5 @@ fn explain_rejection(error: Error, needs_force: bool, uses_branch: bool) -> Erro
 /// Fails unless the user can read the repository. Temporary files go into `directory`.
 pub fn check_access(url: &str, directory: &Path) -> Result<()> {
     let cancelled = AtomicBool::new(false);
-    Repository::open(url, directory, &cancelled)?.check_access()
+    Repository::open(url, directory, &cancelled, true)?.check_access()
 }

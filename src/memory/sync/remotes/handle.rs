@@ -373,13 +373,40 @@ impl Remotes {
     }
 
     /// Returns the memories that have not synced for a day, although they have remotes or other
-    /// machines. Contacts neither.
+    /// machines, and those with an [obstacle](Overdue::obstacle). Contacts neither.
     pub fn overdue(&self) -> Result<Vec<Overdue>> {
         let list = List::read_local(&self.personal_directory)?;
         let memories = self.memories()?.into_iter();
         Ok(memories
             .flat_map(|memory| Overdue::check(&memory, &list))
             .collect())
+    }
+
+    /// Returns the [overdue](Remotes::overdue) memories that have an obstacle. This is cheaper.
+    pub fn obstructed(&self) -> Result<Vec<Overdue>> {
+        let list = List::read_local(&self.personal_directory)?;
+        if list.is_empty() {
+            return Ok(Vec::new());
+        }
+        let memories = self.memories()?;
+        let links = memories.iter().flat_map(|memory| memory.links(&list));
+        let overdue = links
+            .filter(Link::is_own)
+            .filter_map(|link| Overdue::of_link(&link));
+        Ok(overdue
+            .filter(|overdue| overdue.obstacle.is_some())
+            .collect())
+    }
+
+    /// Returns whether the personal store in `directory` lists any remote. Opens no store.
+    pub fn exist_in(directory: &Path) -> bool {
+        List::read_local(directory).is_ok_and(|list| !list.remotes().is_empty())
+    }
+
+    /// Syncs the memories that have changed since their last sync, as a background sync does at its
+    /// end. [`Remotes::status`] shows the failures.
+    pub fn sync_unsent(&self) -> Result<()> {
+        self.sync_due(|_| true, &mut Session::default(), Occasion::Exit, drop)
     }
 
     /// Fails unless the user can read from `location`.

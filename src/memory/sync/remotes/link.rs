@@ -18,13 +18,14 @@ use consilience::{Channel, ErrorReason, SpaceName, Store, Versions, platform};
 use itertools::Itertools;
 
 use super::folder::{FolderId, UnsavedFolder};
-use super::git::{GitRemote, is_inaccessible};
+use super::git::{GitRemote, is_inaccessible, is_refused_login};
 use super::list::{DIRECTORY, List, Remote};
 use super::location::Place;
-use super::state::{LinkState, Occasion, Pace};
+use super::state::{LinkState, Obstacle, Occasion, Pace};
 use crate::error::{Error, ErrorKind, Result, require};
 use crate::support::state_files::{DirectoryLock, StateFile, ensure_directory};
 use crate::support::store::default_if;
+use crate::support::text::quoted;
 use crate::sync::sharing::names::PERSONAL;
 use crate::sync::sharing::registry::personal_directory_of;
 
@@ -104,16 +105,31 @@ pub struct Session {
     /// By location id, the link that could not log in. While it backs off, the other links to that
     /// server share its error, so that the user is asked for approval once and not per memory.
     pub inaccessible: BTreeMap<String, Link>,
+    /// The link whose login was last refused.
+    pub refused: Option<Link>,
 }
 
 impl Session {
     /// Returns the error of a server that must not be contacted yet.
-    fn outage(&self, location: &str) -> Option<Error> {
+    fn outage(&self, location: &str) -> Option<(Error, Option<Obstacle>)> {
         let state = self.inaccessible.get(location)?.state();
         if !state.is_waiting(true, &Pace::GIT, SystemTime::now()) {
             return None;
         }
-        Some(Error::new(ErrorKind::Unreachable, state.last_error?))
+        Some((
+            Error::new(ErrorKind::Unreachable, state.last_error?),
+            state.obstacle,
+        ))
+    }
+
+    /// After a refused login, background syncs ask for no password until a sync has succeeded. The
+    /// user may have dismissed the prompt.
+    fn may_prompt(&self, occasion: Occasion, last: Option<Obstacle>) -> bool {
+        match (occasion, &self.refused) {
+            (Occasion::Request, _) | (Occasion::Poll(_), None) => true,
+            (Occasion::Exit, None) => last != Some(Obstacle::Login),
+            (_, Some(refused)) => refused.state().last_error.is_none(),
+        }
     }
 }
 
@@ -335,6 +351,7 @@ impl Link {
         }
 
         let outage = session.outage(&location);
+        let may_prompt = session.may_prompt(occasion, state.obstacle);
         let exchanger = match session.exchangers.entry(directory.clone()) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
@@ -356,20 +373,32 @@ impl Link {
         }
 
         let key_id = exchanger.key_id();
+        state.obstacle = None;
         let outcome = match (git, outage) {
-            (Some(git), Some(error)) => return git.purge_offline(exchanger).and(Err(error)),
-            (Some(git), None) => {
+            (Some(git), Some((error, obstacle))) => {
+                state.obstacle = obstacle;
+                return git.purge_offline(exchanger).and(Err(error));
+            }
+            (Some(mut git), None) => {
+                git.may_prompt = may_prompt;
                 let result = git.sync(exchanger);
+                if result.as_ref().is_err_and(is_refused_login) {
+                    state.obstacle = Some(Obstacle::Login);
+                    session.refused = Some(self.clone());
+                } else if may_prompt {
+                    session.refused = None;
+                }
                 session.inaccessible.remove(&location);
                 if result.as_ref().is_err_and(is_inaccessible) {
                     session.inaccessible.insert(location, self.clone());
                 }
-                check_key(result, &folder)?
+                self.check_key(result, &folder, state)?
             }
             (None, _) if self.unsaved.is_some() => warn_about_paused(store, exchanger.run()?)?,
             (None, _) => {
                 let id = FolderId::check(&folder, state.folder.or_else(|| self.personal_folder()))?;
-                let outcome = check_key(exchanger.run().map_err(Into::into), &folder)?;
+                let outcome =
+                    self.check_key(exchanger.run().map_err(Into::into), &folder, state)?;
                 state.folder = (outcome.files > 0).then_some(id);
                 outcome
             }
@@ -377,6 +406,42 @@ impl Link {
         state.synced_digest = digest;
         state.key_id = key_id;
         Ok(Some(outcome))
+    }
+
+    /// Fails unless the other machines at the remote use the same key as this one. Removes the path
+    /// of `folder` from the problems, because a report names the remote.
+    fn check_key(
+        &self,
+        result: Result<Exchanged>,
+        folder: &Path,
+        state: &mut LinkState,
+    ) -> Result<Exchanged> {
+        let mut outcome = match result {
+            Err(error) if error.reason() == Some(ErrorReason::OtherKey) => {
+                state.obstacle = Some(Obstacle::Key);
+                return Err(Error::new(
+                    ErrorKind::Store(consilience::ErrorKind::OtherCluster),
+                    "the remote holds a personal memory with another key: if it is yours, join \
+                     with a ticket from `consilience invite` on a machine that uses it. Otherwise \
+                     use an empty remote",
+                ));
+            }
+            result => result?,
+        };
+        for problem in &mut outcome.problems {
+            *problem = problem.replacen(&format!("{}: ", folder.display()), "", 1);
+        }
+        if outcome.has_outdated_key {
+            state.obstacle = Some(Obstacle::Key);
+            // The library does not know the user's name for the memory.
+            let option = format!("--memory {}", quoted(self.memory()));
+            let message = outcome
+                .problems
+                .join(". ")
+                .replace("--memory NAME", &option);
+            return Err(Error::new(ErrorKind::Unreachable, message));
+        }
+        Ok(outcome)
     }
 
     fn key_file(&self) -> Option<&Path> {
@@ -453,30 +518,6 @@ fn warn_about_paused(store: &Store, mut outcome: Exchanged) -> Result<Exchanged>
         }
     }
     Ok(outcome)
-}
-
-/// Fails unless the other machines at the remote use the same key as this one. Removes the path of
-/// `folder` from the problems, because a report names the remote.
-fn check_key(result: Result<Exchanged>, folder: &Path) -> Result<Exchanged> {
-    match result {
-        Err(error) if error.reason() == Some(ErrorReason::OtherKey) => Err(Error::new(
-            ErrorKind::Store(consilience::ErrorKind::OtherCluster),
-            "the remote holds a personal memory with another key: if it is yours, join with a \
-             ticket from `consilience invite` on a machine that uses it. Otherwise use an empty remote",
-        )),
-        Ok(mut outcome) => {
-            for problem in &mut outcome.problems {
-                *problem = problem.replacen(&format!("{}: ", folder.display()), "", 1);
-            }
-            require(
-                !outcome.has_outdated_key,
-                ErrorKind::Unreachable,
-                outcome.problems.join(". "),
-            )?;
-            Ok(outcome)
-        }
-        result => result,
-    }
 }
 
 fn state_file(link_directory: &Path) -> StateFile<LinkState> {

@@ -1,4 +1,4 @@
-//! Finds the memories that have not synced for a day, and says why.
+//! Finds the memories that have not synced for a day, or cannot until the user acts, and says why.
 //!
 //! A memory with remotes of its own is judged by each of them. Any other memory is judged by its
 //! last contact with a peer or a shared folder, unless it is personal and has never had either.
@@ -12,12 +12,14 @@ use consilience::exchange::last_exchange;
 use super::link::{Link, MemoryInfo};
 use super::list::List;
 use super::location::Location;
+use super::state::Obstacle;
 use crate::support::store::{CLUSTER_KEY_FILE, saved_peers};
 use crate::sync::sharing::names::PERSONAL;
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// A memory that has not synced for at least a day. It is displayed as one sentence.
+/// A memory that has not synced for at least a day, or has an obstacle. It is displayed as one
+/// sentence.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Overdue {
@@ -29,6 +31,8 @@ pub struct Overdue {
     pub days: u64,
     /// The cause. The text can come from the server.
     pub reason: String,
+    /// What the user has to resolve, if waiting does not help.
+    pub obstacle: Option<Obstacle>,
 }
 
 impl Overdue {
@@ -41,13 +45,15 @@ impl Overdue {
         links.iter().filter_map(Self::of_link).collect()
     }
 
-    fn of_link(link: &Link) -> Option<Self> {
+    pub(super) fn of_link(link: &Link) -> Option<Self> {
         let state = link.state();
+        let days = days_since(state.last_success.or(state.first_attempt)?);
         let idle = || "no assistant or `consilience sync` has run on this machine".into();
         Some(Self {
             memory: link.memory().into(),
             remote: Some(link.remote().location.clone()),
-            days: days_since(state.last_success.or(state.first_attempt)?)?,
+            days: days.or(state.obstacle.map(|_| 0))?,
+            obstacle: state.obstacle,
             reason: state.last_error.unwrap_or_else(idle),
         })
     }
@@ -76,6 +82,7 @@ impl Overdue {
         Some(Self {
             memory: memory.name.clone(),
             remote: None,
+            obstacle: None,
             days: days_since(contacts.fold(last, Ord::max))?,
             reason: "no other machine was reachable, and it has no remote (see `consilience help remote`)".into(),
         })
@@ -84,8 +91,11 @@ impl Overdue {
     /// Returns the sentence without the remote and the reason, which others can influence.
     pub fn summary(&self) -> String {
         let Self { memory, days, .. } = self;
-        let unit = if *days == 1 { "day" } else { "days" };
-        format!("the memory \"{memory}\" has not synced for {days} {unit}")
+        match days {
+            0 => format!("the memory \"{memory}\" cannot sync"),
+            1 => format!("the memory \"{memory}\" has not synced for 1 day"),
+            _ => format!("the memory \"{memory}\" has not synced for {days} days"),
+        }
     }
 }
 

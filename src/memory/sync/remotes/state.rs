@@ -42,6 +42,16 @@ impl Pace {
     };
 }
 
+/// A cause of a failed sync that only the user can remove.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Obstacle {
+    /// The server refuses the login, or does not show the repository.
+    Login,
+    /// The other machines use another key.
+    Key,
+}
+
 /// The outcome of the recent syncs of one memory with one remote, by any process.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -50,6 +60,8 @@ pub struct LinkState {
     pub last_success: Option<SystemTime>,
     /// Why the latest sync failed, or `None` if it succeeded. The text can come from the server.
     pub last_error: Option<String>,
+    /// Set if waiting will not cure `last_error`.
+    pub obstacle: Option<Obstacle>,
     pub(super) first_attempt: Option<SystemTime>,
     last_attempt: Option<SystemTime>,
     /// The number of failures since the last success.

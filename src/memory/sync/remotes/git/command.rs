@@ -81,6 +81,8 @@ pub struct Git<'a> {
     pub cancelled: &'a AtomicBool,
     /// Further settings, as keys and values.
     pub overrides: Vec<(String, String)>,
+    /// Whether git may run an askpass program.
+    pub may_prompt: bool,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -164,10 +166,22 @@ impl Git<'_> {
         }
 
         // Desktops set SSH_ASKPASS to a dialog, which git and ssh open for lack of a terminal.
-        if env::var_os("SSH_ASKPASS_REQUIRE").is_none_or(|value| value != "force") {
+        if !self.may_prompt
+            || env::var_os("SSH_ASKPASS_REQUIRE").is_none_or(|value| value != "force")
+        {
             command
                 .env_remove("SSH_ASKPASS")
                 .env("SSH_ASKPASS_REQUIRE", "never");
+            if mode == Mode::Transfer
+                && let Some(ssh) = self.openssh_command()
+            {
+                // Otherwise ssh tries empty passwords, which can lock the account.
+                command.env("GIT_SSH_COMMAND", format!("{ssh} -o BatchMode=yes"));
+            }
+        }
+        if !self.may_prompt {
+            // An empty value also disables `core.askPass`.
+            command.env("GIT_ASKPASS", "");
         }
         command
             .current_dir(self.directory)
@@ -175,6 +189,20 @@ impl Git<'_> {
             .envs(ENVIRONMENT);
         without_terminal(&mut command);
         command
+    }
+
+    /// Returns the command with which git would connect, unless that is another program than `ssh`.
+    fn openssh_command(&self) -> Option<String> {
+        let command = match env::var_os("GIT_SSH_COMMAND") {
+            Some(command) => command.into_string().ok()?,
+            None => match self.local(&["config", "--get", "core.sshCommand"]) {
+                Ok(command) => command.trim().into(),
+                Err(_) if env::var_os("GIT_SSH").is_some() => return None,
+                Err(_) => "ssh".into(),
+            },
+        };
+        let program = Path::new(command.split_whitespace().next()?).file_name()?;
+        (program == "ssh" || program == "ssh.exe").then_some(command)
     }
 
     fn run(&self, arguments: &[&str], input: Stdio, mode: Mode) -> Result<File> {

@@ -46,6 +46,18 @@ const WORDINGS: [(&str, Cause); 15] = [
     (".lock': ", Cause::Locked),
 ];
 
+/// The wordings, in lower case, that tell a refusal from a connection that has merely broken.
+const REFUSALS: [&str; 8] = [
+    "denied",
+    "authentication fail",
+    "host key verification failed",
+    "terminal prompts disabled",
+    "not found",
+    "not be found",
+    "error: 401",
+    "error: 403",
+];
+
 impl Cause {
     pub fn of(error: &Error) -> Self {
         Failure::behind(error).map_or(Self::Other, |failure| failure.cause)
@@ -100,6 +112,14 @@ impl error::Error for Failure {}
 pub fn is_inaccessible(error: &Error) -> bool {
     Failure::behind(error)
         .is_some_and(|failure| failure.command == "fetch" && failure.cause.is_lack_of_access())
+}
+
+/// Whether the login will fail again, unless the user changes something.
+pub fn is_refused_login(error: &Error) -> bool {
+    Failure::behind(error).is_some_and(|failure| {
+        let message = failure.message.to_lowercase();
+        failure.cause == Cause::Login && REFUSALS.iter().any(|words| message.contains(words))
+    })
 }
 
 fn is_noise(line: &str) -> bool {

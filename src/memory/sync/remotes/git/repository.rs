@@ -38,12 +38,18 @@ pub struct Repository<'a> {
 
 impl<'a> Repository<'a> {
     /// Reads the user's settings, and contacts no server. Fails if git is too old.
-    pub fn open(url: &'a str, directory: &'a Path, cancelled: &'a AtomicBool) -> Result<Self> {
+    pub fn open(
+        url: &'a str,
+        directory: &'a Path,
+        cancelled: &'a AtomicBool,
+        may_prompt: bool,
+    ) -> Result<Self> {
         let mut git = Git {
             url,
             directory,
             cancelled,
             overrides: Vec::new(),
+            may_prompt,
         };
         git.check_version()?;
         let account = Account::find(&git);

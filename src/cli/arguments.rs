@@ -383,7 +383,8 @@ pub enum Verb {
     /// List the patterns that differ between two stores or dumps
     ///
     /// If A is a dump and B a store, previews `load --restore`: compares the dump's spaces,
-    /// thresholds and pins. Otherwise, or with --space, compares one space.
+    /// thresholds and pins. Two stores are compared in all spaces that both have or replicate, and
+    /// a dump only in the spaces that it has. With --space, compares one space.
     #[command(
         after_help = "The difference \"who wrote it\" means that the content is equal but came from \
                       different writes, for example after a restore."
@@ -439,7 +440,8 @@ metadata. If text is present, pattern is the only other required field:
 
 CSV is not read. To convert a file with the columns pattern and text:
 
-python3 -c 'import csv,json,sys; [print(json.dumps(r)) for r in csv.DictReader(sys.stdin)]' < in.csv
+python3 -c 'import csv, json
+for row in csv.DictReader(open(0, encoding=\"utf-8-sig\")): print(json.dumps(row))' < in.csv
 
 Files may be gzip-compressed. While a file is being read, its content is staged in a temporary \
 file in the store directory.";

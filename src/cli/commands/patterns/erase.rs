@@ -43,7 +43,7 @@ pub struct Erase {
     #[arg(long, default_value_t = 60)]
     timeout: u64,
     /// Accept ids that are unknown to this node, even if the store is not in a cluster or the id is
-    /// an entity name
+    /// an entity name or a word of a fact
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -124,6 +124,7 @@ fn erase_in(store: &Store, options: &Erase, cli: &Cli) -> Result<()> {
             Ok(id) => named.push(id),
             Err(failure) if failure.code != Code::Negative => return Err(failure),
             Err(_) if options.force => {
+                by_words::warn_if_stored(&space, id, cli)?;
                 named.push(id.clone());
                 unknown.push(id);
             }

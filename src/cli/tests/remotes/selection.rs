@@ -18,6 +18,7 @@ fn erase_names_what_contains_its_words_and_erases_nothing_unseen() {
     let fact = json(&laptop.ok("remember --json The phrase is orange-walrus"));
     let id = fact["pattern"].as_str().unwrap();
     laptop.says(1, "erase orange-walrus --yes", &format!("erase {id}"));
+    laptop.says(0, "erase phrase --force", "this text stays");
     laptop.ok(&format!("correct {id} green-kettle"));
     laptop.says(
         1,

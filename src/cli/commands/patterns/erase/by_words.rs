@@ -50,13 +50,27 @@ pub fn select(space: &Space, words: &str, cli: &Cli) -> Result<Option<Vec<String
     ensure(
         (1..=MATCHES_MAX).contains(&facts.len()) && is_interactive(Streams::StdinAndStderr),
         format!(
-            "nothing was erased. To erase the text, run `{}`. For an id on other nodes, add --force",
+            "nothing was erased. To erase the text, run `{}`",
             cli.hint_for_space(&command)
         ),
     )?;
     let question = "Erase these on all nodes, and drop the history of everything?";
     ensure(confirm(question)?, "nothing was erased")?;
     Ok(Some(facts.iter().map(|fact| fact.id.to_string()).collect()))
+}
+
+/// Says which facts stay, because `--force` takes their `words` for an id.
+pub fn warn_if_stored(space: &Space, words: &str, cli: &Cli) -> Result<()> {
+    let memory = Memory::new(space.clone());
+    if has_facts(space)?
+        && let Some(command) = command(&memory, &memory.facts_containing(words)?, words)?
+    {
+        let command = cli.hint_for_space(&command);
+        say!(
+            "warning: --force erases only an id, so this text stays. To erase it, run `{command}`"
+        );
+    }
+    Ok(())
 }
 
 /// Names the other memories that contain `words`, and returns whether there are any.

@@ -109,6 +109,10 @@ impl Plan {
 
         retire(space, self.retired.iter().collect())?;
         for id in &self.restored {
+            // The label from a concurrent rename would keep the one in the trash from returning.
+            if let Some(write) = self.writes.get(id).filter(|write| write.label.is_some()) {
+                space.observe(write.to_observation(id))?;
+            }
             step("restore");
             space.trash().restore(id)?;
         }

@@ -82,7 +82,8 @@ impl Resolver {
                     return Ok(Resolution::Live(vec![holder]));
                 }
                 // An import may have given it another entity while it was being corrected.
-                is_deleted |= is_edited(&holder);
+                let is_only_renamed = pattern::text(&holder) == text && !holder.is_conflict;
+                is_deleted |= is_edited(&holder) && !is_only_renamed;
                 if entity_name(&holder) == entity && is_edited(&holder) {
                     corrected = Some(holder);
                 }

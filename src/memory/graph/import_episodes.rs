@@ -192,14 +192,18 @@ pub fn lead_in_id(scope: &str, text: &str) -> String {
 }
 
 /// Returns the episodes that keep imports from retracting a fact that the user restores. Empty if
-/// it has another source than imports.
-pub fn restored_sources(fact: &Pattern) -> Vec<String> {
+/// it has another source than imports. `rest` is what a concurrent rename has left of its pattern.
+pub fn restored_sources(fact: &Pattern, rest: Option<&Pattern>) -> Vec<String> {
     if !is_only_imported(fact) {
         return Vec::new();
     }
-    import_episodes(fact)
-        .map(|episode| episode.restored())
-        .collect()
+    let renamed = rest.into_iter().flat_map(import_episodes).map(|parts| {
+        let sum = checksum(parts.time, entity_name(fact), text(fact));
+        let line = Some(sum.as_str());
+        ImportEpisode { line, ..parts }.restored()
+    });
+    let own = import_episodes(fact).map(|parts| parts.restored());
+    own.chain(renamed).collect()
 }
 
 /// A tracked file as the source of a pattern.

@@ -16,6 +16,7 @@ use crate::graph::ids::{entity_id, observation_id};
 use crate::graph::import_episodes::{lead_in_ids, line_ids, restored_sources};
 use crate::graph::pattern::{self, Kind, entity_name, statement};
 use crate::graph::pins::Pins;
+use crate::graph::record::is_correction;
 use crate::graph::refusal::refuse_secrets;
 use crate::graph::view::{EntityView, GraphView};
 
@@ -102,13 +103,12 @@ impl Removals<'_> {
 
         // Its id stays retired, so imports would retract a fact that has no other source.
         let id = pattern.id.to_string();
-        let sources = restored_sources(pattern);
-        if fact_key(pattern).is_some() && !sources.is_empty() {
-            plan.writes
-                .entry(id.clone())
-                .or_default()
-                .episodes
-                .extend(sources);
+        let rest = self.resolver.space().get(&id)?;
+        let sources = restored_sources(pattern, rest.as_ref());
+        if fact_key(pattern).is_some() && (!sources.is_empty() || rest.is_some()) {
+            let write = plan.writes.entry(id.clone()).or_default();
+            write.episodes.extend(sources);
+            write.label = rest.map(|_| entity_name(pattern).into());
         }
         plan.restored.insert(id);
         Ok(())
@@ -213,5 +213,13 @@ impl Removals<'_> {
 fn has_outlived(fact: &Pattern, tombstone: &Pattern) -> bool {
     let has_same_texts =
         fact_key(fact) == fact_key(tombstone) && fact.other_texts == tombstone.other_texts;
-    !has_same_texts && !fact.episodes.is_subset(&tombstone.episodes)
+    // A fact that was corrected, deleted and restored has left its episodes in the tombstone too.
+    let mut corrections = tombstone
+        .episodes
+        .iter()
+        .filter(|id| is_correction(id))
+        .peekable();
+    let has_all_corrections =
+        corrections.peek().is_some() && corrections.all(|id| fact.episodes.contains(id));
+    !has_same_texts && (has_all_corrections || !fact.episodes.is_subset(&tombstone.episodes))
 }

@@ -251,6 +251,7 @@ impl Effect<'_> {
         for old in self.before.live.iter() {
             let line = notes.line(old.fact);
             if notes.is_source_of_restored(&old.pattern)
+                && !self.known.erased_ids.contains(old.id())
                 && notes.lines.contains(&line)
                 && old.texts().len() == 1
                 && self

@@ -23,6 +23,9 @@ use itertools::Itertools;
 use self::fault::Fault;
 use self::history::{Action, Change, ENTITIES, Edit, Fact, Site, Source, Step, TEXTS};
 
+/// Seeds whose histories combine an undo, a pin or an erasure with a rename or a correction.
+const REGRESSIONS: [u64; 5] = [5164, 5309, 5491, 5832, 6004];
+
 fn variable(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap())
 }
@@ -62,7 +65,7 @@ fn random_edits_do_what_the_user_expects() {
     );
     let first = variable("CONSILIENCE_SEED", 1);
 
-    for seed in first..first + count {
+    for seed in (first..first + count).chain(REGRESSIONS) {
         let steps = history::generate(seed);
         if let Err(fault) = world::run(&steps) {
             let (steps, fault) = shrink(steps, fault);

@@ -124,6 +124,7 @@ impl Machine {
         let mut lines: Vec<_> = patterns
             .values()
             .filter(|pattern| Kind::of(pattern) == Some(kind))
+            .filter(|pattern| kind != Kind::Observation || pattern.text.is_some())
             .map(|pattern| format!("{}: {}", entity_name(pattern), text(pattern)))
             .collect();
         lines.sort();

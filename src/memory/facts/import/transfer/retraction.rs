@@ -98,7 +98,6 @@ struct Planner<'a> {
 impl Changes {
     /// Compares the files of an import with what they stated before. Changes nothing.
     pub fn plan(claims: &Claims, ledger: &ImportLedger) -> Result<Self> {
-        let space = claims.resolver.space();
         let sources = Sources::new(claims, ledger)?;
         let lead_ins = ErasedLeadIns::find(claims, &sources)?;
         let revisions = Revisions::plan(claims, &sources, &lead_ins.withheld)?;
@@ -116,17 +115,6 @@ impl Changes {
         };
         for (name, entity) in &claims.view.entities {
             planner.plan_entity(entity, related.contains(name))?;
-        }
-        // A rename that was concurrent with a deletion leaves a pattern without a text.
-        for deletion in &claims.trash {
-            if let Some(rest) = space.get(&deletion.pattern.id)?
-                && claims.resolver.is_retired(rest.id.as_str())?
-            {
-                let stale = planner.stale_episodes(&rest, &rest.episodes);
-                if !stale.is_empty() && !has_other_source(&rest, &stale) {
-                    planner.add_step(&rest, &stale, Outcome::Removed);
-                }
-            }
         }
 
         let changes = planner.changes;

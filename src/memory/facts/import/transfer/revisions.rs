@@ -124,7 +124,7 @@ impl Revisions {
         for line in file.lines() {
             let mut is_cited = false;
             for fact in file.claims.view.patterns_with(&line.entity.name, line.text) {
-                is_cited |= file.is_cited_on(fact);
+                is_cited |= file.is_cited_on(fact) && !is_edited(fact);
                 if file.is_removed(fact, line)? {
                     self.retired.insert(fact.id.clone());
                 }

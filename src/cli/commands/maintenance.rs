@@ -40,7 +40,7 @@ pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Resul
         report_other_spaces(&space, "To include them, add --all", cli)?;
         Some(space)
     };
-    if all || cli.space.is_none() {
+    if all {
         name_shared_memories(&store, "dump", "dump --all", cli);
     }
     let dump = |output: &mut dyn Write| -> Result<()> {

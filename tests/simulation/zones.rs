@@ -1,5 +1,4 @@
-//! Compares preferring peers in the same zone with the alternatives. `docs/design/network.md` has
-//! the results.
+//! Compares preferring peers in the same zone with the alternatives.
 
 use consilience::sim::crowd::{Crowd, Layout, Schedule, ZoneRule};
 

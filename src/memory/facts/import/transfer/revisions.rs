@@ -25,7 +25,7 @@ use crate::graph::import_episodes::{
 };
 use crate::graph::pattern::{Kind, entity_name, text};
 use crate::graph::pins::{Pins, SpacePins};
-use crate::graph::record::{Place, Record};
+use crate::graph::record::{Place, Record, is_correction};
 
 /// What has become of the patterns that the files of an import stated before.
 #[derive(Default)]
@@ -146,9 +146,16 @@ impl Revisions {
     ) -> Result<()> {
         let (edited, facts): (Vec<_>, Vec<_>) = facts.into_iter().partition(|fact| is_edited(fact));
         lines.retain(|line| {
-            let holder = edited
-                .iter()
-                .find(|fact| line.texts().any(|text| was_imported_as(fact, text)));
+            // A line can also state the result of a correction.
+            let holder = edited.iter().find(|fact| {
+                let is_current = text(fact) == line.text
+                    || fact
+                        .other_texts
+                        .iter()
+                        .any(|other| other.as_str() == line.text);
+                line.texts().any(|text| was_imported_as(fact, text))
+                    && !(is_current && fact.episodes.iter().any(is_correction))
+            });
             self.corrected
                 .extend(holder.map(|&fact| (line.position, fact.clone())));
             holder.is_none()

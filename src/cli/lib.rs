@@ -25,8 +25,9 @@ mod ui;
 use consilience_memory::semantic::ModelDirectory;
 use std::ffi::OsString;
 use std::io::Write;
+use std::path::{Path, PathBuf};
 
-use clap::FromArgMatches;
+use clap::{ArgMatches, FromArgMatches};
 use consilience_memory::support::files::create_files_for;
 #[doc(hidden)] // for the Python package
 pub use consilience_memory::support::files::replace_with;
@@ -85,7 +86,7 @@ pub fn main(program: &[OsString], arguments: impl IntoIterator<Item = OsString>)
     if let Some(store) = &cli.store
         && !matches!(verb, Verb::Demo { .. })
     {
-        create_files_for(store);
+        create_files_for(store, &sync_paths(&matches));
     }
     // Short-lived commands exit too soon to need this, and the extra thread would slow them down.
     if !verb.is_short_lived() {
@@ -113,6 +114,18 @@ pub fn main(program: &[OsString], arguments: impl IntoIterator<Item = OsString>)
         }
         _ => 0,
     }
+}
+
+/// Returns the shared folder and the key file that the command names, which the library may write.
+fn sync_paths(matches: &ArgMatches) -> Vec<&Path> {
+    let Some((_, options)) = matches.subcommand() else {
+        return Vec::new();
+    };
+    let path = |name| Some(options.try_get_one::<PathBuf>(name).ok()??.as_path());
+    ["folder", "exchange", "cluster_key"]
+        .into_iter()
+        .filter_map(path)
+        .collect()
 }
 
 /// Logs to stderr. Shows warnings and errors, except where `CONSILIENCE_LOG` sets another level.

@@ -41,7 +41,7 @@ impl Source {
         let Some(path) = &self.source else {
             return cli.clone();
         };
-        create_files_for(path);
+        create_files_for(path, &[]);
         Cli {
             store: Some(path.clone()),
             memory: None,
@@ -95,7 +95,7 @@ pub fn is_dump(path: &Path) -> bool {
 /// Opens a store or a dump to read it.
 pub fn read(path: &Path) -> Result<Store> {
     if !is_dump(path) {
-        create_files_for(path);
+        create_files_for(path, &[]);
         return Ok(Store::options().shared().create(false).open(path)?);
     }
     let store = Store::from_dump(&mut *input::open(path)?);

@@ -1,7 +1,9 @@
 //! Signal handling: graceful shutdown, and cleanup after Ctrl-C.
 
 use std::path::PathBuf;
-use std::{fs, process};
+use std::process;
+
+use consilience_memory::support::files::remove;
 
 use super::terminal::say;
 use crate::failure::{Code, Failure, Result};
@@ -18,7 +20,7 @@ pub fn on_termination(end: impl FnMut() + Send + 'static) -> Result<()> {
 pub fn explain_interruption(message: String, unfinished: Option<PathBuf>) {
     // Ctrl-C still ends the process if the handler cannot be installed.
     let _ = on_termination(move || {
-        drop(unfinished.as_ref().map(fs::remove_file));
+        drop(unfinished.as_deref().map(remove));
         say!("interrupted: {message}");
         process::exit(Code::Interrupted as i32);
     });

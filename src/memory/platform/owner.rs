@@ -1,8 +1,9 @@
 //! Keeps root from leaving files in another account's store, which that account could not open.
 //!
-//! On Linux, a thread has separate ids for the files that it creates. Root sets them to those of
-//! the store's owner, and keeps its capabilities, so it can still use every path. Each file has the
-//! right owner from the start, whichever code creates it and even if the process is killed.
+//! On Linux, a thread has separate ids for access to files. Root sets them to those of the store's
+//! owner, so each file has the right owner from the start, whichever code creates it and even if
+//! the process is killed. Root can then still read every file, but write only where the owner can.
+//! A link that the owner has put into the store thus cannot redirect a write to root's files.
 //!
 //! For other users, and on other systems, these functions change nothing.
 
@@ -10,6 +11,7 @@ pub use system::{create_files_for, creating_in, run_as_owner_of};
 
 #[cfg(target_os = "linux")]
 mod system {
+    use std::fs::Metadata;
     use std::os::unix::fs::MetadataExt;
     use std::os::unix::process::CommandExt;
     use std::path::{Path, PathBuf, absolute};
@@ -19,7 +21,11 @@ mod system {
     use nix::unistd::{Gid, Uid, User, setfsgid, setfsuid};
     use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
 
-    /// The canonical directories of the stores of other accounts that this process has selected.
+    /// The depth to which a store is searched for root's files. It reaches the logs of shared
+    /// memories, but not the objects of git.
+    const SEARCH_DEPTH: u32 = 4;
+
+    /// The absolute paths of the stores of other accounts that this process has selected.
     static STORES: Mutex<Vec<(PathBuf, Account)>> = Mutex::new(Vec::new());
 
     fn stores() -> MutexGuard<'static, Vec<(PathBuf, Account)>> {
@@ -30,6 +36,8 @@ mod system {
     struct Account {
         user: Uid,
         group: Gid,
+        /// The capabilities that a thread keeps while it has these ids.
+        rights: CapabilitySet,
     }
 
     impl Account {
@@ -37,41 +45,82 @@ mod system {
             Self {
                 user: Uid::effective(),
                 group: Gid::effective(),
+                rights: CapabilitySet::all(),
             }
         }
 
         fn of_file(path: &Path) -> Option<Self> {
             let metadata = path.metadata().ok()?;
+            let mut writing = CapabilitySet::CHOWN | CapabilitySet::FOWNER | CapabilitySet::FSETID;
+            // In a container, root usually has one capability for both reading and writing.
+            let permitted = capabilities(None).ok()?.permitted;
+            if permitted.contains(CapabilitySet::DAC_READ_SEARCH) {
+                writing |= CapabilitySet::DAC_OVERRIDE;
+            }
             Some(Self {
                 user: metadata.uid().into(),
                 group: metadata.gid().into(),
+                rights: CapabilitySet::all() - writing,
             })
         }
 
-        /// Makes this account the owner of the thread's new files, and returns the previous one.
-        /// Returns `None` if the process lacks the right, as root may in a container.
+        /// Makes the thread use files as this account, and returns the previous one. Returns
+        /// `None` if the process may not do that, as can happen to root in a container.
         fn assume(self) -> Option<Self> {
-            let rights = capabilities(None).ok()?;
+            let mut sets = capabilities(None).ok()?;
             let needed = CapabilitySet::SETUID | CapabilitySet::SETGID;
-            if !rights.effective.contains(needed) {
+            if !sets.effective.contains(needed) {
                 return None;
             }
 
             let previous = Self {
                 group: setfsgid(self.group),
                 user: setfsuid(self.user),
+                rights: sets.effective,
             };
-            // The kernel has just cleared the capabilities that concern files.
-            if let Err(error) = set_capabilities(None, rights) {
+            // The kernel has just cleared or set all capabilities that concern files.
+            sets.effective = sets.permitted & self.rights;
+            if let Err(error) = set_capabilities(None, sets) {
                 tracing::warn!(%error, "only the files of user {} are accessible", self.user);
             }
             Some(previous)
         }
+
+        fn can_write(self, file: &Metadata) -> bool {
+            let is_in_group = file.gid() == self.group.as_raw();
+            let permission = if is_in_group { 0o020 } else { 0o002 };
+            file.uid() == self.user.as_raw() || file.mode() & permission != 0
+        }
+
+        /// Finds a file below `directory` that this account cannot write. Follows no links.
+        fn foreign_file(self, directory: &Path, depth: u32) -> Option<PathBuf> {
+            for entry in directory.read_dir().ok()?.flatten() {
+                let Ok(metadata) = entry.metadata() else {
+                    continue;
+                };
+                if entry.file_name() == "lost+found" {
+                    continue;
+                }
+                if !self.can_write(&metadata) {
+                    return Some(entry.path());
+                }
+                if metadata.is_dir()
+                    && depth > 1
+                    && let Some(found) = self.foreign_file(&entry.path(), depth - 1)
+                {
+                    return Some(found);
+                }
+            }
+            None
+        }
     }
 
-    /// If root calls this, the new files of this thread, and of the threads that it starts, belong
-    /// to the owner of `store`. Call it before opening the store.
-    pub fn create_files_for(store: &Path) {
+    /// If root calls this, this thread and those that it starts write as the owner of `store`. Call
+    /// it before opening the store.
+    ///
+    /// `outputs` are the other paths that the library will write. If the owner cannot write one of
+    /// them, or a file of the store, root keeps all its rights and logs a warning.
+    pub fn create_files_for(store: &Path, outputs: &[&Path]) {
         if !Uid::effective().is_root() || !store.is_dir() {
             return;
         }
@@ -80,21 +129,43 @@ mod system {
         // creates is root's.
         let owner_of = |name: &str| Account::of_file(&store.join(name));
         let owner = owner_of("FORMAT").or_else(|| owner_of("log"));
-        let mut stores = stores();
-        if let Some(owner) = owner.filter(|owner| !owner.user.is_root()) {
-            if let Ok(store) = store.canonicalize()
-                && owner.assume().is_some()
-            {
-                stores.push((store, owner));
+        let Some(mut owner) = owner.filter(|owner| !owner.user.is_root()) else {
+            if !stores().is_empty() {
+                Account::of_process().assume();
             }
-        } else if !stores.is_empty() {
-            Account::of_process().assume();
+            return;
+        };
+        let Ok(store) = absolute(store) else {
+            return;
+        };
+        if let Some((_, selected)) = stores().iter().find(|(known, _)| *known == store) {
+            selected.assume();
+            return;
+        }
+
+        let is_closed = |path: &PathBuf| {
+            let nearest = path.ancestors().find_map(|path| path.metadata().ok());
+            nearest.is_some_and(|nearest| !owner.can_write(&nearest))
+        };
+        let outputs = outputs.iter().filter_map(|path| absolute(path).ok());
+        let closed = outputs.chain([store.clone()]).find(is_closed);
+        if let Some(path) = closed.or_else(|| owner.foreign_file(&store, SEARCH_DEPTH)) {
+            tracing::warn!(
+                "user {} owns the store but cannot write {}, so this command writes with the \
+                 rights of root",
+                owner.user,
+                path.display()
+            );
+            owner.rights = CapabilitySet::all();
+        }
+        if owner.assume().is_some() {
+            stores().push((store, owner));
         }
     }
 
-    /// Runs `create`, which creates files in `directory`. They belong to the owner of a store only
-    /// in that store and in that account's own directories. Elsewhere they stay root's, so that a
-    /// service cannot change root's backups or settings.
+    /// Runs `create`, which changes `directory`. It acts as the owner of a store if that account
+    /// controls where the path leads. Elsewhere it acts as root, so that a service cannot change
+    /// root's backups or settings. The caller must not have resolved the links in `directory`.
     pub fn creating_in<T>(directory: &Path, create: impl FnOnce() -> T) -> T {
         if stores().is_empty() {
             return create();
@@ -111,18 +182,19 @@ mod system {
         let directory = absolute(directory).ok()?;
         let existing = directory
             .ancestors()
-            .find_map(|path| path.canonicalize().ok())?;
-        let user = Account::of_file(&existing)?.user;
+            .filter_map(|path| path.metadata().ok());
+        let users: Vec<Uid> = existing.map(|metadata| metadata.uid().into()).collect();
         let matches = |(store, owner): &&(PathBuf, Account)| {
-            existing.starts_with(store) || owner.user == user
+            directory.starts_with(store) || users.contains(&owner.user)
         };
         stores().iter().find(matches).map(|(_, owner)| *owner)
     }
 
     /// Runs `command` as the owner of a store, if that account owns `directory`. A new program
     /// does not inherit the ids for files, so it gets the account itself, with its home directory.
+    /// It must not run as root, because the settings of a repository can name other programs.
     pub fn run_as_owner_of(directory: &Path, command: &mut Command) {
-        let Some(Account { user, group }) = Account::of_file(directory) else {
+        let Some(Account { user, group, .. }) = Account::of_file(directory) else {
             return;
         };
         if !stores().iter().any(|(_, owner)| owner.user == user) {
@@ -142,7 +214,7 @@ mod system {
     use std::process::Command;
 
     /// Has no effect on this system.
-    pub fn create_files_for(_store: &Path) {}
+    pub fn create_files_for(_store: &Path, _outputs: &[&Path]) {}
 
     /// Runs `create`.
     pub fn creating_in<T>(_directory: &Path, create: impl FnOnce() -> T) -> T {

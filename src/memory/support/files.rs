@@ -34,11 +34,12 @@ pub fn replace_with<E: From<io::Error>>(
     // If the path is a symlink, replace its target.
     let target = path.canonicalize().unwrap_or_else(|_| path.into());
     let existing = target.metadata().ok();
+    let named = path.parent().unwrap_or(path).join(".");
     if existing
         .as_ref()
         .is_some_and(|existing| !existing.is_file())
     {
-        return write(&mut File::create(&target)?, None);
+        return write(&mut creating_in(&named, || File::create(&target))?, None);
     }
 
     let directory = target
@@ -51,19 +52,31 @@ pub fn replace_with<E: From<io::Error>>(
     } else {
         visibility
     };
-    let create = || platform::replacement_file(directory, visibility);
-    let mut temporary = creating_in(directory, create)?;
-    if let Some(existing) = existing {
-        temporary
-            .as_file()
-            .set_permissions(existing.permissions())?;
-    }
+    let mut temporary = creating_in(&named, || {
+        let temporary = platform::replacement_file(directory, visibility)?;
+        if let Some(existing) = existing {
+            temporary
+                .as_file()
+                .set_permissions(existing.permissions())?;
+        }
+        io::Result::Ok(temporary)
+    })?;
 
     let unfinished = temporary.path().to_owned();
-    write(temporary.as_file_mut(), Some(unfinished))?;
-    platform::make_durable(temporary.as_file())?;
-    platform::persist(temporary, &target)?;
+    let written = write(temporary.as_file_mut(), Some(unfinished));
+    // After an error, this deletes the temporary file.
+    creating_in(&named, || -> Result<(), E> {
+        written?;
+        platform::make_durable(temporary.as_file())?;
+        platform::persist(temporary, &target)?;
+        Ok(())
+    })?;
     Ok(platform::if_supported(platform::sync_directory(directory))?)
+}
+
+/// Deletes a file that [`replace_with`] has created.
+pub fn remove(path: &Path) -> io::Result<()> {
+    creating_in(path, || fs::remove_file(path))
 }
 
 /// Creates a directory for its owner only, unless it exists. Does not create its parent.

@@ -13,6 +13,7 @@ use std::sync::mpsc::channel;
 use consilience::Store;
 use consilience_memory::semantic::embed_in_background;
 use consilience_memory::sharing::SupervisorOptions;
+use consilience_memory::support::files::creating_in;
 use consilience_memory::support::system::host_name;
 use consilience_memory::web::{self, Server};
 use serde_json::json;
@@ -74,7 +75,7 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
     Stdout.flush()?;
     say!("serving the web UI until you press Ctrl-C");
 
-    let _redirect = if options.no_browser {
+    let redirect = if options.no_browser {
         None
     } else {
         let explain = |error: &io::Error| say!("{error}. Open the URL in a browser yourself");
@@ -82,6 +83,10 @@ pub fn open(options: &Open, cli: &Cli) -> Result<()> {
     };
     signals.recv().unwrap_or_default();
 
+    if let Some(page) = redirect {
+        let path = page.to_path_buf();
+        creating_in(&path, || drop(page));
+    }
     drop(server);
     home.stop_sync();
     drop(embedder);

@@ -1,7 +1,7 @@
 //! Root runs commands on the store of a service account.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, chown, lchown, symlink};
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -135,6 +135,11 @@ fn root_keeps_its_access_and_its_own_files() {
         assert_eq!(server.path(name).metadata().unwrap().uid(), 0, "{name}");
     }
 
+    fs::create_dir(server.path("private/folder")).unwrap();
+    server.as_root("exchange private/folder");
+    server.as_root("dump --output relative");
+    assert_eq!(server.path("relative").metadata().unwrap().uid(), 0);
+
     // On its host, the volume of a container is in a directory that only root may enter.
     let volume = server.path("private/volume");
     fs::rename(server.path("data/store"), &volume).unwrap();
@@ -156,4 +161,54 @@ fn a_store_that_root_creates_in_the_volume_of_another_account_is_its_own() {
     let url = format!("file://{}", remote.display());
     ok(&volume, &["remote", "add", &url, "--yes"]);
     assert_eq!(volume.join("FORMAT").metadata().unwrap().uid(), 0);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn links_of_the_service_do_not_lead_root_into_its_own_files() {
+    let server = Server::new();
+    let secret = server.path("private/secret");
+    fs::write(&secret, "untouched").unwrap();
+    fs::create_dir(server.path("data/folder")).unwrap();
+    chown(server.path("data/folder"), Some(SERVICE), Some(SERVICE)).unwrap();
+
+    for (link, target, line) in [
+        ("data/backup", "private/secret", "dump --output data/backup"),
+        (
+            "data/store/last-exchange",
+            "private/secret",
+            "exchange data/folder",
+        ),
+        (
+            "data/store/remotes",
+            "private",
+            "remote add data/folder --yes",
+        ),
+    ] {
+        let link = server.path(link);
+        let _ = fs::remove_dir_all(&link);
+        symlink(server.path(target), &link).unwrap();
+        lchown(&link, Some(SERVICE), Some(SERVICE)).unwrap();
+        server.command(0).args(line.split(' ')).output().unwrap();
+        assert_eq!(fs::read_to_string(&secret).unwrap(), "untouched", "{line}");
+        assert_eq!(
+            server.path("private").read_dir().unwrap().count(),
+            1,
+            "{line}"
+        );
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn root_still_uses_a_store_in_which_it_has_left_files_and_names_one() {
+    let server = Server::new();
+    chown(server.path("data/store/log"), Some(0), Some(0)).unwrap();
+
+    let output = server.command(0).arg("compact").output().unwrap();
+    let warning = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        output.status.success() && warning.contains("data/store/log"),
+        "{warning}"
+    );
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::document::Syntax;
 use crate::error::{Context, Error, ErrorKind, Result, ensure, require};
-use crate::support::files::replace;
+use crate::support::files::{creating_in, remove, replace};
 
 /// Appended to a file name for the copy that `setup --undo` restores from.
 const BACKUP_SUFFIX: &str = ".before-consilience";
@@ -83,7 +83,7 @@ impl Config {
         };
         for file in [&target, &self.path] {
             if let Some(directory) = file.ancestors().skip(1).find(|path| path.exists()) {
-                tempfile::tempfile_in(directory).map_err(|error| {
+                creating_in(directory, || tempfile::tempfile_in(directory)).map_err(|error| {
                     let message =
                         format!("cannot write to {}: {}", directory.display(), error.kind());
                     Error::new(ErrorKind::Io, message)
@@ -108,12 +108,12 @@ impl Config {
         self.remove_leftovers();
         if text != self.text {
             if text.is_empty() && !self.path.is_symlink() {
-                fs::remove_file(&self.path)?;
+                remove(&self.path)?;
             } else {
                 replace(&self.path, text)?;
             }
         }
-        Ok(fs::remove_file(backup_path(&self.path))?)
+        Ok(remove(&backup_path(&self.path))?)
     }
 
     /// Deletes the copies that an interrupted run has left, which can hold other servers' keys.
@@ -124,7 +124,7 @@ impl Config {
             .chain([&self.path])
             .filter_map(|file| file.parent())
         {
-            platform::remove_leftovers(directory);
+            creating_in(&self.path, || platform::remove_leftovers(directory));
         }
     }
 }

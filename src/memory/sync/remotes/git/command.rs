@@ -5,7 +5,7 @@
 
 use std::env;
 use std::fs::File;
-use std::io::{Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -215,6 +215,16 @@ impl Git<'_> {
             .stdout(stdout.try_clone()?)
             .stderr(stderr.try_clone()?)
             .spawn()
+            .map_err(|error| match error.kind() {
+                io::ErrorKind::PermissionDenied => {
+                    let directory = self.directory.display();
+                    io::Error::new(
+                        error.kind(),
+                        format!("{error}, as the owner of {directory}"),
+                    )
+                }
+                _ => error,
+            })
             .context("cannot run git")?;
 
         let status = self.wait(arguments[0], &mut child, &stdout, &stderr, mode);

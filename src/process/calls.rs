@@ -18,7 +18,7 @@ use super::local::Local;
 use super::network::{NetworkCall, NetworkRequest};
 use super::request::Effect::{self, Control, Read, Upkeep, Write};
 use super::request::{LONG, SHORT, call_enum, decode};
-use super::retractor::{EngineWrites, SpaceErasure};
+use super::retractor::{EngineWrites, SpaceErasure, check_retracted};
 use super::status::{Incarnations, Status};
 use super::survivors::record_survivors;
 use crate::model::codec::{encode, encode_fields};
@@ -116,15 +116,15 @@ macro_rules! calls {
             }
             let deleted = call.read_space().and_then(|space| {
                 $local.retractor.before_read(space);
-                $local.retractor.deleted(space)
+                Some((space.clone(), $local.retractor.deleted(space)?))
             });
             let ($writer, $search) = (&$local.writer, &$local.search);
             let mut reply = match call {
                 $(Call::$name $(($($field),*))? => Reply::$name($run),)*
                 Call::Network(call) => Reply::Encoded($local.call_network(call)?),
             };
-            if let Some(deleted) = deleted {
-                reply.redact(&deleted);
+            if let Some((space, deleted)) = deleted {
+                reply.redact(&space, &deleted)?;
             }
             Ok(reply)
         }
@@ -353,8 +353,9 @@ impl Call {
 }
 
 impl Reply {
-    /// Removes the deleted episodes and quotes that are still stored.
-    fn redact(&mut self, deleted: &Erased) {
+    /// Removes the deleted episodes and quotes that are still stored. The states in a dump must
+    /// match their hashes, so a reply that has any there fails instead.
+    fn redact(&mut self, space: &SpaceName, deleted: &Erased) -> Result<()> {
         match self {
             Self::Get(Some(pattern)) => drop(deleted.redact(pattern)),
             Self::Page((patterns, _)) => {
@@ -377,8 +378,14 @@ impl Reply {
                     change.text.take_if(|text| deleted.is_deleted_quote(text));
                 }
             }
+            Self::States((states, _)) => check_retracted(space, states.iter(), deleted)?,
+            Self::ChangesSince(end) => {
+                let states = end.changed.iter().filter_map(|(_, state)| state.as_ref());
+                check_retracted(space, states, deleted)?;
+            }
             _ => {}
         }
+        Ok(())
     }
 }
 

@@ -5,7 +5,7 @@
 //! removes that data with ordinary events. For a space without deletions, this costs one lookup.
 //!
 //! That is not possible on a full disk, in a read-only store, or for what a running merge brings,
-//! so the patterns that a read returns are also redacted.
+//! so the patterns that a read returns are also redacted, and a dump fails.
 
 mod deletions;
 mod space_erasure;
@@ -16,11 +16,11 @@ use std::time::{Duration, Instant};
 
 use self::deletions::Deletions;
 pub use self::space_erasure::{EngineWrites, SpaceErasure};
-use crate::model::{EpisodeId, PatternId, SpaceName};
-use crate::replica::Position;
+use crate::model::{Content, EpisodeId, PatternId, SpaceName};
+use crate::replica::{Position, State};
 use crate::search::Search;
 use crate::tombstone::{Erased, ErasedHeader, space_of};
-use crate::writer::{Result, Writer, lock};
+use crate::writer::{Error, ErrorKind, Result, Writer, lock};
 
 /// How long reads skip the check after it has failed, for example on a full disk.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -189,4 +189,30 @@ impl Watched {
         self.deletions
             .get_or_insert_with(|| Deletions::new(self.space.clone(), self.tombstones.clone()))
     }
+}
+
+/// Fails with [`ErrorKind::Busy`] if one of `states` still has a deleted episode or a quote of one.
+pub fn check_retracted<'a>(
+    space: &SpaceName,
+    states: impl Iterator<Item = &'a State>,
+    deleted: &Erased,
+) -> Result<()> {
+    for state in states {
+        let id = &state.pattern;
+        let texts = state.contents.iter().filter_map(|content| match content {
+            Content::Text(text) => Some(text),
+            _ => None,
+        });
+        if deleted
+            .retraction(id, &state.entries.episodes(), texts, space.is_hidden())
+            .is_some()
+        {
+            let message = format!(
+                "pattern \"{id}\" has a deleted episode that cannot be retracted now; try again \
+                 after the running sync, or with a copy of the store on a writable disk with room"
+            );
+            return Err(Error::new(ErrorKind::Busy, message));
+        }
+    }
+    Ok(())
 }

@@ -14,7 +14,7 @@ use crate::model::codec::key;
 use crate::model::{Change, Digest, Dot, PatternId, SpaceName};
 use crate::process::ErasedNode;
 use crate::process::{Call, NetworkCall};
-use crate::replica::erasure::{ALL_PATTERNS, EVENTS_MAX, Erasure, PATTERNS_MAX, REMOVAL_BATCH};
+use crate::replica::erasure::{ALL_PATTERNS, Erasure, PATTERNS_MAX, REMOVAL_BATCH};
 use crate::tombstone::{ErasedHeader, is_sentinel};
 use crate::writer::{Error, ErrorKind, Result, milliseconds, random};
 
@@ -332,15 +332,7 @@ impl Space {
             return Ok(Vec::new());
         }
 
-        // Further events go into further requests. The last of them to become due on a node finds
-        // all removals applied.
-        let mut others = Vec::new();
-        while erasure.events.len() > EVENTS_MAX {
-            others.push(Erasure {
-                events: erasure.events.split_off(erasure.events.len() - EVENTS_MAX),
-                ..Erasure::new(erasure.keys.clone())?
-            });
-        }
+        let others = erasure.split_off_excess()?;
         store.check_mode()?;
         store.access().erase(erasure, others)
     }

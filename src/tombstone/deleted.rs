@@ -111,13 +111,19 @@ impl Erased {
     }
 
     /// Returns what must be removed from a pattern, if anything.
-    pub fn retraction(&self, pattern: &Pattern, is_tombstone: bool) -> Option<Retraction> {
-        if is_tombstone && is_sentinel(&pattern.id) {
+    pub fn retraction<'a>(
+        &self,
+        id: &PatternId,
+        episodes: &BTreeSet<EpisodeId>,
+        texts: impl Iterator<Item = &'a Text>,
+        is_tombstone: bool,
+    ) -> Option<Retraction> {
+        if is_tombstone && is_sentinel(id) {
             return None;
         }
 
         let mut found = Retraction::default();
-        for episode in &pattern.episodes {
+        for episode in episodes {
             match Marker::parse(episode).filter(|_| is_tombstone) {
                 Some(Marker::Reported(reported)) if self.is_deleted(reported) => {}
                 None if self.is_deleted(episode.as_str()) => {
@@ -132,8 +138,7 @@ impl Erased {
             }
             found.episodes.insert(episode.clone());
         }
-        found.texts = pattern
-            .texts()
+        found.texts = texts
             .filter(|text| self.is_deleted_quote(text))
             .cloned()
             .collect();

@@ -13,10 +13,12 @@ use crate::model::{Actor, Dot, Entries, Hash4, Key, Versions};
 use crate::process::Call;
 use crate::replica::{Position, State};
 use crate::store::{Space, Store};
-use crate::writer::{DumpEnd, Result};
+use crate::writer::{DumpEnd, ErrorKind, Result};
 
 /// The approximate number of event hashes to read per call.
 const HASH_BATCH_SIZE: usize = 8192;
+/// How often a read is tried. Only a write at the same instant makes another attempt worthwhile.
+const READ_TRIES: usize = 8;
 
 struct Dumper<'a> {
     space: &'a Space,
@@ -29,6 +31,9 @@ struct Dumper<'a> {
 impl Space {
     /// Writes the space as JSON lines that [`Store::load`] can read. Equal replicas produce
     /// identical bytes.
+    ///
+    /// Fails with [`ErrorKind::Busy`] rather than write a deleted episode that the store cannot
+    /// retract yet, for example because its disk is full.
     pub fn dump(&self, output: &mut dyn Write) -> Result<()> {
         // Rows with zero events mark forked actors. They are read first, so a fork detected during
         // this dump only appears in the next dump.
@@ -54,7 +59,8 @@ impl Space {
 
         let mut cursor = Some(Key::default());
         while let Some(from) = cursor {
-            let (states, next): (Vec<State>, _) = self.call(|space| Call::states(space, from))?;
+            let (states, next): (Vec<State>, _) =
+                retry_if_busy(|| self.call(|space| Call::states(space, from)))?;
             dumper.write_states(states)?;
             cursor = next;
         }
@@ -65,7 +71,7 @@ impl Space {
             root,
             patterns,
             changed,
-        } = self.call(|space| Call::changes_since(space, start))?;
+        } = retry_if_busy(|| self.call(|space| Call::changes_since(space, start)))?;
         let changed = changed.into_iter().map(|(pattern, state)| {
             let removed = || State {
                 pattern,
@@ -108,6 +114,17 @@ impl Store {
         }
         Ok(())
     }
+}
+
+/// Repeats a read that has met a deleted episode, which the next read retracts first.
+fn retry_if_busy<T>(read: impl Fn() -> Result<T>) -> Result<T> {
+    for _ in 1..READ_TRIES {
+        match read() {
+            Err(error) if error.kind() == ErrorKind::Busy => {}
+            result => return result,
+        }
+    }
+    read()
 }
 
 impl Dumper<'_> {

@@ -8,7 +8,7 @@ use super::handle::Writer;
 use super::restrictions::unless_dropped;
 use super::system::{milliseconds, random};
 use crate::model::{Change, Key, SpaceName};
-use crate::replica::erasure::{ALL_PATTERNS, Erasure, ErasureIo};
+use crate::replica::erasure::{ALL_PATTERNS, EVENTS_MAX, Erasure, ErasureIo};
 use crate::replica::{self, AnyReplica};
 use crate::storage::lock;
 
@@ -16,6 +16,19 @@ impl Erasure {
     /// Creates a request with a random id, the current time and no events.
     pub fn new(keys: Vec<Key>) -> Result<Self> {
         Ok(Self::numbered(random()?, now(), keys)?)
+    }
+
+    /// Moves the events that do not fit into this request into further ones. The last request to
+    /// become due on a node finds all removals applied.
+    pub fn split_off_excess(&mut self) -> Result<Vec<Self>> {
+        let mut others = Vec::new();
+        while self.events.len() > EVENTS_MAX {
+            others.push(Self {
+                events: self.events.split_off(self.events.len() - EVENTS_MAX),
+                ..Self::new(self.keys.clone())?
+            });
+        }
+        Ok(others)
     }
 }
 

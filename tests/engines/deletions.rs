@@ -162,3 +162,42 @@ fn quotes_that_have_missed_an_erasure_leave_the_files() {
     late.store().close();
     assert!(!contains(folder.path(), "words of"));
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "needs root"]
+fn a_store_that_cannot_retract_redacts_its_reads_and_refuses_a_dump() {
+    let folder = tempfile::tempdir().unwrap();
+    let open = || Store::open(folder.path()).unwrap().space("s").unwrap();
+    let space = open();
+    delete(&space, "secret");
+    space.observe(rain(&["secret", "public"])).unwrap();
+    drop(space);
+
+    let mount = crate::support::mount::Mount::read_only(folder.path());
+    let space = open();
+    let reads = format!(
+        "{:?} {:?} {:?} {:?} {:?}",
+        space.get("rain").unwrap(),
+        space.iter().collect::<Vec<_>>(),
+        space.query().text("words").run().unwrap(),
+        space.query().vector(&[1.0, 0.0]).run().unwrap(),
+        space.inspect().history("rain").unwrap(),
+    );
+    assert!(
+        reads.contains("public") && !reads.contains("secret"),
+        "{reads}"
+    );
+    let mut dump = Vec::new();
+    let error = space.dump(&mut dump).unwrap_err();
+    assert!(error.to_string().contains("deleted episode"), "{error}");
+    drop(space);
+    mount.unmount();
+
+    open().dump(&mut dump).unwrap();
+    let dump = String::from_utf8(dump).unwrap();
+    assert!(
+        dump.contains("public") && !dump.contains("secret"),
+        "{dump}"
+    );
+}

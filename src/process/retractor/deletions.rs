@@ -104,9 +104,10 @@ impl Deletions {
             if is_main && self.erased.is_baseless(&pattern) && !self.is_continued(id, writer)? {
                 writer.undo_if_without_episodes(self.space.clone(), id.clone())?;
             }
-            let found = self
-                .erased
-                .retraction(&pattern, self.space == self.tombstones);
+            let is_tombstone = self.space == self.tombstones;
+            let found =
+                self.erased
+                    .retraction(id, &pattern.episodes, pattern.texts(), is_tombstone);
             retractions.extend(found.map(|found| (id.clone(), found)));
         }
 

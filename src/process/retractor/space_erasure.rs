@@ -15,7 +15,7 @@ use std::time::SystemTime;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Actor, Change, Dot, EpisodeId, PatternId, SpaceName};
-use crate::replica::erasure::{self, ALL_PATTERNS, EVENTS_MAX, Erasure, REMOVAL_BATCH};
+use crate::replica::erasure::{self, ALL_PATTERNS, Erasure, REMOVAL_BATCH};
 use crate::tombstone::space_of;
 use crate::writer::{Result, Writer, milliseconds};
 
@@ -136,17 +136,13 @@ fn erase_history(mut writer: &Writer, space: &SpaceName) -> Result<()> {
     let name = Erasure::space_digest(space);
     let versions = writer.inspect(space, |replica| Ok(replica.versions().clone()))?;
     let latest = versions.dots.into_iter();
-    let events: Vec<_> = latest
+    let mut request = Erasure::new(vec![ALL_PATTERNS])?;
+    request.events = latest
         .map(|(actor, counter)| (name, Dot { actor, counter }))
         .collect();
 
-    let mut requests = Vec::new();
-    for events in events.chunks(EVENTS_MAX) {
-        requests.push(Erasure {
-            events: events.to_vec(),
-            ..Erasure::new(vec![ALL_PATTERNS])?
-        });
-    }
+    let mut requests = request.split_off_excess()?;
+    requests.push(request);
     erasure::add(&mut writer, &requests)
 }
 

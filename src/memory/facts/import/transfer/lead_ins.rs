@@ -9,8 +9,6 @@ use super::claims::{Claims, EntityClaim, Line, Position};
 use super::sources::Sources;
 use super::verdict::Verdict;
 use crate::error::Result;
-use crate::graph::ids::observation_id;
-use crate::graph::pattern::text;
 
 /// The erased lines of an import that govern others.
 #[derive(Default)]
@@ -34,45 +32,20 @@ impl ErasedLeadIns {
             let tags = sources.tags(file.path.as_deref());
             for entity in entities {
                 for block in entity.lines().map(Line::item).chain(entity.introductions()) {
-                    let scopes = entity.scopes(tags).chain([entity.name.as_str()]);
-                    let is_recorded =
-                        Verdict::recorded(claims, scopes, block)? == Some(Verdict::Erased);
-                    if !is_recorded && !(claims.has_vanished)(&entity.name, block) {
-                        continue;
-                    }
-                    let quoting = quoting(claims, &governed, block);
-                    if !quoting.is_empty()
-                        && (is_recorded || !has_trace(claims, &entity.name, block)?)
+                    let quotations = &claims.parsed.quotations;
+                    if let Some(lead_ins) = quotations.get(&blake3::hash(block.as_bytes()))
+                        && Verdict::is_erased_lead_in(claims, tags, entity, block)?
                     {
-                        found.texts.insert(block.into());
-                        found.withheld.extend(quoting);
+                        for line in &governed {
+                            if lead_ins.iter().any(|start| line.text.starts_with(start)) {
+                                found.texts.insert(block.into());
+                                found.withheld.insert(line.position);
+                            }
+                        }
                     }
                 }
             }
         }
         Ok(found)
     }
-}
-
-/// Returns the lines that have `block` in their lead-in.
-fn quoting(claims: &Claims, lines: &[Line], block: &str) -> Vec<Position> {
-    let Some(lead_ins) = claims
-        .parsed
-        .quotations
-        .get(&blake3::hash(block.as_bytes()))
-    else {
-        return Vec::new();
-    };
-    let quoting = lines.iter().filter(|line| {
-        lead_ins
-            .iter()
-            .any(|lead_in| line.text.starts_with(lead_in))
-    });
-    quoting.map(|line| line.position).collect()
-}
-
-/// Returns whether a fact has left a tombstone, which an erasure by an earlier version does not.
-fn has_trace(claims: &Claims, entity: &str, block: &str) -> Result<bool> {
-    let tombstone = claims.resolver.tombstone(&observation_id(entity, block))?;
-    Ok(tombstone.is_some() || claims.trash.iter().any(|it| text(&it.pattern) == block))
 }

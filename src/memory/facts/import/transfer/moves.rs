@@ -48,13 +48,13 @@ pub fn find(
 
     // For the text of each fact of a missing file, the unknown files and entities that have it.
     let facts = cited.iter().flat_map(|file| unedited_facts(claims, file));
-    let mut places: HashMap<&str, BTreeSet<(&Path, &str)>> =
-        facts.map(|fact| (text(fact), BTreeSet::new())).collect();
+    let mut places: HashMap<&str, BTreeMap<&Path, BTreeSet<&str>>> =
+        facts.map(|fact| (text(fact), BTreeMap::new())).collect();
     for (path, file) in unknown {
         for entity in claims.entities_of(file) {
             for line in entity.texts() {
                 if let Some(places) = places.get_mut(line) {
-                    places.insert((path, &entity.name));
+                    places.entry(path).or_default().insert(&entity.name);
                 }
             }
         }
@@ -77,23 +77,18 @@ pub fn find(
             }
         }
 
-        let mut by_text = Vec::new();
-        let mut by_entity = Vec::new();
+        // For each file, how many facts it has, and how many of them under their entity.
+        let mut counts = BTreeMap::<&Path, (usize, usize)>::new();
         for fact in &facts {
-            let found = places[text(fact)]
-                .iter()
-                .filter(|(path, _)| is_eligible(path));
-            by_text.extend(found.clone().map(|(path, _)| *path).dedup());
-            by_entity.extend(
-                found
-                    .filter(|(_, name)| is_inside || *name == entity_name(fact))
-                    .map(|(path, _)| *path)
-                    .dedup(),
-            );
+            for (path, names) in &places[text(fact)] {
+                let (by_text, by_entity) = counts.entry(path).or_default();
+                *by_text += 1;
+                *by_entity += usize::from(is_inside || names.contains(entity_name(fact)));
+            }
         }
-        let by_entity = tally(by_entity);
-        for (path, count) in tally(by_text) {
-            let overlap = Overlap::of(*by_entity.get(path).unwrap_or(&0), facts.len());
+        counts.retain(|path, _| is_eligible(path));
+        for (path, (count, by_entity)) in counts {
+            let overlap = Overlap::of(by_entity, facts.len());
             if (count == facts.len() || overlap >= Overlap::Most && !old.may_return)
                 && may_succeed(claims, old, (path, files[path]))?
             {

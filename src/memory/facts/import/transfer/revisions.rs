@@ -158,7 +158,7 @@ impl Revisions {
             });
             self.corrected
                 .extend(holder.map(|&fact| (line.position, fact.clone())));
-            holder.is_none()
+            holder.is_none() || facts.iter().any(|fact| text(fact) == line.text)
         });
 
         // The line of an orphan is no longer new, and only an equal text identifies it.

@@ -6,7 +6,7 @@
 use consilience::Pattern;
 use itertools::Itertools;
 
-use super::claims::{Claims, Line};
+use super::claims::{Claims, EntityClaim, Line};
 use crate::error::Result;
 use crate::facts::resolve::{Resolution, Resolver};
 use crate::graph::group::fact_key;
@@ -118,6 +118,23 @@ impl Verdict {
             is_deleted |= claims.deleted_lines.contains(&id) || claims.resolver.is_retired(&id)?;
         }
         Ok(is_deleted.then_some(Self::Deleted))
+    }
+
+    /// Whether the user has erased `block`, which governs other lines of the file with `tags`.
+    pub fn is_erased_lead_in(
+        claims: &Claims,
+        tags: &[String],
+        entity: &EntityClaim,
+        block: &str,
+    ) -> Result<bool> {
+        let name = entity.name.as_str();
+        let recorded = Self::recorded(claims, entity.scopes(tags).chain([name]), block)?;
+        // Unlike a deletion, an erasure by an earlier version leaves no tombstone.
+        let id = observation_id(name, block);
+        Ok(recorded == Some(Self::Erased)
+            || (claims.has_vanished)(name, block)
+                && claims.resolver.tombstone(&id)?.is_none()
+                && claims.trash.iter().all(|it| text(&it.pattern) != block))
     }
 
     pub fn is_removal(&self) -> bool {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 
-use crate::measure::{Results, Spread, as_number, print_table, send, traffic};
+use crate::measure::{Results, Spread, as_number, print_table, repeat, send, traffic};
 use crate::node::{Call, Process};
 use crate::pattern::Patterns;
 
@@ -20,13 +20,7 @@ const GIVE_UP: Duration = Duration::from_millis(1200);
 const SETTLE: Duration = Duration::from_secs(8);
 
 pub fn compare(runs: usize) -> Result<()> {
-    let mut systems = SYSTEMS.map(|_| Vec::new());
-    for number in 1..=runs {
-        for (system, results) in SYSTEMS.iter().zip(&mut systems) {
-            eprintln!("run {number} of {runs}: {system}");
-            results.push(run(system).with_context(|| format!("{system} failed"))?);
-        }
-    }
+    let systems = repeat(&SYSTEMS, runs, run)?;
     println!("{NODES} nodes take turns with {WRITES} writes; {runs} runs\n");
     print_table(&SYSTEMS, &systems);
     Ok(())

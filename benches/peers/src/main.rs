@@ -1,9 +1,8 @@
 //! Runs the same workload on consilience, iroh-docs and Automerge, and prints a comparison table.
 //!
-//! `cargo run --release --manifest-path benches/peers/Cargo.toml -- [large-set | cluster] [--runs
-//! N]`
+//! `cargo run --release --manifest-path benches/peers/Cargo.toml -- [WORKLOAD] [--runs N]`
 //!
-//! `large-set` and `cluster` run the comparisons in `large_set.rs` and `cluster.rs` instead.
+//! The workloads `large-set`, `cluster` and `slow-link` have modules of their own.
 
 mod automerge_node;
 mod cluster;
@@ -13,6 +12,7 @@ mod large_set;
 mod measure;
 mod node;
 mod pattern;
+mod slow_link;
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -33,6 +33,8 @@ fn main() -> Result<()> {
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [NODE, system, folder] => node::serve(system, Path::new(folder)),
         ["large-set", ref rest @ ..] => large_set::compare(runs(rest)?),
+        [ISOLATED, "slow-link", ref rest @ ..] => slow_link::compare(runs(rest)?),
+        ["slow-link", ..] if !is_root()? => bail!("slow-link needs root, for a network namespace"),
         [ISOLATED, ref rest @ ..] => compare_networks(rest),
         ref rest => {
             if !is_root()? {
@@ -62,7 +64,7 @@ fn runs(arguments: &[&str]) -> Result<usize> {
     let runs = match arguments {
         [] => 5,
         ["--runs", runs] => runs.parse().context("--runs must be a number")?,
-        _ => bail!("usage: peers [large-set | cluster] [--runs N]"),
+        _ => bail!("usage: peers [large-set | cluster | slow-link] [--runs N]"),
     };
     ensure!(runs > 0, "--runs must be at least 1");
     Ok(runs)
@@ -75,14 +77,9 @@ fn is_root() -> Result<bool> {
 }
 
 fn compare(runs: usize) -> Result<()> {
-    let mut systems = SYSTEMS.map(|_| Vec::new());
+    let systems = measure::repeat(&SYSTEMS, runs, measure::run)?;
     let mut speedups = [Vec::new(), Vec::new()];
-    for run in 1..=runs {
-        for (system, results) in SYSTEMS.iter().zip(&mut systems) {
-            eprintln!("run {run} of {runs}: {system}");
-            results.push(measure::run(system).with_context(|| format!("{system} failed"))?);
-        }
-        let [ours, iroh, automerge] = systems.each_ref().map(|results| &results[run - 1]);
+    for ((ours, iroh), automerge) in systems[0].iter().zip(&systems[1]).zip(&systems[2]) {
         speedups[0].push(measure::speedups(ours, &[iroh]));
         speedups[1].push(measure::speedups(ours, &[iroh, automerge]));
     }

@@ -29,6 +29,22 @@ const LATENCY: &str = "one write until the other node reads it, ms";
 /// Names and values, in the order of the table.
 pub type Results = Vec<(&'static str, f64)>;
 
+/// Runs a workload on the systems in turn, and returns the results of each system.
+pub fn repeat(
+    systems: &[&str],
+    runs: usize,
+    run: fn(&str) -> Result<Results>,
+) -> Result<Vec<Vec<Results>>> {
+    let mut all = vec![Vec::new(); systems.len()];
+    for number in 1..=runs {
+        for (system, results) in systems.iter().zip(&mut all) {
+            eprintln!("run {number} of {runs}: {system}");
+            results.push(run(system).with_context(|| format!("{system} failed"))?);
+        }
+    }
+    Ok(all)
+}
+
 /// Runs the workload once, on two new nodes.
 pub fn run(system: &str) -> Result<Results> {
     let folder = tempfile::tempdir()?;
@@ -148,7 +164,7 @@ pub fn as_number(count: usize) -> f64 {
     count as f64
 }
 
-fn seconds(from: SystemTime, to: SystemTime) -> Result<f64> {
+pub fn seconds(from: SystemTime, to: SystemTime) -> Result<f64> {
     Ok(to.duration_since(from)?.as_secs_f64())
 }
 

@@ -163,6 +163,14 @@ impl StoreDir {
             .as_ref()
             .is_some_and(|(old, _)| old.boot != boot_id() && !is_read_only);
 
+        if stored.is_some() && !is_in_place && directory.join("cluster.key").exists() {
+            tracing::warn!(
+                "the store in {} was copied or restored: if its key has been replaced since, join \
+                 with a new ticket first, or nodes with the old key receive its new writes",
+                directory.display()
+            );
+        }
+
         let mut state = match stored {
             Some((state, _)) => state.reopened(is_in_place)?,
             None => State::new(Identity::new()?, *FORMATS.start()),

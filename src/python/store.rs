@@ -19,14 +19,14 @@ use consilience_memory::backup::{self, Backup};
 use consilience_memory::home::{Home, HomeOptions, JoinOptions};
 use consilience_memory::remotes::{Location, Remote};
 use consilience_memory::router::create_ticket;
-use consilience_memory::sharing::SupervisorOptions;
+use consilience_memory::sharing::{SupervisorOptions, missed_keys_warning};
 use consilience_memory::support::store::describe_erasures;
 use pyo3::exceptions::PyOSError;
 use pyo3::prelude::*;
 
 pub use self::peer::Peer;
 pub use self::sharing::open_memory;
-use self::sharing::{first_error, memory_id, read_ticket};
+use self::sharing::{first_error, log_upload, memory_id, read_ticket};
 use crate::calls::{detached, seconds, wait, wait_for_drop, write};
 use crate::errors::{exception, invalid, not_found, raise, warn};
 use crate::logs::init_logging;
@@ -209,7 +209,8 @@ impl Store {
 
     /// Joins a cluster with a ticket from `invite` or `consilience invite` on another machine, and
     /// returns the id of the peer that issued it. From then on, both stores sync whenever they are
-    /// open. Warns first if the store has recent erasures, which the other nodes carry out too.
+    /// open. This uploads all replicated spaces and the keys of the shared memories, which are
+    /// first logged as a warning. Also warns of recent erasures, which the other nodes carry out.
     ///
     /// With `leave=True`, the store first leaves its current cluster and stops using its remotes.
     /// It keeps its patterns.
@@ -223,6 +224,9 @@ impl Store {
         if let Some(erasures) = detached(|| describe_erasures(&store))? {
             warn(&format!("joining uploads {erasures}"))?;
         }
+
+        let memories = self.shared_memories().unwrap_or_default();
+        detached(|| log_upload(&store, &ticket, &memories))?;
 
         let mut options = JoinOptions::default();
         options.replace = leave;
@@ -394,6 +398,11 @@ impl Store {
             ..Config::default()
         };
         self.call(|store| {
+            if let Some(directory) = store.status()?.folder
+                && let Some(warning) = missed_keys_warning(store, &directory, &config)
+            {
+                tracing::warn!("{warning}");
+            }
             store.cluster().connect(config)?;
             zone.map_or(Ok(()), |zone| store.cluster().set_zone(zone))
         })

@@ -4,14 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufWriter, Write};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use consilience::platform::Visibility;
-use consilience::{Damage, ErrorKind, Loaded, Maintenance, Store};
+use consilience::{Damage, ErrorKind, Loaded, Maintenance, Space, Store};
 use consilience_memory::backup::{self, Backup};
 use consilience_memory::semantic::preserving_embeddings;
 use consilience_memory::sharing::{self, SharedMemories, SharedMemory};
 use consilience_memory::support::files::{display_name, replace_with};
 use consilience_memory::support::text::{bytes, unknown_fields_warning};
+use consilience_memory::support::time::date;
 use consilience_memory::{Following, ImportLedger, remotes, web};
 use itertools::Itertools;
 use serde_json::{Value, json};
@@ -268,6 +270,9 @@ fn review_upload(
         say!(
             "a dump includes history, such as who wrote what and when, and can include deleted text"
         );
+        if memory.space().is_empty()? {
+            say!("pins do not carry over to a new shared memory: pin its facts again");
+        }
     }
     ensure(options.yes || confirm("Upload?")?, "nothing was loaded")?;
     Ok(contents)
@@ -399,6 +404,17 @@ pub fn compact(cli: &Cli) -> Result<()> {
         .iter()
         .flat_map(|name| store.existing_space(name))
         .collect();
+    let expired: usize = spaces.iter().flat_map(count_expired).sum();
+    if expired > 0 {
+        let today = date(SystemTime::now()).unwrap_or_default();
+        say!(
+            "this machine's date is {today}, so texts in the trash have expired ({expired}). \
+             Compacting deletes them on all machines"
+        );
+        let is_confirmed = confirm_if_interactive("Is that date right?", Streams::StdinAndStderr)?;
+        ensure(is_confirmed, "nothing was compacted")?;
+    }
+
     with_progress("compacting the log", || {
         preserving_embeddings(&spaces, || store.maintenance().compact())
     })?;
@@ -408,4 +424,21 @@ pub fn compact(cli: &Cli) -> Result<()> {
         &json!({ "bytes_before": before, "bytes_after": after }),
         text,
     )
+}
+
+/// Counts the deleted patterns whose text is still stored, but too old to be restored.
+fn count_expired(space: &Space) -> Result<usize> {
+    let Some(tombstones) = space.replication().tombstones()? else {
+        return Ok(0);
+    };
+    let mut count = 0;
+    for tombstone in tombstones.iter().flatten() {
+        let id = &tombstone.id;
+        // The store's own records have ids that start with NUL.
+        let has_text = tombstone.text.is_some() && !id.as_str().starts_with('\0');
+        if has_text && space.trash().get(id)?.is_none() && space.get(id)?.is_none() {
+            count += 1;
+        }
+    }
+    Ok(count)
 }

@@ -1,9 +1,9 @@
 //! Which spaces other nodes receive from a store, described for the user before they are shared.
 
 use consilience::{Channel, ErrorKind, ErrorReason, SavedSpaces, SpaceName, SpaceStatus, Store};
+use consilience_memory::sharing::{describe_spaces, describe_upload};
 use consilience_memory::support::store::describe_erasures;
 use consilience_memory::support::text::quoted;
-use itertools::Itertools;
 
 use crate::failure::{Code, Result, ensure, require};
 use crate::options::Cli;
@@ -241,19 +241,7 @@ impl Scope {
 
     /// Lists the shared spaces, keys and erasures. Returns `None` if there are none.
     pub fn describe_content(&self) -> Option<String> {
-        let mut parts = Vec::new();
-        if !self.shared.is_empty() {
-            parts.push(list(&self.shared));
-        }
-        if !self.memories.is_empty() {
-            let names = self.memories.join(", ");
-            parts.push(format!("the keys of your shared memories ({names})"));
-        }
-        if let Some(erasures) = self.erasures {
-            parts.push(erasures.into());
-        }
-
-        (!parts.is_empty()).then(|| parts.join(", and "))
+        describe_upload(&self.shared, &self.memories, self.erasures)
     }
 
     /// Lists what a store is about to upload to a cluster, and fails if the user declines.
@@ -276,12 +264,15 @@ impl Scope {
     /// Lists the spaces that are not shared, and warns that the filter is not permanent.
     pub fn warn_about_withheld(&self) {
         if !self.paused.is_empty() {
-            say!("paused, and therefore not shared: {}", list(&self.paused));
+            say!(
+                "paused, and therefore not shared: {}",
+                describe_spaces(&self.paused)
+            );
         }
         if !self.not_chosen.is_empty() {
             say!(
                 "not shared until you run `placement add`: {}",
-                list(&self.not_chosen)
+                describe_spaces(&self.not_chosen)
             );
         }
         if !self.withheld.is_empty() {
@@ -289,20 +280,8 @@ impl Scope {
                 "warning: not shared for now: {}. Only `join` saves --space, --replicate and \
                  --no-spaces: an assistant, or any command that syncs without them, shares these \
                  spaces",
-                list(&self.withheld)
+                describe_spaces(&self.withheld)
             );
         }
     }
-}
-
-/// Lists spaces with their sizes, for example `default (3 patterns), team (1 pattern)`.
-pub fn list(spaces: &[SpaceStatus]) -> String {
-    let describe = |space: &SpaceStatus| match space.patterns {
-        0 if space.events == 0 => format!("{} (empty)", space.name),
-        // Removed patterns that can still be restored are replicated with their texts.
-        0 => format!("{} (only removed patterns)", space.name),
-        1 => format!("{} (1 pattern)", space.name),
-        count => format!("{} ({count} patterns)", space.name),
-    };
-    spaces.iter().map(describe).join(", ")
 }

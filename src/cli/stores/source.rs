@@ -134,7 +134,8 @@ pub fn report_other_spaces(selected: &Space, advice: &str, cli: &Cli) -> Result<
                 .is_ok_and(|space| is_unused(&space))
     });
     if !others.is_empty() {
-        let (name, others) = (selected.name(), list_spaces(&others));
+        let name = selected.name();
+        let others = list_spaces(&others);
         say!("this covers only the space \"{name}\", and leaves out {others}. {advice}");
     }
     Ok(())

@@ -101,7 +101,8 @@ impl Memory {
     /// Returns all live and deleted facts that contain `words` by the rules of
     /// [`Memory::find_fact`], or in another field that an erasure deletes.
     pub fn facts_containing(&self, words: &str) -> Result<Vec<Pattern>> {
-        let (view, deleted) = (self.view()?, self.deleted()?);
+        let view = self.view()?;
+        let deleted = self.deleted()?;
         let Ok(query) = query(words, &view, &deleted) else {
             return Ok(Vec::new());
         };

@@ -124,7 +124,8 @@ pub fn correction_warning(space: &Space, old: &Pattern, new: &str) -> Option<Str
     })
 }
 
-fn erase_command(space: &Space, ids: &[&str]) -> String {
+/// Returns the command that erases these patterns.
+pub(crate) fn erase_command(space: &Space, ids: &[&str]) -> String {
     let ids = ids.iter().map(|id| quoted(id)).join(" ");
     // Without the option, the command would erase a personal fact with the same id.
     let shared = space.inspect().shared_store_id().unwrap_or_default();

@@ -11,6 +11,7 @@
 mod attachment;
 pub(crate) mod authors;
 mod bindings;
+mod exposure;
 mod list;
 mod members;
 pub(crate) mod memories;
@@ -21,6 +22,7 @@ pub(crate) mod shared_memory;
 mod supervisor;
 
 pub use self::authors::{dump_authors, restore_authors};
+pub use self::exposure::{describe_spaces, describe_upload, missed_keys_warning};
 pub use self::members::{Member, Membership};
 pub(crate) use self::memories::select as select_listed;
 pub use self::memories::{Listed, Opened, SharedMemories, damaged_files};

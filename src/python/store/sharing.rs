@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use consilience::Ticket;
+use consilience::{Channel, Store, Ticket};
 use consilience_memory::Result;
 use consilience_memory::home::Home;
 use consilience_memory::remotes::{Location, Report};
-use consilience_memory::sharing::{PERSONAL, SharedMemory};
+use consilience_memory::sharing::{PERSONAL, SharedMemory, describe_upload};
 use pyo3::prelude::*;
 
 use crate::calls::detached;
@@ -49,4 +49,25 @@ pub fn first_error(reports: Vec<Report>) -> Result<()> {
     reports
         .into_iter()
         .try_for_each(|report| report.result.map(drop))
+}
+
+/// Logs the data that joining with `ticket` uploads, unless the store is in that cluster already.
+pub fn log_upload(store: &Store, ticket: &Ticket, memories: &[String]) -> Result<()> {
+    let cluster = store.cluster();
+    if cluster.has_key_family_of(ticket) == Ok(true) {
+        return Ok(());
+    }
+
+    let saved = cluster.saved_spaces()?;
+    // Without an answer, the warning names too much rather than too little.
+    let named = cluster.space_filter().unwrap_or_default();
+    let mut spaces = store.status()?.spaces;
+    spaces.retain(|space| {
+        let is_sent = saved.allows(&space.name, Channel::Peers, named.as_deref());
+        is_sent && !space.name.is_local() && space.events > 0
+    });
+    if let Some(content) = describe_upload(&spaces, memories, None) {
+        tracing::warn!("joining uploads to every node of the cluster: {content}");
+    }
+    Ok(())
 }

@@ -70,6 +70,15 @@ def test_joining_warns_before_it_passes_on_erasures(tmp_path: Path, other: Path)
         assert store.peers() == []
 
 
+def test_joining_logs_what_it_uploads_once(tmp_path, other, caplog):
+    with consilience.open(tmp_path / "store", connect=False) as store:
+        store["diary"].observe("door", text="The code is 4711.")
+        store.connect(listen=LOCAL, mdns=False)
+        for _ in range(2):
+            store.join(command(other, "invite"))
+    assert caplog.text.count("every node of the cluster: diary (1 pattern)") == 1
+
+
 def examples(document: Path) -> list[str]:
     return re.findall(r"```python\n(.*?)```", document.read_text(encoding="utf-8"), re.DOTALL)
 

@@ -181,6 +181,11 @@ fn erase_about(store: &Store, memory: &Memory, about: &About, yes: bool, cli: &C
         say!("only the history mentions the name: \"{}\"", preview(text));
     }
 
+    say!(
+        "ids and hashes stay, against which a guess can be tested: change any password or code \
+         that you erase"
+    );
+
     let count = about.memories.len() + about.old_texts.len();
     let question = format!(
         "{DROPS_HISTORY} Erase these facts {} ({count})?",

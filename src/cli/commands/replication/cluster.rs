@@ -4,6 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use consilience::{Admission, Decision, ErrorKind, PeerId, PlacementState, Store};
 use consilience_memory::remotes::Location;
+use consilience_memory::sharing::describe_spaces;
 use consilience_memory::support::store::CLUSTER_KEY_FILE;
 use consilience_memory::support::time;
 use itertools::Itertools;
@@ -11,7 +12,7 @@ use serde_json::json;
 
 use crate::commands::team;
 use crate::failure::{Code, Failure, Result, ensure, require};
-use crate::node::scope::{self, Filter, Scope, Selection, saved_spaces};
+use crate::node::scope::{Filter, Scope, Selection, saved_spaces};
 use crate::node::{home, remotes, ticket};
 use crate::options::{Cli, ClusterKey};
 use crate::stores::shared;
@@ -146,7 +147,7 @@ fn refuse_other_spaces(
 
 /// Tells the user what the holder of a new ticket can read and change.
 fn describe_ticket(store: &Store, filter: &Filter, scope: &Scope) -> Result<()> {
-    let spaces = scope::list(&scope.shared);
+    let spaces = describe_spaces(&scope.shared);
     match filter {
         Filter::Only(names) if names.is_empty() => {
             say!(

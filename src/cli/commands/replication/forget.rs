@@ -37,7 +37,7 @@ struct Nodes {
     replaced: Vec<ReplacedPeer>,
 }
 
-/// What the command removes.
+/// The data that the command removes.
 #[derive(Default)]
 struct Selection {
     peers: BTreeSet<String>,

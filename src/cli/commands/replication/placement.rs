@@ -11,13 +11,13 @@ use consilience::{
     Config, Error, ErrorKind, ErrorReason, PlacementState, SpaceName, SpacePlacement, SpaceStatus,
     Store,
 };
-use consilience_memory::sharing::SharedMemory;
+use consilience_memory::sharing::{SharedMemory, describe_spaces};
 use consilience_memory::support::system::host_name;
 use itertools::Itertools;
 use serde_json::json;
 
 use crate::failure::{Code, Failure, Result, ensure, require};
-use crate::node::scope::{self, replicated_names};
+use crate::node::scope::replicated_names;
 use crate::options::Cli;
 use crate::stores::source::{is_dropped, open};
 use crate::ui::output::progress;
@@ -141,7 +141,7 @@ fn force_drop(store: &Store, spaces: &[SpaceName], is_confirmed: bool, cli: &Cli
             "this deletes what may be the last copy of: {}. Other nodes keep their copies, and \
              shared folders and remotes keep their files. This node also forgets what was removed \
              or erased, so an engine can store that again",
-            scope::list(&stored)
+            describe_spaces(&stored)
         );
         say!(
             "the content stays in this node's files until `{}`. To erase it on all nodes, run `{}` \
@@ -224,7 +224,7 @@ impl<'a> Node<'a> {
         if !shared.is_empty() {
             say!(
                 "adding shares with every node of the cluster that replicates the space: {}",
-                scope::list(&shared)
+                describe_spaces(&shared)
             );
             ensure(
                 is_confirmed || confirm_if_interactive("Share this?", Streams::StdinAndStderr)?,
@@ -303,7 +303,7 @@ impl<'a> Node<'a> {
     fn describe_drop(&self, stored: &[SpaceStatus]) {
         say!(
             "dropping deletes from this node, once another node has the data: {}",
-            scope::list(stored)
+            describe_spaces(stored)
         );
         for space in stored {
             let placement = self.placements.get(&space.name);

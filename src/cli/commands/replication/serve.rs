@@ -14,7 +14,7 @@ use consilience::{
 };
 use consilience_memory::router::open_port;
 use consilience_memory::semantic::embed_in_background;
-use consilience_memory::sharing::{PERSONAL, SupervisorOptions};
+use consilience_memory::sharing::{PERSONAL, SupervisorOptions, missed_keys_warning};
 use consilience_memory::support::store::{default_if, default_if_offline, shared_spaces};
 use consilience_memory::support::system::host_name;
 use consilience_memory::web::Server;
@@ -127,6 +127,7 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
         spaces: filter.to_config(),
         no_gossip: options.no_gossip,
     };
+    let missed_keys = missed_keys_warning(&store, folder, &config);
     let connect = move |store: &Store| {
         store.cluster().connect(config)?;
         options
@@ -140,6 +141,9 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
         });
     } else {
         connect(&store)?;
+        if let Some(warning) = missed_keys {
+            say!("warning: {warning}");
+        }
         report_overrides(&store, &filter, cli)?;
     }
 
@@ -330,10 +334,18 @@ impl UnsyncedSpaces {
 
         for space in unsynced.intersection(&self.previous) {
             self.reported.insert(space.clone());
-            if !saved_spaces(store)?.paused.contains(space) {
+            let saved = saved_spaces(store)?;
+            if !saved.paused.contains(space) {
                 let why = format!("`{}` does not include it", self.arguments);
                 let add = cli.hint("placement add SPACE");
                 say!("the space \"{space}\" is not replicated: {why}. To share it, run `{add}`");
+            }
+            if saved.includes(space) {
+                let pause = cli.hint("placement pause SPACE");
+                say!(
+                    "warning: an assistant, or any command that syncs without these options, \
+                     shares that space. To prevent that, run `{pause}`"
+                );
             }
         }
         self.previous = unsynced;

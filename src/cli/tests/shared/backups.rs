@@ -273,3 +273,15 @@ fn the_temporary_files_of_dead_processes_are_deleted() {
     assert!(kept.iter().all(|path| path.exists()));
     assert!(live.iter().all(|file| file.path().exists()));
 }
+
+#[test]
+fn a_load_into_a_new_shared_memory_says_that_its_pins_are_missing() {
+    let directory = Directory::with_team();
+    directory.ok("a --memory team dump --all -o all");
+    directory.ok("b share team --as anna");
+    assert!(
+        directory
+            .ok("b --memory team load all --yes")
+            .contains("pin its facts again")
+    );
+}

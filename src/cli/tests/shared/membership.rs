@@ -793,3 +793,17 @@ fn a_running_exchange_stops_using_a_rotated_personal_key() {
         is_published
     });
 }
+
+#[test]
+fn a_limited_node_warns_of_missed_keys_and_of_what_other_commands_share() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("a");
+    crate::ok(&store, &["share", "team", "--as", "anna"]);
+    crate::ok(&store, &["--space", "diary", "cite", "p", "e"]);
+
+    let _served = Served::start(&store, &["--replicate", "default"]);
+    crate::until("both warnings are there", || {
+        let log = std::fs::read_to_string(store.with_extension("log")).unwrap();
+        log.contains("each new ticket") && log.contains("placement pause")
+    });
+}

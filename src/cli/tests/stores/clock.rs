@@ -41,3 +41,20 @@ fn the_trash_survives_a_clock_that_is_a_year_ahead() {
     ok(&store, &["removed", "Anna", "--bring-back", "--yes"]);
     assert!(ok(&store, &["ls"]).contains("penicillin"));
 }
+
+#[test]
+fn compact_names_the_date_before_it_empties_the_trash() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("store");
+    ok(&store, &["remember", "--about", "Anna", "Rows"]);
+    ok(&store, &["remove", "--about", "Anna", "--yes"]);
+
+    let warns = |mut command: Command| {
+        let output = command.arg("compact").output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8_lossy(&output.stderr).contains("have expired")
+    };
+    assert!(!warns(consilience(&store)));
+    assert!(warns(a_year_ahead(&store)));
+    assert!(!warns(a_year_ahead(&store)));
+}

@@ -31,7 +31,7 @@ pub struct Overdue {
     pub days: u64,
     /// The cause. The text can come from the server.
     pub reason: String,
-    /// What the user has to resolve, if waiting does not help.
+    /// The problem that the user has to resolve, if waiting does not help.
     pub obstacle: Option<Obstacle>,
 }
 

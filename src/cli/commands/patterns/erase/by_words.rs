@@ -22,7 +22,8 @@ const TEXT_CHARS: usize = 200;
 pub fn select(space: &Space, words: &str, cli: &Cli) -> Result<Option<Vec<String>>> {
     let is_elsewhere = report_elsewhere(space.store(), words, cli);
     let memory = Memory::new(space.clone());
-    let (mut facts, mut found) = (Vec::new(), None);
+    let mut facts = Vec::new();
+    let mut found = None;
     // In another program's space, ids are ordinary words, which its other patterns may mention.
     if has_facts(space)? {
         facts = memory.facts_containing(words)?;

@@ -192,6 +192,16 @@ fn an_import_that_missed_a_deletion_is_retracted() {
 }
 
 #[test]
+fn an_import_that_missed_an_erasure_says_how_to_finish_it() {
+    let [laptop, desktop] = [with_anna(), with_anna()];
+    laptop.run(&["remove", "--about", "bike", "--erase", "--yes"]);
+    laptop.sync(&desktop);
+    let id = desktop.id("bike");
+    let said = desktop.import("notes");
+    assert!(said.contains(&format!("erase {id}")), "{said}");
+}
+
+#[test]
 fn an_erasure_drops_the_path_of_a_file_whose_lines_still_stay_away() {
     let machine = with_anna();
     machine.write("notes/lawyer.md", "# Anna\nWants a divorce");

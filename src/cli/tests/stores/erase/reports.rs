@@ -96,7 +96,12 @@ fn a_name_that_only_an_old_text_has_is_erased_on_every_node() {
 
     fails(a, 1, &["remove", "--about", "Otoline", "--erase", "--yes"]);
     assert!(contains(a, "Ottoline"), "a typo keeps the history");
-    ok(a, &["remove", "--about", "Ottoline", "--erase", "--yes"]);
+    let output = crate::run(a, &["remove", "--about", "Ottoline", "--erase", "--yes"]);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        output.status.success() && said.contains("a guess"),
+        "{said}"
+    );
     for store in [a, b] {
         assert!(!contains(store, "Ottoline") && ok(store, &["ls"]).contains("is free"));
     }

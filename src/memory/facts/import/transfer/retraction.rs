@@ -21,13 +21,15 @@ use super::ledger::ImportLedger;
 use super::legacy::Legacy;
 use super::revisions::Revisions;
 use super::sources::Sources;
+use super::verdict::Verdict;
 use crate::error::Result;
 use crate::facts::Memory;
 use crate::facts::edit::Edit;
 use crate::facts::import::parse::project::NOTE;
-use crate::graph::import_episodes::{ImportEpisode, is_edited, is_only_imported};
+use crate::graph::import_episodes::{ImportEpisode, is_edited, is_only_imported, item_text};
 use crate::graph::pattern::{Kind, entity_name, sort_key, statement, text};
 use crate::graph::record::{Place, Record};
+use crate::graph::secrets::erase_command;
 use crate::graph::view::EntityView;
 
 /// The number of patterns that are retracted before those without a source are removed. An
@@ -70,6 +72,8 @@ pub struct Changes {
     /// The time at which a pattern was first imported, if its episode is being replaced. The new
     /// episode takes it over, so that renaming a file does not make its facts new.
     pub first_imported: BTreeMap<String, String>,
+    /// The facts that move to the trash, although the user has erased their text.
+    erased: Vec<PatternId>,
     /// Facts come before their entities.
     steps: Vec<Step>,
 }
@@ -145,6 +149,12 @@ impl Changes {
                 })?;
             }
             batch.commit()?;
+        }
+
+        // An erasure drops the history on all machines, so an import does not start one.
+        for id in &self.erased {
+            let erase = erase_command(memory.space(), &[id.as_str()]);
+            tracing::warn!("a line was imported before its erasure arrived: run `{erase}`");
         }
         Ok(())
     }
@@ -232,6 +242,10 @@ impl<'a> Planner<'a> {
             (false, false) => Outcome::Removed,
         };
         self.add_step(fact, &stale, outcome);
+        let recorded = || Verdict::recorded(self.claims, [entity_name(fact)], item_text(fact));
+        if outcome == Outcome::Removed && recorded()? == Some(Verdict::Erased) {
+            self.changes.erased.push(fact.id.clone());
+        }
         if !is_claimed {
             self.report(fact, &stale, outcome);
         }

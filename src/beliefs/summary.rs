@@ -80,6 +80,7 @@ impl BeliefSummary {
             }
             _ => all_episodes(&members).count(),
         };
+        debug_assert_eq!(pattern.episodes.len(), episode_count.min(SAMPLE_SIZE));
         Some(Self {
             pattern,
             episode_count,

@@ -37,7 +37,7 @@ pub struct State {
     /// and added again.
     pub generation: Option<u32>,
     pub matches: Matches,
-    /// What the store has last been told about the writes of this feed.
+    /// The writes of this feed, as last reported to the store.
     pub recorded: Option<EngineWrites>,
 }
 

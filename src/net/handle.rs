@@ -134,7 +134,8 @@ impl Handle {
 
     /// Accepts `key`, and restarts the driver if the key file holds it. Returns whether it does.
     fn accept_key(&self, key: &ClusterKey) -> Result<bool> {
-        let (keyring, key) = (&self.files.keyring, key.family_key());
+        let keyring = &self.files.keyring;
+        let key = key.family_key();
         keyring.accept(&key)?;
         if keyring.read_key_file() != Ok(key) {
             return Ok(false);

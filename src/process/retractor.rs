@@ -209,7 +209,7 @@ pub fn check_retracted<'a>(
         {
             let message = format!(
                 "pattern \"{id}\" has a deleted episode that cannot be retracted now; try again \
-                 after the running sync, or with a copy of the store on a writable disk with room"
+                 after the running sync, or with a copy of the store on a disk that can be written"
             );
             return Err(Error::new(ErrorKind::Busy, message));
         }

@@ -10,7 +10,7 @@ use super::erased::{Erased, Unsalted};
 use super::marker::{ERASED_PREFIX, Marker, id_digest, is_sentinel, to_episodes};
 use crate::model::{Change, EpisodeId, Invalid, Pattern, PatternId, Quote, Text};
 
-/// What is known about a whole space from reading one small sentinel.
+/// The deletions and erasures of a whole space, as one small sentinel summarizes them.
 #[derive(Default)]
 pub struct ErasedHeader {
     /// Whether any episode was deleted.
@@ -56,7 +56,7 @@ impl ErasedHeader {
     }
 }
 
-/// What a pattern or a tombstone holds of deleted episodes.
+/// The parts of a pattern or a tombstone that come from deleted episodes.
 #[derive(Default)]
 pub struct Retraction {
     /// The episodes and markers to remove.

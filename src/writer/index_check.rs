@@ -33,7 +33,7 @@ pub struct IndexCheck {
     pub log_is_incomplete: bool,
 }
 
-/// What a comparison needs to know about the store as of one commit.
+/// The state of the store as of the commit that is compared.
 struct Baseline {
     files: Arc<dyn Files>,
     reader: Reader,

@@ -157,18 +157,24 @@ impl State {
         next.record(new, origin);
 
         // An acceptance must not outlast the exclusion of a node.
-        let (before, after) = (&self.history, &mut next.history);
+        let before = &self.history;
+        let after = &mut next.history;
         if self.is_accepted(new)
             || before.used != after.used
             || before.overwritten != after.overwritten
         {
             after.accepted = None;
         }
+        debug_assert!(
+            next.stored == self.stored || next.in_file == self.in_file,
+            "a change has one commit point"
+        );
         next
     }
 
     /// Records that the node uses `key`, which is in one of the two files.
     pub fn record(&mut self, key: &FamilyKey, origin: Origin) {
+        debug_assert!([self.stored.as_ref(), self.in_file.as_ref()].contains(&Some(key)));
         let name = fingerprint(key);
         let outdated = self.in_file.as_ref().filter(|old| *old != key);
         let outdated = outdated.filter(|_| self.updates_file(origin));

@@ -1,4 +1,4 @@
-//! What a node does when it learns that a whole space was erased.
+//! Undoes the writes of engines that have missed the erasure of a whole space.
 //!
 //! Its feeds may have written older episodes in the meantime, in a partition or after losing the
 //! store. Only this node knows which writes those are, so it records its engines' actors, and
@@ -106,6 +106,7 @@ pub fn apply(writer: &Writer, space: &SpaceName, time: u64) -> Result<SpaceErasu
     }
 
     write(writer, space, &obsolete - &added, &added - &rows)?;
+    debug_assert!(cutoff <= time);
     Ok(SpaceErasure { time, cutoff })
 }
 

@@ -34,7 +34,7 @@ pub(super) const DELTAS: &[u8] = &[Kind::Pattern as u8, RESERVED[0], RESERVED[1]
 /// An empty row that precedes the first delta row. Earlier versions would read the bases alone.
 /// They fail to decode this row as a space, and so rebuild the index.
 const HAS_DELTAS: &[u8] = &[Kind::Space as u8, RESERVED[0], RESERVED[1]];
-/// What a delta row costs besides its value: its key, its checksum and sled's lengths.
+/// The size of a delta row without its value: its key, its checksum and sled's lengths.
 const ROW_OVERHEAD: usize = 32;
 
 /// Concatenated encoded [`Delta`]s in log order, by the key of their base.
@@ -200,6 +200,7 @@ impl DeltaIndex {
 
         let mut extended = Vec::new();
         for (key, deltas) in deltas {
+            debug_assert!(*key < *DELTAS, "a base is written before its chain changes");
             if let Some(row) = batch.get_mut(&key) {
                 let base = row.as_ref().ok_or_else(missing_base)?;
                 *row = Some(fold(base, &deltas)?.into());
@@ -235,6 +236,7 @@ impl DeltaIndex {
         for key in &replaced {
             state.chains.remove(key);
         }
+        debug_assert!(state.is_marked || extended.is_empty());
         state.chains.extend(extended);
         Ok(())
     }

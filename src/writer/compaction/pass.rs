@@ -160,6 +160,7 @@ impl WriterThread {
         let Some(mut pass) = self.compaction.pass.take() else {
             return Ok(());
         };
+        debug_assert_eq!(lock(&self.disk).log().unsynced(), 0);
         // A failed commit would have interrupted the pass.
         self.compaction.cursor = pass.cursor.or(self.compaction.cursor);
         let _span = pass.span.clone().entered();
@@ -190,6 +191,12 @@ impl WriterThread {
     /// Does one step of the current stage, and returns the stage after that.
     fn run_stage(&mut self, pass: &mut Pass) -> Result<Stage> {
         let stage = pass.stage;
+        debug_assert!(pass.spaces.is_sorted_by_key(|space| space.number));
+        if let Stage::Syncing(until) | Stage::Deleting(until) = stage {
+            debug_assert!(until <= pass.cut, "records after the cut have no copy");
+            debug_assert_eq!(pass.finished_spaces, pass.spaces.len());
+        }
+
         Ok(match stage {
             Stage::Preparing | Stage::Copying(_) if self.copy_selected(pass)? => stage,
             Stage::Preparing | Stage::Selecting => Stage::Selected(self.select(pass)?),

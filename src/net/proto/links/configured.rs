@@ -206,6 +206,7 @@ impl Configured {
 
     /// The entries that may lead to other nodes, each with its last answer.
     pub fn others(&self, cluster: &Cluster) -> SavedEntries {
+        debug_assert!(self.inherited.is_empty() || self.entries.is_empty());
         let mut others = self.inherited.clone();
         for (name, entry) in &self.entries {
             if !self.is_itself(name, entry, cluster) {
@@ -216,7 +217,9 @@ impl Configured {
     }
 
     fn is_itself(&self, name: &Multiaddr, entry: &Entry, cluster: &Cluster) -> bool {
-        // A load balancer also leads here while the other nodes are down or cut off.
+        // A load balancer also leads here while the other nodes are down or cut off. An answer
+        // from it would only prove that this node has met one other node, so that is required
+        // here too. The address is still dialed, and any answer corrects the guess.
         let has_joined = cluster
             .peers
             .iter()

@@ -80,6 +80,7 @@ impl Replacements {
         });
 
         for node in self.find(cluster, now) {
+            debug_assert!(!cluster.node(node.id).peer.is_connected());
             tracing::info!(peer = %node.id, "forgetting a node that has been replaced");
             forgotten.push(node.id);
             self.replaced.push(node);

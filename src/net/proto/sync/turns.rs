@@ -208,6 +208,8 @@ impl Turns {
         for peer in &peers {
             if let Some(batch) = self.batches.get_mut(peer) {
                 tracing::debug!(%peer, bytes_per_second = batch.rate(now), "preempting a pull");
+                debug_assert!(batch.is_long() || batch.is_catching_up);
+                debug_assert!(batch.superseded.is_subset(&batch.spaces));
                 batch.is_preempted = true;
             }
         }

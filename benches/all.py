@@ -208,6 +208,9 @@ def main() -> None:
 
     rows, failed, skipped = [], [], []
     for program in selected:
+        if program == "peers/slow-link" and os.geteuid() != 0:
+            skipped.append(f"{program} needs root")
+            continue
         try:
             arguments = [word.format_map(inputs) for word in PROGRAMS[program].split()]
         except KeyError as error:

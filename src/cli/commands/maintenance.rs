@@ -271,7 +271,7 @@ fn review_upload(
             "a dump includes history, such as who wrote what and when, and can include deleted text"
         );
         if memory.space().is_empty()? {
-            say!("pins do not carry over to a new shared memory: pin its facts again");
+            say!("if you had pins in the former shared memory, pin its facts again");
         }
     }
     ensure(options.yes || confirm("Upload?")?, "nothing was loaded")?;
@@ -408,11 +408,9 @@ pub fn compact(cli: &Cli) -> Result<()> {
     if expired > 0 {
         let today = date(SystemTime::now()).unwrap_or_default();
         say!(
-            "this machine's date is {today}, so texts in the trash have expired ({expired}). \
-             Compacting deletes them on all machines"
+            "warning: by this machine's date, {today}, texts in the trash have expired \
+             ({expired}). Compacting deletes them on all machines"
         );
-        let is_confirmed = confirm_if_interactive("Is that date right?", Streams::StdinAndStderr)?;
-        ensure(is_confirmed, "nothing was compacted")?;
     }
 
     with_progress("compacting the log", || {
@@ -436,7 +434,7 @@ fn count_expired(space: &Space) -> Result<usize> {
         let id = &tombstone.id;
         // The store's own records have ids that start with NUL.
         let has_text = tombstone.text.is_some() && !id.as_str().starts_with('\0');
-        if has_text && space.trash().get(id)?.is_none() && space.get(id)?.is_none() {
+        if has_text && matches!((space.trash().get(id), space.get(id)), (Ok(None), Ok(None))) {
             count += 1;
         }
     }

@@ -11,6 +11,7 @@ pub use system::{create_files_for, creating_in, run_as_owner_of};
 
 #[cfg(target_os = "linux")]
 mod system {
+    use std::ffi::CString;
     use std::fs::Metadata;
     use std::os::unix::fs::MetadataExt;
     use std::os::unix::process::CommandExt;
@@ -18,7 +19,7 @@ mod system {
     use std::process::Command;
     use std::sync::{Mutex, MutexGuard, PoisonError};
 
-    use nix::unistd::{Gid, Uid, User, setfsgid, setfsuid};
+    use nix::unistd::{Gid, Uid, User, getgrouplist, getgroups, setfsgid, setfsuid, setgroups};
     use rustix::thread::{CapabilitySet, capabilities, set_capabilities};
 
     /// The depth to which a store is searched for root's files. It reaches the logs of shared
@@ -86,8 +87,17 @@ mod system {
             Some(previous)
         }
 
+        /// Gives the process this account's supplementary groups, through which a service often
+        /// has access to a shared folder.
+        fn adopt_groups(self) -> Option<()> {
+            let name = CString::new(User::from_uid(self.user).ok()??.name).ok()?;
+            setgroups(&getgrouplist(&name, self.group).ok()?).ok()
+        }
+
         fn can_write(self, file: &Metadata) -> bool {
-            let is_in_group = file.gid() == self.group.as_raw();
+            let group = Gid::from(file.gid());
+            let is_in_group =
+                group == self.group || getgroups().unwrap_or_default().contains(&group);
             let permission = if is_in_group { 0o020 } else { 0o002 };
             file.uid() == self.user.as_raw() || file.mode() & permission != 0
         }
@@ -143,6 +153,7 @@ mod system {
             return;
         }
 
+        owner.adopt_groups();
         let is_closed = |path: &PathBuf| {
             let nearest = path.ancestors().find_map(|path| path.metadata().ok());
             nearest.is_some_and(|nearest| !owner.can_write(&nearest))
@@ -180,10 +191,15 @@ mod system {
 
     fn owner_in(directory: &Path) -> Option<Account> {
         let directory = absolute(directory).ok()?;
-        let existing = directory
+        let nearest = directory.ancestors().find(|path| path.exists())?;
+        // If the path has a link, the owner of any directory above may have made it.
+        let is_direct = nearest.canonicalize().is_ok_and(|target| target == nearest);
+        let deciding = nearest
             .ancestors()
-            .filter_map(|path| path.metadata().ok());
-        let users: Vec<Uid> = existing.map(|metadata| metadata.uid().into()).collect();
+            .take(if is_direct { 1 } else { usize::MAX });
+        let users: Vec<Uid> = deciding
+            .filter_map(|path| Some(path.metadata().ok()?.uid().into()))
+            .collect();
         let matches = |(store, owner): &&(PathBuf, Account)| {
             directory.starts_with(store) || users.contains(&owner.user)
         };

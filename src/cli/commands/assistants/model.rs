@@ -48,7 +48,7 @@ pub fn model(options: &Model, cli: &Cli) -> Result<()> {
             cli.line(&row(&model, &directory), installed(&model, &directory))
         }
         Some(Action::Remove) => {
-            let is_removed = directory.remove()?;
+            let is_removed = creating_in(directory.path(), || directory.remove())?;
             let line = if is_removed {
                 "removed the model"
             } else {

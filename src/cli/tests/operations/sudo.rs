@@ -140,6 +140,9 @@ fn root_keeps_its_access_and_its_own_files() {
     server.as_root("dump --output relative");
     assert_eq!(server.path("relative").metadata().unwrap().uid(), 0);
 
+    fs::create_dir(server.path("data/backups")).unwrap();
+    succeeds(server.command(0), "dump --output data/backups/dump");
+
     // On its host, the volume of a container is in a directory that only root may enter.
     let volume = server.path("private/volume");
     fs::rename(server.path("data/store"), &volume).unwrap();

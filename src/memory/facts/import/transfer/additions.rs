@@ -282,6 +282,9 @@ impl<'a> Writer<'a> {
                     && !tags.is_empty()
                     && !self.resolver().is_retired(fact.id.as_str())?
                 {
+                    if judge(Some(fact))?.is_removal() {
+                        return Ok(false);
+                    }
                     return self.bring_back(fact, line, time);
                 }
                 self.cite(line.entity, id, Some(line), &[], time)

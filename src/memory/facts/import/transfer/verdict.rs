@@ -48,19 +48,8 @@ impl Verdict {
             }
             // It may have been imported or revised before this machine heard of the removal.
             let first_id = observation_id(entity_name(fact), text(fact));
-            let mut ids = texts
-                .iter()
-                .map(|text| line_id(fact.id.as_str(), text))
-                .collect_vec();
-            ids.extend((first_id != fact.id.as_str()).then(|| correction_id(&first_id)));
-            for id in ids
-                .into_iter()
-                .chain([first_id, observation_id(name, line.text)])
-                .dedup()
-            {
-                if resolver.is_retired(&id)? {
-                    return Ok(Self::Deleted);
-                }
+            if is_retired_as(resolver, line, fact.id.as_str(), &first_id)? {
+                return Ok(Self::Deleted);
             }
             if fact_key(fact) == Some((name, line.text)) {
                 return Ok(Self::Live(Vec::new()));
@@ -72,6 +61,12 @@ impl Verdict {
         }
 
         let verdict = Self::from(resolver.resolve(name, line.text)?);
+        // The next import would retract such a fact, and the one after it would add it again.
+        if let (Self::New(id), None) = (&verdict, holder)
+            && is_retired_as(resolver, line, id, &observation_id(name, line.text))?
+        {
+            return Ok(Self::Deleted);
+        }
         let is_stored = holder.is_none() && matches!(verdict, Self::Live(_));
         if is_stored || verdict.is_removal() || !line.entity.file.is_note {
             return Ok(verdict);
@@ -164,6 +159,16 @@ impl Verdict {
         }
         Ok(None)
     }
+}
+
+/// Whether `line` is retired for the fact `id`, whose entity and text hash to `first_id`.
+fn is_retired_as(resolver: &Resolver, line: Line, id: &str, first_id: &str) -> Result<bool> {
+    let mut ids = line.texts().map(|text| line_id(id, text)).collect_vec();
+    ids.extend((first_id != id).then(|| correction_id(first_id)));
+    ids.push(first_id.into());
+    ids.push(observation_id(&line.entity.name, line.text));
+    let results = ids.iter().dedup().map(|id| resolver.is_retired(id));
+    results.process_results(|mut results| results.contains(&true))
 }
 
 impl From<Resolution> for Verdict {

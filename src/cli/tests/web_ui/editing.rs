@@ -439,3 +439,38 @@ fn memories_are_filtered_by_local_date_and_by_source() {
     browser.fill("#query", "morning");
     browser.wait_for("#summary", "No facts found");
 }
+
+#[test]
+#[ignore = "needs Chromium"]
+fn a_reload_that_is_on_its_way_does_not_discard_a_typed_text() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = folder.path().join("store");
+    create_conflict(&store, "review 0", &["review 1", "review 2"]);
+    let served = Served::start(&store, &ANY_PORT);
+    let mut browser = browse(&served, &store, "&query=review");
+    browser.wait_for(".versions", "review");
+
+    browser.eval(
+        "{ const original = fetch;
+           window.polls = 0;
+           window.fetch = async (url, options) => {
+             polls += `${url}`.includes('version.json');
+             if (`${url}`.includes('memories.json')) await new Promise(go => window.release = go);
+             return original(url, options);
+           } }",
+    );
+    until("the page has a version", || {
+        browser.eval("polls > 1") == true
+    });
+    ok(&store, &["remember", "Drinks tea"]);
+    until("a reload waits", || {
+        browser.eval("!!window.release") == true
+    });
+    browser.click("button", "Write another version");
+    browser.fill("#memories textarea", "review 3");
+
+    browser.eval("polls = 0; release()");
+    until("the reload has ended", || browser.eval("polls > 0") == true);
+    let typed = browser.eval("document.querySelector('#memories textarea')?.value");
+    assert_eq!(typed, "review 3");
+}

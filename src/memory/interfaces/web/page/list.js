@@ -222,13 +222,13 @@ function startOfDay(date, days = 0) {
   return start.toJSON() ?? date;
 }
 
-async function search() {
+async function search(isBusy = () => false) {
   const request = ++latestRequest;
   try {
     const { deleted, query = '', about = '', memory = '', space = '', from = '', to = '', source = '', conflicts = '' } = Object.fromEntries(urlParams());
     const filters = { since: startOfDay(from), before: startOfDay(to, 1), source, conflicts };
     const response = await fetchJson(deleted ? buildUrl('deleted.json', { query, memory }) : buildUrl('memories.json', { query, about, memory, space, count: limit, ...filters }));
-    if (request !== latestRequest) return;
+    if (request !== latestRequest || isBusy()) return;
     showSharedMemories(response);
     (deleted ? showDeleted : show)(response);
   } catch (error) {
@@ -236,7 +236,7 @@ async function search() {
     $('summary').textContent = `Cannot load facts: ${errorMessage(error)}`;
     $('summary').classList.add('bad');
     // Retry, because another process may be about to take over serving the web UI.
-    setTimeout(() => request === latestRequest && search(), RETRY_MS);
+    setTimeout(() => request === latestRequest && search(isBusy), RETRY_MS);
   }
 }
 
@@ -254,15 +254,16 @@ async function loadSources() {
   showSourceFilter();
 }
 
-const refresh = () => Promise.all([search(), loadSources(), loadProjects(), showPreview()]);
+const refresh = isBusy => Promise.all([search(isBusy), loadSources(), loadProjects(), showPreview()]);
 
 // Reloads the page's content after a change, but not while the user has a fact open.
 async function followChanges(shown) {
   const isBusy = () => document.hidden || document.querySelector('dialog[open], #memories :focus, #memories textarea, #memories > li:not(:only-child) [open]');
   const { version = shown } = document.hidden ? {} : await fetchJson(buildUrl('version.json')).catch(() => ({}));
   const isOutdated = !!shown && version !== shown;
-  const mustWait = isOutdated && isBusy();
-  if (isOutdated && !mustWait) await refresh();
+  let mustWait = isOutdated && isBusy();
+  // The user can also open a fact while the response is on its way.
+  if (isOutdated && !mustWait) await refresh(() => (mustWait = isBusy()));
   setTimeout(followChanges, POLL_MS, mustWait ? shown : version);
 }
 

@@ -1,4 +1,4 @@
-//! Tests of the replication core. `tests/README.md` says which promise each of them checks.
+//! Tests of the replication core. `docs/evidence.md` lists the promises that they check.
 #![allow(clippy::unwrap_used, clippy::format_push_string, missing_docs)]
 
 mod api;

@@ -159,7 +159,7 @@ pub enum Verb {
         #[arg(long)]
         confidence: bool,
     },
-    /// Remove patterns (--about can be undone)
+    /// Remove patterns (facts can be restored)
     Remove(changes::Remove),
     /// Replace the text of a fact
     Correct {
@@ -179,7 +179,7 @@ pub enum Verb {
     },
     /// List or restore removed facts
     ///
-    /// Facts removed by `remove --about`, by an assistant or in the web UI can be restored for
+    /// Facts removed by `remove`, by an assistant or in the web UI can be restored for
     /// 90 days. A consolidation engine, which repeatedly reports everything it knows, cannot
     /// recreate a manually removed pattern until most of its evidence is new. The list also
     /// includes removed patterns that engines still report, and those that were removed forever.

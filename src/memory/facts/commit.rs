@@ -109,7 +109,8 @@ impl Plan {
 
         retire(space, self.retired.iter().collect())?;
         for id in &self.restored {
-            // The label from a concurrent rename would keep the one in the trash from returning.
+            // The label from a concurrent rename would keep the one in the trash from returning. A
+            // write that also has the text restores the fact by itself.
             if let Some(write) = self.writes.get(id).filter(|write| write.label.is_some()) {
                 space.observe(write.to_observation(id))?;
             }

@@ -13,7 +13,7 @@ use crate::graph::cache::ViewCache;
 use crate::graph::deleter::is_same_deletion;
 use crate::graph::group::fact_key;
 use crate::graph::ids::{entity_id, observation_id};
-use crate::graph::import_episodes::{lead_in_ids, line_ids, restored_sources};
+use crate::graph::import_episodes::{is_edited, lead_in_ids, line_ids, restored_sources};
 use crate::graph::pattern::{self, Kind, entity_name, statement};
 use crate::graph::pins::Pins;
 use crate::graph::record::is_correction;
@@ -108,7 +108,17 @@ impl Removals<'_> {
         if fact_key(pattern).is_some() && (!sources.is_empty() || rest.is_some()) {
             let write = plan.writes.entry(id.clone()).or_default();
             write.episodes.extend(sources);
-            write.label = rest.map(|_| entity_name(pattern).into());
+            // One write restores a plain fact together with these sources, so that a crash cannot
+            // leave it without them.
+            let is_certain = pattern.confidence.is_some_and(|it| it.mean >= 1.0);
+            if rest.is_none() && is_certain && !is_edited(pattern) {
+                let episodes = pattern.episodes.iter().map(ToString::to_string);
+                write.episodes.extend(episodes);
+                write.text = Some(pattern::text(pattern).into());
+            }
+            if rest.is_some() || write.text.is_some() {
+                write.label = Some(entity_name(pattern).into());
+            }
         }
         plan.restored.insert(id);
         Ok(())

@@ -24,7 +24,9 @@ use self::fault::Fault;
 use self::history::{Action, Change, ENTITIES, Edit, Fact, Site, Source, Step, TEXTS};
 
 /// Seeds whose histories combine an undo, a pin or an erasure with a rename or a correction.
-const REGRESSIONS: [u64; 9] = [5164, 5309, 5491, 5832, 6004, 10_085, 10_331, 10_691, 12_455];
+const REGRESSIONS: [u64; 10] = [
+    5164, 5309, 5491, 5832, 6004, 10_085, 10_331, 10_691, 12_455, 21_332,
+];
 
 fn variable(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |value| value.parse().unwrap())

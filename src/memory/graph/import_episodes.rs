@@ -19,6 +19,7 @@ use std::path::Path;
 use consilience::{EpisodeId, Pattern};
 use itertools::Itertools;
 use jiff::civil::Date;
+use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
 use super::ids::{line_id, nth_observation_id, observation_id};
@@ -80,6 +81,14 @@ impl<'a> ImportEpisode<'a> {
             tag,
             time,
         })
+    }
+
+    /// The time for this episode under another entity. It differs, so that renaming a note back
+    /// does not repeat an episode: one that returns after a deletion counts as an undo.
+    pub fn time_after_rename(&self) -> Option<String> {
+        let time: Timestamp = self.time.parse().ok()?;
+        let later = time.checked_add(SignedDuration::from_micros(1)).ok()?;
+        Some(format!("{later:.6}"))
     }
 
     /// Builds the episode that stands for this one on a restored fact. No import retracts it.

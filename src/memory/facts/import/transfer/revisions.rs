@@ -208,11 +208,12 @@ impl Revisions {
             } else {
                 Some(parts.record)
             };
+            let later = parts.time_after_rename().filter(|_| is_renamed);
             let citation = Citation {
                 record,
                 file: file.path,
                 tag,
-                time: parts.time,
+                time: later.as_deref().unwrap_or(parts.time),
             };
             let renewed = citation.episode(pattern.id.as_str(), entity, new_text, item);
             if renewed == episode.as_str() {

@@ -6,6 +6,7 @@ mod statements;
 use std::sync::Arc;
 
 use self::removals::Removals;
+pub(super) use self::removals::has_outlived;
 use self::statements::Statements;
 pub use self::statements::{Applied, Secrets};
 use super::commit::{Committed, Plan, Retraction};

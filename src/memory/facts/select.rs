@@ -6,6 +6,7 @@ use consilience::{Forgotten, Metadata, Pattern, PatternId, Text};
 use itertools::Itertools;
 use serde_json::Value;
 
+use super::apply::has_outlived;
 use super::restore::all_entity_names;
 use crate::error::{Result, ensure};
 use crate::facts::{Memory, belongs_to, entity_pattern_ids, mentions};
@@ -107,12 +108,34 @@ impl Memory {
             return Ok(Vec::new());
         };
         let phrase = Phrase::new(words);
+        let hiding = self.hiding(&phrase)?;
         let live = view.statements().map(|fact| &**fact);
         let facts = live.chain(deleted.iter().map(|deletion| &deletion.pattern));
         Ok(facts
-            .filter(|fact| contains(fact, &query) || holds(fact, &phrase))
+            .filter(|fact| {
+                contains(fact, &query) || holds(fact, &phrase) || hiding.contains(&fact.id)
+            })
             .cloned()
             .collect())
+    }
+
+    /// Returns the live facts that have `phrase` in a version which another machine has deleted.
+    /// The trash does not list such a version, and it is only erased with its fact.
+    fn hiding(&self, phrase: &Phrase) -> Result<BTreeSet<PatternId>> {
+        let mut ids = BTreeSet::new();
+        let Some(tombstones) = default_if_too_old(self.space().replication().tombstones())? else {
+            return Ok(ids);
+        };
+        let view = self.view()?;
+        for tombstone in tombstones.snapshot()?.values() {
+            if let Some(fact) = view.get(tombstone.id.as_str())
+                && holds(tombstone, phrase)
+                && !has_outlived(fact, tombstone)
+            {
+                ids.insert(fact.id.clone());
+            }
+        }
+        Ok(ids)
     }
 
     /// Returns the texts in this node's history that contain `words` as a phrase. Scans the log.
@@ -158,13 +181,17 @@ impl Memory {
         let mut old_texts = BTreeSet::new();
         if options.is_erasure {
             let own: BTreeSet<&PatternId> = own.iter().collect();
+            let hiding = self.hiding(&phrase)?;
             let others = patterns.values().map(|pattern| &**pattern);
             // A rename that was concurrent with a deletion leaves a label without a text.
             let others = others.filter(|other| {
                 (is_memory(other) || other.label.is_some()) && !own.contains(&other.id)
             });
             for pattern in others.chain(deleted.iter().map(|memory| &memory.pattern)) {
-                if belongs_to(pattern, |owner| phrase.equals(owner)) || holds(pattern, &phrase) {
+                if belongs_to(pattern, |owner| phrase.equals(owner))
+                    || holds(pattern, &phrase)
+                    || hiding.contains(&pattern.id)
+                {
                     selected.push(pattern);
                 } else {
                     unrelated.push(pattern);

@@ -220,7 +220,7 @@ impl Removals<'_> {
 
 /// Returns whether a concurrent write has kept `fact` alive with other texts than its tombstone
 /// keeps. Without a new episode, the deletion may simply not have arrived yet.
-fn has_outlived(fact: &Pattern, tombstone: &Pattern) -> bool {
+pub fn has_outlived(fact: &Pattern, tombstone: &Pattern) -> bool {
     let has_same_texts =
         fact_key(fact) == fact_key(tombstone) && fact.other_texts == tombstone.other_texts;
     // A fact that was corrected, deleted and restored has left its episodes in the tombstone too.

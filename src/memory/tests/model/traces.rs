@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use consilience_memory::{Memory, entity_name};
 use data_encoding::HEXLOWER;
 use serde_json::json;
 
@@ -24,7 +25,10 @@ impl Traces {
     pub fn of(fact: Fact, replica: &Replica) -> Result<Self> {
         let (space, held) = (replica.space(), replica.view()?.held());
         let mut traces = Vec::new();
-        if !held.texts().contains(fact.text) {
+        // Another entity's fact can have the text in a deleted version. A search must then find it.
+        let found = Memory::new(space.clone()).facts_containing(fact.text)?;
+        let is_of_other = found.iter().any(|other| entity_name(other) != fact.entity);
+        if !held.texts().contains(fact.text) && !is_of_other {
             traces.push((fact.text.into(), "an erased text stays on disk"));
         }
 

@@ -16,6 +16,7 @@ use itertools::Itertools;
 
 use crate::error::{Context, Result};
 use crate::graph::deleter::Deleter;
+use crate::graph::import_episodes::checksums_to_keep;
 use crate::graph::pattern::{Kind, text};
 use crate::graph::pins::{check_pinnable, pin_id, revision};
 use crate::search::semantic::preserving_embeddings;
@@ -270,6 +271,14 @@ fn retract(space: &Space, retractions: &[Retraction]) -> Result<()> {
     }
     if retractions.iter().any(|each| each.restored.is_some()) {
         require_trash(space)?;
+    }
+    for retraction in retractions {
+        if let Some(fact) = space.get(&retraction.id)? {
+            let kept = checksums_to_keep(&fact, &retraction.episodes);
+            if !kept.is_empty() {
+                space.cite(&fact.id, kept)?;
+            }
+        }
     }
     step("retract");
     space.retract_all(retractions.iter().map(|each| (&each.id, &each.episodes)))?;

@@ -14,6 +14,7 @@
 //! ignore. The checksum is salted with the episode's time, and is erased with the fact. If the text
 //! starts with lines that govern it, the field is `line=CHECKSUM+LENGTH`, with their size in bytes.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use consilience::{EpisodeId, Pattern};
@@ -213,6 +214,31 @@ pub fn restored_sources(fact: &Pattern, rest: Option<&Pattern>) -> Vec<String> {
     });
     let own = import_episodes(fact).map(|parts| parts.restored());
     own.chain(renamed).collect()
+}
+
+/// Returns the episodes to cite so that `fact` does not look edited once it has lost `retracted`.
+/// That happens if one file has renamed its entity, while another still cites it under the old name.
+pub fn checksums_to_keep(fact: &Pattern, retracted: &BTreeSet<EpisodeId>) -> Vec<String> {
+    let mut rest = fact.clone();
+    rest.episodes = &fact.episodes - retracted;
+    if is_edited(fact) || !is_edited(&rest) {
+        return Vec::new();
+    }
+    let renewed = import_episodes(&rest).filter_map(|parts| {
+        let citation = Citation {
+            record: Some(parts.record),
+            file: Path::new(parts.name),
+            tag: parts.tag?,
+            time: parts.time,
+        };
+        Some(citation.episode(
+            fact.id.as_str(),
+            entity_name(fact),
+            text(fact),
+            item_text(fact),
+        ))
+    });
+    renewed.collect()
 }
 
 /// A tracked file as the source of a pattern.

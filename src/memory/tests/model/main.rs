@@ -24,8 +24,9 @@ use self::fault::Fault;
 use self::history::{Action, Change, ENTITIES, Edit, Fact, Site, Source, Step, TEXTS};
 
 /// Seeds whose histories combine an undo, a pin or an erasure with a rename or a correction.
-const REGRESSIONS: [u64; 11] = [
-    5164, 5309, 5491, 5832, 6004, 10_085, 10_331, 10_691, 12_455, 21_332, 30_327,
+const REGRESSIONS: [u64; 15] = [
+    5164, 5309, 5491, 5832, 6004, 10_085, 10_331, 10_691, 12_455, 21_332, 30_327, 40_641, 40_926,
+    41_386, 41_751,
 ];
 
 fn variable(name: &str, default: u64) -> u64 {

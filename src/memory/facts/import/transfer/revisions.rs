@@ -60,6 +60,7 @@ struct File<'a> {
     tags: &'a [String],
     record: Option<Record>,
     withheld: &'a BTreeSet<Position>,
+    sources: &'a Sources,
 }
 
 impl Revisions {
@@ -84,6 +85,7 @@ impl Revisions {
                 tags: sources.tags(Some(path)),
                 record: source.record,
                 withheld,
+                sources,
             };
             let mut cited = claims.citing(file.tags);
             cited.extend(orphans.values().filter(|orphan| file.is_cited_on(orphan)));
@@ -232,6 +234,11 @@ impl Revisions {
         revision.text = new_text.into();
         revision.episodes.extend(current.filter(|_| !is_written));
         revision.outdated.extend(outdated);
+        let deleted = pattern
+            .episodes
+            .iter()
+            .filter(|it| file.sources.is_deleted(it));
+        revision.outdated.extend(deleted.cloned());
     }
 }
 
@@ -271,6 +278,7 @@ impl<'a> File<'a> {
         let is_same_line = line.text == text(fact) || line.item() == item_text(fact);
         let is_reparsed = line.item() == text(fact) && name == entity_name(fact);
         let agrees = |episode: &EpisodeId| match ImportEpisode::parse(episode) {
+            Some(_) if self.sources.is_deleted(episode) => true,
             Some(other) => self.episodes(fact).any(|(_, own, _)| {
                 own.tag == other.tag || is_reparsed && other.tag.is_some() && own.name == other.name
             }),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use consilience::Pattern;
+use consilience::{EpisodeId, Pattern};
 use itertools::Itertools;
 
 use super::claims::Claims;
@@ -14,6 +14,7 @@ use super::presence::{Presence, mount_point};
 use super::verdict::Verdict::Erased;
 use crate::error::Result;
 use crate::facts::import::parse::SourceFile;
+use crate::graph::import_episodes::ImportEpisode;
 use crate::graph::matcher::search_key;
 use crate::graph::pattern::{Kind, entity_name};
 
@@ -114,6 +115,12 @@ impl Sources {
         let tags = self.tags(Some(path)).iter();
         tags.filter_map(|tag| self.earlier.files.get(tag))
             .all(|earlier| earlier != path)
+    }
+
+    /// Returns whether `episode` cites a file that is gone from the imported directory.
+    pub fn is_deleted(&self, episode: &EpisodeId) -> bool {
+        let file = ImportEpisode::parse(episode).and_then(|parts| self.followed.get(parts.tag?));
+        file.is_some_and(|path| !self.tags.contains_key(path))
     }
 
     fn locate(&mut self, path: &Path, tags: &[String]) {

@@ -10,6 +10,7 @@ use super::apply::has_outlived;
 use super::restore::all_entity_names;
 use crate::error::{Result, ensure};
 use crate::facts::{Memory, belongs_to, entity_pattern_ids, mentions};
+use crate::graph::group::fact_key;
 use crate::graph::matcher::{
     MAX_SUGGESTIONS, Phrase, Query, Unresolved, resolve, resolve_leniently, suggestions,
 };
@@ -129,10 +130,14 @@ impl Memory {
         let view = self.view()?;
         for tombstone in tombstones.snapshot()?.values() {
             if let Some(fact) = view.get(tombstone.id.as_str())
+                && fact_key(fact).is_some()
                 && holds(tombstone, phrase)
                 && !has_outlived(fact, tombstone)
             {
-                ids.insert(fact.id.clone());
+                ids.extend(
+                    view.merged(fact.id.as_str())
+                        .map(|merged| merged.id.clone()),
+                );
             }
         }
         Ok(ids)
@@ -181,22 +186,26 @@ impl Memory {
         let mut old_texts = BTreeSet::new();
         if options.is_erasure {
             let own: BTreeSet<&PatternId> = own.iter().collect();
-            let hiding = self.hiding(&phrase)?;
             let others = patterns.values().map(|pattern| &**pattern);
             // A rename that was concurrent with a deletion leaves a label without a text.
             let others = others.filter(|other| {
                 (is_memory(other) || other.label.is_some()) && !own.contains(&other.id)
             });
             for pattern in others.chain(deleted.iter().map(|memory| &memory.pattern)) {
-                if belongs_to(pattern, |owner| phrase.equals(owner))
-                    || holds(pattern, &phrase)
-                    || hiding.contains(&pattern.id)
-                {
+                if belongs_to(pattern, |owner| phrase.equals(owner)) || holds(pattern, &phrase) {
                     selected.push(pattern);
                 } else {
                     unrelated.push(pattern);
                 }
             }
+
+            let hiding = self.hiding(&phrase)?;
+            let ids = unrelated.iter().map(|pattern| &pattern.id);
+            let ids = ids.filter(|id| hiding.contains(*id)).join(", ");
+            let why = format!(
+                "a deleted version of another fact mentions \"{name}\": first correct or erase {ids}"
+            );
+            ensure(ids.is_empty(), why)?;
 
             if selected.is_empty() {
                 old_texts = self.logged_texts(&phrase)?;

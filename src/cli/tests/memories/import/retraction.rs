@@ -519,3 +519,29 @@ fn a_rewritten_note_in_an_imported_directory_is_an_edit() {
     machine.import("notes");
     assert_eq!(machine.facts(), ["Tuesday: Baked"]);
 }
+
+#[test]
+fn an_erasure_names_the_fact_whose_undo_hides_a_version_with_the_name() {
+    let [laptop, desktop] = [Machine::new(), Machine::new()];
+    laptop.run(&["remember", "--about", "Anna", "Works at Initech"]);
+    laptop.sync(&desktop);
+    let id = laptop.id("Initech");
+    laptop.run(&["remove", &id]);
+    laptop.run(&["removed", "Initech", "--bring-back", "--yes"]);
+    desktop.run(&["correct", "Initech", "Works at Acme"]);
+    desktop.run(&["remove", &id]);
+    laptop.sync(&desktop);
+
+    let erase = ["remove", "--about", "Acme", "--erase", "--yes"];
+    let refused = laptop.command().args(erase).output().unwrap();
+    let said = String::from_utf8_lossy(&refused.stderr);
+    assert!(!refused.status.success() && said.contains(&id), "{said}");
+
+    laptop.run(&["correct", &id, "Still works at Initech"]);
+    laptop.run(&erase);
+    assert!(!crate::sync::cluster::contains(
+        &laptop.path("store"),
+        "Acme"
+    ));
+    assert_eq!(laptop.id("Initech"), id);
+}

@@ -225,6 +225,9 @@ impl Revisions {
             }
             current.get_or_insert(renewed);
         }
+        if let Some(current) = current.as_deref().filter(|_| !is_written) {
+            outdated.remove(current);
+        }
         if is_written && outdated.is_empty() {
             return;
         }

@@ -236,7 +236,7 @@ async function search(isBusy = () => false) {
     $('summary').textContent = `Cannot load facts: ${errorMessage(error)}`;
     $('summary').classList.add('bad');
     // Retry, because another process may be about to take over serving the web UI.
-    setTimeout(() => request === latestRequest && search(isBusy), RETRY_MS);
+    setTimeout(() => request === latestRequest && search(), RETRY_MS);
   }
 }
 

@@ -217,7 +217,7 @@ pub fn restored_sources(fact: &Pattern, rest: Option<&Pattern>) -> Vec<String> {
 }
 
 /// Returns the episodes to cite so that `fact` does not look edited once it has lost `retracted`.
-/// That happens if one file has renamed its entity, while another still cites it under the old name.
+/// That happens if one file has renamed its entity, and another still has the old name.
 pub fn checksums_to_keep(fact: &Pattern, retracted: &BTreeSet<EpisodeId>) -> Vec<String> {
     let mut rest = fact.clone();
     rest.episodes = &fact.episodes - retracted;

@@ -143,7 +143,7 @@ impl Cluster<'_> {
         }
 
         let has_peers = start == Start::FromSettings && !config.peers.is_empty();
-        let mut files = Files::new(local.folder());
+        let mut files = Files::new(Keyring::of_open(local.store_dir()));
         if let Some(path) = config.cluster_key.clone() {
             files.keyring.check_not_shared()?;
             let usage = match start {
@@ -296,7 +296,7 @@ impl Cluster<'_> {
     }
 
     fn files(&self) -> Files {
-        Files::new(self.store.access().folder().as_deref())
+        Files::new(Keyring::of(self.store.access().folder().as_deref()))
     }
 
     /// Joins the cluster of a ticket, and returns when a peer is connected. If that fails, the

@@ -2,7 +2,7 @@
 //! that were chosen, added or paused. A damaged file is reported and left in place.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use libp2p::identity::Keypair;
 
@@ -29,13 +29,15 @@ pub struct Files {
 }
 
 impl Files {
-    pub fn new(directory: Option<&Path>) -> Self {
+    /// Returns the files of the store to which `keyring` belongs.
+    pub fn new(keyring: Keyring) -> Self {
+        let directory = keyring.directory();
         let file = |name| PrivateFile::new(directory.map(|directory| directory.join(name)));
         Self {
-            keyring: Keyring::of(directory),
             identity: file(NETWORK_KEY),
             peers: file(PEERS),
             spaces: file(SPACES),
+            keyring,
         }
     }
 
@@ -134,7 +136,7 @@ mod tests {
     #[test]
     fn files_are_created_once_and_only_for_their_owner() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(Some(directory.path()));
+        let files = Files::new(Keyring::of(Some(directory.path())));
         let identity = files.identity().unwrap();
         let key = files.keyring.start().unwrap().bytes;
         assert_eq!(files.identity().unwrap().public(), identity.public());
@@ -150,7 +152,7 @@ mod tests {
     #[test]
     fn saved_peers_are_read_back() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(Some(directory.path()));
+        let files = Files::new(Keyring::of(Some(directory.path())));
         assert_eq!(files.saved().unwrap(), Saved::default());
         let peer = SavedPeer {
             id: PeerId::random(),
@@ -176,7 +178,7 @@ mod tests {
     #[test]
     fn damaged_files_are_reported_and_kept() {
         let directory = tempfile::tempdir().unwrap();
-        let files = Files::new(Some(directory.path()));
+        let files = Files::new(Keyring::of(Some(directory.path())));
         for name in [NETWORK_KEY, CLUSTER_KEY, PEERS] {
             fs::write(directory.path().join(name), "x").unwrap();
         }

@@ -15,7 +15,7 @@ mod tests;
 
 use std::io;
 use std::path::{Path, PathBuf, absolute};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 
 use self::former::FormerKeys;
 pub use self::former::{FolderKey, FormerKey};
@@ -26,6 +26,7 @@ use super::key_family::{CONCURRENT_KEY, FamilyKey, STALE_KEY};
 use super::network::NETWORK_KEY;
 use super::private_file::PrivateFile;
 use super::shared_key::{SharedKey, invalid, random_bytes};
+use super::store_dir::StoreDir;
 use crate::writer::{Error, ErrorKind, ErrorReason, Result, lock};
 
 /// The most bytes that are read for a key of 64 digits, in case the user names a wrong file.
@@ -37,6 +38,8 @@ const STORE_REMEDY: &str = "copy it from another node of the cluster, or delete 
 #[derive(Clone)]
 pub struct Keyring {
     directory: Option<PathBuf>,
+    /// Empty unless this process has the store open.
+    store_dir: Weak<StoreDir>,
     stored: PrivateFile,
     key_file: PrivateFile,
     history: PrivateFile,
@@ -52,6 +55,7 @@ impl Keyring {
         let file = |name| PrivateFile::new(directory.map(|directory| directory.join(name)));
         Self {
             directory: directory.map(Into::into),
+            store_dir: Weak::new(),
             stored: file("cluster.key"),
             key_file: PrivateFile::new(None),
             history: file("key-history.json"),
@@ -59,6 +63,14 @@ impl Keyring {
             usage: None,
             has_peers: false,
             change: Arc::default(),
+        }
+    }
+
+    /// Returns the keyring of a store that this process has open.
+    pub fn of_open(store_dir: Option<Arc<StoreDir>>) -> Self {
+        Self {
+            store_dir: store_dir.as_ref().map(Arc::downgrade).unwrap_or_default(),
+            ..Self::of(store_dir.as_deref().map(StoreDir::folder))
         }
     }
 
@@ -287,7 +299,7 @@ impl Keyring {
         match self.ordinary_key()? {
             _ if self.stored.path().with_file_name(NETWORK_KEY).exists() => Ok(()),
             Some(old) if old != *key => self.replace(&old, key),
-            _ => write_key(&self.stored, encode(key.bytes)),
+            _ => self.write_stored(encode(key.bytes)),
         }
     }
 
@@ -318,7 +330,7 @@ impl Keyring {
             None => key.clone(),
         };
         let text = serde_json::to_string(&merged).map_err(io::Error::from)? + "\n";
-        write_key(&self.stored, text.into())
+        self.write_stored(text.into())
     }
 
     /// Returns each of the store's files that would keep a node from starting, and why.
@@ -352,7 +364,7 @@ impl Keyring {
         }
         if next.stored != state.stored {
             self.prepare(state, &next, new)?;
-            write_key(&self.stored, encode(new.bytes))?;
+            self.write_stored(encode(new.bytes))?;
         } else if next.in_file == state.in_file {
             // The key is in place already, so the records are the change.
             self.write_records(&next.former, &next.history)?;
@@ -369,6 +381,16 @@ impl Keyring {
             tracing::warn!(%error, "the records of the new cluster key remain pending");
         }
         Ok(())
+    }
+
+    /// Writes the store's own key. Restoring a copy with the previous key then causes a warning.
+    fn write_stored(&self, text: Vec<u8>) -> Result<()> {
+        if let Some(store_dir) = self.store_dir.upgrade()
+            && self.stored.path().exists()
+        {
+            store_dir.outdate_copies()?;
+        }
+        write_key(&self.stored, text)
     }
 
     fn prepare(&self, state: &State, next: &State, key: &FamilyKey) -> Result<()> {

@@ -467,12 +467,12 @@ impl Local {
 
     /// Saves the merged key, and returns once a running network has switched to it.
     fn merge_shared_key(&self, key: &SharedKey) -> Result<Vec<u8>> {
-        let directory = self
-            .folder()
+        let store_dir = self
+            .store_dir()
             .ok_or_else(|| Error::new(ErrorKind::Invalid, "an in-memory store cannot be shared"))?;
 
         let _guard = lock(&self.key_update);
-        Keyring::of(Some(directory)).merge(key)?;
+        Keyring::of_open(Some(store_dir)).merge(key)?;
         match self.network() {
             Some(network) => network.call(NetworkCall::MergeSharedKey(key.clone())),
             None => Ok(crate::model::codec::encode(&())),

@@ -261,6 +261,18 @@ impl StoreDir {
         })
     }
 
+    /// Gives `FORMAT` a new inode, so that an earlier copy of the store is recognized as a copy even
+    /// if it is later written over the files in place.
+    pub fn outdate_copies(&self) -> io::Result<()> {
+        match read_format(&self.directory) {
+            Ok(Some((stored, true))) if stored.identity.log == self.identity().log => {
+                self.write(|_| {})
+            }
+            // The file has been damaged or replaced, which the next process must still see.
+            _ => Ok(()),
+        }
+    }
+
     fn write(&self, change: impl FnOnce(&mut State)) -> io::Result<()> {
         let mut state = lock_state(&self.state);
         let mut new = state.clone();

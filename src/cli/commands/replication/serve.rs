@@ -127,9 +127,13 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
         spaces: filter.to_config(),
         no_gossip: options.no_gossip,
     };
-    let missed_keys = missed_keys_warning(&store, folder, &config);
+    let directory = folder.to_owned();
     let connect = move |store: &Store| {
+        let missed_keys = missed_keys_warning(store, &directory, &config);
         store.cluster().connect(config)?;
+        if let Some(warning) = missed_keys {
+            say!("warning: {warning}");
+        }
         options
             .zone
             .map_or(Ok(()), |zone| store.cluster().set_zone(zone))
@@ -141,9 +145,6 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
         });
     } else {
         connect(&store)?;
-        if let Some(warning) = missed_keys {
-            say!("warning: {warning}");
-        }
         report_overrides(&store, &filter, cli)?;
     }
 
@@ -180,7 +181,7 @@ pub fn serve(options: Serve, cli: &Cli) -> Result<()> {
     indexing::start_in_background(&store);
 
     print_ready(&store, http.as_ref(), cli)?;
-    let is_limited = matches!(filter, Filter::Only(_)) && !store.is_attached();
+    let is_limited = matches!(filter, Filter::Only(_));
     let unsynced = is_limited.then(|| UnsyncedSpaces::new(options.selection.serve_arguments(cli)));
     watch(&store, &signals, unsynced, cli)
 }
@@ -297,7 +298,10 @@ fn watch(
             peers => print_changes(&peers?, &mut last_states),
         }
 
-        if let Some(unsynced) = &mut unsynced {
+        // The options apply once this process has taken the store over.
+        if let Some(unsynced) = &mut unsynced
+            && !store.is_attached()
+        {
             unsynced.report(store, cli)?;
         }
     }

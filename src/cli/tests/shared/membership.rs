@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use consilience::{ErrorKind, Observation, SharedKey, Store, Ticket};
 use serde_json::{Value, json};
@@ -801,9 +802,46 @@ fn a_limited_node_warns_of_missed_keys_and_of_what_other_commands_share() {
     crate::ok(&store, &["share", "team", "--as", "anna"]);
     crate::ok(&store, &["--space", "diary", "cite", "p", "e"]);
 
-    let _served = Served::start(&store, &["--replicate", "default"]);
-    crate::until("both warnings are there", || {
-        let log = std::fs::read_to_string(store.with_extension("log")).unwrap();
+    let has_both_warnings = || {
+        let log = fs::read_to_string(store.with_extension("log")).unwrap();
         log.contains("each new ticket") && log.contains("placement pause")
-    });
+    };
+
+    let served = Served::start(&store, &["--replicate", "default"]);
+    until("the node has warned", has_both_warnings);
+    served.kill();
+
+    let other_process = Store::options().shared().open(&store).unwrap();
+    let _served = Served::start(&store, &["--replicate", "default", "--http", "127.0.0.1:0"]);
+    drop(other_process);
+    until("the node has taken over and warned", has_both_warnings);
+}
+
+#[test]
+fn a_backup_with_a_replaced_key_causes_a_warning_even_if_it_is_copied_in_place() {
+    let copy = |from: &Path, to: &Path| {
+        let status = Command::new("cp")
+            .arg("-Rp")
+            .arg(from.join("."))
+            .arg(to)
+            .status();
+        assert!(status.unwrap().success());
+    };
+
+    for memory in ["personal", "team"] {
+        let folder = tempfile::tempdir().unwrap();
+        let [store, backup] = ["store", "backup"].map(|name| folder.path().join(name));
+        let warns = || {
+            let output = run(&store, &["--memory", memory, "ls"]);
+            String::from_utf8_lossy(&output.stderr).contains("copied or restored")
+        };
+        ok(&store, &["share", "team", "--as", "anna"]);
+        ok(&store, &["invite"]);
+        copy(&store, &backup);
+
+        ok(&store, &["--memory", memory, "invite", "--rotate"]);
+        assert!(!warns(), "{memory}");
+        copy(&backup, &store);
+        assert!(warns(), "{memory}");
+    }
 }

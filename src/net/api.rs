@@ -143,7 +143,7 @@ impl Cluster<'_> {
         }
 
         let has_peers = start == Start::FromSettings && !config.peers.is_empty();
-        let mut files = Files::new(Keyring::of_open(local.store_dir()));
+        let mut files = Files::new(Keyring::of_open(local.store_dir().as_ref()));
         if let Some(path) = config.cluster_key.clone() {
             files.keyring.check_not_shared()?;
             let usage = match start {

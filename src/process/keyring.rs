@@ -67,10 +67,10 @@ impl Keyring {
     }
 
     /// Returns the keyring of a store that this process has open.
-    pub fn of_open(store_dir: Option<Arc<StoreDir>>) -> Self {
+    pub fn of_open(store_dir: Option<&Arc<StoreDir>>) -> Self {
         Self {
-            store_dir: store_dir.as_ref().map(Arc::downgrade).unwrap_or_default(),
-            ..Self::of(store_dir.as_deref().map(StoreDir::folder))
+            store_dir: store_dir.map(Arc::downgrade).unwrap_or_default(),
+            ..Self::of(store_dir.map(|store_dir| store_dir.folder()))
         }
     }
 

@@ -472,7 +472,7 @@ impl Local {
             .ok_or_else(|| Error::new(ErrorKind::Invalid, "an in-memory store cannot be shared"))?;
 
         let _guard = lock(&self.key_update);
-        Keyring::of_open(Some(store_dir)).merge(key)?;
+        Keyring::of_open(Some(&store_dir)).merge(key)?;
         match self.network() {
             Some(network) => network.call(NetworkCall::MergeSharedKey(key.clone())),
             None => Ok(crate::model::codec::encode(&())),

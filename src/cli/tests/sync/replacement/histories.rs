@@ -4,13 +4,14 @@
 //! confidence than ever before, so an opinion that should no longer count raises the maximum.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
+use std::{env, fs, thread};
 
 use consilience::{Observation, Store};
 use fastrand::Rng;
+use serde_json::json;
 use tempfile::TempDir;
 
 use crate::shim::library;
@@ -19,6 +20,8 @@ use crate::{LIMIT, SERVE, Served, consilience, until};
 const NAMES: [&str; 3] = ["a", "b", "c"];
 /// One space for each way in which a confidence is written.
 const SPACES: [&str; 4] = ["undated", "dated", "by-id", "by-meaning"];
+/// The variable that passes the arguments of [`report`] to a child process.
+const REPORT: &str = "CONSILIENCE_TEST_REPORT";
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -55,7 +58,10 @@ pub fn copy(from: &Path, to: &Path) {
 }
 
 fn command(disk: &Path) -> Command {
-    let mut command = consilience(disk);
+    with_clock_of(disk, consilience(disk))
+}
+
+fn with_clock_of(disk: &Path, mut command: Command) -> Command {
     command
         .env("LD_PRELOAD", library())
         .env("SHIM_CLOCK", disk.with_extension("offset"));
@@ -67,23 +73,34 @@ impl Node {
         self.store.status().unwrap().replica
     }
 
+    /// Runs [`report`] in a child process, because a write reads the clock of its caller.
     fn report(&self, episode: &str, confidence: f64) {
-        // Engines give their patterns new ids on a new disk.
-        let id = self.disk.file_name().unwrap().to_str().unwrap();
-        let undated = |id: &str| {
-            let observation = Observation::new(id).episodes([episode]).vector(&[1.0, 0.0]);
-            observation.confidence(confidence).weight(1)
-        };
-        let dated = |id| undated(id).at(SystemTime::now() + Duration::from_secs(self.offset));
+        let output = with_clock_of(&self.disk, Command::new(env::current_exe().unwrap()))
+            .args(["--ignored", "--exact", thread::current().name().unwrap()])
+            .env(REPORT, json!([self.disk, episode, confidence]).to_string())
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+    }
+}
 
-        let spaces = SPACES.map(|name| self.store.space(name).unwrap());
-        spaces[0].observe(undated("p")).unwrap();
-        spaces[1].observe(dated("p")).unwrap();
-        let by_id = spaces[2].feed("engine").unwrap();
-        let by_meaning = spaces[3].feed("engine").unwrap().by_meaning().unwrap();
-        for (feed, id) in [(by_id, "p"), (by_meaning, id)] {
-            assert!(feed.report([dated(id)]).unwrap().refused.is_empty());
-        }
+fn report(disk: &Path, episode: &str, confidence: f64) {
+    // Engines give their patterns new ids on a new disk.
+    let id = disk.file_name().unwrap().to_str().unwrap();
+    let undated = |id: &str| {
+        let observation = Observation::new(id).episodes([episode]).vector(&[1.0, 0.0]);
+        observation.confidence(confidence).weight(1)
+    };
+    let dated = |id| undated(id).at(SystemTime::now());
+
+    let store = Store::options().attached().open(disk).unwrap();
+    let spaces = SPACES.map(|name| store.space(name).unwrap());
+    spaces[0].observe(undated("p")).unwrap();
+    spaces[1].observe(dated("p")).unwrap();
+    let by_id = spaces[2].feed("engine").unwrap();
+    let by_meaning = spaces[3].feed("engine").unwrap().by_meaning().unwrap();
+    for (feed, id) in [(by_id, "p"), (by_meaning, id)] {
+        assert!(feed.report([dated(id)]).unwrap().refused.is_empty());
     }
 }
 
@@ -256,7 +273,13 @@ impl History {
 #[test]
 #[ignore = "slow"]
 fn a_confidence_counts_one_opinion_for_each_running_node() {
-    let seed = std::env::var("CONSILIENCE_SEED").map_or(1, |seed| seed.parse().unwrap());
+    if let Ok(arguments) = env::var(REPORT) {
+        let (disk, episode, confidence): (PathBuf, &str, f64) =
+            serde_json::from_str(&arguments).unwrap();
+        return report(&disk, episode, confidence);
+    }
+
+    let seed = env::var("CONSILIENCE_SEED").map_or(1, |seed| seed.parse().unwrap());
     let mut history = History {
         nodes: Vec::new(),
         directory: tempfile::tempdir().unwrap(),

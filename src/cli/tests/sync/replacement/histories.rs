@@ -4,10 +4,10 @@
 //! confidence than ever before, so an opinion that should no longer count raises the maximum.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::SystemTime;
-use std::{env, fs, thread};
 
 use consilience::{Observation, Store};
 use fastrand::Rng;
@@ -15,13 +15,11 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use crate::shim::library;
-use crate::{LIMIT, SERVE, Served, consilience, until};
+use crate::{LIMIT, SERVE, Served, child, consilience, until};
 
 const NAMES: [&str; 3] = ["a", "b", "c"];
 /// One space for each way in which a confidence is written.
 const SPACES: [&str; 4] = ["undated", "dated", "by-id", "by-meaning"];
-/// The variable that passes the arguments of [`report`] to a child process.
-const REPORT: &str = "CONSILIENCE_TEST_REPORT";
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -75,9 +73,8 @@ impl Node {
 
     /// Runs [`report`] in a child process, because a write reads the clock of its caller.
     fn report(&self, episode: &str, confidence: f64) {
-        let output = with_clock_of(&self.disk, Command::new(env::current_exe().unwrap()))
-            .args(["--ignored", "--exact", thread::current().name().unwrap()])
-            .env(REPORT, json!([self.disk, episode, confidence]).to_string())
+        let input = json!([self.disk, episode, confidence]).to_string();
+        let output = with_clock_of(&self.disk, child::command(input))
             .output()
             .unwrap();
         assert!(output.status.success(), "{output:?}");
@@ -273,13 +270,13 @@ impl History {
 #[test]
 #[ignore = "slow"]
 fn a_confidence_counts_one_opinion_for_each_running_node() {
-    if let Ok(arguments) = env::var(REPORT) {
+    if let Some(input) = child::input() {
         let (disk, episode, confidence): (PathBuf, &str, f64) =
-            serde_json::from_str(&arguments).unwrap();
+            serde_json::from_str(&input).unwrap();
         return report(&disk, episode, confidence);
     }
 
-    let seed = env::var("CONSILIENCE_SEED").map_or(1, |seed| seed.parse().unwrap());
+    let seed = std::env::var("CONSILIENCE_SEED").map_or(1, |seed| seed.parse().unwrap());
     let mut history = History {
         nodes: Vec::new(),
         directory: tempfile::tempdir().unwrap(),

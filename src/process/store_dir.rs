@@ -261,8 +261,8 @@ impl StoreDir {
         })
     }
 
-    /// Gives `FORMAT` a new inode, so that an earlier copy of the store is recognized as a copy even
-    /// if it is later written over the files in place.
+    /// Gives `FORMAT` a new inode, so that an earlier copy of the store is recognized as a copy
+    /// even if it is later written over the files in place.
     pub fn outdate_copies(&self) -> io::Result<()> {
         match read_format(&self.directory) {
             Ok(Some((stored, true))) if stored.identity.log == self.identity().log => {

@@ -16,7 +16,13 @@ use crate::shim::library;
 use crate::web_ui::editing::is_on_disk;
 
 /// All samples, oldest first. Each has every kind of data that the one before it has.
-const SAMPLES: &[&str] = &["v3/7f22dcd", "v4/45157eb", "v4/02e208a9", "v4/2de6791d"];
+const SAMPLES: &[&str] = &[
+    "v3/7f22dcd",
+    "v4/45157eb",
+    "v4/02e208a9",
+    "v4/2de6791d",
+    "v4/ed8b0d28",
+];
 /// Part of the text of a pattern that each sample has erased.
 const ERASED_TEXT: &str = "zq7xw41";
 

@@ -72,3 +72,25 @@ fn a_slow_peer_costs_a_long_sync_one_full_turn_and_a_short_one() {
         assert!(duplicate_percent(cost) <= 2 && cost.time <= DOWNLOAD + Duration::from_secs(20));
     }
 }
+
+fn tenants(spaces: usize, active: usize, selective_nodes: usize) -> Workload {
+    Workload::Tenants {
+        spaces,
+        active,
+        selective_nodes,
+    }
+}
+
+fn assert_traffic_at_most_doubles(nodes: usize, spaces: usize, active: usize) {
+    let one = costs(nodes, None, tenants(spaces, 1, 0));
+    let many = costs(nodes, None, tenants(spaces, active, 0));
+    for (one, many) in one.zip(many) {
+        assert!(many.wire_bytes <= 2 * one.wire_bytes);
+        assert!(many.time <= Duration::from_millis(200));
+    }
+}
+
+#[test]
+fn writes_to_many_spaces_share_their_checks() {
+    assert_traffic_at_most_doubles(4, 40, 40);
+}

@@ -7,6 +7,7 @@ use super::Simulation;
 use super::connections::Packet;
 use super::machine::Machine;
 use super::store::Delta;
+use super::traffic::SHORT_GOSSIP_BYTES;
 use super::writer::Task;
 use crate::model::SpaceName;
 use crate::net::proto::{ClusterKey, ConnectionId, Input};
@@ -63,6 +64,7 @@ impl Simulation {
     }
 
     pub(super) fn on_gossip(&mut self, node: usize, from: PeerId, gossip: Gossip) {
+        self.cost.wire_bytes += SHORT_GOSSIP_BYTES;
         let process = self.process(node);
         let is_subscribed =
             gossip.key == process.keys.current && process.topics.contains(&gossip.space);

@@ -37,6 +37,8 @@ pub struct Faults {
     pub lost_dials: u64,
     pub failed_tasks: u64,
     pub failed_saves: u64,
+    /// Streams without polls, like those to an earlier version.
+    pub earlier_streams: u64,
     /// See [`PlantedBug::ConfirmWhileFenced`](super::PlantedBug::ConfirmWhileFenced).
     pub confirms_while_fenced: bool,
     /// The nodes on one side of the latest partition.
@@ -54,6 +56,7 @@ impl Faults {
             lost_dials: random.pick(&[0, 5, 20]),
             failed_tasks: random.pick(&[0, 0, 1, 5]),
             failed_saves: random.pick(&[0, 5, 30]),
+            earlier_streams: 10,
             confirms_while_fenced: false,
             side: BTreeSet::new(),
             partition_end: Duration::ZERO,

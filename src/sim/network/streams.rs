@@ -18,7 +18,7 @@ use super::connections::Packet;
 use super::driver::Event;
 use super::gossip::Source;
 use super::store::Delta;
-use super::traffic::{EVENT_BYTES, FRAME_EVENTS};
+use super::traffic::{BATCH_HEADER_BYTES, CHECK_BYTES, EVENT_BYTES, FRAME_EVENTS};
 use super::writer::Task;
 use crate::model::{SpaceName, Versions};
 use crate::net::proto::backoff::back_off;
@@ -35,8 +35,7 @@ const PULL_TIMEOUT: Duration = Duration::from_secs(30);
 const CONTROL_QUEUE: usize = 64;
 const WORK_QUEUE: usize = 2;
 
-/// The percentages of streams without polls, and of batches that are answered only in part.
-const EARLIER_STREAMS: u64 = 10;
+/// The percentage of batches that are answered only in part.
 const PARTIAL_BATCHES: u64 = 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -217,6 +216,7 @@ impl Simulation {
                 self.send_frame(node, stream, Frame::Changed(changed));
             }
             Frame::Batch(pulls) if is_inbound => {
+                self.cost.wire_bytes += BATCH_HEADER_BYTES + CHECK_BYTES * pulls.len() as u64;
                 let process = self.process(node);
                 let served = process.served.entry(peer).or_default();
                 for (space, _) in &pulls {
@@ -236,7 +236,7 @@ impl Simulation {
             Frame::Reset if is_inbound => self.fail_inbound(node, peer),
 
             Frame::Opened if is_outbound => {
-                let has_polls = !self.injects(EARLIER_STREAMS, "streams without polls");
+                let has_polls = !self.injects(self.faults.earlier_streams, "streams without polls");
                 let now = self.now();
                 let link = self.link(node, peer);
                 link.opened = Some(now);

@@ -1,4 +1,4 @@
-//! Counts the bytes that nodes receive more than once, in workloads without random faults.
+//! Counts the bytes that nodes receive, in workloads without random faults.
 
 use std::time::Duration;
 
@@ -14,10 +14,18 @@ use crate::sim::Failure;
 pub const EVENT_BYTES: u64 = 3000;
 /// The events in one frame of a long answer.
 pub const FRAME_EVENTS: u64 = 10;
+/// The bytes of a gossip message with one short event, with the headers of its packet.
+pub const SHORT_GOSSIP_BYTES: u64 = 250;
+/// The headers of the packets for a batch of pulls and its answer.
+pub const BATCH_HEADER_BYTES: u64 = 300;
+/// The request and the response of one pull in a batch that finds nothing new.
+pub const CHECK_BYTES: u64 = 30;
 /// The time in which a new cluster forms, and its first pulls end.
 const SETTLE: Duration = Duration::from_secs(30);
 /// The time between two writes, and between two checks for convergence.
 const STEP: Duration = Duration::from_millis(100);
+/// The number of writes in a steady workload.
+const WRITES: usize = 100;
 const CONVERGENCE_MAX: Duration = Duration::from_secs(3600);
 /// A slow link takes this many times as long as the others.
 const SLOW_FACTOR: u32 = 20;
@@ -29,6 +37,16 @@ pub enum Workload {
     SteadyWrites,
     /// The link between two nodes goes silent, and one of them writes.
     SilentLink,
+    /// All nodes have these many `spaces`. One node writes ten times a second, to each of the
+    /// `active` ones in turn.
+    Tenants {
+        /// The number of spaces with events.
+        spaces: usize,
+        /// How many of them are written.
+        active: usize,
+        /// How many nodes, other than the writer, select their spaces by name.
+        selective_nodes: usize,
+    },
     /// A node returns, and lacks what one link can carry in `download`.
     LongSync {
         /// The time that a single peer needs.
@@ -45,8 +63,14 @@ pub struct Cost {
     pub received_bytes: u64,
     /// Those that the receiver already had, or has discarded.
     pub duplicate_bytes: u64,
+    /// The bytes of all gossip and pulls, with their headers, if events are short.
+    pub wire_bytes: u64,
     /// The time from the last write, or the return of the node, until all nodes have all events.
     pub time: Duration,
+}
+
+fn tenant(number: usize) -> SpaceName {
+    SpaceName::new(&format!("tenant-{number:04}")).expect("the name is valid")
 }
 
 impl Scenario {
@@ -74,17 +98,29 @@ impl Simulation {
     }
 
     fn measure(&mut self, workload: Workload) -> Result<Cost, Failure> {
-        let [space, _] = data_spaces();
+        let [mut space, _] = data_spaces();
         self.faults.has_gossip = true;
         self.faults.lost_gossip = 0;
         self.faults.lost_dials = 0;
         self.faults.failed_tasks = 0;
         self.faults.failed_saves = 0;
+        if let Workload::Tenants { .. } = workload {
+            // Every poll of such a stream would pull all spaces.
+            self.faults.earlier_streams = 0;
+        }
         self.create_cluster();
         for machine in &mut self.machines {
             machine.is_dialable = true;
         }
         self.write(FOUNDER, space.clone());
+        if let Workload::Tenants {
+            spaces,
+            selective_nodes,
+            ..
+        } = workload
+        {
+            self.create_tenants(spaces, selective_nodes)?;
+        }
         self.advance(SETTLE)?;
         self.cost = Cost::default();
 
@@ -94,6 +130,14 @@ impl Simulation {
                 self.write_steadily(&space)?;
                 self.silence_link(FOUNDER, FOUNDER + 1);
                 self.write(FOUNDER, space.clone());
+            }
+            Workload::Tenants { spaces, active, .. } => {
+                for number in 0..WRITES {
+                    self.advance(STEP)?;
+                    // The last spaces are the least likely to have a topic of their own.
+                    space = tenant(spaces - 1 - number % active);
+                    self.write(FOUNDER, space.clone());
+                }
             }
             Workload::LongSync {
                 download,
@@ -110,8 +154,24 @@ impl Simulation {
         Ok(self.cost)
     }
 
+    fn create_tenants(&mut self, count: usize, selective_nodes: usize) -> Result<(), Failure> {
+        // A restart would interrupt a join.
+        self.advance(SETTLE)?;
+
+        let tenants: Vec<_> = (0..count).map(tenant).collect();
+        for node in (FOUNDER + 1..).take(selective_nodes) {
+            self.machines[node].files.spaces = Some(tenants.clone());
+            self.stop(node, Exit::Clean);
+            self.start(node);
+        }
+        for space in tenants {
+            self.write(FOUNDER, space);
+        }
+        Ok(())
+    }
+
     fn write_steadily(&mut self, space: &SpaceName) -> Result<(), Failure> {
-        for _ in 0..100 {
+        for _ in 0..WRITES {
             self.advance(STEP)?;
             let node = self.random.below(self.machines.len());
             self.write(node, space.clone());

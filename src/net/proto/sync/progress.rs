@@ -135,11 +135,6 @@ impl Progress {
         self.missing_here == 0 && self.complete_at >= Some(time) && self.pulled_at >= Some(time)
     }
 
-    /// Whether the peer has every event that this node had `age` ago.
-    pub fn is_complete_within(&self, age: Duration, now: Instant) -> bool {
-        self.complete_at.is_some_and(|at| at + age >= now)
-    }
-
     /// Whether the last comparison found no difference, and nothing has changed here since.
     pub fn is_equal(&self) -> bool {
         self.complete_at.is_some() && self.first_change.is_none() && self.behind() == 0

@@ -7,6 +7,10 @@
 //!
 //! That conclusion needs the pull and the poll to have run on the same stream, one after the other.
 //! A new stream therefore makes every space pending.
+//!
+//! A change that gossip has carried needs only a *check*, a pull that expects to find nothing. The
+//! link is checked as a whole: the first check that is due takes all others along in its batch, so
+//! the number of batches does not depend on how many spaces have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -49,6 +53,8 @@ pub struct Session {
     /// The unfinished pulls of the current batch, and when each was due.
     running: BTreeMap<SpaceName, Instant>,
     batch_started: Option<Instant>,
+    /// When either node last started a pull.
+    compared_at: Option<Instant>,
     /// The start of the last poll that was answered.
     polled_at: Option<Instant>,
     is_poll_due: bool,
@@ -60,7 +66,7 @@ struct Pending {
     progress: Progress,
     /// `None` while a pull is running, unless another one must follow.
     due: Option<Instant>,
-    /// Like `due`, for a pull that only checks on gossip. The neighbor's own check postpones it.
+    /// The latest time for the next check of the link. The neighbor's own check postpones it.
     check_due: Option<Instant>,
     /// Consecutive failed pulls.
     failures: u32,
@@ -175,6 +181,7 @@ impl Session {
 
     /// Records a commit with `events` local writes, and schedules a pull.
     pub fn on_committed(&mut self, space: &SpaceName, events: u64, urgency: Urgency, now: Instant) {
+        let has_paused = self.compared_at.is_none_or(|at| at + CHECK_INTERVAL < now);
         let Some(pending) = self.unsettle(space) else {
             return;
         };
@@ -185,8 +192,8 @@ impl Session {
             Urgency::Check(interval) => interval,
         };
         let mut due = *pending.check_due.get_or_insert(now + interval);
-        // After a pause, the author checks early, because a neighbor may have left the topic.
-        if events > 0 && !pending.progress.is_complete_within(CHECK_INTERVAL, now) {
+        // After a pause, the author checks early, because nothing shows that gossip still arrives.
+        if events > 0 && has_paused {
             due = due.min(now + CHANGE_DELAY);
         }
         pending.check_due = Some(due);
@@ -201,6 +208,7 @@ impl Session {
         now: Instant,
         random: u32,
     ) {
+        self.compared_at = self.compared_at.max(Some(at));
         if self.settled.contains_key(space) && comparison != Comparison::default() {
             self.request_pull(space, now + CHANGE_DELAY);
         }
@@ -279,6 +287,7 @@ impl Session {
         if !self.running.is_empty() {
             return Vec::new();
         }
+        self.gather_checks(now);
 
         let mut batch: Vec<_> = self
             .pending
@@ -302,9 +311,26 @@ impl Session {
             pending.due = None;
             pending.check_due = None;
             self.running.insert(space.clone(), due);
+            self.compared_at = Some(now);
             spaces.push(space.clone());
         }
         spaces
+    }
+
+    /// If any check is due, makes all of them due.
+    fn gather_checks(&mut self, now: Instant) {
+        let checks = self
+            .pending
+            .values()
+            .filter_map(|pending| pending.check_due);
+        let Some(first) = checks.min().filter(|first| *first <= now) else {
+            return;
+        };
+        for pending in self.pending.values_mut() {
+            if pending.check_due.take().is_some() {
+                pending.pull_by(first);
+            }
+        }
     }
 
     /// Records the result of a pull, and either settles the space or schedules another pull.

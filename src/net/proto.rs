@@ -54,4 +54,5 @@ pub use self::sync::offer::withhold_from_earlier;
 pub use self::sync::progress::Comparison;
 #[cfg(test)]
 pub use self::sync::topics::SUBSCRIBED_MAX;
+pub use self::sync::topics::{Subscription, Topic};
 pub use self::time::Now;

@@ -258,10 +258,10 @@ impl Transport {
             Action::SetRules(rules) => swarm.behaviour_mut().gate.rules = rules,
             Action::SetHello(hello) => drop(self.shared.hello.send_replace(hello)),
             Action::AllowPulls(spaces) => drop(self.shared.unlisted.send_replace(spaces)),
-            Action::Subscribe(spaces) => {
+            Action::Subscribe(subscription) => {
                 let gossipsub = swarm.behaviour_mut().gossip.as_mut();
                 self.gossip
-                    .subscribe(gossipsub, &spaces, &self.keys.borrow().current);
+                    .subscribe(gossipsub, subscription, &self.keys.borrow().current);
             }
             Action::Dial(id, target) => return self.connections.dial(swarm, id, target),
             Action::Close(connection) => self.connections.close(swarm, connection),

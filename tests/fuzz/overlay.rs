@@ -127,7 +127,7 @@ impl Overlay {
                 connection,
                 listen_addresses: Vec::new(),
             },
-            Input::ControlStream(peer, ControlLevel::Batches),
+            Input::ControlStream(peer, ControlLevel::Subscriptions),
         ];
         self.queue.extend(inputs.map(|input| (node, input)));
     }

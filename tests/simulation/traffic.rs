@@ -94,3 +94,17 @@ fn assert_traffic_at_most_doubles(nodes: usize, spaces: usize, active: usize) {
 fn writes_to_many_spaces_share_their_checks() {
     assert_traffic_at_most_doubles(4, 40, 40);
 }
+
+#[test]
+#[ignore = "slow"]
+fn spreading_writes_over_hundreds_of_spaces_at_most_doubles_the_traffic() {
+    assert_traffic_at_most_doubles(6, 400, 100);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_write_reaches_a_node_without_its_topic_within_a_second() {
+    for cost in costs(4, None, tenants(300, 20, 1)) {
+        assert!(cost.time <= Duration::from_secs(1));
+    }
+}

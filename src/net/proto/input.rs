@@ -131,6 +131,8 @@ pub enum ControlLevel {
     Placement,
     /// Also polls, batches of pulls, and hellos that list a tombstone space for every space.
     Batches,
+    /// Also hellos from which the sender's [`Subscription`](super::Subscription) follows.
+    Subscriptions,
 }
 
 /// The spaces of a store.

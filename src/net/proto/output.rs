@@ -10,6 +10,7 @@ use super::links::address::without_peer;
 use super::membership::admission::Rules;
 use super::membership::key::{ClusterKey, Keys};
 use super::saved::Saved;
+use super::sync::topics::Subscription;
 use super::wire::{ControlMessage, Hello};
 use crate::model::SpaceName;
 use crate::process::{Decision, ErasedNode, Joined, Synced};
@@ -42,8 +43,8 @@ pub enum Action {
     SetHello(Hello),
     /// Replaces the spaces that peers may pull even while the description does not list them.
     AllowPulls(BTreeSet<SpaceName>),
-    /// Subscribes to the gossip of exactly these spaces, under the current key.
-    Subscribe(BTreeSet<SpaceName>),
+    /// Replaces the gossip topics, which are derived from the current key.
+    Subscribe(Subscription),
     /// Opens a connection.
     Dial(DialId, DialTarget),
     /// Closes one connection.

@@ -3,10 +3,12 @@
 //! Gossip is best effort. Pulls deliver any events that are dropped, rate limited, or too large for
 //! a message.
 //!
-//! Messages have no sender, sequence number or signature. The topic is [`ClusterKey::topic`], and
-//! the data is a [`Message`] in the encoding of `model/codec.rs`.
+//! Messages have no sender, sequence number or signature. Each is published on
+//! [`ClusterKey::topic`] and on [`ClusterKey::shared_topic`], and a node subscribes to one of them.
+//! `gossip/message.rs` describes the data.
 
 mod early;
+pub mod message;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -15,18 +17,18 @@ use std::time::{Duration, Instant};
 
 use libp2p::PeerId;
 use libp2p::gossipsub::{self, IdentTopic, MessageAcceptance, MessageId, TopicHash};
-use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 use tokio::time::sleep_until;
 
 use self::early::EarlyMessages;
+use self::message::{Message, Payload, decode, take_space, with_space};
 use super::channel::Shared;
 use super::event::Event as TransportEvent;
 use super::swarm::{GOSSIP_MESSAGE_MAX as MESSAGE_MAX, Gossipsub};
 use super::sync::PROTOCOLS;
-use crate::model::codec::{self, Malformed, Sequence};
-use crate::model::{Dot, Event, SpaceName};
-use crate::net::proto::{ClusterKey, Input, PullResult, Pulled, State};
+use crate::model::codec;
+use crate::model::{Dot, SpaceName};
+use crate::net::proto::{ClusterKey, Input, PullResult, Pulled, State, Subscription, Topic};
 use crate::process::Arrivals;
 use crate::replica::{Applied, Error};
 use crate::writer::{Commit, SpaceReplica, lock};
@@ -44,53 +46,17 @@ const PEER_MESSAGES_MAX: u32 = 100_000;
 const BYTES_WINDOW: Duration = Duration::from_secs(1);
 const MESSAGES_WINDOW: Duration = Duration::from_secs(10);
 
-/// A gossip message. Each space has a topic of its own.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub enum Message {
-    /// Concatenated encoded events.
-    #[serde(rename = "e")]
-    Events(#[serde(with = "serde_bytes")] Vec<u8>),
-    /// Announces the sender's latest event, when its new events do not fit in a message.
-    #[serde(rename = "n")]
-    Newest(Dot),
-}
-
-/// A [`Message`] with its events decoded.
-#[derive(Clone, PartialEq, Debug)]
-enum Payload {
-    Events(Vec<Event>),
-    /// The sender has this event and all earlier ones of its actor.
-    Newest(Dot),
-}
-
-fn decode(message: &[u8]) -> Result<Payload, Malformed> {
-    if message.len() > MESSAGE_MAX {
-        let length = message.len();
-        return Err(Malformed::TooLong {
-            what: "gossip message",
-            length,
-            max: MESSAGE_MAX,
-        });
-    }
-
-    Ok(match codec::decode(message)? {
-        Message::Events(events) => {
-            Payload::Events(Sequence::new(&events).collect::<Result<_, _>>()?)
-        }
-        Message::Newest(dot) => Payload::Newest(dot),
-    })
-}
-
 /// Publishes local events and applies remote ones.
 pub struct Gossip {
     shared: Shared,
     outbox: Arc<Outbox>,
     early: Arc<Mutex<EarlyMessages>>,
     last_published: Option<Instant>,
-    /// The subscribed spaces, and the key from which their topics were derived.
-    spaces: BTreeSet<SpaceName>,
+    subscription: Subscription,
+    /// The key from which the topics were derived.
     key: Option<ClusterKey>,
-    topics: BTreeMap<TopicHash, SpaceName>,
+    /// The space of each subscribed topic. `None` for the shared topic.
+    topics: BTreeMap<TopicHash, Option<SpaceName>>,
     /// The bytes received from all peers.
     received_bytes: Window<usize>,
     /// The number of messages received from each peer.
@@ -138,7 +104,7 @@ impl Gossip {
             outbox,
             early: Arc::default(),
             last_published: None,
-            spaces: BTreeSet::new(),
+            subscription: Subscription::default(),
             key: None,
             topics: BTreeMap::new(),
             received_bytes: Window::new(BYTES_WINDOW),
@@ -146,22 +112,20 @@ impl Gossip {
         }
     }
 
-    /// Subscribes to the topics of exactly these spaces, for every disk format.
+    /// Subscribes to exactly the topics of `subscription`, for every disk format.
     pub fn subscribe(
         &mut self,
         gossipsub: Option<&mut Gossipsub>,
-        spaces: &BTreeSet<SpaceName>,
+        subscription: Subscription,
         key: &ClusterKey,
     ) {
         let Some(gossipsub) = gossipsub else { return };
 
         let is_same_key = self.key.replace(key.clone()).as_ref() == Some(key);
-        if is_same_key && *spaces == self.spaces {
-            return;
-        }
-        let mut kept = mem::replace(&mut self.spaces, spaces.clone());
-        kept.retain(|space| is_same_key && spaces.contains(space));
-        lock(&self.early).retain(&kept);
+        lock(&self.early).retain(|space| is_same_key && subscription.topic(space).is_some());
+        let wanted = topics_of(&subscription);
+        let mut kept = topics_of(&mem::replace(&mut self.subscription, subscription));
+        kept.retain(|space| is_same_key && wanted.contains(space));
 
         self.topics.retain(|topic, space| {
             let is_kept = kept.contains(space);
@@ -172,11 +136,14 @@ impl Gossip {
         });
 
         let formats = BTreeSet::from(PROTOCOLS.map(|(_, version)| version.format()));
-        for space in spaces.difference(&kept) {
+        for space in wanted.difference(&kept) {
             for format in &formats {
-                let topic = IdentTopic::new(key.topic(space, *format));
+                let topic = IdentTopic::new(match space {
+                    Some(space) => key.topic(space, *format),
+                    None => key.shared_topic(*format),
+                });
                 if let Err(error) = gossipsub.subscribe(&topic) {
-                    tracing::warn!(%error, "cannot subscribe to the gossip of a space");
+                    tracing::warn!(%error, "cannot subscribe to a gossip topic");
                 }
                 self.topics.insert(topic.hash(), space.clone());
             }
@@ -207,13 +174,8 @@ impl Gossip {
                 && let Some(gossipsub) = &mut gossipsub
             {
                 let format = self.shared.writer.format();
-                let topic = TopicHash::from_raw(state.cluster_key().topic(&space, format));
                 self.last_published = Some(Instant::now());
-                match gossipsub.publish(topic, message) {
-                    Ok(_) => is_published = true,
-                    // Pulls will deliver the events.
-                    Err(error) => tracing::trace!(%error, "not published"),
-                }
+                is_published = publish(gossipsub, state.cluster_key(), format, &space, &message);
             }
             is_gossip &= is_published || local_events == 0;
             inputs.push(Input::Committed {
@@ -231,14 +193,26 @@ impl Gossip {
         gossipsub: &mut Gossipsub,
         peer: PeerId,
         id: &MessageId,
-        message: gossipsub::Message,
+        mut message: gossipsub::Message,
         state: &State,
     ) -> Option<Input> {
-        let payload = decode(&message.data);
         let bytes = self.received_bytes.current();
         *bytes += message.data.len();
-        let acceptance = match &payload {
-            Ok(Payload::Events(_)) if *bytes <= FORWARDED_BYTES_MAX && state.forwards_gossip() => {
+
+        let (topic, space) = match self.topics.get(&message.topic) {
+            Some(Some(space)) => (Topic::Own, Ok(space.clone())),
+            Some(None) => (Topic::Shared, take_space(&mut message.data)),
+            // This node has left the topic since the message arrived.
+            None => {
+                gossipsub.report_message_validation_result(id, &peer, MessageAcceptance::Ignore);
+                return None;
+            }
+        };
+        let decoded = space.and_then(|space| Ok((space, decode(&message.data)?)));
+        let acceptance = match &decoded {
+            Ok((_, Payload::Events(_)))
+                if *bytes <= FORWARDED_BYTES_MAX && state.forwards_gossip() =>
+            {
                 MessageAcceptance::Accept
             }
             // An announcement is not forwarded, because only its author is sure to have the events.
@@ -254,9 +228,12 @@ impl Gossip {
             return misbehaved("it sends too many gossip messages".into());
         }
 
-        let space = self.topics.get(&message.topic)?.clone();
-        match payload {
-            Ok(payload) => self.apply(peer, space, payload, message.data),
+        match decoded {
+            Ok((space, payload)) if self.subscription.topic(&space) == Some(topic) => {
+                self.apply(peer, space, payload, message.data)
+            }
+            // The shared topic also carries spaces that this node does not offer, or is dropping.
+            Ok(_) => None,
             Err(error) => misbehaved(error.to_string()),
         }
     }
@@ -313,7 +290,8 @@ impl Gossip {
     pub fn on_pulled(&self, pulled: &Pulled) {
         for (space, result) in &pulled.results {
             let has_ended = matches!(result, PullResult::Ended(_));
-            if !has_ended || !self.spaces.contains(space) || !lock(&self.early).contains(space) {
+            let is_subscribed = self.subscription.topic(space).is_some();
+            if !has_ended || !is_subscribed || !lock(&self.early).contains(space) {
                 continue;
             }
 
@@ -336,6 +314,36 @@ impl Gossip {
             });
         }
     }
+}
+
+/// The topics of a subscription, by their spaces. `None` stands for the shared topic.
+fn topics_of(subscription: &Subscription) -> BTreeSet<Option<SpaceName>> {
+    let own = subscription.spaces_on(Topic::Own).cloned().map(Some);
+    own.chain(subscription.has_shared_topic().then_some(None))
+        .collect()
+}
+
+/// Publishes a message on each topic of its space. Returns whether any neighbor was sent it.
+fn publish(
+    gossipsub: &mut Gossipsub,
+    key: &ClusterKey,
+    format: u32,
+    space: &SpaceName,
+    message: &[u8],
+) -> bool {
+    let mut is_published = false;
+    for topic in Topic::all_for(space) {
+        let (topic, data) = match topic {
+            Topic::Own => (key.topic(space, format), message.to_vec()),
+            Topic::Shared => (key.shared_topic(format), with_space(space, message)),
+        };
+        match gossipsub.publish(TopicHash::from_raw(topic), data) {
+            Ok(_) => is_published = true,
+            // The topic has no subscriber, or pulls will deliver the events.
+            Err(error) => tracing::trace!(%error, "not published"),
+        }
+    }
+    is_published
 }
 
 /// Returns those of `peers` that have not subscribed to any topic.
@@ -443,7 +451,7 @@ fn apply_payload(replica: &mut SpaceReplica, payload: Payload) -> Result<Deliver
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Actor, Entry, EpisodeId, Hash4, PatternId};
+    use crate::model::{Actor, Entry, EpisodeId, Event, Hash4, PatternId};
 
     fn commit(counter: u64, episodes: usize) -> Commit {
         let episode = |number| EpisodeId::new(&format!("{number:0200}")).unwrap();
@@ -516,12 +524,5 @@ mod tests {
             ..commit(1, 1)
         });
         assert_eq!(take(&outbox), Some((0, None)));
-    }
-
-    #[test]
-    fn malformed_messages_are_refused() {
-        assert!(decode(b"x").is_err());
-        assert!(decode(&codec::encode(&Message::Events(b"x".to_vec()))).is_err());
-        assert!(decode(&codec::encode(&Message::Events(vec![0; MESSAGE_MAX]))).is_err());
     }
 }

@@ -14,7 +14,8 @@ use crate::net::proto::{ControlLevel, withhold_from_earlier};
 use crate::writer::SpaceReplica;
 
 /// The versions of the sync protocol, newest first.
-pub const PROTOCOLS: [(StreamProtocol, Version); 7] = [
+pub const PROTOCOLS: [(StreamProtocol, Version); 8] = [
+    (StreamProtocol::new("/consilience/sync/8"), Version(8)),
     (StreamProtocol::new("/consilience/sync/7"), Version(7)),
     (StreamProtocol::new("/consilience/sync/6"), Version(6)),
     (StreamProtocol::new("/consilience/sync/5"), Version(5)),
@@ -76,7 +77,8 @@ impl Version {
             ..=2 => None,
             3 | 4 => Some(ControlLevel::Overlay),
             5 | 6 => Some(ControlLevel::Placement),
-            7.. => Some(ControlLevel::Batches),
+            7 => Some(ControlLevel::Batches),
+            8.. => Some(ControlLevel::Subscriptions),
         }
     }
 

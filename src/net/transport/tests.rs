@@ -110,7 +110,7 @@ async fn send(ticket: &Ticket, identity: &Keypair, bytes: Vec<u8>) {
                 let mut control = control.clone();
                 let bytes = bytes.clone();
                 tokio::spawn(async move {
-                    let mut stream = control.open_stream(peer, PROTOCOLS[2].0.clone()).await?;
+                    let mut stream = control.open_stream(peer, PROTOCOLS[3].0.clone()).await?;
                     stream.write_all(&bytes).await?;
                     stream.flush().await?;
                     // Keeps the stream open until the connection ends.
@@ -163,7 +163,8 @@ async fn accepts(ticket: &Ticket, protocol: StreamProtocol) -> bool {
 #[test]
 fn peers_receive_subscriptions_for_the_maximum_number_of_spaces() {
     let (store, ticket) = start();
-    for i in 0..SUBSCRIBED_MAX {
+    // The member list has the remaining topic.
+    for i in 1..SUBSCRIBED_MAX {
         store.space(format!("s{i}")).unwrap();
     }
 
@@ -192,15 +193,21 @@ fn a_store_refuses_protocols_of_versions_that_cannot_read_it() {
     let runtime = runtime();
     let accepts = |protocol| runtime.block_on(accepts(&ticket, protocol));
     let accepted = || PROTOCOLS.map(|(protocol, _)| accepts(protocol));
-    assert_eq!(accepted(), [true; 7]);
+    assert_eq!(accepted(), [true; 8]);
     let observe = |new| store.space("s").unwrap().observe(new).unwrap();
     // The first stream after the change may still open, but gets no answer.
     observe(crate::Observation::new("p").text("a text"));
     accepted();
-    assert_eq!(accepted(), [true, true, true, true, true, true, false]);
+    assert_eq!(
+        accepted(),
+        [true, true, true, true, true, true, true, false]
+    );
     observe(crate::Observation::new("p").strength(0.5));
     accepted();
-    assert_eq!(accepted(), [true, true, true, true, false, false, false]);
+    assert_eq!(
+        accepted(),
+        [true, true, true, true, true, false, false, false]
+    );
 }
 
 #[test]

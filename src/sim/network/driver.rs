@@ -20,7 +20,8 @@ use crate::net::proto::membership::admission::Rules;
 use crate::net::proto::membership::clone_detection::{Greeter, Greeting};
 use crate::net::proto::wire::Hello;
 use crate::net::proto::{
-    Action, Attempt, ConnectionId, DialId, Input, Journal, Keys, Output, Setup, State, TICK,
+    Action, Attempt, ConnectionId, DialId, Input, Journal, Keys, Output, Setup, State,
+    Subscription, TICK,
 };
 use crate::writer::Result;
 
@@ -108,7 +109,7 @@ impl Simulation {
             },
             rules: Rules::default(),
             hello: Hello::default(),
-            topics: BTreeSet::new(),
+            subscription: Subscription::default(),
             dials: BTreeMap::new(),
             connections: BTreeMap::new(),
             links: BTreeMap::new(),
@@ -246,7 +247,7 @@ impl Simulation {
             Action::SetKeys(keys) => self.process(node).keys = keys,
             Action::SetRules(rules) => self.process(node).rules = rules,
             Action::SetHello(hello) => self.set_hello(node, hello),
-            Action::Subscribe(spaces) => self.process(node).topics = spaces,
+            Action::Subscribe(subscription) => self.process(node).subscription = subscription,
             Action::Dial(id, target) => return self.dial(node, id, target),
             Action::Close(connection) => self.close_soon(node, connection),
             Action::Disconnect(peer) => {

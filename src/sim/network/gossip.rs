@@ -10,7 +10,7 @@ use super::store::Delta;
 use super::traffic::SHORT_GOSSIP_BYTES;
 use super::writer::Task;
 use crate::model::SpaceName;
-use crate::net::proto::{ClusterKey, ConnectionId, Input};
+use crate::net::proto::{ClusterKey, ConnectionId, Input, Topic};
 
 /// The size of a gossipsub mesh.
 const FANOUT: usize = 2;
@@ -25,8 +25,9 @@ pub enum Source {
 #[derive(Clone)]
 pub struct Gossip {
     id: u64,
-    /// Together with the space, this stands for the topic.
+    /// Together with the space, these stand for the topic.
     key: ClusterKey,
+    topic: Topic,
     pub space: SpaceName,
     pub delta: Delta,
 }
@@ -43,14 +44,18 @@ impl Simulation {
             && self.faults.has_gossip
             && self.process(node).state.shares(&space)
         {
-            let gossip = Gossip {
-                id: self.new_id(),
-                key: self.process(node).state.cluster_key().clone(),
-                space: space.clone(),
-                delta,
-            };
-            self.process(node).seen_gossip.insert(gossip.id);
-            self.forward(node, &gossip, usize::MAX);
+            let id = self.new_id();
+            self.process(node).seen_gossip.insert(id);
+            for topic in Topic::all_for(&space) {
+                let gossip = Gossip {
+                    id,
+                    key: self.process(node).state.cluster_key().clone(),
+                    topic: *topic,
+                    space: space.clone(),
+                    delta: delta.clone(),
+                };
+                self.forward(node, &gossip, usize::MAX);
+            }
         }
 
         self.handle(
@@ -66,8 +71,8 @@ impl Simulation {
     pub(super) fn on_gossip(&mut self, node: usize, from: PeerId, gossip: Gossip) {
         self.cost.wire_bytes += SHORT_GOSSIP_BYTES;
         let process = self.process(node);
-        let is_subscribed =
-            gossip.key == process.keys.current && process.topics.contains(&gossip.space);
+        let is_subscribed = gossip.key == process.keys.current
+            && process.subscription.topic(&gossip.space) == Some(gossip.topic);
         if is_subscribed && process.seen_gossip.insert(gossip.id) {
             if process.state.forwards_gossip() {
                 self.forward(node, &gossip, FANOUT);
@@ -78,11 +83,15 @@ impl Simulation {
         }
     }
 
-    /// The connections of a node, except for those to peers whose space filter excludes `space`.
-    fn subscribers(&self, node: usize, space: &SpaceName) -> Vec<ConnectionId> {
+    /// The connections of a node on which it sends a message. A subscription to the own topic of a
+    /// space counts as known before it is made, unless the peer has a space filter.
+    fn subscribers(&self, node: usize, gossip: &Gossip) -> Vec<ConnectionId> {
         let is_subscribed = |remote: &Machine| {
-            let mut process = remote.process.iter();
-            remote.files.spaces.is_none() || process.any(|process| process.topics.contains(space))
+            let process = remote.process.as_ref();
+            match process.and_then(|process| process.subscription.topic(&gossip.space)) {
+                Some(topic) => topic == gossip.topic,
+                None => gossip.topic == Topic::Own && remote.files.spaces.is_none(),
+            }
         };
         let connections = self.running(node).connections.iter();
         connections
@@ -92,7 +101,7 @@ impl Simulation {
     }
 
     fn forward(&mut self, node: usize, gossip: &Gossip, fanout: usize) {
-        let mut connections = self.subscribers(node, &gossip.space);
+        let mut connections = self.subscribers(node, gossip);
         for _ in 0..fanout.min(connections.len()) {
             let connection = connections.swap_remove(self.random.below(connections.len()));
             if !self.injects(self.faults.lost_gossip, "gossip lost") {

@@ -15,7 +15,9 @@ use crate::net::proto::links::address::tcp;
 use crate::net::proto::membership::admission::Rules;
 use crate::net::proto::membership::clone_detection::Greeter;
 use crate::net::proto::wire::Hello;
-use crate::net::proto::{ClusterKey, ConnectionId, DialId, Journal, Keys, Saved, State};
+use crate::net::proto::{
+    ClusterKey, ConnectionId, DialId, Journal, Keys, Saved, State, Subscription,
+};
 use crate::sim::Random;
 use crate::writer::SpaceVersions;
 
@@ -78,7 +80,7 @@ pub struct Process {
     pub keys: Keys,
     pub rules: Rules,
     pub hello: Hello,
-    pub topics: BTreeSet<SpaceName>,
+    pub subscription: Subscription,
 
     /// The dials in progress that name a peer.
     pub dials: BTreeMap<DialId, PeerId>,

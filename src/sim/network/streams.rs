@@ -242,7 +242,10 @@ impl Simulation {
                 link.opened = Some(now);
                 link.has_polls = has_polls;
                 link.timer = None;
-                self.handle(node, Input::ControlStream(peer, ControlLevel::Batches));
+                self.handle(
+                    node,
+                    Input::ControlStream(peer, ControlLevel::Subscriptions),
+                );
                 self.flush(node, peer);
             }
             Frame::Changed(changed) if is_outbound => self.end_poll(node, peer, changed),

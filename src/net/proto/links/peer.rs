@@ -16,6 +16,7 @@ use crate::net::proto::backoff::Redial;
 use crate::net::proto::ids::ConnectionId;
 use crate::net::proto::input::ControlLevel;
 use crate::net::proto::saved::SavedPeer;
+use crate::net::proto::sync::topics::SUBSCRIBED_MAX;
 use crate::net::proto::time::Now;
 use crate::net::proto::wire::Hello;
 use crate::process::{Arrivals, Traffic};
@@ -157,14 +158,26 @@ impl Peer {
         }
     }
 
+    /// Whether the peer's hello shows which gossip it receives. An earlier version with too many
+    /// spaces for its topics subscribes to those that have changed last.
+    pub fn has_known_topics(&self) -> bool {
+        match (self.link(), self.hello()) {
+            (Some(link), Some(hello)) => {
+                link.control >= Some(ControlLevel::Subscriptions)
+                    || hello.spaces.len() <= SUBSCRIBED_MAX
+            }
+            _ => false,
+        }
+    }
+
     /// Whether the peer is about to send announcements that this node does not have.
     pub fn is_sending_directory(&self, now: Now) -> bool {
         self.link().is_some_and(|link| match link.control {
-            Some(ControlLevel::Placement | ControlLevel::Batches) => {
+            Some(ControlLevel::Overlay) => false,
+            Some(_) => {
                 let awaited = link.awaited_announcements.as_ref();
                 awaited.is_none_or(|nodes| !nodes.is_empty())
             }
-            Some(ControlLevel::Overlay) => false,
             // The stream is still opening, or the peer runs a version without control messages.
             None => self.pulls == 0 && now.since(link.opened) < SETTLE,
         })

@@ -26,8 +26,17 @@ impl ClusterKey {
     ///
     /// Each disk format has its own topics, because older versions cannot read newer events.
     pub fn topic(&self, space: &SpaceName, format: u32) -> String {
+        self.topic_named(space.as_str(), format)
+    }
+
+    /// The gossip topic that carries all spaces. It has the empty name, which no space can have.
+    pub fn shared_topic(&self, format: u32) -> String {
+        self.topic_named("", format)
+    }
+
+    fn topic_named(&self, name: &str, format: u32) -> String {
         let key = blake3::derive_key(&format!("consilience {} topics", format.max(1)), &self.0);
-        blake3::keyed_hash(&key, space.as_str().as_bytes()).to_hex()[..32].to_owned()
+        blake3::keyed_hash(&key, name.as_bytes()).to_hex()[..32].to_owned()
     }
 
     /// The space that holds the member list of this cluster. Its name does not reveal the key.

@@ -56,14 +56,14 @@ impl Placement {
         for (peer, mut outbox) in mem::take(&mut self.outboxes) {
             let link = cluster.peers.get(&peer).and_then(Peer::link);
             match link.map(|link| link.control) {
-                Some(Some(ControlLevel::Placement | ControlLevel::Batches)) => {}
+                Some(Some(level)) if level >= ControlLevel::Placement => {}
                 // The neighbor's summary can arrive before this node's own stream is open.
                 Some(None) => {
                     self.outboxes.insert(peer, outbox);
                     continue;
                 }
                 // A new link begins with an exchange of summaries, which makes up for this.
-                None | Some(Some(ControlLevel::Overlay)) => continue,
+                _ => continue,
             }
 
             if mem::take(&mut outbox.needs_summary) {

@@ -18,7 +18,7 @@ use super::progress::Comparison;
 use super::rotation::Rotation;
 use super::schedule::{IDLE_INTERVAL_MAX, Schedule};
 use super::session::{CHANGE_DELAY, CHECK_INTERVAL, Session, Urgency};
-use super::topics::Topics;
+use super::topics::Subscription;
 use crate::model::{SavedSpaces, SpaceName};
 use crate::net::proto::backoff::jitter;
 use crate::net::proto::cluster::Cluster;
@@ -75,7 +75,7 @@ pub struct Spaces {
     /// The description that neighbors last received.
     hello: Hello,
     schedule: Schedule,
-    topics: Topics,
+    subscription: Subscription,
     /// Has an entry for each neighbor with a session.
     unmatched: BTreeMap<PeerId, Unmatched>,
 }
@@ -95,6 +95,8 @@ struct Unmatched {
     is_full: bool,
     /// Whether its hello suggests that further spaces are waiting for their turn.
     may_rotate: bool,
+    /// The gossip that it receives, according to its hello.
+    subscription: Subscription,
 }
 
 impl Spaces {
@@ -122,7 +124,7 @@ impl Spaces {
             is_creating: false,
             hello: Hello::default(),
             schedule: Schedule::default(),
-            topics: Topics::default(),
+            subscription: Subscription::default(),
             unmatched: BTreeMap::new(),
         };
         spaces.set_stored(stored);
@@ -284,9 +286,9 @@ impl Spaces {
         let mut spaces = self.offered.iter().cloned().collect();
         self.withheld = withhold_from_earlier(&mut spaces).into_iter().collect();
 
-        self.topics
-            .set_candidates(&(&self.offered - &self.draining));
-        cx.network(Action::Subscribe(self.topics.spaces()));
+        self.subscription = Subscription::new(&self.offered, self.selection.is_everything())
+            .without(&self.draining);
+        cx.network(Action::Subscribe(self.subscription.clone()));
         self.set_hello(cluster, cx);
         for (peer, _) in cluster.peers.iter() {
             self.reschedule(*peer, cluster, cx);
@@ -351,29 +353,27 @@ impl Spaces {
         cx: &mut Context,
     ) {
         let now = cx.now.instant;
-        let has_gossip = |id: &_| {
-            cluster
-                .peers
-                .get(id)
-                .is_some_and(|peer| !peer.is_without_gossip)
-        };
-        let urgency = |peer: &_| {
-            if !self.topics.contains(space) {
+        let own_topic = self.subscription.topic(space);
+        let urgency = |id: &PeerId| {
+            let (Some(peer), Some(neighbor)) = (cluster.peers.get(id), self.unmatched.get(id))
+            else {
+                return Urgency::Within(CHANGE_DELAY);
+            };
+            let their_topic = neighbor.subscription.topic(space);
+            let their_topic = their_topic.filter(|_| peer.has_known_topics());
+
+            if own_topic.is_none() || their_topic.is_none() && local_events > 0 {
                 Urgency::Within(UNSUBSCRIBED_DELAY)
-            } else if is_gossip && has_gossip(peer) {
+            } else if is_gossip && their_topic == own_topic && !peer.is_without_gossip {
                 Urgency::Check(jitter(CHECK_INTERVAL, cx.jitter()))
             } else {
+                // Gossip is not forwarded from one kind of topic to the other.
                 Urgency::Within(CHANGE_DELAY)
             }
         };
         self.schedule
             .on_committed(space, local_events, urgency, now);
         self.mark_undelivered(space);
-
-        let is_received = self.offered.contains(space) && !self.draining.contains(space);
-        if is_received && !self.unused.contains(space) && self.topics.on_changed(space, now) {
-            cx.network(Action::Subscribe(self.topics.spaces()));
-        }
     }
 
     /// Makes a pull due at `latest` or earlier.

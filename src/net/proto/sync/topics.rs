@@ -1,69 +1,88 @@
-//! Chooses the spaces whose gossip this node subscribes to.
+//! Chooses the gossip topics on which a node receives its spaces.
 //!
 //! Gossipsub visits every topic in each of its heartbeats, so a subscription costs time even while
-//! its space is idle. A node with many spaces therefore subscribes only to some, and replaces idle
-//! ones with those that change. Pulls deliver the events of the others.
+//! its space is idle. A node therefore has at most [`SUBSCRIBED_MAX`] topics for single spaces. If
+//! it has more spaces and selects all, it uses the **shared topic**, which carries every space.
+//! A node that selects only some would receive all the others there, so it keeps a topic for each
+//! of its first spaces. Pulls deliver the events of the rest.
+//!
+//! An author publishes on both kinds of topic. The choice depends only on a node's hello, so its
+//! neighbors know what it receives.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
 
 use super::offer::precedence;
 use crate::model::SpaceName;
 
-/// The most spaces with a subscription.
+/// The most spaces that have a topic of their own.
 pub const SUBSCRIBED_MAX: usize = 256;
-/// A space keeps its subscription for this long after a change. That limits the traffic for
-/// subscriptions when more spaces are active than can have one.
-const HOLD: Duration = Duration::from_secs(60);
 
-#[derive(Default)]
-pub struct Topics {
-    /// The subscribed spaces, each with the time of its last change.
-    subscribed: BTreeMap<SpaceName, Option<Instant>>,
+/// The kind of topic that carries the events of a space.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Topic {
+    /// The topic of that space alone.
+    Own,
+    /// The topic of all spaces, whose messages name their space.
+    Shared,
 }
 
-impl Topics {
-    pub fn spaces(&self) -> BTreeSet<SpaceName> {
-        self.subscribed.keys().cloned().collect()
+impl Topic {
+    /// The topics on which the events of `space` are published. Every node subscribes to the member
+    /// list's own topic.
+    pub fn all_for(space: &SpaceName) -> &'static [Self] {
+        if space.is_membership_space() {
+            &[Self::Own]
+        } else {
+            &[Self::Own, Self::Shared]
+        }
     }
+}
 
-    pub fn contains(&self, space: &SpaceName) -> bool {
-        self.subscribed.contains_key(space)
-    }
+/// The spaces whose gossip a node applies, each with the topic on which it arrives.
+#[derive(Clone, PartialEq, Debug, Default)]
+pub struct Subscription(BTreeMap<SpaceName, Topic>);
 
-    /// Sets the spaces to choose from. The member list always gets a subscription.
-    pub fn set_candidates(&mut self, spaces: &BTreeSet<SpaceName>) {
-        self.subscribed.retain(|space, _| spaces.contains(space));
-
-        let mut candidates: Vec<_> = spaces.iter().collect();
-        candidates.sort_by_cached_key(|space| precedence(space));
-        for space in candidates {
-            if self.subscribed.len() == SUBSCRIBED_MAX {
-                if !space.is_membership_space() || self.contains(space) {
-                    break;
+impl Subscription {
+    /// The subscription of a node that offers these spaces.
+    pub fn new(offered: &BTreeSet<SpaceName>, selects_all: bool) -> Self {
+        if offered.len() > SUBSCRIBED_MAX && selects_all {
+            let topic = |space: &SpaceName| {
+                if Topic::all_for(space).contains(&Topic::Shared) {
+                    (space.clone(), Topic::Shared)
+                } else {
+                    (space.clone(), Topic::Own)
                 }
-                self.subscribed.pop_last();
-            }
-            self.subscribed.entry(space.clone()).or_default();
+            };
+            return Self(offered.iter().map(topic).collect());
         }
+
+        let mut spaces: Vec<_> = offered.iter().collect();
+        spaces.sort_by_cached_key(|space| precedence(space));
+        let first = spaces.into_iter().take(SUBSCRIBED_MAX);
+        Self(first.map(|space| (space.clone(), Topic::Own)).collect())
     }
 
-    /// Records a change to one of the candidates. Returns whether the subscriptions have changed.
-    pub fn on_changed(&mut self, space: &SpaceName, now: Instant) -> bool {
-        if let Some(changed) = self.subscribed.get_mut(space) {
-            *changed = Some(now);
-            return false;
-        }
+    /// Leaves out `spaces`, without giving their topics to others.
+    #[must_use]
+    pub fn without(mut self, spaces: &BTreeSet<SpaceName>) -> Self {
+        self.0.retain(|space, _| !spaces.contains(space));
+        self
+    }
 
-        let idle = self.subscribed.iter().filter(|(other, changed)| {
-            changed.is_none_or(|at| at + HOLD <= now) && !other.is_membership_space()
-        });
-        let Some((oldest, _)) = idle.min_by_key(|(_, changed)| **changed) else {
-            return false;
-        };
-        self.subscribed.remove(&oldest.clone());
-        self.subscribed.insert(space.clone(), Some(now));
-        true
+    /// The topic on which `space` arrives, or `None` if only pulls deliver its events.
+    pub fn topic(&self, space: &SpaceName) -> Option<Topic> {
+        self.0.get(space).copied()
+    }
+
+    /// The spaces that arrive on this kind of topic.
+    pub fn spaces_on(&self, topic: Topic) -> impl Iterator<Item = &SpaceName> {
+        let spaces = self.0.iter().filter(move |(_, other)| **other == topic);
+        spaces.map(|(space, _)| space)
+    }
+
+    /// Whether the node subscribes to the shared topic.
+    pub fn has_shared_topic(&self) -> bool {
+        self.spaces_on(Topic::Shared).next().is_some()
     }
 }
 
@@ -72,21 +91,25 @@ mod tests {
     use super::*;
     use crate::net::proto::ClusterKey;
 
-    #[test]
-    fn changed_spaces_replace_idle_ones_but_not_the_member_list() {
-        let name = |number: usize| SpaceName::new(&format!("{number:03}")).unwrap();
+    fn subscription(count: usize, selects_all: bool) -> Subscription {
+        let name = |number: usize| SpaceName::new(&format!("!{number}")).unwrap();
         let member_list = ClusterKey([1; 32]).member_list();
-        let mut spaces: BTreeSet<_> = (0..1000).map(name).collect();
-        let mut topics = Topics::default();
-        topics.set_candidates(&spaces);
-        spaces.insert(member_list.clone());
-        topics.set_candidates(&spaces);
+        let spaces = (1..count).map(name).chain([member_list.clone()]).collect();
+        let subscription = Subscription::new(&spaces, selects_all);
+        assert_eq!(subscription.topic(&member_list), Some(Topic::Own));
+        subscription
+    }
 
-        let now = Instant::now();
-        let replaced = (500..1000).filter(|number| topics.on_changed(&name(*number), now));
-        assert_eq!(replaced.count(), SUBSCRIBED_MAX - 1);
-        assert!(topics.on_changed(&name(999), now + HOLD));
-        assert!(topics.contains(&name(999)) && topics.contains(&member_list));
-        assert_eq!(topics.spaces().len(), SUBSCRIBED_MAX);
+    #[test]
+    fn only_a_node_with_many_spaces_that_selects_all_uses_the_shared_topic() {
+        for (count, selects_all, expected) in [
+            (SUBSCRIBED_MAX, true, [SUBSCRIBED_MAX, 0]),
+            (SUBSCRIBED_MAX + 1, true, [1, SUBSCRIBED_MAX]),
+            (1000, false, [SUBSCRIBED_MAX, 0]),
+        ] {
+            let subscription = subscription(count, selects_all);
+            let counts = [Topic::Own, Topic::Shared].map(|on| subscription.spaces_on(on).count());
+            assert_eq!(counts, expected);
+        }
     }
 }

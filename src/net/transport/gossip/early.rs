@@ -3,7 +3,7 @@
 //! Otherwise the next pull would fetch their events again. The messages that arrive during that
 //! pull would be early too, so a node on a slow link would keep receiving everything twice.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use libp2p::PeerId;
 
@@ -45,9 +45,9 @@ impl EarlyMessages {
         messages
     }
 
-    /// Drops the messages of all other spaces.
-    pub fn retain(&mut self, spaces: &BTreeSet<SpaceName>) {
-        self.spaces.retain(|space, _| spaces.contains(space));
+    /// Drops the messages of the spaces that fail `is_kept`.
+    pub fn retain(&mut self, is_kept: impl Fn(&SpaceName) -> bool) {
+        self.spaces.retain(|space, _| is_kept(space));
         self.bytes = self.spaces.values().flatten().map(size).sum();
     }
 }

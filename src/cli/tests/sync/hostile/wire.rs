@@ -25,7 +25,7 @@ pub struct Protocol(pub u32);
 
 impl Protocol {
     pub const OLDEST: Self = Self(1);
-    pub const NEWEST: Self = Self(7);
+    pub const NEWEST: Self = Self(8);
 
     pub fn name(self) -> StreamProtocol {
         StreamProtocol::try_from_owned(format!("/consilience/sync/{}", self.0)).unwrap()

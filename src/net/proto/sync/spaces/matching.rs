@@ -15,6 +15,7 @@ use crate::net::proto::context::Context;
 use crate::net::proto::input::{PullResult, Pulled};
 use crate::net::proto::output::Job;
 use crate::net::proto::sync::offer::{Precedence, precedence};
+use crate::net::proto::sync::topics::Subscription;
 use crate::net::proto::wire::{
     EARLIER_OFFERED_MAX, HIDDEN_MAX, OFFERED_MAX, SET_KEYS_MAX, SPACES_MAX, SpaceKey,
 };
@@ -71,6 +72,7 @@ impl Spaces {
             delivered,
             is_full: theirs.iter().filter(|space| !space.is_local()).count() >= SPACES_MAX,
             may_rotate,
+            subscription: Subscription::new(&theirs, hello.all_spaces),
         };
         self.unmatched.insert(peer, unmatched);
         self.is_rotation_due = true;

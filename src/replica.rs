@@ -45,6 +45,8 @@ pub use events::BatchOutcome;
 pub use memory::Index;
 pub use memory::{Archive, Memory};
 pub use pull::client::Client;
+#[cfg(any(feature = "net", feature = "internals"))]
+pub use pull::message::Protocol;
 #[cfg(feature = "internals")]
 pub use pull::message::{Listing, Piece};
 pub use pull::message::{Next, Outcome, Request, Response, VersionRow};

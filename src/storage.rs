@@ -10,6 +10,7 @@ mod drops;
 mod format;
 mod index;
 mod log;
+mod newest;
 mod reader;
 mod sharing;
 #[cfg(feature = "internals")]

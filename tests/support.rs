@@ -15,7 +15,7 @@ use consilience::model::{
     Actor, Change, Embedding, EpisodeId, Event, Label, Metadata, NewDescription, Observation,
     PatternId, Ratio, ReplicaId, Text,
 };
-use consilience::replica::{Client, Memory, Next, Outcome, Replica, Response, Server};
+use consilience::replica::{Client, Memory, Next, Outcome, Protocol, Replica, Response, Server};
 use consilience::sim::Random;
 use consilience::storage::{Files, Index};
 use consilience::writer::{Identity, IndexSource, Writer};
@@ -194,6 +194,12 @@ pub struct Cost {
     pub round_trips: usize,
 }
 
+impl Cost {
+    pub fn bytes(self) -> usize {
+        self.sent + self.received
+    }
+}
+
 /// Delivers the client's pending requests to `peer`, and returns its next response.
 pub fn ask(server: &mut Server, peer: &mut Replica<Memory>, next: Next) -> Response {
     if let Next::Send(requests) = next {
@@ -205,13 +211,25 @@ pub fn ask(server: &mut Server, peer: &mut Replica<Memory>, next: Next) -> Respo
 }
 
 /// The client and server ends of a connection.
-#[derive(Default)]
 pub struct Link {
     pub client: Client,
     pub server: Server,
 }
 
+impl Default for Link {
+    fn default() -> Self {
+        Self::new(Protocol::V8)
+    }
+}
+
 impl Link {
+    pub fn new(protocol: Protocol) -> Self {
+        Self {
+            client: Client::new(protocol),
+            server: Server::default(),
+        }
+    }
+
     /// Pulls everything from a peer, and counts the bytes of all frames.
     pub fn pull(
         &mut self,

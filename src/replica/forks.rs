@@ -54,7 +54,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// local rows sorted by actor. A forked actor is encoded as a row with zero events.
     pub fn compare(&mut self, theirs: &[VersionRow]) -> Result<Vec<VersionRow>> {
         self.merge_all()?;
-        let own = self.rows_since(None)?;
+        let own = self.rows()?;
         let mut forks = BTreeSet::new();
         for row @ VersionRow {
             actor,
@@ -86,7 +86,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         }
         // Forks beyond the limit are recorded by the next call.
         self.add_forks(forks.into_iter().take(FORKS_MAX))?;
-        self.rows_since(None)
+        self.rows()
     }
 
     /// Whether every event in the version vector of another replica has been applied. An event with

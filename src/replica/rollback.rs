@@ -28,6 +28,7 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// Forgets the result of [`Replica::events_to_take_back`], which the storage has discarded.
     pub fn take_back(&mut self, events: &[(Dot, Key)]) -> Result<()> {
+        self.vector_digest.set(None);
         let mut keys = Vec::new();
         for (dot, key) in events.iter().rev() {
             debug_assert!(self.newest(dot.actor) == *dot && !self.lost.contains_key(key));

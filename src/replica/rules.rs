@@ -3,8 +3,8 @@
 
 use std::cell::Cell;
 
-/// A rule that replication depends on. For each there is a history in
-/// `tests/replication/rules.rs` or `tests/simulation/erasures.rs` that fails without it.
+/// A rule that replication depends on. For each there is a history in `tests/replication` or
+/// `tests/simulation/erasures.rs` that fails without it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 // Some rules are only checked by the simulator.
 #[cfg_attr(not(feature = "internals"), allow(dead_code))]
@@ -53,6 +53,11 @@ pub enum Rule {
     SkipRemoved,
     /// An erasure request is due again when the replicas that it concerns change.
     Stamp,
+    /// The digest of a version vector covers the hash of each actor's newest event. Otherwise a
+    /// fork would pass for damage.
+    DigestHashes,
+    /// The digest of a version vector covers the forked actors. Otherwise they would not spread.
+    DigestForks,
 }
 
 thread_local! { static OFF: Cell<Option<Rule>> = const { Cell::new(None) }; }

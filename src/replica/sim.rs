@@ -11,7 +11,7 @@ use super::apply::{Applied, Verified};
 use super::error::{Error, Result};
 use super::memory::{Index, Memory};
 use super::pull::client::Client;
-use super::pull::message::Outcome;
+use super::pull::message::{Outcome, Protocol};
 use super::pull::server::{Server, pull_with};
 use super::rewrite::Rewrite;
 use super::state::{Random, Replica};
@@ -22,7 +22,7 @@ impl<S: Storage> Replica<S> {
     /// Pulls from `peer` in process, with the same protocol that nodes use over the network, and
     /// completes any merge.
     pub fn pull_from<T: Storage>(&mut self, peer: &mut Replica<T>) -> Result<Outcome> {
-        let mut client = Client::default();
+        let mut client = Client::new(Protocol::V8);
         let outcome = pull_with(peer, |response| match response {
             None => client.pull(self),
             Some(response) => client.receive(self, response),
@@ -86,6 +86,14 @@ impl<S: Storage> Replica<S> {
         Ok(self.storage.truncate(until)?)
     }
 
+    /// Whether the cached digest of the version vector, if any, is that of the current rows.
+    pub fn is_vector_digest_current(&self) -> Result<bool> {
+        match self.vector_digest.take() {
+            Some(cached) => Ok(cached == self.vector_digest()?),
+            None => Ok(true),
+        }
+    }
+
     /// Whether the replica has no patterns.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -137,6 +145,7 @@ impl<S: Storage> Replica<S> {
             storage: self.storage.clone(),
             actor: self.actor,
             versions: self.versions.clone(),
+            vector_digest: self.vector_digest.clone(),
             tree: self.tree.clone(),
             cache: self.cache.clone(),
             is_fast_path: self.is_fast_path,

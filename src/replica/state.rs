@@ -1,10 +1,12 @@
 //! A replica's state in memory: how it is opened and read, and how a record enters the log. The
 //! other files of this directory add the operations on it.
 
-use std::cell::{Ref, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Weak};
+
+use itertools::Itertools;
 
 use super::cache::{Cache, CacheUse, Cached, eviction_cutoff};
 use super::error::{Error, Result, unless_damaged};
@@ -45,6 +47,8 @@ pub struct Replica<S: ?Sized> {
     /// that is derived from it.
     pub(super) actor: Option<Actor>,
     pub(super) versions: Versions,
+    /// The result of [`Replica::vector_digest`], until the replica changes.
+    pub(super) vector_digest: Cell<Option<u64>>,
     /// Empty if `is_fast_path`. Its digests may be stale: read them through [`Replica::tree`].
     pub(super) tree: RefCell<Tree>,
     pub(super) cache: Cache,
@@ -110,6 +114,7 @@ impl<S: Storage> Replica<S> {
             storage,
             actor: None,
             versions: loaded.versions,
+            vector_digest: Cell::new(None),
             tree: tree.into(),
             cache: Cache::default(),
             is_fast_path: loaded.is_fast_path,
@@ -343,33 +348,27 @@ impl<S: Storage + ?Sized> Replica<S> {
         })
     }
 
-    /// The version vector rows that changed since a log position. Returns all rows if `position` is
-    /// `None`, has been compacted away, or is too far back. A forked actor is encoded as a row with
-    /// zero events.
-    pub(super) fn rows_since(&self, position: Option<Position>) -> Result<Vec<VersionRow>> {
+    /// The rows of the version vector, sorted by actor. A forked actor has a row with zero events.
+    pub(super) fn rows(&self) -> Result<Vec<VersionRow>> {
+        self.rows_of(self.versions.dots.keys().merge(&self.forks).dedup())
+    }
+
+    /// The rows that have changed since a log position. Returns `None` if any row may have changed,
+    /// or if the position has been compacted away or is too far back.
+    pub(super) fn rows_changed_since(&self, position: Position) -> Result<Option<Vec<VersionRow>>> {
         let rows = (self.versions.dots.len() + self.forks.len()) as u64;
         let scan_max = SCAN_BYTES_BASE + SCAN_BYTES_PER_ROW * rows;
         let earliest = self.storage.log_end().saturating_sub(scan_max);
-        let earliest = earliest.max(self.storage.log_start());
-        let position = position.filter(|position| *position >= earliest);
-        let changed = match position {
-            Some(position) => self.actors_since(position)?,
-            None => None,
-        };
-        let all_actors = || {
-            self.versions
-                .dots
-                .keys()
-                .chain(&self.forks)
-                .copied()
-                .collect()
-        };
+        if position < earliest.max(self.storage.log_start()) {
+            return Ok(None);
+        }
 
-        changed
-            .unwrap_or_else(all_actors)
-            .into_iter()
-            .map(|actor| self.row(&self.newest(actor)))
-            .collect()
+        let actors = self.actors_since(position)?;
+        actors.map(|actors| self.rows_of(actors.iter())).transpose()
+    }
+
+    fn rows_of<'a>(&self, actors: impl Iterator<Item = &'a Actor>) -> Result<Vec<VersionRow>> {
+        actors.map(|actor| self.row(&self.newest(*actor))).collect()
     }
 
     /// The actors whose rows changed since a log position, or `None` if any row may have changed.
@@ -456,6 +455,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// Applies a batch to the index. The in-memory state has already changed, so an error marks the
     /// replica as failed.
     pub(super) fn change_index(&mut self, rows: Batch) -> Result<()> {
+        self.vector_digest.set(None);
         let result = self.storage.apply(rows);
         self.has_failed |= result.is_err();
         Ok(result?)

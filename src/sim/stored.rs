@@ -118,7 +118,12 @@ impl Storage for Stored {
     }
 
     fn hash(&self, dot: &Dot) -> io::Result<Hash4> {
-        self.space.hash(dot)
+        let hash = self.space.hash(dot)?;
+        if dot.counter > 0 {
+            let indexed = self.space.indexed_hash(dot)?;
+            assert_eq!(hash, indexed, "the hash of {dot:?} in memory is stale");
+        }
+        Ok(hash)
     }
 
     fn content(&self, place: Place) -> io::Result<Option<Content>> {

@@ -22,10 +22,11 @@ use super::index::rows::{self, DROPS, Events, Kind, POSITION, actor_of, damaged,
 use super::index::{Batch, Index, Visit};
 use super::log::files::Files;
 use super::log::{END, Log};
+use super::newest::NewestHashes;
 use super::reader::Reader;
 use super::sharing::copy_error;
 use crate::model::codec::{encode, read, with_encoding};
-use crate::model::{Key, SpaceName, Versions};
+use crate::model::{Dot, Key, SpaceName, Versions};
 use crate::replica::{Delta, Position};
 
 /// Maximum number of rows staged in memory during a replay. Most rows are under 1 KB.
@@ -83,6 +84,7 @@ type StartRecord = (SpaceName, Versions);
 pub(super) struct Space {
     pub name: SpaceName,
     pub versions: Versions,
+    pub newest_hashes: NewestHashes,
     /// The version vector of the events that are not in the log, because they were compacted away
     /// or arrived in a catch-up. The log can serve a pull from any peer that already has them.
     pub complete_from: Versions,
@@ -104,6 +106,7 @@ impl Space {
         Self {
             name,
             versions: Versions::new(),
+            newest_hashes: NewestHashes::default(),
             complete_from: Versions::new(),
             created_at: 0,
             valid_from: 0,
@@ -235,7 +238,9 @@ impl Disk {
         self.visit(Kind::Events, |space, key, row| {
             let events: Events = read(row).map_err(damaged)?;
             if let Some(last) = events.last_applied(key)? {
-                space.versions.apply(crdts::Dot::new(actor_of(key)?, last));
+                let actor = actor_of(key)?;
+                space.versions.apply(crdts::Dot::new(actor, last));
+                space.newest_hashes.update(actor, last, events.hash(last));
             }
 
             Ok(())
@@ -839,20 +844,28 @@ impl Disk {
         }
     }
 
-    /// Stages a change to a row of events.
+    /// Stages a change to the row that contains an event.
     pub(super) fn change_events(
         &mut self,
-        key: Vec<u8>,
+        space: u16,
+        dot: &Dot,
         change: impl FnOnce(&mut Events),
     ) -> io::Result<()> {
-        if let Some(events) = self.staged_events.get_mut(&key) {
-            change(events);
-            return Ok(());
-        }
+        let key = events_key(space, dot.actor, dot.counter);
+        let events = if let Some(events) = self.staged_events.get_mut(&key) {
+            events
+        } else {
+            let events = Events::decode(self.get(&key)?)?;
+            self.staged_events.entry(key).or_insert(events)
+        };
+        change(events);
 
-        let mut events = Events::decode(self.get(&key)?)?;
-        change(&mut events);
-        self.staged_events.insert(key, events);
+        if let Some(last) = events.last_applied_in(rows::row_of(dot.counter))
+            && let Some(space) = self.spaces.get_mut(&space)
+        {
+            let hash = events.hash(last);
+            space.newest_hashes.update(dot.actor, last, hash);
+        }
         Ok(())
     }
 

@@ -13,9 +13,7 @@ use serde::de::DeserializeOwned;
 
 use super::disk::{Disk, Space};
 use super::index::Index;
-use super::index::rows::{
-    self, Events, Kind, actor_of, damaged, digest_of, encode_pattern, events_key,
-};
+use super::index::rows::{self, Kind, actor_of, damaged, digest_of, encode_pattern, events_key};
 use super::log::ReadAhead;
 use super::reader::{content, record};
 use super::sharing::lock;
@@ -84,7 +82,14 @@ impl SpaceStorage {
     pub fn reset_versions(&self, versions: &Versions) {
         self.space(&mut lock(&self.disk), |space| {
             space.versions = versions.clone();
+            space.newest_hashes.truncate(versions);
         });
+    }
+
+    /// Reads the hash of an event from the index. Its sequence number must not be 0.
+    pub fn indexed_hash(&self, dot: &Dot) -> io::Result<Hash4> {
+        let key = events_key(self.number, dot.actor, dot.counter);
+        lock(&self.disk).read_events(&key, |events| events.hash(dot.counter))
     }
 
     fn key(&self, kind: Kind, rest: &[u8]) -> Vec<u8> {
@@ -122,7 +127,7 @@ impl SpaceStorage {
                 disk.stage_delta(self.key(Kind::Pattern, &key.0), &delta);
             }
             IndexChange::Event(dot, hash, position) => {
-                self.change_events(disk, &dot, |events| {
+                disk.change_events(self.number, &dot, |events| {
                     events.set_hash(dot.counter, hash);
                     events.set_applied(dot.counter);
                     events.position.get_or_insert(position);
@@ -138,7 +143,7 @@ impl SpaceStorage {
             }) => {
                 for (counter, hash) in (after + 1..).zip(hashes) {
                     let dot = Dot { actor, counter };
-                    self.change_events(disk, &dot, |events| events.set_hash(counter, hash))?;
+                    disk.change_events(self.number, &dot, |events| events.set_hash(counter, hash))?;
                 }
             }
             IndexChange::Versions(versions) => self.add_versions(disk, versions)?,
@@ -184,21 +189,11 @@ impl SpaceStorage {
         disk.spaces.get_mut(&self.number).map(change)
     }
 
-    /// Changes the row that contains an event.
-    fn change_events(
-        &self,
-        disk: &mut Disk,
-        dot: &Dot,
-        change: impl FnOnce(&mut Events),
-    ) -> io::Result<()> {
-        disk.change_events(events_key(self.number, dot.actor, dot.counter), change)
-    }
-
     /// Records the events received in a catch-up as applied, though they are not in the log.
     fn add_versions(&self, disk: &mut Disk, new: Versions) -> io::Result<()> {
         for (&actor, &counter) in &new.dots {
             let dot = Dot { actor, counter };
-            self.change_events(disk, &dot, |events| events.set_applied(counter))?;
+            disk.change_events(self.number, &dot, |events| events.set_applied(counter))?;
         }
 
         self.space(disk, |space| {
@@ -381,8 +376,11 @@ impl Storage for SpaceStorage {
             return Ok(Hash4::UNKNOWN);
         }
 
-        let key = events_key(self.number, dot.actor, dot.counter);
-        lock(&self.disk).read_events(&key, |events| events.hash(dot.counter))
+        let newest = self.space(&mut lock(&self.disk), |space| space.newest_hashes.get(dot));
+        match newest.flatten() {
+            Some(hash) => Ok(hash),
+            None => self.indexed_hash(dot),
+        }
     }
 
     fn pattern(&self, key: &Key) -> io::Result<Option<Stored>> {

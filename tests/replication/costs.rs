@@ -100,26 +100,26 @@ fn a_pull_stays_within_its_cost_budget() {
         (
             "1 pattern cites one more episode",
             300,
-            1,
+            2,
             cost(&equal, |there| write(there, cite(7))),
         ),
-        ("1 % cite one more episode", 3_000, 1, one_percent(&cite)),
+        ("1 % cite one more episode", 3_000, 2, one_percent(&cite)),
         (
             "1 % are observed again with one more episode",
             25_000,
-            1,
+            2,
             one_percent(&|index| observation(index, EPISODES + 1, 8)),
         ),
         (
             "1 % had one episode retracted",
             3_500,
-            1,
+            2,
             one_percent(&retract),
         ),
         (
             "1 % were removed",
             3_000,
-            1,
+            2,
             one_percent(&|index| Change::Remove(pattern(&name(index)))),
         ),
         (
@@ -131,7 +131,7 @@ fn a_pull_stays_within_its_cost_budget() {
         (
             "log too short, 1 % differ by one episode",
             45_000,
-            5,
+            6,
             truncated,
         ),
     ];
@@ -139,7 +139,7 @@ fn a_pull_stays_within_its_cost_budget() {
     let mut table =
         String::from("| case | bytes | goal | round trips | goal |\n|---|---:|---:|---:|---:|\n");
     for (name, bytes, round_trips, cost) in rows {
-        let total = cost.sent + cost.received;
+        let total = cost.bytes();
         let trips = cost.round_trips;
         table += &format!("| {name} | {total} | {bytes} | {trips} | {round_trips} |\n");
         assert!(total <= bytes && trips <= round_trips, "{name}: {cost:?}");

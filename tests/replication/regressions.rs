@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use consilience::model::{Change, EPISODES_MAX, EpisodeId, Invalid, Observation, Ratio};
-use consilience::replica::{Applied, Error};
+use consilience::replica::{Applied, Error, Protocol};
 
 use crate::support::{Link, copy, episodes, observe, pattern, replica, with_past_writers};
 
@@ -75,23 +75,29 @@ fn a_merge_succeeds_even_if_its_result_exceeds_the_limits() {
 
 #[test]
 #[ignore = "slow"]
-fn one_write_after_100_000_writers_costs_3_kb() {
-    let mut a = with_past_writers(1, 100_000);
-    let mut b = copy(&a, 2);
-    let mut link = Link::default();
-    let (_, first) = link.pull(&mut b, &mut a);
+fn one_write_after_100_000_writers_costs_a_few_kilobytes() {
+    // Version 8 has to find the changed row, but does not send 1.5 MB for the first pull.
+    for (protocol, first_max, next_max) in [
+        (Protocol::V7, usize::MAX, 3_000),
+        (Protocol::V8, 100, 10_000),
+    ] {
+        let mut a = with_past_writers(1, 100_000);
+        let mut b = copy(&a, 2);
+        let mut link = Link::new(protocol);
+        let (_, first) = link.pull(&mut b, &mut a);
 
-    let events = a
-        .write(&observe("new", &["e"], "rain", &[1.0; 384]), 1)
-        .unwrap();
-    let (_, next) = link.pull(&mut b, &mut a);
-    assert_eq!(a.root(), b.root());
-    assert!(next.sent + next.received <= 3_000, "{next:?}");
+        let events = a
+            .write(&observe("new", &["e"], "rain", &[1.0; 384]), 1)
+            .unwrap();
+        let (_, next) = link.pull(&mut b, &mut a);
+        println!("{protocol:?}: first {first:?}, then {next:?}");
+        assert_eq!(a.root(), b.root());
+        assert!(first.bytes() <= first_max && next.bytes() <= next_max);
 
-    // Gossip delivers the event without a version vector.
-    let mut c = copy(&b, 3);
-    assert_eq!(c.apply(&events[0]).unwrap(), Applied::Known);
-    println!("100,000 writers: first {first:?}, then {next:?}");
+        // Gossip delivers the event without a version vector.
+        let mut c = copy(&b, 3);
+        assert_eq!(c.apply(&events[0]).unwrap(), Applied::Known);
+    }
 }
 
 #[test]

@@ -720,3 +720,26 @@ fn opinions_from_before_cloning_must_be_hidden_not_replaced() {
         ],
     );
 }
+
+const fn cite(node: usize, pattern: usize, contents: u8) -> Step {
+    Observe {
+        node,
+        pattern,
+        contents,
+    }
+}
+
+#[test]
+fn the_digest_of_a_version_vector_must_cover_the_hashes() {
+    // Node 2 resumes as node 0, and both write their second event.
+    assert_needed(
+        Rule::DigestHashes,
+        &[
+            (0, cite(0, 0, A)),
+            (0, Suspend { node: 0 }),
+            (0, Resume { node: 2 }),
+            (0, cite(0, 1, A)),
+            (0, cite(2, 1, B)),
+        ],
+    );
+}

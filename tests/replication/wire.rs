@@ -89,6 +89,7 @@ fn requests() -> Vec<Request> {
         Request::Pull {
             root: key,
             versions: vec![row],
+            equal_buckets: Vec::new(),
         },
         Request::Compare {
             levels: 1,
@@ -104,6 +105,15 @@ fn requests() -> Vec<Request> {
         Request::Finish {
             since: 70_000,
             patterns: vec![key],
+        },
+        Request::Check {
+            versions: u64::MAX,
+            root: 1 << 60,
+        },
+        Request::Pull {
+            root: key,
+            versions: vec![row],
+            equal_buckets: vec![0b101],
         },
     ]
 }
@@ -161,6 +171,7 @@ fn responses() -> Vec<Response> {
             has_lost_records: true,
         },
         Response::Again(70_000),
+        Response::Buckets(vec![3; 16]),
     ]
 }
 

@@ -22,7 +22,7 @@ use crate::process::Arrivals;
 use crate::replica::{Client, Next, Request, Response, Verified};
 use crate::writer::SpaceReplica;
 
-/// After this time, pulls that have had no answer are deferred. Their version vectors are getting
+/// After this time, pulls that have not advanced are deferred. Their version vectors are getting
 /// stale, and another neighbor may be free.
 const BATCH_TIME: Duration = Duration::from_secs(1);
 /// Requests share a message up to this size, which keeps it within one frame.
@@ -101,7 +101,13 @@ impl Pull {
 
     /// Whether the next step belongs to a catch-up, or fetches contents or lost patterns.
     pub fn fetches_patterns(&self) -> bool {
-        !matches!(self.requests().last(), None | Some(Request::Pull { .. }))
+        let request = self.requests().last();
+        request.is_some_and(|request| !request.compares_versions())
+    }
+
+    /// Whether the pull has got further than a check that found a difference.
+    pub fn has_advanced(&self) -> bool {
+        self.received_bytes > 0
     }
 
     /// Applies responses to the last request.
@@ -118,7 +124,9 @@ impl Pull {
             }
             self.next = match response {
                 Received::Response(response) => {
-                    self.received_bytes += response_size(&response);
+                    if !matches!(response, Response::Buckets(_)) {
+                        self.received_bytes += response_size(&response);
+                    }
                     self.client.receive(replica, response)?
                 }
                 Received::Events { events, size, .. } => {
@@ -143,6 +151,7 @@ pub fn invalid_answer() -> Fault {
 
 pub struct Batch {
     started: Instant,
+    deadline: Instant,
     /// The spaces whose pulls have yet to start.
     waiting: VecDeque<SpaceName>,
     /// The spaces whose pulls have started, and have no result.
@@ -157,8 +166,10 @@ pub struct Batch {
 
 impl Batch {
     pub fn new(spaces: Vec<SpaceName>) -> Self {
+        let started = Instant::now();
         Self {
-            started: Instant::now(),
+            started,
+            deadline: started + BATCH_TIME,
             waiting: spaces.into(),
             unfinished: BTreeSet::new(),
             ready: VecDeque::new(),
@@ -215,19 +226,24 @@ impl Batch {
 
     /// When the batch has used up its time.
     pub fn deadline(&self) -> Instant {
-        self.started + BATCH_TIME
+        self.deadline
     }
 
-    /// Defers the pulls that have had no answer, if the batch has used up its time.
+    /// Gives the batch its full time again.
+    pub fn restart_timer(&mut self) {
+        self.deadline = Instant::now() + BATCH_TIME;
+    }
+
+    /// Defers the pulls that have not advanced, if the batch has used up its time.
     pub fn defer_if_late(&mut self) {
         if Instant::now() < self.deadline() {
             return;
         }
         for pull in take(&mut self.ready) {
-            if pull.received_bytes == 0 {
-                self.finish(pull.space, PullResult::Deferred);
-            } else {
+            if pull.has_advanced() {
                 self.ready.push_back(pull);
+            } else {
+                self.finish(pull.space, PullResult::Deferred);
             }
         }
         self.defer_waiting();

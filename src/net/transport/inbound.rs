@@ -123,7 +123,7 @@ impl Responder {
                     self.respond(answers).await?;
                 }
                 _ if !self.channel.version.has_batches() => {
-                    return Err(Fault::Peer("it sent a message of a later version".into()));
+                    return Err(later_version());
                 }
                 StreamMessage::Batch(requests) => self.answer_batch(requests).await?,
                 StreamMessage::Poll => self.answer_poll().await?,
@@ -183,7 +183,10 @@ impl Responder {
                 let reason = "the peer asks for a space that is not replicated";
                 return Err(io::Error::other(reason).into());
             }
-            if let Request::Pull { .. } = request {
+            if request.protocol() > self.channel.version.protocol() {
+                return Err(later_version());
+            }
+            if request.compares_versions() {
                 self.tracker.on_pull(space, &lock(&shared.journal));
             }
         }
@@ -263,6 +266,10 @@ impl Responder {
     }
 }
 
+fn later_version() -> Fault {
+    Fault::Peer("it sent a message of a later version".into())
+}
+
 /// Passes requests to their servers, and collects responses until they have reached `budget` bytes.
 fn answer(
     replicas: &mut Replicas<'_>,
@@ -299,6 +306,8 @@ fn answer(
         let server = servers.entry(space.clone()).or_default();
         let is_pull = matches!(request, Request::Pull { .. });
         server.receive(replica, request)?;
+        // The server may forget the client's vector with its last response.
+        let mut comparison = is_pull.then(|| Comparison::new(replica.versions(), server.client()));
 
         let mut responses = Vec::new();
         while bytes < budget
@@ -312,15 +321,17 @@ fn answer(
             responses.push(response);
         }
 
-        let (ours, theirs) = (replica.versions(), server.client());
+        if responses == [Response::Equal] {
+            comparison = Some(Comparison::default());
+        }
         answers.push(Answer {
             space,
             responses,
             is_complete: bytes < budget,
-            comparison: is_pull.then(|| Comparison::new(ours, theirs)),
+            comparison,
             rows: Rows {
-                ours: ours.dots.len(),
-                theirs: theirs.dots.len(),
+                ours: replica.versions().dots.len(),
+                theirs: server.client().dots.len(),
             },
         });
     }

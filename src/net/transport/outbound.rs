@@ -242,8 +242,9 @@ impl Puller {
             return Ok(());
         }
         let mut requests = pulls.iter().flat_map(Pull::requests);
-        let compares = requests
-            .any(|request| matches!(request, Request::Pull { .. } | Request::Compare { .. }));
+        let compares = requests.any(|request| {
+            request.compares_versions() || matches!(request, Request::Compare { .. })
+        });
         let sent_at = Instant::now();
         let mut responses = Vec::new();
         if let Err(fault) = self.exchange(&mut pulls, &mut responses).await {
@@ -262,6 +263,10 @@ impl Puller {
         let mut unfinished = pulls.pop_if(|last| last.next == Next::Wait);
         if pulls.iter().any(|pull| pull.next == Next::Wait) {
             return Err(invalid_answer());
+        }
+        if !pulls.iter().all(Pull::has_advanced) {
+            // Otherwise, with a long round trip, every pull would be deferred after its check.
+            batch.restart_timer();
         }
         pulls.extend(unanswered);
         // These take the turn for catch-ups, which must not sit idle during a long answer.
@@ -307,7 +312,9 @@ impl Puller {
         let mut clients = Vec::new();
         for space in batch.start(count) {
             self.tracker.on_pull(&space, &lock(&shared.journal));
-            clients.push((self.clients.remove(&space).unwrap_or_default(), space));
+            let client = self.clients.remove(&space);
+            let client = client.unwrap_or_else(|| Client::new(version.protocol()));
+            clients.push((client, space));
         }
         let peer = self.peer;
         let job = shared.run_batch(move |replicas| {

@@ -11,6 +11,7 @@ use libp2p::StreamProtocol;
 use crate::model::codec::Compression;
 use crate::net::proto::wire::Hello;
 use crate::net::proto::{ControlLevel, withhold_from_earlier};
+use crate::replica::Protocol;
 use crate::writer::SpaceReplica;
 
 /// The versions of the sync protocol, newest first.
@@ -85,6 +86,15 @@ impl Version {
     /// Whether it has polls and batches. Without them, spaces are pulled one after another.
     pub fn has_batches(self) -> bool {
         self.control_level() >= Some(ControlLevel::Batches)
+    }
+
+    /// The messages of its pulls.
+    pub fn protocol(self) -> Protocol {
+        if self.0 >= 8 {
+            Protocol::V8
+        } else {
+            Protocol::V7
+        }
     }
 
     /// Fails if the store has a disk format that its nodes cannot read. When the peer reconnects,

@@ -116,7 +116,7 @@ impl CatchUpClient {
 
     /// Compares the nodes two levels below the root. If this replica has only a few patterns, the
     /// request names no node and only asks for the position of the server's log.
-    pub fn start(&mut self) -> Next {
+    pub fn start(&mut self) -> Request {
         let root = Prefix::default();
         if self.tree.is_leaf(&root) {
             self.leaves.push(root);
@@ -200,7 +200,7 @@ impl CatchUpClient {
         if !self.inner.is_empty() {
             let rest = self.inner.len().saturating_sub(LIST_MAX / 16);
             let nodes = self.inner.split_off(rest);
-            return Ok(self.compare(nodes, 1));
+            return Ok(Next::Send(vec![self.compare(nodes, 1)]));
         }
         if !self.leaves.is_empty() {
             return Ok(self.fetch());
@@ -242,18 +242,14 @@ impl CatchUpClient {
         self.result.versions = replica.versions.clone();
         self.result.hashes.clear();
         self.hashed = replica.versions.clone();
-        let rows = peer
-            .changed_rows(replica)?
-            .into_iter()
-            .map(Request::Versions);
         let finish = Request::Finish {
             since: self.remote_changes_since.unwrap_or_default(),
             patterns,
         };
-        Ok(Next::Send(rows.chain([finish]).collect()))
+        Ok(Next::Send(peer.with_rows(replica, finish)?))
     }
 
-    fn compare(&mut self, nodes: Vec<Prefix>, levels: u8) -> Next {
+    fn compare(&mut self, nodes: Vec<Prefix>, levels: u8) -> Request {
         let requested: Vec<Prefix> = nodes
             .iter()
             .flat_map(|node| descendants(node, levels))
@@ -263,11 +259,11 @@ impl CatchUpClient {
             .flat_map(|node| digest_prefix(&self.tree.digest(node)))
             .collect();
         self.requested = PendingRequest::Nodes(requested);
-        Next::Send(vec![Request::Compare {
+        Request::Compare {
             levels,
             nodes,
             digests,
-        }])
+        }
     }
 
     /// Queues the nodes whose bit is set in the bitmap `differ`.

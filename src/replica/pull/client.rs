@@ -1,23 +1,31 @@
 //! Client side of the sync protocol: a state machine that brings the local replica up to date with
 //! one peer.
 //!
-//! The client sends its version vector, and the server replies with the missing events from its
-//! log. If the log no longer has them, the client falls back to a Merkle catch-up. Only one pull
+//! A pull begins with a check, which costs a few bytes if both replicas are equal. Otherwise the
+//! server learns the client's version vector, and replies with the missing events from its log. If
+//! the log no longer has them, the client falls back to a Merkle catch-up. Only one pull of a space
 //! runs on a connection at a time.
 //!
 //! ```text
-//! Pull -> Equal                                    -> restore lost patterns -> Done
-//!      -> Events*, Done -> [Contents, Pull again] -> restore lost patterns -> Done
-//!      -> CompareTrees -> see `catch_up.rs`         -> merge
-//!      -> Forks or Busy                             -> pull again
+//! Check -> Equal                                    -> restore lost patterns -> Done
+//!       -> Buckets -> Pull
+//! Pull  -> Equal                                    -> restore lost patterns -> Done
+//!       -> Events*, Done -> [Contents, pull again] -> restore lost patterns -> Done
+//!       -> CompareTrees -> see `catch_up.rs`         -> merge
+//!       -> Forks or Busy                             -> pull again
 //! ```
+//!
+//! The server keeps the client's vector until it has all of the client's events. Until then, pulls
+//! skip the check and send only the changed rows. A check would fail, and would send a server that
+//! is far behind most of the vector every time.
 
 use std::collections::BTreeMap;
 
 use super::catch_up::CatchUpClient;
-use super::message::{Next, Outcome, Request, Response, UNEXPECTED};
+use super::message::{Next, Outcome, Protocol, Request, Response, UNEXPECTED, VersionRow};
 use super::peer::Peer;
 use super::server::{CONTENTS_MAX, check_new_forks};
+use super::vector::compare_buckets;
 use crate::model::codec::content_digest;
 use crate::model::{Content, Digest, Key, PatternId};
 use crate::replica::apply::{Applied, Verified};
@@ -31,6 +39,7 @@ const RESTORE_MAX: usize = 1024;
 /// [`Client::receive`].
 #[derive(Default)]
 pub struct Client {
+    protocol: Protocol,
     stage: Stage,
     peer: Peer,
     /// Embeddings and texts referenced by received events, each with its pattern and, once it has
@@ -53,6 +62,8 @@ pub struct Client {
 enum Stage {
     #[default]
     Idle,
+    /// Waits for the answer to a check.
+    Check,
     /// Waits for events.
     Pull,
     /// Waits for embeddings and texts that some of the events need.
@@ -69,6 +80,15 @@ enum Stage {
 }
 
 impl Client {
+    /// Creates a client for a server that knows `protocol`.
+    #[cfg(any(feature = "net", feature = "internals"))]
+    pub fn new(protocol: Protocol) -> Self {
+        Self {
+            protocol,
+            ..Self::default()
+        }
+    }
+
     pub fn is_idle(&self) -> bool {
         matches!(self.stage, Stage::Idle)
     }
@@ -98,20 +118,44 @@ impl Client {
             return Ok(Next::Done(Outcome::Busy));
         }
         self.peer.partial = None;
-
-        let mut rows = self.peer.changed_rows(replica)?;
-        let versions = rows.pop().unwrap_or_default();
-        let rows = rows.into_iter().map(Request::Versions);
-        self.stage = Stage::Pull;
         self.is_incomplete = false;
+
+        if let Some(rows) = self.peer.changed_rows(replica)? {
+            return Ok(self.request_events(replica, &rows, Vec::new()));
+        }
+        // An empty vector is shorter than its digest, so a new replica saves a round trip.
+        if self.protocol < Protocol::V8 || replica.versions.is_empty() {
+            return Ok(self.request_events(replica, &replica.rows()?, Vec::new()));
+        }
+
+        let check = Request::Check {
+            versions: replica.vector_digest()?,
+            root: replica.short_root(),
+        };
+        self.peer.forget_vector();
+        self.stage = Stage::Check;
+        Ok(Next::Send(vec![check]))
+    }
+
+    /// Sends a [`Request::Pull`], with the rows that the server does not know.
+    fn request_events(
+        &mut self,
+        replica: &AnyReplica,
+        rows: &[VersionRow],
+        equal_buckets: Vec<u8>,
+    ) -> Next {
+        self.stage = Stage::Pull;
         self.known_forks = replica.forks.len();
         self.root = replica.root();
 
+        let mut chunks = self.peer.send_rows(replica, rows);
         let pull = Request::Pull {
             root: self.root,
-            versions,
+            versions: chunks.pop().unwrap_or_default(),
+            equal_buckets,
         };
-        Ok(Next::Send(rows.chain([pull]).collect()))
+        let earlier = chunks.into_iter().map(Request::Versions);
+        Next::Send(earlier.chain([pull]).collect())
     }
 
     /// Handles a response from the peer. After an error, the caller must close the connection.
@@ -121,6 +165,7 @@ impl Client {
             (Stage::Idle, _) => Err(Error::Unexpected("a response without a request")),
             (Stage::Ignore, response) if !response.is_last() => Ok(self.wait(Stage::Ignore)),
             (Stage::Ignore, _) | (_, Response::Busy) => Ok(Next::Done(Outcome::Busy)),
+            (Stage::Check, response) => self.receive_checked(replica, response),
             (Stage::Pull, response) => self.receive_pulled(replica, response),
             (Stage::Contents, Response::Contents(received)) => self.retry(replica, received),
             (
@@ -201,8 +246,24 @@ impl Client {
         Ok(next)
     }
 
+    /// Handles the response to [`Request::Check`].
+    fn receive_checked(&mut self, replica: &mut AnyReplica, response: Response) -> Result<Next> {
+        match response {
+            Response::Equal => self.request_lost(replica, true),
+            Response::Buckets(_) if replica.is_merging() => Ok(Next::Done(Outcome::Busy)),
+            Response::Buckets(digests) => {
+                let (equal_buckets, rows) = compare_buckets(replica.rows()?, &digests)?;
+                Ok(self.request_events(replica, &rows, equal_buckets))
+            }
+            _ => Err(UNEXPECTED),
+        }
+    }
+
     /// Handles a response to [`Request::Pull`].
     fn receive_pulled(&mut self, replica: &mut AnyReplica, response: Response) -> Result<Next> {
+        if self.protocol >= Protocol::V8 && response.confirms_client() {
+            self.peer.forget_vector();
+        }
         match response {
             Response::Events(events) => {
                 for event in Verified::sequence(&events) {
@@ -331,6 +392,10 @@ impl Client {
         let mut catch_up = Box::new(CatchUpClient::new(replica, is_damaged)?);
         let first = catch_up.start();
         self.stage = Stage::CatchUp(catch_up);
-        Ok(first)
+        if self.peer.knows_vector() {
+            Ok(Next::Send(vec![first]))
+        } else {
+            Ok(Next::Send(self.peer.with_rows(replica, first)?))
+        }
     }
 }

@@ -14,6 +14,17 @@ use crate::replica::storage::{EventHashes, Position, State};
 /// A peer sent a response that does not belong to the last request.
 pub(super) const UNEXPECTED: Error = Error::Unexpected("a response to another request");
 
+/// The set of messages that both ends of a connection know.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
+pub enum Protocol {
+    /// That of versions 1 to 7 of the sync protocol. Processes that share a store use it too,
+    /// because they may run different versions.
+    #[default]
+    V7,
+    /// Also checks.
+    V8,
+}
+
 /// One actor's entry in a version vector. A row with zero events marks a forked actor.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct VersionRow {
@@ -38,9 +49,19 @@ impl VersionRow {
 /// A message from the client to the server.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// Rows of the client's version vector that have changed since the last request on this
-    /// connection. A row without events names a forked actor. Precedes a `Pull` or `Finish`. There
-    /// is no response.
+    /// Asks whether both replicas are equal. The server forgets what it knew about the client's
+    /// version vector. Needs [`Protocol::V8`].
+    ///
+    /// Responses: `Equal`, or `Buckets`, or `Busy`.
+    #[serde(rename = "k")]
+    Check {
+        /// The digest of the client's version vector: see `vector.rs`.
+        versions: u64,
+        /// The first 8 bytes of the root of the client's tree, little-endian.
+        root: u64,
+    },
+    /// Rows of the client's version vector that the server does not know. A row without events
+    /// names a forked actor. Precedes another request, and has no response.
     #[serde(rename = "v")]
     Versions(Vec<VersionRow>),
     /// Requests the events that the client is missing.
@@ -50,8 +71,12 @@ pub enum Request {
     Pull {
         /// The root of the client's tree.
         root: Digest,
-        /// The final chunk of changed version vector rows.
+        /// The final chunk of the rows that the server does not know.
         versions: Vec<VersionRow>,
+        /// After `Buckets`, one bit for each bucket, set if the client has the same rows in it.
+        /// Otherwise omitted.
+        #[serde(default, skip_serializing_if = "Vec::is_empty", with = "serde_bytes")]
+        equal_buckets: Vec<u8>,
     },
     /// Asks which Merkle tree nodes differ, and for the server's log end position. Response:
     /// `Differ`.
@@ -90,6 +115,24 @@ pub enum Request {
     },
 }
 
+impl Request {
+    /// The oldest protocol that has this request.
+    #[cfg(feature = "net")]
+    pub fn protocol(&self) -> Protocol {
+        match self {
+            Self::Check { .. } => Protocol::V8,
+            Self::Pull { equal_buckets, .. } if !equal_buckets.is_empty() => Protocol::V8,
+            _ => Protocol::V7,
+        }
+    }
+
+    /// Whether the request compares version vectors, and so may end a pull as up to date.
+    #[cfg(feature = "net")]
+    pub fn compares_versions(&self) -> bool {
+        matches!(self, Self::Check { .. } | Self::Pull { .. })
+    }
+}
+
 /// The patterns of a client below one node of the tree.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Listing {
@@ -105,6 +148,10 @@ pub enum Response {
     /// Both replicas have the same Merkle root and version vector.
     #[serde(rename = "=")]
     Equal,
+    /// The answer to a `Check` that has found a difference: 8 bytes of digest for each bucket of the
+    /// server's version vector. The client continues with a `Pull`.
+    #[serde(rename = "u")]
+    Buckets(#[serde(with = "serde_bytes")] Vec<u8>),
     /// Concatenated encoded events that the client is missing.
     #[serde(rename = "e")]
     Events(#[serde(with = "serde_bytes")] Vec<u8>),
@@ -177,6 +224,12 @@ pub enum Response {
 }
 
 impl Response {
+    /// Whether this ends a pull in which the server had all of the client's events. With
+    /// [`Protocol::V8`], the server then forgets the client's version vector.
+    pub(super) fn confirms_client(&self) -> bool {
+        matches!(self, Self::Equal | Self::Done { has_all: true })
+    }
+
     /// Whether this is the last response to a request.
     pub(super) fn is_last(&self) -> bool {
         use Response::{Events, Hashes, Missing, States, Versions};

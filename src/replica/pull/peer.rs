@@ -1,6 +1,6 @@
 //! What a client remembers about its peer between messages.
 
-use super::message::{Piece, UNEXPECTED, VersionRow};
+use super::message::{Piece, Request, UNEXPECTED, VersionRow};
 use super::server::LIST_MAX;
 use crate::model::codec::Sequence;
 use crate::model::{Content, Entries, Key, PatternId};
@@ -28,12 +28,40 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    /// The version vector rows that changed since the last call, in message-sized chunks. The
-    /// caller must send them, because they are not returned again.
-    pub fn changed_rows(&mut self, replica: &AnyReplica) -> Result<Vec<Vec<VersionRow>>> {
-        let rows = replica.rows_since(self.sent_until)?;
+    /// Whether the peer knows any earlier version vector of this replica.
+    pub fn knows_vector(&self) -> bool {
+        self.sent_until.is_some()
+    }
+
+    /// Records that the peer has forgotten this replica's version vector.
+    pub fn forget_vector(&mut self) {
+        self.sent_until = None;
+    }
+
+    /// The rows that have changed since the peer learned the version vector. `None` if any row may
+    /// be new to it.
+    pub fn changed_rows(&self, replica: &AnyReplica) -> Result<Option<Vec<VersionRow>>> {
+        match self.sent_until {
+            Some(position) => replica.rows_changed_since(position),
+            None => Ok(None),
+        }
+    }
+
+    /// Splits the rows that the peer does not know into messages. The caller must send them,
+    /// because the peer now counts as knowing the version vector.
+    pub fn send_rows(&mut self, replica: &AnyReplica, rows: &[VersionRow]) -> Vec<Vec<VersionRow>> {
         self.sent_until = Some(replica.storage.log_end());
-        Ok(rows.chunks(LIST_MAX).map(<[_]>::to_vec).collect())
+        rows.chunks(LIST_MAX).map(<[_]>::to_vec).collect()
+    }
+
+    /// Precedes `request` with the rows that the peer does not know.
+    pub fn with_rows(&mut self, replica: &AnyReplica, request: Request) -> Result<Vec<Request>> {
+        let rows = match self.changed_rows(replica)? {
+            Some(rows) => rows,
+            None => replica.rows()?,
+        };
+        let chunks = self.send_rows(replica, &rows).into_iter();
+        Ok(chunks.map(Request::Versions).chain([request]).collect())
     }
 
     /// Decodes pieces and yields each state that they complete. A state over the memory limit is

@@ -1,9 +1,12 @@
 //! Server side of the sync protocol: answers the pull and catch-up requests of one peer.
 //!
 //! The server tracks the client's version vector across requests, so the client sends only changed
-//! rows. Responses are produced lazily, about one frame at a time. The exception is `Finish`, whose
-//! states must be read atomically with the version vector. While the replica is merging, the server
-//! answers `Busy`, because some patterns are ahead of its version vector.
+//! rows. If the client uses checks, the server keeps the vector only while it lacks some of the
+//! client's events. What it knows never includes an event that the client does not have.
+//!
+//! Responses are produced lazily, about one frame at a time. The exception is `Finish`, whose states
+//! must be read atomically with the version vector. While the replica is merging, the server answers
+//! `Busy`, because some patterns are ahead of its version vector.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -12,6 +15,7 @@ use std::ops::Range;
 use crdts::CmRDT;
 
 use super::message::{Listing, Next, Outcome, Piece, Request, Response, VersionRow};
+use super::vector::Buckets;
 use crate::model::codec::{EVENT_MAX, FRAME_MAX, encode};
 use crate::model::merkle::Prefix;
 use crate::model::{Actor, Content, Digest, Dot, Entries, Hash4, Key, Versions};
@@ -51,6 +55,10 @@ pub struct Server {
     client: Versions,
     /// The forked actors that the client knows.
     forks: BTreeSet<Actor>,
+    /// Whether the client has sent a check, and so can describe its version vector again cheaply.
+    uses_checks: bool,
+    /// What the last check was answered with, until the client's `Pull` arrives.
+    buckets: Option<Buckets>,
     /// The number of forks reported by the client that were new to this replica.
     new_forks: usize,
     /// The hashes of the client's newest events, if this replica could not check them yet.
@@ -95,14 +103,28 @@ impl Server {
         replica.check_generation(&mut self.generation)?;
         self.pending = PendingResponse::default();
         // The client sends each row only once, so none may be ignored.
-        if let Request::Versions(versions) | Request::Pull { versions, .. } = &request {
-            self.update_client_versions(replica, versions)?;
+        match &request {
+            Request::Check { .. } => {
+                self.uses_checks = true;
+                self.forget_client();
+            }
+            Request::Versions(versions) => self.update_client_versions(replica, versions)?,
+            Request::Pull {
+                versions,
+                equal_buckets,
+                ..
+            } => {
+                self.copy_equal_buckets(equal_buckets)?;
+                self.update_client_versions(replica, versions)?;
+            }
+            _ => {}
         }
 
         let last = match request {
             Request::Versions(_) => return Ok(()),
             // Some patterns are ahead of the version vector.
             _ if replica.is_merging() => Response::Busy,
+            Request::Check { versions, root } => self.check(replica, versions, root)?,
             Request::Pull { root, .. } => {
                 self.find_forks(replica)?;
                 self.pull(replica, root)
@@ -171,12 +193,54 @@ impl Server {
                 .next_hashes(replica)
                 .map(|hashes| Some(Response::Hashes(hashes)));
         }
-        Ok(self.pending.last.take())
+
+        let last = self.pending.last.take();
+        if self.uses_checks && last.as_ref().is_some_and(Response::confirms_client) {
+            self.forget_client();
+        }
+        Ok(last)
     }
 
-    /// The version vector that the client has reported.
+    /// The version vector that the client has reported. Empty after a check, and once the server
+    /// has confirmed all of its events to a client that uses checks.
     pub fn client(&self) -> &Versions {
         &self.client
+    }
+
+    fn forget_client(&mut self) {
+        self.client = Versions::new();
+        self.forks.clear();
+        self.unchecked.clear();
+        self.buckets = None;
+    }
+
+    fn check(&mut self, replica: &AnyReplica, versions: u64, root: u64) -> Result<Response> {
+        // The root comes second, because it may have to hash large patterns.
+        if versions == replica.vector_digest()? && root == replica.short_root() {
+            return Ok(Response::Equal);
+        }
+        // This replica can change before the client replies.
+        let buckets = self.buckets.insert(Buckets::new(replica.rows()?));
+        Ok(Response::Buckets(buckets.digests()))
+    }
+
+    /// Takes the rows that the client has left out from the answer to its check. They have the
+    /// hashes that this replica had, so they cannot reveal a fork.
+    fn copy_equal_buckets(&mut self, equal: &[u8]) -> Result<()> {
+        let buckets = self.buckets.take();
+        if equal.is_empty() {
+            return Ok(());
+        }
+
+        let buckets = buckets.ok_or(Error::Unexpected("buckets without a check"))?;
+        for row in buckets.select(equal)? {
+            if row.events == 0 {
+                self.forks.insert(row.actor);
+            } else {
+                self.client.apply(row.dot().into());
+            }
+        }
+        Ok(())
     }
 
     fn update_client_versions(

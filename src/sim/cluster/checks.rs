@@ -24,6 +24,9 @@ impl<M: Medium> Cluster<M> {
             self.oracle
                 .check(replica)
                 .map_err(|what| format!("node {node}: {what}"))?;
+            if !replica.is_vector_digest_current().map_err(error_text)? {
+                return Err(format!("node {node} has a stale digest of its versions"));
+            }
         }
         Ok(())
     }

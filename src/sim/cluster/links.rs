@@ -7,8 +7,11 @@
 use super::{Cluster, End, Link, Process, Result, Task, pair};
 use crate::model::Event;
 use crate::model::codec::frames;
-use crate::replica::{Applied, Next, Outcome, Replica, Request, Response};
+use crate::replica::{Applied, Client, Next, Outcome, Protocol, Replica, Request, Response};
 use crate::sim::disk::Medium;
+
+/// One in this many connections uses the earlier protocol, unless the plan controls every message.
+const EARLIER_LINKS: u64 = 4;
 
 impl<M: Medium> Cluster<M> {
     fn is_reachable(&self, a: usize, b: usize) -> bool {
@@ -50,9 +53,18 @@ impl<M: Medium> Cluster<M> {
         }
 
         self.scheduled += 1;
+        let is_earlier = !self.network.is_manual && self.scheduled % EARLIER_LINKS == 0;
+        let protocol = if is_earlier {
+            Protocol::V7
+        } else {
+            Protocol::V8
+        };
         let new_link = || Link {
             number: self.scheduled,
-            ends: Default::default(),
+            ends: [(); 2].map(|()| End {
+                client: Client::new(protocol),
+                ..End::default()
+            }),
             last_arrival: [0; 2],
             hostile: None,
         };

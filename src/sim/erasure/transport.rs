@@ -10,7 +10,7 @@ use crate::replica::exchange::{
     Erasures, ExchangeIo, Header, Shared, exchange, is_obsolete_after_rotation,
 };
 use crate::replica::{
-    BatchOutcome, Client, Error, Next, Outcome, Replica, Response, Server, VersionRow,
+    BatchOutcome, Client, Error, Next, Outcome, Protocol, Replica, Response, Server, VersionRow,
 };
 use crate::sim::disk::Disk;
 use crate::sim::folder::Content;
@@ -92,7 +92,7 @@ impl History {
             node,
             peer,
             space: space.clone(),
-            client: Client::default(),
+            client: Client::new(Protocol::V8),
             server: Server::default(),
             in_flight: None,
         })

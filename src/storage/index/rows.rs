@@ -78,7 +78,7 @@ pub fn key(kind: Kind, space: u16, rest: &[u8]) -> Vec<u8> {
 
 /// The key of the row that contains this event.
 pub fn events_key(space: u16, actor: Actor, event: u64) -> Vec<u8> {
-    let row = event.saturating_sub(1) / EVENTS;
+    let row = row_of(event);
     key(
         Kind::Events,
         space,
@@ -122,9 +122,12 @@ impl Events {
 
     /// The sequence number of the last applied event in this row, or `None` if there is none.
     pub fn last_applied(&self, key: &[u8]) -> io::Result<Option<u64>> {
-        let row = u64::from_be_bytes(part(key, PREFIX + 8)?);
-        let last = row * EVENTS + u64::from(self.applied);
-        Ok((self.applied > 0).then_some(last))
+        Ok(self.last_applied_in(u64::from_be_bytes(part(key, PREFIX + 8)?)))
+    }
+
+    /// Like [`Events::last_applied`], given the number of this row.
+    pub fn last_applied_in(&self, row: u64) -> Option<u64> {
+        (self.applied > 0).then(|| row * EVENTS + u64::from(self.applied))
     }
 }
 
@@ -136,6 +139,11 @@ pub struct RewriteCursor {
     /// The space number and the key of the first pattern that may not have been copied. `None` if
     /// all have been.
     pub next: Option<(u16, Key)>,
+}
+
+/// The number of the row that contains an event.
+pub fn row_of(event: u64) -> u64 {
+    event.saturating_sub(1) / EVENTS
 }
 
 /// The offset of an event within its row.

@@ -95,6 +95,7 @@ fn pulls(spaces: &[SpaceName]) -> StreamMessage {
     let pull = Request::Pull {
         root: Digest::default(),
         versions: Vec::new(),
+        equal_buckets: Vec::new(),
     };
     StreamMessage::Batch(
         spaces
@@ -284,6 +285,7 @@ fn too_many_unknown_rows_postpone_a_space_until_this_node_has_caught_up() {
             Request::Pull {
                 root: Digest::default(),
                 versions,
+                equal_buckets: Vec::new(),
             },
         )
     };

@@ -48,7 +48,7 @@ pub use pull::client::Client;
 #[cfg(any(feature = "net", feature = "internals"))]
 pub use pull::message::Protocol;
 #[cfg(feature = "internals")]
-pub use pull::message::{Listing, Piece};
+pub use pull::message::{Abridgement, Listing, Piece};
 pub use pull::message::{Next, Outcome, Request, Response, VersionRow};
 pub use pull::server::{Server, pull_with};
 pub use rewrite::Rewrite;

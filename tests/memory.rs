@@ -128,6 +128,7 @@ fn send_entries(count: usize) -> bool {
             contents: Vec::new(),
         };
         let piece = encode(&Piece {
+            abridgement: None,
             state,
             continues: sent + 4_096 < count,
         });

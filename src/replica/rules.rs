@@ -58,6 +58,9 @@ pub enum Rule {
     DigestHashes,
     /// The digest of a version vector covers the forked actors. Otherwise they would not spread.
     DigestForks,
+    /// An abridged state is used only if it has the peer's digest once it is completed. Otherwise
+    /// a retracted episode would stay.
+    VerifyAbridged,
 }
 
 thread_local! { static OFF: Cell<Option<Rule>> = const { Cell::new(None) }; }

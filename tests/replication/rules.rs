@@ -3,7 +3,7 @@
 use consilience::replica::{Rule, without};
 use consilience::sim::Keep::{Batches, Nothing};
 use consilience::sim::Step::{
-    self, CloneNode, Crash, Gossip, Lose, Merge, Observe, Pull, Remove, Resume, Suspend,
+    self, CloneNode, Crash, Gossip, Lose, Merge, Observe, Pull, Remove, Resume, Retract, Suspend,
     SyncOffline, Truncate,
 };
 use consilience::sim::{Network, Plan, run};
@@ -740,6 +740,35 @@ fn the_digest_of_a_version_vector_must_cover_the_hashes() {
             (0, Resume { node: 2 }),
             (0, cite(0, 1, A)),
             (0, cite(2, 1, B)),
+        ],
+    );
+}
+
+#[test]
+fn an_abridged_state_must_be_verified() {
+    // Node 0 has the entry, and misses the retraction of one of its episodes.
+    assert_needed(
+        Rule::VerifyAbridged,
+        &[
+            (0, cite(1, 0, A | B)),
+            (0, Pull { node: 0, peer: 1 }),
+            (
+                9,
+                Retract {
+                    node: 1,
+                    pattern: 0,
+                    episode: 0,
+                },
+            ),
+            (
+                0,
+                Truncate {
+                    node: 1,
+                    percent: 100,
+                },
+            ),
+            (0, Pull { node: 0, peer: 1 }),
+            (29, Merge { node: 0 }),
         ],
     );
 }

@@ -11,7 +11,7 @@ use consilience::model::{
     PatternId, Ratio,
 };
 use consilience::replica::{
-    BatchOutcome, EventHashes, Listing, Piece, Request, Response, State, VersionRow,
+    Abridgement, BatchOutcome, EventHashes, Listing, Piece, Request, Response, State, VersionRow,
 };
 use consilience::sim::Random;
 
@@ -105,6 +105,7 @@ fn requests() -> Vec<Request> {
         Request::Finish {
             since: 70_000,
             patterns: vec![key],
+            may_abridge: false,
         },
         Request::Check {
             versions: u64::MAX,
@@ -114,6 +115,15 @@ fn requests() -> Vec<Request> {
             root: key,
             versions: vec![row],
             equal_buckets: vec![0b101],
+        },
+        Request::FetchAbridged(vec![Listing {
+            node: Prefix::default(),
+            digests: vec![2; 8],
+        }]),
+        Request::Finish {
+            since: 70_000,
+            patterns: vec![key],
+            may_abridge: true,
         },
     ]
 }
@@ -156,8 +166,9 @@ fn responses() -> Vec<Response> {
             nodes: vec![1, 128],
         },
         Response::States(encode(&Piece {
-            state,
+            state: state.clone(),
             continues: false,
+            abridgement: None,
         })),
         Response::Missing {
             nothing: vec![key],
@@ -172,6 +183,17 @@ fn responses() -> Vec<Response> {
         },
         Response::Again(70_000),
         Response::Buckets(vec![3; 16]),
+        Response::Abridged {
+            pieces: encode(&Piece {
+                state,
+                continues: false,
+                abridgement: Some(Abridgement {
+                    digest: key,
+                    omitted: vec![1],
+                }),
+            }),
+            omitted_bytes: 300,
+        },
     ]
 }
 

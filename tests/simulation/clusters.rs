@@ -9,7 +9,8 @@ use consilience::sim::{Failure, Plan, Stored, Totals, run, run_on, shrink, sprea
 use crate::support::{budget, size};
 
 /// Events that a long run must exercise at least 1,000 times each.
-const FAULTS: [&str; 19] = [
+const FAULTS: [&str; 20] = [
+    "abridged states",
     "backups restored",
     "catch-ups completed",
     "connections closed after an error",

@@ -85,7 +85,11 @@ pub enum StreamMessage {
 
 /// The bytes that a response counts toward [`BATCH_BYTES`].
 pub fn response_size(response: &Response) -> usize {
-    RESPONSE_OVERHEAD + encoded_length(response)
+    let omitted_bytes = match response {
+        Response::Abridged { omitted_bytes, .. } => BATCH_BYTES.min(*omitted_bytes),
+        _ => 0,
+    };
+    RESPONSE_OVERHEAD + encoded_length(response) + omitted_bytes
 }
 
 /// The description of itself that a node sends to its neighbors.

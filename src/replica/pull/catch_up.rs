@@ -13,16 +13,19 @@
 //! A node runs one catch-up at a time, because a second could overwrite the staged states.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::sync::Arc;
 
 use crdts::CmRDT;
 
-use super::message::{Listing, Next, Outcome, Request, Response, UNEXPECTED, VersionRow};
-use super::peer::Peer;
+use super::abridged::{complete, episode_bytes};
+use super::bitmap;
+use super::message::{Listing, Next, Outcome, Protocol, Request, Response, UNEXPECTED, VersionRow};
+use super::peer::{Peer, Received};
 use super::server::{
     CONTENTS_MAX, LIST_MAX, REPETITIONS_MAX, check_rows, descendants, digest_prefix, take_list,
 };
-use crate::model::codec::content_digest;
+use crate::model::codec::{FRAME_MAX, content_digest};
 use crate::model::merkle::{Prefix, Tree};
 use crate::model::{Actor, Content, Digest, Dot, Event, Key, PatternId, Versions};
 use crate::replica::error::{Error, Result};
@@ -32,6 +35,9 @@ use crate::replica::storage::{CatchUp, EventHashes, Position, Record, State, The
 
 /// The most patterns that a peer may report as lost. They take about 45 MB.
 const LOST_MAX: usize = 1 << 20;
+/// The most abridged states that may wait to be fetched again. Their keys take 16 MB. An honest
+/// peer exceeds this only until it has learned that this replica has removed those patterns.
+const REFETCH_MAX: usize = 1 << 20;
 
 /// Digests of the embeddings and texts missing from fetched states, each with its pattern.
 type MissingContents = BTreeMap<Digest, PatternId>;
@@ -45,14 +51,17 @@ pub(super) struct CatchUpClient {
     tree: Tree,
     /// The peer detected silent corruption: equal version vectors but different roots.
     is_damaged: bool,
+    /// Whether to ask for abridged states. Not if this replica's own entries are in doubt, nor after
+    /// one of the states of a `Finish` could not be completed.
+    may_abridge: bool,
     /// Patterns that changed after these positions in the local and the peer's log are refetched.
     local_changes_since: Position,
     remote_changes_since: Option<Position>,
     /// Differing tree nodes still to visit: inner nodes are compared further, leaves are fetched.
     inner: Vec<Prefix>,
     leaves: Vec<Prefix>,
-    /// Patterns to refetch, either because too many changed locally to fit in `Finish`, or because
-    /// the peer no longer had one of their embeddings or texts.
+    /// Patterns to refetch in full, because too many changed locally to fit in `Finish`, the peer no
+    /// longer had one of their embeddings or texts, or their abridged states could not be completed.
     refetch: Vec<Key>,
     needed: MissingContents,
     /// The request in flight, and the end of the local log when it was sent.
@@ -73,8 +82,10 @@ pub(super) struct CatchUpClient {
 enum PendingRequest {
     /// `Compare` for these tree nodes.
     Nodes(Vec<Prefix>),
-    /// `Fetch` or `Get`, with the keys whose digests were listed in the request.
-    Patterns(Vec<Key>),
+    /// `Fetch` or `FetchAbridged`, with the keys whose digests were listed in the request.
+    Fetch(Vec<Key>),
+    /// `Get`, which returns whole states.
+    Get,
     /// `Contents` for these embeddings and texts.
     Contents(MissingContents),
     /// `Finish`, which returns the peer's version vector with the matching states and hashes.
@@ -83,7 +94,7 @@ enum PendingRequest {
 }
 
 impl CatchUpClient {
-    pub fn new(replica: &mut AnyReplica, is_damaged: bool) -> Result<Self> {
+    pub fn new(replica: &mut AnyReplica, protocol: Protocol, is_damaged: bool) -> Result<Self> {
         let end = replica.storage.log_end();
         let lock = Arc::new(());
         replica.catch_up = Arc::downgrade(&lock);
@@ -91,6 +102,7 @@ impl CatchUpClient {
             _lock: lock,
             tree: replica.tree().clone(),
             is_damaged,
+            may_abridge: protocol >= Protocol::V8 && !is_damaged && replica.lost.is_empty(),
             local_changes_since: end,
             requested_at: end,
             ..Self::default()
@@ -134,7 +146,14 @@ impl CatchUpClient {
     ) -> Result<Next> {
         let is_last = response.is_last();
         match (&mut self.requested, response) {
-            (_, Response::States(pieces)) => self.states(replica, &pieces, peer)?,
+            (_, Response::States(pieces)) => self.states(replica, &pieces, 0, peer)?,
+            (
+                PendingRequest::Fetch(_) | PendingRequest::Versions,
+                Response::Abridged {
+                    pieces,
+                    omitted_bytes,
+                },
+            ) if self.may_abridge => self.states(replica, &pieces, omitted_bytes, peer)?,
             (_, Response::Missing { nothing, lost }) => self.missing(replica, nothing, lost)?,
             (PendingRequest::Versions, Response::Versions(rows)) => {
                 self.versions(replica, &rows)?;
@@ -144,6 +163,11 @@ impl CatchUpClient {
                 self.result
                     .hashes
                     .push(replica.record(Record::Hashes(hashes))?);
+            }
+            (PendingRequest::Versions, Response::Finished { .. }) if !self.refetch.is_empty() => {
+                // A state that is fetched later would not match the peer's version vector.
+                self.refetch.clear();
+                self.may_abridge = false;
             }
             (PendingRequest::Versions, Response::Finished { has_lost_records }) => {
                 self.result.has_lost_records = has_lost_records;
@@ -170,10 +194,11 @@ impl CatchUpClient {
                 self.remote_changes_since.get_or_insert(position);
                 self.descend(nodes, &differ)?;
             }
-            (PendingRequest::Patterns(keys), Response::Unmatched(unmatched)) => {
+            (PendingRequest::Fetch(keys), Response::Unmatched(unmatched)) => {
                 let keys = std::mem::take(keys);
                 self.mark_missing(&keys, &unmatched)?;
             }
+            (PendingRequest::Get, Response::Unmatched(unmatched)) if unmatched.is_empty() => {}
             (PendingRequest::Contents(requested), Response::Contents(received)) => {
                 let requested = std::mem::take(requested);
                 self.contents(replica, requested, received)?;
@@ -188,9 +213,10 @@ impl CatchUpClient {
         }
     }
 
-    /// Chooses the next request. In order of priority: compare inner nodes, fetch differing leaves,
-    /// fetch missing embeddings and texts, refetch patterns that changed locally, and finally read
-    /// the peer's version vector together with the patterns that changed there.
+    /// Chooses the next request. In order of priority: compare inner nodes, fetch differing leaves
+    /// unless a full request of patterns waits to be refetched, fetch missing embeddings and texts,
+    /// refetch patterns, and finally read the peer's version vector together with the patterns that
+    /// changed there.
     fn next_request(&mut self, replica: &AnyReplica, peer: &mut Peer) -> Result<Next> {
         self.requested_at = replica.storage.log_end();
         if self.local_changes_since < replica.retained_from() {
@@ -202,7 +228,7 @@ impl CatchUpClient {
             let nodes = self.inner.split_off(rest);
             return Ok(Next::Send(vec![self.compare(nodes, 1)]));
         }
-        if !self.leaves.is_empty() {
+        if !self.leaves.is_empty() && self.refetch.len() < LIST_MAX {
             return Ok(self.fetch());
         }
 
@@ -234,7 +260,7 @@ impl CatchUpClient {
             self.refetch.append(&mut patterns);
         }
         if !self.refetch.is_empty() {
-            self.requested = PendingRequest::Patterns(Vec::new());
+            self.requested = PendingRequest::Get;
             return Ok(Next::Send(vec![Request::Get(take_list(&mut self.refetch))]));
         }
 
@@ -245,6 +271,7 @@ impl CatchUpClient {
         let finish = Request::Finish {
             since: self.remote_changes_since.unwrap_or_default(),
             patterns,
+            may_abridge: self.may_abridge,
         };
         Ok(Next::Send(peer.with_rows(replica, finish)?))
     }
@@ -268,11 +295,9 @@ impl CatchUpClient {
 
     /// Queues the nodes whose bit is set in the bitmap `differ`.
     fn descend(&mut self, nodes: Vec<Prefix>, differ: &[u8]) -> Result<()> {
-        if differ.len() != nodes.len().div_ceil(8) {
-            return Err(UNEXPECTED);
-        }
-        for (at, node) in nodes.into_iter().enumerate() {
-            if differ[at / 8] >> (at % 8) & 1 == 1 {
+        let differ = bitmap::unpack(differ, nodes.len())?;
+        for (node, differs) in nodes.into_iter().zip(differ) {
+            if differs {
                 if self.tree.is_leaf(&node) {
                     self.leaves.push(node);
                 } else {
@@ -302,8 +327,12 @@ impl CatchUpClient {
             keys.extend(patterns.into_iter().map(|(key, _)| key));
             listings.push(Listing { node, digests });
         }
-        self.requested = PendingRequest::Patterns(keys);
-        Next::Send(vec![Request::Fetch(listings)])
+        self.requested = PendingRequest::Fetch(keys);
+        if self.may_abridge {
+            Next::Send(vec![Request::FetchAbridged(listings)])
+        } else {
+            Next::Send(vec![Request::Fetch(listings)])
+        }
     }
 
     /// Handles listed digests that the peer did not match. Unless a state arrived in response to
@@ -323,15 +352,50 @@ impl CatchUpClient {
         Ok(())
     }
 
-    fn states(&mut self, replica: &mut AnyReplica, pieces: &[u8], peer: &mut Peer) -> Result<()> {
+    /// Stores the states in one response, which claims to omit `omitted_bytes` of episodes.
+    fn states(
+        &mut self,
+        replica: &mut AnyReplica,
+        pieces: &[u8],
+        omitted_bytes: usize,
+        peer: &mut Peer,
+    ) -> Result<()> {
+        // Without these limits, a short response could make this replica log any amount of data.
+        const EXCESS: Error = Error::Unexpected("abridged states that omit too much");
+        let mut completed_bytes = 0;
+
         for received in peer.states(pieces) {
             match received? {
-                (_, Some(state)) => self.store_fetched(replica, state)?,
-                (id, None) => {
+                Received::Whole(state) => self.store_fetched(replica, state)?,
+                Received::Abridged(..) if completed_bytes >= FRAME_MAX.min(omitted_bytes) => {
+                    return Err(EXCESS);
+                }
+                Received::Abridged(state, abridgement) => {
+                    let Some(entries) = complete(replica, &state, &abridgement)? else {
+                        self.fetch_again(replica.key(&state.pattern))?;
+                        continue;
+                    };
+                    completed_bytes +=
+                        episode_bytes(&entries).saturating_sub(episode_bytes(&state.entries));
+                    if completed_bytes > omitted_bytes && Rule::VerifyAbridged.holds() {
+                        return Err(EXCESS);
+                    }
+                    self.store_fetched(replica, State { entries, ..state })?;
+                }
+                Received::TooLarge(id) => {
                     self.result.patterns.insert(replica.key(&id), Theirs::Lost);
                 }
             }
         }
+        Ok(())
+    }
+
+    /// Queues a pattern whose abridged state could not be completed.
+    fn fetch_again(&mut self, key: Key) -> io::Result<()> {
+        if self.refetch.len() >= REFETCH_MAX {
+            return Err(io::Error::other("too many abridged states do not match"));
+        }
+        self.refetch.push(key);
         Ok(())
     }
 
@@ -376,7 +440,7 @@ impl CatchUpClient {
         let missing = missing_contents(replica, &pattern, digests);
         let mut theirs = Theirs::Fetched(position);
         // When the request listed digests, the server may omit embeddings and texts.
-        if matches!(&self.requested, PendingRequest::Patterns(listed) if !listed.is_empty()) {
+        if matches!(&self.requested, PendingRequest::Fetch(listed) if !listed.is_empty()) {
             self.needed.extend(missing);
         } else if !missing.is_empty() {
             theirs = Theirs::Lost;

@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 
 use super::catch_up::CatchUpClient;
 use super::message::{Next, Outcome, Protocol, Request, Response, UNEXPECTED, VersionRow};
-use super::peer::Peer;
+use super::peer::{Peer, Received};
 use super::server::{CONTENTS_MAX, check_new_forks};
 use super::vector::compare_buckets;
 use crate::model::codec::content_digest;
@@ -176,8 +176,10 @@ impl Client {
                 Response::States(pieces),
             ) => {
                 for received in self.peer.states(&pieces) {
-                    if let (_, Some(state)) = received? {
-                        has_diverged |= !replica.restore_lost(state)?;
+                    match received? {
+                        Received::Whole(state) => has_diverged |= !replica.restore_lost(state)?,
+                        Received::Abridged(..) => return Err(UNEXPECTED),
+                        Received::TooLarge(_) => {}
                     }
                 }
                 Ok(self.wait(Stage::Restore {
@@ -389,7 +391,7 @@ impl Client {
             return Ok(Next::Done(Outcome::Busy));
         }
 
-        let mut catch_up = Box::new(CatchUpClient::new(replica, is_damaged)?);
+        let mut catch_up = Box::new(CatchUpClient::new(replica, self.protocol, is_damaged)?);
         let first = catch_up.start();
         self.stage = Stage::CatchUp(catch_up);
         if self.peer.knows_vector() {

@@ -4,6 +4,8 @@
 //! A request is answered by a stream of responses, the last of which ends the exchange. Decoders
 //! reject unknown fields and variants, so changing a message requires a new protocol version.
 
+use std::ops::Not;
+
 use serde::{Deserialize, Serialize};
 
 use crate::model::merkle::Prefix;
@@ -21,7 +23,7 @@ pub enum Protocol {
     /// because they may run different versions.
     #[default]
     V7,
-    /// Also checks.
+    /// Also checks and abridged states.
     V8,
 }
 
@@ -96,6 +98,9 @@ pub enum Request {
     /// Responses: `States`, `Missing` for lost ones, and then `Unmatched`.
     #[serde(rename = "f")]
     Fetch(Vec<Listing>),
+    /// Like `Fetch`, but `Abridged` can take the place of `States`. Needs [`Protocol::V8`].
+    #[serde(rename = "a")]
+    FetchAbridged(Vec<Listing>),
     /// Asks for the states of patterns. Responses: `States`, `Missing`, and then `Unmatched`.
     #[serde(rename = "g")]
     Get(Vec<Key>),
@@ -112,6 +117,10 @@ pub enum Request {
         since: Position,
         /// Patterns that have changed at the client.
         patterns: Vec<Key>,
+        /// Whether `Abridged` can take the place of `States`. Needs [`Protocol::V8`], and is omitted
+        /// if false.
+        #[serde(default, skip_serializing_if = "Not::not")]
+        may_abridge: bool,
     },
 }
 
@@ -120,7 +129,11 @@ impl Request {
     #[cfg(feature = "net")]
     pub fn protocol(&self) -> Protocol {
         match self {
-            Self::Check { .. } => Protocol::V8,
+            Self::Check { .. }
+            | Self::FetchAbridged(_)
+            | Self::Finish {
+                may_abridge: true, ..
+            } => Protocol::V8,
             Self::Pull { equal_buckets, .. } if !equal_buckets.is_empty() => Protocol::V8,
             _ => Protocol::V7,
         }
@@ -188,6 +201,15 @@ pub enum Response {
     /// [`Piece`] values, encoded one after the other.
     #[serde(rename = "s")]
     States(#[serde(with = "serde_bytes")] Vec<u8>),
+    /// Like `States`, if any of the pieces ends an abridged state: see `abridged.rs`.
+    #[serde(rename = "o")]
+    Abridged {
+        #[serde(with = "serde_bytes")]
+        pieces: Vec<u8>,
+        /// The total length of the omitted episode ids. They count toward the limits on the size of
+        /// responses, because the client writes them to its log.
+        omitted_bytes: usize,
+    },
     /// Requested patterns for which the server cannot send a state.
     #[serde(rename = "m")]
     Missing {
@@ -232,10 +254,10 @@ impl Response {
 
     /// Whether this is the last response to a request.
     pub(super) fn is_last(&self) -> bool {
-        use Response::{Events, Hashes, Missing, States, Versions};
+        use Response::{Abridged, Events, Hashes, Missing, States, Versions};
         !matches!(
             self,
-            Events(_) | States(_) | Missing { .. } | Versions(_) | Hashes(_)
+            Events(_) | States(_) | Abridged { .. } | Missing { .. } | Versions(_) | Hashes(_)
         )
     }
 }
@@ -246,6 +268,19 @@ pub struct Piece {
     pub state: State,
     /// Whether the next piece belongs to the same pattern.
     pub continues: bool,
+    /// Set in the last piece of an abridged state, and otherwise omitted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub abridgement: Option<Abridgement>,
+}
+
+/// What a client needs to complete an abridged state.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+pub struct Abridgement {
+    /// The digest of the entries with all of their episodes.
+    pub digest: Digest,
+    /// One bit for each entry of all pieces, set if its episodes are omitted.
+    #[serde(with = "serde_bytes")]
+    pub omitted: Vec<u8>,
 }
 
 /// The action that the caller of a client must take next.

@@ -1,6 +1,6 @@
 //! What a client remembers about its peer between messages.
 
-use super::message::{Piece, Request, UNEXPECTED, VersionRow};
+use super::message::{Abridgement, Piece, Request, UNEXPECTED, VersionRow};
 use super::server::LIST_MAX;
 use crate::model::codec::Sequence;
 use crate::model::{Content, Entries, Key, PatternId};
@@ -11,6 +11,14 @@ use crate::replica::storage::{Position, State};
 /// Memory limit in bytes for reassembling one state from its pieces. It is enough for a pattern
 /// whose 65,536 episodes were cited one by one on each of two replicas.
 const STATE_MAX: usize = 52 * 1024 * 1024;
+
+/// A state whose last piece has arrived.
+pub(super) enum Received {
+    Whole(State),
+    Abridged(State, Abridgement),
+    /// The state exceeds the memory limit. It is skipped, so that it does not block the others.
+    TooLarge(PatternId),
+}
 
 /// Per-connection state, shared by pulls and catch-ups.
 #[derive(Default)]
@@ -64,12 +72,8 @@ impl Peer {
         Ok(chunks.map(Request::Versions).chain([request]).collect())
     }
 
-    /// Decodes pieces and yields each state that they complete. A state over the memory limit is
-    /// yielded as `None`, so that it does not block the others.
-    pub fn states(
-        &mut self,
-        pieces: &[u8],
-    ) -> impl Iterator<Item = Result<(PatternId, Option<State>)>> {
+    /// Decodes pieces and yields each state that they complete.
+    pub fn states(&mut self, pieces: &[u8]) -> impl Iterator<Item = Result<Received>> {
         let pieces = Sequence::<Piece>::new(pieces);
         pieces.filter_map(|piece| {
             piece
@@ -80,10 +84,11 @@ impl Peer {
     }
 
     /// Adds a piece to the state being reassembled, and returns the state after its last piece.
-    fn add(&mut self, piece: Piece) -> Result<Option<(PatternId, Option<State>)>> {
+    fn add(&mut self, piece: Piece) -> Result<Option<Received>> {
         let Piece {
             state: next,
             continues,
+            abridgement,
         } = piece;
 
         let entries = next.entries.memory_size();
@@ -105,13 +110,15 @@ impl Peer {
             state.contents = Vec::new();
         }
 
-        if continues {
-            self.partial = Some((state, size));
-            return Ok(None);
-        }
-        Ok(Some((
-            state.pattern.clone(),
-            (size <= STATE_MAX).then_some(state),
-        )))
+        Ok(match (continues, abridgement) {
+            (true, Some(_)) => return Err(UNEXPECTED),
+            (true, None) => {
+                self.partial = Some((state, size));
+                None
+            }
+            _ if size > STATE_MAX => Some(Received::TooLarge(state.pattern)),
+            (false, Some(abridgement)) => Some(Received::Abridged(state, abridgement)),
+            (false, None) => Some(Received::Whole(state)),
+        })
     }
 }

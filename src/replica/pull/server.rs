@@ -14,6 +14,8 @@ use std::ops::Range;
 
 use crdts::CmRDT;
 
+use super::abridged::{abridge, episode_bytes};
+use super::bitmap;
 use super::message::{Listing, Next, Outcome, Piece, Request, Response, VersionRow};
 use super::vector::Buckets;
 use crate::model::codec::{EVENT_MAX, FRAME_MAX, encode};
@@ -79,8 +81,8 @@ struct PendingResponse {
     events: Option<Range<Position>>,
     /// Patterns whose states are read when their turn comes.
     states: VecDeque<RequestedState>,
-    /// Pieces of a state that has been read.
-    pieces: VecDeque<Piece>,
+    /// Pieces of a state that has been read, each with the bytes of episodes that it omits.
+    pieces: VecDeque<(Piece, usize)>,
     nothing: Vec<Key>,
     lost: Vec<Key>,
     versions: Vec<VersionRow>,
@@ -95,6 +97,7 @@ struct RequestedState {
     /// A listing has only digests, so the server cannot tell a pattern that is new to the client
     /// from one that differs.
     with_contents: bool,
+    may_abridge: bool,
 }
 
 impl Server {
@@ -134,15 +137,20 @@ impl Server {
                 nodes,
                 digests,
             } => compare(replica, levels, &nodes, &digests)?,
-            Request::Fetch(listings) => self.fetch(replica, &listings)?,
+            Request::Fetch(listings) => self.fetch(replica, &listings, false)?,
+            Request::FetchAbridged(listings) => self.fetch(replica, &listings, true)?,
             Request::Get(keys) => {
-                self.queue_states(keys.into_iter().collect::<BTreeSet<_>>());
+                self.queue_states(keys.into_iter().collect(), false);
                 Response::Unmatched(Vec::new())
             }
             Request::Contents(needed) => contents(replica, needed)?,
-            Request::Finish { since, patterns } => {
+            Request::Finish {
+                since,
+                patterns,
+                may_abridge,
+            } => {
                 self.find_forks(replica)?;
-                self.finish(replica, since, patterns)?
+                self.finish(replica, since, patterns, may_abridge)?
             }
         };
         self.pending.last = Some(last);
@@ -172,9 +180,8 @@ impl Server {
             }
         }
 
-        let states = self.next_states(replica)?;
-        if !states.is_empty() {
-            return Ok(Some(Response::States(states)));
+        if let Some(states) = self.next_states(replica)? {
+            return Ok(Some(states));
         }
         if !self.pending.nothing.is_empty() || !self.pending.lost.is_empty() {
             let nothing = take_list(&mut self.pending.nothing);
@@ -309,15 +316,21 @@ impl Server {
         Response::Done { has_all }
     }
 
-    fn queue_states(&mut self, keys: impl IntoIterator<Item = Key>) {
+    fn queue_states(&mut self, keys: BTreeSet<Key>, may_abridge: bool) {
         let wanted = keys.into_iter().map(|key| RequestedState {
             key,
             with_contents: true,
+            may_abridge,
         });
         self.pending.states.extend(wanted);
     }
 
-    fn fetch(&mut self, replica: &AnyReplica, listings: &[Listing]) -> Result<Response> {
+    fn fetch(
+        &mut self,
+        replica: &AnyReplica,
+        listings: &[Listing],
+        may_abridge: bool,
+    ) -> Result<Response> {
         // Reject overlapping nodes, or a small request could ask for every state many times.
         if !listings.is_sorted_by(|a, b| a.node < b.node && !a.node.is_prefix_of(&b.node)) {
             return Err(Error::Unexpected("a request for overlapping nodes"));
@@ -346,7 +359,7 @@ impl Server {
                 index += 1;
             }
 
-            let with_contents = digests.is_empty();
+            let is_new = digests.is_empty();
             let differs = |digest| !listed.contains(&digest_prefix(digest));
             let wanted = own.iter().filter(|(key, digest)| {
                 differs(digest) && !(client_covers_loss && *key == DAMAGED_LOG)
@@ -355,7 +368,8 @@ impl Server {
                 .states
                 .extend(wanted.map(|(key, _)| RequestedState {
                     key: *key,
-                    with_contents,
+                    with_contents: is_new,
+                    may_abridge: may_abridge && !is_new,
                 }));
         }
         Ok(Response::Unmatched(unmatched))
@@ -363,7 +377,13 @@ impl Server {
 
     /// Answers `Finish` by reading the changed states atomically with the version vector. If they
     /// are too large, streams them instead and answers `Again`.
-    fn finish(&mut self, replica: &AnyReplica, from: Position, keys: Vec<Key>) -> Result<Response> {
+    fn finish(
+        &mut self,
+        replica: &AnyReplica,
+        from: Position,
+        keys: Vec<Key>,
+        may_abridge: bool,
+    ) -> Result<Response> {
         if from < replica.storage.log_start() || self.forks != replica.forks {
             return Ok(Response::Busy);
         }
@@ -386,12 +406,13 @@ impl Server {
                 &RequestedState {
                     key: *key,
                     with_contents: true,
+                    may_abridge,
                 },
             )?;
             if size > FINISH_MAX && repetitions < REPETITIONS_MAX {
                 self.again = (end, repetitions + 1);
                 self.pending = PendingResponse::default();
-                self.queue_states(keys);
+                self.queue_states(keys, may_abridge);
                 return Ok(Response::Again(end));
             }
         }
@@ -418,7 +439,7 @@ impl Server {
         Ok(Response::Finished { has_lost_records })
     }
 
-    /// Queues the state of a pattern for sending, and returns its encoded size in bytes.
+    /// Queues the state of a pattern for sending, and returns about how many bytes were read.
     fn read_state(&mut self, replica: &AnyReplica, wanted: &RequestedState) -> Result<usize> {
         let pending = &mut self.pending;
         if replica.lost.contains_key(&wanted.key) {
@@ -429,7 +450,7 @@ impl Server {
             pattern,
             entries,
             contents,
-            ..
+            digest,
         }) = replica.stored(&wanted.key)?
         else {
             pending.nothing.push(wanted.key);
@@ -448,27 +469,47 @@ impl Server {
             return Ok(0);
         };
 
-        let state = State {
+        let mut state = State {
             pattern,
             entries,
             contents: contents.into_values().collect(),
         };
-        let length = encode(&state).len();
-        if length <= FRAME_MAX {
-            pending.pieces.push_back(Piece {
-                state,
-                continues: false,
-            });
-        } else {
-            pending.pieces.extend(split(state));
+        let (mut abridgement, mut omitted_bytes) = (None, 0);
+        if wanted.may_abridge
+            && let Some((entries, omitted)) = abridge(&state.entries, digest, &self.client)
+        {
+            omitted_bytes = episode_bytes(&state.entries) - episode_bytes(&entries);
+            abridgement = Some(omitted);
+            state.entries = entries;
         }
-        Ok(length)
+
+        let length = encode(&state).len();
+        let mut states = if length <= FRAME_MAX {
+            vec![state]
+        } else {
+            split(state)
+        };
+        let last = states.pop().expect("a state has at least one piece");
+        let piece = |state, continues, abridgement| Piece {
+            state,
+            continues,
+            abridgement,
+        };
+        let earlier = states
+            .into_iter()
+            .map(|state| (piece(state, true, None), 0));
+        pending.pieces.extend(earlier);
+        let last = piece(last, false, abridgement);
+        pending.pieces.push_back((last, omitted_bytes));
+        Ok(length + omitted_bytes)
     }
 
-    fn next_states(&mut self, replica: &AnyReplica) -> Result<Vec<u8>> {
-        let mut states = Vec::new();
-        while states.len() < FRAME_MAX {
-            let Some(piece) = self.pending.pieces.pop_front() else {
+    /// Returns about one frame of states, counting the episodes that they omit.
+    fn next_states(&mut self, replica: &AnyReplica) -> Result<Option<Response>> {
+        let mut pieces = Vec::new();
+        let mut omitted_bytes = 0;
+        while pieces.len() + omitted_bytes < FRAME_MAX {
+            let Some((piece, omitted)) = self.pending.pieces.pop_front() else {
                 let Some(wanted) = self.pending.states.pop_front() else {
                     break;
                 };
@@ -476,13 +517,24 @@ impl Server {
                 continue;
             };
             let bytes = encode(&piece);
-            if !states.is_empty() && states.len() + bytes.len() > FRAME_MAX {
-                self.pending.pieces.push_front(piece);
+            if !pieces.is_empty() && pieces.len() + bytes.len() > FRAME_MAX {
+                self.pending.pieces.push_front((piece, omitted));
                 break;
             }
-            states.extend(bytes);
+            pieces.extend(bytes);
+            omitted_bytes += omitted;
         }
-        Ok(states)
+
+        Ok(if pieces.is_empty() {
+            None
+        } else if omitted_bytes == 0 {
+            Some(Response::States(pieces))
+        } else {
+            Some(Response::Abridged {
+                pieces,
+                omitted_bytes,
+            })
+        })
     }
 
     fn next_hashes(&mut self, replica: &AnyReplica) -> Result<Vec<EventHashes>> {
@@ -533,19 +585,16 @@ pub fn pull_with<E: From<Error>>(
 
 /// Splits a large state into pieces. Entries are never split, since an entry is no larger than its
 /// event.
-fn split(state: State) -> Vec<Piece> {
+fn split(state: State) -> Vec<State> {
     let State {
         pattern,
         entries,
         contents,
     } = state;
-    let piece = |entries, contents| Piece {
-        state: State {
-            pattern: pattern.clone(),
-            entries,
-            contents,
-        },
-        continues: true,
+    let piece = |entries, contents| State {
+        pattern: pattern.clone(),
+        entries,
+        contents,
     };
 
     let mut pieces = Vec::new();
@@ -566,9 +615,6 @@ fn split(state: State) -> Vec<Piece> {
             .into_iter()
             .map(|content| piece(Entries::default(), vec![content])),
     );
-    if let Some(last) = pieces.last_mut() {
-        last.continues = false;
-    }
     pieces
 }
 
@@ -621,15 +667,11 @@ fn compare(replica: &AnyReplica, levels: u8, nodes: &[Prefix], digests: &[u8]) -
         ));
     }
 
-    let mut differ = vec![0; theirs.len().div_ceil(8)];
     let below = nodes.iter().flat_map(|node| descendants(node, levels));
-    for (at, (node, theirs)) in below.zip(theirs).enumerate() {
-        differ[at / 8] |=
-            u8::from(digest_prefix(&replica.tree().digest(&node)) != *theirs) << (at % 8);
-    }
+    let ours = below.map(|node| digest_prefix(&replica.tree().digest(&node)));
     Ok(Response::Differ {
         position: replica.storage.log_end(),
-        nodes: differ,
+        nodes: bitmap::pack(ours.zip(theirs).map(|(ours, theirs)| ours != *theirs)),
     })
 }
 

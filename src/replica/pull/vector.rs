@@ -7,6 +7,7 @@
 //! To find those rows, both sides divide the vector into about as many **buckets** as a bucket has
 //! rows. A difference in one of `n` rows then costs about √`n` digests and √`n` rows.
 
+use super::bitmap;
 use super::message::VersionRow;
 use super::server::digest_prefix;
 use crate::model::codec::digest;
@@ -56,10 +57,8 @@ impl Buckets {
     /// The rows of the buckets in a bitmap from [`compare_buckets`].
     pub fn select(mut self, equal: &[u8]) -> Result<Vec<VersionRow>> {
         let count = self.count();
-        if equal.len() != count.div_ceil(8) {
-            return Err(Error::Unexpected("a pull with the wrong number of buckets"));
-        }
-        self.0.retain(|row| is_set(equal, bucket_of(row, count)));
+        let is_equal = bitmap::unpack(equal, count)?;
+        self.0.retain(|row| is_equal[bucket_of(row, count)]);
         Ok(self.0)
     }
 }
@@ -76,16 +75,10 @@ pub(super) fn compare_buckets(
         return Err(Error::Unexpected("an invalid list of buckets"));
     }
 
-    let mut equal = vec![0; count.div_ceil(8)];
-    for (bucket, (ours, theirs)) in bucket_digests(&rows, count).iter().zip(theirs).enumerate() {
-        equal[bucket / 8] |= u8::from(ours == theirs) << (bucket % 8);
-    }
-    rows.retain(|row| !is_set(&equal, bucket_of(row, count)));
-    Ok((equal, rows))
-}
-
-fn is_set(bitmap: &[u8], bit: usize) -> bool {
-    bitmap[bit / 8] >> (bit % 8) & 1 == 1
+    let pairs = bucket_digests(&rows, count).into_iter().zip(theirs);
+    let is_equal: Vec<_> = pairs.map(|(ours, theirs)| ours == *theirs).collect();
+    rows.retain(|row| !is_equal[bucket_of(row, count)]);
+    Ok((bitmap::pack(is_equal), rows))
 }
 
 /// Actors are random, so the buckets fill evenly.

@@ -196,12 +196,17 @@ impl<M: Medium> Cluster<M> {
                 self.answer(to, from);
             }
         } else {
+            let mut is_abridged = false;
             let next = self.with_end(to, from, |end, replica| {
                 let response = end.responses.push::<Response>(frame)?;
+                is_abridged = matches!(response, Some(Response::Abridged { .. }));
                 response.map_or(Ok(Next::Wait), |response| {
                     end.client.receive(replica, response)
                 })
             });
+            if is_abridged {
+                self.totals.count("abridged states");
+            }
             self.proceed(to, from, next);
         }
     }

@@ -331,7 +331,7 @@ impl<M: Medium> Cluster<M> {
             .map(|_| random.number().to_le_bytes()[0])
             .collect();
         let key = crate::model::codec::digest(&noise);
-        match random.below(10) {
+        match random.below(14) {
             0 => self.send(node, peer, random.percent(50), &noise),
             1 => self.send(node, peer, false, &Response::Events(noise)),
             2 => self.send(node, peer, false, &Response::States(noise)),
@@ -361,8 +361,29 @@ impl<M: Medium> Cluster<M> {
                 let finish = Request::Finish {
                     since: random.number(),
                     patterns: vec![key],
+                    may_abridge: random.percent(50),
                 };
                 self.send(node, peer, true, &finish);
+            }
+            9 => self.send(node, peer, false, &Response::Buckets(noise)),
+            10 => {
+                let abridged = Response::Abridged {
+                    omitted_bytes: random.below(1000),
+                    pieces: noise,
+                };
+                self.send(node, peer, false, &abridged);
+            }
+            11 | 12 => {
+                if random.percent(50) {
+                    let (versions, root) = (random.number(), random.number());
+                    self.send(node, peer, true, &Request::Check { versions, root });
+                }
+                let pull = Request::Pull {
+                    root: key,
+                    versions: Vec::new(),
+                    equal_buckets: noise,
+                };
+                self.send(node, peer, true, &pull);
             }
             _ => {
                 let mut frame = frames(&Request::Contents(vec![(key, key)])).remove(0);

@@ -24,6 +24,7 @@ PEERS += ["--target-dir", "target/peers", "--"]
 PROGRAMS = {
     "peers/replication": "--runs 3",
     "peers/cluster": "cluster --runs 3",
+    "peers/tenants": "tenants --runs 1",
     "peers/slow-link": "slow-link --runs 3",
     "peers/large-set": "large-set --runs 3",
     "sync/initial.py": "--beam={beam}",
@@ -69,6 +70,7 @@ RATIOS = {
         Ratio("ten nodes: traffic", "bytes received per byte written"),
         Ratio("ten nodes: latency", "until all nodes read a write: median, ms"),
     ],
+    "peers/tenants": [Ratio("1,000 tenants: traffic", "traffic per node, KB/s")],
     "peers/slow-link": [Ratio("slow link: initial sync", "initial sync: seconds")],
     "peers/large-set": [Ratio("one addition to a large set", "one durable addition, µs")],
     "sync/remotes.py": [

@@ -1,4 +1,4 @@
-//! The consilience node: one space, synced over TCP.
+//! The consilience node: one space, or one for each tenant, synced over TCP.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -9,6 +9,7 @@ use consilience::{Change, Config, Observation, Space, Store, Watch};
 
 use crate::node::Node;
 use crate::pattern::{Pattern, Patterns};
+use crate::tenants::{TENANTS, Tenants, Update};
 
 pub struct ConsilienceNode {
     store: Store,
@@ -80,5 +81,45 @@ impl Node for ConsilienceNode {
             episodes: pattern.episodes.iter().map(ToString::to_string).collect(),
             embedding: pattern.embedding.unwrap_or_default(),
         }))
+    }
+
+    fn tenants(&mut self) -> Result<&mut dyn Tenants> {
+        Ok(self)
+    }
+}
+
+fn tenant_name(tenant: usize) -> String {
+    format!("tenant-{tenant:05}")
+}
+
+impl Tenants for ConsilienceNode {
+    /// A space is created by its first write, and an invitation covers all spaces.
+    fn create(&mut self) -> Result<String> {
+        self.invite()
+    }
+
+    fn join(&mut self, invitation: &str) -> Result<()> {
+        Node::join(self, invitation)
+    }
+
+    fn report(&mut self, tenant: usize, updates: &[Update]) -> Result<()> {
+        let observations = updates.iter().map(|update| {
+            Observation::new(&update.belief)
+                .episodes(&update.episodes)
+                .confidence(update.confidence)
+        });
+        let space = self.store.space(tenant_name(tenant))?;
+        space.observe_all(observations)?;
+        Ok(())
+    }
+
+    fn count(&mut self) -> Result<usize> {
+        let mut count = 0;
+        for tenant in 0..TENANTS {
+            for pattern in self.store.space(tenant_name(tenant))?.iter() {
+                count += pattern?.episodes.len();
+            }
+        }
+        Ok(count)
     }
 }

@@ -26,6 +26,7 @@ use tokio::time::timeout;
 
 use crate::node::Node;
 use crate::pattern::{Pattern, Patterns};
+use crate::tenants::{TENANTS, Tenants, Update};
 
 pub struct IrohNode {
     runtime: Runtime,
@@ -37,6 +38,8 @@ pub struct IrohNode {
     doc: Doc,
     events: BoxStream<'static, Result<LiveEvent>>,
     missing: HashSet<Hash>,
+    /// One document for each tenant.
+    tenants: Vec<Doc>,
 }
 
 impl IrohNode {
@@ -84,7 +87,17 @@ impl IrohNode {
                 doc,
                 events,
                 missing: HashSet::new(),
+                tenants: Vec::new(),
             })
+    }
+
+    async fn share(&self, doc: &Doc) -> Result<String> {
+        let mut ticket = doc.share(ShareMode::Write, AddrInfoOptions::Id).await?;
+        let endpoint = self.router.endpoint();
+        let addresses = endpoint.bound_sockets().into_iter();
+        ticket.nodes =
+            vec![addresses.fold(EndpointAddr::new(endpoint.id()), EndpointAddr::with_ip_addr)];
+        Ok(ticket.to_string())
     }
 }
 
@@ -114,17 +127,7 @@ impl Node for IrohNode {
     }
 
     fn invite(&mut self) -> Result<String> {
-        self.runtime.block_on(async {
-            let mut ticket = self
-                .doc
-                .share(ShareMode::Write, AddrInfoOptions::Id)
-                .await?;
-            let endpoint = self.router.endpoint();
-            let addresses = endpoint.bound_sockets().into_iter();
-            ticket.nodes =
-                vec![addresses.fold(EndpointAddr::new(endpoint.id()), EndpointAddr::with_ip_addr)];
-            Ok(ticket.to_string())
-        })
+        self.runtime.block_on(self.share(&self.doc))
     }
 
     fn watch(&mut self) -> Result<()> {
@@ -169,6 +172,58 @@ impl Node for IrohNode {
             };
             let content = self.blobs.get_bytes(entry.content_hash()).await?;
             Ok(Some(postcard::from_bytes(&content)?))
+        })
+    }
+
+    fn tenants(&mut self) -> Result<&mut dyn Tenants> {
+        Ok(self)
+    }
+}
+
+/// The content of every entry of a tenant. Each node has it, so none is ever downloaded.
+const SHARED_CONTENT: &[u8] = b"-";
+
+impl Tenants for IrohNode {
+    fn create(&mut self) -> Result<String> {
+        let mut tickets = Vec::new();
+        self.runtime
+            .block_on(self.blobs.add_slice(SHARED_CONTENT).with_tag())?;
+        for _ in 0..TENANTS {
+            let doc = self.runtime.block_on(self.docs.create())?;
+            tickets.push(self.runtime.block_on(self.share(&doc))?);
+            self.tenants.push(doc);
+        }
+        Ok(tickets.join(" "))
+    }
+
+    fn join(&mut self, invitation: &str) -> Result<()> {
+        self.runtime.block_on(async {
+            self.blobs.add_slice(SHARED_CONTENT).with_tag().await?;
+            for ticket in invitation.split(' ') {
+                self.tenants.push(self.docs.import(ticket.parse()?).await?);
+            }
+            Ok(())
+        })
+    }
+
+    /// Puts each update into the key of one entry, which is the cheapest way to send it.
+    fn report(&mut self, tenant: usize, updates: &[Update]) -> Result<()> {
+        let (hash, size) = (Hash::new(SHARED_CONTENT), SHARED_CONTENT.len() as u64);
+        for update in updates {
+            let key = postcard::to_stdvec(update)?;
+            let written = self.tenants[tenant].set_hash(self.author, key, hash, size);
+            self.runtime.block_on(written)?;
+        }
+        Ok(())
+    }
+
+    fn count(&mut self) -> Result<usize> {
+        self.runtime.block_on(async {
+            let mut entries = 0;
+            for doc in &self.tenants {
+                entries += doc.get_many(Query::all()).await?.count().await;
+            }
+            Ok(2 * entries)
         })
     }
 }

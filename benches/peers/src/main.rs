@@ -2,7 +2,7 @@
 //!
 //! `cargo run --release --manifest-path benches/peers/Cargo.toml -- [WORKLOAD] [--runs N]`
 //!
-//! The workloads `large-set`, `cluster` and `slow-link` have modules of their own.
+//! The workloads `large-set`, `cluster`, `tenants` and `slow-link` have modules of their own.
 
 mod automerge_node;
 mod cluster;
@@ -13,6 +13,7 @@ mod measure;
 mod node;
 mod pattern;
 mod slow_link;
+mod tenants;
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -56,6 +57,7 @@ fn main() -> Result<()> {
 fn compare_networks(arguments: &[&str]) -> Result<()> {
     match arguments {
         ["cluster", rest @ ..] => cluster::compare(runs(rest)?),
+        ["tenants", rest @ ..] => tenants::compare(runs(rest)?),
         _ => compare(runs(arguments)?),
     }
 }
@@ -64,7 +66,7 @@ fn runs(arguments: &[&str]) -> Result<usize> {
     let runs = match arguments {
         [] => 5,
         ["--runs", runs] => runs.parse().context("--runs must be a number")?,
-        _ => bail!("usage: peers [large-set | cluster | slow-link] [--runs N]"),
+        _ => bail!("usage: peers [large-set | cluster | tenants | slow-link] [--runs N]"),
     };
     ensure!(runs > 0, "--runs must be at least 1");
     Ok(runs)

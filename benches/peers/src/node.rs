@@ -5,13 +5,14 @@ use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 use crate::automerge_node::AutomergeNode;
 use crate::consilience_node::ConsilienceNode;
 use crate::iroh_node::IrohNode;
 use crate::pattern::{Pattern, Patterns};
+use crate::tenants::{TenantCall, Tenants};
 
 /// How many patterns are written and made durable at once.
 pub const BATCH: usize = 250;
@@ -46,6 +47,10 @@ pub trait Node {
     fn wait(&mut self, limit: Duration) -> Result<()>;
     /// Reads one pattern.
     fn read(&mut self, id: &str) -> Result<Option<Pattern>>;
+    /// The operations of the workload `tenants`.
+    fn tenants(&mut self) -> Result<&mut dyn Tenants> {
+        bail!("this system has no tenants")
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -62,6 +67,7 @@ pub enum Call {
     WaitFor(Patterns),
     /// Like `WaitFor`, but gives up after this time without failing.
     WaitAtMost(Patterns, Duration),
+    Tenants(TenantCall),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -69,7 +75,7 @@ pub struct Answer {
     /// The start of the call, plus the time that it took to generate the patterns to write.
     pub started: SystemTime,
     pub ended: SystemTime,
-    /// The invitation for `Call::Invite`, otherwise empty.
+    /// The result of `Call::Invite` or `Call::Tenants`, otherwise empty.
     pub text: String,
 }
 
@@ -109,6 +115,7 @@ fn answer(node: &mut dyn Node, call: &Call) -> Result<Answer> {
         }
         Call::Write(patterns) => node.write(generate(&mut patterns.iter()))?,
         Call::Invite => text = node.invite()?,
+        Call::Tenants(call) => text = call.run(node.tenants()?)?,
         Call::Watch => node.watch()?,
         Call::Join(invitation) => node.join(invitation)?,
         Call::Expect(patterns) => node.expect(patterns)?,

@@ -32,4 +32,4 @@ pub use libp2p::PeerId;
 pub use self::api::Config;
 pub use self::connection_settings::ConnectionSettings;
 #[cfg(feature = "internals")]
-pub use self::transport::{PROTOCOLS, Version};
+pub use self::transport::{PROTOCOLS, Version, gossip_message};

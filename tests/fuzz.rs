@@ -15,7 +15,9 @@ use consilience::model::{
     Change, Content, Digest, Embedding, EpisodeId, Event, Label, NewDescription, Observation,
     PatternId, Ratio, ReplicaId, SpaceName, Text,
 };
-use consilience::replica::{Client, Error, Next, Replica, Request, Response, Server, Storage};
+use consilience::replica::{
+    Client, Error, Next, Protocol, Replica, Request, Response, Server, Storage,
+};
 use consilience::sim::Random;
 use consilience::storage::{Disk, Files, Log, MemoryIndex, SpaceStorage, TemporaryFiles};
 use consilience::{Loaded, Store};
@@ -47,14 +49,20 @@ fn fuzz_targets_accept_their_corpora() {
     }
 }
 
-/// Delivers each frame both as a request and as a response. The replica must handle or reject it,
-/// and remain consistent.
-pub fn frames(mut input: &[u8]) {
+/// Delivers each frame both as a request and as a response, with each protocol. The replica must
+/// handle or reject it, and remain consistent.
+pub fn frames(input: &[u8]) {
+    for protocol in [Protocol::V7, Protocol::V8] {
+        frames_of(protocol, input);
+    }
+}
+
+fn frames_of(protocol: Protocol, mut input: &[u8]) {
     let mut node = Node::with_patterns(1);
     let replica = &mut node.replicas[0];
     let mut requests = Assembler::default();
     let mut responses = Assembler::default();
-    let mut client = Client::default();
+    let mut client = Client::new(protocol);
     let mut server = Server::default();
 
     while let Some(frame) = next_frame(&mut input) {
@@ -81,7 +89,7 @@ pub fn frames(mut input: &[u8]) {
                     Ok(Next::Send(_) | Next::Wait) => {}
                     Err(error) => {
                         assert!(!matches!(error, Error::Storage(_)), "{error}");
-                        client = Client::default();
+                        client = Client::new(protocol);
                     }
                 }
             }
@@ -94,7 +102,8 @@ pub fn frames(mut input: &[u8]) {
 
 /// Treats the input as a sync stream of the newest protocol, with its compression, batches and
 /// control messages. Requests go to a replica, and all other messages to the state machine of a
-/// node. Both must handle or reject each message.
+/// node. Both must handle or reject each message. The body of each frame also serves as gossip on
+/// the shared topic.
 #[cfg(feature = "net")]
 pub fn streams(mut input: &[u8]) {
     use consilience::net::PROTOCOLS;
@@ -114,6 +123,7 @@ pub fn streams(mut input: &[u8]) {
     let mut server = Server::default();
 
     while let Some(frame) = next_frame(&mut input) {
+        shared_gossip(&frame[HEADER..]);
         let message = match assembler.push::<StreamMessage>(&frame) {
             Ok(Some(message)) => message,
             Ok(None) => continue,
@@ -142,6 +152,18 @@ pub fn streams(mut input: &[u8]) {
 
     overlay.check();
     node.check();
+}
+
+/// Data on the shared topic must be refused, or split into a name and a message without a loss.
+#[cfg(feature = "net")]
+fn shared_gossip(data: &[u8]) {
+    use consilience::net::gossip_message::{decode, take_space, with_space};
+
+    let mut message = data.to_vec();
+    if let Ok(space) = take_space(&mut message) {
+        assert_eq!(with_space(&space, &message), data);
+        drop(decode(&message));
+    }
 }
 
 /// Splits off the next frame. Clamps its length to the remaining input, so that a mutation

@@ -44,6 +44,8 @@ use self::discovery::Discovery;
 use self::event::Event;
 pub use self::event::Separation;
 use self::gossip::Gossip;
+#[cfg(feature = "internals")]
+pub use self::gossip::message as gossip_message;
 use self::links::Links;
 use self::listen::LocalAddresses;
 pub use self::listen::{DEFAULT_PORT, Ports, unsupported_address};

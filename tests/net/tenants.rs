@@ -73,6 +73,35 @@ fn waiting_after_a_write_does_not_pull_the_idle_spaces() {
 
 #[test]
 #[ignore = "slow"]
+fn writes_to_hundreds_of_spaces_arrive_by_gossip() {
+    const TENANTS: usize = 300;
+    let [a, b] = pair(tenants(TENANTS, cite));
+    b.cluster().wait(LIMIT).unwrap();
+
+    let write_to_all = |pattern| {
+        let before = b.status(&a).arrivals.gossip_events;
+        for tenant in 0..TENANTS {
+            a.write(&name(tenant), pattern);
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        until("the writes arrive", || {
+            (0..TENANTS).all(|tenant| b.has(&name(tenant), pattern))
+        });
+        b.cluster().wait(LIMIT).unwrap();
+        b.status(&a).arrivals.gossip_events - before
+    };
+    // A pull can overtake a message.
+    assert!(write_to_all("on the shared topic") > 280);
+
+    // Without this space, the node has topics for its first spaces only.
+    cite(&b.space("paused").unwrap());
+    b.cluster().pause_space("paused").unwrap();
+    b.cluster().wait(LIMIT).unwrap();
+    assert!((200..256).contains(&write_to_all("on their own topics")));
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_thousand_tenants_with_a_feed_and_a_removal_converge() {
     let a = tenants(1000, |space| {
         let beliefs = ["kept", "removed"].map(|id| Observation::new(id).episodes([id]));

@@ -5,6 +5,9 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
 
 use consilience::{Arrivals, Store};
 use itertools::Itertools;
@@ -231,6 +234,123 @@ fn an_erasure_reaches_a_node_that_is_online_or_returns_later() {
         write_samples(first, "c");
         assert_in_sync(first, second);
         assert_eq!(second.patterns("ls"), ["a", "b", "c", "tea"]);
+    });
+}
+
+/// More spaces than a node has topics for.
+const TENANTS: usize = 300;
+
+fn tenant(number: usize) -> String {
+    format!("tenant-{:03}", number % TENANTS)
+}
+
+/// Cites episodes in one tenant after another, until `is_done` is set. Returns their number.
+fn write_steadily(node: &Node, name: &str, is_done: &AtomicBool) -> usize {
+    let store = Store::options().attached().open(&node.store).unwrap();
+    let mut count = 0;
+    while count < TENANTS || !is_done.load(Ordering::Relaxed) {
+        let space = store.space(tenant(count)).unwrap();
+        space.cite("belief", [format!("{name}-{count}")]).unwrap();
+        count += 1;
+        thread::sleep(Duration::from_millis(30));
+    }
+    count
+}
+
+/// Sets its flag when it is dropped, so that a failure also ends the writers.
+struct Done<'a>(&'a AtomicBool);
+
+impl Drop for Done<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[test]
+#[ignore = "needs an earlier version"]
+fn many_spaces_converge_under_steady_writes_through_a_restart_and_an_erasure() {
+    in_both_orders(|first, second| {
+        let another = |like: &Node, name| Node {
+            program: like.program.clone(),
+            store: like.store.with_file_name(name),
+        };
+        let (third, fourth) = (&another(first, "third"), &another(second, "fourth"));
+        let nodes = [first, second, third, fourth];
+        let [served, _second] = connect(first, second);
+        let restarted = [third.serve(), fourth.serve()];
+        for node in [third, fourth] {
+            let ticket = first.ok(&format!("invite --address {}", served.address()));
+            node.ok(&format!("join {} --yes", ticket.trim()));
+        }
+        let wait_for_all = || {
+            for node in nodes {
+                until("the node is in sync", || node.run("wait").status.success());
+            }
+        };
+
+        first.ok("--space leaving observe door ep-1 --text code-4711");
+        first.ok(&format!(
+            "--space {} cite large {}",
+            tenant(0),
+            (0..MANY).format(" ")
+        ));
+        let store = Store::options().attached().open(&first.store).unwrap();
+        for number in 0..TENANTS {
+            let space = store.space(tenant(number)).unwrap();
+            space.cite("belief", ["first"]).unwrap();
+        }
+        wait_for_all();
+        assert!(nodes.iter().all(|node| contains(&node.store, "code-4711")));
+
+        let is_done = AtomicBool::new(false);
+        let (counts, _restarted) = thread::scope(|scope| {
+            let done = Done(&is_done);
+            let writers = [(first, "a"), (second, "b")].map(|(node, name)| {
+                let is_done = &is_done;
+                scope.spawn(move || write_steadily(node, name, is_done))
+            });
+            thread::sleep(Duration::from_secs(3));
+
+            // The erasure rewrites the logs, so both versions have to catch up when they return.
+            for served in restarted {
+                served.kill();
+            }
+            first.ok(&format!("--space {} cite large missed", tenant(0)));
+            first.run("--space leaving erase --all --yes --timeout 5");
+            until("the running nodes have erased the text", || {
+                !contains(&first.store, "code-4711") && !contains(&second.store, "code-4711")
+            });
+            let restarted = [third.serve(), fourth.serve()];
+            until("all nodes have erased the text", || {
+                !nodes.iter().any(|node| contains(&node.store, "code-4711"))
+            });
+            wait_for_all();
+
+            drop(done);
+            (writers.map(|writer| writer.join().unwrap()), restarted)
+        });
+        wait_for_all();
+
+        for node in nodes {
+            let store = Store::options().attached().open(&node.store).unwrap();
+            let episodes = |number, id| {
+                let pattern = store.space(tenant(number)).unwrap().get(id).unwrap();
+                pattern.unwrap().episodes.len()
+            };
+            let total: usize = (0..TENANTS).map(|number| episodes(number, "belief")).sum();
+            assert_eq!(total, TENANTS + counts[0] + counts[1]);
+            assert_eq!(episodes(0, "large"), MANY + 1);
+            first.ok(&format!(
+                "diff {} {}",
+                first.store.display(),
+                node.store.display()
+            ));
+
+            let peers = store.cluster().peers().unwrap();
+            let catch_ups: u64 = peers.iter().map(|peer| peer.arrivals.catch_ups).sum();
+            let has_restarted = [&third.store, &fourth.store].contains(&&node.store);
+            assert!(catch_ups > 0 || !has_restarted);
+        }
     });
 }
 

@@ -24,7 +24,7 @@ use crate::writer::SpaceReplica;
 
 /// After this time, pulls that have not advanced are deferred. Their version vectors are getting
 /// stale, and another neighbor may be free.
-const BATCH_TIME: Duration = Duration::from_secs(1);
+pub const BATCH_TIME: Duration = Duration::from_secs(1);
 /// Requests share a message up to this size, which keeps it within one frame.
 const REQUEST_BYTES_MAX: usize = FRAME_MAX / 2;
 /// A catch-up may keep what it has received in memory. Once the unfinished pulls have received this

@@ -1,14 +1,18 @@
 //! Tests that run hostile peers against a real process. The peers share no code with it: they are
 //! written from the description of the wire format in `src/net/transport/swarm.rs`,
-//! `src/net/proto/wire.rs`, `src/model/codec.rs` and `src/replica/pull/message.rs`.
+//! `src/net/proto/wire.rs`, `src/net/transport/gossip/message.rs`, `src/model/codec.rs` and
+//! `src/replica/pull/message.rs`.
 //!
 //! Most tests start a [`Victim`] and call [`Victim::survives`] for each attack, which also checks
 //! the victim's memory usage. The attacks in this file run with the oldest and the newest version
-//! of the sync protocol. `batches` and `overlay` have those that need the newest.
+//! of the sync protocol. The other modules have those that need later versions.
 
+mod abridged;
 mod batches;
+mod checks;
 pub mod member;
 mod overlay;
+mod shared_topic;
 mod victim;
 pub mod wire;
 
@@ -293,7 +297,7 @@ fn a_revoked_node_reports_its_revocation() {
 #[ignore = "slow"]
 fn forged_merkle_trees_are_harmless() {
     for victim in Victim::for_each_protocol() {
-        let wrong = "a response to another request";
+        let wrong = "a bitmap of the wrong length";
         victim.survives("a tree of another size", Some(wrong), |target| async move {
             let answer = |name: &str, _: &[u8]| match name {
                 "p" => response("c", [false]),
@@ -312,7 +316,7 @@ fn forged_merkle_trees_are_harmless() {
                         let nodes = decode::<Request<Compare>>(message)["r"].1["c"].2.len() / 8;
                         response("n", (1, Bytes::new(&vec![255; nodes.div_ceil(8)])))
                     }
-                    "f" | "g" => response("f", [0; 0]),
+                    "a" | "f" | "g" => response("f", [0; 0]),
                     _ => response("a", 1),
                 };
                 target.connect().await?.serve(answer).await

@@ -23,6 +23,7 @@ pub enum Message {
 /// A [`Message`] with its events decoded.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Payload {
+    /// The events, in the order in which they were written.
     Events(Vec<Event>),
     /// The sender has this event and all earlier ones of its actor.
     Newest(Dot),

@@ -7,9 +7,10 @@ use serde::de::DeserializeOwned;
 use super::*;
 use crate::model::{Actor, Content, Digest, Event, Hash4, Text, Versions};
 use crate::net::proto::wire::{BATCH_SPACES_MAX, EARLIER_OFFERED_MAX};
+use crate::net::transport::batch::BATCH_TIME;
 use crate::net::transport::channel::{ROWS_MAX, receive_frame};
 use crate::net::transport::sync::Version;
-use crate::replica::{Response, VersionRow};
+use crate::replica::{Client, Next, Protocol, Response, VersionRow};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -141,6 +142,58 @@ fn a_poll_reveals_only_spaces_that_are_replicated_to_the_peer() {
         // A change that was withheld is not forgotten, and guessing a name does not help.
         wire.offer(&spaces[1..]).await;
         assert_eq!(wire.poll().await, spaces[2..3]);
+    });
+}
+
+/// Otherwise `wait` would miss the writes to a space whose last pull was only a check.
+#[test]
+fn a_poll_reports_a_change_after_a_matching_check() {
+    let (store, ticket) = start();
+    let spaces = names(1);
+    write(&store, &spaces, "first");
+    let writer = store.local().unwrap().writer.clone();
+    let first = writer.run(&spaces[0], |replica| {
+        Client::new(Protocol::V8).pull(replica)
+    });
+    let Next::Send(mut requests) = first.unwrap() else {
+        panic!("no request")
+    };
+
+    runtime().block_on(async {
+        let (mut wire, _inbound) = link(&ticket, 8).await;
+        wire.offer(&spaces).await;
+        let check = requests.remove(0);
+        assert!(matches!(check, Request::Check { .. }));
+        wire.send(StreamMessage::Request(spaces[0].clone(), check))
+            .await;
+        assert_eq!(wire.receive::<Response>().await, Response::Equal);
+        assert!(wire.poll().await.is_empty());
+
+        write(&store, &spaces, "second");
+        assert_eq!(wire.poll().await, spaces);
+    });
+}
+
+#[test]
+fn a_slow_answer_to_a_check_is_followed_by_its_pull() {
+    let (store, ticket) = start();
+    write(&store, &names(1), "pattern");
+    runtime().block_on(async {
+        let (mut outbound, mut wire) = link(&ticket, 8).await;
+        outbound.offer(&names(1)).await;
+        let first = wire.next_request().await;
+        assert!(matches!(
+            first,
+            StreamMessage::Request(_, Request::Check { .. })
+        ));
+
+        sleep(BATCH_TIME * 3 / 2).await;
+        wire.send(Response::Buckets(vec![0; 8])).await;
+        let second = wire.next_request().await;
+        assert!(matches!(
+            second,
+            StreamMessage::Request(_, Request::Pull { .. })
+        ));
     });
 }
 

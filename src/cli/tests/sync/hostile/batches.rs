@@ -1,4 +1,4 @@
-//! Attacks with batches and polls, which only the newest protocol has.
+//! Attacks with batches and polls, which the protocol has had since version 7.
 
 use std::io;
 
@@ -11,7 +11,6 @@ use super::member::{Member, Target};
 use super::victim::Victim;
 use super::wire::{
     FRAME_MAX, POLL, Protocol, compressed, encode, frame, is_named, named, receive, requested,
-    response,
 };
 use super::{SPACE, stall};
 use crate::ok;
@@ -50,7 +49,7 @@ async fn await_batch(target: &Target) -> io::Result<(Member, Stream, Stream)> {
 }
 
 /// Sends bytes, and waits until the victim ends the stream.
-async fn answer(mut stream: Stream, bytes: &[u8]) -> io::Result<()> {
+pub async fn answer(mut stream: Stream, bytes: &[u8]) -> io::Result<()> {
     stream.write_all(bytes).await?;
     stream.flush().await?;
     stream.read_to_end(&mut Vec::new()).await.map(drop)
@@ -141,7 +140,7 @@ fn a_forged_answer_to_a_poll_is_refused() {
 
         // The victim polls once a pull has found both nodes equal, and nothing has changed since.
         loop {
-            stream.write_all(&response("d", [true])).await?;
+            stream.write_all(&frame(0, &encode(&"="))).await?;
             stream.flush().await?;
             loop {
                 let message = receive(&mut stream, target.protocol).await?;

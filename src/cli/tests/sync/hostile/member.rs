@@ -14,7 +14,8 @@ use libp2p::{
     yamux,
 };
 use libp2p_stream::{Control, IncomingStreams};
-use serde_bytes::ByteBuf;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 
@@ -47,6 +48,11 @@ impl Target {
         self.topic_of(SPACE)
     }
 
+    /// The gossip topic for new events in all spaces.
+    pub fn shared_topic(&self) -> String {
+        self.topic_of("")
+    }
+
     fn topic_of(&self, space: &str) -> String {
         let key = blake3::derive_key("consilience 1 topics", &self.key);
         blake3::keyed_hash(&key, space.as_bytes()).to_hex()[..32].to_owned()
@@ -54,8 +60,13 @@ impl Target {
 
     /// The gossip topic for new entries in the member list.
     pub fn topic_of_members(&self) -> String {
+        self.topic_of(&self.member_list())
+    }
+
+    /// The name of the space with the member list.
+    pub fn member_list(&self) -> String {
         let cluster = blake3::hash(&blake3::derive_key("consilience 1 members", &self.key));
-        self.topic_of(&format!(".consilience-members-{}", &cluster.to_hex()[..32]))
+        format!(".consilience-members-{}", &cluster.to_hex()[..32])
     }
 
     /// Connects a new peer.
@@ -194,7 +205,14 @@ impl Member {
 
     /// Returns the number and hash of the last event that the victim has from each actor.
     pub async fn versions(&mut self) -> io::Result<Vec<(u64, u64, u32)>> {
-        type Pull = (ByteBuf, Vec<(u64, u64, u32)>);
+        /// The root, the rows, and after a check the equal buckets.
+        #[derive(Deserialize)]
+        struct Pull(
+            IgnoredAny,
+            Vec<(u64, u64, u32)>,
+            #[serde(default)] IgnoredAny,
+        );
+
         let (_own, mut stream) = self.pulled().await?;
         let (_, message) = requested(&mut stream, self.protocol).await?;
         Ok(decode::<Request<Pull>>(&message)

@@ -55,9 +55,27 @@ impl Protocol {
 /// A request from the victim: `{"r": [space, {name: content}]}`.
 pub type Request<T> = BTreeMap<String, (String, BTreeMap<String, T>)>;
 
+/// Like [`next_request`], but answers each check with one bucket that differs, so that the victim
+/// sends its whole version vector.
+pub async fn requested(stream: &mut Stream, protocol: Protocol) -> io::Result<(String, Vec<u8>)> {
+    loop {
+        let (name, message) = next_request(stream, protocol).await?;
+        if name != "k" {
+            return Ok((name, message));
+        }
+        stream
+            .write_all(&response("u", Bytes::new(&[0; 8])))
+            .await?;
+        stream.flush().await?;
+    }
+}
+
 /// Receives the victim's next request, together with its name. Answers each poll before it with a
 /// change, so that the victim pulls again.
-pub async fn requested(stream: &mut Stream, protocol: Protocol) -> io::Result<(String, Vec<u8>)> {
+pub async fn next_request(
+    stream: &mut Stream,
+    protocol: Protocol,
+) -> io::Result<(String, Vec<u8>)> {
     loop {
         let message = receive(stream, protocol).await?;
         if message == encode(&POLL) {

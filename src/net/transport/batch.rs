@@ -2,8 +2,12 @@
 //!
 //! A round sends the next request of many pulls in one message, and applies the responses in one
 //! job. Round trips and commits therefore follow the amount of data, not the number of spaces.
+//!
+//! The checks of a batch have a round of their own, before any pull asks for events. A long answer
+//! would otherwise use up the batch's time, and defer every pull that has got only as far as its
+//! check.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::mem::take;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,17 +20,20 @@ use super::channel::Fault;
 use super::trace::PullTrace;
 use crate::model::SpaceName;
 use crate::model::codec::{FRAME_MAX, encode};
-use crate::net::proto::wire::{BATCH_BYTES, response_size};
+use crate::net::proto::wire::{BATCH_BYTES, BATCH_SPACES_MAX, response_size};
 use crate::net::proto::{PullResult, Pulled};
 use crate::process::Arrivals;
 use crate::replica::{Client, Next, Request, Response, Verified};
 use crate::writer::SpaceReplica;
 
-/// After this time, pulls that have not advanced are deferred. Their version vectors are getting
-/// stale, and another neighbor may be free.
+/// This long after the checks, pulls that have not advanced are deferred. Their version vectors are
+/// getting stale, and another neighbor may be free.
 pub const BATCH_TIME: Duration = Duration::from_secs(1);
 /// Requests share a message up to this size, which keeps it within one frame.
 const REQUEST_BYTES_MAX: usize = FRAME_MAX / 2;
+/// A check with the longest name of a space. All checks of a batch fit in one message.
+const CHECK_BYTES_MAX: usize = 300;
+const _: () = assert!(BATCH_SPACES_MAX * CHECK_BYTES_MAX <= REQUEST_BYTES_MAX);
 /// A catch-up may keep what it has received in memory. Once the unfinished pulls have received this
 /// much, the largest continues alone, so that only one can hold a large pattern.
 const RECEIVED_BYTES_MAX: usize = 2 * BATCH_BYTES;
@@ -106,8 +113,13 @@ impl Pull {
     }
 
     /// Whether the pull has got further than a check that found a difference.
-    pub fn has_advanced(&self) -> bool {
+    fn has_advanced(&self) -> bool {
         self.received_bytes > 0
+    }
+
+    /// Whether the pull has yet to get an answer to the check with which it begins.
+    pub fn awaits_check(&self) -> bool {
+        !self.has_advanced() && matches!(self.requests(), [Request::Check { .. }])
     }
 
     /// Applies responses to the last request.
@@ -154,8 +166,8 @@ pub struct Batch {
     deadline: Instant,
     /// The spaces whose pulls have yet to start.
     waiting: VecDeque<SpaceName>,
-    /// The spaces whose pulls have started, and have no result.
-    unfinished: BTreeSet<SpaceName>,
+    /// The spaces whose pulls have started and have no result, each with its rank in that order.
+    unfinished: BTreeMap<SpaceName, usize>,
     /// The pulls that have a request to send, the most advanced first.
     ready: VecDeque<Pull>,
     /// The results since the last report.
@@ -171,7 +183,7 @@ impl Batch {
             started,
             deadline: started + BATCH_TIME,
             waiting: spaces.into(),
-            unfinished: BTreeSet::new(),
+            unfinished: BTreeMap::new(),
             ready: VecDeque::new(),
             results: Vec::new(),
             comparing: Duration::ZERO,
@@ -192,12 +204,20 @@ impl Batch {
             .waiting
             .drain(..count.min(self.waiting.len()))
             .collect();
-        self.unfinished.extend(spaces.iter().cloned());
+        self.unfinished.extend(spaces.iter().cloned().zip(0..));
         spaces
     }
 
     /// Removes the pulls for the next round. Each must be put back or finished.
     pub fn next_round(&mut self) -> Vec<Pull> {
+        if self.ready.iter().any(Pull::awaits_check) {
+            let (checks, others): (Vec<_>, Vec<_>) = take(&mut self.ready)
+                .into_iter()
+                .partition(Pull::awaits_check);
+            self.ready = others.into();
+            return checks;
+        }
+
         let received = self.ready.iter().map(|pull| pull.received_bytes);
         if received.clone().sum::<usize>() > RECEIVED_BYTES_MAX
             && let Some(largest) = received.position_max()
@@ -229,8 +249,10 @@ impl Batch {
         self.deadline
     }
 
-    /// Gives the batch its full time again.
-    pub fn restart_timer(&mut self) {
+    /// Call this after a round of checks. Restores the order of the pulls, and restarts the time.
+    pub fn on_checked(&mut self) {
+        let ready = self.ready.make_contiguous();
+        ready.sort_by_key(|pull| self.unfinished[&pull.space]);
         self.deadline = Instant::now() + BATCH_TIME;
     }
 
@@ -252,7 +274,7 @@ impl Batch {
     /// Ends the batch after its stream has failed.
     pub fn fail(&mut self) {
         self.ready.clear();
-        for space in take(&mut self.unfinished) {
+        for space in take(&mut self.unfinished).into_keys() {
             self.finish(space, PullResult::Failed);
         }
         self.defer_waiting();

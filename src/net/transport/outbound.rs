@@ -245,6 +245,7 @@ impl Puller {
         let compares = requests.any(|request| {
             request.compares_versions() || matches!(request, Request::Compare { .. })
         });
+        let is_check = pulls.iter().all(Pull::awaits_check);
         let sent_at = Instant::now();
         let mut responses = Vec::new();
         if let Err(fault) = self.exchange(&mut pulls, &mut responses).await {
@@ -264,10 +265,6 @@ impl Puller {
         if pulls.iter().any(|pull| pull.next == Next::Wait) {
             return Err(invalid_answer());
         }
-        if !pulls.iter().all(Pull::has_advanced) {
-            // Otherwise, with a long round trip, every pull would be deferred after its check.
-            batch.restart_timer();
-        }
         pulls.extend(unanswered);
         // These take the turn for catch-ups, which must not sit idle during a long answer.
         let (fetching, others) = pulls.into_iter().partition(Pull::fetches_patterns);
@@ -279,6 +276,9 @@ impl Puller {
             self.sort_out(pulls, batch);
         }
         self.sort_out(fetching, batch);
+        if is_check {
+            batch.on_checked();
+        }
         Ok(())
     }
 

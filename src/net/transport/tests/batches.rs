@@ -174,26 +174,36 @@ fn a_poll_reports_a_change_after_a_matching_check() {
     });
 }
 
+/// A pull that is deferred after each check would never get its events.
 #[test]
-fn a_slow_answer_to_a_check_is_followed_by_its_pull() {
+fn pulls_keep_their_turn_and_order_after_a_slow_check() {
     let (store, ticket) = start();
-    write(&store, &names(1), "pattern");
+    let spaces = names(3);
+    // An empty replica needs no check.
+    store.space(&spaces[0]).unwrap();
+    write(&store, &spaces[1..2], "pattern");
+    store.space(&spaces[2]).unwrap();
+
     runtime().block_on(async {
         let (mut outbound, mut wire) = link(&ticket, 8).await;
-        outbound.offer(&names(1)).await;
+        outbound.offer(&spaces).await;
         let first = wire.next_request().await;
-        assert!(matches!(
-            first,
-            StreamMessage::Request(_, Request::Check { .. })
-        ));
+        assert!(
+            matches!(first, StreamMessage::Request(_, Request::Check { .. })),
+            "{first:?}"
+        );
 
         sleep(BATCH_TIME * 3 / 2).await;
         wire.send(Response::Buckets(vec![0; 8])).await;
-        let second = wire.next_request().await;
-        assert!(matches!(
-            second,
-            StreamMessage::Request(_, Request::Pull { .. })
-        ));
+        let StreamMessage::Batch(second) = wire.next_request().await else {
+            panic!("no batch")
+        };
+        assert!(
+            second
+                .iter()
+                .all(|(_, request)| matches!(request, Request::Pull { .. }))
+        );
+        assert!(second.iter().map(|(space, _)| space).eq(&spaces));
     });
 }
 

@@ -21,7 +21,8 @@ impl NewestHashes {
         (*counter == dot.counter).then_some(*hash)
     }
 
-    /// Records the last applied event of an index row. Call this whenever a row is loaded or changed.
+    /// Records the last applied event of an index row. Call this whenever a row is loaded or
+    /// changed.
     pub fn update(&mut self, actor: Actor, counter: u64, hash: Hash4) {
         let newest = self.0.entry(actor).or_insert((counter, hash));
         if newest.0 <= counter {

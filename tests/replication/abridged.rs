@@ -165,8 +165,8 @@ fn a_client_with_a_lost_pattern_asks_for_whole_states() {
     assert!(client.lost().is_empty() && client.root() == server.root());
 }
 
-/// Passes the client a forgery, made from the first abridged response of a catch-up. Returns the
-/// error, and how many records the client has logged.
+/// Passes the client one forged response, made from the abridged answer to its first fetch. Returns
+/// the error, and how many records the client has logged.
 fn refusal(count: usize, forge: impl Fn(Vec<Piece>, usize) -> Response) -> (String, u64) {
     let [mut client, mut server] = pair(count, count);
     add_and_compact(&mut server);
@@ -174,16 +174,23 @@ fn refusal(count: usize, forge: impl Fn(Vec<Piece>, usize) -> Response) -> (Stri
 
     let mut link = Link::default();
     let mut next = link.client.pull(&client).unwrap();
-    let forged = loop {
-        match ask(&mut link.server, &mut server, next) {
+    let (mut all_pieces, mut omitted) = (Vec::new(), 0);
+    loop {
+        next = match ask(&mut link.server, &mut server, next) {
             Response::Abridged {
                 pieces,
                 omitted_bytes,
-            } => break forge(Sequence::new(&pieces).flatten().collect(), omitted_bytes),
-            response => next = link.client.receive(&mut client, response).unwrap(),
-        }
-    };
+            } => {
+                all_pieces.extend(Sequence::<Piece>::new(&pieces).flatten());
+                omitted += omitted_bytes;
+                Next::Wait
+            }
+            Response::Unmatched(_) => break,
+            response => link.client.receive(&mut client, response).unwrap(),
+        };
+    }
 
+    let forged = forge(all_pieces, omitted);
     let error = link.client.receive(&mut client, forged).unwrap_err();
     assert!(matches!(error, Error::Unexpected(_)), "{error}");
     assert_eq!(client.root(), root);
@@ -221,11 +228,18 @@ fn malformed_abridged_states_are_refused_before_they_are_logged() {
 }
 
 #[test]
-fn a_short_response_cannot_fill_the_log() {
+fn short_responses_cannot_fill_the_log() {
     let repeat = |pieces: Vec<Piece>, _| abridged(&vec![pieces[0].clone(); 1000], usize::MAX);
-    let (error, logged) = refusal(1024, repeat);
-    assert!(error.contains("omit too much"), "{error}");
-    assert_eq!(logged, (FRAME_MAX / (1024 * 32)) as u64);
+    let (error, logged) = refusal(10, repeat);
+    assert!(error.contains("twice") && logged == 1, "{error}, {logged}");
+
+    // Each belief fills half of a frame, so an honest response has two.
+    let all = |pieces: Vec<Piece>, _| abridged(&pieces, usize::MAX);
+    let (error, logged) = refusal(FRAME_MAX / 2 / 32, all);
+    assert!(
+        error.contains("omit too much") && logged == 2,
+        "{error}, {logged}"
+    );
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Ten nodes with a thousand tenants, each of which gets a small report from time to time.
 //!
-//! This is the shape of Engram's work: three nodes consolidate each tenant every five minutes, which
-//! makes ten reports a second.
+//! This is the shape of Engram's work: three nodes consolidate each tenant every five minutes,
+//! which makes ten reports a second.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};

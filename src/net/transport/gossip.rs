@@ -3,8 +3,8 @@
 //! Gossip is best effort. Pulls deliver any events that are dropped, rate limited, or too large for
 //! a message.
 //!
-//! Messages have no sender, sequence number or signature. Each is published on
-//! [`ClusterKey::topic`] and on [`ClusterKey::shared_topic`], and a node subscribes to one of them.
+//! Messages have no sender, sequence number or signature. Their topics are
+//! [`ClusterKey::topic`] and [`ClusterKey::shared_topic`]: see `proto/sync/topics.rs`.
 //! `gossip/message.rs` describes the data.
 
 mod early;

@@ -4,15 +4,16 @@
 //! sends every dot, opinion and description, and the digest of the whole state.
 //!
 //! The client's copy of such an entry can differ, because entries shrink: either side may have
-//! retracted an episode. Using that copy unchecked would keep a retracted episode, and the repair of
-//! the differing roots would then restore it on every node. So the client accepts the completed state
-//! only if it has the server's digest, and otherwise asks for the whole one. The log and the merge
-//! never see an abridged state.
+//! retracted an episode. Using that copy unchecked would keep a retracted episode, and the repair
+//! of the differing roots would then restore it on every node. So the client accepts the completed
+//! state only if it has the server's digest, and otherwise asks for the whole one. The log and the
+//! merge never see an abridged state.
 
 use std::collections::BTreeSet;
 
 use super::bitmap;
 use super::message::Abridgement;
+use super::peer::STATE_MAX;
 use crate::model::codec::entries_digest;
 use crate::model::{Digest, Dot, Entries, Entry, Versions};
 use crate::replica::error::Result;
@@ -21,7 +22,7 @@ use crate::replica::state::AnyReplica;
 use crate::replica::storage::State;
 
 /// The total length of the episode ids in a state.
-pub(super) fn episode_bytes(entries: &Entries) -> usize {
+pub(super) fn id_bytes(entries: &Entries) -> usize {
     let episodes = entries.iter().flat_map(|(_, entry)| &entry.episodes);
     episodes.map(|episode| episode.as_str().len()).sum()
 }
@@ -63,7 +64,7 @@ pub(super) fn abridge(
 }
 
 /// Returns the entries of an abridged state with the omitted episodes, or `None` if this replica
-/// has other episodes than the peer.
+/// has other episodes than the peer, or if they exceed the limit on the size of a state.
 ///
 /// The episodes come from a state that a catch-up has fetched earlier, which reflects the peer's
 /// retractions, or else from this replica's own entries.
@@ -86,7 +87,10 @@ pub(super) fn complete(
             (dot.clone(), entry.clone())
         }
     });
-    let entries = entries.collect();
+    let entries: Entries = entries.collect();
+    if entries.memory_size() > STATE_MAX {
+        return Ok(None);
+    }
 
     let is_whole = entries_digest(&entries) == abridgement.digest;
     Ok((is_whole || !Rule::VerifyAbridged.holds()).then_some(entries))

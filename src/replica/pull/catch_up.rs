@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use crdts::CmRDT;
 
-use super::abridged::{complete, episode_bytes};
+use super::abridged::{complete, id_bytes};
 use super::bitmap;
 use super::message::{Listing, Next, Outcome, Protocol, Request, Response, UNEXPECTED, VersionRow};
 use super::peer::{Peer, Received};
@@ -35,9 +35,9 @@ use crate::replica::storage::{CatchUp, EventHashes, Position, Record, State, The
 
 /// The most patterns that a peer may report as lost. They take about 45 MB.
 const LOST_MAX: usize = 1 << 20;
-/// The most abridged states that may wait to be fetched again. Their keys take 16 MB. An honest
+/// The most abridged states in the answer to one request. Their keys take about 45 MB. An honest
 /// peer exceeds this only until it has learned that this replica has removed those patterns.
-const REFETCH_MAX: usize = 1 << 20;
+const ABRIDGED_MAX: usize = 1 << 20;
 
 /// Digests of the embeddings and texts missing from fetched states, each with its pattern.
 type MissingContents = BTreeMap<Digest, PatternId>;
@@ -51,8 +51,8 @@ pub(super) struct CatchUpClient {
     tree: Tree,
     /// The peer detected silent corruption: equal version vectors but different roots.
     is_damaged: bool,
-    /// Whether to ask for abridged states. Not if this replica's own entries are in doubt, nor after
-    /// one of the states of a `Finish` could not be completed.
+    /// Whether to ask for abridged states. Not if this replica's own entries are in doubt, nor
+    /// after one of the states of a `Finish` could not be completed.
     may_abridge: bool,
     /// Patterns that changed after these positions in the local and the peer's log are refetched.
     local_changes_since: Position,
@@ -60,13 +60,16 @@ pub(super) struct CatchUpClient {
     /// Differing tree nodes still to visit: inner nodes are compared further, leaves are fetched.
     inner: Vec<Prefix>,
     leaves: Vec<Prefix>,
-    /// Patterns to refetch in full, because too many changed locally to fit in `Finish`, the peer no
-    /// longer had one of their embeddings or texts, or their abridged states could not be completed.
+    /// Patterns to refetch in full, because too many changed locally to fit in `Finish`, the peer
+    /// no longer had one of their embeddings or texts, or their abridged states could not be
+    /// completed.
     refetch: Vec<Key>,
     needed: MissingContents,
     /// The request in flight, and the end of the local log when it was sent.
     requested: PendingRequest,
     requested_at: Position,
+    /// The patterns that have arrived abridged for that request.
+    abridged: BTreeSet<Key>,
     /// The number of `Again` responses so far.
     repetitions: u32,
     /// For each actor, the last event whose hash is known locally or has arrived from the peer.
@@ -219,6 +222,7 @@ impl CatchUpClient {
     /// changed there.
     fn next_request(&mut self, replica: &AnyReplica, peer: &mut Peer) -> Result<Next> {
         self.requested_at = replica.storage.log_end();
+        self.abridged.clear();
         if self.local_changes_since < replica.retained_from() {
             return Ok(Next::Done(Outcome::Busy));
         }
@@ -360,7 +364,7 @@ impl CatchUpClient {
         omitted_bytes: usize,
         peer: &mut Peer,
     ) -> Result<()> {
-        // Without these limits, a short response could make this replica log any amount of data.
+        // A short response could otherwise make this replica log all of its patterns in one step.
         const EXCESS: Error = Error::Unexpected("abridged states that omit too much");
         let mut completed_bytes = 0;
 
@@ -371,12 +375,13 @@ impl CatchUpClient {
                     return Err(EXCESS);
                 }
                 Received::Abridged(state, abridgement) => {
+                    let key = replica.key(&state.pattern);
+                    self.count_abridged(key)?;
                     let Some(entries) = complete(replica, &state, &abridgement)? else {
-                        self.fetch_again(replica.key(&state.pattern))?;
+                        self.refetch.push(key);
                         continue;
                     };
-                    completed_bytes +=
-                        episode_bytes(&entries).saturating_sub(episode_bytes(&state.entries));
+                    completed_bytes += id_bytes(&entries).saturating_sub(id_bytes(&state.entries));
                     if completed_bytes > omitted_bytes && Rule::VerifyAbridged.holds() {
                         return Err(EXCESS);
                     }
@@ -390,12 +395,14 @@ impl CatchUpClient {
         Ok(())
     }
 
-    /// Queues a pattern whose abridged state could not be completed.
-    fn fetch_again(&mut self, key: Key) -> io::Result<()> {
-        if self.refetch.len() >= REFETCH_MAX {
-            return Err(io::Error::other("too many abridged states do not match"));
+    /// Fails if a pattern arrives abridged twice for one request, or too many do.
+    fn count_abridged(&mut self, key: Key) -> Result<()> {
+        if !self.abridged.insert(key) {
+            return Err(Error::Unexpected("the same abridged state twice"));
         }
-        self.refetch.push(key);
+        if self.abridged.len() > ABRIDGED_MAX {
+            return Err(io::Error::other("too many abridged states for one request").into());
+        }
         Ok(())
     }
 

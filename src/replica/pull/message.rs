@@ -117,8 +117,8 @@ pub enum Request {
         since: Position,
         /// Patterns that have changed at the client.
         patterns: Vec<Key>,
-        /// Whether `Abridged` can take the place of `States`. Needs [`Protocol::V8`], and is omitted
-        /// if false.
+        /// Whether `Abridged` can take the place of `States`. Needs [`Protocol::V8`], and is
+        /// omitted if false.
         #[serde(default, skip_serializing_if = "Not::not")]
         may_abridge: bool,
     },
@@ -161,8 +161,8 @@ pub enum Response {
     /// Both replicas have the same Merkle root and version vector.
     #[serde(rename = "=")]
     Equal,
-    /// The answer to a `Check` that has found a difference: 8 bytes of digest for each bucket of the
-    /// server's version vector. The client continues with a `Pull`.
+    /// The answer to a `Check` that has found a difference: 8 bytes of digest for each bucket of
+    /// the server's version vector. The client continues with a `Pull`.
     #[serde(rename = "u")]
     Buckets(#[serde(with = "serde_bytes")] Vec<u8>),
     /// Concatenated encoded events that the client is missing.
@@ -247,7 +247,7 @@ pub enum Response {
 
 impl Response {
     /// Whether this ends a pull in which the server had all of the client's events. With
-    /// [`Protocol::V8`], the server then forgets the client's version vector.
+    /// [`Protocol::V8`], the server may then forget the client's version vector.
     pub(super) fn confirms_client(&self) -> bool {
         matches!(self, Self::Equal | Self::Done { has_all: true })
     }

@@ -10,7 +10,7 @@ use crate::replica::storage::{Position, State};
 
 /// Memory limit in bytes for reassembling one state from its pieces. It is enough for a pattern
 /// whose 65,536 episodes were cited one by one on each of two replicas.
-const STATE_MAX: usize = 52 * 1024 * 1024;
+pub(super) const STATE_MAX: usize = 52 * 1024 * 1024;
 
 /// A state whose last piece has arrived.
 pub(super) enum Received {

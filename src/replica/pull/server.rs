@@ -1,12 +1,13 @@
 //! Server side of the sync protocol: answers the pull and catch-up requests of one peer.
 //!
 //! The server tracks the client's version vector across requests, so the client sends only changed
-//! rows. If the client uses checks, the server keeps the vector only while it lacks some of the
-//! client's events. What it knows never includes an event that the client does not have.
+//! rows. If the client uses checks, the server forgets the vector with each check, and once it has
+//! confirmed all of the client's events. The client then assumes that it is forgotten. Keeping it
+//! longer is harmless, because it never includes an event that the client does not have.
 //!
-//! Responses are produced lazily, about one frame at a time. The exception is `Finish`, whose states
-//! must be read atomically with the version vector. While the replica is merging, the server answers
-//! `Busy`, because some patterns are ahead of its version vector.
+//! Responses are produced lazily, about one frame at a time. The exception is `Finish`, whose
+//! states must be read atomically with the version vector. While the replica is merging, the server
+//! answers `Busy`, because some patterns are ahead of its version vector.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
@@ -14,7 +15,7 @@ use std::ops::Range;
 
 use crdts::CmRDT;
 
-use super::abridged::{abridge, episode_bytes};
+use super::abridged::{abridge, id_bytes};
 use super::bitmap;
 use super::message::{Listing, Next, Outcome, Piece, Request, Response, VersionRow};
 use super::vector::Buckets;
@@ -478,7 +479,7 @@ impl Server {
         if wanted.may_abridge
             && let Some((entries, omitted)) = abridge(&state.entries, digest, &self.client)
         {
-            omitted_bytes = episode_bytes(&state.entries) - episode_bytes(&entries);
+            omitted_bytes = id_bytes(&state.entries) - id_bytes(&entries);
             abridgement = Some(omitted);
             state.entries = entries;
         }

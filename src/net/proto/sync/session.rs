@@ -8,9 +8,9 @@
 //! That conclusion needs the pull and the poll to have run on the same stream, one after the other.
 //! A new stream therefore makes every space pending.
 //!
-//! A change that gossip has carried needs only a *check*, a pull that expects to find nothing. The
-//! link is checked as a whole: the first check that is due takes all others along in its batch, so
-//! the number of batches does not depend on how many spaces have changed.
+//! After a change that gossip has carried, a pull should get no further than its check. A link is
+//! checked as a whole: the first such pull that is due takes all others along in its batch, so the
+//! number of batches does not depend on how many spaces have changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;

@@ -1,9 +1,9 @@
 //! Bounds the memory for the rows of peers' version vectors that this node does not have.
 //!
-//! While this node is behind, a peer sends each row only once, so the server keeps it. A node that joins an old
-//! cluster can receive more unknown rows than its budget allows. It then **postpones** further
-//! spaces: it discards their rows, and answers their pulls as busy. Its own pulls meanwhile make
-//! the rows known. Once the rest fit, the stream is reset, so that the peer sends them again.
+//! While this node is behind, a peer sends each row only once, so the server keeps it. A node that
+//! joins an old cluster can receive more unknown rows than its budget allows. It then **postpones**
+//! further spaces: it discards their rows, and answers their pulls as busy. Its own pulls meanwhile
+//! make the rows known. Once the rest fit, the stream is reset, so that the peer sends them again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

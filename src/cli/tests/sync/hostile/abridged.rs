@@ -21,7 +21,8 @@ fn abridged(piece: &[u8], omitted_bytes: u64) -> Vec<u8> {
     response("o", (Bytes::new(piece), omitted_bytes))
 }
 
-/// Starts a catch-up in which all patterns differ, and answers each request for states with `bytes`.
+/// Starts a catch-up in which all patterns differ, and answers each request for states with
+/// `bytes`.
 fn catch_up(name: &str, message: &[u8], bytes: &[u8]) -> Vec<u8> {
     match name {
         "p" => response("c", [false]),

@@ -53,7 +53,7 @@ impl<M: Medium> Cluster<M> {
         }
 
         self.scheduled += 1;
-        let is_earlier = !self.network.is_manual && self.scheduled % EARLIER_LINKS == 0;
+        let is_earlier = !self.network.is_manual && self.scheduled.is_multiple_of(EARLIER_LINKS);
         let protocol = if is_earlier {
             Protocol::V7
         } else {

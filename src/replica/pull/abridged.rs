@@ -12,8 +12,7 @@
 use std::collections::BTreeSet;
 
 use super::bitmap;
-use super::message::Abridgement;
-use super::peer::STATE_MAX;
+use super::message::{Abridgement, STATE_MAX};
 use crate::model::codec::entries_digest;
 use crate::model::{Digest, Dot, Entries, Entry, Versions};
 use crate::replica::error::Result;

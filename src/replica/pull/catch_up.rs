@@ -20,11 +20,11 @@ use crdts::CmRDT;
 
 use super::abridged::{complete, id_bytes};
 use super::bitmap;
-use super::message::{Listing, Next, Outcome, Protocol, Request, Response, UNEXPECTED, VersionRow};
-use super::peer::{Peer, Received};
-use super::server::{
-    CONTENTS_MAX, LIST_MAX, REPETITIONS_MAX, check_rows, descendants, digest_prefix, take_list,
+use super::message::{
+    Listing, Next, Outcome, Protocol, Request, Response, UNEXPECTED, VersionRow, digest_prefix,
 };
+use super::peer::{Peer, Received};
+use super::server::{CONTENTS_MAX, LIST_MAX, REPETITIONS_MAX, check_rows, descendants, take_list};
 use crate::model::codec::{FRAME_MAX, content_digest};
 use crate::model::merkle::{Prefix, Tree};
 use crate::model::{Actor, Content, Digest, Dot, Event, Key, PatternId, Versions};

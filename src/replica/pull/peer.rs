@@ -1,16 +1,12 @@
 //! What a client remembers about its peer between messages.
 
-use super::message::{Abridgement, Piece, Request, UNEXPECTED, VersionRow};
+use super::message::{Abridgement, Piece, Request, STATE_MAX, UNEXPECTED, VersionRow};
 use super::server::LIST_MAX;
 use crate::model::codec::Sequence;
 use crate::model::{Content, Entries, Key, PatternId};
 use crate::replica::error::{Error, Result};
 use crate::replica::state::AnyReplica;
 use crate::replica::storage::{Position, State};
-
-/// Memory limit in bytes for reassembling one state from its pieces. It is enough for a pattern
-/// whose 65,536 episodes were cited one by one on each of two replicas.
-pub(super) const STATE_MAX: usize = 52 * 1024 * 1024;
 
 /// A state whose last piece has arrived.
 pub(super) enum Received {

@@ -17,7 +17,7 @@ use crdts::CmRDT;
 
 use super::abridged::{abridge, id_bytes};
 use super::bitmap;
-use super::message::{Listing, Next, Outcome, Piece, Request, Response, VersionRow};
+use super::message::{Listing, Next, Outcome, Piece, Request, Response, VersionRow, digest_prefix};
 use super::vector::Buckets;
 use crate::model::codec::{EVENT_MAX, FRAME_MAX, encode};
 use crate::model::merkle::Prefix;
@@ -641,11 +641,6 @@ pub(super) fn check_new_forks(count: usize) -> io::Result<()> {
 /// Removes and returns up to one message's worth of items from the end of `items`.
 pub(super) fn take_list<T>(items: &mut Vec<T>) -> Vec<T> {
     items.split_off(items.len().saturating_sub(LIST_MAX))
-}
-
-/// The first 8 bytes of a digest, as sent in tree comparisons.
-pub(super) fn digest_prefix(digest: &Digest) -> [u8; 8] {
-    digest.0.first_chunk().copied().unwrap_or_default()
 }
 
 /// The descendants of `node` that are `levels` (1 or 2) below it.

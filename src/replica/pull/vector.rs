@@ -8,8 +8,7 @@
 //! rows. A difference in one of `n` rows then costs about √`n` digests and √`n` rows.
 
 use super::bitmap;
-use super::message::VersionRow;
-use super::server::digest_prefix;
+use super::message::{VersionRow, digest_prefix};
 use crate::model::codec::digest;
 use crate::replica::error::{Error, Result};
 use crate::replica::rules::Rule;

@@ -70,7 +70,7 @@ RATIOS = {
         Ratio("ten nodes: traffic", "bytes received per byte written"),
         Ratio("ten nodes: latency", "until all nodes read a write: median, ms"),
     ],
-    "peers/tenants": [Ratio("1,000 tenants: traffic", "traffic per node, KB/s")],
+    "peers/tenants": [Ratio("100 tenants: traffic", "traffic per node, KB/s")],
     "peers/slow-link": [Ratio("slow link: initial sync", "initial sync: seconds")],
     "peers/large-set": [Ratio("one addition to a large set", "one durable addition, µs")],
     "sync/remotes.py": [

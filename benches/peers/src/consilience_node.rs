@@ -9,7 +9,7 @@ use consilience::{Change, Config, Observation, Space, Store, Watch};
 
 use crate::node::Node;
 use crate::pattern::{Pattern, Patterns};
-use crate::tenants::{TENANTS, Tenants, Update};
+use crate::tenants::{Tenants, Update};
 
 pub struct ConsilienceNode {
     store: Store,
@@ -94,7 +94,7 @@ fn tenant_name(tenant: usize) -> String {
 
 impl Tenants for ConsilienceNode {
     /// A space is created by its first write, and an invitation covers all spaces.
-    fn create(&mut self) -> Result<String> {
+    fn create(&mut self, _: usize) -> Result<String> {
         self.invite()
     }
 
@@ -113,9 +113,9 @@ impl Tenants for ConsilienceNode {
         Ok(())
     }
 
-    fn count(&mut self) -> Result<usize> {
+    fn count(&mut self, tenants: usize) -> Result<usize> {
         let mut count = 0;
-        for tenant in 0..TENANTS {
+        for tenant in 0..tenants {
             for pattern in self.store.space(tenant_name(tenant))?.iter() {
                 count += pattern?.episodes.len();
             }

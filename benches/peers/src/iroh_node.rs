@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use futures::future::try_join_all;
 use futures::stream::{BoxStream, StreamExt, pending};
-use iroh::endpoint::{PortmapperConfig, presets};
+use iroh::endpoint::{PortmapperConfig, QuicTransportConfig, presets};
 use iroh::protocol::Router;
 use iroh::{Endpoint, EndpointAddr};
 use iroh_blobs::store::fs::FsStore;
@@ -22,11 +22,11 @@ use iroh_docs::store::{Query, Store};
 use iroh_docs::{AuthorId, DocTicket};
 use iroh_gossip::net::Gossip;
 use tokio::runtime::Runtime;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::node::Node;
 use crate::pattern::{Pattern, Patterns};
-use crate::tenants::{TENANTS, Tenants, Update};
+use crate::tenants::{Tenants, Update};
 
 pub struct IrohNode {
     runtime: Runtime,
@@ -47,7 +47,12 @@ impl IrohNode {
         let runtime = Runtime::new()?;
         runtime
             .block_on(async {
+                // Gossip keeps a stream open for each document, and the default limit is 100.
+                let transport = QuicTransportConfig::builder()
+                    .max_concurrent_uni_streams(2000_u32.into())
+                    .build();
                 let endpoint = Endpoint::builder(presets::Minimal)
+                    .transport_config(transport)
                     .portmapper_config(PortmapperConfig::Disabled)
                     .clear_ip_transports()
                     .bind_addr("127.0.0.1:0")?
@@ -184,11 +189,11 @@ impl Node for IrohNode {
 const SHARED_CONTENT: &[u8] = b"-";
 
 impl Tenants for IrohNode {
-    fn create(&mut self) -> Result<String> {
+    fn create(&mut self, tenants: usize) -> Result<String> {
         let mut tickets = Vec::new();
         self.runtime
             .block_on(self.blobs.add_slice(SHARED_CONTENT).with_tag())?;
-        for _ in 0..TENANTS {
+        for _ in 0..tenants {
             let doc = self.runtime.block_on(self.docs.create())?;
             tickets.push(self.runtime.block_on(self.share(&doc))?);
             self.tenants.push(doc);
@@ -200,7 +205,16 @@ impl Tenants for IrohNode {
         self.runtime.block_on(async {
             self.blobs.add_slice(SHARED_CONTENT).with_tag().await?;
             for ticket in invitation.split(' ') {
-                self.tenants.push(self.docs.import(ticket.parse()?).await?);
+                // One sync at a time, so that a stalled one is noticed.
+                let sync = async {
+                    let doc = self.docs.import(ticket.parse()?).await?;
+                    while doc.get_one(Query::all()).await?.is_none() {
+                        sleep(Duration::from_millis(2)).await;
+                    }
+                    anyhow::Ok(doc)
+                };
+                let doc = timeout(Duration::from_mins(1), sync).await;
+                self.tenants.push(doc.context("a tenant does not sync")??);
             }
             Ok(())
         })
@@ -217,10 +231,10 @@ impl Tenants for IrohNode {
         Ok(())
     }
 
-    fn count(&mut self) -> Result<usize> {
+    fn count(&mut self, tenants: usize) -> Result<usize> {
         self.runtime.block_on(async {
             let mut entries = 0;
-            for doc in &self.tenants {
+            for doc in &self.tenants[..tenants] {
                 entries += doc.get_many(Query::all()).await?.count().await;
             }
             Ok(2 * entries)

@@ -33,7 +33,7 @@ pub type Results = Vec<(&'static str, f64)>;
 pub fn repeat(
     systems: &[&str],
     runs: usize,
-    run: fn(&str) -> Result<Results>,
+    run: impl Fn(&str) -> Result<Results>,
 ) -> Result<Vec<Vec<Results>>> {
     let mut all = vec![Vec::new(); systems.len()];
     for number in 1..=runs {

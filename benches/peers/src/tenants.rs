@@ -1,7 +1,7 @@
-//! Ten nodes with a thousand tenants, each of which gets a small report from time to time.
+//! Ten nodes with up to a thousand tenants, each of which gets a small report from time to time.
 //!
-//! This is the shape of Engram's work: three nodes consolidate each tenant every five minutes,
-//! which makes ten reports a second.
+//! There are ten reports a second. With 1,000 tenants, that is the shape of Engram's work: three
+//! nodes consolidate each tenant every five minutes.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -12,9 +12,13 @@ use serde::{Deserialize, Serialize};
 use crate::measure::{Results, as_number, print_table, repeat, traffic};
 use crate::node::{Call, Process};
 
-const SYSTEMS: [&str; 2] = ["consilience", "iroh-docs"];
+/// The numbers of tenants, and the systems that run with each. On two cores, ten nodes of iroh-docs
+/// do not finish joining 1,000 documents within five minutes.
+const CASES: [(usize, &[&str]); 2] = [
+    (100, &["consilience", "iroh-docs"]),
+    (1000, &["consilience"]),
+];
 const NODES: usize = 10;
-pub const TENANTS: usize = 1000;
 const BELIEFS: usize = 3;
 const EPISODE_LENGTH: usize = 36;
 const REPORTS: usize = 600;
@@ -35,30 +39,30 @@ pub struct Update {
 
 /// The operations of a system that keeps each tenant in a unit of replication of its own.
 pub trait Tenants {
-    /// Creates the tenants, and returns an invitation to all of them.
-    fn create(&mut self) -> Result<String>;
+    /// Creates this many tenants, and returns an invitation to all of them.
+    fn create(&mut self, tenants: usize) -> Result<String>;
     /// Joins the tenants of an invitation.
     fn join(&mut self, invitation: &str) -> Result<()>;
     fn report(&mut self, tenant: usize, updates: &[Update]) -> Result<()>;
-    /// The number of episodes in all tenants.
-    fn count(&mut self) -> Result<usize>;
+    /// The number of episodes in this many tenants.
+    fn count(&mut self, tenants: usize) -> Result<usize>;
 }
 
 /// A call of a method of [`Tenants`].
 #[derive(Serialize, Deserialize)]
 pub enum TenantCall {
-    Create,
+    Create(usize),
     Join(String),
     Report(usize, Vec<Update>),
-    Count,
+    Count(usize),
 }
 
 impl TenantCall {
     /// Returns the result as text.
     pub fn run(&self, tenants: &mut dyn Tenants) -> Result<String> {
         match self {
-            Self::Create => return tenants.create(),
-            Self::Count => return Ok(tenants.count()?.to_string()),
+            Self::Create(count) => return tenants.create(*count),
+            Self::Count(count) => return Ok(tenants.count(*count)?.to_string()),
             Self::Join(invitation) => tenants.join(invitation)?,
             Self::Report(tenant, updates) => tenants.report(*tenant, updates)?,
         }
@@ -67,36 +71,39 @@ impl TenantCall {
 }
 
 pub fn compare(runs: usize) -> Result<()> {
-    let systems = repeat(&SYSTEMS, runs, run)?;
-    println!("{NODES} nodes with {TENANTS} tenants, and {REPORTS} reports; {runs} runs\n");
-    print_table(&SYSTEMS, &systems);
+    for (tenants, names) in CASES {
+        let systems = repeat(names, runs, |system| run(system, tenants))?;
+        println!("{NODES} nodes with {tenants} tenants, and {REPORTS} reports; {runs} runs\n");
+        print_table(names, &systems);
+        println!();
+    }
     Ok(())
 }
 
-fn run(system: &str) -> Result<Results> {
+fn run(system: &str, tenants: usize) -> Result<Results> {
     let folder = tempfile::tempdir()?;
     let start = |number: usize| Process::start(system, &folder.path().join(number.to_string()));
     let mut nodes = (0..NODES).map(start).collect::<Result<Vec<_>>>()?;
     let mut random = fastrand::Rng::with_seed(1);
 
-    let invitation = call(&mut nodes[0], TenantCall::Create)?;
-    for tenant in 0..TENANTS {
+    let invitation = call(&mut nodes[0], TenantCall::Create(tenants))?;
+    for tenant in 0..tenants {
         call(&mut nodes[0], report(tenant, &mut random))?;
     }
     for node in &mut nodes[1..] {
         call(node, TenantCall::Join(invitation.clone()))?;
     }
-    await_reports(&mut nodes, TENANTS)?;
+    await_reports(&mut nodes, tenants, tenants)?;
     sleep(SETTLE);
 
     let (before, started) = (traffic()?, Instant::now());
     for (number, due) in (0..REPORTS).zip((1..).map(|count| started + INTERVAL * count)) {
-        let tenant = random.usize(..TENANTS);
+        let tenant = random.usize(..tenants);
         call(&mut nodes[number % NODES], report(tenant, &mut random))?;
         sleep(due.saturating_duration_since(Instant::now()));
     }
     let seconds = started.elapsed().as_secs_f64();
-    await_reports(&mut nodes, TENANTS + REPORTS)?;
+    await_reports(&mut nodes, tenants, tenants + REPORTS)?;
     sleep(SETTLE);
     let bytes = traffic()? - before;
 
@@ -133,12 +140,12 @@ fn report(tenant: usize, random: &mut fastrand::Rng) -> TenantCall {
 }
 
 /// Waits until every node has the episodes of this many reports.
-fn await_reports(nodes: &mut [Process], reports: usize) -> Result<()> {
+fn await_reports(nodes: &mut [Process], tenants: usize, reports: usize) -> Result<()> {
     let expected = reports * BELIEFS * 2;
     let started = Instant::now();
     for node in nodes {
         loop {
-            let count: usize = call(node, TenantCall::Count)?.parse()?;
+            let count: usize = call(node, TenantCall::Count(tenants))?.parse()?;
             if count == expected {
                 break;
             }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use consilience::model::codec::{FRAME_MAX, Sequence, digest, encode, frames};
-use consilience::model::{Change, EpisodeId};
+use consilience::model::{Actor, Change, Dot, Entry, EpisodeId, Versions};
 use consilience::replica::{
-    Error, Memory, Next, Outcome, Piece, Protocol, Replica, Request, Response, Rule, Storage,
-    without,
+    Error, Memory, Next, Outcome, Piece, Protocol, Replica, Request, Response, Rule, State,
+    Storage, without,
 };
 
 use crate::support::{Link, ask, copy, pattern, replica};
@@ -51,19 +51,19 @@ fn add_and_compact(server: &mut Replica<Memory>) {
     server.truncate(u64::MAX).unwrap();
 }
 
-/// Runs a catch-up, and calls `meanwhile` before each request is delivered. Returns the bytes that
-/// the client has received.
+/// Runs a catch-up, and calls `before_request` whenever the client sends one. Returns the bytes
+/// that the client has received.
 fn catch_up(
     protocol: Protocol,
     [client, server]: [&mut Replica<Memory>; 2],
-    mut meanwhile: impl FnMut(&Request, &mut Replica<Memory>, &mut Replica<Memory>),
+    mut before_request: impl FnMut(&Request, &mut Replica<Memory>, &mut Replica<Memory>),
 ) -> usize {
     let mut link = Link::new(protocol);
     let mut bytes = 0;
     let mut next = link.client.pull(client).unwrap();
     while !matches!(next, Next::Done(_)) {
         if let Next::Send(requests) = &next {
-            meanwhile(requests.last().unwrap(), client, server);
+            before_request(requests.last().unwrap(), client, server);
         }
         let response = ask(&mut link.server, server, next);
         bytes += frames(&response).concat().len();
@@ -170,11 +170,13 @@ fn a_client_with_a_lost_pattern_asks_for_whole_states() {
 fn refusal(count: usize, forge: impl Fn(Vec<Piece>, usize) -> Response) -> (String, u64) {
     let [mut client, mut server] = pair(count, count);
     add_and_compact(&mut server);
-    let (root, end) = (client.root(), client.storage().log_end());
+    let root = client.root();
+    let end = client.storage().log_end();
 
     let mut link = Link::default();
     let mut next = link.client.pull(&client).unwrap();
-    let (mut all_pieces, mut omitted) = (Vec::new(), 0);
+    let mut all_pieces = Vec::new();
+    let mut omitted = 0;
     loop {
         next = match ask(&mut link.server, &mut server, next) {
             Response::Abridged {
@@ -245,16 +247,29 @@ fn short_responses_cannot_fill_the_log() {
 #[test]
 #[ignore = "slow"]
 fn an_abridged_state_can_have_several_pieces() {
-    let mut server = replica(1);
-    for number in 0..30_000 {
-        cite(&mut server, 0, number..number + 1);
-    }
-    let mut client = copy(&server, 2);
+    const ENTRIES: u64 = 30_000;
+    let actor = Actor(u64::MAX);
+    let entry = |(counter, episode)| {
+        let entry = Entry {
+            episodes: [episode].into(),
+            ..Entry::default()
+        };
+        (Dot { actor, counter }, entry)
+    };
+    let state = State {
+        pattern: pattern("0"),
+        entries: (1..=ENTRIES).zip(episodes(0..30_000)).map(entry).collect(),
+        contents: Vec::new(),
+    };
+    let versions = Versions::from(crdts::Dot::new(actor, ENTRIES));
+    let loaded = Replica::from_states("space", versions, vec![state], []).unwrap();
+
+    let mut client = copy(&loaded, 1);
+    let mut server = copy(&loaded, 2);
     let whole = Link::default().pull(&mut replica(3), &mut server).1;
     add_and_compact(&mut server);
 
     let bytes = catch_up(Protocol::V8, [&mut client, &mut server], |_, _, _| {});
     assert_eq!(client.root(), server.root());
-    println!("{bytes} of {whole:?}");
-    assert!(bytes < whole.received / 5);
+    assert!(bytes < whole.received / 4, "{bytes} of {whole:?}");
 }

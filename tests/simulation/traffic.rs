@@ -14,7 +14,12 @@ fn costs(
     disabled: Option<Safeguard>,
     workload: Workload,
 ) -> impl Iterator<Item = Cost> {
-    (0..size("CONSILIENCE_WORKLOADS", 2, 40)).map(move |seed| {
+    let seeds = match workload {
+        // Each run has to create its spaces first.
+        Workload::Tenants { .. } => size("CONSILIENCE_WORKLOADS", 1, 10),
+        _ => size("CONSILIENCE_WORKLOADS", 2, 40),
+    };
+    (0..seeds).map(move |seed| {
         let cost = Scenario {
             seed,
             nodes,

@@ -282,7 +282,7 @@ pub struct Piece {
     pub abridgement: Option<Abridgement>,
 }
 
-/// What a client needs to complete an abridged state.
+/// The data with which a client completes and verifies an abridged state.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Abridgement {
     /// The digest of the entries with all of their episodes.

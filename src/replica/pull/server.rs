@@ -60,7 +60,7 @@ pub struct Server {
     forks: BTreeSet<Actor>,
     /// Whether the client has sent a check, and so can describe its version vector again cheaply.
     uses_checks: bool,
-    /// What the last check was answered with, until the client's `Pull` arrives.
+    /// The rows behind the last `Buckets` response, until the client's `Pull` arrives.
     buckets: Option<Buckets>,
     /// The number of forks reported by the client that were new to this replica.
     new_forks: usize,
@@ -475,7 +475,8 @@ impl Server {
             entries,
             contents: contents.into_values().collect(),
         };
-        let (mut abridgement, mut omitted_bytes) = (None, 0);
+        let mut abridgement = None;
+        let mut omitted_bytes = 0;
         if wanted.may_abridge
             && let Some((entries, omitted)) = abridge(&state.entries, digest, &self.client)
         {

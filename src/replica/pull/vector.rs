@@ -2,7 +2,7 @@
 //!
 //! A digest covers whole rows: the actor, its number of events, the hash of its newest event, and
 //! the rows that mark forks. Equal digests therefore mean equal histories. Different digests prove
-//! nothing, because one replica may only lack the hash of an event. The rows themselves decide.
+//! nothing, because one replica may not know the hash of an event. The rows themselves decide.
 //!
 //! To find those rows, both sides divide the vector into about as many **buckets** as a bucket has
 //! rows. A difference in one of `n` rows then costs about √`n` digests and √`n` rows.
@@ -89,7 +89,8 @@ fn bucket_of(row: &VersionRow, count: usize) -> usize {
 /// events and its hash, in 8, 8 and 4 little-endian bytes.
 fn bucket_digests(rows: &[VersionRow], count: usize) -> Vec<[u8; 8]> {
     debug_assert!(rows.is_sorted());
-    let (has_hashes, has_forks) = (Rule::DigestHashes.holds(), Rule::DigestForks.holds());
+    let has_hashes = Rule::DigestHashes.holds();
+    let has_forks = Rule::DigestForks.holds();
 
     let mut buckets = vec![Vec::new(); count];
     for row in rows.iter().filter(|row| row.events > 0 || has_forks) {

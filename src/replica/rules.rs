@@ -29,6 +29,9 @@ pub enum Rule {
     /// An unfinished merge completes before later log records are replayed. Otherwise it would
     /// resurrect entries that they remove.
     MergeFirst,
+    /// A local write during a merge carries all of its embeddings and texts. Otherwise a replay,
+    /// which completes the merge first, could find them removed.
+    AttachContents,
     /// Compaction drops a record only if every pattern it refers to has a later snapshot.
     Snapshot,
     /// A damaged pattern is treated as lost, not as removed.

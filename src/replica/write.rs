@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::error::{Error, Result};
+use super::error::{Error, Result, unless_damaged};
 use super::rules::Rule;
 use super::state::{Replica, Writable};
 use super::storage::{State, Storage};
@@ -92,10 +92,34 @@ impl<S: Storage + ?Sized> Replica<S> {
                     .plan(change, digests, author, is_foreign, now)?
             }
         };
-        match planned {
-            Some(planned) => self.write_plan(pattern, planned, is_engine),
-            None => Ok(Vec::new()),
+        let Some(mut planned) = planned else {
+            return Ok(Vec::new());
+        };
+        if self.is_merging() && Rule::AttachContents.holds() {
+            self.attach_contents(pattern, &mut planned)?;
         }
+        self.write_plan(pattern, planned, is_engine)
+    }
+
+    /// Adds the embeddings and texts that a write has left out because the pattern already has
+    /// them. A replay completes a merge before it applies later events, and the merge may remove
+    /// the entries that hold them.
+    fn attach_contents(&self, pattern: &PatternId, planned: &mut Planned) -> Result<()> {
+        let referenced: Vec<Digest> = planned.writes.contents().collect();
+        if referenced.len() == planned.contents.len() {
+            return Ok(());
+        }
+
+        let mut places = self.places(&self.key(pattern))?;
+        places.retain(|digest, _| referenced.contains(digest));
+        for attached in &planned.contents {
+            places.remove(&content_digest(pattern, attached));
+        }
+        let stored = unless_damaged(self.contents(pattern, &places))?;
+        planned
+            .contents
+            .extend(stored.unwrap_or_default().into_values());
+        Ok(())
     }
 
     /// Restores the parts of a backed-up pattern that this replica is missing. They are written as

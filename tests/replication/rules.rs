@@ -772,3 +772,34 @@ fn an_abridged_state_must_be_verified() {
         ],
     );
 }
+
+#[test]
+fn a_write_during_a_merge_must_carry_its_contents() {
+    // Node 0 writes the first embedding again, while it merges the removal of that embedding.
+    const EMBEDDING: u8 = 64;
+    assert_needed(
+        Rule::AttachContents,
+        &[
+            (0, cite(1, 0, EMBEDDING | A)),
+            (0, Pull { node: 0, peer: 1 }),
+            (9, cite(1, 0, EMBEDDING | B)),
+            (
+                0,
+                Truncate {
+                    node: 1,
+                    percent: 100,
+                },
+            ),
+            (0, Pull { node: 0, peer: 1 }),
+            (29, cite(0, 0, EMBEDDING | 4)),
+            (
+                0,
+                Crash {
+                    node: 0,
+                    keep: Nothing,
+                    ms: 0,
+                },
+            ),
+        ],
+    );
+}

@@ -100,8 +100,8 @@ pub(super) fn scan_with_changes(
     Ok(has_more)
 }
 
-/// Whether a batch has only the rows that events produce. Such batches can be combined into one,
-/// whereas any other may depend on the order of commits.
+/// Whether a batch has only the rows that events and new spaces produce. Such batches can be
+/// combined into one, whereas any other may depend on the order of commits.
 fn can_coalesce(batch: &Batch) -> bool {
     batch.iter().all(|(key, value)| {
         let is_kind = |kind: Kind| key.first() == Some(&(kind as u8));
@@ -110,7 +110,9 @@ fn can_coalesce(batch: &Batch) -> bool {
             value.is_some()
                 && [POSITION, REWRITE, ACTIVE_CHECKSUM, SEALED_CHECKSUMS].contains(&&**key)
         };
-        is_kind(Kind::Pattern) || is_kind(Kind::Events) || is_progress()
+        // If a crash loses the row of a new space, the replay finds its start record.
+        let is_space = is_kind(Kind::Space) && value.is_some();
+        is_kind(Kind::Pattern) || is_kind(Kind::Events) || is_space || is_progress()
     })
 }
 

@@ -405,15 +405,16 @@ mod tests {
     #[test]
     fn a_buffered_index_on_a_full_disk_is_rebuilt_only_once() {
         let clears = Arc::new(AtomicUsize::new(0));
-        let index = Memtable::new(Arc::new(FullIndex {
+        let index = Arc::new(Memtable::new(Arc::new(FullIndex {
             rows: MemoryIndex::default(),
             clears: clears.clone(),
-        }));
+        })));
         let files = Arc::new(TemporaryFiles::default());
-        let index = IndexSource::Open(Arc::new(index));
-        let writer = Writer::open(files, index, Identity::new().unwrap(), 0).unwrap();
-        // Creating a space waits for the write-back, which reveals its failure.
+        let source = IndexSource::Open(index.clone());
+        let writer = Writer::open(files, source, Identity::new().unwrap(), 0).unwrap();
         let create = |name| {
+            // The write-back fails in the background.
+            drop(index.drain());
             let space = SpaceName::new(name).unwrap();
             writer.create_space(&space).unwrap();
             space

@@ -226,6 +226,7 @@ impl DeltaIndex {
         }
         if needs_mark {
             below.apply(&Batch::from([(HAS_DELTAS.into(), Some([].into()))]))?;
+            below.drain()?;
         }
         let replacing = (!replaced.is_empty()).then(|| self.replacing.write());
         below.apply(&batch)?;

@@ -7,9 +7,9 @@
 //! visits each page once. Reads see the buffered rows.
 //!
 //! Buffering starts with a large batch, and ends shortly after the last one. Only the rows that
-//! events produce are buffered. Coalescing them has the same effect as one large group commit: the
-//! position is written last, so a crash only lengthens the replay of the log. Any other batch may
-//! depend on the order of commits, so it drains the buffer and is written through.
+//! events and new spaces produce are buffered. Coalescing them has the same effect as one large
+//! group commit: the position is written last, so a crash only lengthens the replay of the log. Any
+//! other batch may depend on the order of commits, so it drains the buffer and is written through.
 //!
 //! A checkpoint cannot be written to, so over that base the memtable holds every change until the
 //! process opens sled.
@@ -488,6 +488,16 @@ mod tests {
             coalesced.extend(commit(50..53, 3));
             assert_eq!(*lock(&inner.batches), [commit(0..3, 1), coalesced, barrier]);
         }
+    }
+
+    #[test]
+    fn a_new_space_does_not_wait_for_a_write_back() {
+        let inner = Recorder::default();
+        let buffered = Memtable::with_limits(Arc::new(inner.clone()), usize::MAX, NEVER);
+        let space = Batch::from([([Kind::Space as u8, 0, 1].into(), Some([1].into()))]);
+        buffered.apply(&commit(0..100, 1)).unwrap();
+        buffered.apply(&space).unwrap();
+        assert!(lock(&inner.batches).is_empty());
     }
 
     #[test]

@@ -168,6 +168,7 @@ impl Disk {
                 index: Arc::new(index),
                 files,
                 runs: Arc::default(),
+                is_index_incomplete: false,
             },
             spaces: BTreeMap::new(),
             highest_space: None,
@@ -191,35 +192,36 @@ impl Disk {
 
         // A damaged row, whether found now or later, invalidates the whole index.
         let index = &disk.reader.index;
-        let mut position = position(&**index).or_else(|_| index.clear().map(|()| None))?;
+        let mut position = position(&**index).unwrap_or(None);
         if let Some(indexed) = position
             && binding.requires_rebuild(&**index, indexed, &disk.log)?
         {
-            // `load` empties an index that has no position.
-            disk.set_position(None)?;
             position = None;
         }
 
         disk.log.truncate_torn_tail(position.unwrap_or(0))?;
-        if let Err(error) = disk.load() {
-            tracing::warn!(%error, "cannot load the index; it will be rebuilt");
-            disk.reader.index.clear()?;
-            disk.load()?;
+        if let Some(position) = position.filter(|at| disk.is_in_log(*at)) {
+            match disk.load(Some(position)) {
+                Ok(()) => return Ok(disk),
+                Err(error) => tracing::warn!(%error, "cannot load the index; it will be rebuilt"),
+            }
         }
 
+        disk.reader.index.clear()?;
+        disk.binder = Binder::default();
+        disk.load(None)?;
         Ok(disk)
     }
 
-    /// Loads the state of each space from the index and the unindexed tail of the log.
-    fn load(&mut self) -> io::Result<()> {
+    fn is_in_log(&self, position: Position) -> bool {
+        (self.log.start()..=self.log.end()).contains(&position)
+    }
+
+    /// Loads the state of each space from the index, which covers the log up to `position` or is
+    /// empty, and from the rest of the log.
+    fn load(&mut self, position: Option<Position>) -> io::Result<()> {
         self.spaces.clear();
         self.unindexed = 0;
-        let is_inside = |at: &Position| (self.log.start()..=self.log.end()).contains(at);
-        let position = position(&*self.reader.index)?.filter(is_inside);
-        if position.is_none() {
-            self.reader.index.clear()?;
-            self.binder = Binder::default();
-        }
 
         let index = &self.reader.index;
         let spaces = &mut self.spaces;
@@ -640,13 +642,18 @@ impl Disk {
         self.log.undo();
     }
 
-    /// Rolls back all changes since the last commit. The replicas must be reopened.
+    /// Rolls back all changes since the last commit. The replicas must be reopened. Readers may be
+    /// using the index, so an unusable one is only marked for a rebuild.
     pub fn undo(&mut self) {
         self.discard_staged();
         self.write_failure = None;
 
         // Reload the spaces, because their in-memory state still reflects the discarded changes.
-        if let Err(error) = self.load() {
+        let reloaded = position(&*self.reader.index).and_then(|position| match position {
+            Some(at) if self.is_in_log(at) => self.load(position),
+            _ => Err(damaged("it has no position in the log")),
+        });
+        if let Err(error) = reloaded {
             self.index_failure.get_or_insert(error);
         }
     }

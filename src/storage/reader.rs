@@ -34,9 +34,22 @@ pub struct Reader {
     pub(super) index: Arc<DeltaIndex>,
     pub(super) files: Arc<dyn Files>,
     pub(super) runs: Arc<Mutex<Runs>>,
+    pub(super) is_index_incomplete: bool,
 }
 
 impl Reader {
+    /// Makes this handle fail to read patterns, because its index is about to be cleared.
+    pub fn invalidate(&mut self) {
+        self.is_index_incomplete = true;
+    }
+
+    fn complete_index(&self) -> io::Result<&DeltaIndex> {
+        if self.is_index_incomplete {
+            return Err(io::Error::other("the index could not be rebuilt"));
+        }
+        Ok(&*self.index)
+    }
+
     /// The format version of the store's patterns. No stored pattern needs a newer one.
     pub fn format(&self) -> u32 {
         self.files.format()
@@ -54,7 +67,7 @@ impl Reader {
 
     pub fn pattern(&self, space: u16, key: &Key) -> io::Result<Option<Stored>> {
         let row = self
-            .index
+            .complete_index()?
             .get_unfolded(&rows::key(Kind::Pattern, space, &key.0))?;
         row.map(|row| row.decode()).transpose()
     }
@@ -67,7 +80,7 @@ impl Reader {
         mut visit: impl FnMut(Key, Stored) -> io::Result<bool>,
     ) -> io::Result<()> {
         let from = rows::key(Kind::Pattern, space, &from.0);
-        self.index.scan(
+        self.complete_index()?.scan(
             &rows::key(Kind::Pattern, space, &[]),
             &from,
             &mut |key, row| visit(digest_of(key)?, decode_pattern(row)?),

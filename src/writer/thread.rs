@@ -29,9 +29,7 @@ use crate::model::codec::{encode, read};
 use crate::model::{Author, Dot, SpaceName};
 use crate::platform::boot_id;
 use crate::replica::Replica;
-use crate::storage::{
-    Checkpoint, Disk, Files, Index, Reader, SledIndex, SpaceReplica, SpaceStorage, lock,
-};
+use crate::storage::{Checkpoint, Disk, Files, Index, SledIndex, SpaceReplica, SpaceStorage, lock};
 use crate::tombstone;
 
 /// Prefix of the error message for a write that had no effect.
@@ -254,33 +252,41 @@ impl WriterThread {
             return Ok(());
         }
 
-        // Readers wait until the index is complete again.
+        self.rebuild()
+            .inspect_err(|_| lock(&self.disk).invalidate_index())
+    }
+
+    /// Clears the index and fills it from the log. No other function may clear an index that
+    /// readers use. They wait meanwhile, and after an error they fail until a rebuild succeeds.
+    fn rebuild(&mut self) -> Result<()> {
         let shared = self.shared.clone();
         let mut reader = shared
             .reader
             .write()
             .unwrap_or_else(PoisonError::into_inner);
+        reader.invalidate();
+
         let mut index = self.index.clone();
-        if index.clear().is_err() || self.open_with(&index, &mut reader).is_err() {
+        if index.clear().is_err() || self.open_with(&index).is_err() {
             // Leave the space of a partial rebuild to the log.
             drop(index.clear());
             index = fall_back_to_memory(self.sled.as_ref());
             // If this fails too, the problem is not the index.
-            self.open_with(&index, &mut reader)?;
+            self.open_with(&index)?;
             tracing::error!("cannot write the index; keeping it in memory until it can be written");
         }
 
+        *reader = lock(&self.disk).reader();
         self.index = index;
         self.rebuilds += 1;
         Ok(())
     }
 
     /// Opens the replicas with an empty index, and fills it from the log.
-    fn open_with(&mut self, index: &Arc<dyn Index>, reader: &mut Reader) -> Result<()> {
+    fn open_with(&mut self, index: &Arc<dyn Index>) -> Result<()> {
         self.replicas.clear();
         let mut disk = Disk::open(self.files.clone(), index.clone())?;
         disk.unmark_end();
-        *reader = disk.reader();
         *lock(&self.disk) = disk;
         self.open_replicas()?;
         // Buffered rows must not hide a full disk, or every later commit would rebuild the index.
@@ -462,4 +468,102 @@ pub fn is_blank(tombstones: &SpaceReplica) -> bool {
     tombstone::is_blank(tombstones.len(), |id| {
         matches!(tombstones.get(id), Ok(Some(_)))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::OnceLock;
+    use std::sync::atomic::AtomicBool;
+
+    use super::*;
+    use crate::model::{Change, EpisodeId, Key, PatternId};
+    use crate::storage::{Batch, LogDirectory, MemoryIndex, Visit};
+    use crate::writer::shared::Identity;
+
+    /// An index that can fail one read, and that may only be cleared while readers are locked out.
+    #[derive(Default)]
+    struct WatchedIndex {
+        rows: MemoryIndex,
+        fails_next_read: AtomicBool,
+        shared: OnceLock<Arc<Shared>>,
+    }
+
+    impl Index for WatchedIndex {
+        fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+            if self.fails_next_read.swap(false, Ordering::Relaxed) {
+                return Err(io::ErrorKind::InvalidData.into());
+            }
+            self.rows.get(key)
+        }
+
+        fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
+            self.rows.scan(prefix, from, visit)
+        }
+
+        fn apply(&self, batch: &Batch) -> io::Result<()> {
+            self.rows.apply(batch)
+        }
+
+        fn sync(&self) -> io::Result<()> {
+            Ok(())
+        }
+
+        fn clear(&self) -> io::Result<()> {
+            if let Some(shared) = self.shared.get() {
+                assert!(shared.reader.try_read().is_err(), "readers can enter");
+            }
+            self.rows.clear()
+        }
+    }
+
+    /// Returns a writer that has just found damage in its index, and the key of its only pattern.
+    fn after_damage(log: &std::path::Path) -> (WriterThread, Key) {
+        let files = Arc::new(LogDirectory::open(log).unwrap());
+        let index = Arc::new(WatchedIndex::default());
+        let source = IndexSource::Open(index.clone());
+        let mut writer = WriterThread::open(files, source, Identity::new().unwrap(), 0).unwrap();
+        writer.open_trees().unwrap();
+        index.shared.get_or_init(|| writer.shared.clone());
+
+        let space = SpaceName::new("s").unwrap();
+        let id = PatternId::new("p").unwrap();
+        let change = Change::Cite(id.clone(), [EpisodeId::new("e").unwrap()].into());
+        writer.create_space(&space).unwrap();
+        writer.replica(&space).unwrap().write(&change, 1).unwrap();
+        writer.commit().unwrap();
+
+        index.fails_next_read.store(true, Ordering::Relaxed);
+        writer.replicas[&space].get(&id).unwrap_err();
+        let key = writer.replicas[&space].key(&id);
+        (writer, key)
+    }
+
+    fn exists(writer: &WriterThread, key: &Key) -> io::Result<bool> {
+        let reader = writer.shared.reader.read().unwrap();
+        Ok(reader.pattern(0, key)?.is_some())
+    }
+
+    #[test]
+    fn readers_are_locked_out_before_the_index_is_cleared() {
+        let directory = tempfile::tempdir().unwrap();
+        let (mut writer, key) = after_damage(directory.path());
+        writer.recover();
+        assert_eq!(writer.rebuilds, 1);
+        assert!(exists(&writer, &key).unwrap());
+    }
+
+    #[test]
+    fn reads_fail_until_a_failed_rebuild_has_been_repeated() {
+        let directory = tempfile::tempdir().unwrap();
+        let (mut writer, key) = after_damage(directory.path());
+        let deleted = LogDirectory::open(tempfile::tempdir().unwrap().path()).unwrap();
+        let files = std::mem::replace(&mut writer.files, Arc::new(deleted));
+        writer.recover();
+        writer.check_open().unwrap_err();
+        exists(&writer, &key).unwrap_err();
+
+        writer.files = files;
+        writer.recover();
+        assert!(exists(&writer, &key).unwrap());
+    }
 }

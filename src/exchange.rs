@@ -99,7 +99,7 @@ impl Exchanger {
         space: Option<String>,
     ) -> Result<Self> {
         store.check_mode()?;
-        let status = store.status()?;
+        let status = store.quick_status()?.status;
         let key_file = KeyFile::find(status.folder.as_deref(), cluster_key)?;
         let shared_key = store.cluster().shared_key()?;
         let path = match &shared_key {
@@ -136,19 +136,19 @@ impl Exchanger {
     pub fn store_digest(&mut self) -> Result<Digest> {
         self.reload_settings()?;
 
-        let mut roots = Vec::new();
+        let mut states = Vec::new();
         for (name, space) in self.spaces()? {
             // Omit a space that is being dropped, so that cancelling the drop changes the digest.
-            let root = self.store.check_not_dropping(&space.name);
-            let root = root.and_then(|()| space.replication().root());
-            roots.extend(unless_dropping(root)?.map(|root| (name, root)));
+            let state = self.store.check_not_dropping(&space.name);
+            let state = state.and_then(|()| space.call(Call::state_digest));
+            states.extend(unless_dropping(state)?.map(|state| (name, state)));
         }
 
         let erasures = match self.store.call(&Call::view(erasure::space())) {
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             result => Some(result?.0),
         };
-        Ok(digest(&encode(&(self.folder.key_id(), roots, erasures))))
+        Ok(digest(&encode(&(self.folder.key_id(), states, erasures))))
     }
 
     /// Returns a digest of the store and of the folder's listing. While it is unchanged, there is

@@ -15,8 +15,8 @@ mod description;
 mod embedding;
 mod entries;
 mod event;
+mod excerpt;
 mod ids;
-mod indexed;
 mod invalid;
 pub mod merkle;
 mod metadata;
@@ -36,17 +36,17 @@ pub use description::{Content, Description, DescriptionParts, NewDescription, St
 pub use embedding::Embedding;
 pub use entries::Entries;
 pub use event::{Entry, Event, Parts, Removed};
+pub use excerpt::Omitted;
 pub use ids::{
     Actor, Digest, Dot, EpisodeId, Hash4, Key, Label, PatternId, ReplicaId, SpaceName, Text,
     Versions,
 };
-pub use indexed::IndexedEntries;
 pub use invalid::{DIMENSIONS_MAX, EPISODES_MAX, Invalid};
 pub use metadata::Metadata;
 pub use observation::{ContentDigests, Observation};
 pub use opinion::{Author, Opinion, Ratio, Summary, TIME_MAX};
 pub use part::Part;
-pub use pattern::{Pattern, Snapshot};
+pub use pattern::{Growth, Pattern, Snapshot};
 pub use planned::Planned;
 #[cfg(any(feature = "net", feature = "exchange"))]
 pub use policy::{Channel, SPACES_MAX, SavedSpaces};

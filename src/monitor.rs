@@ -389,11 +389,12 @@ impl State {
         });
         let space = |space: &SpaceStatus| {
             let placement = self.last.placements.get(&space.name);
+            let has_root = !self.last.unknown_roots.contains(&space.name);
             json!({
                 "space": space.name.as_str(),
                 "patterns": space.patterns,
                 "lost": space.lost,
-                "root": space.root.to_string(),
+                "root": has_root.then(|| space.root.to_string()),
                 "placement": placement.map(|placement| placement.state.to_string()),
                 "replicas": placement.map(|placement| placement.replicas),
                 "unreachable_replicas": placement.map(|placement| placement.unreachable),
@@ -439,6 +440,7 @@ mod tests {
             settings_problem: None,
             withholds_beliefs: false,
             status: from_json(status),
+            unknown_roots: [].into(),
             peers: vec![from_json(peer)],
             placements: BTreeMap::new(),
             feeds: Vec::new(),

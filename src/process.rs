@@ -41,5 +41,5 @@ pub use self::remote::older::Capability;
 pub use self::request::{Effect, decode};
 pub use self::retractor::{EngineWrites, SpaceErasure};
 pub use self::shared_key::SharedKey;
-pub use self::status::{Incarnations, SpaceStatus, Status};
+pub use self::status::{Incarnations, QuickStatus, SpaceStatus, Status};
 pub use self::store_dir::{Incarnation, StoreDir, lock, repair, replace_file};

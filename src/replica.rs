@@ -10,11 +10,11 @@
 //! state may be ahead of the storage, so the replica refuses further records until it is reopened.
 //!
 //! This module performs no I/O: time, randomness and storage are passed in. Tests can disable one
-//! [`Rule`](rules::Rule) at a time; everywhere else, `Rule::holds` is true.
+//! [`Rule`] at a time; everywhere else, `Rule::holds` is true.
 
 mod apply;
-mod cache;
 mod clones;
+mod digests;
 pub mod erasure;
 mod error;
 mod events;
@@ -38,7 +38,6 @@ mod write;
 pub use apply::Applied;
 #[cfg(feature = "net")]
 pub use apply::Verified;
-pub use cache::eviction_cutoff;
 pub use error::Error;
 pub use events::BatchOutcome;
 #[cfg(feature = "internals")]
@@ -52,14 +51,15 @@ pub use pull::message::{Abridgement, Listing, Piece};
 pub use pull::message::{Next, Outcome, Request, Response, VersionRow};
 pub use pull::server::{Server, pull_with};
 pub use rewrite::Rewrite;
+pub use rules::Rule;
 #[cfg(feature = "internals")]
-pub use rules::{Rule, without};
+pub use rules::without;
 #[cfg(feature = "internals")]
 pub use state::Random;
 pub use state::{AnyReplica, Replica};
-pub use storage::{
-    CacheLimits, Delta, EventHashes, IndexChange, Loaded, Place, Places, Position, Record, State,
-    Storage, Stored, Theirs, check_content, pattern_size,
-};
 #[cfg(feature = "internals")]
-pub use storage::{CatchUp, Fetched, Lost, Merge};
+pub use storage::{CatchUp, Fetched, Lost};
+pub use storage::{
+    EventHashes, Excerpt, InPlace, IndexChange, Leaf, Loaded, Merge, Place, Places, Position,
+    Record, State, Storage, Stored, Theirs, check_content, pattern_size,
+};

@@ -5,6 +5,7 @@
 //! sled. Short-lived processes read a checkpoint of it instead.
 
 mod binding;
+mod blocks;
 mod disk;
 mod drops;
 mod format;
@@ -17,11 +18,10 @@ mod sharing;
 mod sim;
 mod space;
 
+pub use blocks::Detail;
 pub use disk::Disk;
 pub use drops::DroppedSpace;
 pub use format::{FormatScan, has_write_before_format};
-#[cfg(feature = "internals")]
-pub use index::Batch;
 pub use index::checkpoint::Checkpoint;
 pub use index::directory::{
     SEARCH_FINGERPRINT, cache_directory, delete_outdated_search_indexes, search_index_path,
@@ -30,6 +30,8 @@ pub use index::memtable::Memtable;
 pub use index::rows::RewriteCursor;
 pub use index::sled::SledIndex;
 pub use index::sorted::{SortedFile, SortedWriter, key_prefix};
+#[cfg(feature = "internals")]
+pub use index::{Batch, BlockLimits, Update, rows::is_block};
 pub use index::{Index, MemoryIndex, Visit};
 #[cfg(feature = "internals")]
 pub use log::Log;

@@ -2,6 +2,7 @@
 //! and files that are stale, corrupt or taken from a clone.
 
 #[cfg(target_os = "linux")]
+mod blocks;
 mod full_disk;
 mod kill;
 mod mixed_files;

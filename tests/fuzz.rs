@@ -250,7 +250,7 @@ fn converge<S: Storage, T: Storage>(first: &mut Replica<S>, second: &mut Replica
     let is_equal = (0..PULLS).any(|_| {
         first.pull_from(second).unwrap();
         second.pull_from(first).unwrap();
-        first.root() == second.root() && first.versions() == second.versions()
+        first.root().unwrap() == second.root().unwrap() && first.versions() == second.versions()
     });
     assert!(
         is_equal,
@@ -484,7 +484,10 @@ impl Node {
     }
 
     fn roots(&self) -> Vec<Digest> {
-        self.replicas.iter().map(Replica::root).collect()
+        self.replicas
+            .iter()
+            .map(|replica| replica.root().unwrap())
+            .collect()
     }
 
     /// Asserts that every pattern is readable, and that the log alone restores all of them.
@@ -506,7 +509,9 @@ impl Node {
             restored.merge_all().unwrap();
             assert_eq!(restored.versions(), replica.versions());
             // A lost pattern has a random digest.
-            assert!(restored.root() == replica.root() || !replica.lost().is_empty());
+            assert!(
+                restored.root().unwrap() == replica.root().unwrap() || !replica.lost().is_empty()
+            );
         }
     }
 }

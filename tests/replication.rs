@@ -6,7 +6,6 @@ mod checks;
 mod costs;
 pub mod crdt_laws;
 mod forks;
-mod indexed;
 mod nested_map;
 mod orswot;
 mod pulls;

@@ -148,9 +148,6 @@ impl Feed {
             report: Report::default(),
             filter: None,
         };
-        if self.is_by_meaning {
-            self.spaces.patterns.update_view_before_write()?;
-        }
         run.reconcile()?;
 
         let filter = ErasureFilter::new(&self.spaces.patterns, &run.state.tombstones)?;

@@ -15,10 +15,10 @@ use super::ids::{Actor, Digest, Dot, EpisodeId, ReplicaId};
 use super::opinion::{Opinion, newest_opinions};
 
 /// Estimated bytes of memory per entry, excluding its episodes.
-pub(super) const ENTRY_BYTES: usize = 330;
+const ENTRY_BYTES: usize = 330;
 
 /// Estimates the bytes of memory that an episode adds to an entry.
-pub(super) fn episode_bytes(episode: &EpisodeId) -> usize {
+fn episode_bytes(episode: &EpisodeId) -> usize {
     40 + episode.as_str().len()
 }
 
@@ -33,6 +33,12 @@ pub struct Entries(BTreeMap<Dot, Entry>);
 impl Entries {
     /// Applies an event. The caller must have checked that it is the next event in order.
     pub fn apply(&mut self, event: &Event) {
+        self.apply_removals(event);
+        self.insert(event.dot.clone(), event.writes.clone());
+    }
+
+    /// Applies only the removals of an event.
+    pub(crate) fn apply_removals(&mut self, event: &Event) {
         for (dot, removed) in &event.removes {
             if let Some(entry) = self.0.get_mut(dot) {
                 entry.remove(&removed.parts);
@@ -41,9 +47,25 @@ impl Entries {
                 }
             }
         }
-        if !event.writes.is_empty() {
-            self.0.insert(event.dot.clone(), event.writes.clone());
+    }
+
+    /// Adds an entry, unless it is empty.
+    pub(crate) fn insert(&mut self, dot: Dot, entry: Entry) {
+        if !entry.is_empty() {
+            self.0.insert(dot, entry);
         }
+    }
+
+    /// Adds one or more episodes to an entry, which is created if it is missing.
+    pub(crate) fn add_episodes(&mut self, dot: Dot, new: impl IntoIterator<Item = EpisodeId>) {
+        let episodes = &mut self.0.entry(dot).or_default().episodes;
+        if episodes.is_empty() {
+            // Collecting sorted ids is faster than inserting them.
+            *episodes = new.into_iter().collect();
+        } else {
+            episodes.extend(new);
+        }
+        debug_assert!(!episodes.is_empty());
     }
 
     /// Merges another replica's state. `applied_here` and `applied_by_peer` report whether the

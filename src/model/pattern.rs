@@ -89,22 +89,21 @@ impl Sources {
     }
 }
 
+/// The change to a pattern in which engines have only added episodes and replaced their opinions.
+pub struct Growth {
+    pub added: BTreeSet<EpisodeId>,
+    /// The number of all episodes. It can differ from that implied by `added` if the pattern was
+    /// changing while it was read.
+    pub episode_count: usize,
+    /// The current opinions and descriptions.
+    pub entries: Entries,
+}
+
 impl Pattern {
     /// Resolves entries into a pattern. Calls `content` once for each referenced content blob.
     pub(crate) fn read<E>(
         id: PatternId,
         entries: Entries,
-        content: impl FnMut(&Digest) -> Result<Option<Content>, E>,
-    ) -> Result<Self, E> {
-        let mut pattern = Self::read_without_episodes(id, &entries, content)?;
-        pattern.episodes = entries.into_episodes();
-        Ok(pattern)
-    }
-
-    /// Like [`Pattern::read`], for a caller that has a faster way to list the episodes.
-    pub(super) fn read_without_episodes<E>(
-        id: PatternId,
-        entries: &Entries,
         mut content: impl FnMut(&Digest) -> Result<Option<Content>, E>,
     ) -> Result<Self, E> {
         let mut contents = BTreeMap::new();
@@ -124,10 +123,6 @@ impl Pattern {
         };
         let manual_episodes = (has_entry(false) && (has_entry(true) || !has_manual_writes))
             .then(|| entries.manual_entries().episodes());
-        let stamp = entries
-            .descriptions()
-            .filter_map(|description| Some(description.stamp?.at));
-        let observed_at = opinions.iter().map(|opinion| opinion.at).chain(stamp).max();
 
         // Rank by evidence, then by recency.
         let mut descriptions: Vec<&Description> = entries.descriptions().collect();
@@ -181,7 +176,7 @@ impl Pattern {
             label,
             embedding,
             is_conflict: !are_similar || has_rival_texts || metadata.len() > 1,
-            observed_at,
+            observed_at: last_observed(&entries, &opinions),
             text: (!other_texts.is_empty()).then(|| other_texts.remove(0)),
             other_texts,
             metadata: metadata
@@ -192,10 +187,26 @@ impl Pattern {
                 has_manual_writes,
                 first_embedding,
                 manual_episodes,
-                dissenters: dissenters(entries, &texts),
+                dissenters: dissenters(&entries, &texts),
             }),
-            episodes: BTreeSet::new(),
+            episodes: entries.into_episodes(),
         })
+    }
+
+    /// Brings an earlier state of a pattern up to date. Returns `None` if the pattern has to be
+    /// read again instead.
+    pub(crate) fn grown(mut self, growth: Growth) -> Option<Self> {
+        // The first entry of an engine changes how the manual episodes are listed.
+        if self.sources.has_manual_writes && self.sources.manual_episodes.is_none() {
+            return None;
+        }
+
+        self.episodes.extend(growth.added);
+        let opinions = newest_opinions(growth.entries.opinions());
+        self.sources.opinions = opinions.into_values().collect();
+        (self.confidence, self.strength) = summaries(&self.sources.opinions);
+        self.observed_at = last_observed(&growth.entries, &self.sources.opinions);
+        (self.episodes.len() == growth.episode_count).then_some(self)
     }
 
     /// Returns the pattern that `observation` would create if `replica` wrote it at the time `now`.
@@ -334,6 +345,18 @@ impl Pattern {
             .or(self.embedding.as_ref())
             .map(Vec::as_slice)
     }
+}
+
+/// Returns the latest time among the descriptions in `entries` and `opinions`.
+fn last_observed(entries: &Entries, opinions: &[Opinion]) -> Option<u64> {
+    let stamps = entries
+        .descriptions()
+        .filter_map(|description| Some(description.stamp?.at));
+    opinions
+        .iter()
+        .map(|opinion| opinion.at)
+        .chain(stamps)
+        .max()
 }
 
 /// Returns the replicas that have written one of `texts`, but not the first.

@@ -7,16 +7,17 @@ use std::time::{Duration, Instant, SystemTime};
 use serde_json::{Value, json};
 
 use super::reading::{FeedReading, Reading};
+use crate::model::Key;
 use crate::platform::free_space;
-use crate::process::{Call, NetworkCall};
+use crate::process::{Call, NetworkCall, QuickStatus};
 use crate::writer::Result;
 use crate::{
-    BeliefSummaries, Change, Cursor, ErrorKind, ErrorReason, Overlaps, Space, SpaceName,
-    SpacePlacement, SpaceStatus, Store,
+    BeliefSummaries, Cursor, ErrorKind, ErrorReason, Overlaps, Space, SpaceName, SpacePlacement,
+    SpaceStatus, Store,
 };
 
-/// The number of recent changes shown in the web UI. Also limits how many changes a poll reads from
-/// each space.
+/// The number of recent changes shown in the web UI. Also limits how many changes a poll reads,
+/// because it reads each changed pattern in full.
 pub const RECENT_CHANGES: usize = 12;
 /// Counting erasures gets slower with the numbers of requests and spaces, so a count is reused for
 /// this multiple of the time that it took.
@@ -47,7 +48,10 @@ impl Reader {
     }
 
     pub fn read(&mut self) -> Result<Reading> {
-        let status = self.store.status()?;
+        let QuickStatus {
+            status,
+            unknown_roots,
+        } = self.store.quick_status()?;
         let (mut peers, is_connected) = match self.store.cluster().peers() {
             Err(error) if error.kind() == ErrorKind::NotConnected => (Vec::new(), false),
             peers => (peers?, true),
@@ -82,6 +86,7 @@ impl Reader {
             settings_problem,
             withholds_beliefs: self.store.withholds_beliefs()?,
             status,
+            unknown_roots,
             peers,
             configured_peers,
             placements,
@@ -169,22 +174,38 @@ fn read_changes(space: &Space, cursor: Option<Cursor>, changes: &mut Vec<Value>)
     let now = SystemTime::now()
         .duration_since(SystemTime::UNIX_EPOCH)
         .unwrap_or_default();
-    let mut watch = space.watch(cursor);
-    for _ in 0..RECENT_CHANGES {
-        let (id, label, episodes) = match watch.next_within(Duration::ZERO)? {
-            Some(Change::Updated(new)) => (new.id, new.label, Some(new.episodes.len())),
-            Some(Change::Removed(id)) => (id, None, None),
-            Some(Change::Reset) if cursor.is_none() => continue,
-            Some(Change::Reset) => break,
-            None => return watch.cursor().map_or_else(|| space.cursor(), Ok),
+    let limit = RECENT_CHANGES.saturating_sub(changes.len());
+    let (ids, next) = match cursor {
+        Some(_) if limit > 0 => {
+            // If the cursor has expired, the changes are skipped.
+            let found = space.call(|name| Call::changes(name, cursor, 0))?;
+            (found.patterns.unwrap_or_default(), found.cursor)
+        }
+        None if limit > 0 => {
+            let next = space.cursor()?;
+            (space.call(|name| Call::ids(name, Key::default()))?.0, next)
+        }
+        _ => return space.cursor(),
+    };
+
+    for id in ids.iter().take(limit) {
+        let pattern = match space.get(id) {
+            Err(error) if error.kind() == ErrorKind::Damaged => continue,
+            pattern => pattern?,
         };
+        let label = pattern.as_ref().and_then(|pattern| pattern.label.as_ref());
         changes.push(json!({
             "time": now.as_secs(),
             "space": space.name(),
-            "pattern": label.as_ref().map_or(id.as_str(), |label| label.as_str()),
-            "episodes": episodes,
+            "pattern": label.map_or(id.as_str(), |label| label.as_str()),
+            "episodes": pattern.as_ref().map(|pattern| pattern.episodes.len()),
         }));
     }
-    // Skip the remaining changes: there are too many, or the cursor has expired.
-    space.cursor()
+
+    // If there were too many changes, skip the later ones too.
+    if ids.len() > limit {
+        space.cursor()
+    } else {
+        Ok(next)
+    }
 }

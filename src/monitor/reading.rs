@@ -1,6 +1,6 @@
 //! What one poll of a store has found, from which the status and the metrics are rendered.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
@@ -18,6 +18,8 @@ pub struct Reading {
     /// Whether readers get no beliefs, because the store has yet to sync with a configured peer.
     pub withholds_beliefs: bool,
     pub status: Status,
+    /// The spaces whose root in `status` has not been computed.
+    pub unknown_roots: BTreeSet<SpaceName>,
     pub peers: Vec<PeerStatus>,
     /// Like `placements`, this may be empty because it is unknown.
     pub configured_peers: Vec<ConfiguredPeer>,

@@ -51,7 +51,7 @@ impl Reader {
 
     /// Returns whether more changed patterns remain.
     fn read_batch<S: Storage>(&mut self, replica: &Replica<S>) -> Result<bool, replica::Error> {
-        let mut digests = replica.digests();
+        let mut digests = replica.digests()?;
         self.cache.retain(|key, _| digests.contains_key(key));
 
         // A damaged pattern keeps its cached decision until a peer restores it.

@@ -19,7 +19,7 @@ use super::network::{NetworkCall, NetworkRequest};
 use super::request::Effect::{self, Control, Read, Upkeep, Write};
 use super::request::{LONG, SHORT, call_enum, decode};
 use super::retractor::{EngineWrites, SpaceErasure, check_retracted};
-use super::status::{Incarnations, Status};
+use super::status::{Incarnations, QuickStatus, Status};
 use super::survivors::record_survivors;
 use crate::model::codec::{encode, encode_fields};
 use crate::model::{
@@ -308,6 +308,11 @@ calls! {
     record_writes = RecordWrites(space: SpaceName, writes: EngineWrites)
         -> (), Write, LONG, encode
         => local.retractor.record(&space, writes)?;
+    /// Like `Status`, without the roots for which large patterns would have to be read.
+    quick_status = QuickStatus -> QuickStatus, Read, SHORT, encode => local.quick_status()?;
+    /// Returns a digest that changes with the space. Unlike the root, it needs no pattern.
+    state_digest = StateDigest(space: SpaceName) -> Digest, Read, SHORT, encode
+        => writer.inspect(&space, |replica| replica.state_digest())?;
 
     // Older forms of `SearchWhere` and `SimilarWhere`. Only `remote/older.rs` creates them.
     search = Search(space: SpaceName, words: String, count: usize)
@@ -329,6 +334,7 @@ impl Call {
     fn read_space(&self) -> Option<&SpaceName> {
         match self {
             Self::View(space)
+            | Self::StateDigest(space)
             | Self::Get(space, _)
             | Self::Ids(space, _)
             | Self::Page(space, _)

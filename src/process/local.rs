@@ -4,6 +4,7 @@
 //! implements the operations that span several of them. Its fields are declared in the order in
 //! which they must be dropped.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -16,14 +17,16 @@ use super::network::{NETWORK_KEY, Network, NetworkCall, no_network};
 use super::request::decode;
 use super::retractor::Retractor;
 use super::shared_key::SharedKey;
-use super::status::{Incarnations, SpaceStatus, Status};
+use super::status::{Incarnations, QuickStatus, SpaceStatus, Status};
 use super::store_dir::{StoreDir, read_only, replace_file};
 use super::survivors::RecentTombstones;
-use crate::model::{ReplicaId, SpaceName};
+use crate::model::{Digest, ReplicaId, SpaceName};
+use crate::replica;
 use crate::search::Search;
 use crate::storage::{Files, LogDirectory, MemoryIndex, TemporaryFiles};
 use crate::writer::{
-    Erasure, Error, ErrorKind, Identity, IndexSource, Own, Result, Writer, lock, unless_dropped,
+    Erasure, Error, ErrorKind, Identity, IndexSource, Own, Result, SpaceReplica, Writer, lock,
+    unless_dropped,
 };
 
 /// The settings of a network that starts with the first invitation or join, if not before.
@@ -308,25 +311,45 @@ impl Local {
     }
 
     pub fn status(&self) -> Result<Status> {
+        let with_roots = self.status_with(|replica| replica.root().map(Some))?;
+        Ok(with_roots.status)
+    }
+
+    pub fn quick_status(&self) -> Result<QuickStatus> {
+        self.status_with(|replica| Ok(replica.known_root()))
+    }
+
+    fn status_with(
+        &self,
+        root_of: fn(&SpaceReplica) -> Result<Option<Digest>, replica::Error>,
+    ) -> Result<QuickStatus> {
         self.writer.commits()?;
+        let mut unknown_roots = BTreeSet::new();
         let mut spaces = Vec::new();
         for name in self.spaces() {
             let space = name.clone();
             let status = self.writer.inspect(&name, move |replica| {
                 let counters = replica.versions().iter().map(|dot| dot.counter);
-                Ok(SpaceStatus {
+                let root = root_of(replica)?;
+                let status = SpaceStatus {
                     name: space.clone(),
                     patterns: replica.len(),
-                    root: replica.root(),
+                    root: root.unwrap_or_default(),
                     events: counters.fold(0, u64::saturating_add),
                     lost: replica.lost().len(),
                     forks: replica.forks().len(),
-                })
+                };
+                Ok((status, root))
             });
-            spaces.extend(unless_dropped(status)?);
+            if let Some((status, root)) = unless_dropped(status)? {
+                spaces.push(status);
+                if root.is_none() {
+                    unknown_roots.insert(name);
+                }
+            }
         }
 
-        Ok(Status {
+        let status = Status {
             replica: self.writer.id().to_string(),
             folder: self.folder().map(Into::into),
             is_read_only: self
@@ -339,6 +362,10 @@ impl Local {
             },
             log_bytes: self.writer.log_size()?,
             spaces,
+        };
+        Ok(QuickStatus {
+            status,
+            unknown_roots,
         })
     }
 

@@ -1,6 +1,7 @@
 //! What a store reports about itself. Other processes decode these types, so their fields must not
 //! change.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,14 @@ pub struct Status {
     pub log_bytes: u64,
     /// The status of each space.
     pub spaces: Vec<SpaceStatus>,
+}
+
+/// A [`Status`] for which no pattern had to be read.
+#[derive(Serialize, Deserialize)]
+pub struct QuickStatus {
+    pub status: Status,
+    /// The spaces whose root is all zeros, because a large pattern would have to be hashed first.
+    pub unknown_roots: BTreeSet<SpaceName>,
 }
 
 /// A summary of a space's contents and health.

@@ -13,9 +13,9 @@ use crdts::CmRDT;
 
 use super::error::Result;
 use super::rules::Rule;
-use super::state::{Batch, Replica, Writable};
+use super::state::{Batch, Replica};
 use super::storage::{
-    Delta, IndexChange, Place, Places, Position, Record, State, Storage, Stored, Theirs,
+    InPlace, IndexChange, Place, Places, Position, Record, State, Storage, Stored, Theirs,
     check_content, places,
 };
 use crate::model::codec::{Malformed, Sequence, content_digest, event_hash, unique_dot};
@@ -296,24 +296,30 @@ impl<S: Storage + ?Sized> Replica<S> {
             let digest = claimed_digest(event, content)?;
             Some((digest, Place::new(position, number, content)))
         });
+        let mut new_contents: Places = new_contents.collect();
 
-        match self.load_for_write(key)? {
-            Writable::Uncached(mut entries, mut contents) => {
-                entries.apply(event);
-                contents.extend(new_contents);
-                self.set_pattern(key, Stored::new(&event.pattern, entries, contents), rows);
+        let in_place = if self.has(&key) {
+            self.storage.apply_in_place(&key, event, &new_contents)?
+        } else {
+            InPlace::Small(None)
+        };
+        let mut with_event = |old: Option<Stored>| {
+            let old = old.map(|old| (old.entries, old.contents));
+            let (mut entries, mut contents) = old.unwrap_or_default();
+            entries.apply(event);
+            contents.append(&mut new_contents);
+            Stored::new(&event.pattern, entries, contents)
+        };
+
+        match in_place {
+            InPlace::Applied(leaf) => self.digests.set(key, Some(leaf)),
+            InPlace::NeedsWholePattern => {
+                self.set_pattern(key, with_event(self.stored(&key)?), rows);
             }
-            Writable::Cached => {
-                let mut delta = Delta {
-                    event: event.clone(),
-                    contents: new_contents.collect(),
-                };
-                delta.event.contents.clear();
-                if self.cache.apply(key, &delta, position) {
-                    rows.push(IndexChange::Delta(key, delta));
-                } else {
-                    self.set_pattern(key, None, rows);
-                }
+            InPlace::Small(old) => {
+                let new = with_event(old);
+                self.digests.set(key, new.as_ref().map(Stored::leaf));
+                rows.push(IndexChange::SmallPattern(key, new));
             }
         }
         Ok(())
@@ -410,11 +416,8 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// The log locations of a pattern's embeddings and texts.
     pub(super) fn places(&self, key: &Key) -> Result<Places> {
-        if let Some(cached) = self.cache.get(key) {
-            return Ok(cached.contents.clone());
-        }
         Ok(self
-            .stored(key)?
+            .stored_excerpt(key, &BTreeSet::new())?
             .map(|stored| stored.contents)
             .unwrap_or_default())
     }

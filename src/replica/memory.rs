@@ -13,9 +13,9 @@ use crdts::{CmRDT, CvRDT};
 use super::error::Result;
 use super::state::Replica;
 use super::storage::{
-    EventHashes, IndexChange, Loaded, Place, Position, Record, State, Storage, Stored,
+    EventHashes, IndexChange, Leaf, Loaded, Place, Position, Record, State, Storage, Stored,
 };
-use crate::model::{Actor, Content, Digest, Dot, Hash4, Key, ReplicaId, Size, Versions};
+use crate::model::{Actor, Content, Digest, Dot, Hash4, Key, ReplicaId, Versions};
 
 /// A log and an index in memory.
 #[derive(Clone, Debug, Default)]
@@ -56,10 +56,7 @@ impl Index {
         let rest = &mut self.rest;
         for row in rows {
             match row {
-                IndexChange::Pattern(key, stored) => set(&mut self.patterns, key, stored),
-                IndexChange::Delta(key, delta) => {
-                    let stored = self.patterns.remove(&key);
-                    let stored = stored.and_then(|stored| stored.with_deltas([delta]));
+                IndexChange::Pattern(key, stored) | IndexChange::SmallPattern(key, stored) => {
                     set(&mut self.patterns, key, stored);
                 }
                 IndexChange::Event(dot, hash, _) => {
@@ -207,11 +204,11 @@ impl Storage for Memory {
             .index
             .patterns
             .iter()
-            .map(|(key, stored)| (*key, stored.digest, stored.size()));
+            .map(|(key, stored)| (*key, stored.leaf()));
         let archived = self
             .archived
             .iter()
-            .map(|(key, (_, digest))| (*key, *digest, Size::default()));
+            .map(|(key, (_, digest))| (*key, Leaf::without_size(*digest)));
         Ok(Loaded {
             digests: digests.chain(archived).collect(),
             ..self.index.rest.clone()
@@ -232,7 +229,7 @@ impl Storage for Memory {
         for row in &rows {
             match row {
                 IndexChange::Versions(versions) => self.complete_from.merge(versions.clone()),
-                IndexChange::Pattern(key, _) => {
+                IndexChange::Pattern(key, _) | IndexChange::SmallPattern(key, _) => {
                     self.archived.remove(key);
                 }
                 _ => {}

@@ -20,7 +20,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// Marks a pattern as lost: its stored entries cannot be read.
     pub fn lose(&mut self, key: Key) -> Result<()> {
         self.merge_all()?;
-        let Some(digest) = self.tree().get(&key) else {
+        let Some(digest) = self.digest(&key)? else {
             return Ok(());
         };
         // After damage, this process switches to a new actor.
@@ -51,8 +51,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     pub(super) fn set_lost(&mut self, key: Key, lost: Option<Lost>, rows: &mut Batch) {
         match &lost {
             Some(lost) => {
-                self.cache.remove(&key);
-                self.tree.get_mut().set(key, Some(lost.digest));
+                self.digests.set_lost(key, lost.digest);
                 self.lost.insert(key, lost.clone());
             }
             None if self.lost.remove(&key).is_none() => return,

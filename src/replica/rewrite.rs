@@ -66,7 +66,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// About how many bytes a rewrite would append, apart from fetched states. Takes time in
     /// proportion to the actors and the lost patterns.
     pub fn live_size(&self) -> TotalSize {
-        self.tree.borrow().total_size() + self.history_size()
+        self.digests.total_size() + self.history_size()
     }
 
     /// The part of [`Replica::live_size`] that hashes and markers take.
@@ -93,8 +93,10 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// About how many bytes the patterns take that a rewrite has selected.
     pub fn selected_size(&self, rewrite: &Rewrite) -> TotalSize {
-        let tree = self.tree.borrow();
-        let sizes = rewrite.selected.iter().map(|key| tree.size(key).into());
+        let sizes = rewrite
+            .selected
+            .iter()
+            .map(|key| self.digests.size(key).into());
         sizes.sum()
     }
 

@@ -43,10 +43,7 @@ impl<S: Storage + ?Sized> Replica<S> {
         keys.sort_unstable();
         keys.dedup();
         for key in keys {
-            self.cache.remove(&key);
-            let stored = self.storage.pattern(&key)?;
-            let item = stored.map(|stored| (stored.digest, stored.size()));
-            self.tree.get_mut().set_sized(key, item);
+            self.digests.set(key, self.storage.leaf(&key)?);
         }
         Ok(())
     }

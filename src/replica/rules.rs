@@ -3,8 +3,8 @@
 
 use std::cell::Cell;
 
-/// A rule that replication depends on. For each there is a history in `tests/replication` or
-/// `tests/simulation/erasures.rs` that fails without it.
+/// A rule that replication depends on. For each there is a history in `tests/replication`,
+/// `tests/durability/blocks.rs` or `tests/simulation/erasures.rs` that fails without it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 // Some rules are only checked by the simulator.
 #[cfg_attr(not(feature = "internals"), allow(dead_code))]
@@ -64,6 +64,14 @@ pub enum Rule {
     /// An abridged state is used only if it has the peer's digest once it is completed. Otherwise
     /// a retracted episode would stay.
     VerifyAbridged,
+    /// The blocks of a large pattern are written before its head. Otherwise a crash could take the
+    /// pattern's only row before its episodes are in blocks.
+    BlocksFirst,
+    /// A large pattern that a crash has left half written is repaired before the log is replayed.
+    /// Otherwise its head would not match its blocks.
+    RepairTorn,
+    /// A fork is not replayed on such a pattern, because that would drop episodes.
+    RebuildTornFork,
 }
 
 thread_local! { static OFF: Cell<Option<Rule>> = const { Cell::new(None) }; }

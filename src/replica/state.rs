@@ -1,19 +1,19 @@
 //! A replica's state in memory: how it is opened and read, and how a record enters the log. The
 //! other files of this directory add the operations on it.
 
-use std::cell::{Cell, Ref, RefCell};
+use std::cell::{Cell, Ref};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Weak};
 
 use itertools::Itertools;
 
-use super::cache::{Cache, CacheUse, Cached, eviction_cutoff};
+use super::digests::Digests;
 use super::error::{Error, Result, unless_damaged};
 use super::pull::message::VersionRow;
 use super::rules::Rule;
 use super::storage::{
-    EventHashes, Fetched, IndexChange, Lost, Merge, Places, Position, Record, Storage, Stored,
+    EventHashes, Excerpt, Fetched, IndexChange, Lost, Merge, Position, Record, Storage, Stored,
 };
 use crate::model::codec::key;
 use crate::model::merkle::{Prefix, Tree};
@@ -49,9 +49,8 @@ pub struct Replica<S: ?Sized> {
     pub(super) versions: Versions,
     /// The result of [`Replica::vector_digest`], until the replica changes.
     pub(super) vector_digest: Cell<Option<u64>>,
-    /// Empty if `is_fast_path`. Its digests may be stale: read them through [`Replica::tree`].
-    pub(super) tree: RefCell<Tree>,
-    pub(super) cache: Cache,
+    /// Empty if `is_fast_path`.
+    pub(super) digests: Digests,
     /// See [`Loaded::is_fast_path`](super::Loaded::is_fast_path).
     pub(super) is_fast_path: bool,
     pub(super) lost: BTreeMap<Key, Lost>,
@@ -78,14 +77,6 @@ pub struct Replica<S: ?Sized> {
     pub(super) storage: S,
 }
 
-/// Where [`Replica::load_for_write`] has put a pattern.
-pub(super) enum Writable {
-    /// The pattern is large, and in the cache.
-    Cached,
-    /// The pattern is small or lost, or does not exist.
-    Uncached(Entries, Places),
-}
-
 /// A replica with any kind of storage.
 pub type AnyReplica<'a> = Replica<dyn Storage + 'a>;
 
@@ -99,12 +90,12 @@ impl<S: Storage> Replica<S> {
         random: Random,
     ) -> Result<Self> {
         let loaded = storage.load()?;
-        let mut tree = Tree::default();
-        for (key, digest, size) in &loaded.digests {
-            tree.set_sized(*key, Some((*digest, *size)));
+        let mut digests = Digests::default();
+        for (key, leaf) in loaded.digests {
+            digests.set(key, Some(leaf));
         }
         for (key, lost) in &loaded.lost {
-            tree.set(*key, Some(lost.digest));
+            digests.set_lost(*key, lost.digest);
         }
 
         let mut replica = Self {
@@ -115,8 +106,7 @@ impl<S: Storage> Replica<S> {
             actor: None,
             versions: loaded.versions,
             vector_digest: Cell::new(None),
-            tree: tree.into(),
-            cache: Cache::default(),
+            digests,
             is_fast_path: loaded.is_fast_path,
             lost: loaded.lost,
             merge: loaded.merge,
@@ -132,8 +122,6 @@ impl<S: Storage> Replica<S> {
         };
 
         replica.replay(loaded.position)?;
-        // A store opens all of its replicas before it can bound the sum of their caches.
-        replica.evict_cached(Position::MAX);
         replica.finish_interrupted_repair()?;
         Ok(replica)
     }
@@ -143,100 +131,41 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// Reads a pattern, or returns `None` if it does not exist. Fails if the pattern is lost or
     /// cannot be read from the storage.
     pub fn get(&self, pattern: &PatternId) -> Result<Option<Pattern>> {
-        self.get_again(pattern, BTreeSet::new())
-    }
-
-    /// Like [`Replica::get`], but faster for a cached pattern if `earlier` holds the episodes of an
-    /// earlier read.
-    pub fn get_again(
-        &self,
-        pattern: &PatternId,
-        earlier: BTreeSet<EpisodeId>,
-    ) -> Result<Option<Pattern>> {
         let key = self.key(pattern);
         if self.lost.contains_key(&key) {
             return Err(Error::Lost(pattern.clone()));
         }
-        if let Some(cached) = self.cache.get(&key)
-            && !cached.entries.entries().is_empty()
-        {
-            let mut contents = self.contents(pattern, &cached.contents)?;
-            let read = cached.entries.read(pattern.clone(), earlier, |digest| {
-                Ok(contents.remove(digest))
-            });
-            return read.map(Some);
-        }
-        let Some(stored) = self.stored(&key)? else {
-            return Ok(None);
-        };
+        let stored = self.stored(&key)?;
+        stored.map(|stored| self.resolve(stored.into())).transpose()
+    }
 
-        let mut contents = self.contents(&stored.pattern, &stored.contents)?;
-        Pattern::read(stored.pattern, stored.entries, |digest| {
+    /// Resolves entries and their embeddings and texts into the value that applications see.
+    pub(super) fn resolve(&self, excerpt: Excerpt) -> Result<Pattern> {
+        let mut contents = self.contents(&excerpt.pattern, &excerpt.contents)?;
+        Pattern::read(excerpt.pattern, excerpt.entries, |digest| {
             Ok(contents.remove(digest))
         })
-        .map(Some)
     }
 
-    /// Reads a pattern from the cache or the index. Skips the read if the Merkle tree shows that
-    /// the pattern does not exist.
+    /// Reads a whole pattern from the index. Skips the read if the Merkle tree shows that the
+    /// pattern does not exist.
     pub(super) fn stored(&self, key: &Key) -> io::Result<Option<Stored>> {
-        match self.cache.get(key) {
-            Some(cached) => Ok(cached.to_stored()),
-            None if self.has(key) => self.storage.pattern(key),
-            None => Ok(None),
+        if !self.has(key) {
+            return Ok(None);
         }
+        self.storage.pattern(key)
     }
 
-    /// Loads a pattern that is about to change.
-    pub(super) fn load_for_write(&mut self, key: Key) -> Result<Writable> {
-        let limits = self.storage.cache_limits();
-        if self.cache.bytes() > limits.total_max {
-            self.evict_cached(eviction_cutoff(self.cache.uses(), limits));
+    /// Like [`Replica::stored`], for [`Storage::excerpt`].
+    pub(super) fn stored_excerpt(
+        &self,
+        key: &Key,
+        sought: &BTreeSet<EpisodeId>,
+    ) -> io::Result<Option<Excerpt>> {
+        if !self.has(key) {
+            return Ok(None);
         }
-        if self.cache.get(&key).is_some() {
-            return Ok(Writable::Cached);
-        }
-
-        let Some(stored) = self.stored(&key)? else {
-            return Ok(Writable::Uncached(Entries::default(), Places::new()));
-        };
-        if stored.entries.memory_size() < limits.pattern_min || self.lost.contains_key(&key) {
-            return Ok(Writable::Uncached(stored.entries, stored.contents));
-        }
-        self.cache.insert(key, stored, self.storage.log_end());
-        Ok(Writable::Cached)
-    }
-
-    /// Evicts the cached patterns that were last used before `cutoff`. The index has their deltas,
-    /// so this writes nothing.
-    pub fn evict_cached(&mut self, cutoff: Position) {
-        self.evict(|cached| cached.used_at < cutoff);
-    }
-
-    /// Evicts the patterns of at most `bytes_max` that were cached at `position` or later. Returns
-    /// their total size.
-    pub fn evict_cached_since(&mut self, position: Position, bytes_max: usize) -> usize {
-        let before = self.cache.bytes();
-        self.evict(|cached| {
-            cached.loaded_at >= position && cached.entries.memory_size() <= bytes_max
-        });
-        before - self.cache.bytes()
-    }
-
-    fn evict(&mut self, is_evicted: impl Fn(&Cached) -> bool) {
-        for (key, item) in self.cache.evict(is_evicted) {
-            self.tree.get_mut().set_sized(key, Some(item));
-        }
-    }
-
-    /// The last use and the size of each cached pattern.
-    pub fn cache_uses(&self) -> impl Iterator<Item = CacheUse> {
-        self.cache.uses()
-    }
-
-    /// The bytes that were added to the cache since the last call.
-    pub fn take_cache_growth(&mut self) -> usize {
-        self.cache.take_growth()
+        self.storage.excerpt(key, sought)
     }
 
     /// The CRDT state of a pattern, which is empty if the pattern does not exist.
@@ -249,28 +178,46 @@ impl<S: Storage + ?Sized> Replica<S> {
         Ok(stored.map(|stored| stored.entries).unwrap_or_default())
     }
 
-    /// The Merkle tree, with current digests.
-    pub(super) fn tree(&self) -> Ref<'_, Tree> {
-        // Digests only become stale through `&mut self`, so the tree cannot be borrowed here.
-        for (key, item) in self.cache.refresh_digests() {
-            self.tree.borrow_mut().set_sized(key, Some(item));
-        }
-        self.tree.borrow()
+    /// The Merkle tree. Reads and hashes the patterns whose digests are stale.
+    pub(super) fn tree(&self) -> io::Result<Ref<'_, Tree>> {
+        self.digests.tree(&self.storage)
     }
 
-    /// The root of the Merkle tree. Replicas with equal roots have equal patterns.
-    pub fn root(&self) -> Digest {
-        self.tree().root()
+    /// The root of the Merkle tree. Replicas with equal roots have equal patterns. Reads each large
+    /// pattern that has changed since it was last hashed.
+    pub fn root(&self) -> Result<Digest> {
+        Ok(self.tree()?.root())
     }
 
-    /// Whether [`Replica::root`] would have to hash a large pattern that has changed.
-    pub fn has_stale_digests(&self) -> bool {
-        self.cache.has_stale_digests()
+    /// Like [`Replica::root`], but returns `None` instead of reading any pattern.
+    pub fn known_root(&self) -> Option<Digest> {
+        self.digests.known_root()
+    }
+
+    /// The digest of one pattern, which is computed if it is stale.
+    pub fn digest(&self, key: &Key) -> Result<Option<Digest>> {
+        Ok(self.digests.get(key, &self.storage)?)
+    }
+
+    /// The patterns that [`Replica::root`] would have to read.
+    pub fn stale_keys(&self) -> Vec<Key> {
+        self.digests.stale_keys()
+    }
+
+    /// Whether pulls leave out the root, because a large pattern has changed.
+    pub fn is_root_suspended(&self) -> bool {
+        self.digests.is_root_suspended()
+    }
+
+    /// Makes pulls carry the root until a large pattern changes again, and in any case the next
+    /// pull on each connection.
+    pub fn resume_root(&mut self) {
+        self.digests.resume_root();
     }
 
     /// The number of patterns, including lost ones.
     pub fn len(&self) -> usize {
-        self.tree.borrow().len()
+        self.digests.len()
     }
 
     /// The version vector of all applied events.
@@ -290,14 +237,13 @@ impl<S: Storage + ?Sized> Replica<S> {
     }
 
     /// The digest of every pattern by Merkle tree key, including lost patterns.
-    pub fn digests(&self) -> BTreeMap<Key, Digest> {
-        self.tree().below(&Prefix::default()).into_iter().collect()
+    pub fn digests(&self) -> io::Result<BTreeMap<Key, Digest>> {
+        Ok(self.tree()?.below(&Prefix::default()).into_iter().collect())
     }
 
     /// The Merkle tree key of every pattern, including lost patterns.
     pub fn keys(&self) -> impl Iterator<Item = Key> + use<S> {
-        let patterns = self.tree.borrow().below(&Prefix::default());
-        patterns.into_iter().map(|(key, _)| key)
+        self.digests.keys()
     }
 
     /// Whether the storage failed during a change. If so, the replica must be reopened.
@@ -308,7 +254,7 @@ impl<S: Storage + ?Sized> Replica<S> {
     /// Whether a pattern with this key may exist. Always true on the fast open path, which has no
     /// Merkle tree.
     pub fn has(&self, key: &Key) -> bool {
-        self.is_fast_path || self.tree.borrow().get(key).is_some()
+        self.is_fast_path || self.digests.contains(key)
     }
 
     pub fn storage(&self) -> &S {
@@ -499,9 +445,7 @@ impl<S: Storage + ?Sized> Replica<S> {
 
     /// Updates a pattern's digest in the Merkle tree and adds its index change to `rows`.
     pub(super) fn set_pattern(&mut self, key: Key, stored: Option<Stored>, rows: &mut Batch) {
-        self.cache.remove(&key);
-        let item = stored.as_ref().map(|stored| (stored.digest, stored.size()));
-        self.tree.get_mut().set_sized(key, item);
+        self.digests.set(key, stored.as_ref().map(Stored::leaf));
         rows.push(IndexChange::Pattern(key, stored));
     }
 }

@@ -16,7 +16,8 @@ use crate::model::codec::{
     content_digest, encoded_length, entries_digest, key, unique_dot, with_encoding,
 };
 use crate::model::{
-    Actor, Content, Digest, Dot, Entries, Event, Hash4, Key, PatternId, Size, Versions,
+    Actor, Content, Digest, Dot, Entries, EpisodeId, Event, Hash4, Key, Omitted, PatternId, Size,
+    Versions,
 };
 
 /// A log position. Positions increase monotonically, and stay valid until compaction passes them.
@@ -330,41 +331,63 @@ impl Stored {
         pattern_size(length, self.contents.values())
     }
 
-    /// Applies deltas in order. Returns `None` if no entry remains.
-    pub fn with_deltas(mut self, deltas: impl IntoIterator<Item = Delta>) -> Option<Self> {
-        for delta in deltas {
-            self.entries.apply(&delta.event);
-            self.contents.extend(delta.contents);
+    pub fn leaf(&self) -> Leaf {
+        Leaf {
+            digest: Some(self.digest),
+            size: self.size(),
         }
-        Self::new(&self.pattern, self.entries, self.contents)
     }
 }
 
-/// The effect of one event on a [`Stored`] pattern.
-#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
-pub struct Delta {
-    /// The event, without its embeddings and texts.
-    pub event: Event,
-    /// Where the log has those embeddings and texts.
-    pub contents: Places,
-}
-
-/// Which patterns a replica keeps decoded: see `cache.rs`. Sizes are estimated bytes of memory.
+/// What the Merkle tree keeps for a pattern.
 #[derive(Clone, Copy, Debug)]
-pub struct CacheLimits {
-    /// Smaller patterns are decoded and rewritten for every event.
-    pub pattern_min: usize,
-    /// The limit for all cached patterns. The last one to be written may exceed it.
-    pub total_max: usize,
+pub struct Leaf {
+    /// `None` if the digest is stale: see `digests.rs`.
+    pub digest: Option<Digest>,
+    pub size: Size,
 }
 
-impl CacheLimits {
-    pub const DEFAULT: Self = Self {
-        // About 20 entries or 100 episodes, which take microseconds to rewrite.
-        pattern_min: 8 * 1024,
-        // Two patterns at the episode limit, each cited one episode at a time.
-        total_max: 64 * 1024 * 1024,
-    };
+impl Leaf {
+    /// The leaf of a pattern that is lost or archived, and so takes no space in the log.
+    pub(super) fn without_size(digest: Digest) -> Self {
+        Self {
+            digest: Some(digest),
+            size: Size::default(),
+        }
+    }
+}
+
+/// A pattern for reading, with all opinions and descriptions, but perhaps not all episodes. Unlike
+/// [`Stored`], it must never be written back.
+#[derive(Clone, Debug)]
+pub struct Excerpt {
+    pub pattern: PatternId,
+    pub entries: Entries,
+    pub contents: Places,
+    /// `None` if `entries` has all episodes.
+    pub omitted: Option<Omitted>,
+}
+
+impl From<Stored> for Excerpt {
+    fn from(stored: Stored) -> Self {
+        Self {
+            pattern: stored.pattern,
+            entries: stored.entries,
+            contents: stored.contents,
+            omitted: None,
+        }
+    }
+}
+
+/// The result of [`Storage::apply_in_place`].
+pub enum InPlace {
+    /// The pattern is large, and now has the event.
+    Applied(Leaf),
+    /// The pattern is large and unchanged. The event removes all of it, or episodes that it does
+    /// not name.
+    NeedsWholePattern,
+    /// The unchanged pattern, which is stored in one piece or does not exist.
+    Small(Option<Stored>),
 }
 
 /// The cursor of a merge in progress.
@@ -381,8 +404,8 @@ pub struct Merge {
 pub enum IndexChange {
     /// A pattern; `None` removes it.
     Pattern(Key, Option<Stored>),
-    /// A change to a pattern that exists both before and after the change.
-    Delta(Key, Delta),
+    /// Like `Pattern`, if the pattern was [`InPlace::Small`]. Saves looking for its other pieces.
+    SmallPattern(Key, Option<Stored>),
     /// An event has been applied. Its record is at this position of the log.
     Event(Dot, Hash4, Position),
     /// Hashes of events received in a catch-up, or whose records have been compacted away.
@@ -437,7 +460,7 @@ pub struct Loaded {
     /// Every event that has been applied.
     pub versions: Versions,
     /// The digest and the size of each pattern that is not lost.
-    pub digests: Vec<(Key, Digest, Size)>,
+    pub digests: Vec<(Key, Leaf)>,
     /// Set on the fast open path, which skips the slow read of the digests. The replica then
     /// supports only writes.
     pub is_fast_path: bool,
@@ -507,15 +530,35 @@ pub trait Storage {
         Ok(())
     }
 
-    /// Which patterns are worth keeping decoded.
-    fn cache_limits(&self) -> CacheLimits {
-        CacheLimits::DEFAULT
-    }
     /// Loads the parts of the index that a replica keeps in memory.
     fn load(&self) -> io::Result<Loaded>;
     /// The hash of an applied event, even if its record has been compacted away.
     fn hash(&self, dot: &Dot) -> io::Result<Hash4>;
     fn pattern(&self, key: &Key) -> io::Result<Option<Stored>>;
+    /// Reads a pattern with at least the first episode at or after each of `sought`. That shows
+    /// whether the pattern cites an episode, or any with a prefix.
+    fn excerpt(&self, key: &Key, _sought: &BTreeSet<EpisodeId>) -> io::Result<Option<Excerpt>> {
+        Ok(self.pattern(key)?.map(Excerpt::from))
+    }
+    /// Returns what the Merkle tree keeps for a pattern, without hashing the pattern.
+    fn leaf(&self, key: &Key) -> io::Result<Option<Leaf>> {
+        Ok(self.pattern(key)?.as_ref().map(Stored::leaf))
+    }
+    /// Returns the digest and the size of an existing pattern, and hashes it if necessary.
+    fn digest(&self, key: &Key) -> io::Result<(Digest, Size)> {
+        let stored = self.pattern(key)?.ok_or(io::ErrorKind::NotFound)?;
+        Ok((stored.digest, stored.size()))
+    }
+    /// Applies an event to a large pattern without reading all of it, as part of the next batch.
+    /// `contents` has the places of the event's embeddings and texts.
+    fn apply_in_place(
+        &mut self,
+        key: &Key,
+        _event: &Event,
+        _contents: &Places,
+    ) -> io::Result<InPlace> {
+        self.pattern(key).map(InPlace::Small)
+    }
     /// Applies changes to the index. The changes are written in order of row kind, and a crash
     /// preserves a prefix of that order: see `storage/index/rows.rs`.
     fn apply(&mut self, rows: Vec<IndexChange>) -> io::Result<()>;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use super::error::{Error, Result, unless_damaged};
 use super::rules::Rule;
-use super::state::{Replica, Writable};
-use super::storage::{State, Storage};
+use super::state::Replica;
+use super::storage::{Excerpt, State, Storage};
 use crate::model::codec::{self, content_digest, event_hash};
 use crate::model::{
     Actor, Author, Change, Content, ContentDigests, Digest, Dot, EPISODES_MAX, Event, Invalid,
@@ -69,7 +69,13 @@ impl<S: Storage + ?Sized> Replica<S> {
             return Err(Error::Lost(pattern.clone()));
         }
 
-        let writable = self.load_for_write(key)?;
+        let excerpt = match change.named_episodes() {
+            Some(named) => self.stored_excerpt(&key, named)?,
+            None => self.stored(&key)?.map(Excerpt::from),
+        };
+        let excerpt = excerpt.map(|excerpt| (excerpt.entries, excerpt.omitted));
+        let (entries, omitted) = excerpt.unwrap_or_default();
+
         let author = if Rule::Hide.holds() {
             self.author
         } else {
@@ -81,16 +87,11 @@ impl<S: Storage + ?Sized> Replica<S> {
         };
 
         let is_foreign = |dot: &Dot| self.is_foreign(dot);
-        let planned = match writable {
-            Writable::Uncached(entries, _) => {
-                change.plan(digests, &entries, author, is_foreign, now)?
+        let planned = match omitted {
+            Some(omitted) => {
+                change.plan_against_excerpt(digests, entries, omitted, author, is_foreign, now)?
             }
-            Writable::Cached => {
-                let cached = self.cache.get(&key).expect("the pattern is cached");
-                cached
-                    .entries
-                    .plan(change, digests, author, is_foreign, now)?
-            }
+            None => change.plan(digests, &entries, author, is_foreign, now)?,
         };
         let Some(mut planned) = planned else {
             return Ok(Vec::new());

@@ -509,7 +509,9 @@ impl Crowd {
                     .members
                     .values()
                     .filter_map(|member| member.replica.as_ref());
-                let roots: BTreeSet<_> = replicas.map(Replica::root).collect();
+                let roots: BTreeSet<_> = replicas
+                    .map(|replica| replica.root().expect("in-memory storage cannot fail"))
+                    .collect();
                 assert!(roots.len() < 2, "the replicas differ");
                 return round;
             }

@@ -7,13 +7,7 @@ use std::sync::Arc;
 use super::Random;
 use crate::model::{Actor, Content, Dot, Hash4, Key, Versions};
 use crate::replica::{
-    CacheLimits, Index, IndexChange, Loaded, Memory, Place, Position, Record, Rule, Storage, Stored,
-};
-
-/// Small enough that simulated patterns are cached from their second entry on, and often evicted.
-pub(super) const CACHE_LIMITS: CacheLimits = CacheLimits {
-    pattern_min: 600,
-    total_max: 4000,
+    Index, IndexChange, Loaded, Memory, Place, Position, Record, Rule, Storage, Stored,
 };
 
 /// Storage for a simulated node.
@@ -123,10 +117,6 @@ impl Storage for Disk {
 
     fn truncate(&mut self, until: Position) -> io::Result<()> {
         self.current.truncate(until)
-    }
-
-    fn cache_limits(&self) -> CacheLimits {
-        CACHE_LIMITS
     }
 
     fn load(&self) -> io::Result<Loaded> {

@@ -290,9 +290,12 @@ impl<M: Medium> Cluster<M> {
             }
         }
 
-        let mut states = self
-            .up()
-            .map(|(_, replica)| (replica.versions(), replica.root()));
+        let mut states = self.up().map(|(_, replica)| {
+            (
+                replica.versions(),
+                replica.root().expect("the index is intact"),
+            )
+        });
         let first = states.next();
         let are_equal = states.all(|state| Some(state) == first);
         drop(states);

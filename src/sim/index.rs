@@ -3,7 +3,14 @@
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use crate::storage::{Batch, Index, MemoryIndex, Visit};
+use crate::replica::Rule;
+use crate::storage::{Batch, BlockLimits, Index, MemoryIndex, Update, Visit, is_block};
+
+/// So small that a pattern is large from its second entry on, and a block has about two episodes.
+const BLOCK_LIMITS: BlockLimits = BlockLimits {
+    pattern_min: 600,
+    block_max: 24,
+};
 
 /// An in-memory index that can simulate a crash. Clones are handles to the same index.
 #[derive(Clone, Default)]
@@ -41,6 +48,11 @@ impl CrashingIndex {
         Self::open(self.journal().clone())
     }
 
+    /// Returns the changes that a crash could undo, in the order in which they reach the disk.
+    pub fn unsynced(&self) -> Vec<Update> {
+        self.journal().batches.iter().cloned().flatten().collect()
+    }
+
     /// Returns the index after a crash in which only the first `kept` unsynced changes reached the
     /// disk.
     #[must_use]
@@ -67,7 +79,12 @@ impl Index for CrashingIndex {
     }
 
     fn apply(&self, batch: &Batch) -> io::Result<()> {
-        self.journal().batches.push(batch.clone());
+        let is_delayed = |key: &[u8]| is_block(key) && !Rule::BlocksFirst.holds();
+        let (delayed, rows) = batch
+            .clone()
+            .into_iter()
+            .partition(|(key, _)| is_delayed(key));
+        self.journal().batches.extend([rows, delayed]);
         self.current.apply(batch)
     }
 
@@ -80,5 +97,9 @@ impl Index for CrashingIndex {
     fn clear(&self) -> io::Result<()> {
         *self.journal() = Journal::default();
         self.current.clear()
+    }
+
+    fn block_limits(&self) -> BlockLimits {
+        BLOCK_LIMITS
     }
 }

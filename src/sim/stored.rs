@@ -1,14 +1,18 @@
 //! The production storage layer over in-memory files, with torn writes and full disks.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
-use super::disk::{CACHE_LIMITS, Keep, Medium};
+use super::disk::{Keep, Medium};
 use super::{CrashingIndex, Random};
-use crate::model::{Actor, Content, Dot, Hash4, Key, SpaceName, Versions};
+use crate::model::{
+    Actor, Content, Digest, Dot, EpisodeId, Event, Hash4, Key, Size, SpaceName, Versions,
+};
 use crate::replica::{
-    CacheLimits, IndexChange, Loaded, Place, Position, Record, Storage, Stored as StoredPattern,
+    Excerpt, InPlace, IndexChange, Leaf, Loaded, Place, Places, Position, Record, Storage,
+    Stored as StoredPattern,
 };
 use crate::storage::{Disk, SpaceStorage, TemporaryFiles};
 
@@ -138,16 +142,33 @@ impl Storage for Stored {
         self.space.start_file()
     }
 
-    fn cache_limits(&self) -> CacheLimits {
-        CACHE_LIMITS
-    }
-
     fn load(&self) -> io::Result<Loaded> {
         self.space.load()
     }
 
     fn pattern(&self, key: &Key) -> io::Result<Option<StoredPattern>> {
         self.space.pattern(key)
+    }
+
+    fn excerpt(&self, key: &Key, sought: &BTreeSet<EpisodeId>) -> io::Result<Option<Excerpt>> {
+        self.space.excerpt(key, sought)
+    }
+
+    fn leaf(&self, key: &Key) -> io::Result<Option<Leaf>> {
+        self.space.leaf(key)
+    }
+
+    fn digest(&self, key: &Key) -> io::Result<(Digest, Size)> {
+        self.space.digest(key)
+    }
+
+    fn apply_in_place(
+        &mut self,
+        key: &Key,
+        event: &Event,
+        contents: &Places,
+    ) -> io::Result<InPlace> {
+        self.space.apply_in_place(key, event, contents)
     }
 
     fn apply(&mut self, changes: Vec<IndexChange>) -> io::Result<()> {

@@ -9,10 +9,11 @@
 
 use std::io;
 
+use super::blocks::Row;
 use super::drops::Drops;
 use super::index::rows;
 use super::index::rows::{ACTIVE_CHECKSUM, Events, Kind, POSITION, SEALED_CHECKSUMS, events_key};
-use super::index::{Batch, Index};
+use super::index::{Batch, Index, scan_kind};
 use super::log::files::Files;
 use super::log::fingerprint::{Fingerprint, RangeChecksum, sealed_checksums};
 use super::log::{END, Log, read_around_damage};
@@ -165,8 +166,8 @@ fn is_zeroed(log: &Log, position: Position) -> io::Result<bool> {
 /// Compaction moves them before it deletes a file, so this means that a log file was lost.
 fn refers_to_missing_file(index: &dyn Index, log_start: Position) -> io::Result<bool> {
     let mut is_missing = false;
-    index.scan(&[Kind::Pattern as u8], &[], &mut |_, row| {
-        let places = rows::decode_pattern(row)?.contents;
+    scan_kind(index, Kind::Pattern, &mut |_, row| {
+        let places = Row::decode(row)?.into_excerpt().contents;
         is_missing = places.values().any(|place| place.record < log_start);
         Ok(!is_missing)
     })?;

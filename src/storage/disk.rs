@@ -15,19 +15,21 @@ use std::sync::Arc;
 use crdts::CmRDT;
 
 use super::binding::{Binder, Binding};
+use super::blocks::{PatternRows, repair_torn_patterns};
 use super::drops::{self, DroppedSpace, Drops};
 use super::index::checkpoint::Checkpoint;
-use super::index::deltas::{DeltaIndex, Deltas, Unfolded};
-use super::index::rows::{self, DROPS, Events, Kind, POSITION, actor_of, damaged, events_key};
-use super::index::{Batch, Index, Visit};
+use super::index::rows::{
+    self, DROPS, Events, HAS_BLOCKS, HAS_DELTAS, Kind, POSITION, actor_of, damaged, events_key,
+};
+use super::index::{Batch, Index, Update, Visit, scan_kind};
 use super::log::files::Files;
 use super::log::{END, Log};
 use super::newest::NewestHashes;
 use super::reader::Reader;
 use super::sharing::copy_error;
-use crate::model::codec::{encode, read, with_encoding};
+use crate::model::codec::{encode, read};
 use crate::model::{Dot, Key, SpaceName, Versions};
-use crate::replica::{Delta, Position};
+use crate::replica::Position;
 
 /// Maximum number of rows staged in memory during a replay. Most rows are under 1 KB.
 const REPLAY_ROWS_MAX: usize = 16 * 1024;
@@ -58,15 +60,13 @@ pub struct Disk {
     start_records_size: u64,
     /// Index updates whose log records are not durable yet.
     staged: Batch,
-    /// Staged changes to large patterns, which apply after `staged`.
-    staged_deltas: Deltas,
-    /// The number of deltas that were staged since the last commit.
-    staged_delta_count: usize,
     /// Staged rows of events by key. Consecutive events share a row, so it stays decoded until the
     /// commit.
     staged_events: BTreeMap<Vec<u8>, Events>,
     /// The staged position of the index, which every record advances.
     staged_position: Option<Position>,
+    /// Whether any pattern may have blocks, in the index or staged.
+    pub(super) has_blocks: bool,
     binder: Binder,
     /// Why the index must be rebuilt, if it must.
     index_failure: Option<io::Error>,
@@ -158,14 +158,11 @@ impl Disk {
         index: Arc<dyn Index>,
         binding: &Binding,
     ) -> io::Result<Self> {
-        let index = DeltaIndex::open(index.clone()).or_else(|error| {
-            tracing::warn!(%error, "cannot load the index; it will be rebuilt");
-            index.clear().and_then(|()| DeltaIndex::open(index))
-        })?;
         let mut disk = Self {
             log: Log::open(files.clone())?,
             reader: Reader {
-                index: Arc::new(index),
+                index,
+                block_lock: Arc::default(),
                 files,
                 runs: Arc::default(),
                 is_index_incomplete: false,
@@ -180,10 +177,9 @@ impl Disk {
             is_end_marked: true,
             start_records_size: 0,
             staged: Batch::new(),
-            staged_deltas: Deltas::new(),
-            staged_delta_count: 0,
             staged_events: BTreeMap::new(),
             staged_position: None,
+            has_blocks: false,
             binder: Binder::new(binding),
             index_failure: None,
             write_failure: None,
@@ -200,8 +196,11 @@ impl Disk {
         }
 
         disk.log.truncate_torn_tail(position.unwrap_or(0))?;
-        if let Some(position) = position.filter(|at| disk.is_in_log(*at)) {
-            match disk.load(Some(position)) {
+        if matches!(disk.reader.index.get(HAS_DELTAS), Ok(Some(_))) {
+            tracing::info!("rebuilding the index, because it has the layout of an earlier version");
+        } else if let Some(position) = position.filter(|at| disk.is_in_log(*at)) {
+            let loaded = disk.load(Some(position));
+            match loaded.and_then(|()| disk.repair_torn_patterns(position)) {
                 Ok(()) => return Ok(disk),
                 Err(error) => tracing::warn!(%error, "cannot load the index; it will be rebuilt"),
             }
@@ -213,6 +212,15 @@ impl Disk {
         Ok(disk)
     }
 
+    fn repair_torn_patterns(&self, position: Position) -> io::Result<()> {
+        // A checkpoint is written atomically.
+        if self.is_fast_path() || !self.has_blocks {
+            return Ok(());
+        }
+        let spaces = self.spaces().collect();
+        repair_torn_patterns(&*self.reader.index, &self.log, position, &spaces)
+    }
+
     fn is_in_log(&self, position: Position) -> bool {
         (self.log.start()..=self.log.end()).contains(&position)
     }
@@ -222,10 +230,11 @@ impl Disk {
     fn load(&mut self, position: Option<Position>) -> io::Result<()> {
         self.spaces.clear();
         self.unindexed = 0;
+        self.has_blocks = self.reader.index.get(HAS_BLOCKS)?.is_some();
 
         let index = &self.reader.index;
         let spaces = &mut self.spaces;
-        index.scan(&[Kind::Space as u8], &[], &mut |key, row| {
+        scan_kind(&**index, Kind::Space, &mut |key, row| {
             let (name, complete_from) = read(row).map_err(damaged)?;
             spaces.insert(
                 rows::space_of(key)?,
@@ -315,7 +324,7 @@ impl Disk {
         kind: Kind,
         visit: impl Fn(&mut Space, &[u8], &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
-        self.reader.index.scan(&[kind as u8], &[], &mut |key, row| {
+        scan_kind(&*self.reader.index, kind, &mut |key, row| {
             let space = self.spaces.get_mut(&rows::space_of(key)?);
             if let Some(space) = space {
                 visit(space, key, row)?;
@@ -458,7 +467,10 @@ impl Disk {
     /// Deletes the index rows of retired spaces. If that fails, marks the index for a rebuild.
     pub fn delete_rows(&mut self, numbers: &[u16]) {
         for number in numbers {
-            if let Err(error) = drops::delete_rows(&*self.reader.index, *number) {
+            if let Err(error) = self
+                .reader
+                .change_blocks(|index| drops::delete_rows(index, *number))
+            {
                 return self.fail_index(error);
             }
         }
@@ -584,8 +596,6 @@ impl Disk {
         }
 
         let mut staged = std::mem::take(&mut self.staged);
-        let deltas = std::mem::take(&mut self.staged_deltas);
-        self.staged_delta_count = 0;
         self.log.end_write();
         if let Err(error) = self.log.sync() {
             self.write_failure = Some(copy_error(&error));
@@ -594,7 +604,7 @@ impl Disk {
 
         self.binder.update(&self.log, &mut staged);
         if self.index_failure.is_none()
-            && let Err(error) = self.reader.index.commit(staged, deltas)
+            && let Err(error) = self.apply_to_index(&staged)
         {
             // The commit still succeeds, because the log has all the data.
             self.fail_index(error);
@@ -608,35 +618,35 @@ impl Disk {
         Ok(())
     }
 
-    /// Applies the changes since `checkpoint` was written, which this disk was opened with, to
-    /// `index`. Returns whether both now have the same patterns.
-    pub fn apply_changes_to(
-        &self,
-        checkpoint: &Checkpoint,
-        index: Arc<dyn Index>,
-    ) -> io::Result<bool> {
-        // The chains of the two indexes differ, so only whole rows carry over.
-        self.check_index()?;
-        self.reader.index.fold_all()?;
-        checkpoint.flush_to(&DeltaIndex::open(index)?, self.log.files())
+    fn apply_to_index(&self, batch: &Batch) -> io::Result<()> {
+        if self.has_blocks && batch.keys().any(|key| rows::is_block(key)) {
+            self.reader.change_blocks(|index| index.apply(batch))
+        } else {
+            self.reader.index.apply(batch)
+        }
     }
 
-    /// Writes a checkpoint of the index. It has no delta rows, so earlier versions can read it.
+    /// Applies the changes since `checkpoint` was written, which this disk was opened with, to
+    /// `index`. Returns whether both now have the same patterns.
+    pub fn apply_changes_to(&self, checkpoint: &Checkpoint, index: &dyn Index) -> io::Result<bool> {
+        self.check_index()?;
+        checkpoint.flush_to(index, self.log.files())
+    }
+
+    /// Writes a checkpoint of the index.
     pub fn write_checkpoint(&self, directory: &Path) -> io::Result<()> {
         Checkpoint::write(directory, &*self.reader.index)
     }
 
     /// Whether the disk works, and has staged no rows but those that events change.
     pub fn has_only_events_staged(&self) -> bool {
-        let is_pattern = |key: &Arc<[u8]>| key.first() == Some(&(Kind::Pattern as u8));
+        let is_pattern = |key: &Arc<[u8]>| rows::is_of_pattern(key);
         self.write_failure.is_none() && !self.must_rebuild() && self.staged.keys().all(is_pattern)
     }
 
     /// Drops the records and rows since the last commit, but not their effect on the spaces.
     pub fn discard_staged(&mut self) {
         self.staged.clear();
-        self.staged_deltas.clear();
-        self.staged_delta_count = 0;
         self.staged_events.clear();
         self.staged_position = None;
         self.log.undo();
@@ -820,21 +830,13 @@ impl Disk {
 
     /// Stages a row for the next commit. `None` deletes the row.
     pub(super) fn stage(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
-        self.staged_deltas.remove(&*key);
         self.staged.insert(key.into(), value.map(Into::into));
-    }
-
-    /// Stages a change to the row of a pattern.
-    pub(super) fn stage_delta(&mut self, key: Vec<u8>, delta: &Delta) {
-        let deltas = self.staged_deltas.entry(key.into()).or_default();
-        with_encoding(delta, |bytes| deltas.extend_from_slice(bytes));
-        self.staged_delta_count += 1;
     }
 
     /// Bounds the memory of a replay by committing early. This is safe because replayed records are
     /// already durable.
     pub(super) fn limit_replay(&mut self) -> io::Result<()> {
-        let rows = self.staged.len() + self.staged_events.len() + self.staged_delta_count;
+        let rows = self.staged.len() + self.staged_events.len();
         let is_long = rows > REPLAY_ROWS_MAX && self.replayed_from.is_some();
         if is_long { self.commit() } else { Ok(()) }
     }
@@ -876,32 +878,36 @@ impl Disk {
         Ok(())
     }
 
-    /// Reads the row of a pattern, including staged changes.
-    pub(super) fn get_pattern(&mut self, key: &[u8]) -> io::Result<Option<Unfolded>> {
-        let mut row = match self.staged.get(key) {
-            Some(staged) => staged.as_ref().map(|base| Unfolded {
-                base: base.to_vec(),
-                deltas: Vec::new(),
-            }),
-            None => self.read_index(|index| index.get_unfolded(key))?,
-        };
-        if let (Some(row), Some(deltas)) = (&mut row, self.staged_deltas.get(key)) {
-            row.deltas.extend(deltas);
-        }
-        Ok(row)
+    /// Calls `access` with the rows of a pattern, including staged changes. If it succeeds, stages
+    /// the updates that it has added to the list.
+    pub(super) fn with_pattern<T>(
+        &mut self,
+        space: u16,
+        key: &Key,
+        access: impl FnOnce(&PatternRows<'_>, &mut Vec<Update>) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let mut updates = Vec::new();
+        let result = self.read_index(|disk| {
+            let rows = PatternRows::new(&*disk.reader.index, space, *key);
+            access(&rows.with_staged(&disk.staged), &mut updates)
+        })?;
+
+        self.has_blocks |= updates.iter().any(|(key, _)| rows::is_block(key));
+        self.staged.extend(updates);
+        Ok(result)
     }
 
     /// Reads a row that is neither a pattern nor staged.
     pub(super) fn get(&mut self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        self.read_index(|index| index.get(key))
+        self.read_index(|disk| disk.reader.index.get(key))
     }
 
-    fn read_index<T>(&mut self, read: impl FnOnce(&DeltaIndex) -> io::Result<T>) -> io::Result<T> {
+    fn read_index<T>(&mut self, read: impl FnOnce(&Self) -> io::Result<T>) -> io::Result<T> {
         if let Some(error) = &self.index_failure {
             return Err(copy_error(error));
         }
 
-        let result = read(&self.reader.index);
+        let result = read(self);
         self.invalidate_on_error(result)
     }
 

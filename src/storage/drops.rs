@@ -18,7 +18,7 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 use super::index::rows;
-use super::index::rows::{DROPS, Kind, damaged};
+use super::index::rows::{BLOCKS, DROPS, Kind, damaged};
 use super::index::{Batch, Index};
 use super::log::{END, Log, RawRecord};
 use crate::model::codec::{encode, read};
@@ -126,8 +126,9 @@ impl Drops {
 /// Deletes all index rows of a space. Its `Space` row goes last, so that the next process can
 /// finish the job after a crash.
 pub(super) fn delete_rows(index: &dyn Index, number: u16) -> io::Result<()> {
-    for kind in Kind::PER_SPACE {
-        let prefix = rows::key(kind, number, &[]);
+    let blocks = [BLOCKS, &number.to_be_bytes()].concat();
+    let others = Kind::PER_SPACE.map(|kind| rows::key(kind, number, &[]));
+    for prefix in [blocks].into_iter().chain(others) {
         let mut from = prefix.clone();
         loop {
             let mut batch = Batch::new();

@@ -2,7 +2,6 @@
 //! The index can always be rebuilt from the log.
 
 pub(super) mod checkpoint;
-pub(super) mod deltas;
 pub(super) mod directory;
 pub(super) mod memtable;
 mod packed;
@@ -14,7 +13,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use self::rows::{ACTIVE_CHECKSUM, Kind, POSITION, REWRITE, SEALED_CHECKSUMS};
+use self::rows::{ACTIVE_CHECKSUM, Kind, POSITION, REWRITE, SEALED_CHECKSUMS, is_of_pattern};
 use super::sharing::lock;
 
 /// Index updates by key. A `None` value deletes the row.
@@ -57,10 +56,47 @@ pub trait Index: Send + Sync {
     fn is_in_memory(&self) -> bool {
         false
     }
+
+    /// The sizes at which patterns are divided. Any limits can read what others have written.
+    fn block_limits(&self) -> BlockLimits {
+        BlockLimits::DEFAULT
+    }
+}
+
+/// The sizes at which patterns are divided into blocks: see `blocks.rs`.
+#[derive(Clone, Copy, Debug)]
+pub struct BlockLimits {
+    /// A pattern whose entries take fewer bytes of memory is stored in one row.
+    pub pattern_min: usize,
+    /// A block with more bytes is split.
+    pub block_max: usize,
+}
+
+impl BlockLimits {
+    const DEFAULT: Self = Self {
+        // About 20 entries or 100 episodes, which take microseconds to rewrite.
+        pattern_min: 8 * 1024,
+        // sled reads and rewrites up to 16 rows at a time, so larger blocks slow down an update.
+        block_max: 1024,
+    };
+}
+
+/// The number of rows that a scan copies after a page of `rows`. Pages start with one row, because
+/// the lookup of a block needs no more.
+fn next_page_rows(rows: usize) -> usize {
+    (4 * rows).min(256)
 }
 
 /// A scan callback. Takes the key and value of a row, and returns whether to continue.
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> io::Result<bool> + 'a;
+
+/// Visits the rows of `kind` in all spaces, without the blocks and their markers.
+pub(super) fn scan_kind(index: &dyn Index, kind: Kind, visit: &mut Visit<'_>) -> io::Result<()> {
+    let end = rows::key(kind, u16::MAX, &[]);
+    index.scan(&[kind as u8], &rows::key(kind, 0, &[]), &mut |key, row| {
+        Ok(*key < *end && visit(key, row)?)
+    })
+}
 
 /// Visits the rows of `scan` as if `changes` had been applied to them. Both must be in key order.
 /// Returns `false` if `visit` has ended the scan.
@@ -83,7 +119,9 @@ pub(super) fn scan_with_changes(
 
     scan(&mut |key, value| {
         while let Some((new, value)) = changes.next_if(|(new, _)| **new < *key) {
-            visit(&new, value.as_deref())?;
+            if !visit(&new, value.as_deref())? {
+                return Ok(false);
+            }
         }
 
         match changes.next_if(|(changed, _)| **changed == *key) {
@@ -112,7 +150,7 @@ fn can_coalesce(batch: &Batch) -> bool {
         };
         // If a crash loses the row of a new space, the replay finds its start record.
         let is_space = is_kind(Kind::Space) && value.is_some();
-        is_kind(Kind::Pattern) || is_kind(Kind::Events) || is_space || is_progress()
+        is_of_pattern(key) || is_kind(Kind::Events) || is_space || is_progress()
     })
 }
 
@@ -134,7 +172,7 @@ impl Index for MemoryIndex {
     }
 
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
-        const PAGE: usize = 256;
+        let mut page_rows = 1;
         let mut from = Arc::<[u8]>::from(from.max(prefix));
         loop {
             // Copy one page at a time, so that the lock is not held while `visit` runs.
@@ -142,7 +180,7 @@ impl Index for MemoryIndex {
             let page: Vec<_> = lock(&self.0)
                 .range(from..)
                 .take_while(|(key, _)| key.starts_with(prefix))
-                .take(PAGE)
+                .take(page_rows)
                 .map(copy)
                 .collect();
             for (key, value) in &page {
@@ -151,11 +189,12 @@ impl Index for MemoryIndex {
                 }
             }
 
-            let Some((last, _)) = page.get(PAGE - 1) else {
+            let Some((last, _)) = page.get(page_rows - 1) else {
                 return Ok(());
             };
 
             from = [&**last, &[0]].concat().into();
+            page_rows = next_page_rows(page_rows);
         }
     }
 

@@ -5,15 +5,15 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, RwLock};
 
 use serde::Deserialize;
 use serde::de::IgnoredAny as Skipped;
 
+use super::blocks::{Detail, Head, PatternRows, Row};
 use super::index::Index;
-use super::index::deltas::DeltaIndex;
 use super::index::rows;
-use super::index::rows::{Kind, damaged, decode_pattern, digest_of};
+use super::index::rows::{Kind, damaged, digest_of};
 use super::log::files::Files;
 use super::log::fingerprint::Fingerprint;
 use super::log::runs::Runs;
@@ -21,7 +21,7 @@ use super::log::{self, RawRecord};
 use super::sharing::lock;
 use crate::model::codec::{read, split_value};
 use crate::model::{Content, Digest, Dot, Key, PatternId};
-use crate::replica::{Place, Places, Position, Record, Stored, check_content};
+use crate::replica::{Excerpt, Place, Places, Position, Record, check_content};
 
 /// Typical size of a record without its embeddings and texts, in bytes.
 const RECORD_OVERHEAD: usize = 512;
@@ -31,7 +31,9 @@ const EVENT_PREFIX: &[u8] = b"\x81\xa5Event\x92";
 /// A read handle to the durable state of a store. A read blocks for at most one index batch.
 #[derive(Clone)]
 pub struct Reader {
-    pub(super) index: Arc<DeltaIndex>,
+    pub(super) index: Arc<dyn Index>,
+    /// Keeps blocks from changing while they are copied together with their head.
+    pub(super) block_lock: Arc<RwLock<()>>,
     pub(super) files: Arc<dyn Files>,
     pub(super) runs: Arc<Mutex<Runs>>,
     pub(super) is_index_incomplete: bool,
@@ -43,7 +45,7 @@ impl Reader {
         self.is_index_incomplete = true;
     }
 
-    fn complete_index(&self) -> io::Result<&DeltaIndex> {
+    fn complete_index(&self) -> io::Result<&dyn Index> {
         if self.is_index_incomplete {
             return Err(io::Error::other("the index could not be rebuilt"));
         }
@@ -65,11 +67,27 @@ impl Reader {
         fingerprint.matches(&*self.files)
     }
 
-    pub fn pattern(&self, space: u16, key: &Key) -> io::Result<Option<Stored>> {
-        let row = self
-            .complete_index()?
-            .get_unfolded(&rows::key(Kind::Pattern, space, &key.0))?;
-        row.map(|row| row.decode()).transpose()
+    /// Runs a function that changes blocks, while no reader is copying any.
+    pub(super) fn change_blocks<T>(&self, change: impl FnOnce(&dyn Index) -> T) -> T {
+        let _changing = self.block_lock.write();
+        change(&*self.index)
+    }
+
+    /// Reads a pattern, in as much `detail` as the caller needs.
+    pub fn pattern(&self, space: u16, key: &Key, detail: Detail) -> io::Result<Option<Excerpt>> {
+        let rows = PatternRows::new(self.complete_index()?, space, *key);
+        match rows.row()? {
+            Some(row) => self.add_detail(row, &rows, detail),
+            None => Ok(None),
+        }
+    }
+
+    /// Reads the head of a pattern. Returns `None` unless the pattern is large.
+    pub fn head(&self, space: u16, key: &Key) -> io::Result<Option<Head>> {
+        match PatternRows::new(self.complete_index()?, space, *key).row()? {
+            Some(Row::Head(head)) => Ok(Some(head)),
+            Some(Row::Small(_)) | None => Ok(None),
+        }
     }
 
     /// Visits all patterns from this key on, as long as `visit` returns `true`.
@@ -77,14 +95,42 @@ impl Reader {
         &self,
         space: u16,
         from: &Key,
-        mut visit: impl FnMut(Key, Stored) -> io::Result<bool>,
+        detail: Detail,
+        mut visit: impl FnMut(Key, Excerpt) -> io::Result<bool>,
     ) -> io::Result<()> {
+        let index = self.complete_index()?;
+        let prefix = rows::key(Kind::Pattern, space, &[]);
         let from = rows::key(Kind::Pattern, space, &from.0);
-        self.complete_index()?.scan(
-            &rows::key(Kind::Pattern, space, &[]),
-            &from,
-            &mut |key, row| visit(digest_of(key)?, decode_pattern(row)?),
-        )
+        index.scan(&prefix, &from, &mut |key, row| {
+            let key = digest_of(key)?;
+            let rows = PatternRows::new(index, space, key);
+            match self.add_detail(Row::decode(row)?, &rows, detail)? {
+                Some(pattern) => visit(key, pattern),
+                None => Ok(true),
+            }
+        })
+    }
+
+    /// Adds the episodes to a head, if `detail` asks for them. Returns `None` if the pattern has
+    /// been removed since its row was read.
+    fn add_detail(
+        &self,
+        row: Row,
+        rows: &PatternRows<'_>,
+        detail: Detail,
+    ) -> io::Result<Option<Excerpt>> {
+        if detail == Detail::Head || matches!(row, Row::Small(_)) {
+            return Ok(Some(row.into_excerpt()));
+        }
+
+        // A commit waits for this lock, so decode the blocks only afterwards.
+        let copying = self.block_lock.read();
+        let copy = match rows.row()? {
+            Some(Row::Head(head)) => rows.with_blocks(head)?,
+            row => return Ok(row.map(Row::into_excerpt)),
+        };
+        drop(copying);
+        copy.decode(detail).map(Some)
     }
 
     /// Returns the record at `at` and the position after it. The record is `None` if it is not a

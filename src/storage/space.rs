@@ -3,7 +3,7 @@
 //! Records are tagged with the number of the space, and index changes are staged as rows under that
 //! number. Neither is durable until the next commit.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -11,16 +11,19 @@ use std::sync::{Arc, Mutex};
 use crdts::{CmRDT, CvRDT};
 use serde::de::DeserializeOwned;
 
+use super::blocks::Row;
 use super::disk::{Disk, Space};
-use super::index::Index;
-use super::index::rows::{self, Kind, actor_of, damaged, digest_of, encode_pattern, events_key};
+use super::index::rows::{self, Kind, actor_of, damaged, digest_of, events_key};
 use super::log::ReadAhead;
 use super::reader::{content, record};
 use super::sharing::lock;
 use crate::model::codec::{encode, read, with_encoding};
-use crate::model::{Actor, Content, Dot, Hash4, Key, SpaceName, Versions};
+use crate::model::{
+    Actor, Content, Digest, Dot, EpisodeId, Event, Hash4, Key, Size, SpaceName, Versions,
+};
 use crate::replica::{
-    EventHashes, IndexChange, Loaded, Place, Position, Record, Replica, Storage, Stored,
+    EventHashes, Excerpt, InPlace, IndexChange, Leaf, Loaded, Place, Places, Position, Record,
+    Replica, Storage, Stored,
 };
 
 /// The replica of one space of a store.
@@ -114,17 +117,13 @@ impl SpaceStorage {
 
     fn change(&self, disk: &mut Disk, change: IndexChange) -> io::Result<()> {
         let stage = |disk: &mut Disk, kind, rest: &[u8], row| disk.stage(self.key(kind, rest), row);
+        let may_have_blocks = disk.has_blocks && matches!(change, IndexChange::Pattern(..));
         match change {
-            IndexChange::Pattern(key, stored) => {
-                stage(
-                    disk,
-                    Kind::Pattern,
-                    &key.0,
-                    stored.as_ref().map(encode_pattern),
-                );
-            }
-            IndexChange::Delta(key, delta) => {
-                disk.stage_delta(self.key(Kind::Pattern, &key.0), &delta);
+            IndexChange::Pattern(key, stored) | IndexChange::SmallPattern(key, stored) => {
+                let now = disk.log.end();
+                disk.with_pattern(self.number, &key, |rows, updates| {
+                    rows.replace(stored.as_ref(), may_have_blocks, now, updates)
+                })?;
             }
             IndexChange::Event(dot, hash, position) => {
                 disk.change_events(self.number, &dot, |events| {
@@ -342,11 +341,7 @@ impl Storage for SpaceStorage {
         if !disk.is_fast_path() {
             let index = disk.checkpoint.as_deref().unwrap_or(&*disk.reader.index);
             index.scan(&self.key(Kind::Pattern, &[]), &[], &mut |key, row| {
-                digests.push((
-                    digest_of(key)?,
-                    rows::pattern_digest(row)?,
-                    rows::pattern_size(row)?,
-                ));
+                digests.push((digest_of(key)?, Row::decode_leaf(row)?));
                 Ok(true)
             })?;
         }
@@ -384,8 +379,32 @@ impl Storage for SpaceStorage {
     }
 
     fn pattern(&self, key: &Key) -> io::Result<Option<Stored>> {
-        let row = lock(&self.disk).get_pattern(&self.key(Kind::Pattern, &key.0))?;
-        row.map(|row| row.decode()).transpose()
+        lock(&self.disk).with_pattern(self.number, key, |rows, _| rows.stored())
+    }
+
+    fn excerpt(&self, key: &Key, sought: &BTreeSet<EpisodeId>) -> io::Result<Option<Excerpt>> {
+        lock(&self.disk).with_pattern(self.number, key, |rows, _| rows.excerpt(sought))
+    }
+
+    fn leaf(&self, key: &Key) -> io::Result<Option<Leaf>> {
+        lock(&self.disk).with_pattern(self.number, key, |rows, _| rows.leaf())
+    }
+
+    fn digest(&self, key: &Key) -> io::Result<(Digest, Size)> {
+        lock(&self.disk).with_pattern(self.number, key, |rows, updates| rows.digest(updates))
+    }
+
+    fn apply_in_place(
+        &mut self,
+        key: &Key,
+        event: &Event,
+        contents: &Places,
+    ) -> io::Result<InPlace> {
+        let mut disk = lock(&self.disk);
+        let now = disk.log.end();
+        disk.with_pattern(self.number, key, |rows, updates| {
+            rows.apply_in_place(event, contents, now, updates)
+        })
     }
 
     fn apply(&mut self, changes: Vec<IndexChange>) -> io::Result<()> {

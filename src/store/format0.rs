@@ -204,7 +204,7 @@ fn copy_spaces(rows: &Rows, store: &Store) -> Result<bool> {
         let (name, mut replica, damaged) = space::read(rows, &number)?;
         let space = store.space(&name)?;
         space.pull_from(&mut replica)?;
-        if space.replication().root()? != replica.root() {
+        if space.replication().root()? != replica.root()? {
             let message =
                 format!("space \"{name}\" is incomplete in the new store: is the disk full?");
             return Err(Error::new(ErrorKind::Storage, message));

@@ -14,8 +14,8 @@ use serde::de::DeserializeOwned;
 use self::cached::{FeedCounters, Views};
 use crate::model::SpaceName;
 use crate::process::{
-    self, Access, Call, Capability, Effect, Local, NetworkCall, NetworkRequest, Request, Status,
-    no_network,
+    self, Access, Call, Capability, Effect, Local, NetworkCall, NetworkRequest, QuickStatus,
+    Request, Status, no_network,
 };
 use crate::writer::{Error, ErrorKind, Result, Writer, lock};
 
@@ -248,6 +248,13 @@ impl Store {
         let mut status: Status = self.call(&Call::status())?;
         status.is_read_only |= self.0.mode == Mode::ReadOnly;
         Ok(status)
+    }
+
+    /// Like [`Store::status`], without the roots for which large patterns would have to be read.
+    pub(crate) fn quick_status(&self) -> Result<QuickStatus> {
+        let mut quick = self.call(&Call::quick_status())?;
+        quick.status.is_read_only |= self.0.mode == Mode::ReadOnly;
+        Ok(quick)
     }
 
     /// Runs a read that has no [`Call`]. Returns `None` unless this process has the store open, and

@@ -3,15 +3,16 @@
 //! A view is loaded on first use and then updated incrementally from a change cursor. Updates are
 //! copy-on-write, so a snapshot never changes after it has been returned.
 
-use std::sync::{Arc, Mutex};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use super::handle::cached::View;
-use super::space::{LARGE_EPISODES, Space};
-use crate::model::{Pattern, Snapshot};
+use super::space::Space;
+use crate::model::{Growth, PatternId, Snapshot};
 use crate::writer::{ErrorKind, Result, lock};
 
-/// Reads the current state of a pattern that the view holds.
-type Reread<'a> = &'a dyn Fn(Arc<Pattern>) -> Result<Option<Pattern>>;
+/// Reading a pattern with this many episodes again is as fast as finding out what has changed.
+const REREAD_EPISODES_MAX: usize = 32;
 
 impl Space {
     /// Returns an in-memory snapshot of all patterns, shared between callers.
@@ -27,41 +28,12 @@ impl Space {
 
     /// Updates the cached view and calls `read` on it while holding its lock.
     pub(super) fn with_view<T>(&self, read: impl FnOnce(&mut View) -> T) -> Result<T> {
-        self.update_view(&|stale| self.get(&stale.id), read)
-    }
-
-    /// Updates the cached view for a caller that is about to wait for the writer thread anyway.
-    /// That thread has the large patterns that changed decoded already.
-    pub(crate) fn update_view_before_write(&self) -> Result<()> {
-        self.update_view(&|stale| self.reread_on_writer(stale), |_| ())
-    }
-
-    fn reread_on_writer(&self, stale: Arc<Pattern>) -> Result<Option<Pattern>> {
-        let id = stale.id.clone();
-        if stale.episodes.len() < LARGE_EPISODES {
-            return self.get(&id);
-        }
-
-        let earlier = Mutex::new(Arc::into_inner(stale).map(|stale| stale.episodes));
-        let read = self.store.read_locally(|writer| {
-            let id = id.clone();
-            writer.inspect(&self.name, move |replica| {
-                replica.get_again(&id, lock(&earlier).take().unwrap_or_default())
-            })
-        });
-        match read {
-            Some(Ok(pattern)) => Ok(pattern),
-            _ => self.get(&id),
-        }
-    }
-
-    fn update_view<T>(&self, reread: Reread<'_>, read: impl FnOnce(&mut View) -> T) -> Result<T> {
         let view = lock(self.store.views())
             .entry(self.name.clone())
             .or_default()
             .clone();
         let mut view = lock(&view);
-        if let Err(error) = view.update(self, reread) {
+        if let Err(error) = view.update(self) {
             // Only the process that has the store open is notified of a drop.
             if error.is_about_a_drop() {
                 *view = View::default();
@@ -73,7 +45,7 @@ impl Space {
 }
 
 impl View {
-    fn update(&mut self, space: &Space, reread: Reread<'_>) -> Result<()> {
+    fn update(&mut self, space: &Space) -> Result<()> {
         let mut cursor = self.cursor;
         let Some(changed) = space.changed_since(&mut cursor)? else {
             let entries = space.iter().map(|pattern| {
@@ -86,14 +58,17 @@ impl View {
             return Ok(());
         };
 
+        let mut growth = self.growth(space, &changed);
         for id in changed {
             // This copies the map if a caller still holds an earlier snapshot.
             let patterns = Arc::make_mut(&mut self.patterns);
             if let Some(belief_cache) = &mut self.belief_cache {
                 belief_cache.changed.insert(id.clone());
             }
-            let current = match patterns.remove(&id) {
-                Some(stale) => reread(stale),
+            let known = patterns.remove(&id).zip(growth.remove(&id));
+            let grown = known.and_then(|(old, growth)| Arc::unwrap_or_clone(old).grown(growth));
+            let current = match grown {
+                Some(pattern) => Ok(Some(pattern)),
                 None => space.get(&id),
             };
             match current {
@@ -104,5 +79,24 @@ impl View {
         }
         self.cursor = cursor;
         Ok(())
+    }
+
+    /// Returns the growth of those `changed` patterns that need not be read again. There are none
+    /// unless this process has the store open.
+    fn growth(&self, space: &Space, changed: &BTreeSet<PatternId>) -> BTreeMap<PatternId, Growth> {
+        let Some(local) = space.store.local() else {
+            return BTreeMap::new();
+        };
+        let large = changed.iter().filter(|id| match self.patterns.get(*id) {
+            Some(old) => old.episodes.len() > REREAD_EPISODES_MAX,
+            None => false,
+        });
+        let mut growth = local.writer.growth(&space.name, large, self.cursor);
+
+        // An ordinary read hides deleted episodes that are still stored.
+        if let Some(deleted) = local.retractor.deleted(&space.name) {
+            growth.retain(|_, growth| !deleted.has_deleted_any(&growth.added));
+        }
+        growth
     }
 }

@@ -154,6 +154,11 @@ impl Erased {
         pattern.texts().count() < count
     }
 
+    /// Whether one of `episodes` is deleted.
+    pub fn has_deleted_any(&self, episodes: &BTreeSet<EpisodeId>) -> bool {
+        episodes.iter().any(|id| self.is_deleted(id.as_str()))
+    }
+
     /// Whether `text` quotes a deleted episode.
     pub fn is_deleted_quote(&self, text: &Text) -> bool {
         Quote::parse(text).is_some_and(|quote| self.is_deleted(&quote.episode))

@@ -7,6 +7,8 @@
 //! A merge holds the feed back until it is complete. If a local write has returned since the merge
 //! began, readers wait for the merge, so that every kind of read shows that write.
 
+mod growth;
+
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, ErrorKind::InvalidData, ErrorKind::NotFound};
@@ -20,6 +22,7 @@ use super::handle::Writer;
 use super::shared::View;
 use crate::model::{PatternId, SpaceName};
 use crate::replica::{Position, Record, Theirs};
+use crate::storage::Detail;
 
 /// A batch ends after this many changed patterns, or this many bytes of the log. A watcher reads
 /// each pattern of a batch in full, so one batch must span many events of a large pattern.
@@ -38,6 +41,11 @@ impl Cursor {
     /// The position in the log.
     pub(crate) fn position(self) -> Position {
         self.position
+    }
+
+    /// Whether this is a position of the space with this view, in the log with this id.
+    fn is_valid(self, log: u64, view: &View) -> bool {
+        self.log == log && (view.valid_from..=view.end).contains(&self.position)
     }
 
     /// Whether this cursor is at or past `end` in the same log.
@@ -159,10 +167,7 @@ impl Writer {
             cursor: at(view.end),
         };
 
-        let valid_cursor = cursor.filter(|cursor| {
-            cursor.log == log && (view.valid_from..=view.end).contains(&cursor.position)
-        });
-        let position = match valid_cursor {
+        let position = match cursor.filter(|cursor| cursor.is_valid(log, view)) {
             Some(cursor) if cursor.position >= view.unchanged_since => view.end,
             Some(cursor) => cursor.position,
             None => return Ok(unknown_changes()),
@@ -211,7 +216,7 @@ impl Writer {
                 Record::CatchUp(catch_up) => {
                     patterns.extend(catch_up.removed);
                     for (key, theirs) in catch_up.patterns {
-                        if let Some(stored) = reader.pattern(space, &key)? {
+                        if let Some(stored) = reader.pattern(space, &key, Detail::Head)? {
                             patterns.insert(stored.pattern);
                         } else if let Theirs::Fetched(at) = theirs
                             && let (Some(Record::Fetched(state)), _) = reader.record(space, at)?
@@ -224,6 +229,10 @@ impl Writer {
                     patterns.insert(pattern);
                 }
                 Record::Snapshot { lost: Some(_), .. } => return Err(InvalidData.into()),
+                // Renamed entries no longer count as an engine's, in any pattern.
+                Record::Fork(events) if events.actor.is_engine() && !events.hashes.is_empty() => {
+                    return Err(InvalidData.into());
+                }
                 _ => {}
             }
         }

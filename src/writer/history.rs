@@ -20,6 +20,7 @@ use crate::model::{
     Removed, SpaceName, Text,
 };
 use crate::replica::{Record, Storage};
+use crate::storage::Detail;
 use crate::storage::SpaceReplica;
 
 /// A past change to a pattern: see [`Inspector::history`](crate::Inspector::history).
@@ -118,7 +119,8 @@ impl Writer {
 
         // The index may have been replaced since `reader` was cloned.
         let key = key(space.as_str(), id);
-        let stored = self.read_index(|| Ok(self.reader().pattern(view.number, &key)?))?;
+        let stored =
+            self.read_index(|| Ok(self.reader().pattern(view.number, &key, Detail::Entries)?))?;
         self.check_same_replica(space, &view)?;
         let (entries, contents) = stored
             .map(|stored| (stored.entries, stored.contents))

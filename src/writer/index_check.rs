@@ -13,10 +13,11 @@ use super::error::{Error, ErrorKind, Result};
 use super::handle::Writer;
 use super::thread::WriterThread;
 use super::thread::job::OWN_COMMIT;
-use crate::model::{Author, Dot, Key, SpaceName};
-use crate::replica::{Position, Replica, Storage, Stored};
+use crate::model::codec::entries_digest;
+use crate::model::{Author, Dot, Entries, Key, SpaceName};
+use crate::replica::{Position, Replica, Storage};
 use crate::storage::{
-    Disk, Files, MemoryIndex, ReadOnlyFiles, Reader, SpaceReplica, SpaceStorage, lock,
+    Detail, Disk, Files, MemoryIndex, ReadOnlyFiles, Reader, SpaceReplica, SpaceStorage, lock,
 };
 
 /// A comparison starts over if the log is compacted or the index rebuilt under it. Compaction can
@@ -207,21 +208,27 @@ impl Comparison {
         space: &SpaceBaseline,
         replayed: &SpaceReplica,
     ) -> io::Result<Differences> {
-        let mut expected = replayed.digests();
+        let mut expected = replayed.digests()?;
         let mut differences = Differences::new();
 
-        reader.patterns(space.number, &Key::default(), |key, stored| {
-            let mut places = stored.contents.values();
-            self.log_file_is_missing |= places.any(|place| place.record < self.log_start);
+        reader.patterns(
+            space.number,
+            &Key::default(),
+            Detail::Entries,
+            |key, stored| {
+                let mut places = stored.contents.values();
+                self.log_file_is_missing |= places.any(|place| place.record < self.log_start);
 
-            if expected.remove(&key) != Some(stored.digest) {
-                let from_log = replayed.storage().pattern(&key)?;
-                let is_behind =
-                    from_log.is_some_and(|from_log| !dots(&from_log).is_subset(&dots(&stored)));
-                differences.insert(key, is_behind);
-            }
-            Ok(true)
-        })?;
+                if expected.remove(&key) != Some(entries_digest(&stored.entries)) {
+                    let from_log = replayed.storage().pattern(&key)?;
+                    let is_behind = from_log.is_some_and(|from_log| {
+                        !dots(&from_log.entries).is_subset(&dots(&stored.entries))
+                    });
+                    differences.insert(key, is_behind);
+                }
+                Ok(true)
+            },
+        )?;
 
         differences.extend(expected.into_keys().map(|key| (key, true)));
         differences.retain(|key, _| !replayed.lost().contains_key(key));
@@ -237,6 +244,6 @@ impl Comparison {
     }
 }
 
-fn dots(stored: &Stored) -> BTreeSet<&Dot> {
-    stored.entries.iter().map(|(dot, _)| dot).collect()
+fn dots(entries: &Entries) -> BTreeSet<&Dot> {
+    entries.iter().map(|(dot, _)| dot).collect()
 }

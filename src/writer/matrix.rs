@@ -12,8 +12,8 @@ use itertools::Itertools;
 use super::error::Result;
 use super::handle::Writer;
 use crate::model::{Content, Digest, Key, PatternId, SpaceName};
-use crate::replica::{Place, Stored};
-use crate::storage::Reader;
+use crate::replica::{Excerpt, Place};
+use crate::storage::{Detail, Reader};
 
 /// Fewer rows take less time than starting a thread.
 const ROWS_PER_THREAD_MIN: usize = 256;
@@ -133,7 +133,7 @@ impl Writer {
 
 impl Row {
     /// Returns `None` for a pattern without an embedding.
-    fn new(stored: &Stored) -> Option<Self> {
+    fn new(stored: &Excerpt) -> Option<Self> {
         let mut digests = stored
             .entries
             .descriptions()
@@ -159,7 +159,7 @@ impl Row {
 /// Returns the rows for a range of keys.
 fn locate(reader: &Reader, space: u16, start: Key, end: Option<Key>) -> io::Result<Vec<Row>> {
     let mut rows = Vec::new();
-    reader.patterns(space, &start, |key, stored| {
+    reader.patterns(space, &start, Detail::Head, |key, stored| {
         let is_inside = end.is_none_or(|end| key < end);
         rows.extend(Row::new(&stored).filter(|_| is_inside));
         Ok(is_inside)

@@ -20,8 +20,8 @@ use super::thread::job::{Job, OWN_COMMIT};
 use super::thread::{Completion, WriterThread};
 use crate::model::codec::key;
 use crate::model::{Digest, Dot, Hash4, Key, Pattern, PatternId, SpaceName, Versions};
-use crate::replica::{self, Position, State, Storage, Stored};
-use crate::storage::{Reader, SpaceReplica, lock};
+use crate::replica::{self, Excerpt, Position, State, Storage};
+use crate::storage::{Detail, Reader, SpaceReplica, lock};
 
 /// Approximate size of a page of patterns or states, in bytes.
 const PAGE_BYTES: usize = 1024 * 1024;
@@ -159,7 +159,7 @@ impl Writer {
         let view = self.existing(space)?;
         match view.root {
             Some(root) => Ok((root, view.patterns)),
-            None => self.inspect(space, |replica| Ok((replica.root(), replica.len()))),
+            None => self.inspect(space, |replica| Ok((replica.root()?, replica.len()))),
         }
     }
 
@@ -172,7 +172,7 @@ impl Writer {
     /// Returns the digest of each readable pattern.
     pub fn digests(&self, space: &SpaceName) -> Result<BTreeMap<Key, Digest>> {
         self.inspect(space, |replica| {
-            let mut digests = replica.digests();
+            let mut digests = replica.digests()?;
             digests.retain(|key, _| !replica.lost().contains_key(key));
             Ok(digests)
         })
@@ -195,7 +195,7 @@ impl Writer {
 
         let read = || {
             let reader = self.reader();
-            let stored = reader.pattern(view.number, &key)?;
+            let stored = reader.pattern(view.number, &key, Detail::Episodes)?;
             stored
                 .map(|stored| read_pattern(&reader, stored))
                 .transpose()
@@ -241,13 +241,19 @@ impl Writer {
 
     /// Returns a page of patterns starting at `from`, skipping unreadable ones.
     pub fn page(&self, space: &SpaceName, from: Key) -> Result<Page<Pattern>> {
-        let (patterns, next_key) = self.read_page(space, from, estimated_size, read_pattern)?;
+        let (patterns, next_key) =
+            self.read_page(space, from, Detail::Episodes, estimated_size, read_pattern)?;
         Ok((patterns.into_iter().flatten().collect(), next_key))
     }
 
     pub fn ids(&self, space: &SpaceName, from: Key) -> Result<Page<PatternId>> {
-        let (ids, next_key) =
-            self.read_page(space, from, |_| ID_BYTES, |_, stored| Ok(stored.pattern))?;
+        let (ids, next_key) = self.read_page(
+            space,
+            from,
+            Detail::Head,
+            |_| ID_BYTES,
+            |_, stored| Ok(stored.pattern),
+        )?;
         Ok((ids.into_iter().flatten().collect(), next_key))
     }
 
@@ -264,8 +270,12 @@ impl Writer {
     }
 
     pub fn states(&self, space: &SpaceName, from: Key) -> Result<Page<State>> {
-        let (states, next_key) =
-            self.read_page(space, from, estimated_size, |reader, stored| {
+        let (states, next_key) = self.read_page(
+            space,
+            from,
+            Detail::Entries,
+            estimated_size,
+            |reader, stored| {
                 let contents = reader
                     .contents(&stored.pattern, &stored.contents)?
                     .into_values()
@@ -275,7 +285,8 @@ impl Writer {
                     entries: stored.entries,
                     contents,
                 })
-            })?;
+            },
+        )?;
 
         Ok((states.into_iter().collect::<io::Result<_>>()?, next_key))
     }
@@ -286,8 +297,9 @@ impl Writer {
         &self,
         space: &SpaceName,
         from: Key,
-        size_of: fn(&Stored) -> usize,
-        read: impl Fn(&Reader, Stored) -> io::Result<T>,
+        detail: Detail,
+        size_of: fn(&Excerpt) -> usize,
+        read: impl Fn(&Reader, Excerpt) -> io::Result<T>,
     ) -> Result<Page<io::Result<T>>> {
         let view = self.existing(space)?;
         let read_all = || {
@@ -295,7 +307,7 @@ impl Writer {
             let mut rows = Vec::new();
             let mut size = 0;
             let mut next_key = None;
-            reader.patterns(view.number, &from, |key, stored| {
+            reader.patterns(view.number, &from, detail, |key, stored| {
                 if size > PAGE_BYTES {
                     next_key = Some(key);
                     return Ok(false);
@@ -364,7 +376,7 @@ impl Writer {
             }
 
             let versions = replica.versions().clone();
-            let root = replica.root();
+            let root = replica.root()?;
             let patterns = (replica.len() - replica.lost().len()) as u64;
             Ok(Some(DumpEnd {
                 versions,
@@ -413,7 +425,7 @@ impl Writer {
     /// The patterns with an embedding or text that is damaged, or missing from the log.
     fn unreadable(&self, space: &SpaceName) -> Result<Vec<PatternId>> {
         let number = self.existing(space)?.number;
-        let check = |reader: &Reader, stored: Stored| {
+        let check = |reader: &Reader, stored: Excerpt| {
             let key = key(space.as_str(), &stored.pattern);
             for (digest, place) in &stored.contents {
                 let is_damaged = match reader.content(&stored.pattern, digest, *place) {
@@ -422,9 +434,13 @@ impl Writer {
                     Ok(Some(_)) => false,
                     // Compaction moves contents, so a missing value is only damage if the index
                     // still points at it.
-                    Ok(None) => reader.pattern(number, &key)?.is_some_and(|current| {
-                        current.contents.values().any(|other| other == place)
-                    }),
+                    Ok(None) => {
+                        reader
+                            .pattern(number, &key, Detail::Head)?
+                            .is_some_and(|current| {
+                                current.contents.values().any(|other| other == place)
+                            })
+                    }
                 };
                 if is_damaged {
                     return Ok(Some(stored.pattern));
@@ -437,7 +453,8 @@ impl Writer {
         let mut next_key = Some(Key::default());
         while let Some(from) = next_key {
             let page;
-            (page, next_key) = self.read_page(space, from, estimated_size, check)?;
+            (page, next_key) =
+                self.read_page(space, from, Detail::Episodes, estimated_size, check)?;
             for checked in page {
                 unreadable.extend(checked?);
             }
@@ -478,7 +495,7 @@ impl Writer {
     }
 }
 
-fn estimated_size(stored: &Stored) -> usize {
+fn estimated_size(stored: &Excerpt) -> usize {
     ROW_BYTES.max(stored.entries.memory_size())
         + stored
             .contents
@@ -487,7 +504,7 @@ fn estimated_size(stored: &Stored) -> usize {
             .sum::<usize>()
 }
 
-fn read_pattern(reader: &Reader, stored: Stored) -> io::Result<Pattern> {
+fn read_pattern(reader: &Reader, stored: Excerpt) -> io::Result<Pattern> {
     let mut contents = reader.contents(&stored.pattern, &stored.contents)?;
     Pattern::read(stored.pattern, stored.entries, |digest| {
         Ok(contents.remove(digest))

@@ -17,8 +17,8 @@ use super::restrictions::SpaceVersions;
 use super::thread::WriterThread;
 use super::thread::job::{Job, OWN_COMMIT};
 use crate::model::{Key, SpaceName};
-use crate::replica::{Stored, VersionRow};
-use crate::storage::{Reader, lock};
+use crate::replica::{Excerpt, VersionRow};
+use crate::storage::{Detail, Reader, lock};
 use crate::tombstone::space_of;
 
 /// One job of the scan reads up to this many patterns, and stops early after this many bytes.
@@ -183,13 +183,14 @@ impl WriterThread {
         let mut patterns = Vec::new();
         let mut bytes = 0;
         let mut next = None;
-        let listed = reader.patterns(replica.storage().number(), from, |key, stored| {
+        let number = replica.storage().number();
+        let listed = reader.patterns(number, from, Detail::Episodes, |key, stored| {
             if patterns.len() == STEP_PATTERNS || bytes > STEP_BYTES {
                 next = Some(key);
                 return Ok(false);
             }
             let sizes = stored.contents.values().map(|place| u64::from(place.size));
-            bytes += sizes.sum::<u64>();
+            bytes += sizes.sum::<u64>() + stored.entries.memory_size() as u64;
             patterns.push(stored);
             Ok(true)
         });
@@ -204,7 +205,7 @@ impl WriterThread {
 }
 
 /// Fails unless all embeddings and texts of a pattern are readable and match their digests.
-fn read_contents(reader: &Reader, stored: &Stored) -> io::Result<()> {
+fn read_contents(reader: &Reader, stored: &Excerpt) -> io::Result<()> {
     let contents = reader.contents(&stored.pattern, &stored.contents)?;
     if contents.len() < stored.entries.contents().len() {
         let message = format!("pattern \"{}\" is missing some contents", stored.pattern);

@@ -5,12 +5,12 @@
 //! Readers, listeners and callers learn of a change only after its commit. After a failed commit,
 //! the replicas are reopened from the durable state.
 
-mod caches;
 pub(super) mod index_source;
 pub(super) mod job;
 pub(super) mod latencies;
 mod main_loop;
 mod rollback;
+mod roots;
 mod start;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -61,10 +61,6 @@ pub struct WriterThread {
     pub merging_spaces: BTreeSet<SpaceName>,
     /// The spaces that the current group has written to locally during a merge.
     pub written_during_merge: BTreeSet<SpaceName>,
-    /// An upper bound for the size of the cached patterns of all replicas.
-    pub cached_bytes: usize,
-    /// The commits that have exceeded the limit of the caches since the last admission.
-    pub cache_overflows: u32,
     /// Notifications to send to listeners after the commit.
     pub pending_commits: Vec<Commit>,
     pub shared: Arc<Shared>,
@@ -177,7 +173,6 @@ impl WriterThread {
         let span = (bytes > 0)
             .then(|| tracing::debug_span!("commit", spaces = %self.changed_spaces()).entered());
 
-        self.limit_caches();
         let result = self.commit_log();
         if span.is_some() {
             tracing::debug!(ok = result.is_ok(), bytes, "commit ended");
@@ -395,9 +390,8 @@ impl WriterThread {
             let known = lock(&self.shared.spaces)
                 .get(&name)
                 .map_or(0, |view| view.patterns);
-            let is_cheap =
-                replica.len() < known + DEFERRED_ROOT_PATTERNS && !replica.has_stale_digests();
-            let root = is_cheap.then(|| replica.root());
+            let is_cheap = replica.len() < known + DEFERRED_ROOT_PATTERNS;
+            let root = is_cheap.then(|| replica.known_root()).flatten();
             let lost = Arc::new(replica.lost().keys().copied().collect());
             let valid_from = replica.storage().valid_from();
             let is_unused =
@@ -477,7 +471,7 @@ mod tests {
 
     use super::*;
     use crate::model::{Change, EpisodeId, Key, PatternId};
-    use crate::storage::{Batch, LogDirectory, MemoryIndex, Visit};
+    use crate::storage::{Batch, Detail, LogDirectory, MemoryIndex, Visit};
     use crate::writer::shared::Identity;
 
     /// An index that can fail one read, and that may only be cleared while readers are locked out.
@@ -540,7 +534,7 @@ mod tests {
 
     fn exists(writer: &WriterThread, key: &Key) -> io::Result<bool> {
         let reader = writer.shared.reader.read().unwrap();
-        Ok(reader.pattern(0, key)?.is_some())
+        Ok(reader.pattern(0, key, Detail::Head)?.is_some())
     }
 
     #[test]

@@ -59,6 +59,35 @@ fn a_write_costs_the_same_in_a_large_pattern() {
     });
 }
 
+#[test]
+fn a_report_by_meaning_costs_the_same_for_a_large_belief() {
+    let _guard = exclusive();
+    for has_deletions in [false, true] {
+        assert_growth(1_000, 2, |size| {
+            let store = Store::in_memory().unwrap();
+            let space = store.space("default").unwrap();
+            let feed = space.feed("engine").unwrap().by_meaning().unwrap();
+            let report = |numbers: std::ops::Range<usize>| {
+                let observation = Observation::new("belief")
+                    .episodes(numbers.map(|number| format!("episode-{number}")))
+                    .embedding("label", &[1.0, 2.0])
+                    .confidence(0.8);
+                assert_eq!(feed.report([observation]).unwrap().changed, 1);
+            };
+            report(0..size);
+            if has_deletions {
+                let maintenance = store.maintenance();
+                maintenance
+                    .retract_episodes("default", ["episode-0"])
+                    .unwrap();
+            }
+
+            report(size..size + 1);
+            allocated(|| (size + 1..size + 20).for_each(|number| report(number..number + 1)))
+        });
+    }
+}
+
 fn with_events(log: &CountingLog, events: usize) -> Writer {
     let writer = log.open();
     writer.create_space(&space(0)).unwrap();

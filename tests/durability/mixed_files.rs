@@ -339,7 +339,10 @@ fn an_embedding_of_another_pattern_is_an_error() {
     let reader = writer.reader();
     let [rain, snow] = ["rain", "snow"].map(|id| {
         let key = consilience::model::codec::key("default", &support::pattern(id));
-        reader.pattern(number, &key).unwrap().unwrap()
+        reader
+            .pattern(number, &key, consilience::storage::Detail::Head)
+            .unwrap()
+            .unwrap()
     });
     let misplaced = rain
         .contents

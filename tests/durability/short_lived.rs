@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use consilience::model::codec::entries_digest;
 use consilience::model::{Digest, Key, SpaceName};
 use consilience::sim::Random;
-use consilience::storage::{LogDirectory, MemoryIndex};
+use consilience::storage::{Detail, LogDirectory, MemoryIndex};
 use consilience::writer::{IndexSource, SpaceReplica, Writer};
 use consilience::{Observation, Store};
 
@@ -30,13 +31,13 @@ fn open(store: &Path) -> Writer {
 fn patterns(writer: &Writer, name: &SpaceName) -> Vec<(Key, Digest)> {
     let number = writer.space(name).unwrap().number;
     let mut digests = Vec::new();
-    let mut visit = |key, stored: consilience::replica::Stored| {
-        digests.push((key, stored.digest));
+    let mut visit = |key, stored: consilience::replica::Excerpt| {
+        digests.push((key, entries_digest(&stored.entries)));
         Ok(true)
     };
     writer
         .reader()
-        .patterns(number, &Key::default(), &mut visit)
+        .patterns(number, &Key::default(), Detail::Entries, &mut visit)
         .unwrap();
     digests
 }
@@ -90,8 +91,7 @@ fn short_lived_and_long_running_processes_can_alternate() {
             }
             if random.percent(30) {
                 let log = from_log(store);
-                let root =
-                    |writer: &Writer| writer.run(&name, |replica| Ok(replica.root())).unwrap();
+                let root = |writer: &Writer| writer.run(&name, |replica| replica.root()).unwrap();
                 assert_eq!(root(&writer), root(&log), "seed {seed}, step {step}");
             }
 

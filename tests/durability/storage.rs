@@ -33,7 +33,7 @@ impl Store {
         let mut replica = Replica::open("space", ReplicaId(1), storage, random).unwrap();
         // If the log ends with a catch-up record, its merge is still pending.
         replica.merge_all().unwrap();
-        let committed = (replica.root(), replica.versions().clone());
+        let committed = (replica.root().unwrap(), replica.versions().clone());
         Self {
             disk,
             replica,
@@ -43,7 +43,10 @@ impl Store {
 
     fn commit(&mut self) {
         self.disk.lock().unwrap().commit().unwrap();
-        self.committed = (self.replica.root(), self.replica.versions().clone());
+        self.committed = (
+            self.replica.root().unwrap(),
+            self.replica.versions().clone(),
+        );
     }
 }
 
@@ -77,7 +80,10 @@ fn opening_finishes_an_interrupted_merge() {
         let writer = writer(LogDirectory::open(folder.path()).unwrap(), index);
         let (ids, _) = writer.ids(&space(), Digest::default()).unwrap();
         assert_eq!(ids.len(), 500);
-        assert_eq!(writer.totals(&space()).unwrap(), (peer.root(), 500));
+        assert_eq!(
+            writer.totals(&space()).unwrap(),
+            (peer.root().unwrap(), 500)
+        );
     }
 }
 
@@ -124,7 +130,10 @@ fn commits_survive_crashes_and_a_lost_index() {
                         _ => index.after_crash(random.below(40)),
                     };
                     store = Store::open(folder.path(), index.clone(), seed * 100 + time);
-                    let recovered = (store.replica.root(), store.replica.versions().clone());
+                    let recovered = (
+                        store.replica.root().unwrap(),
+                        store.replica.versions().clone(),
+                    );
                     assert_eq!(recovered, expected, "seed {seed}, step {time}");
                     let versions = store.replica.versions().clone();
                     drop(store);
@@ -147,7 +156,11 @@ fn commits_survive_crashes_and_a_lost_index() {
             store.replica.pull_from(&mut peer).unwrap();
         }
 
-        assert_eq!(store.replica.root(), peer.root(), "seed {seed}");
+        assert_eq!(
+            store.replica.root().unwrap(),
+            peer.root().unwrap(),
+            "seed {seed}"
+        );
         forks += store.replica.forks().len();
     }
     assert!(forks > 0);
@@ -194,7 +207,11 @@ fn a_log_truncated_during_a_catch_up_restores_everything() {
             let mut restored =
                 Replica::open("space", ReplicaId(1), storage, Box::new(|| 4)).unwrap();
             restored.merge_all().unwrap();
-            assert_eq!(restored.root(), to.root(), "{truncated_after}, {until}");
+            assert_eq!(
+                restored.root().unwrap(),
+                to.root().unwrap(),
+                "{truncated_after}, {until}"
+            );
         }
     }
 }
@@ -325,7 +342,7 @@ fn sled_files_can_be_missing_empty_or_stale() {
         store.replica.storage().log_start() > 0,
         "no log file was deleted"
     );
-    let root = store.replica.root();
+    let root = store.replica.root().unwrap();
     drop(store);
 
     let damages: [&dyn Fn(); 4] = [
@@ -350,7 +367,7 @@ fn sled_files_can_be_missing_empty_or_stale() {
     for (number, damage) in damages.iter().enumerate() {
         damage();
         let store = open(3);
-        assert_eq!(store.replica.root(), root, "damage {number}");
+        assert_eq!(store.replica.root().unwrap(), root, "damage {number}");
         let pattern = store.replica.get(&pattern("7")).unwrap().unwrap();
         assert_eq!(pattern.embedding.map(|values| values.len()), Some(4_096));
         drop(store);
@@ -404,7 +421,7 @@ fn a_damaged_row_is_reported_and_the_index_rebuilt() {
             .unwrap();
         store.commit();
     }
-    let root = store.replica.root();
+    let root = store.replica.root().unwrap();
     drop(store);
 
     // The longest row belongs to a pattern.
@@ -427,7 +444,7 @@ fn a_damaged_row_is_reported_and_the_index_rebuilt() {
 
     drop(store);
     let store = Store::open(folder.path(), index, 3);
-    assert_eq!(store.replica.root(), root);
+    assert_eq!(store.replica.root().unwrap(), root);
     assert!(
         ["p", "q"]
             .iter()
@@ -455,7 +472,7 @@ fn a_bit_flip_in_sled_loses_nothing() {
         let replica = replica.map_err(std::io::Error::other)?;
         Ok(Store {
             disk,
-            committed: (replica.root(), replica.versions().clone()),
+            committed: (replica.root().unwrap(), replica.versions().clone()),
             replica,
         })
     };
@@ -473,7 +490,7 @@ fn a_bit_flip_in_sled_loses_nothing() {
     }
     store.commit();
     store.replica.storage_mut().sync_index().unwrap();
-    let root = store.replica.root();
+    let root = store.replica.root().unwrap();
     drop(store);
 
     let mut random = Random::new(1);
@@ -487,7 +504,7 @@ fn a_bit_flip_in_sled_loses_nothing() {
 
         let is_intact = |store: &Store| {
             let get = |number| store.replica.get(&pattern(&format!("{number}")));
-            store.replica.root() == root
+            store.replica.root().unwrap() == root
                 && (0..200).all(|number| get(number).is_ok_and(|stored| stored.is_some()))
         };
         let opened = (0..3).find(|attempt| {
@@ -522,7 +539,7 @@ fn a_bit_flip_in_the_log_loses_at_most_one_record() {
     }
     store.replica.storage_mut().sync_index().unwrap();
 
-    let root = store.replica.root();
+    let root = store.replica.root().unwrap();
     let mut peer = replica(2);
     peer.pull_from(&mut store.replica).unwrap();
     drop(store);
@@ -571,7 +588,7 @@ fn a_bit_flip_in_the_log_loses_at_most_one_record() {
         // A pull from the peer restores the lost pattern.
         store.replica.pull_from(&mut peer).unwrap();
         assert_eq!(
-            (store.replica.root(), store.replica.lost().len()),
+            (store.replica.root().unwrap(), store.replica.lost().len()),
             (root, 0),
             "byte {offset}"
         );
@@ -725,8 +742,8 @@ fn a_damaged_log_without_its_index_deletes_nothing_elsewhere() {
         }
 
         assert_eq!(
-            [first.root(), second.root()],
-            [store.replica.root(); 2],
+            [first.root().unwrap(), second.root().unwrap()],
+            [store.replica.root().unwrap(); 2],
             "seed {seed}"
         );
         let current = all_episodes(first);
@@ -786,7 +803,11 @@ fn a_peer_restores_a_damaged_log_without_its_index() {
                 peer.pull_from(&mut store.replica).unwrap();
                 store.replica.pull_from(&mut peer).unwrap();
             }
-            assert_eq!(store.replica.root(), peer.root(), "place {place}");
+            assert_eq!(
+                store.replica.root().unwrap(),
+                peer.root().unwrap(),
+                "place {place}"
+            );
             assert_eq!((peer.len(), peer.lost().len()), (52, 0), "place {place}");
         }
     }
@@ -857,9 +878,9 @@ fn patterns_that_a_peer_restores_during_a_repair_survive_a_replay() {
     let mut rewrite = store.replica.cut_log().unwrap();
     store.replica.pull_from(&mut peer).unwrap();
     while store.replica.step_rewrite(&mut rewrite).unwrap() {}
-    assert_eq!(store.replica.root(), peer.root());
+    assert_eq!(store.replica.root().unwrap(), peer.root().unwrap());
     drop(store);
 
     let replayed = Store::open(folder.path(), MemoryIndex::default(), 4);
-    assert_eq!(replayed.replica.root(), peer.root());
+    assert_eq!(replayed.replica.root().unwrap(), peer.root().unwrap());
 }

@@ -88,7 +88,7 @@ fn a_catch_up_transfers_at_most_a_tenth_of_the_changed_beliefs() {
                 cite(server, belief, number..number + 1);
             }
         });
-        assert_eq!(client.root(), server.root());
+        assert_eq!(client.root().unwrap(), server.root().unwrap());
         100 * bytes / whole.received
     };
     for is_busy in [false, true] {
@@ -119,7 +119,9 @@ fn concurrent_retractions_from_one_entry_both_persist() {
         );
         let kept = client.entries(&pattern("0")).unwrap().episodes();
         server.pull_from(&mut client).unwrap();
-        kept.len() == 9 && kept.is_disjoint(&episodes(1..3)) && client.root() == server.root()
+        kept.len() == 9
+            && kept.is_disjoint(&episodes(1..3))
+            && client.root().unwrap() == server.root().unwrap()
     };
     for is_late in [false, true] {
         assert!(converges(is_late));
@@ -143,7 +145,7 @@ fn only_the_belief_with_a_missed_retraction_is_sent_in_full_and_only_once() {
             }
         },
     );
-    assert_eq!(client.root(), server.root());
+    assert_eq!(client.root().unwrap(), server.root().unwrap());
     assert!(bytes < whole.received / BELIEFS * 3 / 2, "{bytes}");
 }
 
@@ -162,7 +164,7 @@ fn a_client_with_a_lost_pattern_asks_for_whole_states() {
         );
         assert!(!may_abridge && !matches!(request, Request::FetchAbridged(_)));
     });
-    assert!(client.lost().is_empty() && client.root() == server.root());
+    assert!(client.lost().is_empty() && client.root().unwrap() == server.root().unwrap());
 }
 
 /// Passes the client one forged response, made from the abridged answer to its first fetch. Returns
@@ -170,7 +172,7 @@ fn a_client_with_a_lost_pattern_asks_for_whole_states() {
 fn refusal(count: usize, forge: impl Fn(Vec<Piece>, usize) -> Response) -> (String, u64) {
     let [mut client, mut server] = pair(count, count);
     add_and_compact(&mut server);
-    let root = client.root();
+    let root = client.root().unwrap();
     let end = client.storage().log_end();
 
     let mut link = Link::default();
@@ -195,7 +197,7 @@ fn refusal(count: usize, forge: impl Fn(Vec<Piece>, usize) -> Response) -> (Stri
     let forged = forge(all_pieces, omitted);
     let error = link.client.receive(&mut client, forged).unwrap_err();
     assert!(matches!(error, Error::Unexpected(_)), "{error}");
-    assert_eq!(client.root(), root);
+    assert_eq!(client.root().unwrap(), root);
     (error.to_string(), client.storage().log_end() - end)
 }
 
@@ -270,6 +272,6 @@ fn an_abridged_state_can_have_several_pieces() {
     add_and_compact(&mut server);
 
     let bytes = catch_up(Protocol::V8, [&mut client, &mut server], |_, _, _| {});
-    assert_eq!(client.root(), server.root());
+    assert_eq!(client.root().unwrap(), server.root().unwrap());
     assert!(bytes < whole.received / 4, "{bytes} of {whole:?}");
 }

@@ -42,7 +42,7 @@ fn a_missed_write_costs_about_the_square_root_of_the_vector() {
         cite(&mut b, "missed");
         let mut link = Link::default();
         let (outcome, cost) = link.pull(&mut a, &mut b);
-        assert_eq!((outcome, a.root()), (EQUAL, b.root()));
+        assert_eq!((outcome, a.root().unwrap()), (EQUAL, b.root().unwrap()));
         assert!(cost.bytes() <= bytes_max, "{cost:?}");
         assert!(link.server.client().is_empty(), "the server keeps nothing");
     }
@@ -121,12 +121,12 @@ fn a_pull_with_wrong_buckets_is_refused_and_changes_nothing() {
         if has_checked {
             let check = Request::Check {
                 versions: 0,
-                root: 0,
+                root: Some(0),
             };
             server.receive(&mut replica, check).unwrap();
         }
         let pull = Request::Pull {
-            root: Digest::default(),
+            root: Some(Digest::default()),
             versions: vec![fork],
             equal_buckets: vec![0xff; length],
         };

@@ -58,7 +58,7 @@ fn cost(equal: &Replica<Memory>, change: impl Fn(&mut Replica<Memory>)) -> Cost 
     change(&mut server);
     let (outcome, cost) = Link::default().pull(&mut client, &mut server);
     assert_ne!(outcome, Outcome::Busy);
-    assert_eq!(client.root(), server.root());
+    assert_eq!(client.root().unwrap(), server.root().unwrap());
     cost
 }
 

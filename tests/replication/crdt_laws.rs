@@ -52,7 +52,11 @@ fn random_replicas(seed: u64) -> [Replica<Memory>; 3] {
 /// Returns the observable state, which is equal for converged replicas.
 fn state(replica: &Replica<Memory>) -> impl PartialEq + std::fmt::Debug + use<> {
     let patterns = ["p0", "p1", "p2"].map(|id| replica.get(&pattern(id)).unwrap());
-    (replica.root(), replica.versions().clone(), patterns)
+    (
+        replica.root().unwrap(),
+        replica.versions().clone(),
+        patterns,
+    )
 }
 
 fn merged(into: &Replica<Memory>, others: &[&Replica<Memory>]) -> Replica<Memory> {
@@ -120,7 +124,7 @@ fn events_converge_in_any_causal_order() {
                     reader.pull_from(&mut writer).unwrap();
                 }
             }
-            roots.push(reader.root());
+            roots.push(reader.root().unwrap());
         }
         assert!(roots.iter().all(|root| *root == roots[0]), "seed {seed}");
     }

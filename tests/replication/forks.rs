@@ -39,9 +39,9 @@ fn assert_converged(replicas: &mut [Replica<Memory>], names: &[&str]) {
         }
     }
 
-    let root = replicas[0].root();
+    let root = replicas[0].root().unwrap();
     for replica in replicas {
-        assert_eq!(replica.root(), root);
+        assert_eq!(replica.root().unwrap(), root);
         assert_eq!(copy(replica, 7).versions(), replica.versions());
         assert_eq!(
             replica.len(),

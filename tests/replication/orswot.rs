@@ -103,9 +103,9 @@ impl Node {
     fn merge(&mut self, peer: &Self) {
         let mut state = copy(&peer.replica, 0);
         state.truncate(u64::MAX).unwrap();
-        let before = self.replica.root();
+        let before = self.replica.root().unwrap();
         let outcome = self.replica.pull_from(&mut state).unwrap();
-        if self.replica.root() != before {
+        if self.replica.root().unwrap() != before {
             assert_eq!(outcome, Outcome::Merging { was_damaged: false });
         }
 

@@ -72,7 +72,7 @@ fn a_catch_up_continues_after_a_pull_from_an_empty_peer() {
 
     assert_eq!(fetch(&mut new), 0);
     new.pull_from(&mut peer).unwrap();
-    assert_eq!(new.root(), peer.root());
+    assert_eq!(new.root().unwrap(), peer.root().unwrap());
     // The catch-up is complete and no longer blocks log truncation.
     assert!(new.can_truncate(u64::MAX));
 }
@@ -118,7 +118,10 @@ fn a_fork_found_during_a_pull_damages_nothing() {
         new.pull_from(&mut peer).unwrap(),
         Outcome::Merging { was_damaged: false }
     );
-    assert_eq!((new.versions(), new.root()), (peer.versions(), peer.root()));
+    assert_eq!(
+        (new.versions(), new.root().unwrap()),
+        (peer.versions(), peer.root().unwrap())
+    );
 }
 
 /// Returns the states of the patterns written by [`with_patterns`].
@@ -182,11 +185,11 @@ fn a_backup_from_before_a_fork_resurrects_nothing() {
     }
     assert_eq!((original.forks().len(), original.len()), (1, 6));
 
-    let root = original.root();
+    let root = original.root().unwrap();
     for _ in 0..2 {
         original.pull_from(&mut backup).unwrap();
     }
-    assert_eq!((original.root(), original.len()), (root, 6));
+    assert_eq!((original.root().unwrap(), original.len()), (root, 6));
 }
 
 /// A node's disk is rolled back to before its first event, and the node then writes a different
@@ -261,7 +264,7 @@ fn a_catch_up_that_begins_during_a_rewrite_finishes_without_restarting() {
         }
         local.truncate_during(&mut rewrite, cut).unwrap();
 
-        assert_eq!(local.root(), peer.root());
+        assert_eq!(local.root().unwrap(), peer.root().unwrap());
         for key in peer.keys() {
             assert_eq!(local.state(&key).unwrap(), peer.state(&key).unwrap());
         }

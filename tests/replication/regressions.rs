@@ -29,7 +29,7 @@ fn a_removal_leaves_a_concurrent_observation_intact() {
         assert_eq!(survivor.embedding, Some(vec![1.0, 2.0]));
         assert!(survivor.confidence.is_some());
     }
-    assert_eq!(a.root(), b.root());
+    assert_eq!(a.root().unwrap(), b.root().unwrap());
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn a_merge_succeeds_even_if_its_result_exceeds_the_limits() {
     a.truncate(u64::MAX).unwrap();
     b.pull_from(&mut a).unwrap();
     a.pull_from(&mut b).unwrap();
-    assert_eq!(a.root(), b.root());
+    assert_eq!(a.root().unwrap(), b.root().unwrap());
     assert_eq!(
         a.get(&pattern("p")).unwrap().unwrap().episodes.len(),
         2 * EPISODES_MAX
@@ -70,7 +70,7 @@ fn a_merge_succeeds_even_if_its_result_exceeds_the_limits() {
         .unwrap();
     a.write(&observe("q", &["one"], "rain", &[1.0]), 3).unwrap();
     b.pull_from(&mut a).unwrap();
-    assert_eq!(a.root(), b.root());
+    assert_eq!(a.root().unwrap(), b.root().unwrap());
 }
 
 #[test]
@@ -91,7 +91,7 @@ fn one_write_after_100_000_writers_costs_a_few_kilobytes() {
             .unwrap();
         let (_, next) = link.pull(&mut b, &mut a);
         println!("{protocol:?}: first {first:?}, then {next:?}");
-        assert_eq!(a.root(), b.root());
+        assert_eq!(a.root().unwrap(), b.root().unwrap());
         assert!(first.bytes() <= first_max && next.bytes() <= next_max);
 
         // Gossip delivers the event without a version vector.
@@ -130,7 +130,7 @@ fn an_observation_can_replace_more_than_one_event_holds() {
     assert!(events.len() > 1, "{}", events.len());
     let [first, second, ..] = &mut replicas;
     second.pull_from(first).unwrap();
-    assert_eq!(first.root(), second.root());
+    assert_eq!(first.root().unwrap(), second.root().unwrap());
     assert_eq!(second.get(&pattern("p")).unwrap().unwrap().episodes, ids);
 }
 
@@ -159,7 +159,7 @@ fn a_pattern_lost_on_all_replicas_can_be_abandoned() {
     b.accept_loss().unwrap();
     b.pull_from(&mut a).unwrap();
     a.pull_from(&mut b).unwrap();
-    assert_eq!(a.root(), b.root());
+    assert_eq!(a.root().unwrap(), b.root().unwrap());
     assert_eq!(
         b.get(&pattern("p")).unwrap().unwrap().episodes,
         episodes(&["two"])

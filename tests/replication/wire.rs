@@ -87,7 +87,7 @@ fn requests() -> Vec<Request> {
     vec![
         Request::Versions(vec![row, row]),
         Request::Pull {
-            root: key,
+            root: Some(key),
             versions: vec![row],
             equal_buckets: Vec::new(),
         },
@@ -109,10 +109,10 @@ fn requests() -> Vec<Request> {
         },
         Request::Check {
             versions: u64::MAX,
-            root: 1 << 60,
+            root: Some(1 << 60),
         },
         Request::Pull {
-            root: key,
+            root: Some(key),
             versions: vec![row],
             equal_buckets: vec![0b101],
         },

@@ -56,7 +56,7 @@ impl Node {
                 let state = replica.state(&key)?.unwrap();
                 assert_eq!(state.contents.len(), state.entries.contents().len());
             }
-            Ok((replica.root(), replica.versions().clone()))
+            Ok((replica.root().unwrap(), replica.versions().clone()))
         };
         let read = |number| self.writer.run(&space(number), read).unwrap();
         (0..SPACES.len()).map(read).collect()
@@ -412,7 +412,7 @@ fn an_erasure_keeps_what_other_spaces_have_fetched() {
         let mut peer = support::resume(&peers[1], 7);
         let pull = move |replica: &mut SpaceReplica| replica.pull_from(&mut peer);
         node.writer.run(&space(1), pull).unwrap();
-        assert_eq!(node.state()[1].0, peers[1].root());
+        assert_eq!(node.state()[1].0, peers[1].root().unwrap());
     }
 }
 
@@ -434,7 +434,7 @@ fn the_log_keeps_its_bound_during_a_slow_catch_up() {
 
     let peak = node.disk.state().peak;
     assert!(peak <= bound(node.compacted_size()), "{peak}");
-    let root = peer.root();
+    let root = peer.root().unwrap();
     let pull = move |replica: &mut SpaceReplica| replica.pull_from(&mut peer);
     node.writer.run(&space(0), pull).unwrap();
     assert_eq!(node.state()[0].0, root);

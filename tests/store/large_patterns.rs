@@ -1,15 +1,14 @@
-//! Large patterns, which stay decoded and whose changes the index stores as deltas.
+//! Large patterns, which the index stores in blocks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{io, thread};
 
-use consilience::Store;
 use consilience::model::{Change, EpisodeId, SpaceName};
-use consilience::replica::CacheLimits;
-use consilience::sim::CrashingIndex;
-use consilience::storage::{Batch, Index, MemoryIndex, TemporaryFiles, Visit};
-use consilience::writer::{SpaceReplica, Writer};
+use consilience::sim::{CrashingIndex, Random};
+use consilience::storage::{Batch, Index, MemoryIndex, TemporaryFiles, Visit, is_block};
+use consilience::writer::Writer;
+use consilience::{Observation, Store};
 
 use crate::support::{self, pattern};
 
@@ -40,7 +39,7 @@ fn count(writer: &Writer, space: &SpaceName) -> usize {
 }
 
 #[test]
-fn deferred_rows_survive_a_crash_and_hide_a_failed_write() {
+fn blocks_survive_a_crash_and_hide_a_failed_write() {
     let files = TemporaryFiles::default();
     let index = CrashingIndex::default();
     let writer = support::writer(files.clone(), index.clone());
@@ -66,32 +65,6 @@ fn deferred_rows_survive_a_crash_and_hide_a_failed_write() {
             writer.totals(&space).unwrap()
         );
     }
-}
-
-#[test]
-#[ignore = "slow"]
-fn the_cached_patterns_of_all_spaces_share_one_limit() {
-    let writer = support::writer(TemporaryFiles::default(), MemoryIndex::default());
-    // Enough for the full cache to admit new patterns at least once.
-    let spaces: Vec<_> = (0..160)
-        .map(|number| SpaceName::new(&format!("s{number}")).unwrap())
-        .collect();
-    for space in &spaces {
-        writer.create_space(space).unwrap();
-        assert!(cite(&writer, space, "large", 0..3_000) && cite(&writer, space, "large", [3_000]));
-    }
-
-    let cached = |space| {
-        writer
-            .run(space, |replica| {
-                Ok(replica.cache_uses().map(|(_, bytes)| bytes).sum())
-            })
-            .unwrap()
-    };
-    let sizes: Vec<usize> = spaces.iter().map(cached).collect();
-    assert!(sizes.iter().sum::<usize>() <= CacheLimits::DEFAULT.total_max);
-    assert!(sizes[0] == 0 && sizes[40] > 0);
-    assert_eq!(count(&writer, &spaces[0]), 3_001);
 }
 
 /// An index that counts the bytes that are written to it.
@@ -126,7 +99,7 @@ impl Index for CountingIndex {
 }
 
 #[test]
-fn one_more_episode_writes_little_although_the_pattern_is_evicted_each_time() {
+fn one_more_episode_writes_little() {
     const WRITES: usize = 300;
     let index = CountingIndex::default();
     let writer = support::writer(TemporaryFiles::default(), index.clone());
@@ -137,11 +110,6 @@ fn one_more_episode_writes_little_although_the_pattern_is_evicted_each_time() {
     index.1.store(0, Ordering::Relaxed);
     for number in 200..200 + WRITES {
         assert!(cite(&writer, &space, "large", [number]));
-        let evict = |replica: &mut SpaceReplica| {
-            replica.evict_cached(u64::MAX);
-            Ok(())
-        };
-        writer.run(&space, evict).unwrap();
     }
 
     let mean = index.1.load(Ordering::Relaxed) / WRITES;
@@ -150,7 +118,6 @@ fn one_more_episode_writes_little_although_the_pattern_is_evicted_each_time() {
     assert_eq!(writer.check_index().unwrap().mismatches, 0);
 }
 
-/// Covers a crash between a new base and the deletion of its old chain.
 #[test]
 fn a_crash_after_any_row_restores_a_large_pattern() {
     let files = TemporaryFiles::default();
@@ -174,11 +141,11 @@ fn a_crash_after_any_row_restores_a_large_pattern() {
     }
 
     let state = |writer: &Writer| {
-        let root = writer.run(&space, |replica| Ok(replica.root())).unwrap();
+        let root = writer.run(&space, |replica| replica.root()).unwrap();
         (root, writer.get(&space, &pattern("large")).unwrap())
     };
     let expected = state(&writer);
-    for rows in (0..550).step_by(
+    for rows in (0..index.unsynced().len()).step_by(
         support::size("CONSILIENCE_STRIDE", 7, 1)
             .try_into()
             .unwrap(),
@@ -189,7 +156,7 @@ fn a_crash_after_any_row_restores_a_large_pattern() {
 }
 
 #[test]
-fn a_reader_sees_every_write_while_chains_are_folded() {
+fn a_reader_sees_every_write_while_blocks_are_split() {
     let writer = support::writer(TemporaryFiles::default(), MemoryIndex::default());
     let space = SpaceName::new("s").unwrap();
     writer.create_space(&space).unwrap();
@@ -211,7 +178,7 @@ fn a_reader_sees_every_write_while_chains_are_folded() {
 }
 
 /// A short-lived process changes the pattern on top of the checkpoint, and then opens sled, which
-/// has a different chain.
+/// may have different blocks.
 #[test]
 fn short_and_long_processes_take_turns_with_a_large_pattern() {
     let directory = tempfile::tempdir().unwrap();
@@ -240,4 +207,69 @@ fn short_and_long_processes_take_turns_with_a_large_pattern() {
             assert!(store.maintenance().verify().unwrap().is_empty());
         }
     }
+}
+
+#[test]
+fn a_snapshot_of_a_growing_belief_equals_a_fresh_read() {
+    let first = support::budget("CONSILIENCE_SEED", 1);
+    for seed in first..first + support::size("CONSILIENCE_CASES", 3, 100) {
+        let mut random = Random::new(seed);
+        let store = Store::in_memory().unwrap();
+        let space = store.space("s").unwrap();
+        let feed = space.feed("engine").unwrap().by_meaning().unwrap();
+        let belief = || Observation::new("belief").embedding("label", &[1.0, 0.0]);
+        let old = belief().episodes((0..200).map(|number| format!("e{number}")));
+        if random.percent(30) {
+            space.observe(old).unwrap();
+        } else {
+            drop(feed.report([old]).unwrap());
+        }
+
+        for step in 0..60_u8 {
+            let count = random.below(3);
+            let named = (0..count).map(|_| format!("e{}", 190 + random.below(80)));
+            let named: Vec<_> = named.collect();
+            let new = belief()
+                .episodes(&named)
+                .confidence(f64::from(step) / 100.0);
+            match random.below(30) {
+                0 => drop(space.cite("belief", &named).unwrap()),
+                1 | 2 => drop(space.retract("belief", &named).unwrap()),
+                3 => drop(space.observe(belief().text(format!("{step}"))).unwrap()),
+                4 => drop(store.maintenance().retract_episodes("s", &named).unwrap()),
+                5 => drop(feed.report([new.text("a text")]).unwrap()),
+                _ => drop(feed.report([new]).unwrap()),
+            }
+            if random.percent(60) {
+                let snapshot = space.snapshot().unwrap();
+                let fresh = space.get("belief").unwrap().unwrap();
+                assert_eq!(*snapshot["belief"], fresh, "seed {seed}, step {step}");
+            }
+        }
+    }
+}
+
+#[test]
+fn dropping_a_space_deletes_its_blocks() {
+    let index = MemoryIndex::default();
+    let writer = support::writer(TemporaryFiles::default(), index.clone());
+    let blocks = || {
+        let mut count = 0;
+        let mut visit = |key: &[u8], _: &[u8]| {
+            count += usize::from(is_block(key));
+            Ok(true)
+        };
+        index.scan(&[], &[], &mut visit).unwrap();
+        count
+    };
+    let [dropped, kept] = ["dropped", "kept"].map(|name| SpaceName::new(name).unwrap());
+    for space in [&dropped, &kept] {
+        writer.create_space(space).unwrap();
+        assert!(cite(&writer, space, "large", 0..40));
+    }
+
+    let before = blocks();
+    writer.force_drop(dropped).unwrap();
+    assert!(before > 2 && blocks() == before / 2);
+    assert_eq!(count(&writer, &kept), 40);
 }

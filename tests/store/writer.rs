@@ -100,7 +100,7 @@ fn all_spaces_survive_crashes() {
                             let read = |replica: &mut SpaceReplica| {
                                 // The merge of a catch-up may still be pending.
                                 replica.merge_all()?;
-                                Ok((replica.root(), replica.versions().clone()))
+                                Ok((replica.root().unwrap(), replica.versions().clone()))
                             };
                             writer.run(&name, read).unwrap()
                         })
@@ -144,7 +144,7 @@ fn a_rejected_batch_leaves_no_trace() {
     let state = |writer: &Writer| {
         let read = |replica: &mut SpaceReplica| {
             let states: Result<Vec<_>, _> = replica.keys().map(|key| replica.state(&key)).collect();
-            Ok((replica.root(), replica.versions().clone(), states?))
+            Ok((replica.root().unwrap(), replica.versions().clone(), states?))
         };
         writer.run(&name, read).unwrap()
     };
@@ -153,7 +153,7 @@ fn a_rejected_batch_leaves_no_trace() {
     let mut random = Random::new(support::budget("CONSILIENCE_SEED", 1));
     for round in 0..8 {
         let mut changes: Vec<_> = (0..5).map(|_| crdt_laws::change(&mut random)).collect();
-        // This pattern is cached, and changed by deltas.
+        // This pattern is large, and changed in place.
         changes.push(cite("large", 200 * round..200 * (round + 1)));
         let changes: Vec<_> = changes.into_iter().map(|change| (change, 1)).collect();
 

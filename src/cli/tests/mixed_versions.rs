@@ -446,7 +446,11 @@ fn versions_take_turns_with_one_store() {
                     // The other version has written this pattern.
                     let erased = turns.remove(turns.len() - 2);
                     assert!(contains(&writer.store, &format!("secret{erased:02}")));
-                    writer.ok(&format!("erase turn-{erased:02}"));
+                    // It also writes a large one, which reaches both sled and the checkpoint.
+                    let episodes = (0..MANY).map(|number| format!("secret{erased:02}-{number}"));
+                    reader.ok(&format!("cite doomed {}", episodes.format(" ")));
+                    reader.ok("compact");
+                    writer.ok(&format!("erase turn-{erased:02} doomed"));
                     assert!(!contains(&writer.store, &format!("secret{erased:02}")));
                 }
                 _ => {}

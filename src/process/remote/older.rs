@@ -11,6 +11,7 @@ use crate::model::codec::encode;
 use crate::process::calls::{Call, Reply, Request};
 use crate::process::continuations::find_continuations;
 use crate::process::network::NetworkCall;
+use crate::process::status::QuickStatus;
 use crate::search::{SearchHit, Selection, over_fetch};
 use crate::tombstone::space_of;
 use crate::writer::{Erasure, Error, Result};
@@ -80,6 +81,11 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
         Call::SpaceErasure(_) => Reply::SpaceErasure(None),
         Call::RecordWrites(..) => Reply::RecordWrites(()),
         Call::Network(NetworkCall::AwaitsFirstSync) => Reply::Encoded(encode(&false)),
+        Call::QuickStatus => Reply::QuickStatus(QuickStatus {
+            status: holder.call(&Call::status())?,
+            unknown_roots: [].into(),
+        }),
+        Call::StateDigest(space) => Reply::StateDigest(holder.call(&Call::view(space.clone()))?.0),
         Call::Candidates(..) => Reply::Candidates(None),
         Call::Continuations(space, ids) => {
             let mut found = Vec::new();
@@ -208,6 +214,8 @@ mod tests {
         check(&holder, &Call::check_index());
         check(&holder, &Call::generation(space()));
         check(&holder, &Call::format());
+        check(&holder, &Call::quick_status());
+        check(&holder, &Call::state_digest(space()));
         check(&holder, &Call::awaits_tombstones(space()));
         check(&holder, &Call::continuations(space(), Vec::new()));
         check(

@@ -80,9 +80,16 @@ impl Deletions {
     fn check_changes(&mut self, writer: &Writer) -> Result<bool> {
         self.read_sentinels(writer)?;
         let count = self.erased.deleted_count();
-        let mut cursor = self.cursor.filter(|_| count == self.covered_count);
-        self.queued
-            .extend(changed(writer, &self.space, &mut cursor)?);
+        let checked_until = self.cursor.filter(|_| count == self.covered_count);
+        let mut cursor = checked_until;
+        let mut changed = changed(writer, &self.space, &mut cursor)?;
+        // Of a large pattern that has only grown, the new episodes are all that needs a check.
+        for (id, growth) in writer.growth(&self.space, &changed, checked_until) {
+            if self.space != self.tombstones && !self.erased.has_deleted_any(&growth.added) {
+                changed.remove(&id);
+            }
+        }
+        self.queued.extend(changed);
         self.cursor = cursor;
         self.covered_count = count;
         if self.queued.is_empty() {

@@ -103,7 +103,7 @@ impl CatchUpClient {
         replica.catch_up = Arc::downgrade(&lock);
         let mut client = Self {
             _lock: lock,
-            tree: replica.tree().clone(),
+            tree: replica.tree()?.clone(),
             is_damaged,
             may_abridge: protocol >= Protocol::V8 && !is_damaged && replica.lost.is_empty(),
             local_changes_since: end,

@@ -51,8 +51,12 @@ pub struct Client {
     new_forks: usize,
     /// The number of forked actors known when the pull began.
     known_forks: usize,
-    /// The Merkle root sent with the pull.
-    root: Digest,
+    /// Whether the pull in progress carries the Merkle root.
+    sends_root: bool,
+    /// The root that was sent with the request for events.
+    root: Option<Digest>,
+    /// How often the replica had resumed its root when the last pull began.
+    resumptions: Option<u64>,
     /// The [generation](crate::replica::Storage::generation) of the replica that this client pulls
     /// into.
     generation: Option<u32>,
@@ -120,17 +124,24 @@ impl Client {
         self.peer.partial = None;
         self.is_incomplete = false;
 
+        // A busy replica can suspend its root again before a pull has carried it.
+        let resumptions = replica.digests.resumptions();
+        let was_resumed =
+            self.resumptions.replace(resumptions).unwrap_or(resumptions) < resumptions;
+        self.sends_root =
+            self.protocol < Protocol::V8 || was_resumed || !replica.is_root_suspended();
+
         if let Some(rows) = self.peer.changed_rows(replica)? {
-            return Ok(self.request_events(replica, &rows, Vec::new()));
+            return self.request_events(replica, &rows, Vec::new());
         }
         // An empty vector is shorter than its digest, so a new replica saves a round trip.
         if self.protocol < Protocol::V8 || replica.versions.is_empty() {
-            return Ok(self.request_events(replica, &replica.rows()?, Vec::new()));
+            return self.request_events(replica, &replica.rows()?, Vec::new());
         }
 
         let check = Request::Check {
             versions: replica.vector_digest()?,
-            root: replica.short_root(),
+            root: self.sends_root.then(|| replica.short_root()).transpose()?,
         };
         self.peer.forget_vector();
         self.stage = Stage::Check;
@@ -143,10 +154,10 @@ impl Client {
         replica: &AnyReplica,
         rows: &[VersionRow],
         equal_buckets: Vec<u8>,
-    ) -> Next {
+    ) -> Result<Next> {
+        self.root = self.sends_root.then(|| replica.root()).transpose()?;
         self.stage = Stage::Pull;
         self.known_forks = replica.forks.len();
-        self.root = replica.root();
 
         let mut chunks = self.peer.send_rows(replica, rows);
         let pull = Request::Pull {
@@ -155,7 +166,7 @@ impl Client {
             equal_buckets,
         };
         let earlier = chunks.into_iter().map(Request::Versions);
-        Next::Send(earlier.chain([pull]).collect())
+        Ok(Next::Send(earlier.chain([pull]).collect()))
     }
 
     /// Handles a response from the peer. After an error, the caller must close the connection.
@@ -255,7 +266,7 @@ impl Client {
             Response::Buckets(_) if replica.is_merging() => Ok(Next::Done(Outcome::Busy)),
             Response::Buckets(digests) => {
                 let (equal_buckets, rows) = compare_buckets(replica.rows()?, &digests)?;
-                Ok(self.request_events(replica, &rows, equal_buckets))
+                self.request_events(replica, &rows, equal_buckets)
             }
             _ => Err(UNEXPECTED),
         }
@@ -300,8 +311,9 @@ impl Client {
                 self.stage = Stage::Contents;
                 Ok(Next::Send(vec![Request::Contents(missing)]))
             }
+            Response::CompareTrees { is_damaged: true } if self.root.is_none() => Err(UNEXPECTED),
             // A pull from another peer may already have repaired the difference.
-            Response::CompareTrees { is_damaged: true } if replica.root() != self.root => {
+            Response::CompareTrees { is_damaged: true } if replica.known_root() != self.root => {
                 Ok(Next::Done(Outcome::Busy))
             }
             // Lost patterns explain why the trees differ.

@@ -32,7 +32,7 @@ pub enum Protocol {
     /// because they may run different versions.
     #[default]
     V7,
-    /// Also checks and abridged states.
+    /// Also checks, pulls without a root, and abridged states.
     V8,
 }
 
@@ -68,8 +68,9 @@ pub enum Request {
     Check {
         /// The digest of the client's version vector: see `vector.rs`.
         versions: u64,
-        /// The first 8 bytes of the root of the client's tree, little-endian.
-        root: u64,
+        /// The first 8 bytes of the root of the client's tree, little-endian, unless the root is
+        /// suspended: see `replica/digests.rs`.
+        root: Option<u64>,
     },
     /// Rows of the client's version vector that the server does not know. A row without events
     /// names a forked actor. Precedes another request, and has no response.
@@ -80,8 +81,8 @@ pub enum Request {
     /// Responses: `Equal`, or `Events` and then `Done`, or `CompareTrees`, or `Forks`, or `Busy`.
     #[serde(rename = "p")]
     Pull {
-        /// The root of the client's tree.
-        root: Digest,
+        /// The root of the client's tree, unless it is suspended. `None` needs [`Protocol::V8`].
+        root: Option<Digest>,
         /// The final chunk of the rows that the server does not know.
         versions: Vec<VersionRow>,
         /// After `Buckets`, one bit for each bucket, set if the client has the same rows in it.
@@ -139,6 +140,7 @@ impl Request {
     pub fn protocol(&self) -> Protocol {
         match self {
             Self::Check { .. }
+            | Self::Pull { root: None, .. }
             | Self::FetchAbridged(_)
             | Self::Finish {
                 may_abridge: true, ..
@@ -167,7 +169,7 @@ pub struct Listing {
 /// A message from the server to the client.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub enum Response {
-    /// Both replicas have the same Merkle root and version vector.
+    /// Both replicas have the same version vector, and the same root if the client has sent one.
     #[serde(rename = "=")]
     Equal,
     /// The answer to a `Check` that has found a difference: 8 bytes of digest for each bucket of

@@ -131,7 +131,7 @@ impl Server {
             Request::Check { versions, root } => self.check(replica, versions, root)?,
             Request::Pull { root, .. } => {
                 self.find_forks(replica)?;
-                self.pull(replica, root)
+                self.pull(replica, root)?
             }
             Request::Compare {
                 levels,
@@ -222,9 +222,16 @@ impl Server {
         self.buckets = None;
     }
 
-    fn check(&mut self, replica: &AnyReplica, versions: u64, root: u64) -> Result<Response> {
+    fn check(
+        &mut self,
+        replica: &AnyReplica,
+        versions: u64,
+        root: Option<u64>,
+    ) -> Result<Response> {
         // The root comes second, because it may have to hash large patterns.
-        if versions == replica.vector_digest()? && root == replica.short_root() {
+        if versions == replica.vector_digest()?
+            && (root.is_none() || root == Some(replica.short_root()?))
+        {
             return Ok(Response::Equal);
         }
         // This replica can change before the client replies.
@@ -293,28 +300,31 @@ impl Server {
         Ok(())
     }
 
-    fn pull(&mut self, replica: &AnyReplica, root: Digest) -> Response {
+    fn pull(&mut self, replica: &AnyReplica, root: Option<Digest>) -> Result<Response> {
         // If there are more, the client pulls again.
         let forks = replica.forks.difference(&self.forks).take(LIST_MAX);
         let forks: Vec<Actor> = forks.copied().collect();
         if !forks.is_empty() {
-            return Response::Forks(forks);
+            return Ok(Response::Forks(forks));
         }
 
         let has_all = includes(&replica.versions, &self.client);
         let is_equal = has_all && includes(&self.client, &replica.versions);
+        // Compare even if this replica's root is suspended. If either side could decline, two busy
+        // nodes might never compare their roots.
+        let roots_differ = is_equal && root.is_some() && root != Some(replica.root()?);
         // Lost patterns explain different roots. Anything else is silent corruption.
-        let is_damaged = is_equal && root != replica.root() && replica.lost.is_empty();
+        let is_damaged = roots_differ && replica.lost.is_empty();
         if is_damaged || !replica.is_log_complete_for(&self.client) {
-            return Response::CompareTrees { is_damaged };
+            return Ok(Response::CompareTrees { is_damaged });
         }
-        if is_equal && root == replica.root() {
-            return Response::Equal;
+        if is_equal && !roots_differ {
+            return Ok(Response::Equal);
         }
 
         let first = replica.storage.first_missing(&self.client);
         self.pending.events = Some(first..replica.storage.log_end());
-        Response::Done { has_all }
+        Ok(Response::Done { has_all })
     }
 
     fn queue_states(&mut self, keys: BTreeSet<Key>, may_abridge: bool) {
@@ -347,7 +357,7 @@ impl Server {
             let (digests, []) = digests.as_chunks::<8>() else {
                 return Err(Error::Unexpected("a truncated list of digests"));
             };
-            let own = replica.tree().below(node);
+            let own = replica.tree()?.below(node);
             let local_digests: BTreeSet<[u8; 8]> = own
                 .iter()
                 .map(|(_, digest)| digest_prefix(digest))
@@ -664,8 +674,9 @@ fn compare(replica: &AnyReplica, levels: u8, nodes: &[Prefix], digests: &[u8]) -
         ));
     }
 
+    let tree = replica.tree()?;
     let below = nodes.iter().flat_map(|node| descendants(node, levels));
-    let ours = below.map(|node| digest_prefix(&replica.tree().digest(&node)));
+    let ours = below.map(|node| digest_prefix(&tree.digest(&node)));
     Ok(Response::Differ {
         position: replica.storage.log_end(),
         nodes: bitmap::pack(ours.zip(theirs).map(|(ours, theirs)| ours != *theirs)),
@@ -681,7 +692,7 @@ fn contents(replica: &AnyReplica, needed: Vec<(Key, Digest)>) -> Result<Response
             break; // The client asks again for the rest.
         }
         let mut content = None;
-        if let Some(mut stored) = replica.stored(&key)? {
+        if let Some(mut stored) = replica.stored_excerpt(&key, &BTreeSet::new())? {
             stored
                 .contents
                 .retain(|stored_digest, _| *stored_digest == digest);

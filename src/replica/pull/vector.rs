@@ -9,7 +9,8 @@
 
 use super::bitmap;
 use super::message::{VersionRow, digest_prefix};
-use crate::model::codec::digest;
+use crate::model::Digest;
+use crate::model::codec::{digest, encode};
 use crate::replica::error::{Error, Result};
 use crate::replica::rules::Rule;
 use crate::replica::state::Replica;
@@ -29,9 +30,15 @@ impl<S: Storage + ?Sized> Replica<S> {
         Ok(digest)
     }
 
+    /// A digest that changes when the replica gains events, or loses or restores a pattern.
+    pub fn state_digest(&self) -> Result<Digest> {
+        let lost: Vec<_> = self.lost.keys().collect();
+        Ok(digest(&encode(&(self.vector_digest()?, self.len(), lost))))
+    }
+
     /// The first 8 bytes of the Merkle root.
-    pub(super) fn short_root(&self) -> u64 {
-        u64::from_le_bytes(digest_prefix(&self.root()))
+    pub(super) fn short_root(&self) -> Result<u64> {
+        Ok(u64::from_le_bytes(digest_prefix(&self.root()?)))
     }
 }
 

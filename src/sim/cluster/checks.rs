@@ -56,8 +56,16 @@ impl<M: Medium> Cluster<M> {
 
         let events = |(_, replica): (_, &Replica<M>)| applied(replica, replica.versions());
         let before: BTreeSet<_> = self.up().flat_map(events).collect();
+        let has_silent_loss = self.has_silent_loss;
         let end = self.now + CONVERGENCE_TIMEOUT;
         loop {
+            // Nothing else may depend on the hourly comparison of roots.
+            for node in (0..self.nodes.len()).filter(|_| has_silent_loss) {
+                self.change(node, |replica| {
+                    replica.resume_root();
+                    Ok(())
+                })?;
+            }
             if faulty_network.is_manual {
                 self.sync_all()?;
             } else {
@@ -121,13 +129,14 @@ impl<M: Medium> Cluster<M> {
             return false;
         }
 
+        let root = |replica: &Replica<M>| replica.root().expect("the index is intact");
         let mut nodes = self.up();
         let Some((_, first)) = nodes.next() else {
             return true;
         };
         nodes.chain([(0, first)]).all(|(_, other)| {
             // A lost pattern has a different random digest on each node, so the roots differ.
-            let has_equal_root = other.root() == first.root() || !first.lost().is_empty();
+            let has_equal_root = root(other) == root(first) || !first.lost().is_empty();
             let is_equal = other.versions() == first.versions() && lost(other) == lost(first);
             !other.is_merging() && is_equal && has_equal_root
         })

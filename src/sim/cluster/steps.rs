@@ -375,11 +375,12 @@ impl<M: Medium> Cluster<M> {
             }
             11 | 12 => {
                 if random.percent(50) {
-                    let (versions, root) = (random.number(), random.number());
+                    let versions = random.number();
+                    let root = Some(random.number());
                     self.send(node, peer, true, &Request::Check { versions, root });
                 }
                 let pull = Request::Pull {
-                    root: key,
+                    root: Some(key),
                     versions: Vec::new(),
                     equal_buckets: noise,
                 };

@@ -146,7 +146,7 @@ impl History {
         for (number, node) in self.nodes.iter().enumerate() {
             let markers = markers_in_files(node)?;
             for (space, replica) in node.replicas.iter().filter(|(space, _)| !space.is_local()) {
-                if replica.root() != self.nodes[0].replicas[space].root() {
+                if replica.root()? != self.nodes[0].replicas[space].root()? {
                     return Err(format!("node {number} did not converge in {space}").into());
                 }
 

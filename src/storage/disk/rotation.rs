@@ -81,8 +81,6 @@ impl Disk {
     /// Deletes the files that end at or before `until`. No space may need their records.
     #[cfg(feature = "internals")]
     pub fn truncate(&mut self, until: Position) -> io::Result<()> {
-        use crate::storage::index::Index;
-
         self.prepare_truncation()?;
         self.reader.index.sync()?;
         while self.delete_oldest_file(until)? {}

@@ -8,11 +8,11 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::Index;
 use super::directory::CHECKPOINT;
 use super::memtable::Memtable;
-use super::rows::{Kind, LAST_FULL_POSITION, POSITION, position};
+use super::rows::{self, HAS_BLOCKS, Kind, LAST_FULL_POSITION, POSITION, position};
 use super::sorted::{SortedFile, SortedWriter};
+use super::{Index, scan_kind};
 use crate::platform;
 use crate::replica::Position;
 use crate::storage::binding::Binding;
@@ -42,7 +42,7 @@ impl Checkpoint {
     pub fn write(directory: &Path, index: &dyn Index) -> io::Result<()> {
         for kind in [Kind::Lost, Kind::Merge, Kind::Fetched] {
             let mut has_rows = false;
-            index.scan(&[kind as u8], &[], &mut |_, _| {
+            scan_kind(index, kind, &mut |_, _| {
                 has_rows = true;
                 Ok(false)
             })?;
@@ -83,19 +83,44 @@ impl Checkpoint {
         self.file.blocks()
     }
 
-    /// Writes the changes to `index`, and returns whether both now have the same rows. Does
+    /// Writes the changes to `index`, and returns whether both now have the same patterns. Does
     /// nothing unless `index` was built from the same log, and is neither behind the checkpoint
     /// file nor ahead of the changes.
+    ///
+    /// The two may divide a large pattern into different blocks, so changes to such a pattern are
+    /// left to a replay of the log.
     pub fn flush_to(&self, index: &dyn Index, files: &dyn Files) -> io::Result<bool> {
         let covered = position(self.file.get(POSITION)?)?..=position(self.memtable.get(POSITION)?)?;
         let can_apply = position(index.get(POSITION)?)?
             .is_some_and(|at| covered.contains(&Some(at)))
             && Binding::check(index, files)?.matches();
-        if can_apply {
-            self.memtable.flush_to(index)?;
+        if !can_apply || self.changes_large_pattern(index)? {
+            return Ok(false);
         }
 
-        Ok(can_apply)
+        self.memtable.flush_to(index)?;
+        Ok(true)
+    }
+
+    /// Whether a changed pattern has blocks here or in `other`.
+    fn changes_large_pattern(&self, other: &dyn Index) -> io::Result<bool> {
+        let mut is_large = false;
+        for index in [other, &*self.file, &*self.memtable] {
+            if index.get(HAS_BLOCKS)?.is_none() {
+                continue;
+            }
+            for key in self.memtable.changed_keys(&[Kind::Pattern as u8]) {
+                let blocks = rows::block_key(rows::space_of(&key)?, &rows::digest_of(&key)?, &[]);
+                index.scan(&blocks, &[], &mut |_, _| {
+                    is_large = true;
+                    Ok(false)
+                })?;
+                if is_large {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 }
 

@@ -20,9 +20,9 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use super::deltas::DELTAS;
-use super::packed::{KEY_MAX, PackedRows};
-use super::{Batch, Index, Visit, can_coalesce, scan_with_changes};
+use super::packed::PackedRows;
+use super::rows::is_block;
+use super::{Batch, Index, Visit, can_coalesce, next_page_rows, scan_with_changes};
 use crate::storage::sharing::{copy_error, lock};
 
 /// A batch with at least this many rows starts buffering. One message of a pull has about 80
@@ -35,8 +35,6 @@ const CAPACITY: usize = 64 * 1024 * 1024;
 const WRITE_BACK_ROWS: usize = 256;
 /// The buffer is written back this long after the last large batch.
 const IDLE_DELAY: Duration = Duration::from_secs(1);
-/// Number of buffered rows that a scan copies at a time.
-const SCAN_PAGE: usize = 256;
 
 /// An index whose bulk updates are applied in the background. A failed write-back is reported by
 /// the next update or sync, and by all later ones until the index is cleared.
@@ -103,13 +101,16 @@ impl Memtable {
         flush(&rows, index)
     }
 
+    /// The keys with this prefix among the changes that are held over a checkpoint.
+    pub fn changed_keys(&self, prefix: &[u8]) -> Vec<Arc<[u8]>> {
+        let changes = lock(&self.shared.buffer).page(prefix, prefix, usize::MAX);
+        changes.into_keys().collect()
+    }
+
     /// Adds `batch` to the buffer, waiting while that is full. Returns `false` if the batch must be
     /// written through instead.
     fn try_buffer(&self, batch: &Batch) -> bool {
         let shared = &self.shared;
-        if batch.keys().any(|key| key.len() > KEY_MAX) {
-            return false;
-        }
         if self.is_fast_path() {
             lock(&shared.buffer).insert(batch);
             return true;
@@ -157,12 +158,10 @@ impl Memtable {
     }
 }
 
-/// Whether a batch changes enough pages to start buffering. The deltas that a fold deletes are
-/// adjacent, and buffering its large rows would only take memory.
+/// Whether a batch changes enough pages to start buffering. Blocks do not count: their pages
+/// have just been read, and buffering them would only take memory.
 fn is_bulk(batch: &Batch) -> bool {
-    let scattered = batch
-        .iter()
-        .filter(|(key, value)| value.is_some() || !key.starts_with(DELTAS));
+    let scattered = batch.keys().filter(|key| !is_block(key));
     scattered.take(BULK_ROWS_MIN).count() == BULK_ROWS_MIN
 }
 
@@ -267,11 +266,11 @@ impl Buffer {
         }
     }
 
-    /// The first [`SCAN_PAGE`] buffered changes from the key `from` on that start with `prefix`.
-    fn page(&self, prefix: &[u8], from: &[u8]) -> Batch {
-        let mut page: Batch = self.frozen.updates(prefix, from).take(SCAN_PAGE).collect();
-        page.extend(self.active.updates(prefix, from).take(SCAN_PAGE));
-        while page.len() > SCAN_PAGE {
+    /// The first `rows` buffered changes from the key `from` on that start with `prefix`.
+    fn page(&self, prefix: &[u8], from: &[u8], rows: usize) -> Batch {
+        let mut page: Batch = self.frozen.updates(prefix, from).take(rows).collect();
+        page.extend(self.active.updates(prefix, from).take(rows));
+        while page.len() > rows {
             page.pop_last();
         }
         page
@@ -292,10 +291,11 @@ impl Index for Memtable {
     fn scan(&self, prefix: &[u8], from: &[u8], visit: &mut Visit<'_>) -> io::Result<()> {
         let index = &self.shared.base;
         let mut from = from.max(prefix).to_vec();
+        let mut page_rows = 1;
         loop {
             // Rows move from the buffer to the index, so reading them in this order misses none.
-            let page = lock(&self.shared.buffer).page(prefix, &from);
-            let is_full = page.len() == SCAN_PAGE;
+            let page = lock(&self.shared.buffer).page(prefix, &from, page_rows);
+            let is_full = page.len() == page_rows;
             let last = page.keys().next_back().filter(|_| is_full).cloned();
             let scan_index = |visit: &mut Visit<'_>| {
                 index.scan(prefix, &from, &mut |key, value| {
@@ -308,6 +308,7 @@ impl Index for Memtable {
                 Some(last) if has_more => from = [&*last, &[0]].concat(),
                 _ => return Ok(()),
             }
+            page_rows = next_page_rows(page_rows);
         }
     }
 

@@ -1,16 +1,18 @@
-//! A compact, sorted set of index updates with short keys, for the memtable.
+//! A compact, sorted set of index updates, for the memtable.
 //!
-//! Keys are stored inline and values share one allocation. With an allocation for each, a buffer of
-//! this size would miss the CPU cache on every comparison, and fragment the heap.
+//! Short keys are stored inline and values share one allocation. With an allocation for each, a
+//! buffer of this size would miss the CPU cache on every comparison, and fragment the heap.
 
 use std::collections::BTreeMap;
-use std::ops::Range;
+use std::ops::{Bound, Range};
 use std::sync::Arc;
+
+use itertools::Itertools;
 
 use super::Update;
 
-/// The maximum length of a key in bytes, which is that of a delta row.
-pub const KEY_MAX: usize = 23;
+/// The maximum length of an inline key in bytes. Only the keys of blocks can be longer.
+const KEY_MAX: usize = 23;
 /// Estimated bytes of memory per row in the B-tree, whose nodes are about two thirds full.
 const ROW_OVERHEAD: usize = 78;
 
@@ -19,6 +21,9 @@ const ROW_OVERHEAD: usize = 78;
 pub struct PackedRows {
     /// The location of each value in `values`, or `None` for a deletion.
     rows: BTreeMap<PackedKey, Option<Range<usize>>>,
+    /// Like `rows`, for the keys that exceed [`KEY_MAX`].
+    long_rows: BTreeMap<Arc<[u8]>, Option<Range<usize>>>,
+    long_key_bytes: usize,
     /// All values, including replaced ones.
     values: Vec<u8>,
 }
@@ -28,44 +33,56 @@ pub struct PackedRows {
 struct PackedKey([u32; 6]);
 
 impl PackedRows {
-    /// Sets a row, or deletes it if `value` is `None`. Panics if the key exceeds [`KEY_MAX`].
+    /// Sets a row, or deletes it if `value` is `None`.
     pub fn insert(&mut self, key: &[u8], value: Option<&[u8]>) {
-        assert!(key.len() <= KEY_MAX, "the key is too long to be packed");
         let range = value.map(|value| {
             let start = self.values.len();
             self.values.extend_from_slice(value);
             start..self.values.len()
         });
-        self.rows.insert(PackedKey::truncating(key), range);
+        if key.len() <= KEY_MAX {
+            self.rows.insert(PackedKey::truncating(key), range);
+        } else if self.long_rows.insert(key.into(), range).is_none() {
+            self.long_key_bytes += key.len();
+        }
     }
 
     /// Returns the update of a row, if there is one.
     pub fn get(&self, key: &[u8]) -> Option<Packed<'_>> {
-        let range = self.rows.get(&PackedKey::truncating(key))?;
-        (key.len() <= KEY_MAX).then(|| self.value(range.clone()))
+        let range = if key.len() <= KEY_MAX {
+            self.rows.get(&PackedKey::truncating(key))?
+        } else {
+            self.long_rows.get(key)?
+        };
+        Some(self.value(range.clone()))
     }
 
     /// Copies the updates whose key starts with `prefix`, in key order from `from`.
     pub fn updates(&self, prefix: &[u8], from: &[u8]) -> impl Iterator<Item = Update> {
-        self.rows
+        let short = self
+            .rows
             .range(PackedKey::truncating(from)..)
-            .map(|(key, range)| {
-                (
-                    key.unpack(),
-                    self.value(range.clone()).value.map(Into::into),
-                )
-            })
-            .skip_while(move |(key, _)| **key < *from)
+            .map(|(key, range)| (key.unpack(), range))
+            .skip_while(move |(key, _)| **key < *from);
+        let long = self
+            .long_rows
+            .range::<[u8], _>((Bound::Included(from), Bound::Unbounded))
+            .map(|(key, range)| (key.clone(), range));
+
+        short
+            .merge_by(long, |(a, _), (b, _)| a < b)
             .take_while(move |(key, _)| key.starts_with(prefix))
+            .map(|(key, range)| (key, self.value(range.clone()).value.map(Into::into)))
     }
 
     pub fn is_empty(&self) -> bool {
-        self.rows.is_empty()
+        self.rows.is_empty() && self.long_rows.is_empty()
     }
 
     /// The estimated memory use in bytes.
     pub fn size(&self) -> usize {
-        self.rows.len() * ROW_OVERHEAD + self.values.len()
+        let rows = self.rows.len() + self.long_rows.len();
+        rows * ROW_OVERHEAD + self.long_key_bytes + self.values.len()
     }
 
     fn value(&self, range: Option<Range<usize>>) -> Packed<'_> {
@@ -105,7 +122,15 @@ mod tests {
 
     #[test]
     fn keys_that_differ_only_in_length_stay_distinct_and_sorted() {
-        let keys: [&[u8]; 6] = [&[], &[0], &[0, 0], &[0; KEY_MAX], &[0, 1], &[1]];
+        let keys: [&[u8]; 7] = [
+            &[],
+            &[0],
+            &[0, 0],
+            &[0; KEY_MAX],
+            &[0; KEY_MAX + 2],
+            &[0, 1],
+            &[1],
+        ];
         let mut rows = PackedRows::default();
         for key in keys.iter().rev() {
             rows.insert(key, Some(key));
@@ -121,8 +146,8 @@ mod tests {
             assert_eq!(keys_from(key), keys[at..]);
         }
 
-        let too_long = [0; KEY_MAX + 1];
-        assert!(rows.get(&too_long).is_none());
-        assert_eq!(keys_from(&too_long), keys[4..]);
+        let missing = [0; KEY_MAX + 1];
+        assert!(rows.get(&missing).is_none());
+        assert_eq!(keys_from(&missing), keys[4..]);
     }
 }

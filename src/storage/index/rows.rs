@@ -4,9 +4,9 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::codec::{read, split_value, with_encoding};
-use crate::model::{Actor, Digest, Hash4, Key, Size};
-use crate::replica::{self, Places, Position, Stored};
+use crate::model::codec::read;
+use crate::model::{Actor, Digest, Hash4, Key};
+use crate::replica::Position;
 
 /// Row kinds, in the order in which a commit writes them.
 ///
@@ -18,9 +18,9 @@ pub enum Kind {
     /// Keyed by actor: the sequence number of its last event that counts as this store's own. Later
     /// events were written by a clone. See `replica/clones.rs`.
     Foreign = 0,
-    /// Keyed by pattern key: a lost pattern.
+    /// Keyed by pattern key: a lost pattern. The [`BLOCKS`] follow the rows of this kind.
     Lost,
-    /// Keyed by pattern [`Key`](crate::model::Key): the digest of a pattern, and then the pattern.
+    /// Keyed by pattern [`Key`](crate::model::Key): a small pattern, or the head of a large one.
     Pattern,
     /// Keyed by actor and row number, with one row for every [`EVENTS`] events: see [`Events`].
     Events,
@@ -71,6 +71,40 @@ pub const ACTIVE_CHECKSUM: &[u8] = &[0, 0];
 pub const SLED_SNAPSHOT: &[u8] = &[0, 1];
 /// The dropped spaces and retired space numbers: see `storage/drops.rs`.
 pub const DROPS: &[u8] = &[0, 2];
+
+/// The first bytes of the key of a block. No space has this number, and it puts the blocks after
+/// the markers of lost patterns and before the heads: see `blocks/recovery.rs`.
+pub const BLOCKS: &[u8] = &[Kind::Lost as u8, 0xff, 0xff];
+/// The length of [`BLOCKS`], a space number and the key of a pattern.
+pub const BLOCK_PREFIX_LENGTH: usize = BLOCKS.len() + 2 + size_of::<Key>();
+/// An empty row that is written before the first block.
+pub const HAS_BLOCKS: &[u8] = &[Kind::Lost as u8];
+/// Empty rows that make earlier versions rebuild an index with blocks, and reject its checkpoint.
+/// Versions since format 4 fail to parse the first key, even if a crash has kept nothing else. All
+/// versions fail to decode the second row as a space.
+pub const BLOCK_MARKERS: [&[u8]; 2] = [HAS_BLOCKS, &[Kind::Space as u8, 0xff, 0xff, 1]];
+/// Marks an index in which an earlier version has stored changes apart from their patterns.
+pub const HAS_DELTAS: &[u8] = &[Kind::Space as u8, 0xff, 0xff];
+
+/// The key of the block of a pattern whose range of episodes ends at `end`.
+pub fn block_key(space: u16, pattern: &Key, end: &[u8]) -> Vec<u8> {
+    [BLOCKS, &space.to_be_bytes(), &pattern.0, end].concat()
+}
+
+/// The space number and the pattern key in the key of a block.
+pub fn pattern_of_block(key: &[u8]) -> io::Result<(u16, Key)> {
+    let space = u16::from_be_bytes(part(key, BLOCKS.len())?);
+    Ok((space, Digest(part(key, BLOCKS.len() + 2)?)))
+}
+
+pub fn is_block(key: &[u8]) -> bool {
+    key.starts_with(BLOCKS)
+}
+
+/// Whether a row is one of those that storing a pattern can write.
+pub fn is_of_pattern(key: &[u8]) -> bool {
+    key.first() == Some(&(Kind::Pattern as u8)) || is_block(key) || BLOCK_MARKERS.contains(&key)
+}
 
 pub fn key(kind: Kind, space: u16, rest: &[u8]) -> Vec<u8> {
     [&[kind as u8], space.to_be_bytes().as_slice(), rest].concat()
@@ -149,36 +183,6 @@ pub fn row_of(event: u64) -> u64 {
 /// The offset of an event within its row.
 fn offset(event: u64) -> usize {
     usize::try_from(event.saturating_sub(1) % EVENTS).unwrap_or(0)
-}
-
-/// Encodes a pattern row. The digest comes first, so that the Merkle tree can be built without
-/// decoding the pattern.
-pub fn encode_pattern(stored: &Stored) -> Vec<u8> {
-    with_encoding(stored, |bytes| [&stored.digest.0, bytes].concat())
-}
-
-pub fn decode_pattern(row: &[u8]) -> io::Result<Stored> {
-    let digest = pattern_digest(row)?;
-    Ok(Stored {
-        digest,
-        ..read(&row[16..]).map_err(damaged)?
-    })
-}
-
-/// Measures a pattern without decoding its entries.
-pub fn pattern_size(row: &[u8]) -> io::Result<Size> {
-    // The digest and the marker of an array precede the id, the entries and the places.
-    let fields = row.get(17..).unwrap_or_default();
-    let places = split_value(fields).and_then(|(_, rest)| split_value(rest));
-    let (_, places) = places.ok_or_else(|| damaged("a row is truncated"))?;
-
-    let length = fields.len() - places.len();
-    let places: Places = read(places).map_err(damaged)?;
-    Ok(replica::pattern_size(length, places.values()))
-}
-
-pub fn pattern_digest(row: &[u8]) -> io::Result<Digest> {
-    Ok(Digest(part(row, 0)?))
 }
 
 pub fn position(row: Option<Vec<u8>>) -> io::Result<Option<Position>> {

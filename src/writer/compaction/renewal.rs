@@ -84,7 +84,7 @@ fn renewed_size(entries: u64) -> u64 {
     entries * RENEWED_PERCENT / 100
 }
 
-/// The free disk space that a renewal needs. Delta rows make the copy larger than usual.
+/// The free disk space that a renewal needs. Writes during the copy make it larger.
 fn space_for_renewal(entries: u64) -> u64 {
     BASE_BYTES + renewed_size(entries) * 3 / 2
 }

@@ -1,13 +1,14 @@
 //! The main loop of the writer thread.
 //!
 //! Each iteration runs a group of jobs, advances pending merges, commits, and only then notifies
-//! listeners and callers. Compaction and tombstone expiry run between groups.
+//! listeners and callers. Compaction, tombstone expiry and the scrub run between groups.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
 use super::job::Job;
+use super::roots::Scrub;
 use super::{Completion, WriterThread};
 use crate::storage::lock;
 use crate::writer::compaction::renewal::Renewals;
@@ -33,9 +34,12 @@ impl WriterThread {
 
         let mut sweep = Sweep::new(&self.index_source);
         let mut renewals = Renewals::new();
+        let mut scrub = Scrub::new();
         loop {
             let idle_time = sweep.time_left().min(self.renewal_time_left(&renewals));
-            let idle_time = idle_time.min(self.compaction_time_left());
+            let idle_time = idle_time
+                .min(self.compaction_time_left())
+                .min(scrub.time_left());
             let is_merging = !self.merging_spaces.is_empty();
             let first = match next.take() {
                 Some(job) => Ok(job),
@@ -80,6 +84,7 @@ impl WriterThread {
             }
 
             self.continue_sweep(&mut sweep);
+            self.continue_scrub(&mut scrub);
             self.renew_in_background(&mut renewals);
         }
     }

@@ -140,8 +140,6 @@ impl WriterThread {
             touched_spaces: BTreeSet::new(),
             merging_spaces: BTreeSet::new(),
             written_during_merge: BTreeSet::new(),
-            cached_bytes: 0,
-            cache_overflows: 0,
             pending_commits: Vec::new(),
             shared,
             compaction: Compaction::default(),
@@ -257,7 +255,7 @@ impl WriterThread {
         // log instead.
         let checkpoint = checkpoint.filter(|checkpoint| {
             lock(&self.disk)
-                .apply_changes_to(checkpoint, index.clone())
+                .apply_changes_to(checkpoint, &*index)
                 .unwrap_or(false)
         });
         let (mut disk, index) = open_disk(&self.files, index, sled.as_ref())?;

@@ -94,7 +94,7 @@ fn write(store: &Store, spaces: &[SpaceName], pattern: &str) {
 
 fn pulls(spaces: &[SpaceName]) -> StreamMessage {
     let pull = Request::Pull {
-        root: Digest::default(),
+        root: Some(Digest::default()),
         versions: Vec::new(),
         equal_buckets: Vec::new(),
     };
@@ -346,7 +346,7 @@ fn too_many_unknown_rows_postpone_a_space_until_this_node_has_caught_up() {
         StreamMessage::Request(
             space.clone(),
             Request::Pull {
-                root: Digest::default(),
+                root: Some(Digest::default()),
                 versions,
                 equal_buckets: Vec::new(),
             },

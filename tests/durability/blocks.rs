@@ -1,0 +1,497 @@
+//! Compares patterns that are stored in tiny blocks with plain entries, and cuts the power after
+//! every row that the index writes.
+
+use std::collections::BTreeSet;
+use std::error::Error;
+use std::sync::{Arc, Mutex};
+
+use consilience::model::{
+    Author, Change, Entries, EpisodeId, Event, Hash4, Observation, PatternId, Ratio, Removed,
+    ReplicaId, SpaceName,
+};
+use consilience::replica::{
+    Client, Memory, Next, Protocol, Replica, Request, Rule, Storage, pull_with, without,
+};
+use consilience::sim::{CrashingIndex, Random};
+use consilience::storage::{
+    Batch, Detail, Disk, Index, SpaceReplica, SpaceStorage, TemporaryFiles, is_block, lock,
+};
+
+use crate::support::{self, budget, episodes, label, pattern, replica, size, text};
+
+type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
+
+const PATTERNS: [&str; 2] = ["p", "q"];
+/// The key of the index's position, which a cleared index does not have.
+const POSITION: &[u8] = &[8, 0, 0];
+/// The length of a block's key before the end of its range.
+const BLOCK_PREFIX: usize = 21;
+
+fn space() -> SpaceName {
+    SpaceName::new("space").unwrap()
+}
+
+/// A replica on the real storage code.
+struct Node {
+    files: TemporaryFiles,
+    index: CrashingIndex,
+    disk: Arc<Mutex<Disk>>,
+    replica: SpaceReplica,
+    was_rebuilt: bool,
+}
+
+impl Node {
+    fn new() -> Self {
+        let mut node = Self::open(TemporaryFiles::default(), CrashingIndex::default(), 1).unwrap();
+        node.write(&Change::Cite(pattern("first"), episodes(&["e"])));
+        node.index.sync().unwrap();
+        node
+    }
+
+    fn open(files: TemporaryFiles, index: CrashingIndex, seed: u64) -> Result<Self> {
+        let disk = Disk::open(Arc::new(files.clone()), Arc::new(index.clone()))?;
+        let was_rebuilt = index.get(POSITION)?.is_none();
+        let disk = Arc::new(Mutex::new(disk));
+        let storage = SpaceStorage::open(disk.clone(), &space())?;
+        let mut random = Random::new(seed);
+        let random = Box::new(move || random.number());
+        let mut replica = Replica::open("space", ReplicaId(1), storage, random)?;
+        replica.merge_all()?;
+        lock(&disk).commit()?;
+        Ok(Self {
+            files,
+            index,
+            disk,
+            replica,
+            was_rebuilt,
+        })
+    }
+
+    fn after_power_cut(&self, rows: usize, seed: u64) -> Result<Self> {
+        Self::open(self.files.copy(), self.index.after_crash(rows), seed)
+    }
+
+    fn commit(&self) {
+        lock(&self.disk).commit().unwrap();
+    }
+
+    fn write(&mut self, change: &Change) {
+        self.replica.write(change, 1).unwrap();
+        self.commit();
+    }
+
+    /// Returns the keys and rows of all blocks.
+    fn blocks(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let mut blocks = Vec::new();
+        let mut visit = |key: &[u8], row: &[u8]| {
+            blocks.extend(is_block(key).then(|| (key.to_vec(), row.to_vec())));
+            Ok(true)
+        };
+        self.index.scan(&[], &[], &mut visit).unwrap();
+        blocks
+    }
+
+    /// Fails unless the committed patterns are those of `model`, and every block has a head.
+    fn compare(&self, model: &Replica<Memory>) -> Result {
+        let reader = lock(&self.disk).reader();
+        let mut orphans = self.blocks();
+        for id in PATTERNS.map(pattern) {
+            let key = model.key(&id);
+            let expected = model.entries(&id)?;
+            let stored = reader.pattern(0, &key, Detail::Entries)?;
+            if stored.map(|stored| stored.entries).unwrap_or_default() != expected {
+                return Err(format!("{id} has other entries").into());
+            }
+            if let Some(head) = reader.head(0, &key)? {
+                assert_eq!(head.episode_count, expected.episodes().len());
+                orphans.retain(|(block, _)| !block[..BLOCK_PREFIX].ends_with(&key.0));
+            }
+        }
+        if !orphans.is_empty() {
+            return Err("a block has no head".into());
+        }
+        Ok(())
+    }
+}
+
+/// A node, the same replica with plain entries, and a peer that writes concurrently.
+struct History {
+    node: Node,
+    model: Replica<Memory>,
+    peer: Replica<Memory>,
+    random: Random,
+    now: u64,
+    /// Whether the unsynced rows include a fork.
+    has_forked: bool,
+}
+
+impl History {
+    fn new(seed: u64) -> Self {
+        let mut node = Node::new();
+        let mut model = replica(2);
+        model.pull_from(&mut node.replica).unwrap();
+        Self {
+            node,
+            model,
+            peer: replica(3),
+            random: Random::new(seed),
+            now: 1,
+            has_forked: false,
+        }
+    }
+
+    fn change(&mut self) -> Change {
+        let random = &mut self.random;
+        let id = pattern(PATTERNS[usize::from(random.percent(20))]);
+        let count = random.pick(&[0, 1, 1, 2, 2, 3, 5, 8, 24]);
+        // Some ids are prefixes of others, split a character, or are too alike for a separator.
+        let long = "x".repeat(250);
+        let mut episode = || {
+            let prefix = random.pick(&["", "", "", "é", "è", &long]);
+            EpisodeId::new(&format!("{prefix}{}", random.below(14))).unwrap()
+        };
+        let named = (0..count).map(|_| episode()).collect();
+
+        match random.below(50) {
+            0 => Change::Remove(id),
+            1 | 2 => Change::Withdraw(id),
+            3 => {
+                let entries = self.model.entries(&id).unwrap();
+                let dots = entries.iter().map(|(dot, _)| dot.clone());
+                Change::Undo(id, dots.filter(|_| random.percent(30)).collect())
+            }
+            4..16 => Change::Retract(id, named),
+            16..28 => Change::Cite(id, named),
+            _ => Change::Observe(Observation {
+                pattern: id,
+                episodes: named,
+                description: [text("a"), text("b"), label("c")]
+                    .get(random.below(6))
+                    .cloned(),
+                opinion: random.percent(60).then_some((Some(Ratio::ONE), Ratio::ONE)),
+                weight: None,
+                at: random.percent(20).then(|| random.between(0, 60)),
+            }),
+        }
+    }
+
+    /// Writes to the node, and checks that a plan against all entries has the same effect.
+    fn write(&mut self, change: &Change, is_engine: bool) -> Result {
+        self.now += 1;
+        let mut expected = self.model.entries(change.pattern())?;
+        let author = Author {
+            is_engine,
+            ..ReplicaId(1).into()
+        };
+        let plan = change.plan(change.digests(), &expected, author, |_| false, self.now)?;
+        let events = if is_engine {
+            self.node.replica.report(change, self.now)?
+        } else {
+            self.node.replica.write(change, self.now)?
+        };
+
+        assert_eq!(events.len(), usize::from(plan.is_some()), "{change:?}");
+        for (event, plan) in events.into_iter().zip(plan) {
+            self.model.apply(&event)?;
+            let hash = Hash4::UNKNOWN;
+            let removes = plan.removes.into_iter();
+            let removes = removes.map(|(dot, parts)| (dot, Removed { hash, parts }));
+            expected.apply(&Event {
+                writes: plan.writes,
+                removes: removes.collect(),
+                ..event
+            });
+        }
+        assert_eq!(self.model.entries(change.pattern())?, expected);
+        Ok(())
+    }
+
+    /// Pulls the peer's events, or merges its states with a commit before each step.
+    fn pull(&mut self, is_merge: bool) -> Result {
+        if is_merge {
+            self.peer.rewrite_log()?;
+        }
+        self.model.pull_from(&mut self.peer)?;
+
+        let mut client = Client::new(Protocol::V8);
+        pull_with(&mut self.peer, |response| match response {
+            None => client.pull(&self.node.replica),
+            Some(response) => client.receive(&mut self.node.replica, response),
+        })?;
+        while self.node.replica.is_merging() {
+            self.node.commit();
+            self.node.replica.merge_next(1)?;
+        }
+        Ok(())
+    }
+
+    /// Renames the events of the actor that has written the first entry of a pattern.
+    fn fork(&mut self) -> Result {
+        let entries = self.model.entries(&pattern("p"))?;
+        let mut dots = entries.iter().map(|(dot, _)| dot);
+        // Renamed events have the counter 1, and are never renamed again.
+        let actor = dots.find(|dot| dot.counter > 1).map(|dot| dot.actor);
+        self.has_forked = true;
+        self.node.replica.add_forks(actor)?;
+        self.model.add_forks(actor)?;
+        Ok(self.peer.add_forks(actor)?)
+    }
+
+    /// Rewrites the log as an erasure does. No block may then show any part of a retracted id.
+    fn erase(&mut self) -> Result {
+        let mut rewrite = self.node.replica.cut_log()?;
+        self.node.replica.select_until(&mut rewrite, u64::MAX)?;
+        while self.node.replica.rewrite_next(&mut rewrite)? {}
+        self.cut_power_after_every_row()?;
+        self.node.replica.rewrite_log()?;
+
+        for id in PATTERNS.map(pattern) {
+            let cited = self.model.entries(&id)?.episodes();
+            for (key, _) in self.node.blocks() {
+                let (prefix, end) = key.split_at(BLOCK_PREFIX);
+                let is_cited = |episode: &EpisodeId| episode.as_str().as_bytes().starts_with(end);
+                if prefix.ends_with(&self.model.key(&id).0) {
+                    assert!(end == [0xff] || cited.iter().any(is_cited), "{end:?}");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Recovers from every prefix of the unsynced rows, and goes on from one of them.
+    fn cut_power_after_every_row(&mut self) -> Result {
+        self.node.commit();
+        self.node.compare(&self.model)?;
+        let rows = self.node.index.unsynced();
+        let deletes_blocks = rows.iter().any(|(key, row)| is_block(key) && row.is_none());
+        for kept in 0..=rows.len() {
+            let recovered = self.node.after_power_cut(kept, 0)?;
+            recovered.compare(&self.model)?;
+            assert_eq!(recovered.replica.root()?, self.model.root()?);
+            if recovered.was_rebuilt && !deletes_blocks && !self.has_forked {
+                return Err("the index has lost episodes, and had to be rebuilt".into());
+            }
+        }
+
+        if self.random.percent(50) {
+            let kept = self.random.below(rows.len() + 1);
+            self.node = self.node.after_power_cut(kept, self.random.number())?;
+        }
+        self.has_forked = false;
+        Ok(self.node.index.sync()?)
+    }
+
+    fn step(&mut self) -> Result {
+        let change = self.change();
+        match self.random.below(100) {
+            0..30 => self.write(&change, false)?,
+            30..45 => self.write(&change, true)?,
+            45..65 => drop(self.peer.write(&change, self.now)?),
+            65..73 => drop(self.peer.pull_from(&mut self.model)?),
+            73..80 => self.pull(false)?,
+            80..88 => self.pull(true)?,
+            88..92 => self.fork()?,
+            92..95 => self.erase()?,
+            _ => assert_eq!(self.node.replica.root()?, self.model.root()?),
+        }
+
+        match self.random.below(3) {
+            0 => self.cut_power_after_every_row()?,
+            1 => self.node.commit(),
+            // The next step joins the same commit.
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Compares what applications read.
+    fn compare_reads(&mut self) -> Result {
+        self.node.commit();
+        let writer = support::writer(self.node.files.copy(), self.node.index.copy());
+        for id in PATTERNS.map(pattern) {
+            let whole = self.model.get(&id)?;
+            assert_eq!(writer.get(&space(), &id)?, whole);
+
+            let Some(whole) = whole else { continue };
+            for sought in episodes(&["0", "12", "7", "è", "é9"]) {
+                let excerpt = self.node.replica.excerpt(&id, &[sought.clone()].into())?;
+                let first = |all: &BTreeSet<EpisodeId>| all.range(sought.clone()..).next().cloned();
+                assert_eq!(first(&excerpt.unwrap().episodes), first(&whole.episodes));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn run(seed: u64) -> Result {
+    let mut history = History::new(seed);
+    for _ in 0..40 {
+        history.step()?;
+    }
+    history.compare_reads()
+}
+
+#[test]
+fn blocks_equal_plain_entries_after_random_changes_and_power_cuts() {
+    let first = budget("CONSILIENCE_SEED", 1);
+    for seed in first..first + size("CONSILIENCE_CASES", 4, 200) {
+        println!("seed {seed}");
+        run(seed).unwrap();
+    }
+}
+
+#[test]
+fn the_random_changes_catch_a_planted_bug_in_each_rule_of_recovery() {
+    for (rule, symptom) in [
+        (Rule::BlocksFirst, "had to be rebuilt"),
+        (Rule::RepairTorn, "do not match its head"),
+        (Rule::RebuildTornFork, "has other entries"),
+    ] {
+        let mut errors = (1..30).filter_map(|seed| without(Some(rule), || run(seed)).err());
+        let is_caught = errors.any(|error| error.to_string().contains(symptom));
+        assert!(is_caught, "{rule:?}");
+    }
+}
+
+fn cite(id: &PatternId, numbers: impl IntoIterator<Item = usize>) -> Change {
+    let episode = |number| EpisodeId::new(&format!("{number:03}")).unwrap();
+    Change::Cite(id.clone(), numbers.into_iter().map(episode).collect())
+}
+
+#[test]
+fn a_conversion_a_split_a_merge_and_a_fork_survive_a_power_cut_after_every_row() -> Result {
+    let id = pattern("p");
+    let mut history = History::new(1);
+    let mut blocks = Vec::new();
+    for numbers in [vec![10, 50, 90], vec![20, 40, 60, 80], (41..48).collect()] {
+        history.write(&cite(&id, numbers), false)?;
+        history.cut_power_after_every_row()?;
+        blocks.push(history.node.blocks().len());
+    }
+    assert!(blocks[0] == 0 && blocks[1] > 1 && blocks[2] > blocks[1]);
+
+    history.peer.write(&cite(&id, (5..100).step_by(10)), 1)?;
+    history.pull(true)?;
+    history.cut_power_after_every_row()?;
+    history.fork()?;
+    history.cut_power_after_every_row()?;
+    assert_eq!(history.node.replica.forks().len(), 1);
+    assert_eq!(history.node.replica.entries(&id)?.episodes().len(), 23);
+    Ok(())
+}
+
+/// Returns a node with a large pattern whose digest is stale, and the entries of that pattern.
+fn with_large_pattern() -> (Node, Entries) {
+    let mut node = Node::new();
+    node.write(&cite(&pattern("p"), 0..12));
+    node.write(&cite(&pattern("p"), [12]));
+    let entries = node.replica.entries(&pattern("p")).unwrap();
+    (node, entries)
+}
+
+#[test]
+fn a_deleted_or_outdated_block_reaches_no_peer_as_a_removal() -> Result {
+    let (mut node, _) = with_large_pattern();
+    let id = pattern("p");
+    let outdated = node.blocks().pop().unwrap();
+    node.write(&cite(&id, [13]));
+    let mut peer = replica(2);
+    peer.pull_from(&mut node.replica)?;
+    // The peer can only get the next episode by merging states.
+    node.write(&cite(&id, [14]));
+    node.replica.rewrite_log()?;
+    let expected = node.replica.entries(&id)?;
+
+    let deletions = node.blocks().into_iter().map(|(key, _)| (key, None));
+    for (key, row) in deletions.chain([(outdated.0, Some(outdated.1.into()))]) {
+        let mut damaged = Node::open(node.files.copy(), node.index.copy(), 2)?;
+        damaged.index.apply(&Batch::from([(key.into(), row)]))?;
+
+        let writer = support::writer(damaged.files.copy(), damaged.index.copy());
+        let read = writer.get(&space(), &id)?.unwrap();
+        assert_eq!(read.episodes, expected.episodes());
+
+        let mut peer = support::resume(&peer, 3);
+        peer.pull_from(&mut damaged.replica).unwrap_err();
+        assert_eq!(peer.entries(&id)?.episodes().len(), 14);
+        let mut reopened = Node::open(damaged.files, damaged.index, 4)?;
+        peer.pull_from(&mut reopened.replica)?;
+        assert_eq!(peer.entries(&id)?, expected);
+    }
+    Ok(())
+}
+
+#[test]
+fn recovery_does_not_take_a_deleted_block_for_an_interrupted_write() -> Result {
+    let (mut node, _) = with_large_pattern();
+    node.index.sync()?;
+    let blocks = node.blocks();
+    node.write(&cite(&pattern("p"), [13]));
+    for (key, _) in blocks {
+        let index = node.index.after_crash(0);
+        index.apply(&Batch::from([(key.into(), None)]))?;
+        let recovered = Node::open(node.files.copy(), index, 2)?;
+        assert_eq!(recovered.replica.root()?, node.replica.root()?);
+    }
+    Ok(())
+}
+
+#[test]
+fn pulls_leave_out_a_suspended_root_until_it_is_resumed() -> Result {
+    let (mut node, entries) = with_large_pattern();
+    let mut peer = replica(2);
+    peer.pull_from(&mut node.replica)?;
+    assert_eq!(peer.entries(&pattern("p"))?, entries);
+    assert!(
+        node.after_power_cut(usize::MAX, 2)?
+            .replica
+            .is_root_suspended()
+    );
+
+    let mut sends_root = |client: &mut Client, node: &mut Node| {
+        let mut has_root = false;
+        pull_with(&mut peer, |response| {
+            let next = match response {
+                None => client.pull(&node.replica),
+                Some(response) => client.receive(&mut node.replica, response),
+            };
+            if let Ok(Next::Send(requests)) = &next {
+                has_root |= matches!(
+                    requests[0],
+                    Request::Check { root: Some(_), .. } | Request::Pull { root: Some(_), .. }
+                );
+            }
+            next
+        })
+        .unwrap();
+        has_root
+    };
+
+    let mut client = Client::new(Protocol::V8);
+    assert!(!sends_root(&mut client, &mut node));
+    assert_eq!(node.replica.known_root(), None);
+    assert!(sends_root(&mut Client::new(Protocol::V7), &mut node));
+    assert!(!sends_root(&mut client, &mut node));
+
+    // One pull carries the root, even if the pattern has changed again.
+    node.replica.resume_root();
+    node.write(&cite(&pattern("p"), [13]));
+    assert!(sends_root(&mut client, &mut node));
+    assert!(!sends_root(&mut client, &mut node));
+    Ok(())
+}
+
+#[test]
+fn a_server_compares_a_root_although_its_own_is_suspended() -> Result {
+    let (mut node, entries) = with_large_pattern();
+    let mut peer = replica(2);
+    peer.pull_from(&mut node.replica)?;
+    let loss = consilience::replica::IndexChange::Pattern(peer.key(&pattern("p")), None);
+    peer.storage_mut().apply(vec![loss])?;
+
+    let mut peer = support::copy(&peer, 2);
+    assert!(node.replica.is_root_suspended());
+    peer.pull_from(&mut node.replica)?;
+    assert_eq!(peer.entries(&pattern("p"))?, entries);
+    Ok(())
+}

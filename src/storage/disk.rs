@@ -21,7 +21,7 @@ use super::index::checkpoint::Checkpoint;
 use super::index::rows::{
     self, DROPS, Events, HAS_BLOCKS, HAS_DELTAS, Kind, POSITION, actor_of, damaged, events_key,
 };
-use super::index::{Batch, Index, Update, Visit, scan_kind};
+use super::index::{Batch, Index, Update, Visit, scan_kind, split_off_restorations};
 use super::log::files::Files;
 use super::log::{END, Log};
 use super::newest::NewestHashes;
@@ -604,7 +604,7 @@ impl Disk {
 
         self.binder.update(&self.log, &mut staged);
         if self.index_failure.is_none()
-            && let Err(error) = self.apply_to_index(&staged)
+            && let Err(error) = self.apply_to_index(staged)
         {
             // The commit still succeeds, because the log has all the data.
             self.fail_index(error);
@@ -618,12 +618,14 @@ impl Disk {
         Ok(())
     }
 
-    fn apply_to_index(&self, batch: &Batch) -> io::Result<()> {
+    fn apply_to_index(&self, mut batch: Batch) -> io::Result<()> {
+        let rest = split_off_restorations(&mut batch);
         if self.has_blocks && batch.keys().any(|key| rows::is_block(key)) {
-            self.reader.change_blocks(|index| index.apply(batch))
+            self.reader.change_blocks(|index| index.apply(&batch))?;
         } else {
-            self.reader.index.apply(batch)
+            self.reader.index.apply(&batch)?;
         }
+        rest.map_or(Ok(()), |rest| self.reader.index.apply(&rest))
     }
 
     /// Applies the changes since `checkpoint` was written, which this disk was opened with, to

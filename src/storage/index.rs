@@ -11,9 +11,12 @@ pub(super) mod sorted;
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Bound;
 use std::sync::{Arc, Mutex};
 
-use self::rows::{ACTIVE_CHECKSUM, Kind, POSITION, REWRITE, SEALED_CHECKSUMS, is_of_pattern};
+use self::rows::{
+    ACTIVE_CHECKSUM, BLOCKS, HAS_BLOCKS, Kind, POSITION, REWRITE, SEALED_CHECKSUMS, is_of_pattern,
+};
 use super::sharing::lock;
 
 /// Index updates by key. A `None` value deletes the row.
@@ -152,6 +155,26 @@ fn can_coalesce(batch: &Batch) -> bool {
         let is_space = is_kind(Kind::Space) && value.is_some();
         is_of_pattern(key) || is_kind(Kind::Events) || is_space || is_progress()
     })
+}
+
+/// If a commit restores lost patterns, takes the deletions of their markers out of its batch, along
+/// with all rows after the patterns. The caller must apply them afterwards.
+///
+/// In key order, a crash could delete a marker before the pattern is back. The repeated merge would
+/// then take the missing entries for removed.
+pub(super) fn split_off_restorations(batch: &mut Batch) -> Option<Batch> {
+    let markers = (Bound::Excluded(HAS_BLOCKS), Bound::Excluded(BLOCKS));
+    let deletions = batch
+        .range::<[u8], _>(markers)
+        .filter(|(_, row)| row.is_none());
+    let mut rest: Batch = deletions.map(|(key, _)| (key.clone(), None)).collect();
+    if rest.is_empty() {
+        return None;
+    }
+
+    batch.retain(|key, _| !rest.contains_key(key));
+    rest.append(&mut batch.split_off([Kind::Events as u8].as_slice()));
+    Some(rest)
 }
 
 /// The total length of the keys and values in a batch.

@@ -437,6 +437,27 @@ fn recovery_does_not_take_a_deleted_block_for_an_interrupted_write() -> Result {
 }
 
 #[test]
+fn a_merge_that_restores_a_lost_pattern_survives_a_power_cut_after_every_row() -> Result {
+    let (mut node, _) = with_large_pattern();
+    let id = pattern("p");
+    let mut peer = replica(2);
+    peer.pull_from(&mut node.replica)?;
+    peer.write(&cite(&id, [13]), 1)?;
+    peer.rewrite_log()?;
+    node.replica.lose(peer.key(&id))?;
+    node.replica.rewrite_log()?;
+
+    node.replica.pull_from(&mut peer)?;
+    node.commit();
+    for kept in 0..=node.index.unsynced().len() {
+        let recovered = node.after_power_cut(kept, 2)?;
+        recovered.compare(&peer)?;
+        assert!(recovered.replica.lost().is_empty());
+    }
+    Ok(())
+}
+
+#[test]
 fn pulls_leave_out_a_suspended_root_until_it_is_resumed() -> Result {
     let (mut node, entries) = with_large_pattern();
     let mut peer = replica(2);

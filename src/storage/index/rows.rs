@@ -12,7 +12,8 @@ use crate::replica::Position;
 ///
 /// The order matters for crash safety. The position comes last, so an interrupted commit is
 /// repeated by replaying the log. A lost pattern must be marked before its row is deleted, and a
-/// merge must write its patterns before it advances the version vector.
+/// merge must write its patterns before it advances the version vector. The only exception to the
+/// order is that a restored pattern is written before its marker is deleted.
 #[derive(Clone, Copy)]
 pub enum Kind {
     /// Keyed by actor: the sequence number of its last event that counts as this store's own. Later

@@ -6,6 +6,7 @@
 
 mod binding;
 mod blocks;
+mod deltas;
 mod disk;
 mod drops;
 mod format;

@@ -16,10 +16,11 @@ use crdts::CmRDT;
 
 use super::binding::{Binder, Binding};
 use super::blocks::{PatternRows, repair_torn_patterns};
+use super::deltas;
 use super::drops::{self, DroppedSpace, Drops};
 use super::index::checkpoint::Checkpoint;
 use super::index::rows::{
-    self, DROPS, Events, HAS_BLOCKS, HAS_DELTAS, Kind, POSITION, actor_of, damaged, events_key,
+    self, DROPS, Events, HAS_BLOCKS, Kind, POSITION, actor_of, damaged, events_key,
 };
 use super::index::{Batch, Index, Update, Visit, scan_kind, split_off_restorations};
 use super::log::files::Files;
@@ -189,6 +190,12 @@ impl Disk {
         // A damaged row, whether found now or later, invalidates the whole index.
         let index = &disk.reader.index;
         let mut position = position(&**index).unwrap_or(None);
+        if position.is_some()
+            && let Err(error) = deltas::migrate(&**index)
+        {
+            tracing::warn!(%error, "cannot migrate the index; it will be rebuilt");
+            position = None;
+        }
         if let Some(indexed) = position
             && binding.requires_rebuild(&**index, indexed, &disk.log)?
         {
@@ -196,9 +203,7 @@ impl Disk {
         }
 
         disk.log.truncate_torn_tail(position.unwrap_or(0))?;
-        if matches!(disk.reader.index.get(HAS_DELTAS), Ok(Some(_))) {
-            tracing::info!("rebuilding the index, because it has the layout of an earlier version");
-        } else if let Some(position) = position.filter(|at| disk.is_in_log(*at)) {
+        if let Some(position) = position.filter(|at| disk.is_in_log(*at)) {
             let loaded = disk.load(Some(position));
             match loaded.and_then(|()| disk.repair_torn_patterns(position)) {
                 Ok(()) => return Ok(disk),

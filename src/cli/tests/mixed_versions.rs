@@ -483,6 +483,45 @@ fn versions_take_turns_with_one_store() {
 
 #[test]
 #[ignore = "needs an earlier version"]
+fn an_upgrade_keeps_the_episodes_that_only_the_index_still_has() {
+    let folder = tempfile::tempdir().unwrap();
+    let node = |program: PathBuf| Node {
+        program,
+        store: folder.path().join("store"),
+    };
+    let current = node(env!("CARGO_BIN_EXE_consilience").into());
+    let earlier = node(location_of("an earlier command", "CONSILIENCE_EARLIER_VERSION").into());
+
+    earlier.ok(&format!("cite large {}", (0..MANY).format(" ")));
+    let mut holder = earlier.serve();
+    for line in [
+        "verify",
+        "cite large marigold",
+        "retract large 7",
+        "cite large last",
+    ] {
+        earlier.ok(line);
+    }
+    let root = earlier.ok("--json root");
+    signal(&holder.process, "-TERM");
+    holder.process.wait().unwrap();
+
+    for entry in fs::read_dir(earlier.store.join("log")).unwrap() {
+        let path = entry.unwrap().path();
+        let mut bytes = fs::read(&path).unwrap();
+        if let Some(at) = bytes.windows(8).position(|word| word == b"marigold") {
+            bytes[at] ^= 1;
+            fs::write(path, bytes).unwrap();
+        }
+    }
+    assert!(!current.run("verify").status.success());
+    current.ok("repair");
+    assert!(current.ok("--json get large").contains("marigold"));
+    assert_eq!(current.ok("--json root"), root);
+}
+
+#[test]
+#[ignore = "needs an earlier version"]
 fn commands_work_while_the_other_version_has_the_store_open() {
     in_both_orders(|first, second| {
         let second = second.on_store_of(first);

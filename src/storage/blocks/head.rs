@@ -59,7 +59,7 @@ impl Row {
         }))
     }
 
-    pub(super) fn encode_small(stored: &Stored) -> Vec<u8> {
+    pub fn encode_small(stored: &Stored) -> Vec<u8> {
         with_encoding(stored, |bytes| [&stored.digest.0, bytes].concat())
     }
 

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use super::directory::CHECKPOINT;
 use super::memtable::Memtable;
-use super::rows::{self, HAS_BLOCKS, Kind, LAST_FULL_POSITION, POSITION, position};
+use super::rows::{self, HAS_BLOCKS, HAS_DELTAS, Kind, LAST_FULL_POSITION, POSITION, position};
 use super::sorted::{SortedFile, SortedWriter};
 use super::{Index, scan_kind};
 use crate::platform;
@@ -93,7 +93,8 @@ impl Checkpoint {
         let covered = position(self.file.get(POSITION)?)?..=position(self.memtable.get(POSITION)?)?;
         let can_apply = position(index.get(POSITION)?)?
             .is_some_and(|at| covered.contains(&Some(at)))
-            && Binding::check(index, files)?.matches();
+            && Binding::check(index, files)?.matches()
+            && index.get(HAS_DELTAS)?.is_none();
         if !can_apply || self.changes_large_pattern(index)? {
             return Ok(false);
         }

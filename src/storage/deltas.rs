@@ -1,0 +1,64 @@
+//! Migrates an index in which an earlier version has stored the changes of large patterns as
+//! **deltas**. Rebuilding the index instead would lose data if the log is damaged.
+//!
+//! A delta row has concatenated events, each with the places of its contents. Its key is
+//! [`DELTAS`], the space number and key of the pattern, and a sequence number. A crash can leave
+//! the newest deltas on a pattern that includes them, and applying those again changes nothing.
+
+use std::collections::BTreeSet;
+use std::io;
+
+use super::blocks::{PatternRows, Row};
+use super::index::rows::{self, HAS_DELTAS, Kind, damaged};
+use super::index::{Batch, Index};
+use crate::model::codec::{read, split_value};
+use crate::model::{Event, Key};
+use crate::replica::{Places, Stored};
+
+const DELTAS: &[u8] = &[Kind::Pattern as u8, 0xff, 0xff];
+
+/// Applies all deltas to their patterns, which stay in one row each until their next change.
+pub fn migrate(index: &dyn Index) -> io::Result<()> {
+    if index.get(HAS_DELTAS)?.is_none() {
+        return Ok(());
+    }
+
+    let mut patterns = BTreeSet::new();
+    index.scan(DELTAS, &[], &mut |key, _| {
+        // The keys of deltas and of blocks name their pattern in the same place.
+        patterns.insert(rows::pattern_of_block(key)?);
+        Ok(true)
+    })?;
+    for (space, key) in patterns {
+        migrate_pattern(index, space, key)?;
+    }
+    index.apply(&Batch::from([(HAS_DELTAS.into(), None)]))
+}
+
+fn migrate_pattern(index: &dyn Index, space: u16, key: Key) -> io::Result<()> {
+    let mut batch = Batch::new();
+    let mut deltas = Vec::new();
+    let prefix = [DELTAS, &space.to_be_bytes(), &key.0].concat();
+    index.scan(&prefix, &[], &mut |key, row| {
+        batch.insert(key.into(), None);
+        deltas.extend_from_slice(row);
+        Ok(true)
+    })?;
+
+    // The pattern is missing if a crash has interrupted its removal.
+    if let Some(mut stored) = PatternRows::new(index, space, key).stored()? {
+        let mut rest = &deltas[..];
+        while !rest.is_empty() {
+            let delta;
+            (delta, rest) = split_value(rest).ok_or_else(|| damaged("a delta is truncated"))?;
+            let (event, contents): (Event, Places) = read(delta).map_err(damaged)?;
+            stored.entries.apply(&event);
+            stored.contents.extend(contents);
+        }
+
+        let current = Stored::new(&stored.pattern, stored.entries, stored.contents);
+        let row = current.map(|current| Row::encode_small(&current).into());
+        batch.insert(rows::key(Kind::Pattern, space, &key.0).into(), row);
+    }
+    index.apply(&batch)
+}

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::groups::Groups;
-use crate::model::{Pattern, PatternId, Snapshot};
+use crate::model::{EpisodeId, Pattern, PatternId, Snapshot};
 use crate::tombstone::{BY_MEANING, Overrides, Related, TombstoneIndex, Verdict};
 
 /// Up to this many changed patterns are compared with every tombstone. For more, it is cheaper to
@@ -28,6 +28,8 @@ pub struct BeliefFilter {
     related: BTreeMap<PatternId, BTreeSet<PatternId>>,
     /// The patterns to which engines have added erased episodes.
     citing_erased: BTreeSet<PatternId>,
+    /// The patterns that may have joined or left `citing_erased` since the last update.
+    unchecked: BTreeSet<PatternId>,
     overrides: Overrides,
     /// For each pattern that has returned after a removal, the ids of the covering tombstones.
     returned: BTreeMap<PatternId, Vec<PatternId>>,
@@ -41,6 +43,15 @@ impl BeliefFilter {
             .extend(self.index.rebuild(tombstones));
         self.has_new_erasures |= !Arc::ptr_eq(&erased, self.index.erased());
         !self.changed_tombstones.is_empty()
+    }
+
+    /// Notes a change to a pattern for the next update. If an engine has only `added` episodes, the
+    /// others need not be compared with the erased ones again.
+    pub fn note_change(&mut self, id: &PatternId, added: Option<&BTreeSet<EpisodeId>>) {
+        let is_erased = |episode| self.index.erased().contains(episode);
+        if added.is_none_or(|added| added.iter().any(is_erased)) {
+            self.unchecked.insert(id.clone());
+        }
     }
 
     /// Brings the filter up to date, and returns the patterns that may now be read differently.
@@ -71,12 +82,13 @@ impl BeliefFilter {
                 self.relate(patterns, id);
             }
         }
+        let unchecked = std::mem::take(&mut self.unchecked);
         if std::mem::take(&mut self.has_new_erasures) {
             self.citing_erased.clear();
             self.find_erased(patterns.values());
         } else {
-            self.citing_erased.retain(|id| !changed.contains(id));
-            self.find_erased(changed.iter().filter_map(|id| patterns.get(id)));
+            self.citing_erased.retain(|id| !unchecked.contains(id));
+            self.find_erased(unchecked.iter().filter_map(|id| patterns.get(id)));
         }
         if !has_new_tombstones && !was_related && !is_related(self) {
             return BTreeSet::new();

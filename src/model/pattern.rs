@@ -195,13 +195,13 @@ impl Pattern {
 
     /// Brings an earlier state of a pattern up to date. Returns `None` if the pattern has to be
     /// read again instead.
-    pub(crate) fn grown(mut self, growth: Growth) -> Option<Self> {
+    pub(crate) fn grown(mut self, growth: &Growth) -> Option<Self> {
         // The first entry of an engine changes how the manual episodes are listed.
         if self.sources.has_manual_writes && self.sources.manual_episodes.is_none() {
             return None;
         }
 
-        self.episodes.extend(growth.added);
+        self.episodes.extend(growth.added.iter().cloned());
         let opinions = newest_opinions(growth.entries.opinions());
         self.sources.opinions = opinions.into_values().collect();
         (self.confidence, self.strength) = summaries(&self.sources.opinions);

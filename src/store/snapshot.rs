@@ -58,15 +58,18 @@ impl View {
             return Ok(());
         };
 
-        let mut growth = self.growth(space, &changed);
+        let growth = self.growth(space, &changed);
         for id in changed {
             // This copies the map if a caller still holds an earlier snapshot.
             let patterns = Arc::make_mut(&mut self.patterns);
+            let known = patterns.remove(&id).zip(growth.get(&id));
+            let grown = known.and_then(|(old, growth)| Arc::unwrap_or_clone(old).grown(growth));
             if let Some(belief_cache) = &mut self.belief_cache {
+                let added = grown.as_ref().map(|_| &growth[&id].added);
+                belief_cache.filter.note_change(&id, added);
                 belief_cache.changed.insert(id.clone());
             }
-            let known = patterns.remove(&id).zip(growth.remove(&id));
-            let grown = known.and_then(|(old, growth)| Arc::unwrap_or_clone(old).grown(growth));
+
             let current = match grown {
                 Some(pattern) => Ok(Some(pattern)),
                 None => space.get(&id),

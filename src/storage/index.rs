@@ -79,8 +79,9 @@ impl BlockLimits {
     const DEFAULT: Self = Self {
         // About 20 entries or 100 episodes, which take microseconds to rewrite.
         pattern_min: 8 * 1024,
-        // sled reads and rewrites up to 16 rows at a time, so larger blocks slow down an update.
-        block_max: 1024,
+        // sled reads and rewrites up to 16 rows at a time, so larger blocks add I/O to an update.
+        // Smaller ones save no CPU time, and take more disk space.
+        block_max: 512,
     };
 }
 

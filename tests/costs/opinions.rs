@@ -7,10 +7,11 @@ use consilience::{Observation, Store};
 
 use crate::{allocated, assert_growth, exclusive};
 
+/// A write rewrites the head of the pattern, which has the opinions of all nodes.
 #[test]
-fn writing_an_opinion_does_not_copy_those_of_other_nodes() {
+fn writing_an_opinion_is_at_most_linear_in_the_nodes() {
     let _guard = exclusive();
-    assert_growth(100, 2, |nodes| {
+    assert_growth(100, 10, |nodes| {
         let change = Change::Observe(model::Observation {
             pattern: PatternId::new("p").unwrap(),
             episodes: [].into(),

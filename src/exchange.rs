@@ -99,7 +99,7 @@ impl Exchanger {
         space: Option<String>,
     ) -> Result<Self> {
         store.check_mode()?;
-        let status = store.quick_status()?.status;
+        let status = store.status_without_roots()?;
         let key_file = KeyFile::find(status.folder.as_deref(), cluster_key)?;
         let shared_key = store.cluster().shared_key()?;
         let path = match &shared_key {

@@ -310,9 +310,11 @@ calls! {
         => local.retractor.record(&space, writes)?;
     /// Like `Status`, without the roots for which large patterns would have to be read.
     quick_status = QuickStatus -> QuickStatus, Read, SHORT, encode => local.quick_status()?;
-    /// Returns a digest that changes with the space. Unlike the root, it needs no pattern.
-    state_digest = StateDigest(space: SpaceName) -> Digest, Read, SHORT, encode
-        => writer.inspect(&space, |replica| replica.state_digest())?;
+    /// Like `View`, with a digest that also changes with the space, but needs no pattern.
+    state_digest = StateDigest(space: SpaceName) -> (Digest, usize), Read, SHORT, encode
+        => writer.inspect(&space, |replica| Ok((replica.state_digest()?, replica.len())))?;
+    pattern_count = PatternCount(space: SpaceName) -> usize, Read, SHORT, encode
+        => writer.pattern_count(&space)?;
 
     // Older forms of `SearchWhere` and `SimilarWhere`. Only `remote/older.rs` creates them.
     search = Search(space: SpaceName, words: String, count: usize)
@@ -334,6 +336,7 @@ impl Call {
     fn read_space(&self) -> Option<&SpaceName> {
         match self {
             Self::View(space)
+            | Self::PatternCount(space)
             | Self::StateDigest(space)
             | Self::Get(space, _)
             | Self::Ids(space, _)

@@ -398,7 +398,7 @@ impl Store {
             ..Config::default()
         };
         self.call(|store| {
-            if let Some(directory) = store.status()?.folder
+            if let Some(directory) = store.status_without_roots()?.folder
                 && let Some(warning) = missed_keys_warning(store, &directory, &config)
             {
                 tracing::warn!("{warning}");

@@ -250,6 +250,12 @@ impl Store {
         Ok(status)
     }
 
+    /// Like [`Store::status`], for a caller that ignores the roots, which may be wrong.
+    #[doc(hidden)]
+    pub fn status_without_roots(&self) -> Result<Status> {
+        Ok(self.quick_status()?.status)
+    }
+
     /// Like [`Store::status`], without the roots for which large patterns would have to be read.
     pub(crate) fn quick_status(&self) -> Result<QuickStatus> {
         let mut quick = self.call(&Call::quick_status())?;

@@ -300,12 +300,7 @@ impl Space {
 
     /// Returns the number of patterns.
     pub fn len(&self) -> Result<usize> {
-        self.before_local_read();
-        // Unlike the root, the count never has to wait for another write.
-        let count = self
-            .store
-            .read_locally(|writer| writer.pattern_count(&self.name));
-        count.unwrap_or_else(|| Ok(self.root_and_len()?.1))
+        self.call(Call::pattern_count)
     }
 
     /// Returns `true` if the space has no patterns.

@@ -94,7 +94,7 @@ fn left_out_memories(store: &Store, arguments: &str, cli: &Cli) -> Result<Vec<(S
     if cli.shared_memory().is_some() {
         return Ok(Vec::new());
     }
-    let Some(directory) = store.status()?.folder else {
+    let Some(directory) = store.status_without_roots()?.folder else {
         return Ok(Vec::new());
     };
     // The argument of `dump` can name another store than `--store`.
@@ -398,7 +398,7 @@ fn report(damage: &Damage, files: &BTreeMap<PathBuf, String>, cli: &Cli) -> Resu
 
 pub fn compact(cli: &Cli) -> Result<()> {
     let store = open(cli)?;
-    let before = store.status()?.log_bytes;
+    let before = store.status_without_roots()?.log_bytes;
     let names = store.spaces()?;
     let spaces: Vec<_> = names
         .iter()
@@ -416,7 +416,7 @@ pub fn compact(cli: &Cli) -> Result<()> {
     with_progress("compacting the log", || {
         preserving_embeddings(&spaces, || store.maintenance().compact())
     })?;
-    let after = store.status()?.log_bytes;
+    let after = store.status_without_roots()?.log_bytes;
     let text = format!("log: {} before, {} after", bytes(before), bytes(after));
     cli.line(
         &json!({ "bytes_before": before, "bytes_after": after }),

@@ -116,7 +116,7 @@ impl<'a> Backup<'a> {
     /// unless that is the destination. Skips memories that cannot be read.
     fn find_origin(&self, shared_id: Option<&str>) -> Option<String> {
         let open = |directory| Store::options().shared().create(false).open(directory).ok();
-        let own_directory = self.store.status().ok()?.folder?;
+        let own_directory = self.store.status_without_roots().ok()?.folder?;
         let (directory, personal) = match shared_id {
             Some(id) => {
                 let directory = personal_directory_of(&own_directory, id)?;
@@ -202,7 +202,9 @@ impl<'a> Backup<'a> {
 /// Returns false for an opened dump, and if the store's key cannot be read.
 fn is_personal(store: &Store) -> bool {
     matches!(store.cluster().shared_key(), Ok(None))
-        && store.status().is_ok_and(|status| status.folder.is_some())
+        && store
+            .status_without_roots()
+            .is_ok_and(|status| status.folder.is_some())
 }
 
 /// Returns the id of the shared memory that `store` holds. An unreadable key gives `None`, because

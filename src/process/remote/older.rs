@@ -85,7 +85,10 @@ pub fn emulate(holder: &impl Caller, call: &Call, rejection: Error) -> Result<Re
             status: holder.call(&Call::status())?,
             unknown_roots: [].into(),
         }),
-        Call::StateDigest(space) => Reply::StateDigest(holder.call(&Call::view(space.clone()))?.0),
+        Call::StateDigest(space) => Reply::StateDigest(holder.call(&Call::view(space.clone()))?),
+        Call::PatternCount(space) => {
+            Reply::PatternCount(holder.call(&Call::view(space.clone()))?.1)
+        }
         Call::Candidates(..) => Reply::Candidates(None),
         Call::Continuations(space, ids) => {
             let mut found = Vec::new();
@@ -215,6 +218,7 @@ mod tests {
         check(&holder, &Call::generation(space()));
         check(&holder, &Call::format());
         check(&holder, &Call::quick_status());
+        check(&holder, &Call::pattern_count(space()));
         check(&holder, &Call::state_digest(space()));
         check(&holder, &Call::awaits_tombstones(space()));
         check(&holder, &Call::continuations(space(), Vec::new()));

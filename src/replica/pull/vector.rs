@@ -30,10 +30,10 @@ impl<S: Storage + ?Sized> Replica<S> {
         Ok(digest)
     }
 
-    /// A digest that changes when the replica gains events, or loses or restores a pattern.
+    /// A digest that changes when the replica gains events, or marks a pattern as lost or restored.
     pub fn state_digest(&self) -> Result<Digest> {
         let lost: Vec<_> = self.lost.keys().collect();
-        Ok(digest(&encode(&(self.vector_digest()?, self.len(), lost))))
+        Ok(digest(&encode(&(self.vector_digest()?, lost))))
     }
 
     /// The first 8 bytes of the Merkle root.

@@ -61,7 +61,7 @@ fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &C
         changes = all_changes(space, &resolved)?;
     }
 
-    let own_replica = store.status()?.replica;
+    let own_replica = store.status_without_roots()?.replica;
     let mut names = default_if_offline(store.cluster().replicas())?;
     if let Ok(Some(shared)) = as_shared(store, cli) {
         for (replica, member) in shared.membership()?.owners() {

@@ -52,7 +52,7 @@ pub fn forget(options: &Forget, cli: &Cli) -> Result<()> {
         wait_for_dials(store)?;
     }
     let nodes = Nodes {
-        own_replica: store.status()?.replica,
+        own_replica: store.status_without_roots()?.replica,
         peers: store.cluster().peers()?,
         replaced: store.cluster().replaced_peers()?,
     };

@@ -135,7 +135,7 @@ impl Memories {
     /// The changes of a fact, latest first.
     fn history(&self, scope: &Scope, space: &Space, id: &str) -> Result<Value> {
         let changes = all_changes(space, id)?;
-        let own_replica = scope.store.status()?.replica;
+        let own_replica = scope.store.status_without_roots()?.replica;
         let names = default_if_offline(scope.store.cluster().replicas())?;
 
         // Most facts have only ever had one text. The page already shows it, so omit it here.

@@ -240,7 +240,7 @@ fn machine_id(member: &Identity, personal_replica: &str) -> String {
 /// Adds this machine to the membership, unless it is already there.
 pub fn register(store: &Store, member: &Identity, personal_replica: Option<&str>) -> Result<()> {
     let space = store.cluster().settings()?;
-    let id = format!("{MACHINE}{}", store.status()?.replica);
+    let id = format!("{MACHINE}{}", store.status_without_roots()?.replica);
     let stored = space.get(&id)?;
     let stored: Option<Machine> =
         stored.and_then(|stored| serde_json::from_str(text(&stored)).ok());

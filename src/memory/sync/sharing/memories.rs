@@ -238,7 +238,7 @@ impl SharedMemories {
 
     /// Adds this machine to the members of `memory`, or updates its entry. Call this before a sync.
     pub fn register(&self, memory: &SharedMemory) -> Result<()> {
-        memory.register_for(Some(&self.personal().status()?.replica))
+        memory.register_for(Some(&self.personal().status_without_roots()?.replica))
     }
 
     /// Changes the name under which the other members see the user. Fails if it is invalid.

@@ -53,7 +53,7 @@ impl ImportLedger {
     pub fn open(store: &Store, directory: &Path) -> Result<Self> {
         Ok(Self {
             directory: directory.join("imports"),
-            replica: store.status()?.replica,
+            replica: store.status_without_roots()?.replica,
         })
     }
 

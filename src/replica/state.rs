@@ -209,8 +209,8 @@ impl<S: Storage + ?Sized> Replica<S> {
         self.digests.is_root_suspended()
     }
 
-    /// Makes pulls carry the root until a large pattern changes again, and in any case the next
-    /// pull on each connection.
+    /// Makes pulls carry the root until a large pattern changes again, and in any case until each
+    /// connection has had a few chances to compare it.
     pub fn resume_root(&mut self) {
         self.digests.resume_root();
     }

@@ -544,7 +544,8 @@ pub trait Storage {
     fn leaf(&self, key: &Key) -> io::Result<Option<Leaf>> {
         Ok(self.pattern(key)?.as_ref().map(Stored::leaf))
     }
-    /// Returns the digest and the size of an existing pattern, and hashes it if necessary.
+    /// Returns the digest and the size of an existing pattern, and hashes it if necessary. The
+    /// next commit then saves the digest in the index.
     fn digest(&self, key: &Key) -> io::Result<(Digest, Size)> {
         let stored = self.pattern(key)?.ok_or(io::ErrorKind::NotFound)?;
         Ok((stored.digest, stored.size()))

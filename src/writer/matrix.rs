@@ -133,18 +133,18 @@ impl Writer {
 
 impl Row {
     /// Returns `None` for a pattern without an embedding.
-    fn new(stored: &Excerpt) -> Option<Self> {
-        let mut digests = stored
+    fn new(excerpt: &Excerpt) -> Option<Self> {
+        let mut digests = excerpt
             .entries
             .descriptions()
             .filter_map(|description| description.embedding);
         let digest = digests.next()?;
-        let place = stored
+        let place = excerpt
             .contents
             .get(&digest)
             .filter(|_| digests.next().is_none());
         Some(Self {
-            id: stored.pattern.clone(),
+            id: excerpt.pattern.clone(),
             source: place.map(|place| (digest, *place)),
         })
     }
@@ -159,9 +159,9 @@ impl Row {
 /// Returns the rows for a range of keys.
 fn locate(reader: &Reader, space: u16, start: Key, end: Option<Key>) -> io::Result<Vec<Row>> {
     let mut rows = Vec::new();
-    reader.patterns(space, &start, Detail::Head, |key, stored| {
+    reader.patterns(space, &start, Detail::Head, |key, excerpt| {
         let is_inside = end.is_none_or(|end| key < end);
-        rows.extend(Row::new(&stored).filter(|_| is_inside));
+        rows.extend(Row::new(&excerpt).filter(|_| is_inside));
         Ok(is_inside)
     })?;
     Ok(rows)

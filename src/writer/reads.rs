@@ -195,9 +195,9 @@ impl Writer {
 
         let read = || {
             let reader = self.reader();
-            let stored = reader.pattern(view.number, &key, Detail::Episodes)?;
-            stored
-                .map(|stored| read_pattern(&reader, stored))
+            let excerpt = reader.pattern(view.number, &key, Detail::Episodes)?;
+            excerpt
+                .map(|excerpt| read_pattern(&reader, excerpt))
                 .transpose()
         };
 
@@ -252,7 +252,7 @@ impl Writer {
             from,
             Detail::Head,
             |_| ID_BYTES,
-            |_, stored| Ok(stored.pattern),
+            |_, excerpt| Ok(excerpt.pattern),
         )?;
         Ok((ids.into_iter().flatten().collect(), next_key))
     }
@@ -275,14 +275,14 @@ impl Writer {
             from,
             Detail::Entries,
             estimated_size,
-            |reader, stored| {
+            |reader, excerpt| {
                 let contents = reader
-                    .contents(&stored.pattern, &stored.contents)?
+                    .contents(&excerpt.pattern, &excerpt.contents)?
                     .into_values()
                     .collect();
                 Ok(State {
-                    pattern: stored.pattern,
-                    entries: stored.entries,
+                    pattern: excerpt.pattern,
+                    entries: excerpt.entries,
                     contents,
                 })
             },
@@ -307,20 +307,20 @@ impl Writer {
             let mut rows = Vec::new();
             let mut size = 0;
             let mut next_key = None;
-            reader.patterns(view.number, &from, detail, |key, stored| {
+            reader.patterns(view.number, &from, detail, |key, excerpt| {
                 if size > PAGE_BYTES {
                     next_key = Some(key);
                     return Ok(false);
                 }
 
-                size += size_of(&stored);
-                rows.push(stored);
+                size += size_of(&excerpt);
+                rows.push(excerpt);
                 Ok(true)
             })?;
 
             let mut page = Vec::new();
-            for stored in rows {
-                match read(&reader, stored) {
+            for excerpt in rows {
+                match read(&reader, excerpt) {
                     Err(error) if error.kind() != io::ErrorKind::InvalidData => return Err(error),
                     result => page.push(result),
                 }
@@ -425,10 +425,10 @@ impl Writer {
     /// The patterns with an embedding or text that is damaged, or missing from the log.
     fn unreadable(&self, space: &SpaceName) -> Result<Vec<PatternId>> {
         let number = self.existing(space)?.number;
-        let check = |reader: &Reader, stored: Excerpt| {
-            let key = key(space.as_str(), &stored.pattern);
-            for (digest, place) in &stored.contents {
-                let is_damaged = match reader.content(&stored.pattern, digest, *place) {
+        let check = |reader: &Reader, excerpt: Excerpt| {
+            let key = key(space.as_str(), &excerpt.pattern);
+            for (digest, place) in &excerpt.contents {
+                let is_damaged = match reader.content(&excerpt.pattern, digest, *place) {
                     Err(error) if error.kind() == io::ErrorKind::InvalidData => true,
                     Err(error) => return Err(error),
                     Ok(Some(_)) => false,
@@ -443,7 +443,7 @@ impl Writer {
                     }
                 };
                 if is_damaged {
-                    return Ok(Some(stored.pattern));
+                    return Ok(Some(excerpt.pattern));
                 }
             }
             Ok(None)
@@ -495,18 +495,18 @@ impl Writer {
     }
 }
 
-fn estimated_size(stored: &Excerpt) -> usize {
-    ROW_BYTES.max(stored.entries.memory_size())
-        + stored
+fn estimated_size(excerpt: &Excerpt) -> usize {
+    ROW_BYTES.max(excerpt.entries.memory_size())
+        + excerpt
             .contents
             .values()
             .map(|place| place.size as usize)
             .sum::<usize>()
 }
 
-fn read_pattern(reader: &Reader, stored: Excerpt) -> io::Result<Pattern> {
-    let mut contents = reader.contents(&stored.pattern, &stored.contents)?;
-    Pattern::read(stored.pattern, stored.entries, |digest| {
+fn read_pattern(reader: &Reader, excerpt: Excerpt) -> io::Result<Pattern> {
+    let mut contents = reader.contents(&excerpt.pattern, &excerpt.contents)?;
+    Pattern::read(excerpt.pattern, excerpt.entries, |digest| {
         Ok(contents.remove(digest))
     })
 }

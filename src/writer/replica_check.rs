@@ -184,31 +184,31 @@ impl WriterThread {
         let mut bytes = 0;
         let mut next = None;
         let number = replica.storage().number();
-        let listed = reader.patterns(number, from, Detail::Episodes, |key, stored| {
+        let listed = reader.patterns(number, from, Detail::Episodes, |key, excerpt| {
             if patterns.len() == STEP_PATTERNS || bytes > STEP_BYTES {
                 next = Some(key);
                 return Ok(false);
             }
-            let sizes = stored.contents.values().map(|place| u64::from(place.size));
-            bytes += sizes.sum::<u64>() + stored.entries.memory_size() as u64;
-            patterns.push(stored);
+            let sizes = excerpt.contents.values().map(|place| u64::from(place.size));
+            bytes += sizes.sum::<u64>() + excerpt.entries.memory_size() as u64;
+            patterns.push(excerpt);
             Ok(true)
         });
         // The commit after this job rebuilds a damaged index.
         listed.inspect_err(|_| lock(&self.disk).invalidate_index())?;
 
-        for stored in &patterns {
-            read_contents(&reader, stored)?;
+        for excerpt in &patterns {
+            read_contents(&reader, excerpt)?;
         }
         Ok(next)
     }
 }
 
 /// Fails unless all embeddings and texts of a pattern are readable and match their digests.
-fn read_contents(reader: &Reader, stored: &Excerpt) -> io::Result<()> {
-    let contents = reader.contents(&stored.pattern, &stored.contents)?;
-    if contents.len() < stored.entries.contents().len() {
-        let message = format!("pattern \"{}\" is missing some contents", stored.pattern);
+fn read_contents(reader: &Reader, excerpt: &Excerpt) -> io::Result<()> {
+    let contents = reader.contents(&excerpt.pattern, &excerpt.contents)?;
+    if contents.len() < excerpt.entries.contents().len() {
+        let message = format!("pattern \"{}\" is missing some contents", excerpt.pattern);
         return Err(io::Error::new(io::ErrorKind::InvalidData, message));
     }
     Ok(())

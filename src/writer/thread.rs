@@ -10,7 +10,7 @@ pub(super) mod job;
 pub(super) mod latencies;
 mod main_loop;
 mod rollback;
-mod roots;
+mod scrub;
 mod start;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -422,14 +422,17 @@ fn a_deleted_or_outdated_block_reaches_no_peer_as_a_removal() -> Result {
 }
 
 #[test]
-fn recovery_does_not_take_a_deleted_block_for_an_interrupted_write() -> Result {
+fn recovery_does_not_take_a_deleted_or_outdated_block_for_an_interrupted_write() -> Result {
     let (mut node, _) = with_large_pattern();
+    let outdated = node.blocks().pop().unwrap();
+    node.write(&cite(&pattern("p"), [14]));
     node.index.sync()?;
     let blocks = node.blocks();
     node.write(&cite(&pattern("p"), [13]));
-    for (key, _) in blocks {
+    let deletions = blocks.into_iter().map(|(key, _)| (key, None));
+    for (key, row) in deletions.chain([(outdated.0, Some(outdated.1.into()))]) {
         let index = node.index.after_crash(0);
-        index.apply(&Batch::from([(key.into(), None)]))?;
+        index.apply(&Batch::from([(key.into(), row)]))?;
         let recovered = Node::open(node.files.copy(), index, 2)?;
         assert_eq!(recovered.replica.root()?, node.replica.root()?);
     }
@@ -494,11 +497,11 @@ fn pulls_leave_out_a_suspended_root_until_it_is_resumed() -> Result {
     assert!(sends_root(&mut Client::new(Protocol::V7), &mut node));
     assert!(!sends_root(&mut client, &mut node));
 
-    // One pull carries the root, even if the pattern has changed again.
+    // A few pulls carry the root, although the pattern has changed again and the peer is behind.
     node.replica.resume_root();
     node.write(&cite(&pattern("p"), [13]));
-    assert!(sends_root(&mut client, &mut node));
-    assert!(!sends_root(&mut client, &mut node));
+    let pulls = [(); 6].map(|()| sends_root(&mut client, &mut node));
+    assert_eq!(pulls, [true, true, true, true, false, false]);
     Ok(())
 }
 

@@ -34,6 +34,9 @@ use crate::replica::state::{AnyReplica, DAMAGED_LOG};
 
 /// Maximum number of lost patterns that one pull tries to restore.
 const RESTORE_MAX: usize = 1024;
+/// The most pulls that carry a root after it was resumed and suspended again. Roots are compared
+/// only while no event is in flight, and each attempt hashes what has changed since the last.
+const ROOT_ATTEMPTS: u8 = 4;
 
 /// Pulls missing events from one peer. Start with [`Client::pull`], and pass each response to
 /// [`Client::receive`].
@@ -57,6 +60,8 @@ pub struct Client {
     root: Option<Digest>,
     /// How often the replica had resumed its root when the last pull began.
     resumptions: Option<u64>,
+    /// How many more pulls carry the root even if it is suspended.
+    root_attempts: u8,
     /// The [generation](crate::replica::Storage::generation) of the replica that this client pulls
     /// into.
     generation: Option<u32>,
@@ -126,10 +131,12 @@ impl Client {
 
         // A busy replica can suspend its root again before a pull has carried it.
         let resumptions = replica.digests.resumptions();
-        let was_resumed =
-            self.resumptions.replace(resumptions).unwrap_or(resumptions) < resumptions;
+        if self.resumptions.replace(resumptions).unwrap_or(resumptions) < resumptions {
+            self.root_attempts = ROOT_ATTEMPTS;
+        }
         self.sends_root =
-            self.protocol < Protocol::V8 || was_resumed || !replica.is_root_suspended();
+            self.protocol < Protocol::V8 || self.root_attempts > 0 || !replica.is_root_suspended();
+        self.root_attempts = self.root_attempts.saturating_sub(1);
 
         if let Some(rows) = self.peer.changed_rows(replica)? {
             return self.request_events(replica, &rows, Vec::new());
@@ -172,6 +179,9 @@ impl Client {
     /// Handles a response from the peer. After an error, the caller must close the connection.
     pub fn receive(&mut self, replica: &mut AnyReplica, response: Response) -> Result<Next> {
         replica.check_generation(&mut self.generation)?;
+        if matches!(response, Response::Equal) {
+            self.root_attempts = 0;
+        }
         match (std::mem::take(&mut self.stage), response) {
             (Stage::Idle, _) => Err(Error::Unexpected("a response without a request")),
             (Stage::Ignore, response) if !response.is_last() => Ok(self.wait(Stage::Ignore)),

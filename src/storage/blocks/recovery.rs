@@ -12,17 +12,18 @@
 //! repair writes a head that matches these blocks. Events and merges decide about each pair on its
 //! own, so repeating them gives the same result from any such mixture.
 //!
-//! Two cases cannot be repaired, and the index is rebuilt instead. An interrupted deletion of
-//! blocks leaves a gap, which looks like damage. And a fork intersects the copies of an entry under
-//! its old and its new dot, which in a torn pattern are disjoint halves.
+//! In two cases the index is rebuilt instead. An interrupted deletion of blocks leaves a gap, which
+//! looks like damage, and is accepted only if a snapshot follows. And a fork intersects the copies
+//! of an entry under its old and its new dot, which in a torn pattern are disjoint halves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use super::block::count_episodes;
 use super::head::Row;
 use super::read::{LargePattern, PatternRows, add_pairs, pairs_of};
-use crate::model::codec::read;
-use crate::model::{Key, SpaceName};
+use crate::model::codec::{key, read};
+use crate::model::{Key, Parts, SpaceName};
 use crate::replica::{Merge, Position, Record, Rule, Stored};
 use crate::storage::index::Index;
 use crate::storage::index::rows::{self, BLOCKS, Kind, damaged};
@@ -31,8 +32,8 @@ use crate::storage::log::Log;
 /// What the replay is going to change, which includes all that an interrupted commit has changed.
 #[derive(Default)]
 struct Pending {
-    /// Patterns by space number and key.
-    patterns: BTreeSet<(u16, Key)>,
+    /// Patterns by space number and key, each with the most episodes that it can lose.
+    patterns: BTreeMap<(u16, Key), usize>,
     /// Those of `patterns` that a snapshot replaces.
     replaced: BTreeSet<(u16, Key)>,
     /// The spaces in which a fork renames events.
@@ -53,7 +54,7 @@ pub fn repair_torn_patterns(
     }
 
     let pending = Pending::find(index, log, position, spaces)?;
-    for &(space, key) in &pending.patterns {
+    for (&(space, key), &removed_max) in &pending.patterns {
         let rows = PatternRows::new(index, space, key);
         let blocks = rows.blocks()?;
         let repaired = match rows.row()? {
@@ -65,7 +66,11 @@ pub fn repair_torn_patterns(
                 if pending.forked.contains(&space) && Rule::RebuildTornFork.holds() {
                     return Err(damaged("a fork of a large pattern was interrupted"));
                 }
-                salvage(pattern, pending.replaced.contains(&(space, key)))?
+                salvage(
+                    pattern,
+                    removed_max,
+                    pending.replaced.contains(&(space, key)),
+                )?
             }
             _ if blocks.is_empty() => continue,
             // The blocks are left over from an interrupted conversion.
@@ -80,12 +85,22 @@ pub fn repair_torn_patterns(
     Ok(())
 }
 
-/// Returns the entries of a torn pattern. A gap is harmless if a snapshot `is_replaced` anyway.
-fn salvage(torn: LargePattern, is_replaced: bool) -> io::Result<Option<Stored>> {
+/// Returns the entries of a torn pattern. Fails if more is missing than the pending records
+/// explain, unless a snapshot is going to replace the pattern anyway.
+fn salvage(
+    torn: LargePattern,
+    removed_max: usize,
+    has_snapshot: bool,
+) -> io::Result<Option<Stored>> {
     let LargePattern { mut head, blocks } = torn;
     match pairs_of(&blocks) {
+        Ok(pairs) if count_episodes(&pairs) < head.episode_count.saturating_sub(removed_max) => {
+            return Err(damaged(
+                "the blocks of a large pattern have too few episodes",
+            ));
+        }
         Ok(pairs) => add_pairs(&mut head.entries, pairs)?,
-        Err(_) if is_replaced => {}
+        Err(_) if has_snapshot => {}
         Err(error) => return Err(error),
     }
     Ok(Stored::new(&head.pattern, head.entries, head.contents))
@@ -125,7 +140,9 @@ impl Pending {
         // Either can concern any pattern.
         if pending.has_unreadable_record || !pending.forked.is_empty() {
             index.scan(BLOCKS, &[], &mut |key, _| {
-                pending.patterns.insert(rows::pattern_of_block(key)?);
+                pending
+                    .patterns
+                    .insert(rows::pattern_of_block(key)?, usize::MAX);
                 Ok(true)
             })?;
         }
@@ -135,16 +152,28 @@ impl Pending {
     fn add(&mut self, space: u16, name: &SpaceName, record: &Record) {
         match record {
             Record::Snapshot { key, .. } => {
-                self.patterns.insert((space, *key));
+                self.patterns.insert((space, *key), usize::MAX);
                 self.replaced.insert((space, *key));
             }
             Record::Fork(events) if !events.hashes.is_empty() => {
                 self.forked.insert(space);
             }
-            _ => {
-                let keys = record.changed_keys(name.as_str()).into_iter();
-                self.patterns.extend(keys.map(|key| (space, key)));
+            Record::Event { event, .. } => {
+                let key = key(name.as_str(), &event.pattern);
+                let removed_max = self.patterns.entry((space, key)).or_default();
+                for removed in event.removes.values() {
+                    *removed_max = match &removed.parts {
+                        Parts::Some { episodes, .. } => removed_max.saturating_add(episodes.len()),
+                        Parts::All => usize::MAX,
+                    };
+                }
             }
+            Record::CatchUp(catch_up) => {
+                for key in catch_up.patterns.keys() {
+                    self.patterns.insert((space, *key), usize::MAX);
+                }
+            }
+            _ => {}
         }
     }
 }

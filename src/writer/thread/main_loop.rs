@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use super::job::Job;
-use super::roots::Scrub;
+use super::scrub::Scrub;
 use super::{Completion, WriterThread};
 use crate::storage::lock;
 use crate::writer::compaction::renewal::Renewals;
@@ -34,7 +34,7 @@ impl WriterThread {
 
         let mut sweep = Sweep::new(&self.index_source);
         let mut renewals = Renewals::new();
-        let mut scrub = Scrub::new();
+        let mut scrub = Scrub::new(&self);
         loop {
             let idle_time = sweep.time_left().min(self.renewal_time_left(&renewals));
             let idle_time = idle_time

@@ -8,13 +8,17 @@ use std::time::{Duration, Instant};
 
 use super::WriterThread;
 use crate::model::{Key, SpaceName};
+use crate::replica::Replica;
 use crate::writer::error::Result;
 use crate::writer::shared::Commit;
 
-/// The time between scrubs, and so about the longest that silent corruption goes unnoticed.
+/// The time between scrubs, during which silent corruption can go unnoticed.
 const INTERVAL: Duration = Duration::from_secs(3600);
-/// A scrub pauses for this multiple of the time that a step took. That also spreads out the work
-/// of the neighbors, which hash the same patterns when they receive a root.
+/// The delay of the first scrub if an earlier process has left stale digests. Without it, nodes
+/// that restart often would never compare their roots.
+const INHERITED_DELAY: Duration = Duration::from_secs(60);
+/// A scrub pauses for this multiple of the time that a step took. A neighbor hashes a whole space
+/// when it receives the root, so the pauses also keep it from getting many roots at once.
 const PAUSE_FACTOR: u32 = 10;
 
 /// The schedule and progress of the periodic scrub.
@@ -25,9 +29,14 @@ pub struct Scrub {
 }
 
 impl Scrub {
-    pub fn new() -> Self {
+    pub fn new(writer: &WriterThread) -> Self {
+        let delay = if writer.replicas.values().any(Replica::is_root_suspended) {
+            INHERITED_DELAY
+        } else {
+            INTERVAL
+        };
         Self {
-            next_step: Instant::now() + INTERVAL,
+            next_step: Instant::now() + delay,
             remaining: Vec::new(),
         }
     }
@@ -123,7 +132,8 @@ mod tests {
         let listener = move |commit: &Commit| sender.send(commit.space.clone()).unwrap();
         lock(&writer.shared.listeners).push(Box::new(listener));
 
-        let mut scrub = Scrub::new();
+        let mut scrub = Scrub::new(&writer);
+        assert!(scrub.time_left() <= INHERITED_DELAY);
         for is_hashed in [false, true] {
             assert!(writer.replicas[&large].is_root_suspended());
             assert_eq!(writer.replicas[&large].known_root().is_some(), is_hashed);

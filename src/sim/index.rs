@@ -50,7 +50,8 @@ impl CrashingIndex {
 
     /// Returns the changes that a crash could undo, in the order in which they reach the disk.
     pub fn unsynced(&self) -> Vec<Update> {
-        self.journal().batches.iter().cloned().flatten().collect()
+        let batches = self.journal().batches.clone();
+        batches.into_iter().flatten().collect()
     }
 
     /// Returns the index after a crash in which only the first `kept` unsynced changes reached the

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use crdts::{CmRDT, CvRDT};
 use serde::de::DeserializeOwned;
 
-use super::blocks::Row;
+use super::blocks::{PatternRows, Row};
 use super::disk::{Disk, Space};
 use super::index::rows::{self, Kind, actor_of, damaged, digest_of, events_key};
 use super::log::ReadAhead;
@@ -391,7 +391,8 @@ impl Storage for SpaceStorage {
     }
 
     fn digest(&self, key: &Key) -> io::Result<(Digest, Size)> {
-        lock(&self.disk).with_pattern(self.number, key, |rows, updates| rows.digest(updates))
+        let digest = |rows: &PatternRows<'_>, updates: &mut Vec<_>| rows.digest(updates);
+        lock(&self.disk).with_pattern(self.number, key, digest)
     }
 
     fn apply_in_place(

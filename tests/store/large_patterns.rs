@@ -233,9 +233,9 @@ fn a_snapshot_of_a_growing_belief_equals_a_fresh_read() {
                 .episodes(&named)
                 .confidence(f64::from(step) / 100.0);
             match random.below(30) {
-                0 => drop(space.cite("belief", &named).unwrap()),
+                0 => space.cite("belief", &named).unwrap(),
                 1 | 2 => drop(space.retract("belief", &named).unwrap()),
-                3 => drop(space.observe(belief().text(format!("{step}"))).unwrap()),
+                3 => space.observe(belief().text(format!("{step}"))).unwrap(),
                 4 => drop(store.maintenance().retract_episodes("s", &named).unwrap()),
                 5 => drop(feed.report([new.text("a text")]).unwrap()),
                 _ => drop(feed.report([new]).unwrap()),

@@ -140,9 +140,10 @@ impl Pending {
         // Either can concern any pattern.
         if pending.has_unreadable_record || !pending.forked.is_empty() {
             index.scan(BLOCKS, &[], &mut |key, _| {
-                pending
-                    .patterns
-                    .insert(rows::pattern_of_block(key)?, usize::MAX);
+                let (space, key) = rows::pattern_of_block(key)?;
+                if pending.has_unreadable_record || pending.forked.contains(&space) {
+                    pending.patterns.insert((space, key), usize::MAX);
+                }
                 Ok(true)
             })?;
         }

@@ -141,7 +141,7 @@ mod tests {
             writer.continue_scrub(&mut scrub);
         }
         assert!(!writer.replicas[&large].is_root_suspended());
-        assert_eq!(Vec::from_iter(announced.try_iter()), [large]);
+        assert_eq!(announced.try_iter().collect::<Vec<_>>(), [large]);
         assert!(scrub.time_left() > INTERVAL / 2);
     }
 }

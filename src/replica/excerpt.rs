@@ -12,7 +12,7 @@ const RESERVE: usize = 128;
 
 impl<S: Storage + ?Sized> Replica<S> {
     /// Like [`Replica::get`], but may leave out episodes, so that the cost does not depend on their
-    /// number: see [`Storage::excerpt`]. The result may also lack signs of manual writes.
+    /// number: see [`Storage::excerpt`]. The result may also not show manual writes.
     ///
     /// Reads everything if adding `sought` would nearly fill the pattern, so checks of its capacity
     /// have the same result for the excerpt.

@@ -339,7 +339,7 @@ impl Stored {
     }
 }
 
-/// What the Merkle tree keeps for a pattern.
+/// The digest and the size of a pattern in the Merkle tree.
 #[derive(Clone, Copy, Debug)]
 pub struct Leaf {
     /// `None` if the digest is stale: see `digests.rs`.

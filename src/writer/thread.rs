@@ -252,7 +252,7 @@ impl WriterThread {
     }
 
     /// Clears the index and fills it from the log. No other function may clear an index that
-    /// readers use. They wait meanwhile, and after an error they fail until a rebuild succeeds.
+    /// readers use. Reads block until it returns. After an error, they fail until it succeeds.
     fn rebuild(&mut self) -> Result<()> {
         let shared = self.shared.clone();
         let mut reader = shared

@@ -29,7 +29,7 @@ use crate::storage::index::Index;
 use crate::storage::index::rows::{self, BLOCKS, Kind, damaged};
 use crate::storage::log::Log;
 
-/// What the replay is going to change, which includes all that an interrupted commit has changed.
+/// The changes that the replay is going to make, which include those of an interrupted commit.
 #[derive(Default)]
 struct Pending {
     /// Patterns by space number and key, each with the most episodes that it can lose.

@@ -16,7 +16,7 @@ use crate::replica::{InPlace, Places, Position, Stored};
 use crate::storage::index::Update;
 use crate::storage::index::rows::{BLOCK_MARKERS, damaged};
 
-/// What an event does to a pair.
+/// The effect of an event on a pair.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Edit {
     Remove,

@@ -70,8 +70,8 @@ pub enum Rule {
     /// A large pattern that a crash has left half written is repaired before the log is replayed.
     /// Otherwise its head would not match its blocks.
     RepairTorn,
-    /// A fork is not replayed on such a pattern, because that would drop episodes.
-    RebuildTornFork,
+    /// The repair must reproduce the checksum. A replayed fork would otherwise drop episodes.
+    VerifyRollback,
 }
 
 thread_local! { static OFF: Cell<Option<Rule>> = const { Cell::new(None) }; }

@@ -5,7 +5,7 @@
 //! reads and writes the head, and one block for each episode that it names.
 //!
 //! To the CRDT, a missing pair is a removal, so a pattern must never be read with fewer pairs than
-//! it has. Each block records its range of episodes, and the head has a checksum of all blocks. A
+//! it has. Each block records its range of episodes, and the head has a checksum of all pairs. A
 //! gap between two ranges or a wrong checksum is damage, for which the index is rebuilt from the
 //! log. `recovery.rs` handles the patterns that a crash has left half written.
 

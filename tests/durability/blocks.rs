@@ -6,8 +6,8 @@ use std::error::Error;
 use std::sync::{Arc, Mutex};
 
 use consilience::model::{
-    Author, Change, Entries, EpisodeId, Event, Hash4, Observation, PatternId, Ratio, Removed,
-    ReplicaId, SpaceName,
+    Author, Change, Entries, EpisodeId, Event, Hash4, Observation, Parts, PatternId, Ratio,
+    Removed, ReplicaId, SpaceName,
 };
 use consilience::replica::{
     Client, Memory, Next, Protocol, Replica, Request, Rule, Storage, pull_with, without,
@@ -121,8 +121,8 @@ struct History {
     peer: Replica<Memory>,
     random: Random,
     now: u64,
-    /// Whether the unsynced rows include a fork.
-    has_forked: bool,
+    /// Whether the unsynced rows include a change that recovery may be unable to undo.
+    may_rebuild: bool,
 }
 
 impl History {
@@ -136,7 +136,7 @@ impl History {
             peer: replica(3),
             random: Random::new(seed),
             now: 1,
-            has_forked: false,
+            may_rebuild: false,
         }
     }
 
@@ -192,6 +192,9 @@ impl History {
 
         assert_eq!(events.len(), usize::from(plan.is_some()), "{change:?}");
         for (event, plan) in events.into_iter().zip(plan) {
+            self.may_rebuild |= event.removes.iter().any(|(dot, removed)| {
+                removed.parts == Parts::All && !expected.get(dot).unwrap().episodes.is_empty()
+            });
             self.model.apply(&event)?;
             let hash = Hash4::UNKNOWN;
             let removes = plan.removes.into_iter();
@@ -208,6 +211,7 @@ impl History {
 
     /// Pulls the peer's events, or merges its states with a commit before each step.
     fn pull(&mut self, is_merge: bool) -> Result {
+        self.may_rebuild = true;
         if is_merge {
             self.peer.rewrite_log()?;
         }
@@ -231,7 +235,7 @@ impl History {
         let mut dots = entries.iter().map(|(dot, _)| dot);
         // Renamed events have the counter 1, and are never renamed again.
         let actor = dots.find(|dot| dot.counter > 1).map(|dot| dot.actor);
-        self.has_forked = true;
+        self.may_rebuild = true;
         self.node.replica.add_forks(actor)?;
         self.model.add_forks(actor)?;
         Ok(self.peer.add_forks(actor)?)
@@ -268,7 +272,7 @@ impl History {
             let recovered = self.node.after_power_cut(kept, 0)?;
             recovered.compare(&self.model)?;
             assert_eq!(recovered.replica.root()?, self.model.root()?);
-            if recovered.was_rebuilt && !deletes_blocks && !self.has_forked {
+            if recovered.was_rebuilt && !deletes_blocks && !self.may_rebuild {
                 return Err("the index has lost episodes, and had to be rebuilt".into());
             }
         }
@@ -277,7 +281,7 @@ impl History {
             let kept = self.random.below(rows.len() + 1);
             self.node = self.node.after_power_cut(kept, self.random.number())?;
         }
-        self.has_forked = false;
+        self.may_rebuild = false;
         Ok(self.node.index.sync()?)
     }
 
@@ -345,7 +349,7 @@ fn the_random_changes_catch_a_planted_bug_in_each_rule_of_recovery() {
     for (rule, symptom) in [
         (Rule::BlocksFirst, "had to be rebuilt"),
         (Rule::RepairTorn, "do not match its head"),
-        (Rule::RebuildTornFork, "has other entries"),
+        (Rule::VerifyRollback, "has other entries"),
     ] {
         let mut errors = (1..30).filter_map(|seed| without(Some(rule), || run(seed)).err());
         let is_caught = errors.any(|error| error.to_string().contains(symptom));
@@ -365,6 +369,7 @@ fn a_conversion_a_split_a_merge_and_a_fork_survive_a_power_cut_after_every_row()
     let mut blocks = Vec::new();
     for numbers in [vec![10, 50, 90], vec![20, 40, 60, 80], (41..48).collect()] {
         history.write(&cite(&id, numbers), false)?;
+        assert!(!history.may_rebuild);
         history.cut_power_after_every_row()?;
         blocks.push(history.node.blocks().len());
     }
@@ -423,18 +428,26 @@ fn a_deleted_or_outdated_block_reaches_no_peer_as_a_removal() -> Result {
 
 #[test]
 fn recovery_does_not_take_a_deleted_or_outdated_block_for_an_interrupted_write() -> Result {
-    let (mut node, _) = with_large_pattern();
-    let outdated = node.blocks().pop().unwrap();
-    node.write(&cite(&pattern("p"), [14]));
-    node.index.sync()?;
-    let blocks = node.blocks();
-    node.write(&cite(&pattern("p"), [13]));
-    let deletions = blocks.into_iter().map(|(key, _)| (key, None));
-    for (key, row) in deletions.chain([(outdated.0, Some(outdated.1.into()))]) {
-        let index = node.index.after_crash(0);
-        index.apply(&Batch::from([(key.into(), row)]))?;
-        let recovered = Node::open(node.files.copy(), index, 2)?;
-        assert_eq!(recovered.replica.root()?, node.replica.root()?);
+    let id = pattern("p");
+    let retraction = Change::Retract(id.clone(), episodes(&["000", "001"]));
+    for pending in [cite(&id, [13]), retraction] {
+        let (mut node, _) = with_large_pattern();
+        let outdated = node.blocks().pop().unwrap();
+        node.write(&cite(&id, [14]));
+        node.index.sync()?;
+        let blocks = node.blocks();
+        node.write(&pending);
+
+        let deletions = blocks.into_iter().map(|(key, _)| (key, None));
+        for (key, row) in deletions.chain([(outdated.0, Some(outdated.1.into()))]) {
+            // The position is the last row, and recovery has nothing to do once it is written.
+            for kept in 0..node.index.unsynced().len() {
+                let index = node.index.after_crash(kept);
+                index.apply(&Batch::from([(key.clone().into(), row.clone())]))?;
+                let recovered = Node::open(node.files.copy(), index, 2)?;
+                assert_eq!(recovered.replica.entries(&id)?, node.replica.entries(&id)?);
+            }
+        }
     }
     Ok(())
 }

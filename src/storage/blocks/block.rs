@@ -13,6 +13,7 @@ use std::io;
 
 use itertools::Itertools;
 use serde_bytes::Bytes;
+use twox_hash::XxHash64;
 
 use crate::model::codec::{encode, read};
 use crate::model::{Actor, Dot};
@@ -66,14 +67,11 @@ impl EncodedBlock {
     }
 }
 
-/// The checksum of a set of blocks. XOR with the checksum of one block adds or removes that block.
-pub fn checksum<'a>(blocks: impl IntoIterator<Item = &'a EncodedBlock>) -> u32 {
-    blocks.into_iter().fold(0, |sum, block| {
-        let mut hasher = crc32fast::Hasher::new();
-        hasher.update(&block.end);
-        hasher.update(&block.row);
-        // A CRC is linear, so the same change in two blocks would cancel out without this step.
-        sum ^ hasher.finalize().wrapping_mul(0x9e37_79b1)
+/// The checksum of a set of pairs. XOR with the checksum of one pair adds or removes that pair.
+pub fn checksum<'a>(pairs: impl IntoIterator<Item = &'a Pair<'a>>) -> u64 {
+    pairs.into_iter().fold(0, |sum, (episode, dot)| {
+        let seed = XxHash64::oneshot(dot.actor.0, &dot.counter.to_le_bytes());
+        sum ^ XxHash64::oneshot(seed, episode.as_bytes())
     })
 }
 

@@ -39,7 +39,7 @@ pub struct Head {
     /// make it too high until the digest is computed, because an entry can vanish unnoticed.
     pub(super) episode_bytes: usize,
     /// See [`checksum`](super::block::checksum).
-    pub(super) checksum: u32,
+    pub(super) checksum: u64,
     /// The digest of all entries, or `None` if it has not been computed since the last change.
     pub(super) digest: Option<Digest>,
     /// From this log position on, the only changes are events in which an engine has added episodes
@@ -98,7 +98,7 @@ impl Head {
     pub(super) fn new(
         stored: &Stored,
         episode_count: usize,
-        checksum: u32,
+        checksum: u64,
         growing_since: Position,
     ) -> Self {
         let mut head = Self {

@@ -41,8 +41,8 @@ pub struct PatternRows<'a> {
 
 /// A copy of all rows of a large pattern.
 pub struct LargePattern {
-    pub(super) head: Head,
-    pub(super) blocks: Vec<EncodedBlock>,
+    head: Head,
+    blocks: Vec<EncodedBlock>,
 }
 
 impl<'a> PatternRows<'a> {
@@ -168,19 +168,14 @@ impl<'a> PatternRows<'a> {
 }
 
 impl LargePattern {
-    /// Whether the blocks are those with which the head was written.
-    pub(super) fn is_consistent(&self) -> bool {
-        !self.blocks.is_empty() && checksum(&self.blocks) == self.head.checksum
-    }
-
     /// Verifies the blocks, and adds their episodes to the entries of the head.
     pub fn decode(self, detail: Detail) -> io::Result<Excerpt> {
-        if !self.is_consistent() {
+        let mut pairs = pairs_of(&self.blocks)?;
+        if checksum(&pairs) != self.head.checksum {
             let message = "the blocks of a large pattern do not match its head";
             return Err(damaged(message));
         }
 
-        let mut pairs = pairs_of(&self.blocks)?;
         if detail == Detail::Episodes {
             let mut pools = [None, None];
             for (_, dot) in &mut pairs {

@@ -9,21 +9,19 @@
 //!   written.
 //!
 //! So a **torn** pattern has its old head, and each range of episodes is either old or new. The
-//! repair writes a head that matches these blocks. Events and merges decide about each pair on its
-//! own, so repeating them gives the same result from any such mixture.
+//! repair undoes the pending events, and accepts the result only if it has the head's checksum.
 //!
-//! In two cases the index is rebuilt instead. An interrupted deletion of blocks leaves a gap, which
-//! looks like damage, and is accepted only if a snapshot follows. And a fork intersects the copies
-//! of an entry under its old and its new dot, which in a torn pattern are disjoint halves.
+//! Otherwise the index is rebuilt. That covers damage, and the changes that cannot be undone
+//! because the log does not list their pairs: merges, forks and removals of whole entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use super::block::count_episodes;
-use super::head::Row;
-use super::read::{LargePattern, PatternRows, add_pairs, pairs_of};
+use super::block::{EncodedBlock, Pair, checksum};
+use super::head::{Head, Row};
+use super::read::{PatternRows, add_pairs, pairs_of};
 use crate::model::codec::{key, read};
-use crate::model::{Key, Parts, SpaceName};
+use crate::model::{Dot, EpisodeId, Key, Parts, SpaceName};
 use crate::replica::{Merge, Position, Record, Rule, Stored};
 use crate::storage::index::Index;
 use crate::storage::index::rows::{self, BLOCKS, Kind, damaged};
@@ -32,13 +30,21 @@ use crate::storage::log::Log;
 /// The changes that the replay is going to make, which include those of an interrupted commit.
 #[derive(Default)]
 struct Pending {
-    /// Patterns by space number and key, each with the most episodes that it can lose.
-    patterns: BTreeMap<(u16, Key), usize>,
-    /// Those of `patterns` that a snapshot replaces.
-    replaced: BTreeSet<(u16, Key)>,
+    /// By space number and key.
+    patterns: BTreeMap<(u16, Key), Changes>,
     /// The spaces in which a fork renames events.
     forked: BTreeSet<u16>,
     has_unreadable_record: bool,
+}
+
+/// The pending changes to one pattern.
+#[derive(Default)]
+struct Changes {
+    /// The pairs that events add.
+    added: Vec<(EpisodeId, Dot)>,
+    /// The pairs that events remove by name.
+    removed: Vec<(EpisodeId, Dot)>,
+    has_snapshot: bool,
 }
 
 /// Repairs the torn patterns of an index that covers the log up to `position`. Takes time in
@@ -54,23 +60,19 @@ pub fn repair_torn_patterns(
     }
 
     let pending = Pending::find(index, log, position, spaces)?;
-    for (&(space, key), &removed_max) in &pending.patterns {
+    for (&(space, key), changes) in &pending.patterns {
         let rows = PatternRows::new(index, space, key);
         let blocks = rows.blocks()?;
         let repaired = match rows.row()? {
-            Some(Row::Head(head)) => {
-                let pattern = LargePattern { head, blocks };
-                if pattern.is_consistent() {
-                    continue;
+            Some(Row::Head(head)) if is_intact(&head, &blocks) => continue,
+            Some(Row::Head(mut head)) => {
+                match roll_back(&head, &blocks, changes) {
+                    Ok(pairs) => add_pairs(&mut head.entries, pairs)?,
+                    // The snapshot replaces the pattern anyway.
+                    Err(_) if changes.has_snapshot => {}
+                    Err(error) => return Err(error),
                 }
-                if pending.forked.contains(&space) && Rule::RebuildTornFork.holds() {
-                    return Err(damaged("a fork of a large pattern was interrupted"));
-                }
-                salvage(
-                    pattern,
-                    removed_max,
-                    pending.replaced.contains(&(space, key)),
-                )?
+                Stored::new(&head.pattern, head.entries, head.contents)
             }
             _ if blocks.is_empty() => continue,
             // The blocks are left over from an interrupted conversion.
@@ -85,25 +87,31 @@ pub fn repair_torn_patterns(
     Ok(())
 }
 
-/// Returns the entries of a torn pattern. Fails if more is missing than the pending records
-/// explain, unless a snapshot is going to replace the pattern anyway.
-fn salvage(
-    torn: LargePattern,
-    removed_max: usize,
-    has_snapshot: bool,
-) -> io::Result<Option<Stored>> {
-    let LargePattern { mut head, blocks } = torn;
-    match pairs_of(&blocks) {
-        Ok(pairs) if count_episodes(&pairs) < head.episode_count.saturating_sub(removed_max) => {
-            return Err(damaged(
-                "the blocks of a large pattern have too few episodes",
-            ));
-        }
-        Ok(pairs) => add_pairs(&mut head.entries, pairs)?,
-        Err(_) if has_snapshot => {}
-        Err(error) => return Err(error),
+/// Whether the blocks have the pairs of the head, and no split was interrupted.
+fn is_intact(head: &Head, blocks: &[EncodedBlock]) -> bool {
+    let are_adjacent = |(lower, upper): (&EncodedBlock, &EncodedBlock)| matches!(upper.decode(&lower.end), Ok(block) if block.start == lower.end);
+    matches!(pairs_of(blocks), Ok(pairs) if checksum(&pairs) == head.checksum)
+        && blocks.iter().zip(&blocks[1..]).all(are_adjacent)
+}
+
+/// Returns the pairs with which the head of a torn pattern was written.
+fn roll_back<'a>(
+    head: &Head,
+    blocks: &'a [EncodedBlock],
+    changes: &'a Changes,
+) -> io::Result<Vec<Pair<'a>>> {
+    let mut pairs = BTreeSet::from_iter(pairs_of(blocks)?);
+    for (episode, dot) in &changes.removed {
+        pairs.insert((episode.as_str(), dot.clone()));
     }
-    Ok(Stored::new(&head.pattern, head.entries, head.contents))
+    for (episode, dot) in &changes.added {
+        pairs.remove(&(episode.as_str(), dot.clone()));
+    }
+
+    if checksum(&pairs) != head.checksum && Rule::VerifyRollback.holds() {
+        return Err(damaged("a half-written pattern cannot be rolled back"));
+    }
+    Ok(Vec::from_iter(pairs))
 }
 
 impl Pending {
@@ -142,7 +150,7 @@ impl Pending {
             index.scan(BLOCKS, &[], &mut |key, _| {
                 let (space, key) = rows::pattern_of_block(key)?;
                 if pending.has_unreadable_record || pending.forked.contains(&space) {
-                    pending.patterns.insert((space, key), usize::MAX);
+                    pending.patterns.entry((space, key)).or_default();
                 }
                 Ok(true)
             })?;
@@ -153,25 +161,27 @@ impl Pending {
     fn add(&mut self, space: u16, name: &SpaceName, record: &Record) {
         match record {
             Record::Snapshot { key, .. } => {
-                self.patterns.insert((space, *key), usize::MAX);
-                self.replaced.insert((space, *key));
+                self.patterns.entry((space, *key)).or_default().has_snapshot = true;
             }
             Record::Fork(events) if !events.hashes.is_empty() => {
                 self.forked.insert(space);
             }
             Record::Event { event, .. } => {
                 let key = key(name.as_str(), &event.pattern);
-                let removed_max = self.patterns.entry((space, key)).or_default();
-                for removed in event.removes.values() {
-                    *removed_max = match &removed.parts {
-                        Parts::Some { episodes, .. } => removed_max.saturating_add(episodes.len()),
-                        Parts::All => usize::MAX,
-                    };
+                let changes = self.patterns.entry((space, key)).or_default();
+                for episode in &event.writes.episodes {
+                    changes.added.push((episode.clone(), event.dot.clone()));
+                }
+                for (dot, removed) in &event.removes {
+                    if let Parts::Some { episodes, .. } = &removed.parts {
+                        let pairs = episodes.iter().map(|id| (id.clone(), dot.clone()));
+                        changes.removed.extend(pairs);
+                    }
                 }
             }
             Record::CatchUp(catch_up) => {
                 for key in catch_up.patterns.keys() {
-                    self.patterns.insert((space, *key), usize::MAX);
+                    self.patterns.entry((space, *key)).or_default();
                 }
             }
             _ => {}

@@ -45,7 +45,7 @@ impl PatternRows<'_> {
                 for block in divide(&pairs, &old) {
                     block.encode_into(limits.block_max, &mut new);
                 }
-                Some(Head::new(stored, count_episodes(&pairs), checksum(&new), now).encode())
+                Some(Head::new(stored, count_episodes(&pairs), checksum(&pairs), now).encode())
             }
             small => small.map(Row::encode_small),
         };
@@ -141,15 +141,15 @@ impl PatternRows<'_> {
                     head.episode_bytes = head.episode_bytes.saturating_sub(bytes);
                 }
                 // A concurrent event has made the same edit, or this one is being replayed.
-                (Edit::Insert, Ok(_)) | (Edit::Remove, Err(_)) => {}
+                (Edit::Insert, Ok(_)) | (Edit::Remove, Err(_)) => continue,
             }
+            head.checksum ^= checksum([pair]);
         }
         head.episode_count =
             (head.episode_count + count_episodes(&block.pairs)).saturating_sub(old_count);
 
         let mut new = Vec::new();
         block.encode_into(self.index.block_limits().block_max, &mut new);
-        head.checksum ^= checksum([&old]) ^ checksum(&new);
         self.replace_blocks([old], new, updates);
         Ok(())
     }

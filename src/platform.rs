@@ -6,6 +6,7 @@
 //!
 //! The other packages of this workspace use this module too. It is not a stable API.
 
+mod allocator;
 mod interfaces;
 mod retry;
 #[cfg(test)]
@@ -23,6 +24,7 @@ use std::path::{Path, PathBuf};
 
 use tempfile::NamedTempFile;
 
+pub use self::allocator::release_free_memory;
 pub use self::interfaces::interface_ips;
 use self::retry::retry;
 pub use self::types::{FileInfo, Lock, Visibility};

@@ -1,8 +1,8 @@
 //! No acknowledged write is lost on a real disk: through killed processes, power cuts, full disks,
 //! and files that are stale, corrupt or taken from a clone.
 
-#[cfg(target_os = "linux")]
 mod blocks;
+#[cfg(target_os = "linux")]
 mod full_disk;
 mod kill;
 mod mixed_files;

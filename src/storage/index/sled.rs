@@ -192,6 +192,8 @@ impl SledIndex {
             // Deleting a large file is slow, so writes go on meanwhile.
             let number = Some(generation.number);
             drop(generation);
+            // Until now, both generations had a full cache.
+            platform::release_free_memory();
             directory::delete(&self.directory, |entry| generation_of(entry) == number)?;
         }
         Checkpoint::delete(&self.directory)

@@ -13,6 +13,7 @@ mod format;
 mod index;
 mod log;
 mod newest;
+mod panics;
 mod reader;
 mod sharing;
 #[cfg(feature = "internals")]
@@ -39,6 +40,7 @@ pub use log::Log;
 pub use log::files::{DROPS_FORMAT, FILE_MAX, Files, LogDirectory, TemporaryFiles};
 pub use log::fingerprint::Fingerprint;
 pub use log::read_only::ReadOnlyFiles;
+pub use panics::PanicGuard;
 pub use reader::Reader;
 pub use sharing::lock;
 pub use space::{SpaceReplica, SpaceStorage};

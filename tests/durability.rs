@@ -1,6 +1,7 @@
 //! No acknowledged write is lost on a real disk: through killed processes, power cuts, full disks,
 //! and files that are stale, corrupt or taken from a clone.
 
+mod aborts;
 mod blocks;
 #[cfg(target_os = "linux")]
 mod full_disk;

@@ -27,6 +27,7 @@ use super::handle::{Mode, Store};
 use crate::model::ReplicaId;
 use crate::platform::{self, LockFile, sync_directory};
 use crate::process::{self, Access, Local, NETWORK_KEY, StoreDir};
+use crate::storage::PanicGuard;
 use crate::writer::{Error, ErrorKind, Result};
 
 /// The first line of the old `FORMAT` file. The current format has a space character instead of the
@@ -35,6 +36,8 @@ const MAGIC: &str = "consilience-store";
 /// The directory of the new store while it is being written, and its name once it is complete.
 const STAGING_DIR: &str = "migration";
 const COMPLETED_DIR: &str = "migrated";
+/// An empty file in the staging directory, which records that sled has panicked on the old files.
+const PANICKED: &str = "panicked";
 /// The directory that keeps the old store if some data could not be migrated.
 const BACKUP_DIR: &str = "format-0";
 /// The files moved into place before `FORMAT`. The last two exist only for networked stores.
@@ -80,6 +83,15 @@ pub fn refuse(folder: &Path) -> Result<()> {
 fn migrate_locked(folder: &Path) -> Result<()> {
     // Check again, because another process may have migrated the store before we got the lock.
     if is_old(folder) {
+        if cfg!(panic = "abort") && folder.join(STAGING_DIR).join(PANICKED).exists() {
+            let message = format!(
+                "the store of format 0 in {} is damaged, and a program whose panics abort cannot \
+                 migrate it; run `consilience compact` on it once",
+                folder.display()
+            );
+            return Err(Error::new(ErrorKind::Damaged, message));
+        }
+
         tracing::info!("migrating {} to the current format", folder.display());
         if let Err(error) = convert(folder) {
             // The disk may be full.
@@ -166,7 +178,8 @@ fn convert(folder: &Path) -> Result<()> {
     let store_dir = StoreDir::open(&new, false)?;
     let copy = new.join("rows");
     copy_files(&database_dir(folder)?, &copy)?;
-    let rows = Rows::open(&copy)?;
+    let marker = new.join(PANICKED);
+    let rows = Rows::open(&copy, PanicGuard::new(move || drop(fs::write(&marker, ""))))?;
 
     let mut identity = store_dir.identity();
     if let Some(replica) = rows.get(b"mreplica")?.and_then(|row| row.try_into().ok()) {
@@ -182,6 +195,7 @@ fn convert(folder: &Path) -> Result<()> {
 
     members::convert(folder, &new)?;
     delete(&copy)?;
+    delete(&new.join(PANICKED))?;
     if !is_complete {
         fs::create_dir(new.join(BACKUP_DIR))?;
         if_found(fs::copy(

@@ -34,10 +34,9 @@
 
 use std::fs;
 use std::io::{self, ErrorKind::InvalidData, ErrorKind::UnexpectedEof};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-use crate::storage::SledIndex;
+use crate::storage::{PanicGuard, SledIndex};
 
 /// The length of the checksum at the end of each row.
 const CHECKSUM_LEN: usize = 8;
@@ -45,16 +44,19 @@ const CHECKSUM_LEN: usize = 8;
 const CACHE_BYTES: u64 = 64 * 1024 * 1024;
 
 /// A format 0 database. Damage to some rows does not prevent reading the others.
-pub struct Rows(sled::Db);
+pub struct Rows {
+    db: sled::Db,
+    panics: PanicGuard,
+}
 
 impl Rows {
     /// Opens the database in `folder`, which must be a copy because sled writes to its files.
-    pub fn open(folder: &Path) -> io::Result<Self> {
+    pub fn open(folder: &Path, panics: PanicGuard) -> io::Result<Self> {
         let config = sled::Config::new()
             .path(folder)
             .cache_capacity(CACHE_BYTES)
             .flush_every_ms(None);
-        let mut db = catch_damage(|| config.open()).unwrap_or(None);
+        let mut db = catch_damage(&panics, || config.open()).unwrap_or(None);
         if db.is_none() {
             // A damaged configuration or snapshot file prevents sled from opening. Without those
             // files it replays its log and uses the default settings, which every store has.
@@ -65,21 +67,21 @@ impl Rows {
                 }
             }
             SledIndex::wait_until_unlocked(folder);
-            db = catch_damage(|| config.open())?;
+            db = catch_damage(&panics, || config.open())?;
         }
         let message = "the old database is damaged and cannot be opened";
         let unusable = || io::Error::new(InvalidData, message);
         let db = db.ok_or_else(unusable)?;
         // sled treats unreadable files as a new database, but a real store is never empty.
-        match catch_damage(|| db.iter().next().transpose()) {
+        match catch_damage(&panics, || db.iter().next().transpose()) {
             Ok(Some(None)) => Err(unusable()),
-            _ => Ok(Self(db)),
+            _ => Ok(Self { db, panics }),
         }
     }
 
     /// Returns the value of a row, or `None` if it is missing or damaged.
     pub fn get(&self, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        let row = catch_damage(|| self.0.get(key))?.flatten();
+        let row = catch_damage(&self.panics, || self.db.get(key))?.flatten();
         let verified = row
             .as_ref()
             .and_then(|row| row.split_last_chunk::<CHECKSUM_LEN>());
@@ -111,10 +113,10 @@ impl Rows {
         let mut is_complete = true;
         let mut next = Some(0);
         while let Some(from) = next {
-            let mut rows = self.0.range(key_at(prefix, from)..);
+            let mut rows = self.db.range(key_at(prefix, from)..);
             let mut last = from;
             next = loop {
-                match catch_damage(|| rows.next().transpose())? {
+                match catch_damage(&self.panics, || rows.next().transpose())? {
                     Some(Some((key, _))) if key.starts_with(prefix) => {
                         let suffix = key[prefix.len()..].to_vec();
                         last = position(&suffix);
@@ -134,8 +136,9 @@ impl Rows {
     /// Finds the first readable key after a damaged page. sled does not expose page boundaries, so
     /// this runs an exponential search followed by a binary search.
     fn skip_damage(&self, prefix: &[u8], last: u64) -> io::Result<Option<u64>> {
-        let first = |at: u64| self.0.range(key_at(prefix, at)..).next().transpose();
-        let is_readable = |at: u64| catch_damage(|| first(at)).map(|row| row.is_some());
+        let first = |at: u64| self.db.range(key_at(prefix, at)..).next().transpose();
+        let is_readable =
+            |at: u64| catch_damage(&self.panics, || first(at)).map(|row| row.is_some());
         let mut probes = (0..u64::BITS).map_while(|bits| last.checked_add(1 << bits));
         let mut damaged = last;
         let mut readable = loop {
@@ -195,11 +198,14 @@ pub fn checksum(key: &[u8], value: &[u8]) -> [u8; CHECKSUM_LEN] {
 
 /// Runs a sled operation, returning `None` for damage and an error for possibly transient I/O
 /// failures. Damaged files make sled panic or read past their end.
-fn catch_damage<T>(run: impl FnOnce() -> sled::Result<T>) -> io::Result<Option<T>> {
+fn catch_damage<T>(
+    panics: &PanicGuard,
+    run: impl FnOnce() -> sled::Result<T>,
+) -> io::Result<Option<T>> {
     let is_damage = |error: &io::Error| matches!(error.kind(), InvalidData | UnexpectedEof);
-    match catch_unwind(AssertUnwindSafe(run)) {
-        Ok(Ok(value)) => Ok(Some(value)),
-        Ok(Err(sled::Error::Io(error))) if !is_damage(&error) => Err(error),
+    match panics.run(run) {
+        Some(Ok(value)) => Ok(Some(value)),
+        Some(Err(sled::Error::Io(error))) if !is_damage(&error) => Err(error),
         _ => Ok(None),
     }
 }

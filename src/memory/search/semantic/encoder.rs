@@ -213,7 +213,8 @@ fn operators() -> OpRegistry {
     )
 }
 
-/// Calls `rten`, which may panic on a malformed model.
+/// Calls `rten`, which may panic on a malformed model. The command and the Python package, which
+/// load the models, are built with unwinding panics.
 fn guard<T, E>(call: impl FnOnce() -> Result<T, E>) -> Result<T>
 where
     E: std::error::Error + Send + Sync + 'static,

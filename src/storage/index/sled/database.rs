@@ -10,7 +10,6 @@
 //! - If one thread seals the buffer while another is filling it, sled records a failure to write
 //!   the buffer, but wakes no waiter. A watchdog thread does that.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
@@ -18,6 +17,7 @@ use std::time::Duration;
 use std::{io, mem};
 
 use crate::storage::index::rows::damaged;
+use crate::storage::panics::PanicGuard;
 use crate::storage::sharing::copy_error;
 
 /// How often the watchdog looks for a failure. sled's own threads wake up as often.
@@ -28,8 +28,9 @@ pub struct Database {
     db: sled::Db,
     /// An I/O error that sled has returned, but not recorded.
     unrecorded_error: OnceLock<io::Error>,
-    /// Declared last, so that its thread drops the last handle to sled.
+    /// Declared after `db`, so that its thread drops the last handle to sled.
     _watchdog: Watchdog,
+    panics: PanicGuard,
 }
 
 /// Stops and joins the watchdog thread on drop.
@@ -37,12 +38,13 @@ struct Watchdog(Option<(Sender<()>, JoinHandle<()>)>);
 
 impl Database {
     /// Fails with [`io::ErrorKind::WouldBlock`] if the database is locked.
-    pub fn open(config: &sled::Config) -> io::Result<Self> {
-        let db = guard(|| config.open())?;
+    pub fn open(config: &sled::Config, panics: PanicGuard) -> io::Result<Self> {
+        let db = guard(&panics, || config.open())?;
         Ok(Self {
             _watchdog: Watchdog::start(db.clone())?,
             db,
             unrecorded_error: OnceLock::new(),
+            panics,
         })
     }
 
@@ -52,7 +54,7 @@ impl Database {
             return Err(copy_error(error));
         }
 
-        guard(|| operation(&self.db)).or_else(|error| {
+        guard(&self.panics, || operation(&self.db)).or_else(|error| {
             // After a failed write, whatever looks like damage is a consequence of that failure.
             self.check()?;
             if error.kind() != io::ErrorKind::InvalidData {
@@ -66,7 +68,7 @@ impl Database {
     pub fn check(&self) -> io::Result<()> {
         match self.unrecorded_error.get() {
             Some(error) => Err(copy_error(error)),
-            None => guard(|| self.db.context.global_error()),
+            None => guard(&self.panics, || self.db.context.global_error()),
         }
     }
 }
@@ -115,11 +117,11 @@ fn is_lock_conflict(message: &str) -> bool {
 }
 
 /// Turns a panic or an error of sled into an I/O error.
-fn guard<T>(run: impl FnOnce() -> sled::Result<T>) -> io::Result<T> {
-    match catch_unwind(AssertUnwindSafe(run)) {
-        Ok(Ok(result)) => Ok(result),
+fn guard<T>(panics: &PanicGuard, run: impl FnOnce() -> sled::Result<T>) -> io::Result<T> {
+    match panics.run(run) {
+        Some(Ok(result)) => Ok(result),
         // sled reports a locked database only in the text of its error.
-        Ok(Err(sled::Error::Io(error))) if is_lock_conflict(&error.to_string()) => {
+        Some(Err(sled::Error::Io(error))) if is_lock_conflict(&error.to_string()) => {
             Err(io::Error::new(
                 io::ErrorKind::WouldBlock,
                 "another process has the store open",
@@ -127,19 +129,19 @@ fn guard<T>(run: impl FnOnce() -> sled::Result<T>) -> io::Result<T> {
         }
 
         // sled's files don't match each other, which a rebuild fixes.
-        Ok(Err(sled::Error::Io(error))) if error.kind() == io::ErrorKind::UnexpectedEof => {
+        Some(Err(sled::Error::Io(error))) if error.kind() == io::ErrorKind::UnexpectedEof => {
             Err(damaged("a sled file is truncated"))
         }
-        Ok(Err(error @ (sled::Error::Corruption { .. } | sled::Error::ReportableBug(_)))) => {
+        Some(Err(error @ (sled::Error::Corruption { .. } | sled::Error::ReportableBug(_)))) => {
             Err(damaged(error))
         }
 
         // sled's own message is not meant for users.
-        Ok(Err(sled::Error::Io(error))) => Err(io::Error::new(
+        Some(Err(sled::Error::Io(error))) => Err(io::Error::new(
             error.kind(),
             format!("index: {}", error.kind()),
         )),
-        Ok(Err(error)) => Err(io::Error::other(format!("index: {error}"))),
-        Err(_) => Err(damaged("sled panicked")),
+        Some(Err(error)) => Err(io::Error::other(format!("index: {error}"))),
+        None => Err(damaged("sled panicked")),
     }
 }

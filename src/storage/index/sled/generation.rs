@@ -12,6 +12,7 @@ use super::table::Table;
 use crate::platform::{self, Lock, LockFile, Visibility};
 use crate::storage::index::directory::{self, generation_of, generation_path};
 use crate::storage::index::{Batch, Index, Visit, batch_bytes};
+use crate::storage::panics::PanicGuard;
 
 /// An empty file that marks a generation as having all rows of its predecessor.
 const COMPLETE: &str = "complete";
@@ -111,8 +112,21 @@ fn open(directory: &Path) -> io::Result<Table> {
     // Only flush in `sync`. More frequent flushes would stall log writes.
     let config = config.flush_every_ms(None);
     let old_snapshot = snapshot_hash(directory)?;
-    let database = Database::open(&config)?;
+    let path = directory.to_owned();
+    let database = Database::open(&config, PanicGuard::new(move || abandon(&path)))?;
     Table::open(database, old_snapshot, snapshot_hash(directory)?)
+}
+
+/// Keeps the next process from opening a generation. Needs no disk space.
+fn abandon(directory: &Path) {
+    // Generation 0 has no marker, and counts as complete while any of its files exists.
+    let has_marker = generation_of(directory).is_some();
+    // After a failure, the next panic tries again.
+    let _ = if has_marker {
+        platform::remove_file(&directory.join(COMPLETE))
+    } else {
+        directory::delete(directory, |entry| generation_of(entry) == Some(0))
+    };
 }
 
 /// The hash of sled's snapshot files. Normally there is exactly one.
@@ -203,7 +217,7 @@ mod tests {
     fn open_raw(directory: &Path) -> Database {
         wait_until_unlocked(directory);
         let config = sled::Config::new().path(directory).flush_every_ms(None);
-        Database::open(&config).unwrap()
+        Database::open(&config, PanicGuard::new(|| ())).unwrap()
     }
 
     /// Encodes a row as earlier versions do.

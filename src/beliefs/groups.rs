@@ -5,8 +5,8 @@
 //! clustering therefore depends only on the current ids and embeddings, not on the order of updates
 //! or on the amount of evidence.
 //!
-//! Of several concurrent embeddings, the one with the lowest digest is used, because their mean
-//! would shift as their weights change.
+//! Of several similar concurrent embeddings, the one with the lowest digest is used, because their
+//! mean would shift as their weights change.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};

@@ -2,6 +2,9 @@
 //!
 //! Episodes are unioned and opinions are aggregated. Concurrent descriptions are ranked by evidence
 //! weight, then by timestamp, with deterministic tie-breakers.
+//!
+//! A pattern is grouped into a belief by an embedding that is similar to the one that it shows.
+//! Otherwise it would absorb the reports of a meaning that no reader sees.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -69,7 +72,7 @@ pub(crate) struct Sources {
     /// Whether any episode or description was written manually rather than by an engine.
     #[serde(rename = "is_of_people")]
     pub has_manual_writes: bool,
-    /// The embedding with the lowest digest, if there are several concurrent embeddings.
+    /// If the pattern shows the mean of concurrent embeddings, the one with the lowest digest.
     first_embedding: Option<Vec<f32>>,
     /// The manually cited episodes. `None` if the pattern has no manual entry, or if
     /// `has_manual_writes` is set and the pattern has no other entry.
@@ -138,6 +141,14 @@ impl Pattern {
             )
         });
 
+        let (are_similar, mean) = compare_embeddings(&descriptions, &contents);
+        let lowest = descriptions.iter().filter_map(|d| d.embedding).min();
+        if !are_similar {
+            // Engines write the weight 0. All versions add further evidence to the meaning with the
+            // lowest digest, so its time must not decide.
+            descriptions.sort_by_key(|d| (d.weight == 0).then_some(d.embedding != lowest));
+        }
+
         // Prefer a real label: some applications fall back to using the id as the label.
         let labels = || {
             descriptions
@@ -153,8 +164,7 @@ impl Pattern {
         let texts = distinct(&descriptions, |description| description.text);
         let metadata = distinct(&descriptions, |description| description.metadata);
 
-        let (are_similar, mean) = compare_embeddings(&descriptions, &contents);
-        let first = vectors.iter().min().filter(|_| vectors.len() > 1);
+        let first = lowest.as_ref().filter(|_| mean.is_some());
         let first_embedding = first
             .and_then(|digest| Some(contents.get(digest)?.clone().into_embedding()?.into_f32()));
         let mut best = vectors

@@ -1,152 +1,131 @@
 //! Replicates the patterns that Engram consolidates.
 //!
-//! The adapter writes each consolidation run to a [`CachedFeed`], and serves the merged beliefs of
-//! all nodes as Engram's cached snapshot. Try it with `cargo run --example engram_adapter`.
+//! The adapter converts between Engram's types and those of a [`Tenant`]. Try it against a stand-in
+//! for Engram with `cargo run --example engram_adapter`.
 //!
-//! Engram copies the lines between the two markers; `docs/library/engram.md` has the other steps.
+//! `docs/library/engram.md` adds the lines between the two markers to Engram.
 #![allow(clippy::cast_possible_truncation)] // Engram uses `f32`.
 
 pub mod engram_core;
 
-// BEGIN adapter
-use std::sync::{OnceLock, Weak};
-
-use consilience::{BeliefSummary, CachedFeed, Error, ErrorReason, Observation, Store};
+use consilience::{
+    BeliefSummary, ConnectionSettings, Error, Host, Observation, Report, Store, Tenant,
+};
 use engram_core::completion::{ConsolidationSnapshot, ConsolidationStats, SemanticPattern};
-use engram_core::consolidation::{self as engram, ConsolidationCacheSource, ConsolidationService};
-use engram_core::{Confidence, Episode, MemoryStore};
+use engram_core::consolidation::{
+    ConsolidationCacheSource, ConsolidationService, InMemoryConsolidationService,
+};
+use engram_core::{Confidence, MemoryStore, metrics};
 
-/// Serves the beliefs of all nodes. Engram's `inner` service writes the metrics and the alert log.
-pub struct Adapter<S> {
-    feed: CachedFeed<SemanticPattern, ConsolidationStats>,
-    inner: S,
-    /// The store that this service belongs to, which knows when each episode happened.
-    pub owner: OnceLock<Weak<MemoryStore>>,
+// BEGIN adapter
+/// Stores a consolidation run. Waits for the disk.
+pub fn report(
+    tenant: &Tenant,
+    store: &MemoryStore,
+    run: &[SemanticPattern],
+) -> Result<Report, Error> {
+    let patterns = run.iter().map(|pattern| {
+        Observation::new(&pattern.id)
+            .episodes(&pattern.source_episodes)
+            .vector(&pattern.embedding)
+            .confidence(pattern.schema_confidence.raw().into())
+            .strength(pattern.strength.into())
+            .at(pattern.last_consolidated.into())
+    });
+    let episode = |id: &str| store.get_episode(id).map(|e| (e.when.into(), e.what));
+    tenant.report(patterns, episode)
 }
 
-impl<S> Adapter<S> {
-    /// Opens the adapter of one space. Engram's ids are not stable, so it matches by meaning.
-    pub fn open(store: &Store, space: &str, inner: S) -> Result<Self, Error> {
-        let feed = store.space(space)?.feed("engram")?.by_meaning()?;
-        let feed = CachedFeed::summarizing(feed, semantic);
-        let owner = OnceLock::new();
-        Ok(Self { feed, inner, owner })
-    }
-}
-
-impl<S: ConsolidationService> ConsolidationService for Adapter<S> {
-    // Never `None`, or Engram would show its engine's patterns, including removed ones.
-    fn cached_snapshot(&self) -> Option<ConsolidationSnapshot> {
-        let snapshot = self.feed.snapshot();
-        Some(ConsolidationSnapshot {
-            generated_at: snapshot.updated_at.into(),
-            patterns: snapshot.beliefs.to_vec(),
-            stats: snapshot.stats,
+/// Returns the beliefs of all nodes, unless their embeddings have other dimensions.
+pub fn beliefs(tenant: &Tenant, stats: ConsolidationStats) -> ConsolidationSnapshot {
+    let convert = |belief: &BeliefSummary| {
+        Some(SemanticPattern {
+            id: belief.id().into(),
+            embedding: belief.embedding().try_into().ok()?,
+            source_episodes: belief.sample().map(ToString::to_string).collect(),
+            strength: belief.strength() as f32,
+            schema_confidence: Confidence::exact(belief.confidence() as f32),
+            last_consolidated: belief.observed_at().into(),
         })
+    };
+    ConsolidationSnapshot {
+        generated_at: tenant.updated_at().into(),
+        patterns: tenant.beliefs().iter().filter_map(|b| convert(b)).collect(),
+        stats,
     }
-
-    fn update_cache(&self, run: &ConsolidationSnapshot, source: ConsolidationCacheSource) {
-        let find = |id: &str| self.owner.get()?.upgrade()?.get_episode(id);
-        let observations = run.patterns.iter().map(|each| observation(each, find));
-        let result = self.feed.report(observations, run.stats.clone());
-        let is_dropped = |error: Error| error.reason() == Some(ErrorReason::SpaceDropped);
-        if !result.map_or_else(is_dropped, |report| report.refused.is_empty()) {
-            engram_core::metrics::increment_counter("engram_consolidation_failures_total", 1);
-        }
-        if let Some(merged) = self.cached_snapshot() {
-            self.inner.update_cache(&merged, source);
-        }
-    }
-
-    fn set_alert_log_path(&self, path: std::path::PathBuf) {
-        self.inner.set_alert_log_path(path);
-    }
-
-    fn alert_log_path(&self) -> std::path::PathBuf {
-        self.inner.alert_log_path()
-    }
-
-    fn recent_updates(&self) -> Vec<engram::BeliefUpdateRecord> {
-        self.inner.recent_updates()
-    }
-}
-
-fn observation(pattern: &SemanticPattern, find: impl Fn(&str) -> Option<Episode>) -> Observation {
-    let with_time = |id: &String| Some((id.clone(), find(id)?.when.into()));
-    Observation::new(&pattern.id)
-        .episodes(&pattern.source_episodes)
-        .episode_times(pattern.source_episodes.iter().filter_map(with_time))
-        .embedding(&pattern.id, &pattern.embedding)
-        .confidence(pattern.schema_confidence.raw().into())
-        .strength(pattern.strength.into())
-        .at(pattern.last_consolidated.into())
-}
-
-/// Returns `None` unless the belief has episodes, and an embedding with Engram's 768 dimensions.
-fn semantic(summary: &BeliefSummary) -> Option<SemanticPattern> {
-    let belief = (summary.episode_count > 0).then_some(&summary.pattern)?;
-    Some(SemanticPattern {
-        id: belief.id.to_string(),
-        embedding: belief.embedding.as_deref()?.try_into().ok()?,
-        source_episodes: belief.episodes.iter().map(ToString::to_string).collect(),
-        strength: belief.strength.map_or(0.0, |summary| summary.max as f32),
-        schema_confidence: Confidence::exact(belief.confidence.unwrap_or_default().mean as f32),
-        last_consolidated: belief.last_observed().map(Into::into).unwrap_or_default(),
-    })
 }
 // END adapter
 
-// Variants of `Adapter::open` for the tests and the benchmark.
-impl<S> Adapter<S> {
-    /// Creates an adapter that reports to `space` under the name `engine`.
-    #[allow(clippy::needless_pass_by_value)] // The adapter keeps the space open.
-    pub fn new(space: consilience::Space, engine: &str, inner: S) -> Result<Self, Error> {
-        let feed = CachedFeed::summarizing(space.feed(engine)?.by_meaning()?, semantic);
-        let owner = OnceLock::new();
-        Ok(Self { feed, inner, owner })
+/// One memory space of a server, which calls the adapter where the guide makes Engram call it.
+pub struct MemorySpace {
+    /// `None` in an unchanged server.
+    pub tenant: Option<Tenant>,
+    /// The episodes of this node.
+    pub episodes: MemoryStore,
+    /// Writes Engram's metrics and its alert log.
+    pub service: InMemoryConsolidationService,
+}
+
+impl MemorySpace {
+    /// Creates a memory space without episodes.
+    pub fn new(tenant: Option<Tenant>, alert_log: std::path::PathBuf) -> Self {
+        let service = InMemoryConsolidationService::default();
+        service.set_alert_log_path(alert_log);
+        Self {
+            tenant,
+            episodes: MemoryStore([].into()),
+            service,
+        }
     }
 
-    /// Quantizes embeddings to 8 bits per dimension, a quarter of their size.
-    #[must_use]
-    pub fn with_short_embeddings(mut self) -> Self {
-        self.feed = self.feed.int8();
-        self
+    /// Does what the scheduler does with the result of a run.
+    pub fn consolidate(&self, run: &ConsolidationSnapshot) {
+        let source = ConsolidationCacheSource::Scheduler;
+        let Some(tenant) = &self.tenant else {
+            return self.service.update_cache(run, source);
+        };
+        if report(tenant, &self.episodes, &run.patterns).is_err() {
+            return metrics::increment_counter(metrics::CONSOLIDATION_FAILURES_TOTAL, 1);
+        }
+        let merged = beliefs(tenant, run.stats.clone());
+        self.service.update_cache(&merged, source);
+    }
+
+    /// Returns what the server lists.
+    pub fn cached_snapshot(&self) -> Option<ConsolidationSnapshot> {
+        let last = self.service.cached_snapshot();
+        match &self.tenant {
+            Some(tenant) => Some(beliefs(
+                tenant,
+                last.map(|run| run.stats).unwrap_or_default(),
+            )),
+            None => last,
+        }
     }
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     use engram_core::completion::{run, sample_pattern};
-    use engram_core::consolidation::InMemoryConsolidationService;
 
-    let folder = std::env::temp_dir().join(format!("engram-adapter-{}", std::process::id()));
-    let node = || {
-        let store = Store::in_memory()?;
-        let service = InMemoryConsolidationService::default();
-        service.set_alert_log_path(folder.join("belief_updates.jsonl"));
-        let adapter = Adapter::open(&store, "default", service)?;
-        Ok::<_, Error>((store.space("default")?, adapter))
+    let folder = tempfile::tempdir()?;
+    let node = |episode, confidence| {
+        let host = Host::new(Store::in_memory()?, &ConnectionSettings::default())?;
+        let server = MemorySpace::new(Some(host.tenant("default")?), folder.path().join("alerts"));
+        server.consolidate(&run(vec![sample_pattern("rain", &[episode], confidence)]));
+        Ok::<_, Error>((host.store().space("default")?, server))
     };
-    let (here, adapter) = node()?;
-    let (there, other) = node()?;
+    let (here, server) = node("ep-1", 0.5)?;
+    let (there, _) = node("ep-2", 1.0)?;
 
-    for (adapter, episode, confidence) in [(&adapter, "ep-1", 0.5), (&other, "ep-2", 1.0)] {
-        let run = run(vec![sample_pattern("rain", &[episode], confidence)]);
-        adapter.update_cache(&run, ConsolidationCacheSource::Scheduler);
-    }
-
-    // In an application, `Cluster::join` connects the nodes.
+    // Real servers list each other as `peers` in their settings.
     let versions = here.replication().versions()?;
     let events = there.replication().events_since(&versions)?;
     here.replication().apply(&events)?;
-    for pattern in adapter
-        .cached_snapshot()
-        .into_iter()
-        .flat_map(|snapshot| snapshot.patterns)
-    {
+    for pattern in server.cached_snapshot().ok_or("no snapshot")?.patterns {
         println!(
             "{}: {:?}, {:?}",
             pattern.id, pattern.source_episodes, pattern.schema_confidence
         );
     }
-    Ok(std::fs::remove_dir_all(folder)?)
+    Ok(())
 }

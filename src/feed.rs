@@ -20,6 +20,7 @@ mod run;
 mod series;
 mod unsaved;
 
+pub use self::by_meaning::with_suffix;
 pub use self::cached::{CachedFeed, FeedSnapshot};
 pub use self::handle::Feed;
 pub use self::run::Report;

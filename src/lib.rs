@@ -38,7 +38,8 @@
 //!
 //! [`Store::options`] opens a store read-only, or shares it between processes. If a consolidation
 //! engine reports its full state after each run, write through [`Space::feed`]. A [`CachedFeed`]
-//! also serves the beliefs of all nodes back to the engine.
+//! also serves the beliefs of all nodes back to the engine. A server that runs an engine for each
+//! of its tenants needs only a `Host`.
 //!
 //! # Search
 //!
@@ -162,6 +163,8 @@ mod compat;
 #[cfg(feature = "exchange")]
 pub mod exchange;
 mod feed;
+#[cfg(feature = "net")]
+mod host;
 #[cfg(not(feature = "internals"))]
 mod model;
 #[cfg(feature = "internals")]
@@ -208,6 +211,8 @@ pub use beliefs::{BeliefSummaries, BeliefSummary, Beliefs, CurrentBelief};
 pub use compat::{Belief, Query};
 pub use compat::{Conflict, PatternGroup};
 pub use feed::{CachedFeed, Feed, FeedSnapshot, Report};
+#[cfg(feature = "net")]
+pub use host::{Host, Tenant};
 #[cfg(feature = "net")]
 pub use model::{Channel, SavedSpaces};
 pub use model::{

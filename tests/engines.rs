@@ -4,10 +4,16 @@
 mod belief_threshold;
 mod beliefs;
 mod cached_feed;
+#[cfg(feature = "net")]
+mod conflicts;
+#[cfg(feature = "net")]
 mod deletions;
+#[cfg(feature = "net")]
 mod engram;
 mod expiry;
 mod feed;
+#[cfg(feature = "net")]
+mod host;
 mod removed_beliefs;
 mod retired;
 mod semantic_feed;

@@ -11,7 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The top-level modules, lowest layer first. Each may use only those before it.
-const LAYERS: [&str; 17] = [
+const LAYERS: [&str; 18] = [
     "platform",
     "model",
     "tombstone",
@@ -27,6 +27,7 @@ const LAYERS: [&str; 17] = [
     "exchange",
     "net",
     "monitor",
+    "host",
     "compat",
     "sim",
 ];

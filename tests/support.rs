@@ -291,3 +291,12 @@ pub fn size(name: &str, small: u64, full: u64) -> u64 {
     let is_full_size = budget("CONSILIENCE_FULL_SIZE", 0) == 1;
     budget(name, if is_full_size { full } else { small })
 }
+
+/// Returns the tenant of a space, in a host without peers that quotes episodes.
+#[cfg(feature = "net")]
+pub fn tenant(space: &Space) -> consilience::Tenant {
+    let mut settings = consilience::ConnectionSettings::default();
+    settings.quote_episodes = true;
+    let host = consilience::Host::new(space.store().clone(), &settings).unwrap();
+    host.tenant(space.name()).unwrap()
+}

@@ -5,22 +5,19 @@
 #[allow(dead_code)]
 mod engram_adapter;
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::hint::black_box;
 use std::path::Path;
 
-use consilience::Store;
-use engram_adapter::Adapter;
+use consilience::{ConnectionSettings, Host};
+use engram_adapter::MemorySpace;
 use engram_adapter::engram_core::completion::{
     ConsolidationSnapshot, SemanticPattern, run, sample_pattern,
-};
-use engram_adapter::engram_core::consolidation::{
-    ConsolidationCacheSource, ConsolidationService, InMemoryConsolidationService,
 };
 use engram_adapter::engram_core::metrics;
 use fastrand::Rng;
 
+const ALERT_LOG: &str = "updates.jsonl";
 const READS: u32 = 100;
 /// The number of times that runs with and without a removal are compared.
 const ROUNDS: usize = 5;
@@ -61,25 +58,13 @@ fn pattern(number: usize, random: &mut Rng) -> SemanticPattern {
     }
 }
 
-/// Creates Engram's own service, with its alert log in `folder`.
-fn service(folder: &Path) -> InMemoryConsolidationService {
-    let service = InMemoryConsolidationService::default();
-    service.set_alert_log_path(folder.join("updates.jsonl"));
-    service
+fn with_adapter(host: &Host, name: &str, folder: &Path) -> MemorySpace {
+    let tenant = host.tenant(name).expect("an open store");
+    MemorySpace::new(Some(tenant), folder.join(ALERT_LOG))
 }
 
-fn cosine(a: &[f32], b: &[f32]) -> f64 {
-    let dot = |a: &[f32], b: &[f32]| -> f64 {
-        a.iter()
-            .zip(b)
-            .map(|(a, b)| f64::from(*a) * f64::from(*b))
-            .sum()
-    };
-    dot(a, b) / (dot(a, a) * dot(b, b)).sqrt()
-}
-
-fn print(what: &str, service: &impl ConsolidationService, snapshot: &ConsolidationSnapshot) {
-    let run = || service.update_cache(snapshot, ConsolidationCacheSource::Scheduler);
+fn print(what: &str, service: &MemorySpace, snapshot: &ConsolidationSnapshot) {
+    let run = || service.consolidate(snapshot);
     let first = measure(1, run);
     let unchanged = measure(5, run);
 
@@ -94,30 +79,26 @@ fn print(what: &str, service: &impl ConsolidationService, snapshot: &Consolidati
 
 /// Returns the cost of an unchanged run after removing one belief that the engine keeps reporting,
 /// relative to the same run in a space without a removal.
-fn removal_ratio(store: &Store, folder: &Path, snapshot: &ConsolidationSnapshot) -> f64 {
+fn removal_ratio(host: &Host, folder: &Path, snapshot: &ConsolidationSnapshot) -> f64 {
     let adapters = ["kept", "removed"].map(|name| {
-        let space = store.space(name).expect("an open store");
-        let adapter = Adapter::new(space, "engine", service(folder)).expect("an open store");
-        adapter.update_cache(snapshot, ConsolidationCacheSource::Scheduler);
+        let adapter = with_adapter(host, name, folder);
+        adapter.consolidate(snapshot);
         adapter
     });
-    let space = store.space("removed").expect("an open store");
-    assert!(
-        space
-            .remove(&snapshot.patterns[0].id)
-            .expect("an open store")
-    );
+    let space = host.store().space("removed").expect("an open store");
+    let ids = space.inspect().ids().expect("an open store");
+    assert!(space.remove(&ids[0]).expect("an open store"));
 
     // The first two runs record the suppressed evidence and read it back. The others alternate
     // between the spaces, so that other load on the machine affects both alike.
     let runs = u32::try_from(PATTERNS_PER_ROUND / snapshot.patterns.len()).expect("a small number");
     let mut totals = [0.0; 2];
     for _ in 0..2 {
-        adapters[1].update_cache(snapshot, ConsolidationCacheSource::Scheduler);
+        adapters[1].consolidate(snapshot);
     }
     for _ in 0..ROUNDS {
         for (adapter, total) in adapters.iter().zip(&mut totals) {
-            let run = || adapter.update_cache(snapshot, ConsolidationCacheSource::Scheduler);
+            let run = || adapter.consolidate(snapshot);
             *total += measure(runs, run);
         }
     }
@@ -131,7 +112,6 @@ fn main() {
     metrics::init();
     println!("| patterns | service | first run | unchanged run | `cached_snapshot` |");
     println!("|---:|---|---:|---:|---:|");
-    let mut lowest = 1.0;
     let mut ratios = Vec::new();
     for count in [1_000, 10_000] {
         let folder = tempfile::tempdir().expect("a writable disk");
@@ -139,33 +119,15 @@ fn main() {
         let snapshot = run((0..count)
             .map(|number| pattern(number, &mut random))
             .collect());
-        print("Engram's own", &service(folder.path()), &snapshot);
+        let unchanged = MemorySpace::new(None, folder.path().join(ALERT_LOG));
+        print("Engram's own", &unchanged, &snapshot);
 
-        let store = Store::open(folder.path().join("store")).expect("a writable disk");
-        let space = store.space("default").expect("an open store");
-        let adapter = Adapter::new(space, "engine", service(folder.path()));
-        print(
-            "with the adapter",
-            &adapter.expect("an open store"),
-            &snapshot,
-        );
-
-        let space = store.space("short").expect("an open store");
-        let adapter = Adapter::new(space, "engine", service(folder.path()));
-        let adapter = adapter.expect("an open store").with_short_embeddings();
-        print("with quantized embeddings", &adapter, &snapshot);
-
-        let quantized = adapter.cached_snapshot().expect("patterns").patterns;
-        let exact: BTreeMap<&str, _> = snapshot
-            .patterns
-            .iter()
-            .map(|pattern| (pattern.id.as_str(), &pattern.embedding))
-            .collect();
-        let cosines = quantized
-            .iter()
-            .map(|pattern| cosine(&pattern.embedding, exact[pattern.id.as_str()]));
-        lowest = cosines.fold(lowest, f64::min);
-        ratios.push((count, removal_ratio(&store, folder.path(), &snapshot)));
+        let settings = ConnectionSettings::default();
+        let host =
+            Host::open(folder.path().join("store"), "node", &settings).expect("a writable disk");
+        let adapter = with_adapter(&host, "default", folder.path());
+        print("with the adapter", &adapter, &snapshot);
+        ratios.push((count, removal_ratio(&host, folder.path(), &snapshot)));
     }
 
     println!("\n| patterns | unchanged run after a removal, relative to one without |");
@@ -173,5 +135,4 @@ fn main() {
     for (count, ratio) in ratios {
         println!("| {count} | {ratio:.2} |");
     }
-    println!("\nLowest cosine similarity of a quantized embedding to its original: {lowest:.6}");
 }

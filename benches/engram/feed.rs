@@ -10,7 +10,7 @@ use std::hint::black_box;
 use std::path::Path;
 
 use benches::random_vector;
-use consilience::{CachedFeed, Observation, Store};
+use consilience::{ConnectionSettings, Host, Observation, Store};
 use fastrand::Rng;
 use rusqlite::{Connection, params};
 
@@ -46,26 +46,21 @@ impl Update {
 }
 
 fn feeds(directory: &Path) -> Result<Write> {
-    let store = Store::open(directory.join("store"))?;
-    let mut feeds = Vec::new();
-    for tenant in 0..TENANTS {
-        let space = store.space(format!("tenant-{tenant}"))?;
-        let feed = space.feed("engine")?.by_meaning()?;
-        feeds.push(CachedFeed::summarizing(feed, |belief| {
-            Some(belief.episode_count)
-        }));
-    }
-
+    let host = Host::open(
+        directory.join("store"),
+        "node",
+        &ConnectionSettings::default(),
+    )?;
     let mut random = Rng::with_seed(2);
     let embeddings = [(); BELIEFS].map(|()| random_vector(&mut random, DIMENSIONS));
     Ok(Box::new(move |tenant, updates| {
-        let feed = &feeds[tenant as usize];
+        let tenant = host.tenant(format!("tenant-{tenant}"))?;
         let observations = updates
             .iter()
             .zip(&embeddings)
-            .map(|(update, embedding)| update.observation().embedding("label", embedding));
-        assert_eq!(feed.report(observations, ())?.changed, BELIEFS);
-        black_box(feed.snapshot());
+            .map(|(update, embedding)| update.observation().vector(embedding));
+        assert_eq!(tenant.report(observations, |_| None)?.changed, BELIEFS);
+        black_box(tenant.beliefs());
         Ok(())
     }))
 }

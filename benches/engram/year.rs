@@ -14,15 +14,11 @@ use std::fs;
 use std::hint::black_box;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use consilience::Store;
-use engram_adapter::Adapter;
+use consilience::{ConnectionSettings, Host, Tenant};
+use engram_adapter::MemorySpace;
 use engram_adapter::engram_core::completion::{ConsolidationSnapshot, SemanticPattern, run};
-use engram_adapter::engram_core::consolidation::{
-    ConsolidationCacheSource, ConsolidationService, InMemoryConsolidationService,
-};
 use engram_adapter::engram_core::{Confidence, Episode, MemoryStore};
 use fastrand::Rng;
 
@@ -62,33 +58,39 @@ fn episodes(days: Range<u32>) -> MemoryStore {
     let episodes = patterns(days).flat_map(|pattern| {
         let when = pattern.last_consolidated;
         let ids = pattern.source_episodes.into_iter();
-        ids.map(move |id| (id, Episode { when }))
+        ids.map(move |id| {
+            (
+                id,
+                Episode {
+                    when,
+                    what: String::new(),
+                },
+            )
+        })
     });
     MemoryStore(episodes.collect())
 }
 
-fn service(alert_log: &Path) -> InMemoryConsolidationService {
-    let service = InMemoryConsolidationService::default();
-    service.set_alert_log_path(alert_log.into());
-    service
-}
-
 /// Returns the milliseconds that a run and the next snapshot take.
-fn time_run(service: &dyn ConsolidationService, report: &ConsolidationSnapshot) -> f64 {
+fn time_run(server: &MemorySpace, report: &ConsolidationSnapshot) -> f64 {
     let start = Instant::now();
-    service.update_cache(report, ConsolidationCacheSource::Scheduler);
-    black_box(service.cached_snapshot());
+    server.consolidate(report);
+    black_box(server.cached_snapshot());
     start.elapsed().as_secs_f64() * 1000.0
 }
 
 /// Runs a server for a month. If it `is_measured`, prints the mean costs on the last day.
 fn replay(directory: &Path, month: u32, is_measured: bool) -> Result<()> {
-    let store = Store::open(directory.join("store"))?;
+    let host = Host::open(
+        directory.join("store"),
+        "node",
+        &ConnectionSettings::default(),
+    )?;
+    let tenant = host.tenant("tenant")?;
     let alert_log = directory.join("alerts.jsonl");
-    let adapter = Adapter::open(&store, "tenant", service(&alert_log))?;
+    let mut adapter = MemorySpace::new(Some(tenant.clone()), alert_log.clone());
     let days = month * DAYS_PER_MONTH..(month + 1) * DAYS_PER_MONTH;
-    let owner = Arc::new(episodes(days.clone()));
-    adapter.owner.get_or_init(|| Arc::downgrade(&owner));
+    adapter.episodes = episodes(days.clone());
 
     let loaded = days.start..days.end - u32::from(is_measured);
     for day in loaded.clone() {
@@ -98,7 +100,7 @@ fn replay(directory: &Path, month: u32, is_measured: bool) -> Result<()> {
         return Ok(());
     }
 
-    let alone = service(&alert_log);
+    let alone = MemorySpace::new(None, alert_log.clone());
     let mut report = run(patterns(loaded.clone()).collect());
     let [mut ours, mut theirs] = [0.0; 2];
     for found in patterns(loaded.end..days.end) {
@@ -108,7 +110,7 @@ fn replay(directory: &Path, month: u32, is_measured: bool) -> Result<()> {
         fs::remove_file(&alert_log)?;
     }
 
-    let beliefs = store.space("tenant")?.inspect().belief_summaries()?;
+    let beliefs = tenant.beliefs();
     let total: usize = beliefs.iter().map(|belief| belief.episode_count).sum();
     assert_eq!(
         total,
@@ -123,14 +125,14 @@ fn replay(directory: &Path, month: u32, is_measured: bool) -> Result<()> {
     );
 
     if month + 1 == MONTHS {
-        time_deletions(&store, &adapter, report)?;
+        time_deletions(&tenant, &adapter, report)?;
     }
     Ok(())
 }
 
 fn time_deletions(
-    store: &Store,
-    adapter: &dyn ConsolidationService,
+    tenant: &Tenant,
+    adapter: &MemorySpace,
     mut report: ConsolidationSnapshot,
 ) -> Result<()> {
     let mut numbers = MONTHS * DAYS_PER_MONTH * RUNS_PER_DAY..;
@@ -138,7 +140,7 @@ fn time_deletions(
     for number in 0..DELETIONS {
         let start = Instant::now();
         let episode = &pattern(number).source_episodes[..1];
-        store.maintenance().retract_episodes("tenant", episode)?;
+        tenant.forget(episode)?;
         totals[0] += start.elapsed().as_secs_f64() * 1000.0;
 
         for total in &mut totals[1..] {

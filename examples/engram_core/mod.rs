@@ -1,6 +1,6 @@
 //! A stand-in for the `engram-core` crate, which is not a dependency. It mirrors Engram's types,
-//! the metrics and alert log that its consolidation service writes, and how its server reads a
-//! snapshot. It has no engine, scheduler or Prometheus exporter.
+//! and the metrics and alert log that its consolidation service writes.
+//! It has no engine, scheduler or Prometheus exporter.
 #![allow(missing_docs)] // Engram documents them.
 
 use std::collections::HashMap;
@@ -47,6 +47,7 @@ impl Confidence {
 #[derive(Debug, Clone)]
 pub struct Episode {
     pub when: DateTime,
+    pub what: String,
 }
 
 pub struct MemoryStore(pub HashMap<String, Episode>);
@@ -161,19 +162,6 @@ pub mod consolidation {
         fn set_alert_log_path(&self, path: PathBuf);
         fn alert_log_path(&self) -> PathBuf;
         fn recent_updates(&self) -> Vec<BeliefUpdateRecord>;
-    }
-
-    /// Returns what Engram's HTTP API shows. Only if the service has no snapshot does the server
-    /// run `engine`, and it then shows the engine's result instead of asking the service again.
-    pub fn served_snapshot(
-        service: &dyn ConsolidationService,
-        engine: impl FnOnce() -> ConsolidationSnapshot,
-    ) -> ConsolidationSnapshot {
-        service.cached_snapshot().unwrap_or_else(|| {
-            let run = engine();
-            service.update_cache(&run, ConsolidationCacheSource::OnDemand);
-            run
-        })
     }
 
     /// Keeps the last snapshot in memory.

@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use itertools::{EitherOrBoth, Itertools};
 
@@ -35,6 +36,36 @@ pub struct BeliefSummaries {
 }
 
 impl BeliefSummary {
+    /// The id of the belief, which can change when it merges with another one.
+    pub fn id(&self) -> &str {
+        self.pattern.id.as_str()
+    }
+
+    /// The embedding, which is empty if the belief has none.
+    pub fn embedding(&self) -> &[f32] {
+        self.pattern.embedding.as_deref().unwrap_or_default()
+    }
+
+    /// The mean confidence of all nodes, weighted by their evidence, or 0 if none has set one.
+    pub fn confidence(&self) -> f64 {
+        self.pattern.confidence.unwrap_or_default().mean
+    }
+
+    /// The highest strength of any node, or 0 if none has set one.
+    pub fn strength(&self) -> f64 {
+        self.pattern.strength.unwrap_or_default().max
+    }
+
+    /// When any node last observed the belief, or the Unix epoch if that is unknown.
+    pub fn observed_at(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH + Duration::from_millis(self.pattern.observed_at.unwrap_or(0))
+    }
+
+    /// Iterates over the sample of at most 100 episodes, in order of id.
+    pub fn sample(&self) -> impl Iterator<Item = &EpisodeId> {
+        self.pattern.episodes.iter()
+    }
+
     /// Iterates over all episodes in order of id.
     pub fn episodes(&self) -> impl Iterator<Item = &EpisodeId> {
         all_episodes(&self.members)

@@ -24,10 +24,6 @@ use crate::store::Observation;
 use crate::tombstone::{Admission, EpisodeTimes, Evidence, TombstoneIndex};
 use crate::writer::{Result, milliseconds};
 
-/// The number of characters kept when a suffix is added to an id that is already taken. Each
-/// character takes up to four bytes.
-const ID_PREFIX_CHARS: usize = 60;
-
 type IgnoredFields = BTreeSet<&'static str>;
 
 impl Run<'_> {
@@ -208,9 +204,8 @@ impl Assignments<'_> {
         let has_embedding = |stored: &Arc<Pattern>| stored.embedding.is_some();
         if self.patterns.get(&id).is_some_and(has_embedding) || self.by_pattern.contains_key(&id) {
             // The id is taken by a pattern with a different meaning, so derive a new one.
-            let prefix: String = id.as_str().chars().take(ID_PREFIX_CHARS).collect();
             let suffix = digest(&encode(&new.description)).to_string();
-            id = PatternId::new(&format!("{prefix}~{}", &suffix[..8])).ok()?;
+            id = PatternId::new(&with_suffix(id.as_str(), &suffix[..8])).ok()?;
         }
         self.returning
             .extend(against.map(|against| (id.clone(), against)));
@@ -348,6 +343,14 @@ impl Assignments<'_> {
         }
         changes
     }
+}
+
+/// Appends up to 15 bytes to an id, which is shortened to make room for them.
+pub fn with_suffix(id: &str, suffix: &str) -> String {
+    // An id has up to 256 bytes, and a character up to four.
+    const PREFIX_CHARS: usize = 60;
+    let prefix: String = id.chars().take(PREFIX_CHARS).collect();
+    format!("{prefix}~{suffix}")
 }
 
 /// Returns the newest opinion of `replica` in the belief of the pattern `id`, and where it is.

@@ -13,7 +13,7 @@ use super::overlay::overlay;
 use super::run::Report;
 use crate::beliefs::{BeliefSummaries, BeliefSummary, Beliefs};
 use crate::model::Pattern;
-use crate::store::{FeedCounters, Observation};
+use crate::store::{FeedCounters, Observation, Space};
 use crate::writer::{ErrorKind, ErrorReason, Result, lock, milliseconds};
 
 /// Connects a consolidation engine to a space: stores its reports, and serves the beliefs of all
@@ -121,7 +121,8 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
     /// that neither the cost of a change nor the size of a snapshot grows with the episodes.
     ///
     /// A new store with configured peers serves no beliefs until its first sync, because it does
-    /// not know which were removed. Connect the store first.
+    /// not know which were removed. A store that has served a feed while it was connected without
+    /// peers is not new. Connect the store first.
     pub fn summarizing(feed: Feed, convert: fn(&BeliefSummary) -> Option<P>) -> Self {
         // The monitor reports the wait from now on. Each snapshot asks again.
         let _ = feed.spaces.patterns.store.awaits_first_sync();
@@ -132,6 +133,7 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
         let space = &feed.spaces.patterns;
         // The monitor shows the counters from now on.
         space.store.count(&space.name, |_| {});
+        space.store.note_feed();
 
         let cache = Cache {
             stored: Stored::Withheld,
@@ -281,6 +283,10 @@ impl<P, S: Clone + Default> CachedFeed<P, S> {
             tracing::error!(space, %error, "cannot read the beliefs; serving the cached ones");
         }
         cache.is_failing = current.is_err();
+        if cache.is_failing {
+            let Space { store, name, .. } = &self.feed.spaces.patterns;
+            store.count(name, |counters| counters.read_failures += 1);
+        }
 
         let stored = current.unwrap_or_else(|_| cache.stored.clone());
         if stored.is(&cache.stored) && !cache.is_stale {

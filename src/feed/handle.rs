@@ -123,6 +123,8 @@ impl Feed {
             );
             return Err(Error::new(ErrorKind::Busy, message));
         }
+
+        self.spaces.patterns.store.note_feed();
         let result = self.report_with(&mut observations.into_iter(), &mut state);
         if result.is_err() {
             // The index may contain updates that were never written.

@@ -290,6 +290,11 @@ fn add_feeds(feeds: &[FeedReading], mut add: impl FnMut(&str, &str, Vec<String>)
         "Reported patterns that the store rejected",
         each_feed(|feed| feed.counters.refused_patterns),
     );
+    add(
+        "feed_read_failures_total",
+        "Listings and searches of beliefs that could not read the store",
+        each_feed(|feed| feed.counters.read_failures),
+    );
 }
 
 /// Quotes and escapes a label value.

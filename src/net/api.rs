@@ -202,6 +202,10 @@ impl Cluster<'_> {
             local.connect_later(launcher);
         }
 
+        if start != Start::ForCommand {
+            self.store.note_settings(!config.peers.is_empty());
+        }
+
         // Reconnect if this process hands the store over and later reopens it.
         let start = match start {
             Start::Now | Start::ForCommand => Start::WhenNeeded,

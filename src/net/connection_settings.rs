@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::platform::host_name;
 
-/// The settings for [`Cluster::connect_with`](crate::Cluster::connect_with), which serde can read
-/// as one section of an application's configuration file. Every field is optional, and an unknown
-/// one is an error.
+/// The settings for a [`Host`](crate::Host) or for
+/// [`Cluster::connect_with`](crate::Cluster::connect_with), which serde can read as one section of
+/// an application's configuration file. Every field is optional, and an unknown one is an error.
 ///
 /// ```
 /// use consilience::{ConnectionSettings, Monitor, Store};
@@ -48,6 +48,11 @@ pub struct ConnectionSettings {
     /// How long a peer may be behind or unreachable before the health check fails. By default, it
     /// never fails for that reason.
     pub alert_after_seconds: Option<u64>,
+    /// Whether each belief of a [`Tenant`](crate::Tenant) [quotes](crate::Observation::quote) one
+    /// of its episodes, so that a text can recall it. **This copies users' words to every node.**
+    /// Off by default. Turning it off keeps the quotes that are already stored.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub quote_episodes: bool,
 }
 
 impl ConnectionSettings {

@@ -2,6 +2,7 @@
 
 pub mod cached;
 mod drops;
+mod first_sync;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -11,11 +12,11 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 
-use self::cached::{FeedCounters, Views};
+use self::cached::{FeedCounters, FirstSync, Views};
 use crate::model::SpaceName;
 use crate::process::{
-    self, Access, Call, Capability, Effect, Local, NetworkCall, NetworkRequest, QuickStatus,
-    Request, Status, no_network,
+    self, Access, Call, Capability, Effect, Local, NetworkRequest, QuickStatus, Request, Status,
+    no_network,
 };
 use crate::writer::{Error, ErrorKind, Result, Writer, lock};
 
@@ -51,8 +52,7 @@ struct Inner {
     on_reopen: Mutex<Option<OpenCallback>>,
     views: Arc<Views>,
     feed_counters: Mutex<BTreeMap<SpaceName, FeedCounters>>,
-    /// The last answer of the network to [`Store::awaits_first_sync`].
-    awaits_first_sync: Mutex<Option<bool>>,
+    first_sync: Mutex<FirstSync>,
 }
 
 type OpenCallback = Box<dyn FnOnce(&Store) + Send>;
@@ -85,7 +85,7 @@ impl Store {
             on_reopen: Mutex::default(),
             views,
             feed_counters: Mutex::default(),
-            awaits_first_sync: Mutex::default(),
+            first_sync: Mutex::default(),
         });
 
         let mut stores = lock(&STORES);
@@ -167,23 +167,6 @@ impl Store {
                 .entry(space.clone())
                 .or_default(),
         );
-    }
-
-    /// Whether this store is new and has configured peers, but has not synced with any yet.
-    pub(crate) fn awaits_first_sync(&self) -> Result<bool> {
-        if *lock(&self.0.awaits_first_sync) == Some(false) {
-            return Ok(false);
-        }
-        match self.network(&NetworkCall::awaits_first_sync()) {
-            Err(error) if error.kind() == ErrorKind::NotConnected => Ok(false),
-            answer => Ok(*lock(&self.0.awaits_first_sync).insert(answer?)),
-        }
-    }
-
-    /// Whether a reader in this process has asked for beliefs, and must wait for the first sync.
-    pub(crate) fn withholds_beliefs(&self) -> Result<bool> {
-        let was_asked = lock(&self.0.awaits_first_sync).is_some();
-        Ok(was_asked && self.awaits_first_sync()?)
     }
 
     /// Returns the local store if this process has it open.

@@ -4,46 +4,52 @@ use std::fs;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::Stdio;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use consilience::sim::store_with_log;
 use consilience::storage::TemporaryFiles;
-use consilience::{Space, Store};
+use consilience::{Config, Monitor, Space, Store};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::support::{child, pull};
+use crate::support::{child, pull, tenant};
 
 mod adapter_02e208a9;
 mod adapter_2de6791d;
+mod adapter_ed8b0d28;
 #[allow(dead_code)] // Its `main` runs elsewhere.
 #[path = "../../examples/engram_adapter.rs"]
 mod engram_adapter;
 
-use engram_adapter::Adapter;
+use engram_adapter::MemorySpace;
 use engram_adapter::engram_core::completion::{
     ConsolidationSnapshot, SemanticPattern, run, sample_pattern,
 };
 use engram_adapter::engram_core::consolidation::{
-    ConsolidationCacheSource, ConsolidationService, InMemoryConsolidationService, served_snapshot,
+    ConsolidationCacheSource, ConsolidationService, InMemoryConsolidationService,
 };
 use engram_adapter::engram_core::{Confidence, DateTime, Episode, MemoryStore, metrics};
 
 /// Serializes these tests, because Engram's metrics are global to the process.
 static METRICS_LOCK: Mutex<()> = Mutex::new(());
 
-type Engine = Adapter<InMemoryConsolidationService>;
-
-fn engine(space: &Space, folder: &Path) -> Engine {
-    let service = InMemoryConsolidationService::default();
-    service.set_alert_log_path(folder.join("alerts/updates.jsonl"));
-    Adapter::new(space.clone(), "engine", service).unwrap()
+fn engine(space: &Space, folder: &Path) -> MemorySpace {
+    MemorySpace::new(Some(tenant(space)), folder.join("alerts/updates.jsonl"))
 }
 
-fn scheduled(engine: &Engine, patterns: Vec<SemanticPattern>) -> ConsolidationSnapshot {
+/// Returns the id that the engine has reported for a belief.
+fn reported_id(id: &str) -> &str {
+    id.split('~').next().unwrap()
+}
+
+fn remove_the_belief(space: &Space) {
+    assert!(space.remove(&space.inspect().ids().unwrap()[0]).unwrap());
+}
+
+fn scheduled(engine: &MemorySpace, patterns: Vec<SemanticPattern>) -> ConsolidationSnapshot {
     let run = run(patterns);
-    engine.update_cache(&run, ConsolidationCacheSource::Scheduler);
+    engine.consolidate(&run);
     run
 }
 
@@ -117,7 +123,7 @@ fn engram_shows_the_patterns_of_all_nodes_after_a_restart() {
         b.replication().root().unwrap()
     );
 
-    let patterns = |engine: &Engine| engine.cached_snapshot().unwrap().patterns;
+    let patterns = |engine: &MemorySpace| engine.cached_snapshot().unwrap().patterns;
     assert_eq!(
         format!("{:?}", patterns(&engine_a)),
         format!("{:?}", patterns(&engine_b))
@@ -130,12 +136,12 @@ fn engram_shows_the_patterns_of_all_nodes_after_a_restart() {
         panic!("{merged:?}")
     };
     assert_eq!(
-        (&*rain.id, &rain.source_episodes[..]),
+        (reported_id(&rain.id), &rain.source_episodes[..]),
         ("rain", &["1", "2", "3"].map(String::from)[..])
     );
     assert_eq!(rain.schema_confidence, Confidence::exact(0.75));
     assert_eq!(
-        (&*snow.id, snow.schema_confidence),
+        (reported_id(&snow.id), snow.schema_confidence),
         ("snow", Confidence::exact(0.25))
     );
     assert_eq!(
@@ -145,14 +151,20 @@ fn engram_shows_the_patterns_of_all_nodes_after_a_restart() {
 }
 
 #[test]
-fn engram_copies_at_most_85_lines() {
+fn the_guide_adds_the_adapter_in_80_lines_and_its_options_in_50() {
     let example = include_str!("../../examples/engram_adapter.rs");
     let (_, rest) = example.split_once("// BEGIN adapter\n").unwrap();
-    let (copied, _) = rest.split_once("// END adapter\n").unwrap();
-    assert!(copied.contains("ConsolidationService for Adapter"));
-    assert!(!example.contains("rustfmt::skip"));
-    assert!(copied.lines().all(|line| line.len() <= 100));
-    assert!(copied.lines().count() <= 85, "{}", copied.lines().count());
+    let (adapter, _) = rest.split_once("// END adapter\n").unwrap();
+    let guide = include_str!("../../docs/library/engram.md");
+    assert!(guide.contains(adapter));
+
+    for (heading, limit) in [("Required steps", 80), ("Optional steps", 50)] {
+        let mut sections = guide.split("\n## ");
+        let section = sections.find(|text| text.starts_with(heading)).unwrap();
+        let blocks = section.split("```").skip(1).step_by(2);
+        let lines: usize = blocks.map(|code| code.lines().count() - 1).sum();
+        assert!(lines <= limit, "{heading}: {lines}");
+    }
 }
 
 #[test]
@@ -167,11 +179,11 @@ fn the_only_belief_stays_removed_after_a_restart() {
     {
         let space = open();
         scheduled(&engine(&space, folder.path()), patterns());
-        assert!(space.remove("rain").unwrap());
+        remove_the_belief(&space);
     }
 
     let engine = engine(&open(), folder.path());
-    let served = || served_snapshot(&engine, || run(patterns())).patterns.len();
+    let served = || engine.cached_snapshot().unwrap().patterns.len();
     assert_eq!(served(), 0);
     scheduled(&engine, patterns());
     assert_eq!(served(), 0);
@@ -201,7 +213,12 @@ fn engram_shows_one_belief_under_changing_ids() {
         let patterns = engine.cached_snapshot().unwrap().patterns;
         patterns
             .into_iter()
-            .map(|pattern| (pattern.id, pattern.source_episodes.len()))
+            .map(|pattern| {
+                (
+                    reported_id(&pattern.id).into(),
+                    pattern.source_episodes.len(),
+                )
+            })
             .collect()
     };
     assert_eq!(shown(), [("1+2".into(), 3)]);
@@ -230,10 +247,14 @@ fn engram_writes_its_metrics_and_alert_log_for_all_nodes() {
     scheduled(&engine_b, vec![sample_pattern("snow", &["3", "4"], 0.25)]);
     pull(&a, &b);
 
-    engine_a.set_alert_log_path(folder.path().join("a.jsonl"));
-    assert_eq!(engine_a.alert_log_path(), folder.path().join("a.jsonl"));
+    engine_a
+        .service
+        .set_alert_log_path(folder.path().join("a.jsonl"));
+    assert_eq!(
+        engine_a.service.alert_log_path(),
+        folder.path().join("a.jsonl")
+    );
     let runs = registry.counter_value(metrics::CONSOLIDATION_RUNS_TOTAL);
-    let failures = registry.counter_value(metrics::CONSOLIDATION_FAILURES_TOTAL);
 
     let bad = SemanticPattern {
         strength: f32::NAN,
@@ -248,9 +269,10 @@ fn engram_writes_its_metrics_and_alert_log_for_all_nodes() {
         registry.counter_value("engram_consolidation_runs_total"),
         runs + 1
     );
-    assert_eq!(
-        registry.counter_value("engram_consolidation_failures_total"),
-        failures + 1
+    let ours = Monitor::new(a.store(), "", None).unwrap().metrics(false);
+    assert!(
+        ours.unwrap()
+            .contains(r#"feed_failures_total{space="default"} 1"#)
     );
 
     let gauges = [
@@ -264,13 +286,14 @@ fn engram_writes_its_metrics_and_alert_log_for_all_nodes() {
         assert_eq!(registry.gauge_value(name), Some(value), "{name}");
     }
 
-    let log = fs::read_to_string(engine_a.alert_log_path()).unwrap();
+    let log = fs::read_to_string(engine_a.service.alert_log_path()).unwrap();
     let mut lines: Vec<Value> = log
         .lines()
         .map(|line| serde_json::from_str(line).unwrap())
         .collect();
-    assert_eq!(lines.len(), engine_a.recent_updates().len());
+    assert_eq!(lines.len(), engine_a.service.recent_updates().len());
     for line in &mut lines {
+        line["pattern_id"] = reported_id(line["pattern_id"].as_str().unwrap()).into();
         let time = line["generated_at"].take();
         assert!(time.as_str().unwrap().parse::<Timestamp>().unwrap() >= run.generated_at.0);
         assert!(time.as_str().unwrap().ends_with('Z'), "{time}");
@@ -289,11 +312,8 @@ fn engram_writes_its_metrics_and_alert_log_for_all_nodes() {
     );
 }
 
-#[cfg(feature = "net")]
 #[test]
 fn each_sync_counts_in_the_metrics() {
-    use consilience::{Config, Monitor};
-
     let [a, b] = [(); 2].map(|()| {
         let store = Store::in_memory().unwrap();
         store.space("default").unwrap();
@@ -374,13 +394,16 @@ fn old_episodes_in_a_recent_pattern_do_not_bring_a_belief_back() {
     let _guard = METRICS_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let folder = tempfile::tempdir().unwrap();
     let space = Store::in_memory().unwrap().space("s").unwrap();
-    let engine = engine(&space, folder.path());
-    let old = ["1", "2", "3"].map(|id| (id.into(), Episode { when: date() }));
-    let owner = Arc::new(MemoryStore(old.into()));
-    engine.owner.set(Arc::downgrade(&owner)).unwrap();
+    let mut engine = engine(&space, folder.path());
+    let episode = Episode {
+        when: date(),
+        what: "wet".into(),
+    };
+    let old = ["1", "2", "3"].map(|id| (id.into(), episode.clone()));
+    engine.episodes = MemoryStore(old.into());
 
     scheduled(&engine, vec![sample_pattern("rain", &["1"], 0.5)]);
-    assert!(space.remove("rain").unwrap());
+    remove_the_belief(&space);
     scheduled(
         &engine,
         vec![sample_pattern("rain", &["2", "3", "new"], 0.5)],
@@ -400,4 +423,39 @@ fn a_run_of_a_dropped_tenant_is_not_a_failure() {
     let before = failures();
     scheduled(&engine, vec![sample_pattern("rain", &["1"], 0.5)]);
     assert_eq!(failures(), before);
+}
+
+#[test]
+fn a_store_of_the_adapter_of_ed8b0d28_keeps_its_beliefs_and_removals() {
+    let _guard = METRICS_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let folder = tempfile::tempdir().unwrap();
+    let open = || Store::open(folder.path().join("store")).unwrap();
+    let patterns = || {
+        let found = [
+            ("rain", ["1", "2"]),
+            ("snow", ["3", "4"]),
+            ("fog", ["5", "6"]),
+        ];
+        Vec::from(found.map(|(id, episodes)| sample_pattern(id, &episodes, 0.5)))
+    };
+    {
+        let store = open();
+        let service = InMemoryConsolidationService::default();
+        let earlier = adapter_ed8b0d28::Adapter::open(&store, "s", service).unwrap();
+        earlier.set_alert_log_path(folder.path().join("earlier.jsonl"));
+        earlier.update_cache(&run(patterns()), ConsolidationCacheSource::Scheduler);
+        assert_eq!(earlier.cached_snapshot().unwrap().patterns.len(), 3);
+
+        let space = store.space("s").unwrap();
+        space.remove("snow").unwrap();
+        space.erase(["fog"], Duration::ZERO).unwrap();
+        store.maintenance().retract_episodes("s", ["1"]).unwrap();
+    }
+
+    let space = open().space("s").unwrap();
+    let current = engine(&space, folder.path());
+    scheduled(&current, patterns());
+    assert_eq!(space.inspect().ids().unwrap(), ["rain"]);
+    let served = current.cached_snapshot().unwrap().patterns;
+    assert_eq!(served[0].source_episodes, ["2"]);
 }

@@ -5,7 +5,9 @@ use std::net::{TcpListener, TcpStream};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-use consilience::{CachedFeed, Decision, ErrorKind, Monitor, Observation, Store};
+use consilience::{
+    CachedFeed, ConnectionSettings, Decision, ErrorKind, Host, Monitor, Observation, Store,
+};
 use serde_json::{Value, from_value, json};
 use tempfile::TempDir;
 
@@ -612,4 +614,39 @@ fn a_server_that_has_lost_its_store_serves_no_beliefs_until_its_first_sync() {
     });
     drop(nodes);
     assert_eq!(served(&servers.start(1)), ["sun"]);
+}
+
+#[test]
+fn only_a_store_that_has_served_without_peers_keeps_its_beliefs_when_it_gets_some() {
+    let servers = Servers::new("127.0.0.1:");
+    let no_peers = ConnectionSettings::default();
+    let run = [Observation::new("rain").episodes(["1"]).vector(&[1.0])];
+
+    let mut dump = Vec::new();
+    let host = Host::open(servers.store(0), "", &no_peers).unwrap();
+    let report = host.tenant("s").unwrap().report(run.clone(), |_| None);
+    assert_eq!(report.unwrap().changed, 1);
+    host.store().dump(&mut dump).unwrap();
+    drop(host);
+
+    let loaded = Store::open(servers.store(1)).unwrap();
+    loaded.cluster().connect_with(&no_peers).unwrap();
+    loaded.load(&mut dump.as_slice(), None).unwrap();
+    drop(loaded);
+
+    // This server ends before it has applied its settings.
+    let space = Store::open(servers.store(2)).unwrap().space("s").unwrap();
+    let feed = CachedFeed::summarizing(space.feed("engine").unwrap(), |_| Some(()));
+    assert_eq!(feed.report(run, ()).unwrap().changed, 1);
+    assert_eq!(feed.snapshot().beliefs.len(), 1);
+    drop((space, feed));
+
+    for (index, expected) in [(0, 1), (1, 0), (2, 0)].repeat(2) {
+        let node = servers.start(index);
+        let space = node.space("s").unwrap();
+        let feed = CachedFeed::summarizing(space.feed("engine").unwrap(), |_| Some(()));
+        assert_eq!(space.len().unwrap(), 1);
+        assert_eq!(feed.snapshot().beliefs.len(), expected, "{index}");
+        assert_eq!(space.query().beliefs().unwrap().len(), expected);
+    }
 }

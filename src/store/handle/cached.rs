@@ -1,4 +1,4 @@
-//! What a store handle keeps in memory for each space: its view, and the counters of its feeds.
+//! What a handle keeps in memory for reading beliefs: views of spaces, and the state of feeds.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -20,6 +20,15 @@ pub struct View {
     pub belief_cache: Option<BeliefCache>,
 }
 
+/// What a handle knows about the first sync of its store.
+#[derive(Default)]
+pub struct FirstSync {
+    /// The last result of `Store::awaits_first_sync`.
+    pub is_awaited: Option<bool>,
+    /// Whether the settings name no peers, and no feed has recorded that yet.
+    pub is_standalone_unrecorded: bool,
+}
+
 /// Totals over the cached feeds of one space since this process opened the store. Returned by
 /// [`CachedFeed::counters`](crate::CachedFeed::counters).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -31,4 +40,6 @@ pub struct FeedCounters {
     pub failures: u64,
     /// Refused patterns, counted once per report.
     pub refused_patterns: u64,
+    /// Listings and searches of beliefs that could not read the store.
+    pub read_failures: u64,
 }

@@ -8,10 +8,10 @@ use std::thread::sleep;
 use std::time::{Duration, SystemTime};
 
 use consilience::sim::Random;
-use consilience::{Feed, Observation, Space};
+use consilience::{Feed, Observation, Space, Tenant};
 
 use super::{delete, space};
-use crate::support::{budget, size};
+use crate::support::{budget, size, tenant};
 
 const TOPICS: usize = 3;
 const KEPT_TOPIC: usize = 0;
@@ -25,9 +25,14 @@ enum Fault {
     ReportsNoTimes,
 }
 
+enum Engine {
+    ById(Feed),
+    ByMeaning(Tenant),
+}
+
 struct Node {
     space: Space,
-    feed: Feed,
+    engine: Engine,
     found: Vec<Observation>,
 }
 
@@ -78,22 +83,39 @@ fn tombstones(space: &Space) -> Space {
 impl Node {
     fn new(found: Vec<Observation>, is_by_meaning: bool) -> Self {
         let space = space();
-        let mut feed = space.feed("engine").unwrap();
-        if is_by_meaning {
-            feed = feed.by_meaning().unwrap();
+        let engine = if is_by_meaning {
+            Engine::ByMeaning(tenant(&space))
+        } else {
+            Engine::ById(space.feed("engine").unwrap())
+        };
+        Self {
+            space,
+            engine,
+            found,
         }
-        Self { space, feed, found }
     }
 
     fn report(&self) {
-        let report = self.feed.report(self.found.clone()).unwrap();
+        let report = match &self.engine {
+            Engine::ById(feed) => feed.report(self.found.clone()).unwrap(),
+            Engine::ByMeaning(tenant) => tenant.report(self.found.clone(), |_| None).unwrap(),
+        };
         assert!(report.refused.is_empty(), "{report:?}");
     }
 
     /// Returns the result of each kind of read, starting with a random one.
     fn reads(&self, first: usize) -> Vec<String> {
         let space = &self.space;
-        let mut reads: [&dyn Fn() -> String; 8] = [
+        let mut reads: [&dyn Fn() -> String; 9] = [
+            &|| match &self.engine {
+                Engine::ById(_) => String::new(),
+                Engine::ByMeaning(tenant) => format!(
+                    "{:?} {:?} {:?}",
+                    tenant.beliefs(),
+                    tenant.recall_text("words", 100).unwrap(),
+                    tenant.recall_vector(&[1.0; TOPICS], 0.0, 100).unwrap(),
+                ),
+            },
             &|| format!("{:?}", space.iter().collect::<Vec<_>>()),
             &|| format!("{:?}", space.current_beliefs()),
             &|| format!("{:?}", space.query().text("words").run()),
@@ -108,7 +130,7 @@ impl Node {
                 String::from_utf8(dump).unwrap()
             },
         ];
-        reads.rotate_left(first % 8);
+        reads.rotate_left(first % 9);
         reads.iter().map(|read| read()).collect()
     }
 }
@@ -133,11 +155,15 @@ impl History {
         self.nodes[node].report();
     }
 
-    fn delete(&mut self, space: &Space) {
+    fn delete(&mut self, node: usize) {
+        let Node { space, engine, .. } = &self.nodes[node];
         let number = self.random.below(self.topics.len());
         self.gone.insert(number);
         if self.fault != Some(Fault::RetractsFromCitingPatterns) {
-            return delete(space, &episode(number));
+            return match engine {
+                Engine::ById(_) => delete(space, &episode(number)),
+                Engine::ByMeaning(tenant) => assert!(tenant.forget([episode(number)]).unwrap()),
+            };
         }
         for pattern in space.query().citing(episode(number)).ids().unwrap() {
             space.retract(pattern, [episode(number)]).unwrap();
@@ -262,7 +288,7 @@ fn run(seed: u64, fault: Option<Fault>) -> Result<(), String> {
         let next = history.nodes[(node + 1) % 3].space.clone();
         match history.random.below(24) {
             0..8 => history.learn(node),
-            8..12 => history.delete(&space),
+            8..12 => history.delete(node),
             12..16 => history.change_manually(&space),
             16 | 17 => send_space(&space, &next),
             18 | 19 => send_space(&tombstones(&space), &tombstones(&next)),

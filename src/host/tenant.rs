@@ -1,0 +1,211 @@
+//! [`Tenant`]: the reports and beliefs of one space of a host.
+
+use std::sync::{Arc, OnceLock};
+use std::time::SystemTime;
+
+use twox_hash::XxHash64;
+
+use crate::beliefs::BeliefSummary;
+use crate::feed::{CachedFeed, FeedSnapshot, Report, with_suffix};
+use crate::model::SpaceName;
+use crate::store::{BeliefHit, Observation, Space, Store};
+use crate::writer::{ErrorKind, ErrorReason, Result};
+
+/// The name of the feed. Engram's earlier adapters used it too, so their stores need no new space.
+const ENGINE: &str = "engram";
+/// The hexadecimal digits of the hash in the id of a pattern.
+const SUFFIX_DIGITS: usize = 8;
+
+/// The replicated beliefs of one tenant. Returned by [`Host::tenant`](crate::Host::tenant).
+///
+/// [`report`](Self::report) and [`forget`](Self::forget) wait until their changes are durable. The
+/// other methods read memory, after loading the patterns that have changed since the last call.
+/// They wait for a write only to retry a failed report, or to apply a deletion that has just
+/// arrived. No method waits for a peer.
+///
+/// A tenant that was dropped from this node has no beliefs, and ignores reports and deletions
+/// until it is added again. Clones are cheap.
+#[derive(Clone)]
+pub struct Tenant(Arc<Inner>);
+
+struct Inner {
+    store: Store,
+    name: SpaceName,
+    quotes_episodes: bool,
+    /// Empty if the space has been dropped ever since the tenant was opened.
+    open: OnceLock<OpenSpace>,
+}
+
+struct OpenSpace {
+    space: Space,
+    feed: CachedFeed<Arc<BeliefSummary>>,
+}
+
+impl Tenant {
+    pub(super) fn open(store: Store, name: SpaceName, quotes_episodes: bool) -> Result<Self> {
+        let tenant = Self(Arc::new(Inner {
+            store,
+            name,
+            quotes_episodes,
+            open: OnceLock::new(),
+        }));
+        tenant.with_space(|_| Ok(()))?;
+        Ok(tenant)
+    }
+
+    /// Stores what is new in a consolidation run, which may repeat the engine's entire state.
+    ///
+    /// Each pattern is [matched by its vector](crate::Feed::by_meaning). One with a new meaning is
+    /// stored under its id followed by `~` and a hash of the vector, so two nodes that give one id
+    /// to different meanings keep both.
+    ///
+    /// `episode` returns the time and the words of an episode, if the server still has it. The
+    /// time keeps old episodes from restoring a removed belief. The words are ignored unless
+    /// [`quote_episodes`](crate::ConnectionSettings::quote_episodes) is set.
+    ///
+    /// Failures are also logged and counted in the metrics. A run that could not be stored is
+    /// [listed from memory and retried](CachedFeed::report).
+    pub fn report(
+        &self,
+        run: impl IntoIterator<Item = Observation, IntoIter: Clone>,
+        episode: impl Fn(&str) -> Option<(SystemTime, String)>,
+    ) -> Result<Report> {
+        let run = run.into_iter().map(|found| self.complete(found, &episode));
+        self.with_space(|open| open.feed.report(run, ()))
+    }
+
+    /// Returns the beliefs of all nodes that cite any episode, in order of id.
+    ///
+    /// Do not substitute the engine's own patterns for an empty result, because they include those
+    /// that were removed. A new store with configured peers has no beliefs until its first sync.
+    /// If the store cannot be read, this logs and counts the error, and returns the last result.
+    pub fn beliefs(&self) -> Arc<[Arc<BeliefSummary>]> {
+        self.snapshot().map(|all| all.beliefs).unwrap_or_default()
+    }
+
+    /// Returns the one of [`beliefs`](Self::beliefs) that has this id, or had it before a merge.
+    pub fn belief(&self, id: &str) -> Option<Arc<BeliefSummary>> {
+        let beliefs = self.beliefs();
+        let find = |id: &str| {
+            let index = beliefs.binary_search_by(|belief| belief.id().cmp(id));
+            Some(beliefs[index.ok()?].clone())
+        };
+        find(id).or_else(|| {
+            let stored = self.read(|open| open.space.summaries()).ok()?;
+            find(stored.get(id)?.id())
+        })
+    }
+
+    /// Returns the time of the latest report: see [`FeedSnapshot::updated_at`].
+    pub fn updated_at(&self) -> SystemTime {
+        match self.snapshot() {
+            Some(snapshot) => snapshot.updated_at,
+            None => SystemTime::now(),
+        }
+    }
+
+    /// Returns up to `limit` beliefs that match the words of `text`, best first. Without
+    /// [quotes](crate::ConnectionSettings::quote_episodes), a belief has only the words that the
+    /// engine has given it. The first call builds or loads a search index.
+    ///
+    /// A failure to read the store is also logged and counted in the metrics.
+    pub fn recall_text(&self, text: &str, limit: usize) -> Result<Vec<BeliefHit>> {
+        let mut hits = self.read(|open| open.space.query().text(text).limit(limit).beliefs())?;
+        hits.retain(|hit| is_served(&hit.belief));
+        Ok(hits)
+    }
+
+    /// Returns up to `limit` beliefs whose cosine similarity to `vector` is at least `threshold`,
+    /// best first. A failure to read the store is also logged and counted in the metrics.
+    pub fn recall_vector(
+        &self,
+        vector: &[f32],
+        threshold: f32,
+        limit: usize,
+    ) -> Result<Vec<BeliefHit>> {
+        let mut hits =
+            self.read(|open| open.space.query().vector(vector).limit(limit).beliefs())?;
+        hits.retain(|hit| is_served(&hit.belief) && hit.score >= threshold);
+        Ok(hits)
+    }
+
+    /// [Retracts](crate::Maintenance::retract_episodes) deleted episodes from all beliefs, on all
+    /// nodes and **for good.** Returns `false` and logs a warning if the tenant was dropped from
+    /// this node: repeat the call on a node that has it.
+    pub fn forget<E: AsRef<str>>(&self, episodes: impl IntoIterator<Item = E>) -> Result<bool> {
+        let Inner { store, name, .. } = &*self.0;
+        store.maintenance().retract_episodes(name, episodes)
+    }
+
+    /// Adds the times of the episodes, a quote, and the suffix of the id.
+    fn complete(
+        &self,
+        mut found: Observation,
+        episode: &dyn Fn(&str) -> Option<(SystemTime, String)>,
+    ) -> Observation {
+        let mut quote = None;
+        for id in &found.episodes {
+            let Some((time, words)) = episode(id) else {
+                continue;
+            };
+            found.episode_times.push((id.clone(), time));
+            if self.0.quotes_episodes && found.text.is_none() && quote.is_none() {
+                quote = Some((id.clone(), words));
+            }
+        }
+        if let Some((id, words)) = quote {
+            found = found.quote(id, words);
+        }
+
+        if let Some(vector) = &found.embedding {
+            let hash = format!(
+                "{:016x}",
+                XxHash64::oneshot(0, bytemuck::cast_slice(vector))
+            );
+            found.pattern = with_suffix(&found.pattern, &hash[..SUFFIX_DIGITS]);
+            // An embedding without a label would require disk format 2.
+            found.label.get_or_insert_with(|| found.pattern.clone());
+        }
+        found
+    }
+
+    fn snapshot(&self) -> Option<FeedSnapshot<Arc<BeliefSummary>>> {
+        self.read(|open| Ok(Some(open.feed.snapshot()))).ok()?
+    }
+
+    /// Like [`Tenant::with_space`], and logs and counts a failure of the store.
+    fn read<T: Default>(&self, read: impl FnOnce(&OpenSpace) -> Result<T>) -> Result<T> {
+        let result = self.with_space(read);
+        if let Err(error) = &result
+            && error.kind() != ErrorKind::Invalid
+        {
+            let Inner { store, name, .. } = &*self.0;
+            tracing::error!(space = %name, %error, "cannot read the beliefs");
+            store.count(name, |counters| counters.read_failures += 1);
+        }
+        result
+    }
+
+    /// Runs `call`, or returns the default value if the space was dropped.
+    fn with_space<T: Default>(&self, call: impl FnOnce(&OpenSpace) -> Result<T>) -> Result<T> {
+        match self.open_space().and_then(call) {
+            Err(error) if error.reason() == Some(ErrorReason::SpaceDropped) => Ok(T::default()),
+            result => result,
+        }
+    }
+
+    fn open_space(&self) -> Result<&OpenSpace> {
+        if let Some(open) = self.0.open.get() {
+            return Ok(open);
+        }
+        let space = self.0.store.space(&self.0.name)?;
+        let feed = CachedFeed::summarizing(space.feed(ENGINE)?.by_meaning()?, |belief| {
+            is_served(belief).then(|| Arc::new(belief.clone()))
+        });
+        Ok(self.0.open.get_or_init(|| OpenSpace { space, feed }))
+    }
+}
+
+fn is_served(belief: &BeliefSummary) -> bool {
+    belief.episode_count > 0
+}

@@ -1,0 +1,114 @@
+//! The API for a server that has an engine.
+
+use std::time::SystemTime;
+
+use consilience::sim::store_with_log;
+use consilience::storage::TemporaryFiles;
+use consilience::{
+    CachedFeed, ConnectionSettings, Error, ErrorKind, ErrorReason, Host, Observation, Store, Tenant,
+};
+
+use crate::store::drops::contains;
+
+fn host(store: &Store) -> Host {
+    Host::new(store.clone(), &ConnectionSettings::default()).unwrap()
+}
+
+/// Reports one pattern with this many episodes, and returns the number of changed patterns.
+fn report(tenant: &Tenant, episodes: usize) -> Result<usize, Error> {
+    let episodes = (0..episodes).map(|number| number.to_string());
+    let run = [Observation::new("rain")
+        .episodes(episodes)
+        .vector(&[1.0, 0.0])];
+    let episode = |id: &str| Some((SystemTime::now(), format!("umbrella {id}")));
+    Ok(tenant.report(run, episode)?.changed)
+}
+
+#[test]
+fn words_are_stored_only_if_the_settings_ask_for_quotes() {
+    let folder = tempfile::tempdir().unwrap();
+    for (settings, quotes) in [("{}", 0), (r#"{"quote_episodes": true}"#, 1)] {
+        let host = Host::open(&folder, "a", &serde_json::from_str(settings).unwrap()).unwrap();
+        let tenant = host.tenant("s").unwrap();
+        assert_eq!(report(&tenant, 2), Ok(1));
+        assert_eq!(tenant.recall_text("umbrella", 10).unwrap().len(), quotes);
+        host.store().close();
+        assert_eq!(contains(folder.path(), "umbrella"), quotes > 0);
+    }
+}
+
+#[test]
+fn a_belief_counts_all_episodes_and_goes_with_the_last() {
+    let tenant = host(&Store::in_memory().unwrap()).tenant("s").unwrap();
+    assert_eq!(report(&tenant, 150), Ok(1));
+    let belief = tenant.beliefs()[0].clone();
+    assert_eq!((belief.episode_count, belief.sample().count()), (150, 100));
+    let recalled = |threshold| {
+        tenant
+            .recall_vector(&[1.0, 1.0], threshold, 10)
+            .unwrap()
+            .len()
+    };
+    assert_eq!((recalled(0.7), recalled(0.8)), (1, 0));
+
+    assert_eq!(tenant.forget(belief.episodes()), Ok(true));
+    assert_eq!(report(&tenant, 150), Ok(0));
+    assert!(tenant.belief(belief.id()).is_none() && recalled(0.0) == 0);
+}
+
+#[test]
+fn a_dropped_tenant_has_no_beliefs_until_it_is_added_again() {
+    let store = Store::in_memory().unwrap();
+    let opened_before = host(&store).tenant("s").unwrap();
+    assert_eq!(report(&opened_before, 1), Ok(1));
+    store.cluster().force_drop_space("s").unwrap();
+
+    let tenants = [opened_before, host(&store).tenant("s").unwrap()];
+    for tenant in &tenants {
+        assert_eq!(report(tenant, 2), Ok(0));
+        assert_eq!(tenant.forget(["0"]), Ok(false));
+        assert!(tenant.beliefs().is_empty() && tenant.belief("rain").is_none());
+        assert!(tenant.recall_text("rain", 10).unwrap().is_empty());
+    }
+
+    store.cluster().add_space("s").unwrap();
+    for (tenant, episodes) in tenants.iter().zip([3, 4]) {
+        assert_eq!(report(tenant, episodes), Ok(1));
+        assert_eq!(tenant.beliefs()[0].episode_count, episodes);
+    }
+}
+
+#[test]
+fn failures_are_returned_or_counted() {
+    let disk = TemporaryFiles::default();
+    let store = store_with_log(disk.clone()).unwrap();
+    let space = store.space("s").unwrap();
+    let earlier =
+        CachedFeed::<()>::new(space.feed("engram").unwrap().by_meaning().unwrap(), |_| {
+            None
+        });
+    let host = host(&store);
+    assert_eq!(host.tenant("").err().unwrap().kind(), ErrorKind::Invalid);
+    host.health().unwrap();
+
+    // The space of an earlier adapter opens without a write.
+    disk.set_free(Some(0));
+    let tenant = host.tenant("s").unwrap();
+    assert_eq!(
+        report(&tenant, 1).unwrap_err().reason(),
+        Some(ErrorReason::DiskFull)
+    );
+    assert_eq!(host.tenant("s").unwrap().beliefs().len(), 1);
+    tenant.forget(["1"]).unwrap_err();
+    host.health().unwrap_err();
+    assert!(
+        host.metrics()
+            .unwrap()
+            .contains(r#"feed_failures_total{space="s"} 1"#)
+    );
+
+    store.close();
+    tenant.recall_text("rain", 10).unwrap_err();
+    assert_eq!(tenant.beliefs().len(), 1);
+    assert_eq!(earlier.counters().read_failures, 2);
+}

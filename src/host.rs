@@ -13,7 +13,7 @@ use crate::model::SpaceName;
 use crate::monitor::Monitor;
 use crate::net::ConnectionSettings;
 use crate::store::Store;
-use crate::writer::{Result, lock};
+use crate::writer::{Error, ErrorKind, Result, lock};
 
 /// Replicates the results of a server's consolidation engine, for any number of tenants.
 ///
@@ -80,6 +80,10 @@ impl Host {
     /// missing. A space that was [dropped](crate::Cluster::drop_space) stays dropped.
     pub fn tenant(&self, name: impl AsRef<str>) -> Result<Tenant> {
         let name = SpaceName::new(name.as_ref())?;
+        if name.is_local() {
+            let message = format!("tenant name \"{name}\" must not start with a dot");
+            return Err(Error::new(ErrorKind::Invalid, message));
+        }
         if let Some(tenant) = lock(&self.0.tenants).get(&name) {
             return Ok(tenant.clone());
         }

@@ -1,15 +1,17 @@
 //! [`Tenant`]: the reports and beliefs of one space of a host.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::SystemTime;
 
 use twox_hash::XxHash64;
 
 use crate::beliefs::BeliefSummary;
 use crate::feed::{CachedFeed, FeedSnapshot, Report, with_suffix};
-use crate::model::SpaceName;
+use crate::model::{EpisodeId, PatternId, SpaceName};
+use crate::search::Keywords;
 use crate::store::{BeliefHit, Observation, Space, Store};
-use crate::writer::{ErrorKind, ErrorReason, Result};
+use crate::tombstone::TombstoneIndex;
+use crate::writer::{ErrorKind, ErrorReason, Result, lock};
 
 /// The name of the feed. Engram's earlier adapters used it too, so their stores need no new space.
 const ENGINE: &str = "engram";
@@ -39,6 +41,7 @@ struct Inner {
 struct OpenSpace {
     space: Space,
     feed: CachedFeed<Arc<BeliefSummary>>,
+    tombstones: Mutex<TombstoneIndex>,
 }
 
 impl Tenant {
@@ -70,8 +73,14 @@ impl Tenant {
         run: impl IntoIterator<Item = Observation, IntoIter: Clone>,
         episode: impl Fn(&str) -> Option<(SystemTime, String)>,
     ) -> Result<Report> {
-        let run = run.into_iter().map(|found| self.complete(found, &episode));
-        self.with_space(|open| open.feed.report(run, ()))
+        self.with_space(|open| {
+            // If the tombstones cannot be read, the report fails too, and counts that.
+            let tombstones = open.space.tombstone_snapshot().unwrap_or_default();
+            let mut index = lock(&open.tombstones);
+            index.rebuild(tombstones);
+            let complete = |found| self.complete(found, &episode, &index);
+            open.feed.report(run.into_iter().map(complete), ())
+        })
     }
 
     /// Returns the beliefs of all nodes that cite any episode, in order of id.
@@ -110,9 +119,11 @@ impl Tenant {
     ///
     /// A failure to read the store is also logged and counted in the metrics.
     pub fn recall_text(&self, text: &str, limit: usize) -> Result<Vec<BeliefHit>> {
-        let mut hits = self.read(|open| open.space.query().text(text).limit(limit).beliefs())?;
-        hits.retain(|hit| is_served(&hit.belief));
-        Ok(hits)
+        let keywords = Keywords::new(text);
+        let hits = self.read(|open| open.space.query().text(text).limit(limit).beliefs())?;
+        let is_match =
+            |hit: &BeliefHit| is_served(&hit.belief) && !matches_only_id(&keywords, &hit.belief);
+        Ok(hits.into_iter().filter(is_match).collect())
     }
 
     /// Returns up to `limit` beliefs whose cosine similarity to `vector` is at least `threshold`,
@@ -142,22 +153,31 @@ impl Tenant {
         &self,
         mut found: Observation,
         episode: &dyn Fn(&str) -> Option<(SystemTime, String)>,
+        tombstones: &TombstoneIndex,
     ) -> Observation {
+        let needs_quote = self.0.quotes_episodes && found.text.is_none();
+        let is_deleted =
+            |id| matches!(EpisodeId::new(id), Ok(id) if tombstones.erased().contains(&id));
         let mut quote = None;
         for id in &found.episodes {
             let Some((time, words)) = episode(id) else {
                 continue;
             };
             found.episode_times.push((id.clone(), time));
-            if self.0.quotes_episodes && found.text.is_none() && quote.is_none() {
-                quote = Some((id.clone(), words));
+            if needs_quote && !is_deleted(id) {
+                // A removed belief returns with only its newest episodes.
+                quote = quote.max(Some((time, id.clone(), words)));
             }
         }
-        if let Some((id, words)) = quote {
+        if let Some((_, id, words)) = quote {
             found = found.quote(id, words);
         }
 
-        if let Some(vector) = &found.embedding {
+        // An earlier adapter's pattern was removed under the engine's own id.
+        if let Some(vector) = &found.embedding
+            && let Ok(id) = PatternId::new(&found.pattern)
+            && tombstones.active_position(&id).is_none()
+        {
             let hash = format!(
                 "{:016x}",
                 XxHash64::oneshot(0, bytemuck::cast_slice(vector))
@@ -202,10 +222,31 @@ impl Tenant {
         let feed = CachedFeed::summarizing(space.feed(ENGINE)?.by_meaning()?, |belief| {
             is_served(belief).then(|| Arc::new(belief.clone()))
         });
-        Ok(self.0.open.get_or_init(|| OpenSpace { space, feed }))
+        Ok(self.0.open.get_or_init(|| OpenSpace {
+            space,
+            feed,
+            tombstones: Mutex::default(),
+        }))
     }
 }
 
 fn is_served(belief: &BeliefSummary) -> bool {
     belief.episode_count > 0
+}
+
+/// Whether a search has found a belief only by a word of its id, such as `pattern`.
+fn matches_only_id(keywords: &Keywords, belief: &BeliefSummary) -> bool {
+    let is_in = |text: &str| !keywords.found_in(text).is_empty();
+    let mut is_in_id = false;
+    for member in &belief.members {
+        let id = member.id.as_str();
+        let label = member.label.as_ref().filter(|label| label.as_str() != id);
+        if matches!(label, Some(label) if is_in(label.as_str()))
+            || member.texts().any(|text| is_in(text.as_str()))
+        {
+            return false;
+        }
+        is_in_id |= is_in(id);
+    }
+    is_in_id
 }

@@ -71,7 +71,7 @@ impl Space {
     }
 
     /// Returns a snapshot of this space's tombstones, or `None` if it has no tombstone space.
-    pub(super) fn tombstone_snapshot(&self) -> Result<Option<Snapshot>> {
+    pub(crate) fn tombstone_snapshot(&self) -> Result<Option<Snapshot>> {
         // `Replication::tombstones` would leave the fast open path to compute the root.
         match self.tombstone_space().snapshot() {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),

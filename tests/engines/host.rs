@@ -32,6 +32,7 @@ fn words_are_stored_only_if_the_settings_ask_for_quotes() {
         let tenant = host.tenant("s").unwrap();
         assert_eq!(report(&tenant, 2), Ok(1));
         assert_eq!(tenant.recall_text("umbrella", 10).unwrap().len(), quotes);
+        assert!(tenant.recall_text("rain", 10).unwrap().is_empty());
         host.store().close();
         assert_eq!(contains(folder.path(), "umbrella"), quotes > 0);
     }
@@ -88,7 +89,10 @@ fn failures_are_returned_or_counted() {
             None
         });
     let host = host(&store);
-    assert_eq!(host.tenant("").err().unwrap().kind(), ErrorKind::Invalid);
+    assert_eq!(
+        host.tenant(".local").err().unwrap().kind(),
+        ErrorKind::Invalid
+    );
     host.health().unwrap();
 
     // The space of an earlier adapter opens without a write.
@@ -111,4 +115,27 @@ fn failures_are_returned_or_counted() {
     tenant.recall_text("rain", 10).unwrap_err();
     assert_eq!(tenant.beliefs().len(), 1);
     assert_eq!(earlier.counters().read_failures, 2);
+}
+
+#[test]
+fn a_belief_quotes_another_episode_after_a_deletion() {
+    let tenant = crate::support::tenant(&Store::in_memory().unwrap().space("s").unwrap());
+    for newest in ["2", "1", "0"] {
+        assert_eq!(report(&tenant, 3), Ok(1));
+        assert_eq!(
+            tenant.beliefs()[0].text().unwrap(),
+            format!("umbrella {newest}")
+        );
+        tenant.forget([newest]).unwrap();
+    }
+}
+
+#[test]
+fn a_removal_under_the_engines_id_holds_for_another_embedding() {
+    let space = Store::in_memory().unwrap().space("s").unwrap();
+    let earlier = space.feed("engram").unwrap().by_meaning().unwrap();
+    let run = [Observation::new("rain").episodes(["0"]).vector(&[0.0, 1.0])];
+    assert_eq!(earlier.report(run).unwrap().changed, 1);
+    space.remove("rain").unwrap();
+    assert_eq!(report(&host(space.store()).tenant("s").unwrap(), 1), Ok(0));
 }

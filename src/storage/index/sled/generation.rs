@@ -23,9 +23,9 @@ const PAGES: &str = "db";
 const UNSYNCED_MAX: usize = 2 * 1024 * 1024;
 /// sled's segment size in bytes. Kept small because sled pads its current segment on every open.
 const SEGMENT_SIZE: usize = 512 * 1024;
-/// Cache capacity, in on-disk bytes: the rows of about 100,000 short patterns. They take two to
+/// Cache capacity, in on-disk bytes: the rows of about 90,000 short patterns. They take two to
 /// four times as much in memory.
-const CACHE_BYTES: u64 = 16 * 1024 * 1024;
+const CACHE_BYTES: u64 = 14 * 1024 * 1024;
 /// After sled is closed, its files stay locked for up to about 100 ms.
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 const LOCK_TRIES: u32 = 100;

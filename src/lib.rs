@@ -216,7 +216,8 @@ pub use host::{Host, Tenant};
 #[cfg(feature = "net")]
 pub use model::{Channel, SavedSpaces};
 pub use model::{
-    Digest, EpisodeId, Label, Metadata, Pattern, PatternId, Snapshot, SpaceName, Summary, Text,
+    Contribution, Digest, EpisodeId, Label, Metadata, Pattern, PatternId, Snapshot, SpaceName,
+    Summary, Text,
 };
 pub use monitor::Monitor;
 #[cfg(feature = "net")]
@@ -230,6 +231,8 @@ pub use search::{Filter, Keywords, excerpt};
 // Earlier versions exported this name.
 #[doc(hidden)]
 pub use platform::make_durable;
+#[doc(hidden)]
+pub use store::NodeNames;
 pub use store::{
     BeliefHit, Change, Cluster, FeedCounters, Forgotten, HeldBack, Hit, Inspector, Maintenance,
     Observation, OpenOptions, Overlaps, Patterns, PeerId, QueryBuilder, Replication, Retired,

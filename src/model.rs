@@ -46,6 +46,7 @@ pub use metadata::Metadata;
 pub use observation::{ContentDigests, Observation};
 pub use opinion::{Author, Opinion, Ratio, Summary, TIME_MAX};
 pub use part::Part;
+pub use pattern::contribution::Contribution;
 pub use pattern::{Growth, Pattern, Snapshot};
 pub use planned::Planned;
 #[cfg(any(feature = "net", feature = "exchange"))]

@@ -29,6 +29,7 @@ mod watch;
 
 pub use self::beliefs::Overlaps;
 pub use self::cluster::Cluster;
+pub use self::cluster::names::NodeNames;
 pub use self::cluster::peer_id::PeerId;
 pub use self::cluster::ticket::Ticket;
 pub(crate) use self::handle::Mode;

@@ -368,7 +368,7 @@ pub enum Verb {
     Dump {
         #[command(flatten)]
         source: Source,
-        /// Write to this file. It is replaced only when the dump is complete
+        /// Write to this file, or - for stdout. A file is replaced only when the dump is complete
         #[arg(short = 'o', long = "output", value_name = "FILE")]
         file: Option<PathBuf>,
         /// Write all spaces, for a backup of the whole store

@@ -5,6 +5,7 @@
 
 pub mod indexing;
 pub mod input;
+mod layout;
 pub mod output;
 pub mod signals;
 pub mod terminal;

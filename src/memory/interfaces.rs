@@ -2,6 +2,7 @@
 //!
 //! The [`reader`] selects the memories of a request, and [`setup`] configures the assistants.
 
+pub mod inspect;
 pub mod mcp;
 pub mod reader;
 pub mod recall;

@@ -75,6 +75,8 @@ pub use graph::refusal::{Content, refused_secret};
 pub use graph::secrets::{correction_warning, find_secret, secret_warning};
 pub use graph::view::Entity;
 #[doc(hidden)] // for the command line
+#[doc(hidden)]
+pub use interfaces::inspect;
 pub use interfaces::reader::{Reader, Source};
 pub use interfaces::recall::{Hook, recall};
 pub use interfaces::{mcp, setup, web};

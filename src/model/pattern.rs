@@ -6,6 +6,8 @@
 //! A pattern is grouped into a belief by an embedding that is similar to the one that it shows.
 //! Otherwise it would absorb the reports of a meaning that no reader sees.
 
+pub mod contribution;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -81,6 +83,9 @@ pub(crate) struct Sources {
     /// The replicas that have written only texts other than the pattern's `text`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub dissenters: Vec<ReplicaId>,
+    /// Each index into `text` followed by `other_texts`, with a replica that has written that text.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    text_authors: Vec<(usize, ReplicaId)>,
 }
 
 impl Sources {
@@ -172,6 +177,7 @@ impl Pattern {
             .filter_map(|digest| contents.remove(digest)?.into_embedding());
         let embedding = mean.or_else(|| best.next().map(Embedding::into_f32));
 
+        let text_authors = text_authors(&entries, &texts);
         let mut other_texts: Vec<Text> = texts
             .iter()
             .filter_map(|digest| contents.remove(digest)?.into_text())
@@ -197,7 +203,8 @@ impl Pattern {
                 has_manual_writes,
                 first_embedding,
                 manual_episodes,
-                dissenters: dissenters(&entries, &texts),
+                dissenters: dissenters(&text_authors),
+                text_authors,
             }),
             episodes: entries.into_episodes(),
         })
@@ -269,6 +276,7 @@ impl Pattern {
                 first_embedding: self.sources.first_embedding.clone(),
                 manual_episodes: None,
                 dissenters: self.sources.dissenters.clone(),
+                text_authors: self.sources.text_authors.clone(),
             }),
             ..*self
         }
@@ -286,8 +294,16 @@ impl Pattern {
     /// Drops the texts that quote an episode that `is_kept` rejects.
     pub(crate) fn retain_quotes(&mut self, is_kept: impl Fn(&str) -> bool) {
         let others = std::mem::take(&mut self.other_texts);
-        let texts = self.text.take().into_iter().chain(others);
-        let mut texts = texts.filter(|text| Quote::is_allowed(text, &is_kept));
+        let texts = self.text.take().into_iter().chain(others).enumerate();
+        let (indexes, texts): (Vec<_>, Vec<_>) = texts
+            .filter(|(_, text)| Quote::is_allowed(text, &is_kept))
+            .unzip();
+
+        let authors = self.sources.text_authors.iter();
+        self.sources.text_authors = authors
+            .filter_map(|(old, author)| Some((indexes.binary_search(old).ok()?, *author)))
+            .collect();
+        let mut texts = texts.into_iter();
         self.text = texts.next();
         self.other_texts = texts.collect();
     }
@@ -323,6 +339,10 @@ impl Pattern {
             if text_score(pattern) > text_score(&combined) {
                 combined.text.clone_from(&pattern.text);
                 combined.other_texts.clone_from(&pattern.other_texts);
+                combined
+                    .sources
+                    .text_authors
+                    .clone_from(&pattern.sources.text_authors);
             }
         }
         Some(combined)
@@ -369,25 +389,30 @@ fn last_observed(entries: &Entries, opinions: &[Opinion]) -> Option<u64> {
         .max()
 }
 
-/// Returns the replicas that have written one of `texts`, but not the first.
-fn dissenters(entries: &Entries, texts: &[Digest]) -> Vec<ReplicaId> {
-    if texts.len() < 2 {
-        return Vec::new();
-    }
-    let authors = |texts: &[Digest]| -> BTreeSet<ReplicaId> {
-        let authors = entries.iter().filter_map(|(_, entry)| {
-            let description = entry.description.as_ref()?;
-            description.text.filter(|text| texts.contains(text))?;
-            description
-                .stamp
-                .map(|stamp| stamp.by)
-                .or(entry.opinion.map(|opinion| opinion.replica))
-        });
-        authors.collect()
-    };
-    (&authors(texts) - &authors(&texts[..1]))
-        .into_iter()
-        .collect()
+/// Returns the sorted pairs of an index into `texts` and an author of that text.
+fn text_authors(entries: &Entries, texts: &[Digest]) -> Vec<(usize, ReplicaId)> {
+    let authors = entries.iter().filter_map(|(_, entry)| {
+        let description = entry.description.as_ref()?;
+        let index = texts
+            .iter()
+            .position(|text| Some(*text) == description.text)?;
+        let author = description.stamp.map(|stamp| stamp.by);
+        Some((
+            index,
+            author.or(entry.opinion.map(|opinion| opinion.replica))?,
+        ))
+    });
+    let mut authors: Vec<_> = authors.collect();
+    authors.sort_unstable();
+    authors.dedup();
+    authors
+}
+
+/// Returns the replicas that have written a text, but not the first.
+fn dissenters(text_authors: &[(usize, ReplicaId)]) -> Vec<ReplicaId> {
+    let authors = text_authors.iter().map(|(_, author)| *author);
+    let others = authors.filter(|author| text_authors.binary_search(&(0, *author)).is_err());
+    others.collect::<BTreeSet<_>>().into_iter().collect()
 }
 
 /// Returns the distinct digests of one description part, in ranking order.

@@ -189,6 +189,11 @@ impl Cluster<'_> {
             );
         }
 
+        // A node that is limited to some spaces does not replicate the names.
+        if matches!(start, Start::Now | Start::FromSettings) && config.spaces.is_none() {
+            self.record_name(&config.name);
+        }
+
         let was_connected = local
             .folder()
             .is_some_and(|path| path.join(NETWORK_KEY).exists());

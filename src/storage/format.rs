@@ -8,8 +8,8 @@ use std::sync::Arc;
 use super::drops::Drops;
 use super::log::Log;
 use super::log::files::{Files, LogDirectory};
-use crate::model::Content;
 use crate::model::codec::read;
+use crate::model::{Content, SpaceName, Versions};
 use crate::replica::Record;
 
 /// The result of reading every record of a log.
@@ -71,15 +71,20 @@ impl FormatScan {
 pub fn has_write_before_format(directory: &Path, format: u32) -> io::Result<bool> {
     let log = Log::open(Arc::new(LogDirectory::open_read_only(directory)?))?;
     let mut has_record = false;
+    let mut settings = None;
     for entry in log.records(log.start()) {
         let (_, Some(raw)) = entry? else { continue };
-        if !raw.is_start
-            && let Ok(record) = read::<Record>(raw.body())
-        {
+        if raw.is_start {
+            let start = read::<(SpaceName, Versions)>(raw.body());
+            if matches!(start, Ok((name, _)) if name == SpaceName::settings()) {
+                settings = Some(raw.space);
+            }
+        } else if let Ok(record) = read::<Record>(raw.body()) {
             if required_format(&record) >= format {
                 return Ok(false);
             }
-            has_record = true;
+            // A node records its name before the user has written anything.
+            has_record |= settings != Some(raw.space);
         }
         if has_record && raw.ends_write() {
             return Ok(true);

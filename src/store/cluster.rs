@@ -3,6 +3,7 @@
 //! Each method sends a `NetworkCall` to the process that has the store open, where the `net` module
 //! handles it. The methods that start the network are in `net/api.rs`.
 
+pub mod names;
 pub mod peer_id;
 pub mod ticket;
 

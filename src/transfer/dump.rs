@@ -9,7 +9,7 @@ use std::io::{self, Write};
 use serde::Serialize;
 
 use super::lines::{EventHasher, FORMATS, HashesLine, Header, PatternLine, Trailer};
-use crate::model::{Actor, Dot, Entries, Hash4, Key, Versions};
+use crate::model::{Actor, Dot, Entries, Hash4, Key, ReplicaId, Versions};
 use crate::process::Call;
 use crate::replica::{Position, State};
 use crate::store::{Space, Store};
@@ -26,6 +26,8 @@ struct Dumper<'a> {
     event_hasher: EventHasher,
     /// The dots of all events written so far.
     dots: BTreeSet<Dot>,
+    /// The replicas that the written entries name.
+    authors: BTreeSet<ReplicaId>,
 }
 
 impl Space {
@@ -35,6 +37,10 @@ impl Space {
     /// Fails with [`ErrorKind::Busy`] rather than write a deleted episode that the store cannot
     /// retract yet, for example because its disk is full.
     pub fn dump(&self, output: &mut dyn Write) -> Result<()> {
+        self.dump_with_authors(output).map(drop)
+    }
+
+    fn dump_with_authors(&self, output: &mut dyn Write) -> Result<BTreeSet<ReplicaId>> {
         // Rows with zero events mark forked actors. They are read first, so a fork detected during
         // this dump only appears in the next dump.
         let rows = match self.compare(&[]) {
@@ -51,6 +57,7 @@ impl Space {
             output,
             event_hasher: EventHasher::default(),
             dots: BTreeSet::new(),
+            authors: BTreeSet::new(),
         };
         dumper.write_line(&Header {
             dump,
@@ -98,21 +105,29 @@ impl Space {
             versions,
             hash,
         })?;
-        Ok(dumper.output.flush()?)
+        dumper.output.flush()?;
+        Ok(dumper.authors)
     }
 }
 
 impl Store {
     /// Writes a backup of the store: the output of [`Space::dump`] for each space, concatenated.
     pub fn dump(&self, output: &mut dyn Write) -> Result<()> {
+        self.dump_with_authors(output).map(drop)
+    }
+
+    /// Like [`Store::dump`], and returns the ids of the replicas that the dumped patterns name.
+    #[doc(hidden)]
+    pub fn dump_with_authors(&self, output: &mut dyn Write) -> Result<BTreeSet<String>> {
+        let mut authors = BTreeSet::new();
         for name in self.spaces()? {
             let space = self.space(name)?;
-            space.dump(output)?;
+            authors.extend(space.dump_with_authors(output)?);
             if let Some(tombstones) = space.replication().tombstones()? {
                 tombstones.dump(output)?;
             }
         }
-        Ok(())
+        Ok(authors.iter().map(ToString::to_string).collect())
     }
 }
 
@@ -141,6 +156,15 @@ impl Dumper<'_> {
     }
 
     fn write_states(&mut self, states: Vec<State>) -> Result<()> {
+        for State { entries, .. } in &states {
+            let stamps = entries
+                .descriptions()
+                .filter_map(|description| description.stamp);
+            self.authors.extend(stamps.map(|stamp| stamp.by));
+            self.authors
+                .extend(entries.opinions().map(|opinion| opinion.replica));
+        }
+
         let dots = states.iter().flat_map(|state| state.entries.iter());
         let hashes = self.hashes(dots.map(|(dot, _)| dot.clone()).collect())?;
         let hashes: BTreeMap<Dot, Hash4> = hashes.into_iter().collect();

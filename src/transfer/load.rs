@@ -21,7 +21,7 @@ use super::{Digests, Loaded, count_changed, plain};
 use crate::model::codec::{encode, entries_digest, key};
 use crate::model::merkle::Tree;
 use crate::model::{
-    Actor, Digest, Dot, Hash4, Key, Pattern, PatternId, ReplicaId, SpaceName, Versions,
+    Actor, Digest, Dot, EpisodeId, Hash4, Key, Pattern, PatternId, ReplicaId, SpaceName, Versions,
 };
 use crate::process::{Access, Call, Local};
 use crate::replica::{Memory, Position, Replica, Stored};
@@ -257,6 +257,45 @@ impl Dumps<'_> {
             .flat_map(|dump| dump.patterns.values())
             .map(|(at, _)| self.pattern(*at))
             .collect()
+    }
+
+    /// Calls `visit` with the dumped and the stored state of each pattern that a replicated space
+    /// has in both. The dumped state lacks the quotes of episodes that have been deleted since.
+    pub fn compare(&self, visit: &mut dyn FnMut(&Space, Pattern, Pattern)) -> Result<()> {
+        let existing = self.store.spaces()?;
+        for Dump {
+            loaded, patterns, ..
+        } in &self.selected
+        {
+            if loaded.space.is_local() || !existing.contains(&loaded.space) {
+                continue;
+            }
+
+            let space = self.store.existing_space(&loaded.space)?;
+            let tombstones = space.tombstone_index()?;
+            let is_kept = |id: &str| matches!(EpisodeId::new(id), Ok(id) if !tombstones.erased().contains(&id));
+            for stored in &space {
+                let stored = stored?;
+                let Some((at, _)) = patterns.get(&key(space.name(), &stored.id)) else {
+                    continue;
+                };
+                let Stored {
+                    pattern,
+                    entries,
+                    contents,
+                    ..
+                } = self.spool.get(*at)?;
+                let mut dumped = Pattern::read(pattern, entries, |digest| {
+                    contents
+                        .get(digest)
+                        .map(|place| self.spool.get(place.record))
+                        .transpose()
+                })?;
+                dumped.retain_quotes(is_kept);
+                visit(&space, dumped, stored);
+            }
+        }
+        Ok(())
     }
 
     /// Keeps [`Dumps::load`] from merging the settings.

@@ -57,6 +57,10 @@ pub struct PastChange {
     /// Whether the change sets an embedding.
     #[serde(default)]
     pub has_embedding: bool,
+    /// Whether the change removes the pattern, rather than retracting some episodes or an opinion.
+    /// Concurrent changes survive it, and so do manual ones if it undoes an engine's writes.
+    #[serde(default)]
+    pub is_removal: bool,
 }
 
 impl Writer {
@@ -169,9 +173,12 @@ struct History {
     /// The digest of each entry's text in snapshots and fetched states. After log compaction or a
     /// catch-up, these are the only source of a text that a later event replaces.
     snapshot_texts: BTreeMap<Dot, Digest>,
-    replicas: BTreeMap<Actor, String>,
+    /// The replica that the entries of each actor name. `None` if they differ, as in a restore.
+    replicas: BTreeMap<Actor, Option<String>>,
     /// The entries that have not been replaced, each with the index of the change that wrote it.
     live_entries: BTreeMap<Dot, (usize, Entry)>,
+    /// The entries of snapshots and fetched states that no logged event has written or replaced.
+    arrived_entries: BTreeMap<Dot, Entry>,
     /// The live entries that cite each episode, and those that have a description. Both leave out
     /// the entries that a catch-up may have replaced.
     citing: BTreeMap<EpisodeId, Vec<Dot>>,
@@ -194,9 +201,7 @@ impl History {
             ..
         } = event;
         let mut change = PastChange::new(&writes);
-        if let Some(replica) = change.replica.take() {
-            self.replicas.insert(dot.actor, replica);
-        }
+        self.note_replica(dot.actor, &change);
         if pattern != *id {
             return;
         }
@@ -204,6 +209,7 @@ impl History {
         self.original_dots
             .extend([unique_dot(&dot, hash), dot.clone()].map(|alias| (alias, dot.clone())));
         self.add_texts(id, contents);
+        change.is_removal = writes.is_empty() && self.is_removal(&removes);
         for (old, Removed { parts, .. }) in removes {
             let original = self.original_dots.get(&old).unwrap_or(&old).clone();
             change.removed.extend(self.remove(&original, &parts));
@@ -231,6 +237,33 @@ impl History {
         }
     }
 
+    fn note_replica(&mut self, actor: Actor, change: &PastChange) {
+        if let Some(replica) = &change.replica {
+            let known = self
+                .replicas
+                .entry(actor)
+                .or_insert_with(|| Some(replica.clone()));
+            known.take_if(|known| known != replica);
+        }
+    }
+
+    /// Whether an event removes only whole entries, and more than a retraction or a withdrawal can.
+    fn is_removal(&self, removes: &BTreeMap<Dot, Removed>) -> bool {
+        let [mut episodes, mut opinions, mut descriptions] = [false; 3];
+        for (dot, removed) in removes {
+            if removed.parts != Parts::All {
+                return false;
+            }
+            let logged = self.live_entries.get(dot).map(|(_, entry)| entry);
+            if let Some(entry) = logged.or(self.arrived_entries.get(dot)) {
+                episodes |= !entry.episodes.is_empty();
+                opinions |= entry.opinion.is_some();
+                descriptions |= entry.description.is_some();
+            }
+        }
+        descriptions || episodes && opinions
+    }
+
     /// Processes a state of the pattern from a snapshot or a catch-up.
     fn read_state(&mut self, entries: &Entries) {
         let sent: BTreeSet<Dot> = entries.iter().map(|(dot, _)| dot.clone()).collect();
@@ -239,6 +272,12 @@ impl History {
             position: self.changes.len(),
             unseen: unseen.cloned().collect(),
         };
+        for (dot, entry) in entries.iter() {
+            if !self.original_dots.contains_key(dot) {
+                self.note_replica(dot.actor, &PastChange::new(entry));
+                self.arrived_entries.insert(dot.clone(), entry.clone());
+            }
+        }
         for dot in sent {
             self.arrivals.entry(dot).or_insert_with(|| arrival.clone());
         }
@@ -253,6 +292,9 @@ impl History {
         let current: BTreeSet<&Dot> = entries.iter().map(|(dot, _)| dot).collect();
         let mut all = Vec::new();
         for (dot, change) in partial {
+            if let Some(dot) = &dot {
+                self.note_replica(dot.actor, &change);
+            }
             let arrival = dot.as_ref().and_then(|dot| self.arrivals.get(dot));
             // An entry that the catch-up has removed was known to its sender.
             let unseen = arrival.iter().flat_map(|arrival| arrival.unseen.iter());
@@ -260,9 +302,15 @@ impl History {
             let position = arrival.map_or(0, |arrival| arrival.position);
             all.push((position, dot, change, rivals.cloned().collect::<Vec<_>>()));
         }
+        if entries.is_empty()
+            && self.live_entries.is_empty()
+            && let Some((last, ..)) = self.changes.last_mut()
+        {
+            // The removed entries may have had only episodes, or may be older than the log.
+            last.is_removal = true;
+        }
         let logged: Vec<Dot> = self.changes.iter().map(|(_, dot, _)| dot.clone()).collect();
         for (position, (mut change, dot, text)) in self.changes.drain(..).enumerate() {
-            change.replica = self.replicas.get(&dot.actor).cloned();
             change.text = text.and_then(|digest| self.texts.get(&digest).cloned());
             let rivals = change
                 .concurrent
@@ -280,6 +328,9 @@ impl History {
         let mut changes = Vec::new();
         for (_, dot, mut change, mut rivals) in all {
             if let Some(dot) = dot {
+                if change.replica.is_none() {
+                    change.replica = self.replicas.get(&dot.actor).cloned().flatten();
+                }
                 if with_text.contains(&dot) {
                     rivals.extend(
                         with_text
@@ -302,7 +353,8 @@ impl History {
 
     /// Removes parts of a live entry, and returns the episodes that the entry loses.
     fn remove(&mut self, dot: &Dot, parts: &Parts) -> BTreeSet<EpisodeId> {
-        let Some((_, entry)) = self.live_entries.get_mut(dot) else {
+        let logged = self.live_entries.get_mut(dot).map(|(_, entry)| entry);
+        let Some(entry) = logged.or(self.arrived_entries.get_mut(dot)) else {
             return BTreeSet::new();
         };
         let removed = match parts {
@@ -393,6 +445,7 @@ impl History {
                 None,
                 PastChange {
                     removed: &cited - &entries.episodes(),
+                    is_removal: !exists,
                     ..partial(&empty_entry)
                 },
             ));
@@ -420,6 +473,7 @@ impl PastChange {
                 .and_then(|opinion| Some(opinion.confidence?.get())),
             label: description.and_then(|description| description.label.clone()),
             is_partial: false,
+            is_removal: false,
             concurrent: Vec::new(),
             text: None,
             has_embedding: description.is_some_and(|d| d.embedding.is_some()),

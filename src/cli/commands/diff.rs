@@ -126,7 +126,7 @@ pub fn diff(a: &Path, b: &Path, cli: &Cli) -> Result<()> {
     if rows.iter().any(|row| row.get("first").is_some()) {
         fields.push_str(" first second");
     }
-    cli.rows(&fields, rows)?;
+    cli.blocks(&fields, rows)?;
     ensure(is_equal, "")
 }
 
@@ -245,9 +245,14 @@ fn differing_value(field: &str, own: &Value, other: &Value) -> String {
         return "-".into();
     }
 
+    around_difference(&own, &other)
+}
+
+/// Shortens `own` to the part in which it starts to differ from `other`.
+pub fn around_difference(own: &str, other: &str) -> String {
     let equal = own.chars().zip(other.chars()).take_while(|(a, b)| a == b);
     match equal.count().saturating_sub(CONTEXT_CHARS) {
-        0 => shorten(&own, VALUE_CHARS),
+        0 => shorten(own, VALUE_CHARS),
         skipped => format!(
             "…{}",
             shorten(&own.chars().skip(skipped).collect::<String>(), VALUE_CHARS)

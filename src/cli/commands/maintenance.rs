@@ -1,6 +1,8 @@
 //! Commands that operate on whole spaces and stores (`dump`, `load`, `root`, `verify`, `repair`
 //! and `compact`).
 
+mod overwrite;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -18,6 +20,7 @@ use consilience_memory::{Following, ImportLedger, remotes, web};
 use itertools::Itertools;
 use serde_json::{Value, json};
 
+use self::overwrite::Differences;
 use crate::failure::{Code, Context, Failure, Result, ensure};
 use crate::options::Cli;
 use crate::stores::selected::{self, command};
@@ -58,7 +61,7 @@ pub fn dump(source: &Source, file: Option<&Path>, all: bool, cli: &Cli) -> Resul
         Ok(output.flush()?)
     };
 
-    let Some(path) = file else {
+    let Some(path) = file.filter(|path| *path != Path::new("-")) else {
         return dump(&mut Stdout);
     };
     let written = replace_with(path, Visibility::Default, |file, unfinished| {
@@ -117,6 +120,7 @@ fn left_out_memories(store: &Store, arguments: &str, cli: &Cli) -> Result<Vec<(S
 }
 
 #[derive(clap::Args)]
+#[allow(clippy::struct_excessive_bools)] // Each is a flag.
 pub struct Load {
     /// Files to load, or - for stdin. A file is applied only if it is entirely readable
     #[arg(required = true, value_name = "FILE")]
@@ -128,7 +132,12 @@ pub struct Load {
     /// nodes. Existing data is not replaced. To preview this, run `diff FILE STORE`
     #[arg(long, conflicts_with = "as_observations")]
     restore: bool,
-    /// Do not ask for confirmation before loading into a shared memory, or from another memory
+    /// With --restore, also give the patterns of one space their labels, texts, embeddings and
+    /// metadata from the dump, on all nodes. Later edits are lost. Shows the changes, and asks
+    #[arg(long, requires = "restore")]
+    overwrite: bool,
+    /// Do not ask for confirmation before overwriting, or before loading into a shared memory or
+    /// from another memory
     #[arg(long)]
     yes: bool,
 }
@@ -218,16 +227,23 @@ fn load_file(
     }
 
     let backup = Backup::read(store, &mut input, space)?;
+    // The progress bar of the input would overwrite a question.
+    drop(input);
     if let Some(warning) = backup.origin_warning() {
-        // The progress bar of the input would overwrite the question.
-        drop(input);
         say!("warning: {name}: {warning}. `--memory NAME` selects the memory to load into");
         let is_accepted =
             options.yes || confirm_if_interactive("Load it anyway?", Streams::StdinAndStderr)?;
         ensure(is_accepted, "the file was not loaded")?;
     }
 
+    let mut differences = Differences::default();
+    if options.overwrite {
+        differences = Differences::review(backup.dumps(), options.yes)?;
+    } else if options.restore {
+        differences = Differences::count(backup.dumps())?;
+    }
     let report = backup.load(options.restore)?;
+    differences.finish(name)?;
     if report.added_pins > 0 {
         say!("{name}: restored pins: {}", report.added_pins);
     }

@@ -6,6 +6,7 @@
 
 pub mod changes;
 pub mod conflicts;
+mod contributions;
 pub mod erase;
 pub mod filters;
 pub mod history;

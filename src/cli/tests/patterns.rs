@@ -8,4 +8,8 @@ mod filters;
 mod ids;
 mod indexing;
 mod inspection;
+mod overwrite;
+#[cfg(target_os = "linux")]
+mod terminal;
 mod texts;
+pub mod writers;

@@ -4,6 +4,7 @@
 mod browser;
 pub mod editing;
 mod opening;
+mod patterns;
 mod shared;
 
 use std::fs;

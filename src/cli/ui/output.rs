@@ -7,12 +7,10 @@
 use std::borrow::Cow;
 use std::fmt::{Display, Write as _};
 use std::io::{self, BufWriter, Write};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
-use comfy_table::ColumnConstraint::{Absolute, ContentWidth};
-use comfy_table::{ContentArrangement, Row, Table, Width::Fixed, presets};
 use consilience::{Pattern, excerpt};
 use consilience_memory::Kind;
 use consilience_memory::support::sync::lock;
@@ -22,12 +20,15 @@ use indicatif::{ProgressBar, ProgressStyle};
 use itertools::Itertools;
 use serde_json::{Value, json};
 
+use super::layout::{self, Column};
 use crate::failure::Result;
 use crate::options::Cli;
 
 /// When stdout is not a terminal, cells after the first column are truncated to this many
 /// characters.
 const CELL_MAX: usize = 60;
+/// The most characters of a text that a list shows in a terminal.
+pub const TERMINAL_CHARS: usize = 200;
 /// The fields that their commands have already shortened.
 const UNCUT_FIELDS: [&str; 4] = ["passage", "problem", "first", "second"];
 
@@ -112,6 +113,9 @@ impl Cli {
         if !self.json {
             row["observed"] = json!(pattern.last_observed().and_then(time::date));
             let text = pattern.text.as_ref().map(|text| match question {
+                _ if self.is_for_terminal() => {
+                    excerpt(text.as_ref(), question.unwrap_or(""), TERMINAL_CHARS)
+                }
                 Some(question) => excerpt(text.as_ref(), question, PREVIEW_CHARS),
                 None => preview(text.as_ref()),
             });
@@ -147,11 +151,26 @@ impl Cli {
         if self.json {
             return print(rows);
         }
-        let table = table(fields, rows);
-        if table.is_empty() {
-            return Ok(());
+        print(table(fields, rows))
+    }
+
+    /// Like [`Cli::rows`], but shows each row as a block in a terminal.
+    pub fn blocks(&self, fields: &str, rows: impl IntoIterator<Item = Value>) -> Result<()> {
+        if !self.is_for_terminal() {
+            return self.rows(fields, rows);
         }
-        print(table.lines().map(|line| line.trim().to_owned()))
+        for (index, row) in rows.into_iter().enumerate() {
+            if index > 0 {
+                writeln!(Stdout)?;
+            }
+            self.block(fields, &row)?;
+        }
+        Ok(())
+    }
+
+    /// Whether the output is text for a terminal, whose layout no script relies on.
+    pub fn is_for_terminal(&self) -> bool {
+        !self.json && terminal_width().is_some()
     }
 
     /// Prints one row vertically, one field per line. `fields` has the syntax of [`columns`].
@@ -166,19 +185,20 @@ impl Cli {
             .map(|(title, _)| title.len())
             .max()
             .unwrap_or(0);
-        for (mut title, field) in columns {
+        for (title, field) in columns {
             let text = match &row[field] {
                 Value::Null => continue,
                 Value::Array(values) if values.is_empty() => continue,
                 Value::String(text) => escaped(&text.replace("\r\n", "\n"), "\n\t"),
                 value => text(value),
             };
-            for line in text.split('\n') {
-                lines.push(format!("{title:width$}  {line}"));
-                title.clear();
-            }
+            lines.extend(layout::labelled(
+                &format!("{title:width$}  "),
+                &text,
+                terminal_width(),
+            ));
         }
-        print(lines.iter().map(|line| line.trim_end()))
+        print(lines)
     }
 }
 
@@ -198,48 +218,38 @@ fn episode_preview(pattern: &Pattern) -> String {
     format!("cites {first}{}", if has_more { ", …" } else { "" })
 }
 
-fn table(fields: &str, rows: impl IntoIterator<Item = Value>) -> Table {
-    let width = terminal_size::terminal_size_of(io::stdout()).map(|(width, _)| width.0);
+fn terminal_width() -> Option<usize> {
+    static WIDTH: OnceLock<Option<usize>> = OnceLock::new();
+    *WIDTH.get_or_init(|| {
+        terminal_size::terminal_size_of(io::stdout()).map(|(width, _)| width.0.into())
+    })
+}
+
+/// Returns the lines of a table, or none if there are no rows.
+fn table(fields: &str, rows: impl IntoIterator<Item = Value>) -> Vec<String> {
+    let width = terminal_width();
     let columns = columns(fields);
-    let mut table = Table::new();
-    table
-        .load_preset(presets::NOTHING)
-        .set_content_arrangement(ContentArrangement::Dynamic);
-    table.set_truncation_indicator("…");
-    table.set_header(columns.iter().map(|(title, _)| title.to_uppercase()));
-
-    let wraps = columns[0].1 == "fact";
-    let mut longest_id = 0;
+    let mut cells = vec![Vec::new(); columns.len()];
     for row in rows {
-        longest_id = longest_id.max(text(&row[columns[0].1]).chars().count());
-        let cells = columns.iter().enumerate().map(|(column, (_, field))| {
-            let text = text(&row[*field]);
-            if column == 0 || UNCUT_FIELDS.contains(field) || width.is_some() {
-                text
-            } else {
-                shorten(&text, CELL_MAX)
+        for (column, (_, field)) in columns.iter().enumerate() {
+            let mut text = text(&row[*field]);
+            if column > 0 && !UNCUT_FIELDS.contains(field) && width.is_none() {
+                text = shorten(&text, CELL_MAX);
             }
-        });
-        let mut row = Row::from(cells);
-        if !wraps {
-            row.max_height(1);
+            cells[column].push(text);
         }
-        table.add_row(row);
+    }
+    if cells[0].is_empty() {
+        return Vec::new();
     }
 
-    if let Some(width) = width {
-        // Show ids in full so that they can be copied. For very long ids, a prefix is enough.
-        let max_width = width / 3 * 2;
-        let first = if longest_id <= max_width.into() {
-            ContentWidth
-        } else {
-            Absolute(Fixed(max_width))
-        };
-        table
-            .set_width(width)
-            .set_constraints((!wraps).then_some(first));
-    }
-    table
+    let columns = columns.into_iter().zip(cells);
+    layout::table(
+        columns
+            .map(|((title, _), cells)| Column::new(title, cells))
+            .collect(),
+        width,
+    )
 }
 
 /// Converts a pattern to JSON with all user-visible fields except the embedding's components.

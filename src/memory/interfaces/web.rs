@@ -15,6 +15,7 @@ mod filter;
 mod list;
 mod mcp;
 mod overview;
+mod patterns;
 mod scope;
 mod topic;
 mod write_timeout;
@@ -45,6 +46,7 @@ pub use self::access::{damaged_token_file, random_token};
 use self::api::Memories;
 use self::connections::accept;
 use self::list::ListRequest;
+use self::patterns::{List, PageRequest};
 use self::scope::Stores;
 use crate::error::{Context, Result};
 use crate::interfaces::mcp::Opener;
@@ -141,7 +143,13 @@ impl Server {
             .route("/cluster.json", get(cluster))
             .route(HEALTH_PATH, get(health))
             .route("/metrics", get(metrics))
-            .route("/memories", get(async || Html(memories_page())))
+            .route("/memories", get(start_page))
+            .route("/patterns", get(async || Html(patterns_page())))
+            .route("/spaces.json", reading(Memories::spaces))
+            .route("/beliefs.json", paged(List::Beliefs))
+            .route("/patterns.json", paged(List::Members))
+            .route("/episodes.json", paged(List::Episodes))
+            .route("/history.json", paged(List::History))
             .route("/memories.json", get(find))
             .route("/memory.json", get(details))
             .route("/deleted.json", get(deleted))
@@ -221,6 +229,66 @@ fn memories_page() -> String {
     include_str!("web/page/memories.html")
         .replacen("/* styles */", include_str!("web/page/memories.css"), 1)
         .replacen("/* scripts */", scripts, 1)
+}
+
+/// Returns the patterns page, with its styles and scripts inline.
+fn patterns_page() -> String {
+    let styles = concat!(
+        include_str!("web/page/memories.css"),
+        include_str!("web/page/patterns.css")
+    );
+    let scripts = concat!(
+        include_str!("web/page/common.js"),
+        include_str!("web/page/patterns.js")
+    );
+    include_str!("web/page/patterns.html")
+        .replacen("/* styles */", styles, 1)
+        .replacen("/* scripts */", scripts, 1)
+}
+
+/// Serves the memories page, or the patterns page if there are only patterns to show. Any parameter
+/// other than the token and the space asks for the memories page.
+async fn start_page(State(pages): State<Pages>, uri: Uri) -> Html<String> {
+    let mut fields = form_urlencoded::parse(uri.query().unwrap_or_default().as_bytes());
+    if fields.all(|(name, _)| name == "token" || name == "space") {
+        let space = query_param(&uri, "space");
+        let check = move |memories: &Memories| memories.starts_with_patterns(space.as_deref());
+        // After a failure, the requests of the memories page report it.
+        if pages.blocking(check).await.unwrap_or(false) {
+            return Html(patterns_page());
+        }
+    }
+    Html(memories_page())
+}
+
+/// Serves the pages of a list on the patterns page.
+fn paged(list: List) -> MethodRouter<Pages> {
+    get(move |State(pages): State<Pages>, uri: Uri| async move {
+        let offset = query_param(&uri, "offset").map_or(Ok(0), |offset| offset.parse());
+        let Ok(offset) = offset else {
+            return (
+                StatusCode::BAD_REQUEST,
+                "the offset is not a whole number\n",
+            )
+                .into_response();
+        };
+        let [space, pattern] =
+            ["space", "pattern"].map(|name| query_param(&uri, name).unwrap_or_default());
+        let request = PageRequest {
+            list,
+            space,
+            pattern,
+            offset,
+        };
+        match pages
+            .blocking(move |memories| memories.patterns_page(&request))
+            .await
+        {
+            Ok(Some(body)) => json_response(StatusCode::OK, format!("{body}\n")),
+            Ok(None) => (StatusCode::NOT_FOUND, "no such space or pattern\n").into_response(),
+            Err(error) => (StatusCode::SERVICE_UNAVAILABLE, format!("{error}\n")).into_response(),
+        }
+    })
 }
 
 /// The state shared by all request handlers.
@@ -336,26 +404,30 @@ async fn details(State(pages): State<Pages>, uri: Uri) -> Response {
 }
 
 impl Pages {
-    /// Runs a memory operation on a blocking thread, and responds with status `failure` if it
-    /// fails. The operation holds its concurrency slot until it finishes, even if the client has
-    /// disconnected.
-    async fn run_blocking(
+    /// Runs an operation on a blocking thread. It holds its concurrency slot until it finishes,
+    /// even if the client has disconnected.
+    async fn blocking<T: Send + 'static>(
         self,
-        failure: StatusCode,
-        operation: impl FnOnce(&Memories) -> Result<Option<Value>> + Send + 'static,
-    ) -> Response {
+        operation: impl FnOnce(&Memories) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
         let slot = self.memory_slots.acquire_owned().await;
         let task = tokio::task::spawn_blocking(move || {
             let _slot = slot;
             operation(&self.memories)
         });
+        task.await.map_err(|error| error.to_string())?
+    }
 
-        let failed = |error: String| (failure, error + "\n").into_response();
-        match task.await {
-            Ok(Ok(Some(body))) => json_response(StatusCode::OK, format!("{body}\n")),
-            Ok(Ok(None)) => (StatusCode::NOT_FOUND, "no such fact or memory\n").into_response(),
-            Ok(Err(error)) => failed(error.to_string()),
-            Err(error) => failed(error.to_string()),
+    /// Runs an operation on facts, and responds with status `failure` if it fails.
+    async fn run_blocking(
+        self,
+        failure: StatusCode,
+        operation: impl FnOnce(&Memories) -> Result<Option<Value>> + Send + 'static,
+    ) -> Response {
+        match self.blocking(operation).await {
+            Ok(Some(body)) => json_response(StatusCode::OK, format!("{body}\n")),
+            Ok(None) => (StatusCode::NOT_FOUND, "no such fact or memory\n").into_response(),
+            Err(error) => (failure, format!("{error}\n")).into_response(),
         }
     }
 }

@@ -26,6 +26,8 @@ pub struct SavedPeer {
     pub name: String,
     /// When data last arrived from the peer. A running node may know a later time.
     pub last_contact: Option<SystemTime>,
+    /// The id under which the peer writes. Older versions do not report it.
+    pub replica: Option<u64>,
 }
 
 /// Reads the peers of the store in `directory` without starting a node, which would already sync.

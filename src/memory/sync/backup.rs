@@ -1,14 +1,17 @@
 //! Writes and loads the backups of a memory, for the command line and Python.
 //!
 //! [`Store::dump`] leaves out the settings space, which holds members and encrypted keys. A backup
-//! adds copies of two kinds of settings: a shared memory's authors, and a personal memory's pins.
+//! adds copies of some settings: a shared memory's authors, and a personal memory's pins and the
+//! names of the nodes that have written its patterns.
 //! The copies are new events, so merging them would undo the removal of a pin. Only a restore
-//! therefore adds pins. Authors are never removed, so any load into a shared memory adds them.
+//! therefore adds pins. Authors and names are never removed, so any load adds the missing ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, Write};
 
-use consilience::{Dumps, Loaded, Observation, PatternId, Space, SpaceName, Store, Versions};
+use consilience::{
+    Dumps, Loaded, NodeNames, Observation, PatternId, Space, SpaceName, Store, Versions,
+};
 
 use super::sharing::SharedMemories;
 pub use super::sharing::authors::missing_authors;
@@ -22,7 +25,7 @@ use crate::support::store::DEFAULT_SPACE;
 /// Writes all spaces of `store`, and its authors or pins. Returns warnings about settings that
 /// cannot be read, which must not prevent a backup.
 pub fn write(store: &Store, output: &mut dyn Write) -> Result<Vec<String>> {
-    store.dump(output)?;
+    let writers = store.dump_with_authors(output)?;
 
     let mut warnings = Vec::new();
     // An earlier version may have loaded authors into a personal store.
@@ -39,20 +42,38 @@ pub fn write(store: &Store, output: &mut dyn Write) -> Result<Vec<String>> {
         }
         result => result?,
     }
-    match Pins::read(store) {
-        Ok(pins) if pins.is_empty() => {}
-        Ok(pins) => {
+    match private_settings(store, &writers) {
+        Ok(copies) if copies.is_empty() => {}
+        Ok(copies) => {
             if store.spaces()?.is_empty() {
                 // A load into a named space can take the first dump, which must not be the pins.
                 Store::in_memory()?.space(DEFAULT_SPACE)?.dump(output)?;
             }
-            let pins = pins.patterns().values();
-            let copies = pins.map(|pin| Observation::new(&pin.id).episodes(&pin.episodes));
-            dump_settings(&Store::private_settings()?, copies.collect(), output)?;
+            dump_settings(&Store::private_settings()?, copies, output)?;
         }
-        Err(error) => warnings.push(format!("the dump leaves out the pins: {error}")),
+        Err(error) => warnings.push(format!("the dump leaves out the pins and names: {error}")),
     }
     Ok(warnings)
+}
+
+/// Copies the pins, and the names of `writers`. With the names of other nodes, stores that have the
+/// same patterns would write different dumps.
+fn private_settings(store: &Store, writers: &BTreeSet<String>) -> Result<Vec<Observation>> {
+    let pins = Pins::read(store)?;
+    let pins = pins.patterns().values();
+    let copies = pins.map(|pin| Observation::new(&pin.id).episodes(&pin.episodes));
+
+    let mut names = recorded_names(store)?;
+    names.0.retain(|replica, _| writers.contains(replica));
+    Ok(copies.chain(names.records()).collect())
+}
+
+/// Reads the names in a personal store. Those in a shared one could be from any member.
+pub(crate) fn recorded_names(store: &Store) -> Result<NodeNames> {
+    if shared_id(store).is_some() {
+        return Ok(NodeNames::default());
+    }
+    Ok(store.cluster().recorded_names()?)
 }
 
 /// A validated dump that has not been stored yet.
@@ -61,6 +82,7 @@ pub struct Backup<'a> {
     dumps: Dumps<'a>,
     is_one_space: bool,
     has_authors: bool,
+    names: NodeNames,
     pins: Pins,
 }
 
@@ -81,6 +103,7 @@ impl<'a> Backup<'a> {
         let mut dumps = store.read_dumps(input, space)?;
         let settings = dumps.settings()?;
         let has_authors = settings.iter().any(is_author);
+        let names = NodeNames::among(&settings);
         let pins = Pins::among(settings);
         if shared_id(store).is_none() {
             dumps.skip_settings();
@@ -90,8 +113,15 @@ impl<'a> Backup<'a> {
             dumps,
             is_one_space: space.is_some(),
             has_authors,
+            names,
             pins,
         })
+    }
+
+    /// Returns the dumps of the spaces.
+    #[doc(hidden)]
+    pub fn dumps(&self) -> &Dumps<'a> {
+        &self.dumps
     }
 
     /// Returns a warning if the dump is of another memory than the one that it is loaded into.
@@ -184,6 +214,7 @@ impl<'a> Backup<'a> {
             spaces,
             ..Report::default()
         };
+        add_missing_names(self.store, self.names)?;
         if self.pins.is_empty() || self.store.cluster().shared_key()?.is_some() {
             return Ok(report);
         }
@@ -197,6 +228,16 @@ impl<'a> Backup<'a> {
         }
         Ok(report)
     }
+}
+
+fn add_missing_names(store: &Store, mut names: NodeNames) -> Result<()> {
+    if names.0.is_empty() || !matches!(store.cluster().shared_key(), Ok(None)) {
+        return Ok(());
+    }
+    let known = recorded_names(store)?;
+    names.0.retain(|replica, _| !known.0.contains_key(replica));
+    store.cluster().settings()?.observe_all(names.records())?;
+    Ok(())
 }
 
 /// Returns false for an opened dump, and if the store's key cannot be read.

@@ -147,6 +147,7 @@ pub fn mcp(options: Mcp, program: &[OsString], cli: &Cli) -> Result<()> {
     };
 
     let store = opened.get_or_init(|| home.store().clone()).clone();
+    home.record_name();
     home.connect_when_opened(None);
     home.start_sync(SupervisorOptions::default())?;
     let mut folder = options

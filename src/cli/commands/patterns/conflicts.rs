@@ -4,10 +4,12 @@ use std::io::Write;
 
 use consilience::{Conflict, Store};
 use consilience_memory::Kind;
+use consilience_memory::inspect::Writers;
 use consilience_memory::support::store::shared_spaces;
 use itertools::Itertools;
 use serde_json::json;
 
+use super::contributions::contributions;
 use crate::failure::Result;
 use crate::options::Cli;
 use crate::stores::selected::open_to_read;
@@ -24,14 +26,17 @@ pub fn conflicts(cli: &Cli) -> Result<()> {
     let space = space(cli, &store)?;
     report_other_spaces(&space, "Use --space", cli)?;
 
+    let writers = Writers::read(&store)?;
     let mut rows = Vec::new();
     for conflict in space.inspect().conflicts()? {
         let Conflict::Descriptions(id) = conflict else {
             continue;
         };
-        let pattern = space
-            .get(&id)?
-            .filter(|pattern| !pattern.other_texts.is_empty());
+        let pattern = space.get(&id)?;
+        let nodes = pattern
+            .as_ref()
+            .map(|pattern| contributions(pattern, &writers, cli));
+        let pattern = pattern.filter(|pattern| !pattern.other_texts.is_empty());
         let texts = pattern
             .iter()
             .flat_map(|pattern| pattern.text.iter().chain(&pattern.other_texts));
@@ -51,6 +56,7 @@ pub fn conflicts(cli: &Cli) -> Result<()> {
             "label": pattern.as_ref().map(|pattern| &pattern.label),
             "problem": problem,
             "texts": texts,
+            "nodes": nodes,
         }));
     }
     if rows.is_empty() && may_have_others {
@@ -63,10 +69,11 @@ pub fn conflicts(cli: &Cli) -> Result<()> {
     // A table would cut off the texts, which can differ only at their ends.
     for mut row in rows.into_iter().filter(|_| !cli.json) {
         let texts = row["texts"].as_array().into_iter().flatten().join("\n");
-        if !texts.is_empty() {
-            row["texts"] = texts.into();
+        // The lines of the nodes have the same texts.
+        row["texts"] = json!((!texts.is_empty() && !cli.is_for_terminal()).then_some(texts));
+        if !row["nodes"].is_null() {
             writeln!(Stdout)?;
-            cli.block("patterns=pattern label texts", &row)?;
+            cli.block("patterns=pattern label texts nodes", &row)?;
         }
     }
     Ok(())

@@ -5,19 +5,22 @@ use std::io::Write;
 
 use consilience::{EpisodeId, ErrorKind, PastChange, Pattern, Space, Store, Text};
 use consilience_memory::Kind;
-use consilience_memory::support::store::{all_changes, default_if, default_if_offline};
+use consilience_memory::inspect::Writers;
+use consilience_memory::support::store::{all_changes, default_if};
 use consilience_memory::support::text::preview;
 use consilience_memory::support::time;
 use itertools::Itertools;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::ids::{Exact, WholeBelief};
 use crate::failure::Result;
 use crate::options::{Cli, Since};
-use crate::stores::selected::as_shared;
 use crate::stores::source::{Source, read, space};
 use crate::ui::output::{Stdout, printable, rounded};
 use crate::ui::terminal::say;
+
+/// The summary of a change whose effect is not known in detail.
+const REMOVES_OLDER: &str = "removes older changes";
 
 #[derive(clap::Args)]
 pub struct History {
@@ -61,16 +64,8 @@ fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &C
         changes = all_changes(space, &resolved)?;
     }
 
-    let own_replica = store.status_without_roots()?.replica;
-    let mut names = default_if_offline(store.cluster().replicas())?;
-    if let Ok(Some(shared)) = as_shared(store, cli) {
-        for (replica, member) in shared.membership()?.owners() {
-            names
-                .entry(replica.clone())
-                .or_insert_with(|| member.clone());
-        }
-    }
-
+    let writers = Writers::read(store)?;
+    let is_fact = Kind::of_id(&resolved).is_some();
     let partial = changes.iter().filter(|change| change.is_partial).count();
     let shown = select(&changes, options, cli);
     let number = |index: &usize| Some(shown.binary_search(index).ok()? + 1);
@@ -83,9 +78,10 @@ fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &C
             "number": number(index),
             "time": change.at.and_then(time::timestamp),
             "replica": change.replica,
-            "node": change.replica.as_ref().and_then(|replica| names.get(replica)),
+            "node": writers.name(change.replica.as_deref()),
             "episodes": change.episodes,
             "removed": change.removed,
+            "removal": change.is_removal,
             "confidence": change.confidence.map(rounded),
             "label": change.label,
             "concurrent_with": concurrent.collect::<Vec<_>>(),
@@ -94,18 +90,23 @@ fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &C
             "text": change.text,
         });
         if !cli.json {
-            row["change"] = json!(describe(change, Kind::of_id(&resolved).is_some()));
-            if change.replica.as_ref() == Some(&own_replica) {
-                row["replica"] = json!("this node");
-            } else if !row["node"].is_null() {
-                row["replica"] = row["node"].clone();
-            }
+            row["change"] = describe(change, is_fact).into();
+            row["replica"] = writers.describe(change.replica.as_deref()).into();
+        }
+        if cli.is_for_terminal() {
+            prepare_block(&mut row, change, is_fact);
         }
         row
     });
 
-    cli.rows("number=# time replica=node change concurrent_with", rows)?;
-    if !cli.json {
+    if cli.is_for_terminal() {
+        let fields = "number=change time replica=node removes removed=retracts episodes=cites \
+                      confidence label embedding text concurrent_with";
+        cli.blocks(fields, rows)?;
+    } else {
+        cli.rows("number=# time replica=node change concurrent_with", rows)?;
+    }
+    if !cli.json && !cli.is_for_terminal() {
         let current = default_if(ErrorKind::Damaged, space.get(&resolved))?;
         print_earlier_texts(&changes, current.as_ref(), options, cli)?;
     }
@@ -119,6 +120,26 @@ fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &C
         say!("{why}{hint}");
     }
     Ok(())
+}
+
+/// Adapts the row of a change to a block, which shows whole values instead of a summary.
+fn prepare_block(row: &mut Value, change: &PastChange, is_fact: bool) {
+    if change.is_partial {
+        row["number"] = format!("{} (partial)", row["number"]).into();
+    }
+    if change.is_removal {
+        row["removes"] = "the pattern".into();
+        row["removed"] = Value::Null;
+    } else if row["change"] == REMOVES_OLDER {
+        row["removes"] = "older changes".into();
+    }
+    if change.has_embedding {
+        row["embedding"] = "set".into();
+    }
+    if is_fact && change.text.is_some() {
+        row["episodes"] = Value::Null;
+        row["confidence"] = Value::Null;
+    }
 }
 
 /// Returns the indexes of the changes to show.
@@ -179,6 +200,7 @@ fn describe(change: &PastChange, is_fact: bool) -> String {
         count => Some(format!("{what} {count} episodes")),
     };
     let parts = [
+        change.is_removal.then(|| "removes the pattern".into()),
         list("cites", &change.episodes),
         list("removes", &change.removed),
         change
@@ -201,7 +223,7 @@ fn describe(change: &PastChange, is_fact: bool) -> String {
     match (change.is_partial, parts.is_empty()) {
         (true, true) => "partial: no details remain".into(),
         (true, false) => format!("partial: {parts}"),
-        (false, true) => "removes older changes".into(),
+        (false, true) => REMOVES_OLDER.into(),
         (false, false) => parts,
     }
 }

@@ -1,6 +1,6 @@
 //! Read-only commands: `get`, `ls`, `similar`, `search`, `citing`, `beliefs` and `watch`.
 
-use std::cmp::{Ordering, Reverse};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use consilience::{Change, Cursor, Filter, Hit, Pattern, PatternId, Space, Store};
+use consilience_memory::inspect::{RankedBelief, Writers, ranked_beliefs};
 use consilience_memory::semantic::ModelDirectory;
 use consilience_memory::sharing::SupervisorOptions;
 use consilience_memory::support::files::display_name;
@@ -17,6 +18,7 @@ use consilience_memory::{Kind, Memory, Reader, SearchResult, Searcher, Source, d
 use itertools::Itertools;
 use serde_json::{Value, json};
 
+use super::contributions::contributions;
 use super::filters::Filters;
 use super::ids::Exact;
 use crate::failure::{Code, Failure, Result, ensure};
@@ -26,11 +28,9 @@ use crate::stores::source::{named_space, open_to_watch, space, space_to_read};
 use crate::stores::{selected, source};
 use crate::ui::indexing::with_progress;
 use crate::ui::input;
-use crate::ui::output::{count_progress, printable, rounded, row};
+use crate::ui::output::{TERMINAL_CHARS, count_progress, printable, rounded, row};
 use crate::ui::terminal::say;
 
-/// The most characters of a fact that `search` shows in a terminal.
-const FACT_CHARS: usize = 200;
 /// How long `search` embeds new facts before it answers. A million would take an hour.
 const EMBEDDING_TIME: Duration = Duration::from_mins(5);
 
@@ -39,18 +39,20 @@ const VECTOR_MAX: u64 = 1024 * 1024;
 
 pub fn get(patterns: &[String], exact: Exact, cli: &Cli) -> Result<()> {
     let space = space_to_read(cli)?;
+    let writers = Writers::read(space.store())?;
     for id in patterns {
         let Some(pattern) = space.get(exact.find(&space, id)?)? else {
             continue;
         };
         let mut row = row(&pattern);
+        row["nodes"] = contributions(&pattern, &writers, cli);
         if cli.json {
             let numbers = pattern
                 .embedding
                 .map(|vector| vector.into_iter().map(shortest_decimal).collect());
             row["embedding"] = numbers.unwrap_or(Value::Null);
         }
-        let fields = "pattern label confidence highest_confidence=highest_of_any_node strength dimensions conflict episodes text other_texts metadata";
+        let fields = "pattern label confidence highest_confidence=highest_of_any_node strength dimensions conflict episodes text other_texts metadata nodes";
         cli.block(fields, &row)?;
     }
     Ok(())
@@ -369,7 +371,7 @@ fn marks(source: &Source, pattern: &Pattern) -> String {
 
 /// Renders a search result for a terminal.
 fn fact_text(result: &SearchResult, words: &str) -> String {
-    let text = result.excerpt(words, FACT_CHARS);
+    let text = result.excerpt(words, TERMINAL_CHARS);
     match entity_name(&result.pattern) {
         name if text.starts_with(name) => text,
         name => format!("{name}: {text}"),
@@ -449,27 +451,11 @@ pub fn beliefs(similarity: Option<f64>, cli: &Cli) -> Result<()> {
 }
 
 /// Returns the beliefs of a space, each as a combined pattern and the ids of its members.
-///
-/// They are named and ordered as in [`consilience::Inspector::groups`]: the member with the most
-/// episodes represents a belief, and the belief with the most episodes comes first.
 fn current_groups(space: &Space) -> Result<Vec<(Pattern, Vec<PatternId>)>> {
-    let beliefs = space.current_beliefs()?;
-    let patterns = space.snapshot()?;
-
     let mut groups = Vec::new();
-    for belief in beliefs.iter() {
-        let mut members: Vec<_> = belief
-            .members
-            .iter()
-            .filter_map(|id| patterns.get(id))
-            .collect();
-        members.sort_by(|a, b| by_evidence(a, b));
-        // All members may have been removed between the two reads.
-        let Some(representative) = members.first() else {
-            continue;
-        };
-
-        let mut combined = Pattern::clone(&belief.pattern);
+    for RankedBelief { combined, members } in ranked_beliefs(space)? {
+        let representative = &members[0];
+        let mut combined = Arc::unwrap_or_clone(combined);
         combined.id.clone_from(&representative.id);
         combined.label.clone_from(&representative.label);
         combined.text.clone_from(&representative.text);
@@ -480,16 +466,7 @@ fn current_groups(space: &Space) -> Result<Vec<(Pattern, Vec<PatternId>)>> {
             members.iter().map(|member| member.id.clone()).collect(),
         ));
     }
-    groups.sort_by(|(a, _), (b, _)| by_evidence(a, b));
     Ok(groups)
-}
-
-/// Orders patterns by descending number of episodes, then by id.
-fn by_evidence(a: &Pattern, b: &Pattern) -> Ordering {
-    b.episodes
-        .len()
-        .cmp(&a.episodes.len())
-        .then_with(|| a.id.cmp(&b.id))
 }
 
 pub fn watch(after: Option<Cursor>, since: Since, cli: &Cli) -> Result<()> {

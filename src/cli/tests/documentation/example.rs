@@ -14,6 +14,7 @@ fn main() -> Result<(), Error> {
     let mut config = Config::default();
     config.listen.push("/ip4/127.0.0.1/tcp/0".into());
     a.cluster().connect(config.clone())?;
+    config.name = "b".into();
     b.cluster().connect(config)?;
     b.cluster().join(&a.cluster().invite(&[])?)?;
     b.cluster().wait(Duration::from_secs(30))?;

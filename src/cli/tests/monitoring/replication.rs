@@ -25,6 +25,8 @@ impl Node {
         let mut command = consilience(&path);
         command
             .args(SERVE)
+            // A name would be one more event.
+            .args(["--name", ""])
             .arg("--cluster-key")
             .arg(folder.join("cluster.key"))
             .env("CONSILIENCE_LOG", "debug");

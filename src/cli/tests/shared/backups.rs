@@ -164,7 +164,7 @@ fn pins_stay_out_of_shared_memories_and_of_dumps_of_one_space() {
     let settings = |store: Store| store.cluster().settings().unwrap().inspect().ids().unwrap();
     let dump = fs::read(directory.path("all")).unwrap();
     let ids = settings(Store::from_dump(&mut dump.as_slice()).unwrap());
-    assert_eq!(ids.len(), 2, "only the pins, and no keys: {ids:?}");
+    assert_eq!(ids.len(), 3, "the pins, a name, and no keys: {ids:?}");
 
     let said = directory.ok("a --memory team load all --yes");
     assert!(said.contains("spaces to upload: \"default\"\n"), "{said}");

@@ -23,8 +23,9 @@ use crate::graph::pattern::{
     Kind, Relation, is_memory, label, parse_episode_id, relation, statement, text,
 };
 use crate::graph::pins::Pins;
+use crate::interfaces::inspect::Writers;
 use crate::interfaces::reader::{Reader, Shared, Source};
-use crate::support::store::{DEFAULT_SPACE, all_changes, default_if_offline};
+use crate::support::store::{DEFAULT_SPACE, all_changes};
 
 /// Maximum number of deleted facts in a response.
 const MAX_DELETED: usize = 200;
@@ -135,19 +136,13 @@ impl Memories {
     /// The changes of a fact, latest first.
     fn history(&self, scope: &Scope, space: &Space, id: &str) -> Result<Value> {
         let changes = all_changes(space, id)?;
-        let own_replica = scope.store.status_without_roots()?.replica;
-        let names = default_if_offline(scope.store.cluster().replicas())?;
+        let writers = Writers::read(&scope.store)?.with_default_name(&self.node);
 
         // Most facts have only ever had one text. The page already shows it, so omit it here.
         let texts: BTreeSet<&str> = changes.iter().filter_map(written_text).collect();
         let rows = changes.iter().rev().map(|change| {
-            let node = change
-                .replica
-                .as_ref()
-                .map(|replica| match names.get(replica) {
-                    _ if *replica == own_replica => &self.node,
-                    name => name.unwrap_or(replica),
-                });
+            let replica = change.replica.as_deref();
+            let node = writers.name(replica).or(replica);
             let text = written_text(change).filter(|_| texts.len() > 1);
             json!({
                 "time": change.at.map(seconds),

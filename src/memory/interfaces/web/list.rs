@@ -14,6 +14,7 @@ use super::api::{
     sources, with_shared_memories,
 };
 use super::filter::{Filter, first_recorded_at, has_versions, source_names};
+use super::patterns::has_only_patterns;
 use super::scope::labelled;
 use crate::error::{Result, ensure};
 use crate::graph::group::fact_key;
@@ -52,6 +53,8 @@ pub struct ListRequest {
     /// The maximum number of facts.
     count: usize,
     filter: Filter,
+    /// Whether to leave out the spaces that the patterns page shows.
+    skips_patterns: bool,
 }
 
 impl ListRequest {
@@ -70,6 +73,7 @@ impl ListRequest {
             memory: parameter("memory"),
             space: parameter("space"),
             count: count.unwrap_or(MEMORIES).clamp(1, MEMORIES_MAX),
+            skips_patterns: parameter("only_facts").is_some(),
             filter: Filter::parse(parameter)?,
         })
     }
@@ -108,6 +112,14 @@ impl Memories {
             let sources = &mut reader.sources;
             sources.retain(|source| name == source.memory.space().name());
         }
+        let all_sources = reader.sources.len();
+        if request.skips_patterns {
+            // The search reports a space that cannot be read.
+            reader.sources.retain(|source| {
+                source.shared.is_some()
+                    || !matches!(has_only_patterns(source.memory.space()), Ok(true))
+            });
+        }
 
         // All spaces share the time for embedding, so that the request does not time out.
         let deadline = Instant::now() + CATCH_UP_TIME;
@@ -145,6 +157,7 @@ impl Memories {
             "node": self.node,
             "topics": topics,
             "spaces": spaces.len(),
+            "pattern_spaces": all_sources - reader.sources.len(),
             "space_names": spaces.iter().map(Space::name).collect_vec(),
             "space_for_additions": self.space_for_additions(&spaces),
             "conflicts": conflicts.count(),

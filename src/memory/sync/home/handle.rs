@@ -11,6 +11,7 @@ use consilience::{Config, Store};
 
 use crate::error::{ErrorKind, Result, require};
 use crate::facts::import::follow::{Follower, Following};
+use crate::support::store::CLUSTER_KEY_FILE;
 use crate::support::sync::lock;
 use crate::support::system::host_name;
 use crate::sync::remotes::{BackgroundSync, Remotes, Report};
@@ -108,6 +109,7 @@ impl Home {
         &self,
         sync: impl FnOnce(Remotes) -> Result<Vec<Report>>,
     ) -> Result<Vec<Report>> {
+        self.record_name();
         let indicator = self.options.progress.map(|start| start());
         let reports = sync(self.remotes())?;
         drop(indicator);
@@ -115,6 +117,13 @@ impl Home {
             self.reporter()(&problem);
         }
         Ok(reports)
+    }
+
+    /// Records the host name as the name of this machine, unless it has one or is in no cluster.
+    pub fn record_name(&self) {
+        if self.directory().join(CLUSTER_KEY_FILE).exists() {
+            self.store().cluster().record_name(&host_name());
+        }
     }
 
     pub(super) fn reporter(&self) -> fn(&str) {

@@ -52,6 +52,7 @@ impl Home {
         let rotation = rotate.then_some(|| Ok(store.cluster().rotate_key()?));
         let ticket = self.ticket_after(rotation, store, self.directory(), addresses)?;
         self.publish_lists();
+        self.record_name();
 
         // A command does not wait for remotes that its ticket cannot use.
         let skips_sync =

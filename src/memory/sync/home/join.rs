@@ -83,6 +83,7 @@ impl Home {
             cluster.choose_spaces(before.chosen.as_deref())?;
         }
         let (issuer, former_remotes) = entered?;
+        self.record_name();
 
         let mut remotes = Vec::new();
         if let Some(location) = Location::of_ticket(ticket)? {

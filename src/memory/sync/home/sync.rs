@@ -9,6 +9,7 @@ use consilience::{PeerStatus, Store, Ticket};
 use super::handle::{Home, POLL_INTERVAL, connect_unless_attached};
 use crate::error::Result;
 use crate::support::store::{default_if_offline, is_connected, saved_peers};
+use crate::support::system::host_name;
 use crate::sync::remotes::{Remote, Report};
 use crate::sync::sharing::PERSONAL;
 
@@ -28,6 +29,8 @@ impl Home {
     /// Runs [`add_and_sync`](crate::sync::remotes::Remotes::add_and_sync), and returns the reports
     /// of the new remote.
     pub fn add_remote(&self, remote: &Remote) -> Result<Vec<Report>> {
+        // The first remote creates the cluster.
+        self.store().cluster().record_name(&host_name());
         let mut reports = self.reporting(|remotes| remotes.add_and_sync(remote))?;
         reports.retain(|report| report.link.remote() == remote);
         Ok(reports)

@@ -174,6 +174,7 @@ function show(response) {
   $('type').hidden = !about || !$('type').textContent;
   $('all').hidden = !about && !query && !isFiltered && !urlParams().get('memory');
   $('deleted').hidden = false;
+  $('patterns').hidden = !response.pattern_spaces;
   $('more').hidden = !has_more || !!query.trim();
   // These buttons ignore the filters, so they would affect facts that are not listed.
   showTopicButtons(about, isFiltered ? [] : memories);
@@ -227,7 +228,7 @@ async function search(isBusy = () => false) {
   try {
     const { deleted, query = '', about = '', memory = '', space = '', from = '', to = '', source = '', conflicts = '' } = Object.fromEntries(urlParams());
     const filters = { since: startOfDay(from), before: startOfDay(to, 1), source, conflicts };
-    const response = await fetchJson(deleted ? buildUrl('deleted.json', { query, memory }) : buildUrl('memories.json', { query, about, memory, space, count: limit, ...filters }));
+    const response = await fetchJson(deleted ? buildUrl('deleted.json', { query, memory }) : buildUrl('memories.json', { query, about, memory, space, count: limit, only_facts: 'yes', ...filters }));
     if (request !== latestRequest || isBusy()) return;
     showSharedMemories(response);
     (deleted ? showDeleted : show)(response);
@@ -322,5 +323,6 @@ bindPreview();
 followChanges();
 $('cluster').href = buildUrl('./');
 $('deleted').href = buildUrl('memories', { deleted: 'yes' });
+$('patterns').href = buildUrl('patterns');
 $('all').href = buildUrl('memories');
 load();

@@ -1,0 +1,81 @@
+//! A backup undoes a bad write.
+
+use std::fs;
+
+use consilience::{Observation, Store};
+use serde_json::json;
+
+use crate::{fails, ok, run};
+
+#[test]
+fn a_restore_counts_what_differs_and_overwrites_one_space_on_request() {
+    let folder = tempfile::tempdir().unwrap();
+    let (store, file) = (&folder.path().join("store"), folder.path().join("dump"));
+    let space = |name| Store::open(store).unwrap().space(name).unwrap();
+    let described = |text, value| {
+        Observation::new("tea")
+            .embedding(text, &[value])
+            .text(text)
+            .metadata(json!({ "a": value }))
+    };
+    let text = |name, id| space(name).get(id).unwrap().unwrap().text.unwrap();
+    let quoted = Observation::new("quoted")
+        .episodes(["2"])
+        .quote("1", "secret");
+    space("a")
+        .observe_all([
+            described("good", 1.0),
+            quoted,
+            Observation::new("gone").text("back"),
+        ])
+        .unwrap();
+    space("b").observe(described("good", 1.0)).unwrap();
+    fs::write(&file, ok(store, &["dump", "--all"])).unwrap();
+
+    let bad = |id| Observation::new(id).text("undefined");
+    space("a")
+        .observe_all([
+            described("undefined", -1.0).episodes(["later"]),
+            bad("quoted"),
+            bad("new"),
+        ])
+        .unwrap();
+    space("b").observe(bad("tea")).unwrap();
+    space("a")
+        .store()
+        .maintenance()
+        .retract_episodes("a", ["1"])
+        .unwrap();
+
+    let restore = |options: &[&'static str]| {
+        [&["load", "--restore", file.to_str().unwrap()], options].concat()
+    };
+    assert!(fails(store, 0, &restore(&[])).contains("still differs from the dump: 2"));
+    space("a").remove("gone").unwrap();
+    let before = ok(store, &["dump", "--all"]);
+    assert!(fails(store, 2, &restore(&["--overwrite", "--yes"])).contains("--space"));
+    let preview = fails(store, 2, &restore(&["--overwrite", "--space", "a"]));
+    assert!(
+        preview.contains(r#"tea: text "undefined" -> "good""#),
+        "{preview}"
+    );
+    assert!(preview.contains("later edits are lost") && !preview.contains("secret"));
+    assert_eq!(ok(store, &["dump", "--all"]), before);
+
+    ok(store, &restore(&["--overwrite", "--space", "a", "--yes"]));
+    let tea = crate::json(&ok(store, &["get", "tea", "--space", "a", "--json"]));
+    let fields = ["label", "text", "embedding", "metadata", "episodes"].map(|name| &tea[name]);
+    assert_eq!(
+        json!(fields),
+        json!(["good", "good", [1.0], { "a": 1.0 }, ["later"]])
+    );
+    assert_eq!(text("a", "gone"), "back");
+    for (name, id) in [("a", "quoted"), ("a", "new"), ("b", "tea")] {
+        assert_eq!(text(name, id), "undefined");
+    }
+    let again = String::from_utf8(run(store, &restore(&["--space", "a"])).stderr).unwrap();
+    assert!(
+        !again.contains("still differs") && again.contains("the dump lacks: 1"),
+        "{again}"
+    );
+}

@@ -1,0 +1,150 @@
+//! A stopped store and its dump show who wrote what.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use consilience::{Observation, Store};
+
+use crate::{Served, json, ok};
+
+/// The name of each node, with its episode, confidence and text.
+const WRITES: [(&str, &str, f64, &str); 3] = [
+    (
+        "lisbon",
+        "chat-0407",
+        0.9,
+        "Drinks green tea every morning, but never after four in the afternoon",
+    ),
+    ("berlin", "chat-0433", 0.5, "Prefers <b>black</b> tea"),
+    (
+        "tokyo",
+        "chat-0512",
+        0.7,
+        "毎朝緑茶を飲みますが、午後四時を過ぎてからは決して飲まないようにしています",
+    ),
+];
+
+/// Returns three stores that have written the pattern `tea` apart, and synced through a folder.
+pub fn three_writers(folder: &Path) -> [PathBuf; 3] {
+    let mut second = 0;
+    let stores = WRITES.map(|(name, episode, confidence, text)| {
+        let store = folder.join(name);
+        Served::start(&store, &["--name", name]).kill();
+        second += 1;
+        let at = std::time::UNIX_EPOCH + std::time::Duration::from_secs(1_700_000_000 + second);
+        let tea = Observation::new("tea")
+            .episodes([episode])
+            .confidence(confidence)
+            .text(text)
+            .at(at);
+        Store::open(&store)
+            .unwrap()
+            .space("default")
+            .unwrap()
+            .observe(tea)
+            .unwrap();
+        store
+    });
+
+    let (shared, key) = (folder.join("shared"), stores[0].join("cluster.key"));
+    fs::create_dir(&shared).unwrap();
+    for node in [0, 1, 2, 0, 1] {
+        ok(
+            &stores[node],
+            &[
+                "exchange",
+                shared.to_str().unwrap(),
+                "--cluster-key",
+                key.to_str().unwrap(),
+            ],
+        );
+    }
+    stores
+}
+
+#[test]
+fn a_stopped_store_its_dump_and_a_loaded_copy_name_all_writers() {
+    let folder = tempfile::tempdir().unwrap();
+    let stores = three_writers(folder.path());
+    let dump = ok(&stores[0], &["dump", "--all", "--output", "-"]);
+    let (file, copy) = (folder.path().join("dump"), folder.path().join("copy"));
+    fs::write(&file, &dump).unwrap();
+    ok(&copy, &["load", file.to_str().unwrap()]);
+
+    for source in [&stores[1], &stores[2], &file, &copy] {
+        assert_eq!(ok(source, &["dump", "--all"]), dump);
+        assert!(!ok(source, &["dump"]).contains("lisbon"));
+        let history = ok(source, &["history", "tea", "--all", "--json"]);
+        let nodes = json(&ok(source, &["get", "tea", "--json"]))["nodes"].take();
+        assert_eq!(json(&ok(source, &["conflicts", "--json"]))["nodes"], nodes);
+
+        for (name, episode, confidence, text) in WRITES {
+            let change = history
+                .lines()
+                .map(json)
+                .find(|row| row["node"] == name)
+                .unwrap();
+            assert!(change["episodes"][0] == episode && change["text"] == text);
+            let node = nodes
+                .as_array()
+                .unwrap()
+                .iter()
+                .find(|row| row["node"] == name)
+                .unwrap();
+            assert!(node["confidence"] == confidence && node["texts"][0] == text);
+        }
+    }
+}
+
+#[test]
+fn only_a_new_name_is_written() {
+    let folder = tempfile::tempdir().unwrap();
+    let store = &folder.path().join("store");
+    let settings = || {
+        let settings = Store::open(store)
+            .unwrap()
+            .cluster()
+            .existing_settings()
+            .unwrap();
+        settings.map(|space| space.replication().root().unwrap())
+    };
+    ok(store, &["observe", "tea", "1", "--confidence", "1"]);
+    for read in [
+        &["history", "tea"][..],
+        &["get", "tea"],
+        &["dump", "--all"],
+        &["status"],
+    ] {
+        ok(store, read);
+    }
+    assert_eq!(settings(), None);
+
+    Served::start(store, &["--name", "lisbon"]).kill();
+    let named = settings();
+    Served::start(store, &["--name", "lisbon"]).kill();
+    Served::start(store, &[]).kill();
+    assert_eq!(settings(), named);
+    Served::start(store, &["--name", "porto"]).kill();
+    assert!(ok(store, &["get", "tea"]).contains("this node (porto): confidence 1.000"));
+}
+
+#[test]
+fn a_shared_memory_gets_no_names() {
+    let folder = tempfile::tempdir().unwrap();
+    let [store, ..] = &three_writers(folder.path());
+    let file = folder.path().join("dump");
+    fs::write(&file, ok(store, &["dump", "--all"])).unwrap();
+    let _node = Served::start(store, &["--name", "lisbon"]);
+    ok(store, &["share", "team", "--as", "ada"]);
+    ok(
+        store,
+        &["--memory", "team", "load", "--yes", file.to_str().unwrap()],
+    );
+
+    let stores = fs::read_dir(store.join("shared"))
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let shared = stores.flat_map(|path| Store::options().shared().create(false).open(path));
+    let names = shared.map(|store| store.cluster().recorded_names().unwrap().0.len());
+    assert_eq!(names.collect::<Vec<_>>(), [0]);
+}

@@ -1,0 +1,99 @@
+//! What the command line and the web UI show about patterns: their writers, and their beliefs.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use consilience::{Pattern, Space, Store};
+
+use crate::error::Result;
+use crate::support::store::{default_if_offline, saved_peers};
+use crate::sync::backup::recorded_names;
+use crate::sync::sharing::Membership;
+
+/// The names of the replicas that have written to a store.
+pub struct Writers {
+    own_replica: String,
+    names: BTreeMap<String, String>,
+}
+
+impl Writers {
+    /// Reads the names in a running store, a stopped one or a dump.
+    ///
+    /// A recorded name comes first. A node of an earlier version, or one that replicates only some
+    /// spaces, records none, and has the name that it has told this node. A replica of a shared
+    /// memory otherwise has the name of its member. Damaged settings only cost their names.
+    pub fn read(store: &Store) -> Result<Self> {
+        let mut names = BTreeMap::new();
+        for peer in store.directory().iter().flat_map(|path| saved_peers(path)) {
+            names.extend(peer.replica.map(|id| (format!("{id:016x}"), peer.name)));
+        }
+        if let Ok(membership) = Membership::read(store, None) {
+            names.extend(membership.owners().clone());
+        }
+        names.extend(default_if_offline(store.cluster().replicas())?);
+        names.extend(recorded_names(store).unwrap_or_default().0);
+        names.retain(|_, name| !name.is_empty());
+
+        let own_replica = store.cluster().replica_id()?;
+        Ok(Self { own_replica, names })
+    }
+
+    /// Sets the name of this node, unless it has one.
+    #[must_use]
+    pub fn with_default_name(mut self, name: &str) -> Self {
+        self.names
+            .entry(self.own_replica.clone())
+            .or_insert_with(|| name.into());
+        self
+    }
+
+    /// Returns the name of a replica, if both are known.
+    pub fn name(&self, replica: Option<&str>) -> Option<&str> {
+        self.names.get(replica?).map(String::as_str)
+    }
+
+    /// Describes the author of a change for people.
+    pub fn describe(&self, replica: Option<&str>) -> String {
+        let is_own = replica == Some(&self.own_replica);
+        match self.name(replica) {
+            Some(name) if is_own => format!("this node ({name})"),
+            None if is_own => "this node".into(),
+            name => name.or(replica).unwrap_or("unknown").into(),
+        }
+    }
+}
+
+/// A belief and its patterns.
+pub struct RankedBelief {
+    /// The members, combined into one pattern.
+    pub combined: Arc<Pattern>,
+    /// At least one. The first has the most episodes, and gives the belief its id and its text.
+    pub members: Vec<Arc<Pattern>>,
+}
+
+/// Returns the beliefs of a space, starting with the one that has the most episodes. They are named
+/// and ordered as in [`consilience::Inspector::groups`].
+pub fn ranked_beliefs(space: &Space) -> Result<Vec<RankedBelief>> {
+    let beliefs = space.current_beliefs()?;
+    let patterns = space.snapshot()?;
+
+    let mut ranked = Vec::new();
+    for belief in beliefs.iter() {
+        let members = belief.members.iter().filter_map(|id| patterns.get(id));
+        let mut members: Vec<_> = members.cloned().collect();
+        members.sort_by_key(|member| (Reverse(member.episodes.len()), member.id.clone()));
+        // All members may have been removed between the two reads.
+        if !members.is_empty() {
+            let combined = belief.pattern.clone();
+            ranked.push(RankedBelief { combined, members });
+        }
+    }
+    ranked.sort_by_cached_key(|belief| {
+        (
+            Reverse(belief.combined.episodes.len()),
+            belief.members[0].id.clone(),
+        )
+    });
+    Ok(ranked)
+}

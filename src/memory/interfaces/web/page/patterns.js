@@ -1,0 +1,156 @@
+// The patterns page: a list of spaces, or the beliefs of one. Lists load in pages when they are opened.
+
+const DEBOUNCE_MS = 250;
+const SPACES_PER_PAGE = 50;
+
+const fixed = value => value.toFixed(2);
+const pagesOf = (path, space, pattern) => offset => fetchJson(buildUrl(path, { space, pattern, offset }));
+
+// Adds a list with its first page and a button for the next. Returns the number of all items, or
+// nothing after a failure.
+function addPagedList(parent, className, fetchPage, addItem) {
+  const list = add(parent, 'ul', '', { className, role: 'list' });
+  const problem = add(parent, 'p', '', { className: 'bad small', role: 'status' });
+  const more = add(parent, 'button', 'Loading', { className: 'more small' });
+  async function load() {
+    if (more.ariaDisabled) return;
+    more.ariaDisabled = true;
+    try {
+      const { shown, omitted } = await fetchPage(list.children.length);
+      for (const item of shown) addItem(add(list, 'li'), item);
+      problem.textContent = '';
+      more.textContent = `Show more (${number(omitted)} left)`;
+      more.hidden = !omitted;
+      return list.children.length + omitted;
+    } catch (error) {
+      problem.textContent = `Not available: ${errorMessage(error)}`;
+      more.textContent = 'Try again';
+    } finally {
+      more.ariaDisabled = null;
+    }
+  }
+  more.addEventListener('click', load);
+  return load();
+}
+
+// Adds a list that loads when its heading is clicked, and returns the heading.
+function addFoldedList(parent, title, ...list) {
+  const details = add(parent, 'details');
+  details.addEventListener('toggle', () => addPagedList(details, ...list), { once: true });
+  return add(details, 'summary', title);
+}
+
+function addNames(parent, { shown, omitted }) {
+  join(parent, shown, ', ');
+  if (omitted) parent.append(` and ${count(omitted, 'other')}`);
+}
+
+// Draws the confidences of `nodes` and their mean on one scale, followed by `value`.
+function addGauge(parent, nodes, mean, value) {
+  const gauge = add(parent, 'span', '', { className: 'gauge' });
+  const title = [...nodes.map(({ node, value }) => `${node} ${fixed(value)}`), `mean ${fixed(mean)}`].join(', ');
+  const scale = add(gauge, 'span', '', { className: 'scale', role: 'img', ariaLabel: title, title });
+  const mark = (className, at) => { add(scale, 'span', '', { className }).style.left = `${100 * at}%`; };
+  for (const node of nodes) mark('dot', node.value);
+  mark('mean', mean);
+  add(gauge, 'span', fixed(value));
+}
+
+function addConfidences(parent, { mean, nodes }) {
+  const grid = add(parent, 'div', '', { className: 'nodes' });
+  for (const node of nodes.shown.toSorted((a, b) => b.value - a.value)) {
+    add(grid, 'bdi', node.node);
+    addGauge(grid, [node], mean, node.value);
+  }
+  add(grid, 'span', nodes.omitted ? `mean, with ${count(nodes.omitted, 'other node')}` : 'weighted mean', { className: 'quiet' });
+  addGauge(grid, [], mean, mean);
+}
+
+function addChange(row, change) {
+  join(add(row, 'p', '', { className: 'quiet small' }), [change.node, change.time !== null && time(change.time), change.is_partial && 'partial']);
+  const line = add(row, 'p');
+  const part = text => { line.append(line.firstChild ? '; ' : '', text); return line; };
+  if (change.is_removal) part('removes the pattern');
+  else if (change.retracted.shown.length) addNames(part('retracts '), change.retracted);
+  if (change.cited.shown.length) addNames(part('cites '), change.cited);
+  if (change.confidence !== null) part(`confidence ${fixed(change.confidence)}`);
+  if (change.label !== null) add(part('label '), 'q', change.label, { dir: 'auto' });
+  if (change.text !== null) add(part('text '), 'q', change.text, { dir: 'auto' });
+  if (change.has_embedding) part('embedding');
+  if (!line.firstChild) part(change.is_partial ? 'no details remain' : 'replaces older changes');
+}
+
+function addPattern(item, pattern, space) {
+  const { id, label, texts, metadata, dimensions, strength, observed, episodes, confidence } = pattern;
+  add(item, 'h2', id, { className: 'id', dir: 'auto' });
+  const list = add(item, 'dl');
+  const row = name => { add(list, 'dt', name); return add(list, 'dd'); };
+  if (label !== null && label !== id) add(row('Label'), 'bdi', label);
+  texts.shown.forEach(({ text, nodes }, index) => {
+    const cell = row(index ? 'Other text' : 'Text');
+    add(cell, 'p', text, { className: 'full', dir: 'auto' });
+    addNames(add(cell, 'p', 'by ', { className: 'quiet small' }), nodes);
+  });
+  if (texts.omitted) row('Other texts').append(`${number(texts.omitted)} not shown`);
+  if (confidence) addConfidences(row('Confidence'), confidence);
+  if (strength !== null && strength !== confidence?.mean) row('Strength').append(fixed(strength));
+  if (dimensions !== null) row('Embedding').append(count(dimensions, 'dimension'));
+  if (metadata !== null) add(row('Metadata'), 'p', metadata, { className: 'full id' });
+  if (observed !== null) row('Observed').append(time(observed));
+
+  if (episodes) addFoldedList(item, count(episodes, 'episode'), 'episodes', pagesOf('episodes.json', space, id), (row, episode) => add(row, 'bdi', episode));
+  addFoldedList(item, 'History', 'history', pagesOf('history.json', space, id), addChange);
+}
+
+function addBelief(item, { id, label, text, patterns, episodes, is_conflict, confidence }, space) {
+  const summary = addFoldedList(item, '', 'members', pagesOf('patterns.json', space, id), (row, pattern) => addPattern(row, pattern, space));
+  const name = add(summary, 'span', '', { className: 'name' });
+  const title = (label !== id && label) || text;
+  add(name, 'span', title || id, { dir: 'auto' });
+  join(add(name, 'span', '', { className: 'quiet small' }), [
+    title && id, count(episodes, 'episode'), patterns > 1 && count(patterns, 'pattern'), is_conflict && 'conflict',
+  ]);
+  if (confidence) addGauge(summary, confidence.nodes.shown, confidence.mean, confidence.mean);
+}
+
+async function showBeliefs(parent, space) {
+  const total = await addPagedList(parent, 'beliefs', pagesOf('beliefs.json', space, $('query').value), (item, belief) => addBelief(item, belief, space));
+  return total === undefined ? '' : `${count(total, 'belief')}. A dot is the confidence of one node, and the line is the mean.`;
+}
+
+async function showSpaces(parent, spaces) {
+  const found = spaces.filter(({ name }) => foldText(name).includes(foldText($('query').value)));
+  const page = offset => ({ shown: found.slice(offset, offset + SPACES_PER_PAGE), omitted: found.slice(offset + SPACES_PER_PAGE).length });
+  await addPagedList(parent, 'spaces', page, (item, { name, patterns }) => {
+    add(item, 'a', name, { href: buildUrl('patterns', { space: name }), dir: 'auto' });
+    add(item, 'span', count(patterns, 'pattern'), { className: 'quiet' });
+  });
+  return count(found.length, 'space');
+}
+
+async function start() {
+  $('cluster').href = buildUrl('./');
+  $('facts').href = buildUrl('memories', { facts: 'yes' });
+  $('all').href = buildUrl('patterns', { space: '' });
+  const { node, spaces, preferred } = await fetchJson(buildUrl('spaces.json'));
+  const space = urlParams().get('space') ?? preferred ?? (spaces.length === 1 ? spaces[0].name : '');
+  $('node').textContent = node ? ` – ${node}` : '';
+  $('title').textContent = space ? `Patterns in ${space}` : 'Spaces';
+  document.title = `${space || 'Spaces'} – ${node || 'consilience'}`;
+  $('all').hidden = !space || spaces.length === 1;
+  if (!space) $('query').labels[0].textContent = 'Filter by name';
+
+  async function show() {
+    // A late response goes to a list that has been replaced.
+    const content = document.createElement('div');
+    $('content').replaceChildren(content);
+    const summary = await (space ? showBeliefs(content, space) : showSpaces(content, spaces));
+    if (content.isConnected) $('summary').textContent = summary;
+  }
+  let timer;
+  $('query').addEventListener('input', () => { clearTimeout(timer); timer = setTimeout(show, DEBOUNCE_MS); });
+  $('search').addEventListener('submit', event => { event.preventDefault(); show(); });
+  await show();
+}
+
+start().catch(error => Object.assign($('summary'), { textContent: `Cannot load the spaces: ${errorMessage(error)}`, className: 'bad' }));

@@ -1,0 +1,234 @@
+//! The backend of the patterns page, which shows the beliefs of one space of the served store.
+//!
+//! Every list comes in pages, so a response is small however large the space or the belief is.
+
+use consilience::{Pattern, Space, excerpt};
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::api::{EXCERPT_CHARS, Memories, limited, seconds};
+use crate::error::Result;
+use crate::graph::pattern::Kind;
+use crate::interfaces::inspect::{RankedBelief, Writers, ranked_beliefs};
+use crate::support::store::{all_changes, shared_spaces};
+
+/// The beliefs, patterns or changes in one page.
+const PAGE_ROWS: usize = 25;
+/// The episodes in one page.
+const PAGE_EPISODES: usize = 200;
+/// The most episodes that are shown for one change.
+const CHANGE_EPISODES: usize = 20;
+/// The most nodes that are shown for one pattern.
+const MAX_NODES: usize = 64;
+
+/// A list on the patterns page.
+#[derive(Clone, Copy)]
+pub enum List {
+    /// The beliefs of the space.
+    Beliefs,
+    /// The patterns of the belief that contains the requested pattern.
+    Members,
+    /// The episodes of the requested pattern.
+    Episodes,
+    /// The changes of the requested pattern, latest first.
+    History,
+}
+
+/// One page of a list.
+pub struct PageRequest {
+    pub list: List,
+    pub space: String,
+    /// The id of a pattern. For the beliefs, a part of an id, a label or a text.
+    pub pattern: String,
+    /// The number of items to skip.
+    pub offset: usize,
+}
+
+/// Whether a space has patterns, but none that an assistant or an import has written.
+pub fn has_only_patterns(space: &Space) -> Result<bool> {
+    // The first pattern settles it for nearly every space with facts.
+    match space.iter().next().transpose()? {
+        Some(first) if Kind::of(&first).is_none() => {
+            let ids = space.inspect().ids()?;
+            Ok(ids.iter().all(|id| Kind::of_id(id.as_str()).is_none()))
+        }
+        _ => Ok(false),
+    }
+}
+
+impl Memories {
+    /// Whether the web UI starts with the patterns page: the space that the user has named, or else
+    /// the whole store, has patterns but no facts.
+    pub fn starts_with_patterns(&self, named: Option<&str>) -> Result<bool> {
+        let named = named.or(self.preferred_space.as_deref());
+        if named.is_none() && self.stores.attached().has_shared() {
+            return Ok(false);
+        }
+
+        let mut has_patterns = false;
+        for space in self.stores.open_served()?.spaces()? {
+            if named.is_none_or(|name| name == space.name()) && !space.is_empty()? {
+                if !has_only_patterns(&space)? {
+                    return Ok(false);
+                }
+                has_patterns = true;
+            }
+        }
+        Ok(has_patterns)
+    }
+
+    /// Returns the replicated spaces with their sizes, and the one to show first.
+    pub fn spaces(&self) -> Result<Value> {
+        let mut spaces = self
+            .stores
+            .open_served()?
+            .store
+            .status_without_roots()?
+            .spaces;
+        spaces.retain(|space| !space.name.is_local());
+        let rows = spaces
+            .iter()
+            .map(|space| json!({ "name": space.name, "patterns": space.patterns }));
+        Ok(
+            json!({ "node": self.node, "spaces": rows.collect::<Value>(), "preferred": self.preferred_space }),
+        )
+    }
+
+    /// Returns one page, or `None` if the space or the pattern does not exist.
+    pub fn patterns_page(&self, request: &PageRequest) -> Result<Option<Value>> {
+        let PageRequest {
+            list,
+            space,
+            pattern: id,
+            offset,
+        } = request;
+        let store = self.stores.open_served()?.store;
+        if !shared_spaces(&store)?
+            .iter()
+            .any(|name| name.as_str() == space)
+        {
+            return Ok(None);
+        }
+        let space = store.existing_space(space)?;
+        let writers = Writers::read(&store)?.with_default_name(&self.node);
+
+        Ok(match list {
+            List::Beliefs => {
+                let (mut beliefs, part) = (ranked_beliefs(&space)?, id.to_lowercase());
+                beliefs.retain(|belief| {
+                    part.is_empty() || belief.members.iter().any(|member| contains(member, &part))
+                });
+                Some(page(beliefs.iter(), *offset, PAGE_ROWS, |belief| {
+                    belief_row(belief, &writers)
+                }))
+            }
+            List::Members => {
+                let has_pattern = |belief: &RankedBelief| {
+                    belief.members.iter().any(|member| member.id.as_str() == id)
+                };
+                let belief = ranked_beliefs(&space)?.into_iter().find(has_pattern);
+                belief.map(|belief| {
+                    page(belief.members.iter(), *offset, PAGE_ROWS, |member| {
+                        pattern_row(member, &writers)
+                    })
+                })
+            }
+            List::Episodes => space
+                .snapshot()?
+                .get(id.as_str())
+                .map(|pattern| page(pattern.episodes.iter(), *offset, PAGE_EPISODES, |id| id)),
+            // The history of a removed pattern has its deleted texts.
+            List::History if !space.snapshot()?.contains_key(id.as_str()) => None,
+            List::History => Some(history(&space, id, *offset, &writers)?),
+        })
+    }
+}
+
+/// Like [`limited`], for the items from `offset` on. Converts only those that are shown.
+fn page<T, R: Serialize>(
+    items: impl ExactSizeIterator<Item = T>,
+    offset: usize,
+    size: usize,
+    convert: impl Fn(T) -> R,
+) -> Value {
+    let omitted = items.len().saturating_sub(offset).saturating_sub(size);
+    let shown: Vec<R> = items.skip(offset).take(size).map(convert).collect();
+    json!({ "shown": shown, "omitted": omitted })
+}
+
+fn contains(pattern: &Pattern, lowercase: &str) -> bool {
+    let texts = pattern
+        .text
+        .iter()
+        .chain(&pattern.other_texts)
+        .map(AsRef::as_ref);
+    let mut fields = texts
+        .chain(pattern.label.iter().map(AsRef::as_ref))
+        .chain([pattern.id.as_str()]);
+    fields.any(|field: &str| field.to_lowercase().contains(lowercase))
+}
+
+fn belief_row(belief: &RankedBelief, writers: &Writers) -> Value {
+    let RankedBelief { combined, members } = belief;
+    let first = &members[0];
+    json!({
+        "id": first.id,
+        "label": first.label,
+        "text": first.text.as_ref().map(|text| excerpt(text.as_str(), "", EXCERPT_CHARS)),
+        "patterns": members.len(),
+        "episodes": combined.episodes.len(),
+        "is_conflict": combined.is_conflict,
+        "confidence": confidence(combined, writers),
+    })
+}
+
+fn pattern_row(pattern: &Pattern, writers: &Writers) -> Value {
+    let contributions = pattern.contributions();
+    let texts = pattern.text.iter().chain(&pattern.other_texts).map(|text| {
+        let authors = contributions
+            .iter()
+            .filter(|each| each.texts.contains(text));
+        let nodes = authors.map(|each| writers.describe(each.replica.as_deref()));
+        json!({ "text": text, "nodes": limited(nodes, MAX_NODES) })
+    });
+    json!({
+        "id": pattern.id,
+        "label": pattern.label,
+        "texts": limited(texts, MAX_NODES),
+        // As text, because JavaScript would round large integers.
+        "metadata": pattern.metadata.as_ref().map(|fields| format!("{:#}", json!(fields))),
+        "dimensions": pattern.embedding.as_ref().map(Vec::len),
+        "strength": pattern.strength.map(|strength| strength.mean),
+        "observed": pattern.last_observed().map(seconds),
+        "episodes": pattern.episodes.len(),
+        "confidence": confidence(pattern, writers),
+    })
+}
+
+/// Returns the mean confidence and that of each node.
+fn confidence(pattern: &Pattern, writers: &Writers) -> Option<Value> {
+    let nodes = pattern.contributions().into_iter().filter_map(|each| {
+        Some(
+            json!({ "node": writers.describe(each.replica.as_deref()), "value": each.confidence? }),
+        )
+    });
+    Some(json!({ "mean": pattern.confidence?.mean, "nodes": limited(nodes, MAX_NODES) }))
+}
+
+fn history(space: &Space, id: &str, offset: usize, writers: &Writers) -> Result<Value> {
+    let changes = all_changes(space, id)?;
+    Ok(page(changes.iter().rev(), offset, PAGE_ROWS, |change| {
+        json!({
+            "time": change.at.map(seconds),
+            "node": writers.describe(change.replica.as_deref()),
+            "cited": limited(&change.episodes, CHANGE_EPISODES),
+            "retracted": limited(&change.removed, CHANGE_EPISODES),
+            "confidence": change.confidence,
+            "label": change.label,
+            "text": change.text.as_ref().map(|text| excerpt(text.as_str(), "", EXCERPT_CHARS)),
+            "has_embedding": change.has_embedding,
+            "is_removal": change.is_removal,
+            "is_partial": change.is_partial,
+        })
+    }))
+}

@@ -280,6 +280,8 @@ fn memory_search_responses_are_bounded() {
 fn the_web_ui_shows_memories_as_plain_text() {
     let folder = tempfile::tempdir().unwrap();
     let store = folder.path().join("store");
+    // Without a fact, the space would be on the patterns page.
+    ok(&store, &["remember", "Likes tea"]);
     let text = "<img src=x onerror=alert(1)>\u{202e}שלום";
     ok(
         &store,

@@ -89,7 +89,8 @@ fn a_stopped_machine_publishes_no_key_of_a_shared_memory() {
 
     desktop.ticket("share shop");
     let store = consilience::Store::open(&desktop.store).unwrap();
-    assert!(store.cluster().existing_settings().unwrap().is_none());
+    let settings = store.cluster().settings().unwrap().inspect().ids().unwrap();
+    assert!(settings.iter().all(|id| id.as_str().starts_with("node/")));
     store.close();
 
     desktop.ok(&with_new_key);

@@ -160,11 +160,14 @@
 // The `internals` feature exposes private modules to tests.
 mod beliefs;
 mod compat;
+mod deletion;
+mod directory;
 #[cfg(feature = "exchange")]
 pub mod exchange;
 mod feed;
 #[cfg(feature = "net")]
 mod host;
+mod keys;
 #[cfg(not(feature = "internals"))]
 mod model;
 #[cfg(feature = "internals")]
@@ -213,6 +216,7 @@ pub use compat::{Conflict, PatternGroup};
 pub use feed::{CachedFeed, Feed, FeedSnapshot, Report};
 #[cfg(feature = "net")]
 pub use host::{Host, Tenant};
+pub use keys::SharedKey;
 #[cfg(feature = "net")]
 pub use model::{Channel, SavedSpaces};
 pub use model::{
@@ -224,8 +228,7 @@ pub use monitor::Monitor;
 pub use net::{Config, ConnectionSettings};
 pub use process::{
     Admission, Arrivals, ConfiguredPeer, ConfiguredState, Decision, ErasedNode, Joined, PeerState,
-    PeerStatus, PlacementState, ReplacedPeer, SharedKey, SpacePlacement, SpaceStatus, Status,
-    Synced, Traffic,
+    PeerStatus, PlacementState, ReplacedPeer, SpacePlacement, SpaceStatus, Status, Synced, Traffic,
 };
 pub use search::{Filter, Keywords, excerpt};
 // Earlier versions exported this name.

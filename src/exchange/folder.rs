@@ -22,9 +22,11 @@ use serde::{Deserialize, Serialize};
 
 use super::key::KeyFile;
 use super::sealed::{Key, Opener, Sealer, Unreadable};
+use crate::directory::Incarnation;
+use crate::keys::KeyId;
 use crate::model::{Actor, Digest, Hash4, SpaceName, Versions};
 use crate::platform::{self, Visibility};
-use crate::process::{Incarnation, Incarnations, KeyId};
+use crate::process::Incarnations;
 use crate::replica::erasure::Erasure;
 use crate::replica::exchange::{Erasures, Header, Kind, Rows, Shared, is_obsolete_after_rotation};
 use crate::transfer::EVENTS_MAX;

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use crate::process::{FamilyKey, FormerKey, Keyring};
+use crate::keys::{FamilyKey, FormerKey, Keyring};
 use crate::writer::{Error, ErrorKind, Result};
 
 /// Installs the cluster key from `file` in the store directory `store`. Does nothing if the store

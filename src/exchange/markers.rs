@@ -1,7 +1,7 @@
 //! Decides whether a key may use a shared folder: only the sole newest key of a family may.
 //!
 //! Each exchange announces its key with an empty marker file, and markers are never deleted. A
-//! store that has seen the marker of a rival (see `process/key_family.rs`) is *stopped* in all
+//! store that has seen the marker of a rival (see `keys/key_family.rs`) is *stopped* in all
 //! folders, until it has that key or a later one. New writes would otherwise reach whoever a
 //! rotation has excluded, and erased data could return.
 //!
@@ -13,7 +13,7 @@ use std::fs::File;
 use std::io;
 
 use super::folder::{Folder, Scan};
-use crate::process::{KeyId, file_names};
+use crate::keys::{KeyId, file_names};
 
 /// The standing of a store's key in one folder.
 pub enum Standing {

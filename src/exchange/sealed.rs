@@ -18,7 +18,7 @@ use chacha20poly1305::aead::stream::{NewStream, StreamBE32, StreamPrimitive};
 use chacha20poly1305::aead::{KeyInit, Payload};
 use chacha20poly1305::{Tag, XChaCha20Poly1305};
 
-use crate::process::FolderKey;
+use crate::keys::FolderKey;
 
 /// The file signature. The digit is the format version.
 const MAGIC: [u8; 14] = *b"consilience/1\n";

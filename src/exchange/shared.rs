@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::process::SharedKey;
+use crate::keys::SharedKey;
 
 /// Returns the directory for the files of the store with this key.
 pub fn subdirectory(folder: &Path, key: &SharedKey) -> PathBuf {

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use crate::process::{Call, SpaceErasure};
+use crate::deletion::SpaceErasure;
+use crate::process::Call;
 use crate::store::{Observation, Space};
 use crate::tombstone::{Erased, TombstoneIndex};
 use crate::writer::{Result, milliseconds};

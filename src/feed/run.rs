@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::erasures::ErasureFilter;
 use super::matches::Matches;
+use crate::deletion::EngineWrites;
 use crate::model::{Actor, Change, PatternId};
-use crate::process::{Call, EngineWrites};
+use crate::process::Call;
 use crate::store::{Space, timestamped};
 use crate::tombstone::TombstoneIndex;
 use crate::writer::{Cursor, Error, Reported, Result};

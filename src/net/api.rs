@@ -11,10 +11,9 @@ use super::proto::links::address::port;
 use super::proto::wire::{NAME_MAX, check_zone};
 use super::settings::{Settings, parse_addresses, parse_peer_address, parse_peer_with_port};
 use super::transport::DEFAULT_PORT;
+use crate::keys::{KeyFileUse, Keyring, NETWORK_KEY};
 use crate::model::{SavedSpaces, SpaceName};
-use crate::process::{
-    Capability, Joined, KeyFileUse, Keyring, NETWORK_KEY, NetworkCall, PreparedNetwork,
-};
+use crate::process::{Capability, Joined, NetworkCall, PreparedNetwork};
 use crate::store::{Cluster, Ticket};
 use crate::writer::{Error, ErrorKind, ErrorReason, Result};
 

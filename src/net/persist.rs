@@ -7,8 +7,9 @@ use std::path::PathBuf;
 use libp2p::identity::Keypair;
 
 use super::proto::Saved;
+use crate::directory::PrivateFile;
+use crate::keys::{KeyFileUse, Keyring, NETWORK_KEY};
 use crate::model::SavedSpaces;
-use crate::process::{KeyFileUse, Keyring, NETWORK_KEY, PrivateFile};
 use crate::writer::{Error, Result};
 
 /// The file that holds [`Saved`].

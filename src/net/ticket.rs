@@ -7,7 +7,7 @@ use libp2p::PeerId;
 
 use super::error::invalid;
 use super::proto::{self, ClusterKey, Invitation, TicketKind};
-use crate::process::{Keyring, SharedKey};
+use crate::keys::{Keyring, SharedKey};
 use crate::store::Ticket;
 use crate::writer::{Error, Result};
 

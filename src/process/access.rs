@@ -19,7 +19,7 @@ use super::local::Local;
 use super::lock_holder;
 use super::remote::Remote;
 use super::remote::older::{self, Caller, Capability};
-use super::store_dir::{StoreDir, no_store, with_format_warning};
+use crate::directory::{StoreDir, no_store, with_format_warning};
 use crate::model::SpaceName;
 use crate::platform::Stream;
 use crate::replica::{Client, Outcome, Replica, Storage, pull_with};

@@ -13,14 +13,14 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 
-use super::continuations::continuations;
 use super::local::Local;
 use super::network::{NetworkCall, NetworkRequest};
 use super::request::Effect::{self, Control, Read, Upkeep, Write};
 use super::request::{LONG, SHORT, call_enum, decode};
-use super::retractor::{EngineWrites, SpaceErasure, check_retracted};
 use super::status::{Incarnations, QuickStatus, Status};
-use super::survivors::record_survivors;
+use crate::deletion::{
+    EngineWrites, SpaceErasure, check_retracted, continuations, record_survivors,
+};
 use crate::model::codec::{encode, encode_fields};
 use crate::model::{
     Change, Digest, Dot, EpisodeId, Hash4, Key, Metadata, Pattern, PatternId, ReplicaId, SpaceName,

@@ -16,12 +16,9 @@ use serde::{Deserialize, Serialize};
 pub use self::configured::{ConfiguredPeer, ConfiguredState};
 use super::request::Effect::{self, Control, Read};
 use super::request::{LONG, SHORT, call_enum};
-use super::shared_key::SharedKey;
+use crate::keys::SharedKey;
 use crate::model::{Key, SpaceName};
 use crate::writer::{Error, ErrorKind, Result};
-
-/// The file in the store's directory that holds the node's private key. Created on first connect.
-pub const NETWORK_KEY: &str = "network.key";
 
 pub trait Network: Send + Sync {
     /// Closes all connections and cancels running calls. Later calls fail.

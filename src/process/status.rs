@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::store_dir::Incarnation;
+use crate::directory::Incarnation;
 use crate::model::{Digest, ReplicaId, SpaceName};
 
 /// A summary of a store's contents and health.

@@ -15,10 +15,11 @@ use self::peer_id::PeerId;
 use self::ticket::Ticket;
 use super::handle::Store;
 use super::space::Space;
+use crate::keys::{Keyring, SharedKey};
 use crate::model::SpaceName;
 use crate::process::{
-    Admission, Call, ConfiguredPeer, Decision, Keyring, NetworkCall, PeerStatus, ReplacedPeer,
-    SharedKey, SpacePlacement, Synced,
+    Admission, Call, ConfiguredPeer, Decision, NetworkCall, PeerStatus, ReplacedPeer,
+    SpacePlacement, Synced,
 };
 use crate::writer::{ErrorKind, Result};
 

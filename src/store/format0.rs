@@ -24,9 +24,11 @@ use std::path::{Path, PathBuf};
 use self::files::if_found;
 use self::rows::Rows;
 use super::handle::{Mode, Store};
+use crate::directory::StoreDir;
+use crate::keys::NETWORK_KEY;
 use crate::model::ReplicaId;
 use crate::platform::{self, LockFile, sync_directory};
-use crate::process::{self, Access, Local, NETWORK_KEY, StoreDir};
+use crate::process::{Access, Local};
 use crate::storage::PanicGuard;
 use crate::writer::{Error, ErrorKind, Result};
 
@@ -147,7 +149,7 @@ fn database_dir(folder: &Path) -> io::Result<PathBuf> {
 
 /// Locks the directory against other processes, including those of the old version.
 fn lock(folder: &Path) -> Result<LockFile> {
-    let (lock, is_read_only) = process::lock(folder)?;
+    let (lock, is_read_only) = crate::directory::lock(folder)?;
     if is_read_only {
         let message = format!(
             "the store in {} must be migrated from format 0, but the directory is read-only; open \

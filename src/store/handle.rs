@@ -15,7 +15,7 @@ use serde::de::DeserializeOwned;
 use self::cached::{FeedCounters, FirstSync, Views};
 use crate::model::SpaceName;
 use crate::process::{
-    self, Access, Call, Capability, Effect, Local, NetworkRequest, QuickStatus, Request, Status,
+    Access, Call, Capability, Effect, Local, NetworkRequest, QuickStatus, Request, Status,
     no_network,
 };
 use crate::writer::{Error, ErrorKind, Result, Writer, lock};
@@ -68,7 +68,7 @@ impl Store {
 
     pub(crate) fn new(access: Access, mode: Mode) -> Self {
         if let Some(directory) = access.folder() {
-            process::warn_about_conflicted_copies(&directory);
+            crate::directory::warn_about_conflicted_copies(&directory);
         }
 
         let views = Arc::<Views>::default();

@@ -13,7 +13,7 @@ use super::format0;
 use super::handle::Store;
 use super::space::parse_ids;
 use crate::model::SpaceName;
-use crate::process::{self, Call, Capability, ErasedNode, Incarnations};
+use crate::process::{Call, Capability, ErasedNode, Incarnations};
 use crate::writer::{Damage, milliseconds, time};
 use crate::writer::{ErrorKind, ErrorReason, Result};
 
@@ -63,7 +63,7 @@ impl Maintenance<'_> {
         // Migrate first. Otherwise, the `FORMAT` file of a format 0 store would look damaged, and
         // be replaced with the `FORMAT` file of an empty store.
         format0::migrate(directory.as_ref())?;
-        process::repair(directory.as_ref())
+        crate::directory::repair(directory.as_ref())
     }
 
     /// Rewrites the store without obsolete data. Reads and writes continue while it runs.

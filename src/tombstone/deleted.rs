@@ -2,7 +2,7 @@
 //!
 //! An erased episode only binds engines, and spares the other patterns that already cite it. A
 //! deleted one is erased too, and is also retracted from every pattern and tombstone, whoever wrote
-//! it there and when. `process/retractor.rs` does that.
+//! it there and when. `deletion/retractor.rs` does that.
 
 use std::collections::BTreeSet;
 

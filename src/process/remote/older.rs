@@ -7,9 +7,9 @@
 
 use serde::de::DeserializeOwned;
 
+use crate::deletion::find_continuations;
 use crate::model::codec::encode;
 use crate::process::calls::{Call, Reply, Request};
-use crate::process::continuations::find_continuations;
 use crate::process::network::NetworkCall;
 use crate::process::status::QuickStatus;
 use crate::search::{SearchHit, Selection, over_fetch};

@@ -287,7 +287,7 @@ fn read_lengths(directory: &Path) -> io::Result<BTreeMap<Position, u64>> {
         } else if name.contains(".log") && !name.starts_with('0') {
             // Ignore files added by file managers and file systems, but warn about copies of log
             // files, because the original may be gone. Copies whose name still starts with the log
-            // position are reported by `process/conflicted.rs`.
+            // position are reported by `directory/conflicted.rs`.
             let path = path.display();
             tracing::warn!("{path} is ignored: its name is not a valid log file name");
         }

@@ -8,8 +8,9 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::files::if_found;
+use crate::directory::replace_file;
+use crate::keys::NETWORK_KEY;
 use crate::platform::Visibility;
-use crate::process::{NETWORK_KEY, replace_file};
 
 /// File names: the format 0 member list and node key, and the current peer list.
 pub const OLD: &str = "members";

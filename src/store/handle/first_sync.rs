@@ -8,7 +8,8 @@
 use std::path::PathBuf;
 
 use super::Store;
-use crate::process::{NetworkCall, PrivateFile};
+use crate::directory::PrivateFile;
+use crate::process::NetworkCall;
 use crate::writer::{ErrorKind, Result, lock};
 
 const STANDALONE: &str = "standalone";

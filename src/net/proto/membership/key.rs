@@ -2,9 +2,9 @@
 
 use std::fmt;
 
+use crate::keys::FamilyKey;
 use crate::model::SpaceName;
 use crate::model::codec::digest;
-use crate::process::FamilyKey;
 
 /// The secret that all nodes of a cluster share. A rotation keeps some of its bytes, so every name
 /// and key must be derived from all of them.

@@ -13,9 +13,9 @@ use serde::de::DeserializeOwned;
 use serde_bytes::{ByteArray, ByteBuf};
 
 use super::key::ClusterKey;
+use crate::keys::SharedKey;
 use crate::model::codec;
 use crate::net::error::invalid;
-use crate::process::SharedKey;
 use crate::writer::{Error, Result};
 
 /// The prefix of an ordinary ticket.

@@ -4,7 +4,7 @@ use tempfile::TempDir;
 
 use super::KeyFileUse::{Override, Read, ReadWrite};
 use super::*;
-use crate::process::private_file::faults::{self, Fault};
+use crate::directory::faults::{self, Fault};
 
 const FAULTS: [Fault; 3] = [Fault::Kill, Fault::FailedWrite, Fault::FailedSync];
 /// Each use of a key file, and whether the store has a copy of the key.

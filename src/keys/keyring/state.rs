@@ -2,7 +2,7 @@
 
 use super::former::FormerKeys;
 use super::history::{History, family_fingerprint, fingerprint};
-use crate::process::key_family::FamilyKey;
+use crate::keys::key_family::FamilyKey;
 
 /// How a node uses a key file, which is a file outside of the store.
 #[derive(Clone, Copy, PartialEq, Debug)]

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use crate::process::key_family::FamilyKey;
+use crate::keys::key_family::FamilyKey;
 
 /// The content of `key-history.json`. Keys appear only as fingerprints. Earlier versions know the
 /// first three fields, and drop the others when they rewrite the file.

@@ -8,7 +8,7 @@
 //! Files under a replaced key are never read, because whoever the rotation excluded can still write
 //! them.
 
-use crate::process::key_family::{FamilyKey, KeyId, key_id};
+use crate::keys::key_family::{FamilyKey, KeyId, key_id};
 
 /// Ends the line of a key after which the store has adopted one of another family.
 const ADOPTED: &str = " adopted";

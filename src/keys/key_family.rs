@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::{fs, io};
 
-use super::store_dir::replace_file;
+use crate::directory::replace_file;
 use crate::platform::{self, Visibility};
 use crate::writer::{Error, ErrorKind, Result};
 

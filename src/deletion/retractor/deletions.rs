@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::deletion::continuations::continuations;
 use crate::model::{Change, EpisodeId, PatternId, Quote, Snapshot, SpaceName};
-use crate::process::continuations::continuations;
 use crate::search::Search;
 use crate::tombstone::{Erased, ErasedHeader, space_of};
 use crate::writer::{Changes, Cursor, Result, Writer, random};

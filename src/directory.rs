@@ -1,0 +1,13 @@
+//! The directory of a store: its lock, its identity, and the small files beside the log.
+
+mod conflicted;
+mod private_file;
+mod store_dir;
+
+pub use self::conflicted::warn_about_conflicted_copies;
+pub use self::private_file::PrivateFile;
+#[cfg(test)]
+pub use self::private_file::faults;
+pub use self::store_dir::{
+    Incarnation, StoreDir, lock, no_store, read_only, repair, replace_file, with_format_warning,
+};

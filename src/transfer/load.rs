@@ -261,7 +261,9 @@ impl Dumps<'_> {
 
     /// Calls `visit` with the dumped and the stored state of each pattern that a replicated space
     /// has in both. The dumped state lacks the quotes of episodes that have been deleted since.
-    pub fn compare(&self, visit: &mut dyn FnMut(&Space, Pattern, Pattern)) -> Result<()> {
+    /// Returns the number of patterns that are missing from those spaces.
+    pub fn compare(&self, visit: &mut dyn FnMut(&Space, Pattern, Pattern)) -> Result<usize> {
+        let mut missing = 0;
         let existing = self.store.spaces()?;
         for Dump {
             loaded, patterns, ..
@@ -274,6 +276,7 @@ impl Dumps<'_> {
             let space = self.store.existing_space(&loaded.space)?;
             let tombstones = space.tombstone_index()?;
             let is_kept = |id: &str| matches!(EpisodeId::new(id), Ok(id) if !tombstones.erased().contains(&id));
+            missing += patterns.len();
             for stored in &space {
                 let stored = stored?;
                 let Some((at, _)) = patterns.get(&key(space.name(), &stored.id)) else {
@@ -293,9 +296,10 @@ impl Dumps<'_> {
                 })?;
                 dumped.retain_quotes(is_kept);
                 visit(&space, dumped, stored);
+                missing -= 1;
             }
         }
-        Ok(())
+        Ok(missing)
     }
 
     /// Keeps [`Dumps::load`] from merging the settings.

@@ -4,6 +4,8 @@
 //! arrived merged into a state during a catch-up, yield partial changes built from the entries that
 //! survive.
 
+mod authors;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::rc::Rc;
@@ -11,6 +13,7 @@ use std::time::SystemTime;
 
 use serde::{Deserialize, Serialize};
 
+use self::authors::{Authors, signature};
 use super::error::Result;
 use super::handle::Writer;
 use super::system::time;
@@ -110,6 +113,14 @@ impl Writer {
                     history.snapshot_texts.extend(texts);
                     history.add_texts(id, state.contents);
                 }
+                Some(
+                    Record::Snapshot {
+                        state: Some(state), ..
+                    }
+                    | Record::Fetched(state),
+                ) => {
+                    history.authors.note_all(&state.entries);
+                }
                 Some(Record::Contents(pattern, contents)) if pattern == *id => {
                     history.add_texts(id, contents);
                 }
@@ -173,8 +184,7 @@ struct History {
     /// The digest of each entry's text in snapshots and fetched states. After log compaction or a
     /// catch-up, these are the only source of a text that a later event replaces.
     snapshot_texts: BTreeMap<Dot, Digest>,
-    /// The replica that the entries of each actor name. `None` if they differ, as in a restore.
-    replicas: BTreeMap<Actor, Option<String>>,
+    authors: Authors,
     /// The entries that have not been replaced, each with the index of the change that wrote it.
     live_entries: BTreeMap<Dot, (usize, Entry)>,
     /// The entries of snapshots and fetched states that no logged event has written or replaced.
@@ -200,8 +210,7 @@ impl History {
             contents,
             ..
         } = event;
-        let mut change = PastChange::new(&writes);
-        self.note_replica(dot.actor, &change);
+        self.authors.note(dot.actor, &writes);
         if pattern != *id {
             return;
         }
@@ -209,6 +218,7 @@ impl History {
         self.original_dots
             .extend([unique_dot(&dot, hash), dot.clone()].map(|alias| (alias, dot.clone())));
         self.add_texts(id, contents);
+        let mut change = PastChange::new(&writes);
         change.is_removal = writes.is_empty() && self.is_removal(&removes);
         for (old, Removed { parts, .. }) in removes {
             let original = self.original_dots.get(&old).unwrap_or(&old).clone();
@@ -237,17 +247,8 @@ impl History {
         }
     }
 
-    fn note_replica(&mut self, actor: Actor, change: &PastChange) {
-        if let Some(replica) = &change.replica {
-            let known = self
-                .replicas
-                .entry(actor)
-                .or_insert_with(|| Some(replica.clone()));
-            known.take_if(|known| known != replica);
-        }
-    }
-
-    /// Whether an event removes only whole entries, and more than a retraction or a withdrawal can.
+    /// Whether an event removes only whole entries, and either all of them or more than a
+    /// retraction or a withdrawal can.
     fn is_removal(&self, removes: &BTreeMap<Dot, Removed>) -> bool {
         let [mut episodes, mut opinions, mut descriptions] = [false; 3];
         for (dot, removed) in removes {
@@ -261,11 +262,13 @@ impl History {
                 descriptions |= entry.description.is_some();
             }
         }
-        descriptions || episodes && opinions
+        let mut known = self.live_entries.keys().chain(self.arrived_entries.keys());
+        descriptions || episodes && (opinions || known.all(|dot| removes.contains_key(dot)))
     }
 
     /// Processes a state of the pattern from a snapshot or a catch-up.
     fn read_state(&mut self, entries: &Entries) {
+        self.authors.note_all(entries);
         let sent: BTreeSet<Dot> = entries.iter().map(|(dot, _)| dot.clone()).collect();
         let unseen = self.live_entries.keys().filter(|dot| !sent.contains(dot));
         let arrival = Arrival {
@@ -274,7 +277,6 @@ impl History {
         };
         for (dot, entry) in entries.iter() {
             if !self.original_dots.contains_key(dot) {
-                self.note_replica(dot.actor, &PastChange::new(entry));
                 self.arrived_entries.insert(dot.clone(), entry.clone());
             }
         }
@@ -292,9 +294,6 @@ impl History {
         let current: BTreeSet<&Dot> = entries.iter().map(|(dot, _)| dot).collect();
         let mut all = Vec::new();
         for (dot, change) in partial {
-            if let Some(dot) = &dot {
-                self.note_replica(dot.actor, &change);
-            }
             let arrival = dot.as_ref().and_then(|dot| self.arrivals.get(dot));
             // An entry that the catch-up has removed was known to its sender.
             let unseen = arrival.iter().flat_map(|arrival| arrival.unseen.iter());
@@ -306,7 +305,7 @@ impl History {
             && self.live_entries.is_empty()
             && let Some((last, ..)) = self.changes.last_mut()
         {
-            // The removed entries may have had only episodes, or may be older than the log.
+            // The removed entries may be older than the log.
             last.is_removal = true;
         }
         let logged: Vec<Dot> = self.changes.iter().map(|(_, dot, _)| dot.clone()).collect();
@@ -329,7 +328,7 @@ impl History {
         for (_, dot, mut change, mut rivals) in all {
             if let Some(dot) = dot {
                 if change.replica.is_none() {
-                    change.replica = self.replicas.get(&dot.actor).cloned().flatten();
+                    change.replica = self.authors.of(dot.actor).map(|id| id.to_string());
                 }
                 if with_text.contains(&dot) {
                     rivals.extend(
@@ -373,6 +372,7 @@ impl History {
         }
         if entry.is_empty() {
             self.live_entries.remove(dot);
+            self.arrived_entries.remove(dot);
         }
         removed
     }
@@ -460,9 +460,7 @@ impl PastChange {
     /// Describes the values that `entry` writes.
     fn new(entry: &Entry) -> Self {
         let description = entry.description.as_deref();
-        let opinion = entry.opinion.map(|opinion| (opinion.at, opinion.replica));
-        let stamp = || description?.stamp.map(|stamp| (stamp.at, stamp.by));
-        let (at, by) = opinion.or_else(stamp).unzip();
+        let (at, by) = signature(entry).unzip();
         Self {
             replica: by.map(|replica| replica.to_string()),
             at: at.map(time),

@@ -125,7 +125,8 @@ impl Cli {
                 .map_or(pattern.id.as_str(), AsRef::as_ref);
             let is_opaque = is_hash(name);
             let has_both = is_opaque || question.is_some() || Kind::of(pattern).is_some();
-            row["label"] = match (&pattern.label, text) {
+            let is_redundant = self.is_for_terminal() && name == pattern.id.as_str();
+            row["label"] = match (pattern.label.as_ref().filter(|_| !is_redundant), text) {
                 (_, None) if is_opaque && !pattern.episodes.is_empty() => {
                     json!(episode_preview(pattern))
                 }

@@ -53,9 +53,14 @@ impl Writers {
         self.names.get(replica?).map(String::as_str)
     }
 
+    /// Whether a replica is that of this store.
+    pub fn is_own(&self, replica: Option<&str>) -> bool {
+        replica == Some(&self.own_replica)
+    }
+
     /// Describes the author of a change for people.
     pub fn describe(&self, replica: Option<&str>) -> String {
-        let is_own = replica == Some(&self.own_replica);
+        let is_own = self.is_own(replica);
         match self.name(replica) {
             Some(name) if is_own => format!("this node ({name})"),
             None if is_own => "this node".into(),

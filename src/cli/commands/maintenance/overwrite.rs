@@ -128,7 +128,7 @@ impl Differences {
         require(spaces <= 1, Code::Usage, why)?;
 
         let mut differences = Self::default();
-        dumps.compare(&mut |space, dumped, stored| {
+        let missing = dumps.compare(&mut |space, dumped, stored| {
             let replaced = differences.compare(&dumped, &stored);
             let mut observation = Observation::new(&dumped.id);
             for (field, values) in &replaced {
@@ -137,6 +137,9 @@ impl Differences {
                 let [old, new] = [around_difference(&old, &new), around_difference(&new, &old)];
                 let change = format!("{}: {} \"{old}\" -> \"{new}\"", dumped.id, field.name());
                 say!("{}", printable(&change));
+                if field.values(&dumped).len() > 1 {
+                    say!("  the dump also has conflicting texts, which are not restored");
+                }
                 observation = field.copy(&dumped, observation);
             }
             if !replaced.is_empty() {
@@ -150,6 +153,12 @@ impl Differences {
         })?;
 
         if let Some(space) = &differences.space {
+            for (from, to, _) in dumps.spaces().filter(|(from, to, _)| *from != to.as_str()) {
+                say!("warning: these values are those of the space \"{from}\", not of \"{to}\"");
+            }
+            if missing > 0 {
+                say!("removed or erased patterns that return too, which `diff` lists: {missing}");
+            }
             let (count, name) = (differences.rewrites.len(), space.name());
             say!(
                 "patterns to overwrite in \"{name}\": {count}. Their later edits are lost on all nodes"
@@ -172,7 +181,9 @@ impl Differences {
                 continue;
             }
             let (old, current) = (field.values(dumped), field.values(stored));
-            if current.iter().all(|value| old.contains(value)) {
+            let is_unchanged =
+                current.first() == old.first() && current.iter().all(|value| old.contains(value));
+            if current.is_empty() || is_unchanged {
                 continue;
             }
             if old.is_empty() {

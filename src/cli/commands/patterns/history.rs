@@ -95,6 +95,9 @@ fn history_of(id: &str, options: &History, store: &Store, space: &Space, cli: &C
         }
         if cli.is_for_terminal() {
             prepare_block(&mut row, change, is_fact);
+        } else if !cli.json && writers.is_own(change.replica.as_deref()) {
+            // Scripts rely on these exact words.
+            row["replica"] = "this node".into();
         }
         row
     });

@@ -59,6 +59,7 @@ fn a_restore_counts_what_differs_and_overwrites_one_space_on_request() {
         preview.contains(r#"tea: text "undefined" -> "good""#),
         "{preview}"
     );
+    assert!(preview.contains("which `diff` lists: 1"), "{preview}");
     assert!(preview.contains("later edits are lost") && !preview.contains("secret"));
     assert_eq!(ok(store, &["dump", "--all"]), before);
 

@@ -148,3 +148,21 @@ fn a_shared_memory_gets_no_names() {
     let names = shared.map(|store| store.cluster().recorded_names().unwrap().0.len());
     assert_eq!(names.collect::<Vec<_>>(), [0]);
 }
+
+#[test]
+fn a_restore_does_not_attribute_later_changes_to_the_restored_author() {
+    let folder = tempfile::tempdir().unwrap();
+    let [author, store, file] = &["author", "store", "dump"].map(|name| folder.path().join(name));
+    ok(author, &["observe", "tea", "1", "--confidence", "1"]);
+    fs::write(file, ok(author, &["dump"])).unwrap();
+    let file = file.to_str().unwrap();
+    for command in [
+        &["load", file][..],
+        &["remove", "tea"],
+        &["load", "--restore", file],
+        &["cite", "own", "1"],
+    ] {
+        ok(store, command);
+    }
+    assert!(json(&ok(store, &["history", "own", "--json"]))["replica"].is_null());
+}

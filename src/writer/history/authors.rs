@@ -1,0 +1,47 @@
+//! Infers the replica behind each actor, for the changes that do not name their author.
+//!
+//! An actor belongs to one replica, but a restore writes entries that name their original authors.
+//! Such an entry is no newer than what its author has written under another actor, and is ignored.
+
+use std::collections::BTreeMap;
+
+use crate::model::{Actor, Entries, Entry, ReplicaId};
+
+#[derive(Default)]
+pub struct Authors {
+    /// `None` if the entries of the actor name several replicas.
+    by_actor: BTreeMap<Actor, Option<ReplicaId>>,
+    /// The time of each replica's latest entry.
+    latest: BTreeMap<ReplicaId, u64>,
+}
+
+impl Authors {
+    pub fn note(&mut self, actor: Actor, entry: &Entry) {
+        if let Some((at, replica)) = signature(entry)
+            && self.latest.get(&replica) < Some(&at)
+        {
+            self.latest.insert(replica, at);
+            let known = self.by_actor.entry(actor).or_insert(Some(replica));
+            known.take_if(|known| *known != replica);
+        }
+    }
+
+    pub fn note_all(&mut self, entries: &Entries) {
+        for (dot, entry) in entries.iter() {
+            self.note(dot.actor, entry);
+        }
+    }
+
+    pub fn of(&self, actor: Actor) -> Option<ReplicaId> {
+        *self.by_actor.get(&actor)?
+    }
+}
+
+/// Returns the time and the author of an entry, if it records them.
+pub fn signature(entry: &Entry) -> Option<(u64, ReplicaId)> {
+    if let Some(opinion) = entry.opinion {
+        return Some((opinion.at, opinion.replica));
+    }
+    let stamp = entry.description.as_ref()?.stamp?;
+    Some((stamp.at, stamp.by))
+}

@@ -14,11 +14,12 @@
 
 mod apply;
 mod clones;
+#[cfg(feature = "internals")]
+mod crdt;
 mod digests;
 pub mod erasure;
 mod error;
 mod events;
-mod excerpt;
 #[cfg(feature = "exchange")]
 pub mod exchange;
 mod forks;

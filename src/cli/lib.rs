@@ -1,8 +1,8 @@
 //! The `consilience` command line, as a library shared by the packages that install it.
 //!
 //! [`main`] parses the arguments, selects the store, dispatches to the command and maps failures to
-//! exit codes. The crate uses only the public API of `consilience`, and leaves assistant memories
-//! to `consilience_memory`.
+//! exit codes. The crate uses the public API of `consilience` and some hidden items, and leaves
+//! assistant memories to `consilience_memory`.
 //!
 //! | module | responsibility |
 //! |---|---|

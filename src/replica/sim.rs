@@ -1,14 +1,9 @@
-//! Replica APIs for the simulator and tests, including the `crdts` traits `CvRDT` and `CmRDT` for
-//! in-memory replicas.
+//! Replica APIs for the simulator and tests.
 
 use std::collections::BTreeSet;
-use std::convert::Infallible;
 use std::sync::Weak;
 
-use crdts::{CmRDT, CvRDT};
-
-use super::apply::{Applied, Verified};
-use super::error::{Error, Result};
+use super::error::Result;
 use super::memory::{Index, Memory};
 use super::pull::client::Client;
 use super::pull::message::{Outcome, Protocol};
@@ -16,7 +11,7 @@ use super::pull::server::{Server, pull_with};
 use super::rewrite::Rewrite;
 use super::state::{Random, Replica};
 use super::storage::{Loaded, Position, Record, Storage};
-use crate::model::{Digest, Event, Key, PatternId, Versions};
+use crate::model::{Digest, Key, PatternId, Versions};
 
 impl<S: Storage> Replica<S> {
     /// Pulls from `peer` in process, with the same protocol that nodes use over the network, and
@@ -192,52 +187,5 @@ impl Server {
     /// replica should pull too.
     pub fn is_behind(&self) -> bool {
         !self.unchecked.is_empty()
-    }
-}
-
-/// After a fork, `a.merge(b)` may be incomplete until `b` has merged `a`.
-impl CvRDT for Replica<Memory> {
-    type Validation = Infallible;
-
-    fn validate_merge(&self, _: &Self) -> Result<(), Infallible> {
-        Ok(())
-    }
-
-    fn merge(&mut self, mut other: Self) {
-        other
-            .merge_all()
-            .and_then(|()| self.pull_from(&mut other))
-            .expect("in-memory storage cannot fail");
-    }
-}
-
-/// The error for an event that cannot be applied yet.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("event cannot be applied: {0:?}")]
-pub struct NotNext(Applied);
-
-impl CmRDT for Replica<Memory> {
-    type Op = Event;
-    type Validation = NotNext;
-
-    fn validate_op(&self, event: &Event) -> Result<(), NotNext> {
-        // A malformed event never becomes ready.
-        let Verified { event, hash } =
-            Verified::new(event.clone()).map_err(|_| NotNext(Applied::Early))?;
-        let event = self.renamed(event, hash).ok_or(NotNext(Applied::Early))?;
-        match self.check(&event, hash) {
-            Ok(Applied::New | Applied::Known) => Ok(()),
-            Ok(other) => Err(NotNext(other)),
-            Err(_) => Err(NotNext(Applied::Early)),
-        }
-    }
-
-    /// Applies an event that [`CmRDT::validate_op`] accepts, and ignores others.
-    fn apply(&mut self, event: Event) {
-        let applied = Replica::apply(self, &event);
-        debug_assert!(
-            !matches!(applied, Err(Error::Storage(_))),
-            "in-memory storage cannot fail"
-        );
     }
 }

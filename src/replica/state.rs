@@ -1,6 +1,8 @@
 //! A replica's state in memory: how it is opened and read, and how a record enters the log. The
 //! other files of this directory add the operations on it.
 
+mod excerpt;
+
 use std::cell::{Cell, Ref};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::error::{Error, Result};
-use super::state::Replica;
-use super::storage::Storage;
+use super::Replica;
 use crate::model::{EPISODES_MAX, EpisodeId, Pattern, PatternId};
+use crate::replica::error::{Error, Result};
+use crate::replica::storage::Storage;
 
 /// The most capacity for episodes that a caller checks for, in addition to the sought ones.
 const RESERVE: usize = 128;
